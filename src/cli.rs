@@ -11,8 +11,8 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use crate::commands::serve::reload::{Configuration, Reloader, Values};
 use crate::commands::{
     auth, backup, bench, cert, chat, clients, cluster, config, consume, context, cursor, demo, deregister, generate,
-    health, inbox, init, login, namespace, queue, quota, register, request, restore, role, scheduled, send, serve,
-    server, status, token, top, topic, usage, user, work,
+    health, inbox, init, login, mqtt, namespace, queue, quota, register, request, restore, role, scheduled, send,
+    serve, server, status, token, top, topic, usage, user, work,
 };
 use crate::common::failure::{Exit, Failure};
 use crate::common::{connection, logging, output};
@@ -85,6 +85,7 @@ pub enum Command {
     Topic(topic::Topic),
     Cursor(cursor::Cursor),
     Scheduled(scheduled::Scheduled),
+    Mqtt(mqtt::Mqtt),
     Inbox(inbox::Inbox),
     Replay(inbox::Replay),
     Chat(chat::Chat),
@@ -233,6 +234,7 @@ async fn run(arguments: &Arguments, reloader: Reloader) -> Result<(), Failure> {
         Command::Work(work) => work.run(&connection()?).await,
         Command::Topic(topic) => topic.run(&connection()?).await,
         Command::Cursor(cursor) => cursor.run(&connection()?).await,
+        Command::Mqtt(mqtt) => mqtt.run(&connection()?).await,
         Command::Scheduled(scheduled) => scheduled.run(&connection()?).await,
         Command::Quota(quota) => quota.run(&connection()?).await,
         Command::Usage(usage) => usage.run(&connection()?).await,

@@ -19,6 +19,7 @@ pub mod health;
 pub mod inbox;
 pub mod init;
 pub mod login;
+pub mod mqtt;
 pub mod namespace;
 mod offline_backup;
 pub mod queue;

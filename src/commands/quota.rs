@@ -7,7 +7,7 @@ use crate::common::confirm::{Confirm, Loss, own_or};
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Failure};
 use crate::common::output::{Output, exact_duration, grouped, human_size};
-use crate::common::settings::{self, Optional};
+use crate::common::settings::{self, Optional, WhenFullPolicy};
 use crate::common::table::{Align, render};
 use crate::common::values::Size;
 
@@ -75,6 +75,18 @@ struct Changes {
     /// Maximum size of what all namespaces store together, or `none`. Namespaces and users get shares of it
     #[arg(long, value_name = "SIZE", value_parser = settings::size_or_none)]
     storage_bytes: Option<Optional<u64>>,
+    /// Maximum size of the messages that are stored for one offline MQTT session
+    #[arg(long, value_name = "SIZE")]
+    offline_session_bytes: Option<Size>,
+    /// The same for all offline sessions together. Each gets a share of it
+    #[arg(long, value_name = "SIZE")]
+    offline_bytes: Option<Size>,
+    /// Whether an offline session at its limit skips a publish at QoS 1 or 2, or rejects it for all subscribers
+    #[arg(long, value_name = "POLICY")]
+    offline_when_full: Option<WhenFullPolicy>,
+    /// Whether messages at QoS 0 are stored for offline sessions
+    #[arg(long, value_name = "BOOL")]
+    offline_qos0: Option<bool>,
 }
 
 impl Changes {
@@ -88,6 +100,10 @@ impl Changes {
             self.producer_idle_timeout.map(ClusterQuota::ProducerIdleMs),
             self.idempotency_window.map(ClusterQuota::IdempotencyWindowMs),
             self.storage_bytes.map(|size| ClusterQuota::StorageBytes(size.0)),
+            self.offline_session_bytes.map(|size| ClusterQuota::OfflineSessionBytes(size.0)),
+            self.offline_bytes.map(|size| ClusterQuota::OfflineBytes(size.0)),
+            self.offline_when_full.map(|policy| ClusterQuota::OfflineWhenFull(policy.into())),
+            self.offline_qos0.map(ClusterQuota::OfflineQos0),
         ];
         given.into_iter().flatten().collect()
     }
@@ -162,7 +178,10 @@ fn explain(error: Error) -> Failure {
 fn text(quotas: &Quotas) -> String {
     let row = |quota: ClusterQuota| {
         let value = match quota {
-            ClusterQuota::InboxBytes(bytes) => human_size(bytes),
+            ClusterQuota::InboxBytes(bytes)
+            | ClusterQuota::OfflineSessionBytes(bytes)
+            | ClusterQuota::OfflineBytes(bytes) => human_size(bytes),
+            ClusterQuota::OfflineWhenFull(_) | ClusterQuota::OfflineQos0(_) => quota.flag_value(),
             ClusterQuota::StorageBytes(bytes) => bytes.map_or("none".to_owned(), human_size),
             ClusterQuota::InboxMessages(count) => count.map_or("none".to_owned(), grouped),
             ClusterQuota::Clients(count) => grouped(count),

@@ -4,11 +4,13 @@ use clap::{Args, Subcommand};
 use restante_client::{Access, Permission, RoleInfo};
 use restante_http::json;
 use restante_proto::Name;
+use restante_proto::mqtt_topic::respell;
+use restante_proto::topic::Spelling;
 use serde_json::json;
 
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Failure};
-use crate::common::output::{Output, counted, joined};
+use crate::common::output::{Output, counted, joined, print_stderr};
 use crate::common::table::{Align, render};
 use crate::common::values::strs;
 
@@ -82,6 +84,12 @@ struct Change {
 
 impl Role {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
+        if let Command::Create { permissions, .. }
+        | Command::Grant(Change { permissions, .. })
+        | Command::Set(Change { permissions, .. }) = &self.command
+        {
+            permissions.iter().for_each(warn_of_mqtt_wildcards);
+        }
         connection.with_client(async |client| self.execute(&client.access()).await).await
     }
 
@@ -121,6 +129,19 @@ impl Role {
             }
         };
         output.print(&json!({ "action": action, "role": name }), |_| text)
+    }
+}
+
+/// An MQTT filter is a valid pattern, but names one topic that nobody uses.
+fn warn_of_mqtt_wildcards(permission: &Permission) {
+    let text = permission.to_string();
+    if let Some((action, pattern)) = text.split_once(" topic:")
+        && pattern.split('/').any(|level| level == "#" || level == "+")
+        && let Ok(native) = respell(pattern, Spelling::Mqtt)
+    {
+        print_stderr(&format!(
+            "warning: `{text}` has no wildcard; the MQTT filter {pattern} is `{action} topic:{native}`"
+        ));
     }
 }
 

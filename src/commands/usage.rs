@@ -64,9 +64,11 @@ struct Delete {
     #[arg(value_parser = kind_parser())]
     kind: Resource,
     /// Only those with this NAME in `restante usage list`. Required for users, roles and tokens
+    #[arg(value_parser = Name::of_any_kind)]
     name: Option<Name>,
     /// Only those with this DETAIL: a subscription's filter, a cursor's name, a route's target, or an id from
     /// `restante token list`
+    #[arg(value_parser = Name::of_any_kind)]
     detail: Option<Name>,
     #[command(flatten)]
     confirm: Confirm,

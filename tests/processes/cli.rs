@@ -36,7 +36,7 @@ const COMMANDS: [&str; 25] = [
     "bench",
 ];
 
-fn run_args(arguments: &[&str]) -> Ran {
+pub(super) fn run_args(arguments: &[&str]) -> Ran {
     run(restante().args(arguments))
 }
 
@@ -250,9 +250,9 @@ fn silent_server_is_skipped_however_long_the_request_timeout() {
 fn send_validates_input_before_connecting() {
     let directory = tempfile::tempdir().unwrap();
     let large = directory.path().join("large");
-    fs::write(&large, vec![b'x'; (1 << 20) + 1]).unwrap();
+    fs::write(&large, vec![b'x'; (16 << 20) + 1]).unwrap();
     let send = |file: &str| run_args(&["send", "--from", "a", "--to", "b", "--servers", "127.0.0.1:1", "--file", file]);
-    send(large.to_str().unwrap()).fails(2, "larger than 1.0 MiB");
+    send(large.to_str().unwrap()).fails(2, "larger than 16");
     send("/no/such/file").fails(1, "/no/such/file");
 }
 

@@ -67,7 +67,7 @@ async fn largest_message_reaches_the_most_recipients_with_the_longest_names() {
     let client = registered(&cluster, &names.iter().map(String::as_str).collect::<Vec<_>>()).await;
     let producer = client.open_producer(&names[0]).await.unwrap();
     let recipients: Vec<_> = names.iter().map(|text| name(text)).collect();
-    let sent = producer.send_to(recipients, vec![7u8; limits::PAYLOAD_BYTES_MAX]).await.unwrap();
+    let sent = producer.send_to(recipients, vec![7u8; limits::PAYLOAD_BYTES_DEFAULT]).await.unwrap();
     assert_eq!(within("a publish ack", sent).await.unwrap().inboxes, 64);
     let mut inbox = client.consume(&names[63], 10).await.unwrap();
     assert_eq!(&*take(&mut inbox, 1).await[0].from, names[0]);

@@ -179,7 +179,7 @@ fn text_and_binary_payloads_round_trip() {
         (json!({ "from": "alice", "to": "bob", "payload": "x", "payload_base64": "eA==" }), 400, "invalid"),
         (json!({ "from": "alice", "to": "bob", "payload": "x", "typo": 1 }), 400, "invalid"),
         (json!([]), 400, "invalid"),
-        (json!({ "from": "alice", "to": "bob", "payload": "x".repeat((1 << 20) + 1) }), 413, "too_large"),
+        (json!({ "from": "alice", "to": "bob", "payload": "x".repeat((4 << 20) + 1) }), 413, "too_large"),
     ] {
         assert_eq!(expect_status(&call(&a, "POST", "/messages", Some(body)), status)["code"], code);
     }
@@ -360,7 +360,7 @@ fn errors_are_problem_documents_with_codes() {
         assert_eq!(expect_status(&response, status)["code"], code, "{target}");
         assert_eq!(response.header("allow").is_some(), status == 405, "{target}");
     }
-    let large = request(&address, "POST", "/v1/messages", &[JSON], Some(&vec![b' '; (2 << 20) + 1]));
+    let large = request(&address, "POST", "/v1/messages", &[JSON], Some(&vec![b' '; (8 << 20) + 1]));
     assert_eq!(expect_status(&large, 413)["code"], "too_large");
     // The response echoes the request's id, or has a generated one.
     let given = request(&address, "GET", "/v1/status", &[("X-Request-Id", "order-17")], None);

@@ -204,7 +204,7 @@ fn send_frame(socket: &mut Socket, value: &Value) {
 
 #[test]
 fn websocket_delivers_acks_and_sends() {
-    let cluster = ready_cluster(3, &["alice", "bob"], &[]);
+    let cluster = ready_cluster(3, &["alice", "bob", "archive"], &[]);
     let mut bob = socket(&cluster.address(1), "/clients/bob/inbox/socket?attach=true");
     assert_eq!(next_frame(&mut bob, "inbox").expect("an inbox event")["consumer"], "http");
     let mut alice = socket(&cluster.address(2), "/clients/alice/inbox/socket");
@@ -214,10 +214,10 @@ fn websocket_delivers_acks_and_sends() {
         assert_eq!((&sent["id"], &sent["offset"]), (&json!(n), &json!(n)));
         assert_eq!(next_frame(&mut bob, "message").expect("a message")["payload"], format!("sequence {n}"));
     }
-    // Large frames take buffer budget and must release it.
+    // Large frames take buffer budget and must release it. This client cannot read while it writes, so it must not get them.
     for _ in 0..2 {
-        let large = "x".repeat(restante_proto::limits::PAYLOAD_BYTES_MAX);
-        send_frame(&mut alice, &json!({ "type": "send", "to": "alice", "payload": large }));
+        let large = "x".repeat(restante_proto::limits::PAYLOAD_BYTES_DEFAULT);
+        send_frame(&mut alice, &json!({ "type": "send", "to": "archive", "payload": large }));
         assert!(next_frame(&mut alice, "sent").expect("a publish ack")["offset"].is_u64());
     }
     send_frame(&mut alice, &json!({ "type": "send", "id": "x", "to": "missing", "payload": "x" }));

@@ -423,11 +423,11 @@ fn bodies_are_limited_and_may_be_chunked_or_pipelined() {
     let cluster = single_server(&[]);
     registered(&cluster, &["alice", "bob"]);
     let address = cluster.address(0);
-    let large = "x".repeat(limits::PAYLOAD_BYTES_MAX);
+    let large = "x".repeat(limits::PAYLOAD_BYTES_DEFAULT);
     share(&address, "alice", "bob", &large).expect_status(200);
     share(&address, "alice", "bob", &format!("{large}x")).expect_status(413);
     let mut http = Http::connect(&address);
-    http.send("POST", "/share", Some(&"x".repeat(limits::HTTP_BODY_BYTES_MAX + 1)));
+    http.send("POST", "/share", Some(&"x".repeat(2 * limits::PAYLOAD_BYTES_DEFAULT + 1)));
     http.read(true).expect("a response").expect_message(413, "Payload too large");
     assert!(http.is_closed());
     // An oversized `Content-Length` is rejected before the body arrives.
@@ -506,7 +506,7 @@ fn slow_large_bodies_do_not_block_other_bodies() {
     registered(&cluster, &["alice", "bob"]);
     let address = cluster.address(0);
     // Fill the buffer budget with bodies that stall once they have their permit.
-    let text = " ".repeat(limits::HTTP_BODY_BYTES_MAX);
+    let text = " ".repeat(2 * limits::PAYLOAD_BYTES_DEFAULT);
     let slow = || {
         let mut http = Http::connect(&address);
         http.write(format!("POST /share HTTP/1.1\r\nContent-Length: {}\r\n\r\n", text.len()).as_bytes());
@@ -514,7 +514,7 @@ fn slow_large_bodies_do_not_block_other_bodies() {
         http
     };
     let mut many: Vec<Http> = (0..limits::HTTP_BODIES_BYTES_MAX / text.len()).map(|_| slow()).collect();
-    let large = "x".repeat(limits::PAYLOAD_BYTES_MAX);
+    let large = "x".repeat(limits::PAYLOAD_BYTES_DEFAULT);
     share(&address, "alice", "bob", "small").expect_status(200);
     // The first large body may arrive before the pool is full.
     wait_for("an eviction", || {

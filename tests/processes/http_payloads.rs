@@ -150,7 +150,7 @@ fn websocket_close_frame_has_the_reason() {
     let mut fenced = socket(&api.0, "/clients/bob/inbox/socket?attach=true");
     api.post("/clients/bob/inbox/consumer", json!({}), 200);
     let mut oversized = socket(&api.0, "/clients/alice/inbox/socket");
-    oversized.send(tungstenite::Message::text("x".repeat(3 << 20))).expect("the server keeps reading");
+    oversized.send(tungstenite::Message::text("x".repeat(9 << 20))).expect("the server keeps reading");
     for (socket, expected) in [(&mut fenced, (4409, "epoch_mismatch")), (&mut oversized, (1009, "too_large"))] {
         let close = loop {
             if let tungstenite::Message::Close(close) = socket.read().expect("a close frame") {

@@ -1,15 +1,18 @@
-//! Slow and greedy clients beside a well-behaved one (P7), with the default pool sizes.
+//! Slow and greedy clients beside a well-behaved one (P7).
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
-use restante_proto::limits;
 use serde_json::json;
 use socket2::{Domain, Socket, Type};
 
 use super::http_api::{call, expect_status, ready_cluster, request};
 use crate::support::http::limit_hits;
 use crate::support::{TIMEOUT, wait_for};
+
+/// Gives the HTTP responses a pool of [`RESPONSE_POOL_BYTES`], however much memory the machine has.
+const MEMORY_LIMIT: [&str; 2] = ["--memory-limit", "2GiB"];
+const RESPONSE_POOL_BYTES: usize = 64 << 20;
 
 /// Connects from the loopback address `source` as over a slow link, on which the kernel buffers little.
 fn connect(source: &str, address: &str) -> TcpStream {
@@ -34,7 +37,7 @@ fn stall(source: &str, address: &str, target: &str) -> (u16, TcpStream) {
 
 /// Opens more stalled event streams than the response pool could give 1 MiB each.
 fn stalled_streams(address: &str, inbox: &str, count: usize) -> Vec<TcpStream> {
-    assert!(count << 20 > limits::HTTP_RESPONSES_BYTES_MAX);
+    assert!(count << 20 > RESPONSE_POOL_BYTES);
     let open = |n| {
         let (status, stream) = stall("127.0.0.1", address, &format!("/clients/{inbox}/inbox/events"));
         assert_eq!(status, 200, "stream {n}");
@@ -56,7 +59,7 @@ fn page_length(address: &str, inbox: &str) -> usize {
 
 #[test]
 fn slow_event_streams_get_shorter_pages_and_block_no_other_reader() {
-    let cluster = ready_cluster(1, &["alice", "phone", "short", "page"], &[]);
+    let cluster = ready_cluster(1, &["alice", "phone", "short", "page"], &MEMORY_LIMIT);
     let address = cluster.address(0);
     fill(&address, "phone", 500, 2000);
     fill(&address, "short", 50, 5);
@@ -71,10 +74,10 @@ fn slow_event_streams_get_shorter_pages_and_block_no_other_reader() {
 
 #[test]
 fn slow_readers_of_large_messages_are_evicted_for_other_readers() {
-    let cluster = ready_cluster(1, &["alice", "phone", "bob"], &[]);
+    let cluster = ready_cluster(1, &["alice", "phone", "bob"], &MEMORY_LIMIT);
     let address = cluster.address(0);
-    fill(&address, "phone", 1, limits::PAYLOAD_BYTES_MAX);
-    fill(&address, "bob", 1, limits::PAYLOAD_BYTES_MAX);
+    fill(&address, "phone", 1, 1 << 20);
+    fill(&address, "bob", 1, 1 << 20);
     let _phones = stalled_streams(&address, "phone", 66);
     assert_eq!(page_length(&address, "bob"), 1);
     wait_for("an eviction to be counted", || (limit_hits(&address, "fair_share") > 0).then_some(()));

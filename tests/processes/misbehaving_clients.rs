@@ -99,7 +99,7 @@ async fn malformed_frames_are_rejected_without_affecting_other_clients() {
     };
     let send =
         Command::Send { producer: ProducerId::default(), sequence: Sequence(1), confirmed: Sequence(0), to: "bob" };
-    let long = command::encode_content(&Headers::new(), &vec![0; limits::PAYLOAD_BYTES_MAX + 1]);
+    let long = command::encode_content(&Headers::new(), &vec![0; limits::CONTENT_BYTES_MAX]);
     let bad_name = Command::Receive { request_id: 1, queue: "no\tname", max_messages: 1, max_bytes: 1, lease_ms: None };
     let mut request = BytesMut::new();
     let hello = Request::Hello {
@@ -118,7 +118,7 @@ async fn malformed_frames_are_rejected_without_affecting_other_clients() {
         ("a command that is noise", [length(5), vec![command::KIND, 0xff, 0xff, 0xff, 0xff]].concat()),
         ("a request that is noise", [length(3), vec![REQUEST_KIND, 0xff, 0xff]].concat()),
         ("a second hello", request.to_vec()),
-        ("an oversized payload", command(&send, &long)),
+        ("a content beyond the limit of the protocol", command(&send, &long)),
         ("a content without headers", command(&send, &[])),
         ("a bad name", command(&bad_name, &[])),
         (

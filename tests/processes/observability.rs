@@ -152,7 +152,7 @@ fn each_limit_that_is_hit_is_counted() {
     let share =
         || post(&address, "/share", &json!({ "sender_id": "alice", "receiver_id": "bob", "message": "x" })).status;
     assert_eq!([share(), share(), share(), share()], [200, 200, 200, 422]);
-    let large = "x".repeat((2 << 20) + 1);
+    let large = "x".repeat((8 << 20) + 1);
     assert_eq!(ask(&address, "POST", "/share", Some(&large)).status, 413);
     let mut held = Vec::new();
     let rejected = wait_for("a connection to be rejected", || {

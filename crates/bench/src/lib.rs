@@ -24,6 +24,7 @@ mod workloads;
 pub use common::Progress;
 pub use latency::Latency;
 pub use meter::{Meter, Usage};
+pub use payload::{HEADER_BYTES, Id, PayloadGenerator};
 pub use plan::{BATCH_PAIRS, BATCHES_IN_FLIGHT, Plan, WORKER_PREFETCH, WORKERS, Workload};
 pub use restante::{PERMISSIONS, Restante};
 pub use restante_proto::Name;

@@ -98,7 +98,7 @@ pub use monitoring::usage::Usage;
 pub use monitoring::view::Survey;
 pub use pool::{Holder, PoolPermit};
 pub use recovery::RecoveredState;
-pub use registry::outbox::{Permit, SessionEvent};
+pub use registry::outbox::{FinishRequest, Permit, SessionEvent};
 pub use request_error::RequestError;
 pub use restante_state::TokenUse;
 pub use restante_storage::ADMIN_TOKEN_FILE;

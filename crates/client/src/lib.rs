@@ -45,8 +45,8 @@ pub use restante_proto::client::{
 pub use restante_proto::operation::{Operation, Outcome};
 pub use restante_proto::permission::Permission;
 pub use restante_proto::query::{
-    Answer, ConsumerInfo, Counters, CursorInfo, InboxInfo, MessageState, Query, QueueInfo, Rates, Stats, Subscription,
-    TopicDetails, TopicLog,
+    Answer, ConsumerInfo, Counters, CursorInfo, InboxInfo, LastValueInfo, MessageState, Query, QueueInfo, Rates,
+    SessionInfo, Stats, Subscription, TopicDetails, TopicLog,
 };
 pub use restante_proto::queue::{
     DeadLetter, History, LeaseStatus, Nack, QueueSetting, QueueSettings, RetryPolicy, RetrySetting,

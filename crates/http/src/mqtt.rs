@@ -64,7 +64,7 @@ impl Handover {
             let detail = format!("pages from {origin:?} may not use this server; list that origin in --allow-origin");
             return Err(Problem::new(StatusCode::FORBIDDEN, "foreign_origin", detail).at("Origin"));
         }
-        let limit = Some(limits::HTTP_BODY_BYTES_MAX);
+        let limit = Some(context.broker.settings().max_http_body());
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_BUFFER_BYTES)
             .max_message_size(limit)

@@ -44,6 +44,7 @@ const CONSOLE_FILES: &[(&str, &str, &[u8])] = &[
     console!("pages/access.js", JAVASCRIPT),
     console!("pages/account.js", JAVASCRIPT),
     console!("pages/clients.js", JAVASCRIPT),
+    console!("pages/mqtt.js", JAVASCRIPT),
     console!("pages/overview.js", JAVASCRIPT),
     console!("pages/queues.js", JAVASCRIPT),
     console!("pages/quotas.js", JAVASCRIPT),

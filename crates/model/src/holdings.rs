@@ -23,6 +23,11 @@ pub struct Holding {
     pub object: Option<StoredObject>,
 }
 
+/// What a topic, a subscription or a cursor with this name counts, in bytes.
+fn named_cost(name: &str) -> u64 {
+    OBJECT_COST_BYTES + name.len().saturating_sub(limits::NAME_BYTES_MAX) as u64
+}
+
 impl Holding {
     fn unlisted(owner: &Owner, bytes: u64) -> Self {
         Self { owner: owner.clone(), count: 1, bytes, object: None }
@@ -144,8 +149,9 @@ impl Model {
         match kind {
             Resource::Sessions => all.extend(self.sessions.iter().map(|(id, it)| {
                 let shared = it.subscriptions.keys().filter(|source| !matches!(source, Source::Topics(_))).count();
-                let will = it.will.as_ref().filter(|_| it.is_connected).map_or(0, |(_, will)| will.content.len());
-                Holding::new(&it.owner, key(id), name(id), (1 + shared as u64) * OBJECT_COST_BYTES + will as u64)
+                let will = it.will.as_ref().filter(|_| it.is_connected).map_or(0, |(_, will)| will.bytes());
+                let earlier: u64 = it.superseded.iter().map(|it| it.stored_bytes()).sum();
+                Holding::new(&it.owner, key(id), name(id), (1 + shared as u64) * OBJECT_COST_BYTES + will + earlier)
             })),
             Resource::Producers => {
                 all.extend(self.producers.iter().map(|(id, it)| Holding::new(&it.owner, key(id), name(&it.sender), 0)))
@@ -173,7 +179,7 @@ impl Model {
         let (namespace, own) = (&self.namespaces[&id], Owner::of_namespace(id));
         match kind {
             Resource::Topics => all.extend(namespace.topics.iter().map(|(name, id)| {
-                Holding::named(&namespace.topic_owners[name], self.id_base.strip(*id).0, name, OBJECT_COST_BYTES)
+                Holding::named(&namespace.topic_owners[name], self.id_base.strip(*id).0, name, named_cost(name))
             })),
             Resource::LastValues => all.extend(namespace.last_values.iter().map(|(topic, kept)| {
                 Holding::named(&namespace.last_value_owners[topic], 0, topic, kept.message.cost())
@@ -195,9 +201,8 @@ impl Model {
     fn holdings_in_destination(&self, of: &Destination, kind: Resource, all: &mut Vec<Holding>) {
         let log = self.id_base.strip(of.id).0;
         let whole = |owner, bytes| Holding::new(owner, ObjectKey(log, None), &of.name, bytes);
-        let part = |owner, id, name: &Name| {
-            Holding::new(owner, ObjectKey(id, Some(name.clone())), &of.name, OBJECT_COST_BYTES)
-        };
+        let part =
+            |owner, id, name: &Name| Holding::new(owner, ObjectKey(id, Some(name.clone())), &of.name, named_cost(name));
         match (kind, of.role) {
             (Resource::Subscriptions, _) => all.extend(of.subscriptions.iter().map(|((filter, binding), it)| {
                 let id = 2 * log + u64::from(*binding == Binding::Topic);

@@ -229,6 +229,8 @@ pub fn operation(operation: &Operation) -> Vec<Need> {
         | Operation::Unsubscribe { subscriber: to, .. }
         | Operation::CancelScheduled { to, .. } => vec![on_address(Manage, to)],
         Operation::NackInbox { client, .. } => vec![on(Consume, Client, client)],
+        Operation::EndSession { client } => vec![on(Manage, Client, client)],
+        Operation::DeleteLastValues { filter } => vec![on(Manage, Topic, filter)],
         Operation::CreateTopic { topic } | Operation::DeleteTopic { topic } | Operation::SetRetention { topic, .. } => {
             vec![on(Manage, Topic, topic)]
         }
@@ -264,6 +266,8 @@ fn access_change(change: &AccessChange) -> Need {
 pub fn query(query: &Query) -> Vec<Need> {
     match query {
         Query::Clients { .. } | Query::Topics { .. } | Query::Queues { .. } => vec![],
+        Query::Sessions { .. } | Query::LastValues { .. } => vec![],
+        Query::LastValue(topic) => vec![on(Subscribe, Topic, topic)],
         Query::NamespaceStatus | Query::Presence { .. } | Query::Overview(_) => vec![],
         Query::Queue(queue) | Query::Consumers { queue, .. } => vec![on(Monitor, Queue, queue)],
         Query::Peek { queue, .. } => vec![on(Consume, Queue, queue)],

@@ -24,7 +24,7 @@ proptest! {
 fn histories_reach_every_cause() {
     let (mut arrivals, mut removals, mut endings, mut sessions) =
         (BTreeSet::new(), BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    let steps = (0..12).flat_map(|mix| check(mix, &Vec::from_iter((mix * 1000..).take(300))));
+    let steps = (0..24).flat_map(|mix| check(mix, &Vec::from_iter((mix * 1000..).take(300))));
     for event in steps.flat_map(|step| step.events) {
         match event {
             Event::Stored { cause, .. } => arrivals.insert(cause),

@@ -41,7 +41,8 @@ fn nack_two_copies(ttl_ms: u64, delay_ms: u64) -> (StateMachine, Model) {
     let session = ConsumerSource::Session { is_clean: true, expiry_ms: None, will: None };
     let (to, options) =
         (Target::Topic("news"), SendOptions { ttl_ms, last_value: Some(LastValue::Set), ..SendOptions::default() });
-    let subscription = SessionSubscription { includes_parent: false, when_full: WhenFull::Skip, options: 0 };
+    let subscription =
+        SessionSubscription { includes_parent: false, when_full: WhenFull::Skip, is_at_most_once: false, options: 0 };
     let change =
         SessionChange::Subscribe { source: Source::Topics(name("news")), subscription, replay: Replay::Always };
     let nack = |offset| {

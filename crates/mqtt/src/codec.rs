@@ -12,8 +12,17 @@ use restante_proto::limits;
 
 use crate::failure::Failure;
 
-/// Maximum size of a packet from a client, in bytes. It fits the largest payload with its properties.
-pub const PACKET_BYTES_MAX: usize = limits::PAYLOAD_BYTES_MAX + limits::HEADERS_BYTES_MAX;
+/// The Maximum Packet Size that a server announces if its payload limit is `max_payload` bytes. No packet of this size has a
+/// larger payload, because the rest of a PUBLISH takes at least 6 bytes.
+pub(crate) fn announced_packet_bytes(max_payload: usize) -> u32 {
+    (max_payload + 6) as u32
+}
+
+/// The size of the largest packet that such a server reads. It fits the largest payload with its topic and properties, since
+/// most clients check only their payloads against a limit, and MQTT 3 announces none.
+pub fn accepted_packet_bytes(max_payload: usize) -> usize {
+    max_payload.max(limits::HTTP_INBOX_BYTES_MAX) + limits::HEADERS_BYTES_MAX + limits::TOPIC_BYTES_MAX + 16
+}
 
 /// The sizes of the fixed header and of the whole packet at the start of `input`, once that header is complete.
 fn sizes(input: &[u8]) -> Result<Option<(usize, usize)>, Failure> {
@@ -32,12 +41,14 @@ fn sizes(input: &[u8]) -> Result<Option<(usize, usize)>, Failure> {
 /// The size of the packet at the start of `input`, in bytes, once its fixed header is complete.
 ///
 /// # Errors
-/// The header is malformed, or the packet is larger than [`PACKET_BYTES_MAX`].
-pub fn packet_bytes(input: &[u8]) -> Result<Option<usize>, Failure> {
+/// The header is malformed, or the packet is larger than `limit` bytes.
+pub fn packet_bytes(input: &[u8], limit: usize) -> Result<Option<usize>, Failure> {
     match sizes(input)? {
-        Some((_, bytes)) if bytes > PACKET_BYTES_MAX => Err(Failure::new(
+        Some((_, bytes)) if bytes > limit => Err(Failure::new(
             Code::PacketTooLarge,
-            format_args!("the packet has {bytes} bytes, but the limit is {PACKET_BYTES_MAX}"),
+            format_args!(
+                "the packet has {bytes} bytes, but the limit is {limit}, which is the setting max-payload and room for headers"
+            ),
         )),
         sizes => Ok(sizes.map(|(_, bytes)| bytes)),
     }
@@ -78,9 +89,9 @@ fn malformed(reason: impl std::fmt::Display) -> Failure {
 /// Removes the next packet from `input`, if it is complete.
 ///
 /// # Errors
-/// The packet is malformed or too large, or only servers may send it.
-pub fn decode(protocol: Protocol, input: &mut BytesMut) -> Result<Option<Packet>, Failure> {
-    let Some(bytes) = packet_bytes(input)?.filter(|bytes| *bytes <= input.len()) else { return Ok(None) };
+/// The packet is malformed or larger than `limit` bytes, or only servers may send it.
+pub fn decode(protocol: Protocol, input: &mut BytesMut, limit: usize) -> Result<Option<Packet>, Failure> {
+    let Some(bytes) = packet_bytes(input, limit)?.filter(|bytes| *bytes <= input.len()) else { return Ok(None) };
     if retains_missing_will(&input[..bytes]) {
         return Err(malformed("a CONNECT without a will has the Will Retain flag"));
     }

@@ -8,12 +8,12 @@ use mqtt_proto::Protocol;
 use mqtt_proto::v5::{self, DisconnectReasonCode as Code};
 use restante_broker::metrics::limits::Limit;
 use restante_broker::metrics::mqtt::Incident;
-use restante_broker::{Broker, Caller, Overtake, Pipeline, PoolPermit, Presented, SubmitError};
+use restante_broker::{Broker, Caller, FinishRequest, Overtake, Pipeline, PoolPermit, Presented, SubmitError};
 use restante_proto::limits;
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Connection, Instant, TlsInfo};
 
-use crate::codec::{self, Encoder};
+use crate::codec::Encoder;
 use crate::failure::Failure;
 use crate::handshake::{self, Accepted, Refused};
 use crate::session::{Ending, Session};
@@ -95,9 +95,13 @@ struct Driver<'a> {
     /// Commands that wait under backpressure, and the acks that could not overtake them.
     submitting: Option<BoxFuture<'a, Result<(), SubmitError>>>,
     queued: Vec<Bytes>,
-    /// Memory for a packet that exceeds the connection's share. It is held until the packet is answered.
-    permit: Option<PoolPermit>,
-    reserving: Option<BoxFuture<'a, PoolPermit>>,
+    /// Memory for a packet that exceeds the connection's share, with its size. It is held until the packet is answered.
+    permit: Option<(PoolPermit, usize)>,
+    reserving: Option<BoxFuture<'a, (PoolPermit, usize)>>,
+    /// Memory for the large messages that have not been written yet.
+    delivery_permits: Vec<PoolPermit>,
+    /// The takeovers that wait until the client's input is applied.
+    finish_requests: Vec<FinishRequest>,
     /// When input last arrived or was held back, and when output last made progress or there was none.
     last_read: Instant,
     last_written: Instant,
@@ -128,6 +132,8 @@ impl<'a> Driver<'a> {
             queued: Vec::new(),
             permit: None,
             reserving: None,
+            delivery_permits: Vec::new(),
+            finish_requests: Vec::new(),
             last_read: now,
             last_written: now,
             reassure_at: None,
@@ -165,6 +171,7 @@ impl<'a> Driver<'a> {
             }
             let is_timed = fires_at > now;
             let has_more = is_interrupted || (may_have_events && self.session.wants_deliveries());
+            let is_answered = reads && self.submitting.is_none() && !self.session.has_unanswered_publishes();
             tokio::select! {
                 biased;
                 submitted = finish(&mut self.submitting) => if let Err(SubmitError::Rejected(code)) = submitted {
@@ -183,6 +190,10 @@ impl<'a> Driver<'a> {
                         self.session.end(Ending::Lost);
                     }
                 }
+                // The socket has no input, or the read above would have been taken.
+                () = tokio::task::coop::consume_budget(), if is_answered && !self.finish_requests.is_empty() => {
+                    self.finish_requests = Vec::new();
+                }
                 () = self.pipeline.woken() => {}
                 () = tokio::task::coop::consume_budget(), if has_more => {}
                 () = timer.as_mut(), if is_timed => fires_at = now,
@@ -193,7 +204,14 @@ impl<'a> Driver<'a> {
     /// Passes the pipeline's events to the session. Returns whether it may have more without being woken.
     fn take_events(&mut self, now: Instant) -> bool {
         let pulls = self.session.wants_deliveries();
+        if pulls && !self.delivery_permits.is_empty() {
+            // The rest of the output would keep the whole buffer allocated.
+            let output = self.session.output();
+            (*output, self.delivery_permits) = (output[..].into(), Vec::new());
+        }
         let mut batch = if pulls { self.pipeline.take_events() } else { self.pipeline.take_replies() };
+        self.delivery_permits.append(&mut batch.permits);
+        self.finish_requests.append(&mut batch.finish_requests);
         let may_have_more = !pulls || !batch.events.is_empty();
         batch.events.drain(..).for_each(|event| self.session.on_event(event, now));
         may_have_more
@@ -206,15 +224,21 @@ impl<'a> Driver<'a> {
     fn take_input(&mut self, input: &mut Input) -> bool {
         let share = self.pipeline.read_ahead_bytes().max(limits::FRAME_SMALL_BYTES);
         self.session.on_input(&mut input.bytes, share, &|| self.caller.grants());
-        let large = codec::packet_bytes(&input.bytes).ok().flatten().filter(|bytes| *bytes > share);
+        let large = self.session.packet_bytes(&input.bytes).filter(|bytes| *bytes > share);
         match (large, &self.permit) {
             // The packet now waits for the cluster, which is no fault of the client.
-            (_, Some(permit)) if !self.session.wants_input(share) => permit.pin(),
-            (None, _) => (self.permit, self.reserving) = (None, None),
-            (Some(_), Some(permit)) => permit.unpin(),
-            (Some(_), None) => {
+            (_, Some((permit, _))) if !self.session.wants_input(share) => permit.pin(),
+            (None, Some(_)) => {
+                (self.permit, self.reserving) = (None, None);
+                input.shrink();
+            }
+            (None, None) => self.reserving = None,
+            (Some(bytes), Some((permit, reserved))) if bytes <= *reserved => permit.unpin(),
+            (Some(bytes), _) => {
                 let broker = self.caller.broker();
-                self.reserving.get_or_insert_with(|| Box::pin(broker.reserve_frame(codec::PACKET_BYTES_MAX)));
+                self.permit = None;
+                self.reserving
+                    .get_or_insert_with(|| Box::pin(async move { (broker.reserve_frame(bytes).await, bytes) }));
             }
         }
         self.session.wants_input(share) && self.reserving.is_none()

@@ -74,6 +74,7 @@ impl From<ErrorCode> for Refused {
             ErrorCode::QuotaExceeded(_) | ErrorCode::ShareExceeded(_) | ErrorCode::TooManyClients { .. } => {
                 refuse(Code::QuotaExceeded, error)
             }
+            ErrorCode::PayloadTooLarge(_) => refuse(Code::PacketTooLarge, error),
             ErrorCode::NoLeader | ErrorCode::Busy | ErrorCode::FeatureLevel { .. } => Self::Temporarily(error),
             error => Self::Silently(error.to_string()),
         }
@@ -143,7 +144,7 @@ pub(crate) async fn accept(
 
 async fn read_connect(input: &mut Input, output: &mut Encoder) -> Result<Hello, Refused> {
     loop {
-        match codec::packet_bytes(&input.bytes)? {
+        match codec::packet_bytes(&input.bytes, usize::MAX)? {
             Some(bytes) if bytes > CONNECT_BYTES_MAX => {
                 return Err(Refused::Silently(format!(
                     "the CONNECT has {bytes} bytes, but the limit is {CONNECT_BYTES_MAX}"
@@ -160,7 +161,7 @@ async fn read_connect(input: &mut Input, output: &mut Encoder) -> Result<Hello, 
     }
     let is_bridge = codec::take_bridge_flag(&mut input.bytes);
     output.protocol = codec::protocol_of(&input.bytes).ok_or_else(unsupported)?;
-    let Some(Packet::Connect(connect)) = codec::decode(output.protocol, &mut input.bytes)? else {
+    let Some(Packet::Connect(connect)) = codec::decode(output.protocol, &mut input.bytes, CONNECT_BYTES_MAX)? else {
         return Err(Refused::Silently("the first packet is not a CONNECT".into()));
     };
     Ok(Hello { connect, is_bridge })
@@ -264,6 +265,7 @@ async fn open(
         denied_filters: settings.mqtt.denied_filters.clone(),
         is_bridge: *is_bridge,
         max_lease: settings.mqtt.max_lease,
+        max_payload: settings.max_payload,
         request_id: runtime::rng().random::<u128>() >> 2,
     };
     let (state, later) = open_session(&pipeline, &terms, connect.clean_start, will).await?;
@@ -273,7 +275,7 @@ async fn open(
     let properties = v5::ConnackProperties {
         session_expiry_interval: (terms.expiry_ms != requested).then_some(0),
         assigned_client_id: connect.client_id.is_empty().then(|| client.as_str().into()),
-        max_packet_size: Some(codec::PACKET_BYTES_MAX as u32),
+        max_packet_size: Some(codec::announced_packet_bytes(settings.max_payload)),
         topic_alias_max: Some(TOPIC_ALIAS_MAX),
         response_info: inbox.map(|topic| (*topic).into()),
         ..Default::default()
@@ -329,6 +331,7 @@ async fn open_session(
                         return Ok((*session, events.collect()));
                     }
                     Reply::Rejected { error_code: ErrorCode::EpochMismatch { current }, .. } if events.len() == 0 => {
+                        Box::pin(pipeline.prepare_takeover(&terms.client)).await;
                         expected = current;
                         continue 'attempts;
                     }

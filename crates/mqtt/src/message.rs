@@ -12,6 +12,7 @@ use mqtt_proto::v5::{DisconnectReasonCode as Code, PublishProperties, UserProper
 use mqtt_proto::{QoS, TopicName};
 use restante_broker::OutgoingMessage;
 use restante_proto::command::{CORRELATION_ID, Headers, REPLY_TO, RESPONSE_TOPIC, decode_content, encode_content};
+use restante_proto::session::QOS_HEADER as QOS;
 use restante_proto::sharing::{Address, LastValue, SendOptions};
 use restante_proto::{Name, limits};
 
@@ -22,7 +23,6 @@ use crate::topic::{address_of, topic_name};
 const CONTENT_TYPE: &str = "content-type";
 /// The start of every header that only MQTT uses.
 const PREFIX: &str = "mqtt-";
-const QOS: &str = "mqtt-qos";
 const RETAIN: &str = "mqtt-retain";
 const PAYLOAD_FORMAT: &str = "mqtt-payload-format";
 /// Correlation data that is not text, in base64.
@@ -52,14 +52,10 @@ impl Message {
         }
         let to = address_of(topic).map_err(|bad| Failure::new(Code::TopicNameInvalid, bad))?;
         let content = encode_content(&self.headers(), &self.payload);
-        for (part, bytes, limit) in [
-            ("payload has", self.payload.len(), limits::PAYLOAD_BYTES_MAX),
-            ("properties have", content.len() - self.payload.len(), limits::HEADERS_BYTES_MAX),
-        ] {
-            if bytes > limit {
-                let reason = format_args!("the {part} {bytes} bytes, but the limit is {limit}");
-                return Err(Failure::new(Code::PacketTooLarge, reason));
-            }
+        let (bytes, limit) = (content.len() - self.payload.len(), limits::HEADERS_BYTES_MAX);
+        if bytes > limit {
+            let reason = format_args!("the properties have {bytes} bytes, but the limit is {limit}");
+            return Err(Failure::new(Code::ImplementationSpecificError, reason));
         }
         let change = if self.payload.is_empty() { LastValue::Clear } else { LastValue::Set };
         let options = SendOptions {
@@ -74,6 +70,7 @@ impl Message {
     fn headers(&self) -> Headers {
         let (mut headers, properties) = (Headers::new(), &self.properties);
         let mut add = |name: &str, value: &str| headers.push((name.to_owned(), value.to_owned()));
+        // The state machine expects this header first.
         add(QOS, ["0", "1", "2"][self.qos as usize]);
         if self.retain {
             add(RETAIN, "true");
@@ -165,6 +162,15 @@ mod tests {
             let outgoing = message.clone().into_outgoing("a/b").unwrap();
             assert_eq!(outgoing.options.last_value, Some(LastValue::Set));
             assert_eq!(Message::from_content(&outgoing.content), message);
+        }
+    }
+
+    #[test]
+    fn state_machine_recognizes_qos_0() {
+        for qos in [QoS::Level0, QoS::Level1, QoS::Level2] {
+            let properties = PublishProperties { user_properties: vec![user("a", "b"); 200], ..Default::default() };
+            let outgoing = Message { qos, retain: true, properties, payload: Bytes::new() }.into_outgoing("a").unwrap();
+            assert_eq!(restante_proto::session::is_at_most_once(&outgoing.content), qos == QoS::Level0);
         }
     }
 

@@ -39,7 +39,7 @@ pub(crate) fn topic_name(address: &Address) -> Option<TopicName> {
 
 /// What a SUBSCRIBE to `filter` subscribes to. `None` for an inbox, which its client receives without subscribing.
 pub(crate) fn source_of(filter: &TopicFilter) -> Result<Option<Source>, BadName> {
-    let native = |filter| Name::new(&Levels::parse(filter, Spelling::Mqtt)?.spell(Spelling::Native));
+    let native = |filter| Name::filter(&Levels::parse(filter, Spelling::Mqtt)?.spell(Spelling::Native));
     let source = match (filter.shared_info(), filter.strip_prefix(QUEUE_PREFIX)) {
         (Some((group, filter)), _) => Source::Group { name: Name::new(group)?, filter: native(filter)? },
         (_, Some(queue)) => Source::Queue(parse_name(queue)?),
@@ -57,11 +57,6 @@ pub(crate) fn filter_of(source: &Source) -> String {
         Source::Group { name, filter } => format!("$share/{name}/{}", spell(filter)),
         Source::Queue(queue) => format!("{QUEUE_PREFIX}{}", escape_name(queue)),
     }
-}
-
-/// Whether MQTT keeps `topic` from a `filter` that matches it: a leading wildcard never matches a leading `$`.
-pub(crate) fn is_hidden(topic: &str, filter: &str) -> bool {
-    topic.starts_with('$') && filter.starts_with(['*', '>'])
 }
 
 #[cfg(test)]
@@ -82,7 +77,7 @@ mod tests {
             assert_eq!(address_of(topic), Ok(address.clone()));
             assert_eq!(topic_name(&address).as_deref(), Some(topic));
         }
-        for invalid in ["", "$inbox/", "a\u{1}b", "1/2/3/4/5/6/7/8/9/10/11/12/13"] {
+        for invalid in ["", "$inbox/", "a\u{1}b", &"x/".repeat(128)] {
             assert!(address_of(invalid).is_err(), "{invalid:?}");
         }
         assert_eq!(topic_name(&Address::Topic(name("a\u{ffff}"))), None, "libmosquitto would disconnect");

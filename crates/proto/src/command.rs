@@ -18,7 +18,9 @@ use super::operation::Operation;
 use super::queue::{Settlement, Tags};
 use super::session::SessionChange;
 use super::sharing::{SendOptions, Target};
-use super::types::{ConsumerId, Epoch, Id, Offset, ProducerId, RegistrationId, RequestId, Sequence, Tag, Time};
+use super::types::{
+    ConsumerId, Epoch, Id, Offset, ProducerId, RegistrationId, RequestId, SendRejection, Sequence, Tag, Time,
+};
 use super::version::FeatureLevel;
 
 /// Frame kind of a command.
@@ -199,9 +201,9 @@ pub enum Command<'a> {
     /// Says on whose behalf the following commands of its batch are applied. Before the first of these, that is the
     /// server itself, in the namespace of the batch's header. Inserted by servers; has no reply and takes no id.
     ActAs(Actor),
-    /// Takes the place of sends that the user has no permission for. It consumes their sequences, so that the producer's
-    /// later sends can follow. A sequence that was used before the permission was revoked keeps its outcome. Proposed by
-    /// servers.
+    /// Takes the place of sends that the user has no permission for, or that are too large. It consumes their sequences, so
+    /// that the producer's later sends can follow. A sequence that was used before the permission was revoked keeps its
+    /// outcome. Proposed by servers.
     DenySends {
         /// The sending producer.
         producer: ProducerId,
@@ -211,6 +213,8 @@ pub enum Command<'a> {
         confirmed: Sequence,
         /// Number of sends: 1 to [`crate::limits::RUN_MESSAGES_MAX`].
         count: u32,
+        /// The outcome of each.
+        rejection: SendRejection,
     },
     /// Changes a session. Rejected once its connection has ended.
     UpdateSession {

@@ -7,23 +7,34 @@
 
 use std::time::Duration;
 
-/// Maximum length of a client name, topic name or topic filter, in bytes.
+/// Maximum length of a name other than a topic or a topic filter, in bytes.
 pub const NAME_BYTES_MAX: usize = 255;
+/// Maximum length of a topic or topic filter, in bytes. An [escape](crate::topic) counts as the byte that it stands for.
+pub const TOPIC_BYTES_MAX: usize = 4096;
+/// Maximum length of the native spelling of a topic or topic filter, in bytes.
+pub const SPELLED_TOPIC_BYTES_MAX: usize = 3 * TOPIC_BYTES_MAX;
 /// Maximum length of a server name, in bytes.
 pub const SERVER_NAME_BYTES_MAX: usize = 64;
 /// Maximum length of a `host:port` address, in bytes.
 pub const ADDRESS_BYTES_MAX: usize = 255;
-/// Maximum size of a message payload, in bytes.
-pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
+/// The highest limit on the size of a message payload that a server may have, in bytes.
+pub const PAYLOAD_BYTES_MAX: usize = 16 << 20;
+/// Default limit on the size of a message payload, in bytes.
+pub const PAYLOAD_BYTES_DEFAULT: usize = 4 << 20;
+/// A server's memory limit must be at least this multiple of its payload limit, so that each pool fits a message.
+pub const MEMORY_PER_PAYLOAD: u64 = 32;
+/// A server's volume must be at least this multiple of its payload limit, so that its reserve fits the entries in flight.
+pub const VOLUME_PER_PAYLOAD: u64 = 32;
 /// Maximum encoded size of a message's headers, in bytes.
 pub const HEADERS_BYTES_MAX: usize = 16 << 10;
 /// Maximum size of a message's content (headers, payload and length prefixes), in bytes.
 pub const CONTENT_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + HEADERS_BYTES_MAX + 16;
 /// Maximum encoded size of a command without its content, in bytes.
-pub const COMMAND_HEADER_BYTES_MAX: usize = 20 << 10;
+pub const COMMAND_HEADER_BYTES_MAX: usize = 512 << 10;
 /// Maximum size of a client frame without its length field, in bytes. Checked before allocating.
 pub const CLIENT_FRAME_BYTES_MAX: usize = CONTENT_BYTES_MAX + COMMAND_HEADER_BYTES_MAX;
-/// Upper bound on the encoded size of one delivery without its content and its history, in bytes.
+/// Upper bound on the encoded size of one delivery without its content and its history, in bytes. A long topic adds its
+/// [excess](crate::topic::excess_bytes).
 pub const DELIVERY_BYTES_MAX: usize = 640;
 /// Maximum number of messages in a run: the messages of one `SendBatch` command.
 pub const RUN_MESSAGES_MAX: usize = 1024;
@@ -35,10 +46,12 @@ pub const BATCH_COMMANDS_MAX: usize = 4096;
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of commands in a log entry. An id holds the command's ordinal in 16 bits.
 pub const ENTRY_COMMANDS_MAX: usize = 16 << 10;
+/// Batches are combined into a log entry up to this size, in bytes. A larger batch gets an entry of its own.
+pub const COMBINED_ENTRY_BYTES_MAX: usize = 4 << 20;
 /// Maximum size of a log entry, in bytes.
-pub const ENTRY_BYTES_MAX: usize = 4 << 20;
+pub const ENTRY_BYTES_MAX: usize = 18 << 20;
 /// Maximum size of a frame between servers, in bytes.
-pub const PEER_FRAME_BYTES_MAX: usize = 16 << 20;
+pub const PEER_FRAME_BYTES_MAX: usize = 40 << 20;
 /// A follower stops reading appends while roughly this many bytes of entries are waiting for its WAL. They must
 /// fit in the spare segment, because the disk can fill up before another is allocated, and a failed append is fatal.
 pub const APPENDS_BYTES_MAX: usize = SEGMENT_BYTES_DEFAULT as usize / 2;
@@ -64,8 +77,8 @@ pub const FANOUT_PER_USER_MAX: usize = FANOUT_MAX / 4;
 pub const FANOUT_ENTRY_MAX: usize = 2 * FANOUT_MAX;
 /// Maximum number of topics in a shard.
 pub const TOPICS_MAX: u64 = 65_536;
-/// Maximum number of levels in a topic name. Each level can double the filter lookups of a publish.
-pub const TOPIC_LEVELS_MAX: usize = 12;
+/// Maximum number of levels in a topic name.
+pub const TOPIC_LEVELS_MAX: usize = 128;
 /// Maximum number of subscriptions per client, topics and filters combined. A session may add more.
 pub const SUBSCRIPTIONS_MAX: usize = 1024;
 /// Maximum number of subscriptions of a session.
@@ -75,7 +88,8 @@ pub const SESSION_SHARED_MAX: usize = 500;
 /// Maximum number of a session's filters that also match topics which its user may not read. Each costs the publishers
 /// of those topics a lookup.
 pub const SESSION_PARTIAL_FILTERS_MAX: usize = 16;
-/// Maximum number of replays and claims whose messages are still in a session's inbox. A client may subscribe to
+/// Maximum number of replays and claims, and of subscriptions that have changed, whose messages are still in a session's
+/// inbox. A client may subscribe to
 /// everything before it acks anything.
 pub const SESSION_COPIES_MAX: usize = SESSION_SUBSCRIPTIONS_MAX + 4096;
 /// Maximum number of packet ids in each list of a session's progress.
@@ -156,6 +170,11 @@ pub const INBOX_MESSAGES_DEFAULT: u64 = u64::MAX;
 pub const INBOX_BYTES_DEFAULT: u64 = 1 << 30;
 /// `restante serve` bootstraps a cluster with a quota of pending bytes per inbox of the free disk space divided by this.
 pub const INBOX_DISK_DIVISOR: u64 = 4;
+/// Default quota of pending bytes per offline session.
+pub const OFFLINE_SESSION_BYTES_DEFAULT: u64 = 64 << 20;
+/// Default quota of pending bytes of all offline sessions if the size of the disk is unknown. Otherwise it is that of one
+/// inbox.
+pub const OFFLINE_BYTES_DEFAULT: u64 = INBOX_BYTES_DEFAULT;
 /// Default quota of open producers per client.
 pub const PRODUCERS_PER_CLIENT_DEFAULT: u32 = 1024;
 /// Default quota of in-flight sends per producer. The cluster stores each outcome until the client confirms it.
@@ -187,13 +206,13 @@ pub const PREFETCH_DEFAULT: u32 = 1024;
 
 /// Maximum size of an HTTP request line and headers, in bytes.
 pub const HTTP_HEAD_BYTES_MAX: usize = 16 << 10;
-/// Maximum size of an HTTP request body, in bytes. Fits the largest payload as base64 or as partly escaped text.
-pub const HTTP_BODY_BYTES_MAX: usize = 2 << 20;
+/// The size of an HTTP request body that every server accepts, in bytes, however low its payload limit is.
+pub const HTTP_BODY_BYTES_MIN: usize = 2 << 20;
 /// Memory budget for HTTP request bodies across all connections, in bytes.
-pub const HTTP_BODIES_BYTES_MAX: usize = 64 << 20;
+pub const HTTP_BODIES_BYTES_MAX: usize = 256 << 20;
 /// Memory budget for messages in unsent HTTP responses across all connections, in bytes. Separate from the request
 /// budget so that consumers and producers do not block each other.
-pub const HTTP_RESPONSES_BYTES_MAX: usize = 64 << 20;
+pub const HTTP_RESPONSES_BYTES_MAX: usize = 256 << 20;
 /// Bytes of each HTTP body that are exempt from the memory budget, so that small requests pass while large ones stall.
 /// The connection limit bounds the total.
 pub const HTTP_SMALL_BYTES: usize = 16 << 10;
@@ -340,24 +359,23 @@ const _: () = {
     assert!(CLIENT_FRAME_BYTES_MAX + 4096 < ENTRY_BYTES_MAX, "the largest send must fit an entry");
     assert!(CLIENT_FRAME_BYTES_MAX * 8 <= FRAMES_BYTES_MAX, "several large frames must fit the frame budget");
     assert!(CONTENT_BYTES_MAX * 8 <= OUTBOXES_BYTES_MAX, "several large messages must fit the outbox budget");
-    assert!(BATCH_BYTES_MAX < ENTRY_BYTES_MAX, "a full batch must fit an entry");
+    assert!(BATCH_BYTES_MAX < COMBINED_ENTRY_BYTES_MAX, "a full batch must fit an entry");
     assert!(ENTRY_BYTES_MAX * 2 < PEER_FRAME_BYTES_MAX, "an append must carry at least one full entry");
-    assert!(ENTRY_BYTES_MAX * 2 <= APPENDS_BYTES_MAX, "a follower reads the next entry while it writes one");
+    assert!(COMBINED_ENTRY_BYTES_MAX * 2 <= APPENDS_BYTES_MAX, "a follower reads the next entry while it writes one");
     assert!(SNAPSHOT_CHUNK_BYTES * 2 < PEER_FRAME_BYTES_MAX, "a chunk must fit a frame");
     assert!(BACKUP_PART_BYTES + 64 < CLIENT_FRAME_BYTES_MAX, "a part of a backup must fit a frame");
     assert!(BATCH_COMMANDS_MAX <= ENTRY_COMMANDS_MAX && ENTRY_COMMANDS_MAX < 1 << 16, "ordinals are 16 bits");
     assert!(RUN_MESSAGES_MAX <= BATCH_COMMANDS_MAX && RUN_BYTES_MAX <= CONTENT_BYTES_MAX, "a run must fit a batch");
     assert!(RUN_MESSAGES_MAX * 3 + 1024 < COMMAND_HEADER_BYTES_MAX, "the sizes of a run must fit a command header");
     assert!(PREFETCH_DEFAULT <= PREFETCH_MAX);
-    assert!(PAYLOAD_BYTES_MAX * 4 / 3 + 4096 < HTTP_BODY_BYTES_MAX, "the largest body fits a request as base64");
-    assert!(HTTP_BODY_BYTES_MAX * 8 <= HTTP_BODIES_BYTES_MAX, "several request bodies must fit the request budget");
+    assert!(2 * PAYLOAD_BYTES_MAX * 8 <= HTTP_BODIES_BYTES_MAX, "several request bodies must fit the request budget");
     assert!(PAYLOAD_BYTES_MAX * 8 <= HTTP_RESPONSES_BYTES_MAX, "several responses must fit the response budget");
     assert!(
         SLOW_TRANSFER.as_millis() * 2 < HTTP_PERMIT_TIMEOUT.as_millis(),
         "a request must wait long enough for slow transfers to be evicted"
     );
     assert!(HTTP_HEAD_BYTES_MAX >= 8192, "hyper requires buffers of at least 8 KiB");
-    assert!((ENTRY_BYTES_MAX as u64) * 4 <= SEGMENT_BYTES_DEFAULT, "a segment holds several entries");
+    assert!((COMBINED_ENTRY_BYTES_MAX as u64) * 4 <= SEGMENT_BYTES_DEFAULT, "a segment holds several entries");
     assert!(SEGMENT_BYTES_DEFAULT * 2 <= CHECKPOINT_INTERVAL_BYTES_DEFAULT, "WAL truncation must free whole segments");
     assert!(RECIPIENTS_MAX <= u64::BITS as usize, "unreached recipients are reported in a 64-bit mask");
     assert!(
@@ -366,10 +384,14 @@ const _: () = {
     );
     assert!(FANOUT_MAX < FANOUT_ENTRY_MAX, "the largest fan-out must fit an entry");
     assert!(
-        (RESULTS_MAX + 2) * (NAME_BYTES_MAX + 64) < COMMAND_HEADER_BYTES_MAX,
+        (RESULTS_MAX + 2) * (SPELLED_TOPIC_BYTES_MAX + 64) < COMMAND_HEADER_BYTES_MAX,
         "the results of an ack-and-send must fit a command header"
     );
     assert!(QUERY_BYTES_MAX + QUERY_RESULTS_MAX * 320 < CLIENT_FRAME_BYTES_MAX, "a page of messages must fit a frame");
+    assert!(
+        QUERY_NAMES_MAX * (SPELLED_TOPIC_BYTES_MAX + 1200) < CLIENT_FRAME_BYTES_MAX,
+        "a page of topics must fit a frame"
+    );
     assert!(QUERY_RESULTS_MAX * 1200 < CLIENT_FRAME_BYTES_MAX, "a page of queues must fit a frame");
     assert!(ACK_RANGES_MAX * 20 + 256 < COMMAND_HEADER_BYTES_MAX, "the largest ack must fit a command header");
 };

@@ -18,7 +18,7 @@ use crate::queue::{LeaseStatus, Nack, QueueSetting, RetrySetting};
 use crate::quota::ClusterQuota;
 use crate::retention::{Bookmark, OpenCursor, Retention, Start};
 use crate::session::{ASSIGNED_PREFIX, is_assigned_name};
-use crate::sharing::{Address, InboxSettings, WhenFull};
+use crate::sharing::{Address, InboxSettings, WhenFull, is_filter};
 use crate::types::{
     AccessKind, Epoch, ErrorCode, Id, Name, NameKind, Offset, ProducerId, RegistrationId, RequestId, Time,
 };
@@ -223,6 +223,17 @@ pub enum Operation {
         /// One object, or `None` for all.
         key: Option<ObjectKey>,
     },
+    /// Closes the connection of a [session](crate::session), and ends the session as if it had expired.
+    EndSession {
+        /// The session's client.
+        client: Name,
+    },
+    /// Removes [last values](crate::sharing::LastValue), without a message to the subscribers. Returns
+    /// [`Outcome::Removed`].
+    DeleteLastValues {
+        /// A topic, or a filter whose only wildcard is a final `>`.
+        filter: Name,
+    },
 }
 
 /// A change to the cluster's servers.
@@ -358,9 +369,10 @@ impl Operation {
                 checker.require(on_address(address, Action::Manage, Action::Manage))
             }
             Self::NackInbox { client, .. } => checker.require(Need::On(Action::Consume, Kind::Client, client)),
-            Self::CreateTopic { topic } | Self::DeleteTopic { topic } | Self::SetRetention { topic, .. } => {
-                checker.require(Need::On(Action::Manage, Kind::Topic, topic))
-            }
+            Self::CreateTopic { topic }
+            | Self::DeleteTopic { topic }
+            | Self::SetRetention { topic, .. }
+            | Self::DeleteLastValues { filter: topic } => checker.require(Need::On(Action::Manage, Kind::Topic, topic)),
             Self::CommitCursor { cursor, .. } => {
                 checker.require(Need::On(Action::Subscribe, Kind::Topic, &cursor.topic))
             }
@@ -376,6 +388,7 @@ impl Operation {
             Self::Register { name, .. }
             | Self::Deregister { name, .. }
             | Self::AssignServer { name, .. }
+            | Self::EndSession { client: name }
             | Self::SetInbox { client: name, .. } => checker.require(Need::On(Action::Manage, Kind::Client, name)),
             Self::UpdateQuotas(_) | Self::Membership(_) => checker.require(Need::ClusterAdmin),
             Self::Access(change) => check_access_change(checker, change),
@@ -388,7 +401,11 @@ impl Operation {
     /// What is wrong with them.
     pub fn validate(&self) -> Result<(), ErrorCode> {
         let malformed = |error: crate::BadName| ErrorCode::Malformed(error.to_string());
+        self.new_name().map_or(Ok(()), |name| Name::check(name)).map_err(malformed)?;
         match self {
+            Self::DeleteLastValues { filter } if !is_filter(filter) || filter.contains('*') => {
+                Err(ErrorCode::InvalidSetting("give a topic, or a filter whose only wildcard is its last level".into()))
+            }
             Self::Register { name, .. } if is_assigned_name(name) => Err(ErrorCode::InvalidSetting(format!(
                 "names that start with {ASSIGNED_PREFIX} are reserved for MQTT clients without an id; choose another name"
             ))),
@@ -407,6 +424,22 @@ impl Operation {
         }
     }
 
+    /// The name of what the operation may create, unless that is a topic or a server.
+    fn new_name(&self) -> Option<&Name> {
+        match self {
+            Self::CreateQueue { queue: name, .. }
+            | Self::Register { name, .. }
+            | Self::OpenProducer { name }
+            | Self::MoveCursor { name, .. }
+            | Self::Access(
+                AccessChange::CreateUser { user: name, .. }
+                | AccessChange::CreateRole { role: name, .. }
+                | AccessChange::CreateNamespace { namespace: name, .. },
+            ) => Some(name),
+            _ => None,
+        }
+    }
+
     /// How the operation is admitted under backpressure. One that frees space must not wait.
     pub fn admission(&self) -> Admission {
         match self {
@@ -421,6 +454,8 @@ impl Operation {
             | Self::Deregister { .. }
             | Self::DeleteTopic { .. }
             | Self::DeleteObjects { .. }
+            | Self::EndSession { .. }
+            | Self::DeleteLastValues { .. }
             | Self::Unsubscribe { .. }
             | Self::SetRetention { retention: None, .. }
             | Self::UpdateQuotas(_)
@@ -439,7 +474,10 @@ impl Operation {
 
     /// Whether the operation changes which inbox or queue a name refers to, so that no command may overtake it.
     pub fn rebinds_name(&self) -> bool {
-        matches!(self, Self::Register { .. } | Self::Deregister { .. } | Self::CreateQueue { .. })
+        matches!(
+            self,
+            Self::Register { .. } | Self::Deregister { .. } | Self::EndSession { .. } | Self::CreateQueue { .. }
+        )
     }
 
     /// Whether the result is stored in the request table. The exceptions do no harm if they are repeated at any later

@@ -76,6 +76,11 @@ pub const REPORT_REPLY: u8 = 52;
 pub const STATUS: u8 = 53;
 /// Frame kind of a full-size frame on a [`Purpose::Status`] connection, and of its reply: a replica id and padding.
 pub const PROBE: u8 = 54;
+/// Asks a server to apply what it has received on the connection of a session that is about to be taken over. The payload
+/// is the client's [`RegistrationId`](crate::RegistrationId).
+pub const FINISH_INPUT: u8 = 62;
+/// Answers [`FINISH_INPUT`] once that is done. It has no payload.
+pub const FINISH_INPUT_REPLY: u8 = 63;
 
 /// The reply to a [`LeaderRequest`].
 pub type LeaderReply = Result<(), ErrorCode>;
@@ -97,6 +102,8 @@ pub enum Purpose {
     ReadIndex,
     /// Periodic health reports, or one large frame that tests whether full-size packets get through.
     Status,
+    /// A single [`FINISH_INPUT`] request.
+    FinishInput,
 }
 
 /// An administrative request or check that only the leader can handle.

@@ -161,6 +161,26 @@ pub enum Query {
     Usage(UsageQuery),
     /// Reads the health of the caller's namespace, which a server derives from its usage.
     NamespaceStatus,
+    /// Lists the [sessions](crate::session) in the name order of their clients.
+    Sessions {
+        /// Start after this client.
+        after: Option<Name>,
+        /// Maximum number of results.
+        limit: u32,
+    },
+    /// Lists the topics that have a [last value](crate::sharing::LastValue), in name order.
+    LastValues {
+        /// A filter whose only wildcard is a final `>`.
+        branch: Name,
+        /// Whether all of its topics are listed. Otherwise only its next level is, with one item for each further branch.
+        recursive: bool,
+        /// Start after the item with this [`LastValueInfo::name`].
+        after: Option<Name>,
+        /// Maximum number of results.
+        limit: u32,
+    },
+    /// Reads the last value of a topic.
+    LastValue(Name),
 }
 
 impl Query {
@@ -188,6 +208,9 @@ impl Query {
             | Self::Access(_)
             | Self::Usage(_)
             | Self::NamespaceStatus
+            | Self::Sessions { .. }
+            | Self::LastValues { .. }
+            | Self::LastValue(_)
             | Self::Overview(_)
             | Self::History { .. }
             | Self::Quotas => 7,
@@ -281,6 +304,47 @@ pub enum Answer {
     Usage(UsageAnswer),
     /// The health of the namespace.
     NamespaceStatus(NamespaceStatus),
+    /// A page of sessions.
+    Sessions(Page<SessionInfo>),
+    /// A page of last values.
+    LastValues(Page<LastValueInfo>),
+    /// One last value, which is the only message. Its offset is 0.
+    LastValue,
+}
+
+/// An MQTT session.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = MqttSession))]
+pub struct SessionInfo {
+    /// The client id.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub client: Name,
+    /// The server that it is connected to, or null if it is offline.
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub server: Option<Name>,
+    /// How long it outlives a connection, in milliseconds, or null if it never expires.
+    pub expiry_ms: Option<u64>,
+    /// The milliseconds until it ends, if it is offline and expires.
+    pub expires_in_ms: Option<u64>,
+    /// Number of subscriptions.
+    pub subscriptions: u64,
+    /// Number of messages that wait for it or for its ack.
+    pub messages: u64,
+    /// What its messages count against its limit, in bytes.
+    pub bytes: u64,
+    /// Number of messages that it has missed, because it had reached a limit.
+    pub skipped: u64,
+}
+
+/// A topic that has a last value, which MQTT calls a retained message, or a branch of such topics.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = RetainedEntry))]
+pub struct LastValueInfo {
+    /// The topic. For a branch, it is the filter that matches its topics, such as `home.kitchen.>`.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub name: Name,
+    /// The size of the message with its headers in bytes, or null for a branch.
+    pub bytes: Option<u64>,
 }
 
 /// The presence changes after a cursor.

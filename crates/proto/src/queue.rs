@@ -252,8 +252,8 @@ impl Settlement {
             (self, status),
             (Self::Ack, Acked)
                 | (Self::Nack(Nack::Release), Released)
-                | (Self::Nack(Nack::Retry { .. }), Retrying | DeadLettered)
-                | (Self::Nack(Nack::DeadLetter { .. }), DeadLettered)
+                // A dead letter that exceeds a share of the storage is retried instead.
+                | (Self::Nack(Nack::Retry { .. } | Nack::DeadLetter { .. }), Retrying | DeadLettered)
                 | (Self::Extend { .. }, Leased)
         )
     }

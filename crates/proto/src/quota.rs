@@ -3,9 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use crate::limits;
+use crate::sharing::WhenFull;
 use crate::types::{ErrorCode, Quotas};
 
-/// A value for one of the cluster's [`Quotas`]. Every value is at least 1.
+/// A value for one of the cluster's [`Quotas`]. Every number is at least 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClusterQuota {
     /// See [`Quotas::inbox_bytes`].
@@ -24,6 +25,14 @@ pub enum ClusterQuota {
     IdempotencyWindowMs(u64),
     /// See [`Quotas::storage_bytes`].
     StorageBytes(Option<u64>),
+    /// See [`Quotas::offline_session_bytes`].
+    OfflineSessionBytes(u64),
+    /// See [`Quotas::offline_bytes`].
+    OfflineBytes(u64),
+    /// See [`Quotas::offline_when_full`].
+    OfflineWhenFull(WhenFull),
+    /// See [`Quotas::offline_qos0`].
+    OfflineQos0(bool),
 }
 
 impl ClusterQuota {
@@ -38,13 +47,21 @@ impl ClusterQuota {
             Self::ProducerIdleMs(_) => "producer-idle-timeout",
             Self::IdempotencyWindowMs(_) => "idempotency-window",
             Self::StorageBytes(_) => "storage-bytes",
+            Self::OfflineSessionBytes(_) => "offline-session-bytes",
+            Self::OfflineBytes(_) => "offline-bytes",
+            Self::OfflineWhenFull(_) => "offline-when-full",
+            Self::OfflineQos0(_) => "offline-qos0",
         }
     }
 
     /// The value as its flag accepts it.
     pub fn flag_value(self) -> String {
         match self {
-            Self::StorageBytes(Some(bytes)) => bytes.to_string(),
+            Self::StorageBytes(Some(bytes)) | Self::OfflineSessionBytes(bytes) | Self::OfflineBytes(bytes) => {
+                bytes.to_string()
+            }
+            Self::OfflineWhenFull(policy) => policy.name().to_owned(),
+            Self::OfflineQos0(is_stored) => is_stored.to_string(),
             Self::InboxMessages(None) | Self::StorageBytes(None) => "none".to_owned(),
             Self::InboxBytes(count) | Self::InboxMessages(Some(count)) | Self::Clients(count) => count.to_string(),
             Self::ProducersPerClient(count) | Self::ProducerMaxInFlight(count) => count.to_string(),
@@ -64,7 +81,10 @@ impl ClusterQuota {
             }
             Self::InboxMessages(count) | Self::StorageBytes(count) => count,
             Self::ProducersPerClient(count) | Self::ProducerMaxInFlight(count) => Some(count.into()),
+            Self::OfflineWhenFull(_) | Self::OfflineQos0(_) => None,
             Self::InboxBytes(value)
+            | Self::OfflineSessionBytes(value)
+            | Self::OfflineBytes(value)
             | Self::Clients(value)
             | Self::ProducerIdleMs(value)
             | Self::IdempotencyWindowMs(value) => Some(value),
@@ -79,7 +99,7 @@ impl ClusterQuota {
 
 impl Quotas {
     /// Every quota with its value.
-    pub fn all(&self) -> [ClusterQuota; 8] {
+    pub fn all(&self) -> [ClusterQuota; 12] {
         [
             ClusterQuota::InboxBytes(self.inbox_bytes),
             ClusterQuota::InboxMessages(self.inbox().max_messages),
@@ -89,6 +109,10 @@ impl Quotas {
             ClusterQuota::ProducerIdleMs(self.producer_idle_ms),
             ClusterQuota::IdempotencyWindowMs(self.idempotency_window_ms),
             ClusterQuota::StorageBytes(self.storage_bytes),
+            ClusterQuota::OfflineSessionBytes(self.offline_session_bytes),
+            ClusterQuota::OfflineBytes(self.offline_bytes),
+            ClusterQuota::OfflineWhenFull(self.offline_when_full),
+            ClusterQuota::OfflineQos0(self.offline_qos0),
         ]
     }
 
@@ -105,6 +129,10 @@ impl Quotas {
                 ClusterQuota::ProducerIdleMs(ms) => self.producer_idle_ms = ms,
                 ClusterQuota::IdempotencyWindowMs(ms) => self.idempotency_window_ms = ms,
                 ClusterQuota::StorageBytes(bytes) => self.storage_bytes = bytes,
+                ClusterQuota::OfflineSessionBytes(bytes) => self.offline_session_bytes = bytes,
+                ClusterQuota::OfflineBytes(bytes) => self.offline_bytes = bytes,
+                ClusterQuota::OfflineWhenFull(policy) => self.offline_when_full = policy,
+                ClusterQuota::OfflineQos0(is_stored) => self.offline_qos0 = is_stored,
             }
         }
         self

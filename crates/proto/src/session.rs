@@ -4,6 +4,9 @@
 //! to the inbox and opens a producer, all at once, and fences the session's previous connection. The producer then
 //! identifies the connection in every [`SessionChange`].
 //!
+//! A session without a connection is **offline**, and so is a [group](Source::Group) whose members all are. What their
+//! subscriptions store meanwhile is limited by the `offline` [quotas](crate::Quotas).
+//!
 //! When the connection ends, the session publishes its will and waits for its expiry. An expired session is removed with
 //! its subscriptions, and with the client's registration if it created that.
 //!
@@ -76,7 +79,8 @@ pub enum Source {
     /// The topics that match a filter. They feed the client's inbox.
     Topics(Name),
     /// The topics that match a filter, shared with the other members of a group. They feed a queue, which the first
-    /// member creates. When the last member leaves, the queue is unsubscribed, and deleted if it is empty.
+    /// member creates. When the last member leaves, such a queue is deleted with its messages, unless it has other
+    /// subscriptions.
     Group {
         /// The group's name, which has no slash.
         name: Name,
@@ -122,8 +126,24 @@ pub struct SessionSubscription {
     pub includes_parent: bool,
     /// What a publish does if the inbox or the group's queue is full.
     pub when_full: WhenFull,
+    /// Whether the client receives at QoS 0, and so needs no messages while it is offline.
+    pub is_at_most_once: bool,
     /// Stored for the protocol adapter, which defines their meaning.
     pub options: u64,
+}
+
+/// Whether a session's `filter` does not get `topic` although it matches: a leading wildcard never matches a leading `$`.
+pub fn is_hidden(topic: &str, filter: &str) -> bool {
+    topic.starts_with('$') && filter.starts_with(['*', '>'])
+}
+
+/// The header that holds the QoS with which an MQTT client has published a message.
+pub const QOS_HEADER: &str = "mqtt-qos";
+
+/// Whether the message with this `content` was published at QoS 0. The MQTT adapter puts [`QOS_HEADER`] first, so no other
+/// header is read.
+pub fn is_at_most_once(content: &[u8]) -> bool {
+    matches!(crate::frame::take::<u32>(content), Ok((1.., headers)) if headers.starts_with(b"\x08mqtt-qos\x010"))
 }
 
 /// The plain filters that stand for `filter`: itself, and if `includes_parent` is set, itself without a final `.>`.
@@ -225,11 +245,32 @@ pub struct Copies {
     pub source: Source,
 }
 
-/// What a [`SessionChange`] has copied into the inbox.
+/// What a subscription was before a change that was made while messages were in the inbox. Those messages are delivered, and
+/// resent, as the subscriptions were when they arrived.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Superseded {
+    /// The last offset that arrived before the change.
+    pub last: Offset,
+    /// The subscription's source.
+    pub source: Source,
+    /// Its earlier settings, or `None` if it did not exist.
+    pub subscription: Option<SessionSubscription>,
+}
+
+impl Superseded {
+    /// What it counts against storage quotas, in bytes.
+    pub fn stored_bytes(&self) -> u64 {
+        crate::limits::OBJECT_COST_BYTES + self.source.filter().map_or(0, |filter| crate::topic::excess_bytes(filter))
+    }
+}
+
+/// What a [`SessionChange`] means for the messages in the inbox.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copied {
-    /// The messages, if there are any.
+    /// The messages that it has copied there, if there are any.
     pub copies: Option<Copies>,
+    /// The subscription that still applies to the earlier messages, if it has changed one.
+    pub superseded: Option<Superseded>,
     /// Set if a replay has reached its limit of work. Continue it with [`SessionChange::ContinueReplay`]. It may name a
     /// topic that the user cannot read, so it never leaves the server.
     pub next: Option<Name>,
@@ -256,6 +297,8 @@ pub struct SessionState {
     pub releasing: Vec<u16>,
     /// The copies that may still be in the inbox, in offset order.
     pub copies: Vec<Copies>,
+    /// The earlier subscriptions that may still apply to messages in the inbox, oldest first.
+    pub superseded: Vec<Superseded>,
 }
 
 #[cfg(test)]

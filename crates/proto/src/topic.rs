@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use crate::limits;
-use crate::types::{BadName, Name, NameKind};
+use crate::types::{BadName, Name, NameKind, is_printable};
 
 /// A way to write topics and filters as strings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,7 +107,7 @@ impl Levels {
             _ => Ok(Level::Text(spelling.unescape(level))),
         };
         // A valid filter has fewer levels than that, so longer input need not be parsed to be rejected.
-        Self::new(text.split(separator).take(limits::NAME_BYTES_MAX + 2).map(level).collect::<Result<_, _>>()?)
+        Self::new(text.split(separator).take(limits::TOPIC_BYTES_MAX + 2).map(level).collect::<Result<_, _>>()?)
     }
 
     /// The levels, of which there is at least one.
@@ -140,18 +140,33 @@ impl Levels {
     }
 }
 
-/// Whether `text` is the native spelling of a topic: a [`Name`] without wildcards that has at most
+/// Whether `text` is the native spelling of a topic: a [filter](is_filter) without wildcards that has at most
 /// [`limits::TOPIC_LEVELS_MAX`] levels.
 pub fn is_topic(text: &str) -> bool {
-    Name::is_valid(text) && !text.contains(['*', '>']) && text.split('.').count() <= limits::TOPIC_LEVELS_MAX
+    let has_few_levels =
+        || text.len() < limits::TOPIC_LEVELS_MAX || text.split('.').count() <= limits::TOPIC_LEVELS_MAX;
+    is_valid_text(text) && !text.contains(['*', '>']) && has_few_levels()
 }
 
-/// Whether `text` is the native spelling of a topic filter: a [`Name`] in which `*` is only a whole level, and `>` only
-/// the whole last level.
+/// Whether `text` is the native spelling of a topic filter: 1 to [`limits::TOPIC_BYTES_MAX`] bytes without control
+/// characters, in which `*` is only a whole level, and `>` only the whole last level.
 pub fn is_filter(text: &str) -> bool {
     let mut levels = text.rsplit('.');
     let is_level = |level: &str| level == "*" || !level.contains(['*', '>']);
-    Name::is_valid(text) && levels.next().is_some_and(|last| last == ">" || is_level(last)) && levels.all(is_level)
+    is_valid_text(text) && levels.next().is_some_and(|last| last == ">" || is_level(last)) && levels.all(is_level)
+}
+
+fn is_valid_text(text: &str) -> bool {
+    let escapes = || text.split('%').skip(1).filter(|rest| Spelling::Native.continues_escape(rest)).count();
+    (1..=limits::SPELLED_TOPIC_BYTES_MAX).contains(&text.len())
+        && (text.len() <= limits::TOPIC_BYTES_MAX || text.len() - 2 * escapes() <= limits::TOPIC_BYTES_MAX)
+        && is_printable(text)
+}
+
+/// The bytes by which the native spelling of a topic or filter is longer than other names may be. Whatever stores it counts
+/// these against quotas, in addition to its fixed cost.
+pub fn excess_bytes(topic: &str) -> u64 {
+    topic.len().saturating_sub(limits::NAME_BYTES_MAX) as u64
 }
 
 /// Whether `topic` matches `filter`, both in the native spelling. Takes time linear in their lengths.
@@ -167,7 +182,8 @@ pub fn matches_filter(topic: &str, filter: &str) -> bool {
 }
 
 /// Calls `visit` for each of `filters` that matches `topic`, all in the native spelling. With `includes_parents`, a filter
-/// such as `a.>` also matches `a`. Returns the number of prefixes visited, which can double with each level.
+/// such as `a.>` also matches `a`. Returns the number of prefixes visited. It visits only those at which filters part, so that
+/// is at most twice the number of filters, however many levels they have.
 pub fn visit_filters<'a, K: Borrow<str> + Ord, V>(
     filters: &'a BTreeMap<K, V>,
     topic: &str,
@@ -185,20 +201,37 @@ struct Search<'a, 'v, K, V> {
     prefix: String,
 }
 
-impl<K: Borrow<str> + Ord, V> Search<'_, '_, K, V> {
-    /// Visits the filters that start with the prefix and match `rest`, the remaining levels of the topic.
-    fn walk(&mut self, rest: &str) -> usize {
-        let (level, more) = rest.split_once('.').map_or((rest, None), |(level, more)| (level, Some(more)));
-        let (length, mut prefixes_visited) = (self.prefix.len(), 1);
+/// The first level of `topic`, and the others if it has more.
+fn split_level(topic: &str) -> (&str, Option<&str>) {
+    topic.split_once('.').map_or((topic, None), |(level, more)| (level, Some(more)))
+}
+
+impl<'a, K: Borrow<str> + Ord, V> Search<'a, '_, K, V> {
+    /// Visits the filters that start with the prefix and match `rest`, the remaining levels of the topic. It may leave
+    /// the prefix longer.
+    fn walk(&mut self, mut rest: &str) -> usize {
+        let Some(shared) = self.shared_levels() else { return 0 };
+        for wanted in shared.split_terminator('.') {
+            let (level, more) = split_level(rest);
+            if wanted != "*" && wanted != level {
+                return 1;
+            }
+            self.prefix.extend([wanted, "."]);
+            let Some(more) = more else {
+                if self.includes_parents {
+                    self.visit_with(">");
+                }
+                return 1;
+            };
+            rest = more;
+        }
+        let ((level, more), length, mut prefixes_visited) = (split_level(rest), self.prefix.len(), 1);
         self.visit_with(">");
         for level in [level, "*"] {
             self.prefix.push_str(level);
             if let Some(more) = more {
                 self.prefix.push('.');
-                let next = self.filters.range::<str, _>((Bound::Included(&*self.prefix), Bound::Unbounded)).next();
-                if next.is_some_and(|(filter, _)| filter.borrow().starts_with(&self.prefix)) {
-                    prefixes_visited += self.walk(more);
-                }
+                prefixes_visited += self.walk(more);
             } else {
                 self.visit_with("");
                 if self.includes_parents {
@@ -208,6 +241,26 @@ impl<K: Borrow<str> + Ord, V> Search<'_, '_, K, V> {
             self.prefix.truncate(length);
         }
         prefixes_visited
+    }
+
+    /// The levels that all filters with the prefix have after it, each with its dot. `None` if there is no such filter.
+    fn shared_levels(&mut self) -> Option<&'a str> {
+        let (filters, start) = (self.filters, self.prefix.len());
+        let (first, _) = filters.range::<str, _>((Bound::Included(&*self.prefix), Bound::Unbounded)).next()?;
+        let first = first.borrow().strip_prefix(&self.prefix)?;
+        // The prefix is empty or ends with a dot, which a slash follows in ASCII.
+        let (last, _) = match self.prefix.pop() {
+            None => filters.last_key_value()?,
+            Some(dot) => {
+                self.prefix.push('/');
+                let last = filters.range::<str, _>((Bound::Unbounded, Bound::Excluded(&*self.prefix))).next_back();
+                self.prefix.pop();
+                self.prefix.push(dot);
+                last?
+            }
+        };
+        let same = first.bytes().zip(last.borrow()[start..].bytes()).take_while(|(one, other)| one == other).count();
+        Some(&first[..first.as_bytes()[..same].iter().rposition(|byte| *byte == b'.').map_or(0, |dot| dot + 1)])
     }
 
     fn visit_with(&mut self, suffix: &str) {
@@ -260,13 +313,24 @@ mod tests {
 
     #[test]
     fn topic_levels_may_be_empty_but_not_wildcards() {
-        for valid in ["orders", "orders.new.eu", ".", "orders.", "a..b", "a b/ü+#", "50%", &"x".repeat(255)] {
+        for valid in ["orders", "orders.new.eu", ".", "orders.", "a..b", "a b/ü+#", "50%", &"x".repeat(4096)] {
             assert!(is_topic(valid), "{valid}");
         }
-        for bad in ["", "a.*", "a.>", "a*", "a\n", &"x".repeat(256)] {
+        for bad in ["", "a.*", "a.>", "a*", "a\n", &"x".repeat(4097)] {
             assert!(!is_topic(bad), "{bad}");
         }
-        assert!(is_topic(&["x"; 12].join(".")) && !is_topic(&["x"; 13].join(".")));
+        assert!(is_topic(&["x"; 128].join(".")) && !is_topic(&["x"; 129].join(".")) && !is_topic(&".".repeat(128)));
+        assert!(is_topic(&"%2E".repeat(4096)) && !is_topic(&("%2E".repeat(4096) + "x")));
+    }
+
+    #[test]
+    fn search_of_deep_filters_takes_time_by_their_number() {
+        let filter =
+            |bits: u32| Vec::from_iter((0..128).map(|at| if at < 8 && bits >> at & 1 == 1 { "*" } else { "x" }));
+        let filters = BTreeMap::from_iter((0..256).map(|bits| (filter(bits).join("."), ())));
+        let mut found = 0;
+        let visited = visit_filters(&filters, &["x"; 128].join("."), true, &mut |_, _| found += 1);
+        assert!(found == 256 && visited < 512, "found {found} in {visited} steps");
     }
 
     #[test]
@@ -274,7 +338,7 @@ mod tests {
         for valid in ["*", ">", "orders.*.eu", "orders.>", "*.*", "*.>", "orders", "a..b", ".>"] {
             assert!(is_filter(valid), "{valid}");
         }
-        for bad in ["", "orders.>.eu", "or*", "a.>b", ">.", "**", &"x.".repeat(128)] {
+        for bad in ["", "orders.>.eu", "or*", "a.>b", ">.", "**", &"x.".repeat(2049)] {
             assert!(!is_filter(bad), "{bad}");
             assert!(Levels::parse(bad, Native).is_err(), "{bad}");
         }
@@ -319,6 +383,21 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn search_finds_what_a_scan_finds(
+            filters in vec("([a*]?\\.|ab\\.|a-\\.){0,4}([a*>]|ab|)", 0..12),
+            topic in "(a?\\.|ab\\.){0,4}(a|ab|)",
+            includes_parents: bool,
+        ) {
+            let filters = BTreeMap::from_iter(filters.into_iter().filter(|it| is_filter(it)).map(|it| (it, ())));
+            let mut found = Vec::new();
+            prop_assume!(is_topic(&topic));
+            visit_filters(&filters, &topic, includes_parents, &mut |filter, _| found.push(filter));
+            found.sort_unstable();
+            let matches = |filter: &&str| crate::session::matches_subscription(&topic, filter, includes_parents);
+            prop_assert_eq!(found, Vec::from_iter(filters.keys().map(String::as_str).filter(matches)));
+        }
+
         #[test]
         fn levels_survive_both_spellings(list in levels()) {
             prop_assume!(list != [Level::Text(String::new())]);

@@ -10,16 +10,17 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::auth::AuthFailure;
 use super::queue::LeaseStatus;
-use super::sharing::Unreached;
+use super::sharing::{Unreached, WhenFull};
 use super::time::Timestamp;
 use super::version::{FeatureLevel, VersionRange};
 use crate::usage::ShareExceeded;
 use crate::{limits, topic};
 
-/// The name of a client, queue, topic or server: 1 to 255 bytes of UTF-8 without control characters. Cheap to clone.
+/// The name of a client, queue, topic or server: UTF-8 without control characters. Cheap to clone.
 ///
-/// Names are compared byte by byte, without case folding or Unicode normalization. Topics and servers have further
-/// rules; see [`NameKind`].
+/// Names are compared byte by byte, without case folding or Unicode normalization. A topic or filter has up to 4 KiB, and
+/// any other name 1 to 255 bytes. See [`NameKind`] for further rules. Decoding accepts a name of any kind, so
+/// [check](Self::check) a decoded one before creating anything under it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct Name(Arc<str>);
 
@@ -82,20 +83,20 @@ impl BadName {
 
 impl fmt::Display for BadName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const TEXT: &str = "1 to 255 bytes of UTF-8 without control characters";
+        const TEXT: &str = "bytes of UTF-8 without control characters";
         let given = &self.given;
         match self.kind {
-            NameKind::Client => write!(f, "invalid name {given:?}: use {TEXT}"),
+            NameKind::Client => write!(f, "invalid name {given:?}: use 1 to 255 {TEXT}"),
             NameKind::Server => write!(f, "invalid name {given:?}: use 1 to 64 of the characters A-Z a-z 0-9 . _ -"),
             NameKind::Topic => write!(
                 f,
-                "invalid topic name {given:?}: use {TEXT}, in up to 12 levels separated by dots; write * as %2A and > \
-                 as %3E"
+                "invalid topic name {given:?}: use 1 to 4096 {TEXT}, in up to 128 levels separated by dots; write * as \
+                 %2A and > as %3E"
             ),
             NameKind::Filter => write!(
                 f,
-                "invalid topic filter {given:?}: use {TEXT}, in which * is a whole level and > the whole last level, \
-                 such as orders.*.eu or orders.>"
+                "invalid topic filter {given:?}: use 1 to 4096 {TEXT}, in which * is a whole level and > the whole \
+                 last level, such as orders.*.eu or orders.>"
             ),
         }
     }
@@ -128,6 +129,22 @@ impl Name {
         NameKind::Topic.parse(text)
     }
 
+    /// Validates a topic filter, in the [native spelling](topic).
+    ///
+    /// # Errors
+    /// [`BadName`] if `text` is too long, or has a control character or a misplaced wildcard.
+    pub fn filter(text: &str) -> Result<Self, BadName> {
+        NameKind::Filter.parse(text)
+    }
+
+    /// Accepts a name of any [kind](NameKind).
+    ///
+    /// # Errors
+    /// [`BadName`] if `text` is neither a client's name nor a topic filter.
+    pub fn of_any_kind(text: &str) -> Result<Self, BadName> {
+        if text.len() > limits::NAME_BYTES_MAX { Self::filter(text) } else { Self::new(text) }
+    }
+
     /// Validates a client's name without allocating.
     ///
     /// # Errors
@@ -136,18 +153,21 @@ impl Name {
         NameKind::Client.check(text)
     }
 
-    /// Whether `text` is a valid name.
+    /// Whether `text` is a valid name for a client.
     pub fn is_valid(text: &str) -> bool {
-        // Names are checked per message. Without an early exit, the test for printable ASCII is vectorized.
-        let is_printable_ascii = || text.bytes().fold(true, |all, byte| all & matches!(byte, b' '..=b'~'));
-        (1..=limits::NAME_BYTES_MAX).contains(&text.len())
-            && (is_printable_ascii() || !text.chars().any(char::is_control))
+        (1..=limits::NAME_BYTES_MAX).contains(&text.len()) && is_printable(text)
     }
 
     /// The name as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
+}
+
+/// Whether `text` has no control characters.
+pub(crate) fn is_printable(text: &str) -> bool {
+    // Names are checked per message. Without an early exit, the test for printable ASCII is vectorized.
+    text.bytes().fold(true, |all, byte| all & matches!(byte, b' '..=b'~')) || !text.chars().any(char::is_control)
 }
 
 impl Deref for Name {
@@ -185,7 +205,7 @@ impl std::str::FromStr for Name {
 impl<'de> Deserialize<'de> for Name {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = <&str>::deserialize(deserializer)?;
-        Self::new(text).map_err(D::Error::custom)
+        Self::of_any_kind(text).map_err(D::Error::custom)
     }
 }
 
@@ -373,6 +393,15 @@ pub struct Quotas {
     pub idempotency_window_ms: u64,
     /// Maximum number of bytes that all namespaces together may store, if there is one.
     pub storage_bytes: Option<u64>,
+    /// Maximum size in bytes up to which publishes are stored for one MQTT session that is offline. A shared subscription
+    /// whose members are all offline counts as one session.
+    pub offline_session_bytes: u64,
+    /// The same for all offline sessions together. Each gets a share of it.
+    pub offline_bytes: u64,
+    /// What a publish at QoS 1 or 2 does if an offline session has reached one of its limits.
+    pub offline_when_full: WhenFull,
+    /// Whether messages are stored for an offline session that would receive them at QoS 0.
+    pub offline_qos0: bool,
 }
 
 /// The part of the cluster's quotas that limits an inbox.
@@ -405,6 +434,10 @@ impl Default for Quotas {
             producer_idle_ms: limits::PRODUCER_IDLE_MS_DEFAULT,
             idempotency_window_ms: limits::IDEMPOTENCY_WINDOW_MS_DEFAULT,
             storage_bytes: None,
+            offline_session_bytes: limits::OFFLINE_SESSION_BYTES_DEFAULT,
+            offline_bytes: limits::OFFLINE_BYTES_DEFAULT,
+            offline_when_full: WhenFull::Skip,
+            offline_qos0: false,
         }
     }
 }
@@ -523,6 +556,17 @@ pub enum SendRejection {
     /// The cluster, the namespace or a user has too little left of a shared limit.
     #[error(transparent)]
     ShareExceeded(#[from] ShareExceeded),
+    /// The payload exceeds the limit of the server that received it.
+    #[error(transparent)]
+    PayloadTooLarge(PayloadTooLarge),
+}
+
+/// A payload that exceeds a server's limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("the payload exceeds the limit of {limit} bytes; send less, or raise `restante serve --max-payload`")]
+pub struct PayloadTooLarge {
+    /// The limit, in bytes. It also applies to the results of an ack-and-send together.
+    pub limit: u32,
 }
 
 /// Why a request or a connection was rejected. Sends use [`SendRejection`].
@@ -872,6 +916,15 @@ pub enum ErrorCode {
     /// The cluster, the namespace or a user has too little left of a shared limit.
     #[error(transparent)]
     ShareExceeded(#[from] ShareExceeded),
+    /// The payload exceeds the limit of the server that received it.
+    #[error(transparent)]
+    PayloadTooLarge(PayloadTooLarge),
+    /// The client has no MQTT session.
+    #[error("the client has no MQTT session; list them with `restante mqtt sessions`")]
+    NoSuchSession,
+    /// The topic has no last value.
+    #[error("the topic has no retained MQTT message; list them with `restante mqtt retained list`")]
+    NoLastValue,
 }
 
 /// The kinds of object that access control consists of.

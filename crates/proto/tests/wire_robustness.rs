@@ -263,11 +263,11 @@ proptest! {
         let good = (1..=255).contains(&text.len()) && !text.chars().any(|c| matches!(c as u32, 0..=0x1f | 0x7f..=0x9f));
         prop_assert_eq!(Name::new(&text).is_ok(), good);
         prop_assert_eq!(Name::is_valid(&text), good);
-        // Decoding validates names just as `Name::new` does.
+        // Decoding also accepts the longer names of topics and filters.
         let mut encoded = BytesMut::new();
         frame::put_postcard(&mut encoded, text.as_str());
         let decoded = frame::take::<Name>(&encoded);
-        prop_assert_eq!(decoded.is_ok(), good);
+        prop_assert_eq!(decoded.is_ok(), good || Name::filter(&text).is_ok());
         if let Ok((name, _)) = decoded {
             prop_assert_eq!(name.as_str(), text.as_str());
         }

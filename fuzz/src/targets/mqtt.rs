@@ -35,7 +35,7 @@ pub fn mqtt(data: &[u8]) {
     session.close().iter().for_each(|command| drop(answer(command, &mut last_offset)));
 
     let output = session.output();
-    while let Some(bytes) = codec::packet_bytes(output).expect("a valid header") {
+    while let Some(bytes) = codec::packet_bytes(output, usize::MAX).expect("a valid header") {
         let packet = output.split_to(bytes);
         match protocol {
             Protocol::V500 => assert!(matches!(v5::Packet::decode(&packet), Ok(Some(_))), "{packet:?}"),
@@ -58,6 +58,7 @@ fn open(protocol: Protocol) -> Session {
         denied_filters: vec!["denied".to_owned()],
         is_bridge: false,
         max_lease: std::time::Duration::MAX,
+        max_payload: 1 << 20,
         request_id: 0,
     };
     let state = SessionState {
@@ -70,6 +71,7 @@ fn open(protocol: Protocol) -> Session {
         received: vec![1],
         releasing: vec![2],
         copies: Vec::new(),
+        superseded: Vec::new(),
     };
     Session::new(terms, &state, Encoder::new(protocol, &v5::ConnectProperties::default()), restante_runtime::now())
 }

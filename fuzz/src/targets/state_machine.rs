@@ -287,7 +287,7 @@ impl Run {
                         clients: clients.into(),
                         producer_idle_ms: idle.into(),
                         idempotency_window_ms: idle.into(),
-                        storage_bytes: None,
+                        ..Quotas::default()
                     }
                     .all()
                     .into(),

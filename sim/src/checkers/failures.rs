@@ -131,11 +131,16 @@ pub(super) fn has_invalid_arguments(audit: &Audit<'_>, record: &Record<'_>) -> b
             let (producer, sequence, confirmed) = (Id(0), Sequence(1), Sequence(0));
             let send =
                 Command::SendWithOptions { producer, sequence, confirmed, to: to.target(), options: message.options };
-            message.payload.len() > limits::PAYLOAD_BYTES_MAX
+            message.payload.len() > crate::plan::PAYLOAD_BYTES_MAX
                 || encode_content(&message.headers, &Bytes::new()).len() > limits::HEADERS_BYTES_MAX
                 || audit.state(0).dry_run(&Actor::default(), &frame::encode(&send)).is_none()
         }),
     }
+}
+
+/// Whether the call of `record` sends a payload that exceeds the servers' limit.
+pub(super) fn is_too_large(record: &Record<'_>) -> bool {
+    outgoing(record).iter().any(|(_, message)| message.payload.len() > crate::plan::PAYLOAD_BYTES_MAX)
 }
 
 /// The errors that tell a consumer that its source was deleted.

@@ -19,13 +19,14 @@ use crate::history::{Action, History, Observation};
 /// The request ids of an MQTT connection count up from a random one, by less than this.
 const SESSION_REQUEST_IDS: u128 = 1 << 32;
 
-/// Whether `step` deletes objects by their account, which ends them without a call of their owner.
+/// Whether `step` deletes a session, or objects by their account, which ends them without a call of their owner.
 pub(super) fn deletes_by_account(step: &Step) -> bool {
     let Cause::Command(applied) = &step.cause else { return false };
     let Command::Operate { operation, .. } = applied.command().0 else { return false };
     matches!(
         operation,
         Operation::DeleteObjects { .. }
+            | Operation::EndSession { .. }
             | Operation::Access(AccessChange::DeleteUser { .. } | AccessChange::DeleteNamespace { .. })
     )
 }

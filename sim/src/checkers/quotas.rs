@@ -37,7 +37,7 @@ mod tests {
                 quotas.map(|quotas| frame::encode(&InitialSettings { quotas, ..Default::default() }).to_vec());
             read(&plan, "a", &Event::MembershipApplying { applied, id_base: 0, settings, members: Vec::new() })
         };
-        assert_eq!(read(0, Some(Quotas { clients: 7, inbox_messages: 5, ..Quotas::default() })), Ok(()));
+        assert_eq!(read(0, Some(Quotas { clients: 7, inbox_messages: 5, ..plan.quotas() })), Ok(()));
         assert!(read(0, Some(Quotas::default())).is_err());
         assert!(read(0, None).is_err());
         assert_eq!(read(9, None), Ok(()), "a later membership change");

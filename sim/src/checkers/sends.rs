@@ -294,6 +294,11 @@ fn check_outcome(audit: &Audit<'_>, asked: &Asked<'_, '_>, sends: &[Sent<'_, '_>
                 asked.violation(Guarantee::Authorized, "a send was denied to a user with every permission")
             });
         }
+        (_, Some(Ok(outcome)))
+            if outcome.matches(&SendOutcome::Rejected(SendRejection::PayloadTooLarge(TOO_LARGE))) =>
+        {
+            super::failures::is_too_large(record)
+        }
         (Reply::Replied(reply), _) if let Some(sent) = accepted => {
             return check_reply(audit, asked, sent, reply.as_ref());
         }
@@ -325,8 +330,13 @@ fn check_outcome(audit: &Audit<'_>, asked: &Asked<'_, '_>, sends: &[Sent<'_, '_>
     })
 }
 
+/// How the simulated servers reject a payload.
+const TOO_LARGE: restante_proto::PayloadTooLarge =
+    restante_proto::PayloadTooLarge { limit: crate::plan::PAYLOAD_BYTES_MAX as u32 };
+
+/// Whether a server has rejected a send before the log.
 fn is_denial(outcome: SendOutcome) -> bool {
-    outcome == SendOutcome::Rejected(SendRejection::PermissionDenied)
+    matches!(outcome, SendOutcome::Rejected(SendRejection::PermissionDenied | SendRejection::PayloadTooLarge(_)))
 }
 
 fn header(content: &Bytes, name: &str) -> Option<String> {

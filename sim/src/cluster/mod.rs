@@ -218,6 +218,7 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
         settings.election_timeout = ((*timeout.start()).into(), (*timeout.end()).into());
         settings.heartbeat = (settings.election_timeout.0 / 3).max(Duration::from_millis(1));
     }
+    settings.max_payload = crate::plan::PAYLOAD_BYTES_MAX;
     settings.segment_bytes = plan.segment_bytes;
     settings.checkpoint_interval_bytes = plan.segment_bytes * 2;
     settings.log_entries_kept = plan.retain_entries;

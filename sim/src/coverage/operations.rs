@@ -108,6 +108,8 @@ operations! {
     Operate(Op::DeleteCursor { .. }) => "delete cursor";
     Operate(Op::CancelScheduled { .. }) => "cancel scheduled";
     Operate(Op::DeleteObjects { .. }) => "delete objects";
+    Operate(Op::EndSession { .. }) => "end session";
+    Operate(Op::DeleteLastValues { .. }) => "delete last values";
     Operate(Op::UpdateQuotas(_)) => "update quotas";
     Operate(Op::ReadClock) => "read clock", FOR_ANYONE, INFALLIBLE;
     Operate(Op::Membership(_)) => "membership", FOR_OPERATOR;
@@ -139,6 +141,9 @@ operations! {
     Query { query: Q::Read { .. }, .. } => "query read";
     Query { query: Q::Cursors { .. }, .. } => "query cursors";
     Query { query: Q::Cursor { .. }, .. } => "query cursor";
+    Query { query: Q::Sessions { .. }, .. } => "query sessions", FILTERED, INFALLIBLE;
+    Query { query: Q::LastValues { .. }, .. } => "query last values", FILTERED;
+    Query { query: Q::LastValue(_), .. } => "query last value";
     Query { query: Q::Scheduled { .. }, .. } => "query scheduled";
     Query { query: Q::Overview(_), .. } => "query overview", FILTERED, INFALLIBLE;
     Query { query: Q::History { .. }, .. } => "query history";

@@ -5,9 +5,8 @@ use std::time::Duration;
 use restante_broker::Settings;
 use restante_client::ClientSettings;
 use restante_proto::Name;
-use restante_proto::limits::PAYLOAD_BYTES_MAX;
 
-use super::Plan;
+use super::{PAYLOAD_BYTES_MAX, Plan};
 
 /// One-way trips of a commit through a follower: forward, append, reply and commit notice.
 const TRIPS_PER_COMMIT: u32 = 4;

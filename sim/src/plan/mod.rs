@@ -51,6 +51,9 @@ pub use self::parse::ParsePlanError;
 /// True UTC at the start of every run, in Unix milliseconds: 2026-01-01T00:00:00Z.
 pub const EPOCH_MS: u64 = 1_767_225_600_000;
 
+/// The payload limit of the simulated servers, in bytes. It already exceeds their batches and most of their segments.
+pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
+
 /// A simulated duration in milliseconds, the resolution of turmoil's timers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Millis(pub u64);
@@ -212,6 +215,10 @@ impl Plan {
             producer_idle_ms: mix.producer_idle_ms,
             idempotency_window_ms: mix.idempotency_window_ms,
             storage_bytes: None,
+            // Some runs have limits that a few messages reach.
+            offline_session_bytes: [2 << 10, 16 << 10, 64 << 20, 64 << 20][self.seed as usize % 4],
+            offline_bytes: [3 << 10, 1 << 30, 1 << 30][self.seed as usize % 3],
+            ..Quotas::default()
         }
     }
 

@@ -59,7 +59,7 @@ pub(crate) fn admin_login(plan: &Plan, protocol: Protocol, namespace: &str) -> C
 }
 
 fn name(text: &str) -> Name {
-    Name::new(text).expect("the workload's names are valid")
+    Name::of_any_kind(text).expect("the workload's names are valid")
 }
 
 fn is_mqtt(protocol: Protocol) -> bool {

@@ -48,12 +48,15 @@ impl Swarm {
         if !plan.has(Feature::Namespaces) {
             namespaces = vec![name(DEFAULT_NAMESPACE)];
         }
+        let (clients, queues, mut topics) = (pool(&CLIENTS, 2..=4), pool(&QUEUES, 1..=3), pool(&TOPICS, 1..=4));
+        // This one has the most levels, and is longer than other names may be.
+        topics.extend(plan.seed.is_multiple_of(7).then(|| name(&format!("jobs{}", ".eu".repeat(127)))));
         Self {
             seed: plan.seed,
             namespaces,
-            clients: pool(&CLIENTS, 2..=4),
-            queues: pool(&QUEUES, 1..=3),
-            topics: pool(&TOPICS, 1..=4),
+            clients,
+            queues,
+            topics,
             users: pool(&USERS, 2..=3),
             odd_share: rng.random_range(0.0..0.05),
             option_share: rng.random_range(0.08..0.4),

@@ -55,7 +55,8 @@ fn collect(command: &Command, parent: Option<&str>, into: &mut Vec<Setting>) {
     for arg in command.get_arguments().filter(|arg| is_setting(arg)) {
         let (Some(name), Some(variable)) = (arg.get_long(), arg.get_env()) else { continue };
         let defaults: Vec<_> = arg.get_default_values().iter().map(|value| value.to_string_lossy()).collect();
-        let is_switch = matches!(arg.get_action(), ArgAction::SetTrue);
+        let is_switch = matches!(arg.get_action(), ArgAction::SetTrue)
+            || arg.get_value_parser().type_id() == clap::value_parser!(bool).type_id();
         let default =
             if is_switch { Some("false".to_owned()) } else { (!defaults.is_empty()).then(|| defaults.join(",")) };
         into.push(Setting {

@@ -100,6 +100,10 @@ pub struct Serve {
     /// are kept in memory, in addition to this budget.
     #[arg(long, value_name = "SIZE", env = "RESTANTE_MEMORY_LIMIT", help_heading = "Server limits")]
     memory_limit: Option<Size>,
+    /// Maximum size of a message's payload, on every protocol: at most 16MiB, and 1/32 of --memory-limit and of the volume
+    /// [default: 4MiB]
+    #[arg(long, value_name = "SIZE", env = "RESTANTE_MAX_PAYLOAD", help_heading = "Server limits")]
+    max_payload: Option<Size>,
     /// Write a checkpoint and truncate the WAL after this much new log [default: 1/8 of the volume, at most 128MiB]
     #[arg(long, value_name = "SIZE", env = "RESTANTE_CHECKPOINT_INTERVAL_BYTES", help_heading = "Server limits")]
     checkpoint_interval_bytes: Option<Size>,
@@ -201,10 +205,10 @@ impl Serve {
                  To give everyone full access to all namespaces instead, run `restante auth disable --data {data}`."
             )));
         }
-        if self.quotas.inbox_bytes.is_none()
-            && let Ok(free) = disk.free_bytes()
-        {
-            settings.quotas.inbox_bytes = (free / limits::INBOX_DISK_DIVISOR).max(1);
+        if let Ok(free) = disk.free_bytes() {
+            let part = Size((free / limits::INBOX_DISK_DIVISOR).max(1));
+            settings.quotas.inbox_bytes = self.quotas.inbox_bytes.unwrap_or(part).0;
+            settings.quotas.offline_bytes = self.quotas.offline_bytes.unwrap_or(part).0;
         }
         if self.quotas.storage_bytes.is_none()
             && settings.auth.is_some()
@@ -265,10 +269,18 @@ impl Serve {
         settings.election_timeout = self.election_timeout;
         settings.connections = self.connections;
         settings.set_memory_limit(self.memory_limit.map_or_else(memory::default_limit, |limit| limit.0));
+        if let Some(Size(bytes)) = self.max_payload {
+            settings.max_payload = usize::try_from(bytes).unwrap_or(usize::MAX);
+            settings.check().map_err(|error| usage(error.to_string()))?;
+        }
         if let Some(bytes) = RealDisk::volume_bytes(&self.location.data) {
             settings
                 .fit_volume(bytes)
                 .map_err(|error| usage(error.to_string()).context(self.location.data.display()))?;
+        }
+        if let Some(Size(bytes)) = self.max_payload.filter(|size| size.0 > settings.max_payload as u64) {
+            let needed = bytes.div_ceil(1 << 20) * limits::VOLUME_PER_PAYLOAD;
+            return Err(usage(format!("this --max-payload needs a volume of at least {needed} MiB for --data")));
         }
         self.apply_sizes(&mut settings);
         settings.disk_stall_timeout = self.disk_stall_timeout;

@@ -4,7 +4,7 @@ use clap::Args;
 use restante_proto::limits;
 use restante_proto::quota::ClusterQuota;
 
-use crate::common::settings::{self, Optional};
+use crate::common::settings::{self, Optional, WhenFullPolicy};
 use crate::common::values::Size;
 
 const HEADING: &str = "Quotas of a new cluster (`restante quota set` changes them later)";
@@ -42,6 +42,19 @@ pub struct QuotaArgs {
     #[arg(long, value_name = "SIZE", env = "RESTANTE_STORAGE_BYTES", help_heading = HEADING,
           value_parser = settings::size_or_none)]
     pub storage_bytes: Option<Optional<u64>>,
+    /// Maximum size of the messages that are stored for one offline MQTT session [default: 64MiB]
+    #[arg(long, value_name = "SIZE", env = "RESTANTE_OFFLINE_SESSION_BYTES", help_heading = HEADING)]
+    offline_session_bytes: Option<Size>,
+    /// The same for all offline sessions together [default: a quarter of the free disk space]
+    #[arg(long, value_name = "SIZE", env = "RESTANTE_OFFLINE_BYTES", help_heading = HEADING)]
+    pub offline_bytes: Option<Size>,
+    /// Whether an offline session at its limit skips a publish at QoS 1 or 2, or rejects it for all subscribers [default:
+    /// skip]
+    #[arg(long, value_name = "POLICY", env = "RESTANTE_OFFLINE_WHEN_FULL", help_heading = HEADING)]
+    offline_when_full: Option<WhenFullPolicy>,
+    /// Whether messages at QoS 0 are stored for offline sessions [default: false]
+    #[arg(long, value_name = "BOOL", env = "RESTANTE_OFFLINE_QOS0", help_heading = HEADING)]
+    offline_qos0: Option<bool>,
 }
 
 impl QuotaArgs {
@@ -56,6 +69,10 @@ impl QuotaArgs {
             self.producer_idle_timeout.map(ClusterQuota::ProducerIdleMs),
             self.idempotency_window.map(ClusterQuota::IdempotencyWindowMs),
             self.storage_bytes.map(|size| ClusterQuota::StorageBytes(size.0)),
+            self.offline_session_bytes.map(|size| ClusterQuota::OfflineSessionBytes(size.0)),
+            self.offline_bytes.map(|size| ClusterQuota::OfflineBytes(size.0)),
+            self.offline_when_full.map(|policy| ClusterQuota::OfflineWhenFull(policy.into())),
+            self.offline_qos0.map(ClusterQuota::OfflineQos0),
         ];
         given.into_iter().flatten().collect()
     }

@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { after, afterEach, before, test } from "node:test";
+import mqtt from "mqtt";
 import {
   BASE,
   TOKEN,
@@ -236,7 +237,7 @@ test("a restricted user sees only what it may, until it is disabled", async () =
   await ann.logIn({ User: "ann", Password: PASSWORD });
   await ann.see("consume queue:audit");
   const links = await ann.page.getByRole("navigation", { name: "Main" }).getByRole("link").allTextContents();
-  assert.deepEqual(links, ["Overview", "Queues", "Topics", "Clients", "Usage", "Quotas", "API reference"]);
+  assert.deepEqual(links, ["Overview", "Queues", "Topics", "Clients", "MQTT", "Usage", "Quotas", "API reference"]);
   await ann.go("quotas", "Quotas");
   await ann.row("default").waitFor();
   await ann.go("queues", "Queues");
@@ -286,6 +287,31 @@ test("quotas are changed, and another namespace is selected", async () => {
   await admin.load(BASE, verdict());
 });
 
+test("MQTT sessions and retained messages are browsed and deleted", async () => {
+  const options = { clientId: "lamp", clean: false, username: "admin", password: TOKEN };
+  const lamp = await mqtt.connectAsync(`mqtt://${process.env.SERVERS.split(",")[0]}`, options);
+  for (const topic of ["home/hall/lamp", "home/hall/door", "home/v1.2", HOSTILE.replace("#", "")])
+    await lamp.publishAsync(topic, "on", { qos: 1, retain: true });
+  await lamp.subscribeAsync("commands/#", { qos: 1 });
+  await lamp.endAsync();
+  const entries = () => page.locator("tbody .name > a").allTextContents();
+  const open = (name) => page.getByRole("link", { name, exact: true }).click();
+
+  await admin.go("mqtt", "MQTT");
+  await admin.see("Offline", admin.row("lamp"));
+  await admin.act("End the session of lamp", "End session");
+  await admin.see("No sessions");
+
+  await admin.tab("Retained messages");
+  await open("home/#");
+  await eventually(entries, ["home/hall/#", "home/v1.2"]);
+  await open("home/v1.2");
+  await eventually(() => page.locator(".payload pre").textContent(), "on");
+  await admin.act("Delete home/hall/#", "Delete");
+  await eventually(entries, ["home/v1.2"]);
+  assert.equal(await statusOf("mqtt/retained/home.hall.lamp"), 404);
+});
+
 test("no page is wider than a phone, whatever the names are", async () => {
   const hostile = encodeURIComponent(HOSTILE);
   await api("PUT", `queues/${hostile}`);
@@ -296,6 +322,8 @@ test("no page is wider than a phone, whatever the names are", async () => {
     ["queues", "Queues"],
     ["topics", "Topics"],
     ["clients", "Clients"],
+    ["mqtt", "MQTT"],
+    ["mqtt/retained", "MQTT"],
     ["servers", "Servers"],
     ["usage", "Usage"],
     ["quotas", "Quotas"],

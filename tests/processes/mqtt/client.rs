@@ -84,7 +84,7 @@ impl Client {
     #[track_caller]
     pub fn next_bytes(&mut self) -> Option<Vec<u8>> {
         loop {
-            let bytes = restante_mqtt::codec::packet_bytes(&self.input).expect("a valid header");
+            let bytes = restante_mqtt::codec::packet_bytes(&self.input, usize::MAX).expect("a valid header");
             if let Some(bytes) = bytes.filter(|bytes| *bytes <= self.input.len()) {
                 return Some(self.input.drain(..bytes).collect());
             }

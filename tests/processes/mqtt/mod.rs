@@ -4,7 +4,9 @@
 
 mod applications;
 pub mod client;
+mod limits;
 mod names;
+mod offline;
 
 use mqtt_proto::v5::{self, ConnectReasonCode, DisconnectReasonCode as Code, Packet, SubscribeReasonCode};
 use mqtt_proto::{QoS, QosPid};
@@ -371,7 +373,7 @@ fn violation_closes_only_that_connection_and_says_why() {
         (encode(v5::Publish { dup: true, ..message(QosPid::Level0, "t", "") }.into()), Code::MalformedPacket),
         (encode(aliased.into()), Code::TopicAliasInvalid),
         (encode(message(QosPid::Level0, "\u{ffff}", "").into()), Code::TopicNameInvalid),
-        (encode(message(QosPid::Level0, &"x".repeat(300), "").into()), Code::TopicNameInvalid),
+        (encode(message(QosPid::Level0, &"x".repeat(4097), "").into()), Code::TopicNameInvalid),
     ] {
         let mut client = Client::connect(&address, &clean("faulty"), false);
         client.write(&bytes);

@@ -1,9 +1,11 @@
 //! The server under test, and the objects that one operation is attempted on.
 
+use mqtt_proto::{QosPid, v5};
 use serde_json::{Value, json};
 
 use crate::http_api::request;
 use crate::http_auth::{admin_token, secured_cluster};
+use crate::mqtt::client::{Client, message, persistent, pid};
 use crate::support::Cluster;
 use crate::support::http::Response;
 
@@ -83,6 +85,7 @@ impl Server {
 
 /// A user, and a client, two queues and a retained topic with messages. The user has a producer for the client, a lease
 /// on the first queue and an open cursor. For administration there are a second user with a token, a role and a namespace.
+/// An MQTT device has a session, and has set the topic's last value.
 #[derive(Debug, Default)]
 pub struct Fixture {
     /// Ends every name, so that fixtures do not meet and no name is part of another.
@@ -124,6 +127,14 @@ impl Fixture {
         (it.spare_token, it.spare_token_id) = server.create_token(&it.fill("{me}"));
         it.token_id = server.create_token(&it.fill("{user}")).1;
 
+        let login = v5::Connect { password: Some(it.token.clone().into()), ..persistent(&it.fill("{device}")) };
+        let mut device = Client::connect(&server.address(), &login, false);
+        device.publish_packet(v5::Publish {
+            retain: true,
+            ..message(QosPid::Level1(pid(1)), &it.fill("{topic}"), SECRET)
+        });
+        device.disconnect();
+
         let user = |it: &Self, method, target, body| server.call(&it.token, method, &it.fill(target), filled(it, body));
         let number = |value: Value, member: &str| value[member].as_u64().expect("a number");
         it.registration = number(user(&it, "POST", "/v1/clients", json!({ "name": "{name}" })), "registration");
@@ -150,6 +161,7 @@ impl Fixture {
     pub fn fill(&self, template: &str) -> String {
         let names = [
             ("{name}", "client"),
+            ("{device}", "device"),
             ("{queue}", "queue"),
             ("{target}", "target"),
             ("{topic}", "topic"),
@@ -179,7 +191,8 @@ impl Fixture {
 
     /// Every permission on the fixture's objects, and `monitor cluster`, except those that include `lacking`.
     pub fn permissions_without(&self, lacking: &str) -> Vec<String> {
-        let direct = ["client:{name}", "queue:{queue}", "queue:{target}", "client:{new}", "queue:{new}"];
+        let direct =
+            ["client:{name}", "client:{device}", "queue:{queue}", "queue:{target}", "client:{new}", "queue:{new}"];
         let direct = direct.into_iter().flat_map(|on| ["send", "consume", "manage"].map(|action| (action, on)));
         let topics = ["topic:{topic}", "topic:{new}"].into_iter();
         let topics = topics.flat_map(|on| ["publish", "subscribe", "manage"].map(|action| (action, on)));
@@ -211,6 +224,8 @@ impl Fixture {
             "/v1/queues/{queue}/consumers",
             "/v1/topics/{topic}",
             "/v1/topics/{topic}/cursors",
+            "/v1/mqtt/retained/{topic}",
+            "/v1/clients/{device}/subscriptions",
             "/v1/users/{user}",
             "/v1/tokens?user={user}",
             "/v1/roles/{role}",

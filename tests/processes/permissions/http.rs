@@ -118,6 +118,11 @@ fn queues_and_topics() -> Vec<Case> {
         ("POST /v1/leases/{lease}/nack", NONE, consume().owned()),
         ("POST /v1/leases/{lease}/extend", NONE, consume().owned()),
         ("POST /v1/leases/ack", json!({ "leases": ["{lease}"] }), consume().owned()),
+        ("GET /v1/mqtt/sessions", NONE, needs("monitor client:{device}").lists("{device}")),
+        ("DELETE /v1/mqtt/sessions/{device}", NONE, needs("manage client:{device}")),
+        ("GET /v1/mqtt/retained", NONE, monitor_topic().lists("{topic}")),
+        ("GET /v1/mqtt/retained/{topic}", NONE, subscribe()),
+        ("DELETE /v1/mqtt/retained?filter={topic}", NONE, manage_topic()),
         ("GET /v1/topics", NONE, monitor_topic().lists("{topic}")),
         ("POST /v1/topics", json!({ "name": "{new}" }), needs("manage topic:{new}")),
         ("GET /v1/topics/{topic}", NONE, monitor_topic()),
@@ -370,7 +375,8 @@ fn event_streams_and_websockets() {
 #[test]
 fn every_route_has_a_case() {
     let cases = [clients(), sends(), queues_and_topics(), administration(), streams()].concat();
-    let covered: BTreeSet<_> = cases.iter().filter_map(|(line, ..)| line.split('?').next()).collect();
+    let covered: BTreeSet<_> =
+        cases.iter().filter_map(|(line, ..)| Some(line.split('?').next()?.replace("{device}", "{name}"))).collect();
     let document = Server::start().admin("GET", "/v1/openapi.json", NONE);
     let documented = document["paths"].as_object().expect("paths").iter().flat_map(|(path, item)| {
         let methods = ["get", "post", "put", "patch", "delete"].into_iter().filter(|method| item[method].is_object());

@@ -44,6 +44,7 @@ enum Input<'a> {
 /// The names and ids of a fixture, in the protocol's types.
 struct Names {
     client: Name,
+    device: Name,
     queue: Name,
     target: Name,
     topic: Name,
@@ -64,6 +65,7 @@ impl Names {
         let name = |placeholder| Name::new(&fixture.fill(placeholder)).expect("a name");
         Self {
             client: name("{name}"),
+            device: name("{device}"),
             queue: name("{queue}"),
             target: name("{target}"),
             topic: name("{topic}"),
@@ -116,7 +118,7 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
     let with_reply_to = encode_content(&vec![(REPLY_TO.to_owned(), "elsewhere".to_owned())], b"").to_vec();
     let reply_to = (Input::Command(send(Target::Queue(queue)), with_reply_to), needs("manage client:{name}, send queue:{queue}, send client:elsewhere"));
     let (manage, subscribe) = (|| needs("manage client:{name}"), || needs("manage client:{name}, subscribe topic:{topic}"));
-    let subscription = SessionSubscription { includes_parent: false, when_full: WhenFull::Skip, options: 0 };
+    let subscription = SessionSubscription { includes_parent: false, when_full: WhenFull::Skip, is_at_most_once: false, options: 0 };
     let subscribe_session = |source| Command::UpdateSession { request_id, producer, change: SessionChange::Subscribe { source, subscription, replay: Replay::Never } };
     let others = [
         (samples::register(request_id, &names.new, server), needs("manage client:{new}")),
@@ -158,7 +160,7 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         Command::RaiseFeatureLevel { level: FeatureLevel::INITIAL },
         Command::Receive { request_id, queue, max_messages: 1, max_bytes: 1, lease_ms: None },
         Command::ActAs(Actor::default()),
-        Command::DenySends { producer, sequence, confirmed, count: 1 },
+        Command::DenySends { producer, sequence, confirmed, count: 1, rejection: restante_proto::SendRejection::PermissionDenied },
     ];
     let sends = sends.map(|(command, permissions)| (Input::Command(command, vec![0]), needs(permissions).owned()));
     let others = others.into_iter().chain(servers_only.map(|command| (command, internal())));
@@ -190,6 +192,8 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
         (Operation::Unsubscribe { subscriber: Address::Queue(queue()), filter: topic() }, manage()),
         (Operation::UpdateInboxRetry { client: client(), settings: vec![to_target()] }, needs("manage client:{name}, consume client:{name}, send queue:{target}")),
         (Operation::NackInbox { client: client(), registration, epoch, offset: Offset(1), nack: Nack::Release }, needs("consume client:{name}")),
+        (Operation::EndSession { client: names.device.clone() }, needs("manage client:{device}")),
+        (Operation::DeleteLastValues { filter: topic() }, manage_topic()),
         (Operation::SetRetention { topic: topic(), retention: None }, manage_topic()),
         (Operation::MoveCursor { topic: topic(), name: cursor(), to: Start::Latest }, subscribe().unless("manage topic:{topic}")),
         (Operation::CommitCursor { cursor: names.open_cursor(fixture), up_to: Offset(1), close: false }, subscribe().owned()),
@@ -244,6 +248,9 @@ fn requests<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         (Query::Presence { since: Some(names.presence) }, monitor_client().lists("{name}")),
         (Query::Backlog { client: client(), after: Offset(0), limit }, needs("consume client:{name}")),
         (Query::Retained { client: client(), after: Offset(0), limit }, needs("consume client:{name}")),
+        (Query::Sessions { after: None, limit }, needs("monitor client:{device}").lists("{device}")),
+        (Query::LastValues { branch: Name::filter(">").expect("a filter"), recursive: false, after: None, limit }, monitor_topic().lists("{topic}")),
+        (Query::LastValue(topic()), needs("subscribe topic:{topic}")),
         (Query::Topics { after: None, limit }, monitor_topic().lists("{topic}")),
         (Query::Subscribers { topic: topic(), after: None, limit }, monitor_topic()),
         (Query::Queues { after: None, limit }, monitor_queue().lists("{queue}")),

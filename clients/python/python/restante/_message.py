@@ -37,7 +37,7 @@ class MessageOptions(TypedDict, total=False):
 class Message:
     """A payload with options. Batches and `ack_and_send` need this; the other methods take options as keywords.
 
-    A payload may have up to 1 MiB.
+    A payload may have up to 4 MiB, unless the server sets another ``--max-payload``.
     """
 
     __slots__ = ("_inner",)

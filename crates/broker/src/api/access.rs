@@ -194,7 +194,10 @@ fn check_query(checker: &mut Checker<'_>, query: &Query) -> Result<(), ErrorCode
         | Query::Scheduled { to: None, .. }
         | Query::Usage(_)
         | Query::NamespaceStatus
+        | Query::Sessions { .. }
+        | Query::LastValues { .. }
         | Query::Overview(_) => return Ok(()),
+        Query::LastValue(topic) => Need::On(Action::Subscribe, Kind::Topic, topic),
         Query::Queue(queue) | Query::Consumers { queue, .. } => Need::On(Action::Monitor, Kind::Queue, queue),
         Query::Peek { queue, .. } => Need::On(Action::Consume, Kind::Queue, queue),
         Query::Inbox(client) => Need::On(Action::Monitor, Kind::Client, client),

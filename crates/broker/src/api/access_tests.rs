@@ -170,7 +170,13 @@ async fn not_even_an_administrator_can_submit_the_commands_of_servers() {
     let mut commands = vec![
         Command::Tick,
         Command::ActAs(Actor::default()),
-        Command::DenySends { producer: Id(1), sequence: Sequence(1), confirmed: Sequence(0), count: 1 },
+        Command::DenySends {
+            producer: Id(1),
+            sequence: Sequence(1),
+            confirmed: Sequence(0),
+            count: 1,
+            rejection: restante_proto::SendRejection::PermissionDenied,
+        },
         Command::ConsumerLost {
             link: Link { consumer: Id(1), epoch: Epoch(0), connection: 1 },
             server: "server",

@@ -18,7 +18,7 @@ use restante_proto::internal::is_internal_request_id;
 use restante_proto::operation::Operation;
 use restante_proto::permission::not_for_clients;
 use restante_proto::sharing::Target;
-use restante_proto::{ErrorCode, ExceededQuota, Id, ProducerId, Sequence, frame};
+use restante_proto::{ErrorCode, ExceededQuota, Id, ProducerId, SendRejection, Sequence, frame};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Probe};
 use restante_state::Response;
@@ -44,9 +44,13 @@ const RATE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Decodes and validates a command submitted to a pipeline on the server named `this_server`. Returns it with its
 /// content.
-fn validate_encoded<'a>(encoded: &'a [u8], this_server: &str) -> Result<(Command<'a>, &'a [u8]), ErrorCode> {
+fn validate_encoded<'a>(
+    encoded: &'a [u8],
+    this_server: &str,
+    max_payload: usize,
+) -> Result<(Command<'a>, &'a [u8]), ErrorCode> {
     let (command, content) = decode_command(encoded)?;
-    validate_command(&command, content)?;
+    validate_command(&command, content, max_payload)?;
     match command {
         // Reject an attach that names another server: our disconnect notice would not match it, so the consumer would
         // stay online.
@@ -121,7 +125,7 @@ fn is_remembered(command: &Command<'_>) -> bool {
 impl Session {
     /// Validates a command, and rejects one above the cluster's feature level, which would halt the state machine.
     fn validate(&self, command: &Command<'_>, content: &[u8]) -> Result<(), ErrorCode> {
-        validate_command(command, content)?;
+        validate_command(command, content, self.node.replica.settings.max_payload)?;
         // The state machine would skip a malformed command without an answer. A plain send has nothing more to check.
         if !matches!(command, Command::Send { .. }) {
             decode_command(&[&frame::encode(command)[..], content].concat())?;
@@ -132,7 +136,8 @@ impl Session {
     /// Decodes, validates and authorizes a command submitted to a pipeline.
     #[inline]
     fn check_encoded<'a>(&self, checker: &mut Checker<'_>, encoded: &'a [u8]) -> Result<Command<'a>, ErrorCode> {
-        let (command, content) = validate_encoded(encoded, &self.node.replica.me.name)?;
+        let (command, content) =
+            validate_encoded(encoded, &self.node.replica.me.name, self.node.replica.settings.max_payload)?;
         self.node.replica.check_feature_level(command.feature_level())?;
         check_request(checker, Request::Command(&command, content)).map(|()| command)
     }
@@ -315,7 +320,7 @@ impl Session {
     pub(crate) async fn admit_run(&self, id: SessionId, run: &[Bytes]) -> Result<(), SubmitError> {
         let (mut rest, mut is_current) = (run, false);
         while let Some(denial) = self.admit_allowed(id, &mut rest, is_current).await? {
-            if !std::mem::replace(&mut is_current, true) {
+            if matches!(denial, ErrorCode::PermissionDenied { .. }) && !std::mem::replace(&mut is_current, true) {
                 // Without a leader the pipeline is about to be closed, and its client will retry elsewhere.
                 if self.with_new_deadline().catch_up().await.is_err() {
                     self.node.registry.end_session(id, Reply::Redirect { reason: ErrorCode::NoLeader });
@@ -329,8 +334,8 @@ impl Session {
         Ok(())
     }
 
-    /// Admits the commands at the front of `run` and removes them from it. Stops at one that the caller lacks a
-    /// permission for, and returns that denial.
+    /// Admits the commands at the front of `run` and removes them from it. Stops at one that is too large or that the
+    /// caller lacks a permission for, and returns that denial.
     async fn admit_allowed(
         &self,
         id: SessionId,
@@ -356,18 +361,18 @@ impl Session {
         self.admit_checked(id, &commands).await?;
         match checked {
             Ok(()) => Ok(None),
-            Err(denial @ ErrorCode::PermissionDenied { .. }) => Ok(Some(denial)),
+            Err(denial @ (ErrorCode::PermissionDenied { .. } | ErrorCode::PayloadTooLarge(_))) => Ok(Some(denial)),
             Err(code) => Err(SubmitError::Rejected(code)),
         }
     }
 
-    /// Answers a command that the caller lacks a permission for. The pipeline stays open.
+    /// Answers a command that is too large, or that the caller lacks a permission for. The pipeline stays open.
     async fn deny(&self, id: SessionId, encoded: &[u8], denial: ErrorCode) -> Result<(), SubmitError> {
         let (command, contents) = decode_command(encoded).map_err(SubmitError::Rejected)?;
-        // A client groups messages into runs at will, so the headers of one must not affect the others.
-        let is_allowed_without_headers =
-            self.caller.check(Some(&self.node), Request::Command(&command, &[]), true).is_ok();
-        let Some(singles) = is_allowed_without_headers.then(|| split_run(&command, contents)).flatten() else {
+        // A client groups messages into runs at will, so the size or the headers of one must not affect the others.
+        let is_due_to_content = matches!(denial, ErrorCode::PayloadTooLarge(_))
+            || self.caller.check(Some(&self.node), Request::Command(&command, &[]), true).is_ok();
+        let Some(singles) = is_due_to_content.then(|| split_run(&command, contents)).flatten() else {
             return self.deny_whole(id, &command, denial).await;
         };
         let mut rest = &singles[..];
@@ -380,7 +385,9 @@ impl Session {
     }
 
     async fn deny_whole(&self, id: SessionId, command: &Command<'_>, denial: ErrorCode) -> Result<(), SubmitError> {
-        self.caller.record_denial(&denial);
+        if !matches!(denial, ErrorCode::PayloadTooLarge(_)) {
+            self.caller.record_denial(&denial);
+        }
         let reply = |reply| {
             let mut registry = self.node.registry.lock();
             registry.reply(id, reply);
@@ -391,11 +398,17 @@ impl Session {
                 &(Command::Send { producer, sequence, confirmed, .. }
                 | Command::SendWithOptions { producer, sequence, confirmed, .. }
                 | Command::SendBatch { producer, sequence, confirmed, .. }),
-                ErrorCode::PermissionDenied { user, permission },
+                denial,
             ) => {
-                let count = send_count(command);
-                reply(Reply::SendDenied { producer, first: sequence, count, user, permission });
-                let replacement = Command::DenySends { producer, sequence, confirmed, count };
+                let (count, mut rejection) = (send_count(command), SendRejection::PermissionDenied);
+                match denial {
+                    ErrorCode::PermissionDenied { user, permission } => {
+                        reply(Reply::SendDenied { producer, first: sequence, count, user, permission })
+                    }
+                    ErrorCode::PayloadTooLarge(error) => rejection = SendRejection::PayloadTooLarge(error),
+                    _ => {}
+                }
+                let replacement = Command::DenySends { producer, sequence, confirmed, count, rejection };
                 let encoded = frame::encode(&replacement);
                 self.admit_checked(id, &[(replacement, &encoded[..])]).await?;
             }
@@ -491,7 +504,9 @@ impl Session {
     /// Offers a command of the pipeline `id` the chance to overtake earlier ones that wait under backpressure.
     pub(crate) fn admit_early(&self, id: SessionId, encoded: &[u8]) -> Overtake {
         let registry = &self.node.registry;
-        match validate_encoded(encoded, &self.node.replica.me.name).map(|(command, _)| command) {
+        match validate_encoded(encoded, &self.node.replica.me.name, self.node.replica.settings.max_payload)
+            .map(|(command, _)| command)
+        {
             Ok(command) if may_overtake(&command) => {
                 let is_allowed =
                     self.checker(false).and_then(|mut checker| self.check_encoded(&mut checker, encoded)).is_ok();
@@ -592,23 +607,25 @@ mod tests {
         error_for_content(&content)
     }
 
+    const MAX_PAYLOAD: usize = 100_000;
+
     fn error_for_content(content: &[u8]) -> Option<String> {
         let mut frame = BytesMut::new();
         let send = Command::Send { producer: Id(1), sequence: Sequence(1), confirmed: Sequence(0), to: "bob" };
         send.put(&mut frame, content);
         let payload = frame.freeze().slice(frame::HEADER_BYTES..);
-        validate_encoded(&payload, "a").err().map(|code| code.to_string())
+        validate_encoded(&payload, "a", MAX_PAYLOAD).err().map(|code| code.to_string())
     }
 
     #[test]
     fn payload_and_header_limits_are_exact() {
         let headers = |bytes: usize| vec![(String::new(), "v".repeat(bytes - 4))];
         assert_eq!(command::encode_content(&headers(limits::HEADERS_BYTES_MAX), b"").len(), limits::HEADERS_BYTES_MAX);
-        let (payload_bytes, max) = (limits::PAYLOAD_BYTES_MAX, limits::HEADERS_BYTES_MAX);
+        let (payload_bytes, max) = (MAX_PAYLOAD, limits::HEADERS_BYTES_MAX);
         assert_eq!(error_for(&Vec::new(), payload_bytes), None);
         assert_eq!(error_for(&headers(max), 0), None);
         assert_eq!(error_for(&headers(max), payload_bytes), None);
-        assert!(error_for(&Vec::new(), payload_bytes + 1).is_some_and(|reason| reason.contains("the payload has")));
+        assert!(error_for(&Vec::new(), payload_bytes + 1).is_some_and(|reason| reason.contains("the payload exceeds")));
         assert!(error_for(&headers(max + 1), 10).is_some_and(|reason| reason.contains("the headers")));
         assert!(error_for_content(b"").is_some(), "even empty headers take one byte");
     }
@@ -620,7 +637,7 @@ mod tests {
             let (producer, sequence, confirmed) = (Id(1), Sequence(1), Sequence(0));
             let header =
                 frame::encode(&Command::SendBatch { producer, sequence, confirmed, to: Target::Client("bob"), sizes });
-            validate_encoded(&[&header[..], &contents.concat()].concat(), "a").is_ok()
+            validate_encoded(&[&header[..], &contents.concat()].concat(), "a", MAX_PAYLOAD).is_ok()
         };
         let with_headers = command::encode_content(&vec![("a".to_owned(), "b".to_owned())], b"x");
         assert!(is_valid(&[b"\0a", &with_headers, b"\0"]));
@@ -630,12 +647,12 @@ mod tests {
 
     #[test]
     fn unknown_command_does_not_reach_the_log() {
-        assert!(matches!(validate_encoded(&frame::encode(&1000u32), "a"), Err(ErrorCode::Malformed(_))));
+        assert!(matches!(validate_encoded(&frame::encode(&1000u32), "a", MAX_PAYLOAD), Err(ErrorCode::Malformed(_))));
     }
 
     #[test]
     fn pipelines_cannot_submit_the_commands_of_sessions() {
-        let error_for = |command: Command<'_>| validate_encoded(&frame::encode(&command), "a").err();
+        let error_for = |command: Command<'_>| validate_encoded(&frame::encode(&command), "a", MAX_PAYLOAD).err();
         let attach = |server| Attach::inbox(1, "bob", server, 1).at(Epoch(0));
         assert_eq!(error_for(attach("a")), None);
         assert!(error_for(attach("b")).is_some());

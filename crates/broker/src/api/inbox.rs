@@ -10,6 +10,7 @@ use restante_proto::consumer::{Attach, Attached, ConsumerSource, Transport};
 use restante_proto::internal::is_reply_name;
 use restante_proto::permission::Grants;
 use restante_proto::retention::Start;
+use restante_proto::topic::excess_bytes;
 use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId, RequestId, limits};
 use restante_runtime as runtime;
 use restante_state::{ConsumerKind, ConsumerView, PendingRun, Response, StateMachine};
@@ -175,8 +176,10 @@ impl Session {
     async fn reserve_response(&self, pending: &mut Vec<PendingRun>) -> Result<Permit, RequestError> {
         let pool = &self.broker().0.response_pool;
         // A pipeline's page must fit one frame, metadata included.
-        let max =
-            if self.position.is_some() { limits::CONTENT_BYTES_MAX } else { limits::HTTP_SMALL_BYTES + pool.share() };
+        let max = match self.position {
+            Some(_) => self.node.replica.settings.max_reply(),
+            None => limits::HTTP_SMALL_BYTES + pool.share(),
+        };
         let (mut count, mut bytes) = (0, 0);
         for size in pending.iter().flat_map(|run| run.deliveries.sizes()) {
             let total = bytes + size as usize + limits::DELIVERY_BYTES_MAX;
@@ -201,7 +204,9 @@ impl Session {
     pub(super) async fn reserve_messages(&self, runs: &[PendingRun]) -> Result<Permit, RequestError> {
         let pool = &self.broker().0.response_pool;
         let contents: u64 = runs.iter().map(|run| run.deliveries.content_bytes()).sum();
-        let bytes = contents as usize + count_messages(runs) * limits::DELIVERY_BYTES_MAX;
+        let excess = |run: &PendingRun| run.deliveries.first.topic.as_ref().map_or(0, |topic| excess_bytes(topic));
+        let topics: u64 = runs.iter().map(|run| excess(run) * run.deliveries.count() as u64).sum();
+        let bytes = (contents + topics) as usize + count_messages(runs) * limits::DELIVERY_BYTES_MAX;
         // A pipeline reserves memory for its replies before it runs the query.
         if self.position.is_some() || bytes <= limits::HTTP_SMALL_BYTES {
             return Ok(None);

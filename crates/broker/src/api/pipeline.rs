@@ -14,7 +14,7 @@ use crate::api::broker::Broker;
 use crate::api::caller::Caller;
 use crate::api::session::{Position, Session};
 use crate::pool::PoolPermit;
-use crate::registry::outbox::{Drained, Permit, SessionEvent};
+use crate::registry::outbox::{Drained, FinishRequest, Permit, SessionEvent};
 use crate::registry::{SessionId, SessionRegistry};
 use crate::replication::read_index::ReadMark;
 use crate::task::AbortOnDrop;
@@ -63,7 +63,10 @@ pub struct EventBatch<'a> {
     pub events: Vec<SessionEvent>,
     /// Whether the connection must be closed once no events are left.
     pub closing: bool,
-    _permits: Vec<PoolPermit>,
+    /// The requests of connections that are about to take over this one's MQTT session.
+    pub finish_requests: Vec<FinishRequest>,
+    /// The memory for the large events. Take it to hold it for longer than the batch.
+    pub permits: Vec<PoolPermit>,
     /// Notified on drop, if this pipeline's reads were paused. It wakes every paused pipeline.
     resume_reads: Option<&'a Notify>,
 }
@@ -194,6 +197,13 @@ impl Pipeline {
         }
     }
 
+    /// Lets the server that holds the connection of `client` finish what it has received from that. Call it before taking
+    /// over the client's session. It returns within a second.
+    pub async fn prepare_takeover(&self, client: &str) {
+        let (node, takeovers) = (&self.session.node, &self.session.broker().0.process.takeovers);
+        takeovers.prepare(&node.replica, &node.registry, self.session.namespace(), client).await;
+    }
+
     /// Forwards lingering acks without further delay.
     pub fn flush(&self) {
         self.session.node.registry.flush();
@@ -217,13 +227,14 @@ impl Pipeline {
         self.batch(drained)
     }
 
-    fn batch(&self, Drained { events, ending, reads_paused, permits }: Drained) -> EventBatch<'_> {
+    fn batch(&self, Drained { events, ending, reads_paused, permits, finish_requests }: Drained) -> EventBatch<'_> {
         let node = &self.session.node;
         self.audit_replies(&events);
         EventBatch {
             events,
             closing: ending,
-            _permits: permits,
+            finish_requests,
+            permits,
             resume_reads: reads_paused.then_some(&node.registry.outbox_drained),
         }
     }

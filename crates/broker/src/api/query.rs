@@ -206,7 +206,8 @@ impl Session {
         let mut limited = with_message_limit(query, max_messages);
         // A client describes an inbox in order to deregister it, which must not wait for memory.
         if self.position.is_some() && !matches!(query, Query::Inbox(_)) {
-            let reserved = self.with_deadline(registry.reserve_reply(self.broker().holder())).await;
+            let reserved =
+                self.with_deadline(registry.reserve_reply(self.broker().holder(), replica.settings.max_reply())).await;
             reply_permit = Some(reserved.map_err(|_| {
                 self.metrics().hit(Limit::Outbox);
                 RequestError::Busy

@@ -8,3 +8,4 @@ pub(crate) mod join;
 pub(crate) mod leader;
 pub(crate) mod membership;
 pub(crate) mod reassignment;
+pub(crate) mod takeover;

@@ -106,6 +106,8 @@ pub struct Settings {
     pub disk_stall_timeout: Duration,
     /// All data on disk is read and verified once per this period.
     pub scrub_period: Duration,
+    /// Maximum size of a payload that this server accepts from a client, in bytes.
+    pub max_payload: usize,
     /// Maximum concurrent backups.
     pub backups: usize,
     /// A backup is aborted if its client requests nothing for this long.
@@ -159,6 +161,12 @@ pub enum SettingsError {
     /// The memory limit is too low for the largest messages.
     #[error("--memory-limit is {0} bytes, but must be at least {min} MiB", min = limits::MEMORY_LIMIT_MIN >> 20)]
     MemoryLimit(u64),
+    /// The payload limit is out of range.
+    #[error("--max-payload is {0} bytes, but must be from 1 byte to {max} MiB", max = limits::PAYLOAD_BYTES_MAX >> 20)]
+    MaxPayload(usize),
+    /// The memory limit is too low for the payload limit.
+    #[error("this --max-payload needs a --memory-limit of at least {} MiB", .0.div_ceil(1 << 20))]
+    PayloadMemory(u64),
     /// The WAL sizes are inconsistent.
     #[error(
         "--segment ({segment} bytes) must be at least 1 MiB, and at most half of \
@@ -221,6 +229,7 @@ impl Settings {
             disk_reserve_bytes: limits::DISK_RESERVE_BYTES_DEFAULT,
             disk_stall_timeout: limits::DISK_STALL_TIMEOUT_DEFAULT,
             scrub_period: limits::SCRUB_PERIOD_DEFAULT,
+            max_payload: 0,
             backups: limits::BACKUPS_DEFAULT,
             backup_idle_timeout: limits::BACKUP_IDLE_TIMEOUT,
         };
@@ -234,6 +243,7 @@ impl Settings {
     pub fn set_memory_limit(&mut self, bytes: u64) {
         let share = |divisor: u64, max: usize| (bytes / divisor).min(max as u64) as usize;
         self.memory_limit = bytes;
+        self.max_payload = share(limits::MEMORY_PER_PAYLOAD, limits::PAYLOAD_BYTES_DEFAULT);
         self.unflushed_bytes = share(4, limits::UNFLUSHED_BYTES_MAX) as u64;
         self.log_cache_bytes = share(16, limits::LOG_CACHE_BYTES_MAX) as u64;
         self.run_cache_bytes = share(16, limits::RUN_CACHE_BYTES_MAX) as u64;
@@ -250,7 +260,7 @@ impl Settings {
     }
 
     /// Shrinks the files, the reserve and what must fit in the reserve, to suit a volume of `bytes`. From 2 GiB on, the
-    /// defaults stay as they are. Call it after [`Self::set_memory_limit`].
+    /// defaults stay as they are. Call it after setting the memory limit and the payload limit.
     ///
     /// # Errors
     /// [`SettingsError::SmallVolume`] below 48 MiB.
@@ -261,7 +271,9 @@ impl Settings {
         let share = |divisor: u64, max: u64| ((bytes / divisor) >> 20 << 20).min(max);
         self.disk_reserve_bytes = share(4, self.disk_reserve_bytes).max(DISK_RESERVE_BYTES_MIN);
         self.checkpoint_interval_bytes = share(8, self.checkpoint_interval_bytes);
-        self.segment_bytes = share(32, self.segment_bytes);
+        self.max_payload = share(limits::VOLUME_PER_PAYLOAD, self.max_payload as u64) as usize;
+        // The spare segment must take the entries in flight if something else fills the disk.
+        self.segment_bytes = share(32, self.segment_bytes.max(4 * self.max_payload as u64));
         self.log_bytes_kept = self.log_bytes_kept.min(self.segment_bytes / 2);
         self.append_bytes = self.append_bytes.min(self.segment_bytes as usize / 2);
         self.unflushed_bytes = share(32, self.unflushed_bytes);
@@ -269,6 +281,17 @@ impl Settings {
         self.checkpoint.segment_bytes = share(16, self.checkpoint.segment_bytes);
         self.checkpoint.compaction_step_bytes = share(32, self.checkpoint.compaction_step_bytes);
         Ok(())
+    }
+
+    /// Maximum size of an HTTP request body or WebSocket message, in bytes. It fits the largest payload as base64 or as
+    /// partly escaped text.
+    pub fn max_http_body(&self) -> usize {
+        (2 * self.max_payload).max(limits::HTTP_BODY_BYTES_MIN)
+    }
+
+    /// The memory that a reply with messages is expected to take at most, in bytes.
+    pub(crate) fn max_reply(&self) -> usize {
+        self.max_payload.max(limits::HTTP_INBOX_BYTES_MAX) + limits::HEADERS_BYTES_MAX + 16
     }
 
     /// The size of the unflushed changes beyond which apply waits for a checkpoint, in bytes. It is what the other
@@ -311,6 +334,13 @@ impl Settings {
         }
         if self.memory_limit < limits::MEMORY_LIMIT_MIN {
             return Err(SettingsError::MemoryLimit(self.memory_limit));
+        }
+        if !(1..=limits::PAYLOAD_BYTES_MAX).contains(&self.max_payload) {
+            return Err(SettingsError::MaxPayload(self.max_payload));
+        }
+        let needed = self.max_payload as u64 * limits::MEMORY_PER_PAYLOAD;
+        if self.memory_limit < needed {
+            return Err(SettingsError::PayloadMemory(needed));
         }
         // Any positive limit works, because one command is always admitted regardless of its size.
         if self.max_pending_bytes == 0 {
@@ -393,7 +423,7 @@ mod tests {
             settings.set_memory_limit(limit);
             let BatchLimits { outboxes_bytes, read_ahead_bytes, pools, .. } = settings.batch_limits;
             let pools = [pools.outbox_bytes, pools.frame_bytes, pools.request_bytes, pools.response_bytes];
-            assert!(pools.iter().all(|bytes| *bytes >= limits::HTTP_BODY_BYTES_MAX), "{limit}: {pools:?}");
+            assert!(pools.iter().all(|bytes| *bytes >= settings.max_payload), "{limit}: {pools:?}");
             let others = settings.checkpoint.cache_bytes + settings.max_pending_bytes + settings.append_bytes;
             let buffers = pools.iter().sum::<usize>() + outboxes_bytes + read_ahead_bytes + others;
             let total = buffers as u64 + settings.unflushed_bytes + settings.log_cache_bytes + settings.run_cache_bytes;
@@ -411,6 +441,7 @@ mod tests {
         assert_eq!(fitted(2048).as_ref(), Ok(&defaults));
         for mib in [48, 55, 64, 500, 2047] {
             let settings = fitted(mib).unwrap();
+            assert!(settings.max_payload as u64 * 8 <= settings.disk_reserve_bytes);
             assert!(settings.unflushed_bytes + settings.max_pending_bytes as u64 <= settings.disk_reserve_bytes / 2);
             assert!(settings.disk_reserve_bytes + settings.checkpoint_interval_bytes < (mib << 20) / 4 * 3);
         }

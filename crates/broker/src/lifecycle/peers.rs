@@ -13,6 +13,7 @@ use restante_storage::is_full;
 
 use crate::cluster::join::answer_as_member;
 use crate::cluster::leader::answer_as_leader;
+use crate::cluster::takeover::FINISH_TIMEOUT;
 use crate::health::exchange::serve_status;
 use crate::lifecycle::process::Process;
 use crate::lifecycle::survey::full_report;
@@ -103,6 +104,12 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
                 }
                 kind => Err(io::Error::new(io::ErrorKind::InvalidData, format!("unexpected frame kind {kind}"))),
             }
+        }
+        Purpose::FinishInput => {
+            let Ok(request) = runtime::timeout(HANDSHAKE_TIMEOUT, link.reader.next()).await else { return Ok(()) };
+            let Some(Frame { payload, .. }) = request? else { return Ok(()) };
+            let _ = runtime::timeout(FINISH_TIMEOUT, node.registry.finish_input(decode_payload(&payload)?)).await;
+            link.writer.put(peer::FINISH_INPUT_REPLY, &()).await
         }
         Purpose::Bootstrap => Ok(()),
     }

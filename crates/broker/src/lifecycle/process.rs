@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use restante_runtime::{Disk, Host, Instant};
 
 use crate::cluster::bootstrap::Bootstrapper;
+use crate::cluster::takeover::Takeovers;
 use crate::config::settings::Settings;
 use crate::lifecycle::node::Node;
 use crate::lifecycle::peer_network::PeerNetwork;
@@ -26,6 +27,7 @@ pub(crate) struct Process {
     pub started_at: Instant,
     pub surveys: SharedSurveys,
     pub account_scans: AccountScans,
+    pub takeovers: Takeovers,
     node: Mutex<Option<Arc<Node>>>,
 }
 
@@ -43,6 +45,7 @@ impl Process {
             started_at: restante_runtime::now(),
             surveys: SharedSurveys::default(),
             account_scans: AccountScans::default(),
+            takeovers: Takeovers::default(),
             node: Mutex::default(),
         }
     }

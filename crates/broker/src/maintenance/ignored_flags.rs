@@ -55,7 +55,7 @@ mod tests {
     #[test]
     fn only_a_flag_that_differs_is_reported() {
         let quotas = Quotas { clients: 5, ..Quotas::default() };
-        assert_eq!(quotas.all().map(|flag| warning(quotas, flag)), [const { None }; 8]);
+        assert_eq!(quotas.all().map(|flag| warning(quotas, flag)), [const { None }; 12]);
         let text = warning(quotas, ClusterQuota::Clients(9)).unwrap();
         assert!(text.contains("quota is 5; run `restante quota set --clients 9`"), "{text}");
     }

@@ -116,7 +116,8 @@ fn is_utc_corrected(logged: Stamp, now: Stamp) -> bool {
 /// Reports resource usage to the simulator's leak checks.
 fn report_sizes(replica: &Replica, registry: &SessionRegistry, backups: &FairPool) {
     // One more frame is admitted as long as any capacity is left. Its actor came in a hello.
-    let max = replica.settings.max_pending_bytes + limits::CLIENT_FRAME_BYTES_MAX + limits::HELLO_BYTES_MAX;
+    let frame = limits::CLIENT_FRAME_BYTES_MAX - limits::PAYLOAD_BYTES_MAX + replica.settings.max_payload;
+    let max = replica.settings.max_pending_bytes + frame + limits::HELLO_BYTES_MAX;
     runtime::observe(|| Event::PendingBytes { bytes: registry.lock().batcher.bytes(), limit: max });
     runtime::observe(|| {
         let mut resources = registry.resources(&replica.store.state_machine.lock());

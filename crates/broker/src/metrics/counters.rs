@@ -83,6 +83,7 @@ impl Counters {
                     SendRejection::ShareExceeded(_) => metrics.hit(Limit::Share),
                     SendRejection::NoSuchClient
                     | SendRejection::PermissionDenied
+                    | SendRejection::PayloadTooLarge(_)
                     | SendRejection::NoSuchQueue
                     | SendRejection::NoSubscribers
                     | SendRejection::Recipients(_)

@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use restante_proto::auth::{Actor, Claims, DEFAULT_NAMESPACE, Subject, UserKind};
 use restante_proto::cluster::{Health, NamespaceStatus, Problem, Severity};
-use restante_proto::permission::Grants;
+use restante_proto::permission::{Action, Grants, Kind};
 use restante_proto::query::{Answer, Query};
 use restante_proto::usage::{AccountUsage, Resource, ShareExceeded, Usage, UsageAnswer, UsageQuery};
 use restante_proto::{Name, NamespaceId, Time, limits};
@@ -166,6 +166,18 @@ impl Holder<'_> {
     }
 }
 
+fn offline_session_full(name: &Name, is_group: bool, namespace: Holder<'_>) -> Problem {
+    let (what, flag) = (if is_group { "group" } else { "session" }, namespace.namespace_flag());
+    let message =
+        format!("the offline MQTT {what} {name} in {} has skipped messages in the last minute", namespace.name());
+    let ending = if is_group { "the sessions of its members" } else { "it" };
+    let action = format!(
+        "If it is no longer needed, end {ending} with `restante mqtt end-session{flag}`. To store more, raise \
+         --offline-session-bytes or --offline-bytes with `restante quota set`."
+    );
+    problem(Severity::Info, "offline_session_full", None, message, action)
+}
+
 #[derive(Debug, Default)]
 struct Scan {
     /// The first problems of the cluster, of namespaces and of users.
@@ -187,6 +199,11 @@ impl Scan {
         for amount in amounts(&usage) {
             *self.totals.entry(amount.0).or_default() += amount.1;
             self.check(whole, amount);
+        }
+        for (name, is_group) in replica.metrics.mqtt.offline_skips.recent(grants.namespace()) {
+            if grants.allows(Action::Monitor, if is_group { Kind::Queue } else { Kind::Client }, &name) {
+                self.add(whole, || offline_session_full(&name, is_group, whole));
+            }
         }
         // In a full namespace every share is 0, so only the largest holders are named.
         let is_full = usage.storage_limit.is_some_and(|limit| usage.stored_bytes >= limit);

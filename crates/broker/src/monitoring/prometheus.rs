@@ -174,6 +174,8 @@ fn put_mqtt(page: &mut MetricsPage, mqtt: &MqttMetrics) {
     page.counters("mqtt", "Size of the packets of open MQTT sessions.", Some(Unit::Bytes), bytes);
     let incidents = Incident::ALL.map(|it| (vec![("kind", it.name().to_owned())], mqtt.incidents[it as usize].get()));
     page.counters("mqtt_incidents", "Rejections, takeovers and forced closes of MQTT clients.", None, incidents);
+    let help = "Messages that offline MQTT sessions have missed, because they had reached a limit.";
+    page.counter("mqtt_offline_skipped_messages", help, mqtt.offline_skips.messages.get());
     let help = "MQTT incidents that were not logged, because there were too many.";
     page.counter("mqtt_log_lines_dropped", help, mqtt.log_lines_dropped.get());
 }

@@ -268,7 +268,7 @@ impl StateStore {
                 if membership.get_joint_config().len() > 1 {
                     runtime::probe(Probe::JointMembership);
                 }
-                let settings = membership.nodes().find_map(|(_, member)| member.settings);
+                let settings = membership.nodes().find_map(|(_, member)| member.settings.as_deref().copied());
                 if let Err(reason) =
                     restante_state::Unsupported::check_level(settings.unwrap_or_default().feature_level)
                 {

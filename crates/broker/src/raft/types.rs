@@ -40,7 +40,7 @@ pub struct Member {
     pub address: String,
     /// The cluster's initial settings. Set only in the bootstrap membership, identically on every member, so that they
     /// apply before any command.
-    pub settings: Option<InitialSettings>,
+    pub settings: Option<Box<InitialSettings>>,
 }
 
 /// Standard Raft leader id: one leader per term, so a log id is a term and an index.

@@ -165,6 +165,11 @@ impl Batcher {
         self.sequence + 1
     }
 
+    /// The sequence of the last batch that has commands.
+    pub fn last_sequence(&self) -> u64 {
+        self.sequence + u64::from(self.open_commands > 0)
+    }
+
     fn seal(&mut self) {
         if self.open_commands == 0 {
             return;
@@ -231,7 +236,7 @@ impl Batcher {
     /// Restarts forwarding from the oldest unapplied batch.
     pub fn rewind(&mut self) {
         self.cursor = self.first_unapplied();
-        self.interrupted = self.sequence + u64::from(self.open_commands > 0);
+        self.interrupted = self.last_sequence();
     }
 
     pub fn is_applied(&self, sequence: u64) -> bool {

@@ -9,10 +9,11 @@ use restante_proto::consumer::{Attached, Link};
 use restante_proto::queue::{LeaseStatus, Tags};
 use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Offset, RegistrationId, RequestId, limits};
 use restante_state::Principal;
+use tokio::sync::oneshot;
 
 use crate::config::batch_limits::BatchLimits;
-use crate::registry::outbox::{OUTBOX_PAUSE_BYTES, Permit};
-use crate::registry::{RegistryState, SessionId};
+use crate::registry::outbox::{FinishRequest, OUTBOX_PAUSE_BYTES, Permit};
+use crate::registry::{RegistryState, SessionId, SessionRegistry};
 
 /// A consumer attached through one of this server's sessions.
 #[derive(Debug)]
@@ -65,6 +66,29 @@ impl LocalConsumer {
             self.receipt_range = (up_to < last).then_some((Offset(up_to.0 + 1), last));
         }
         self.full || receipt_due
+    }
+}
+
+impl SessionRegistry {
+    /// Waits until the connection that consumes `inbox` here, if there is one, has no input left, and its commands are
+    /// applied.
+    pub async fn finish_input(&self, inbox: RegistrationId) {
+        let (_done, finished) = oneshot::channel();
+        {
+            let (mut registry, request) = (self.lock(), FinishRequest { _done });
+            let id = registry.consumers.get(&inbox).map(|consumer| consumer.session);
+            if let Some(outbox) = id.and_then(|id| registry.session(id)) {
+                outbox.finish_requests.retain(|earlier| !earlier._done.is_closed());
+                outbox.finish_requests.push(request);
+                outbox.wake.notify_one();
+            }
+        }
+        // The connection answers by dropping the request.
+        let _ = finished.await;
+        // The last commands of a connection that has ended may still be in a batch.
+        self.flush();
+        let last = self.lock().batcher.last_sequence();
+        self.batch_applied(last).await;
     }
 }
 

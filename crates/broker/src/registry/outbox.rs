@@ -7,6 +7,7 @@ use bytes::Bytes;
 use restante_proto::access::AccessAnswer;
 use restante_proto::client::{DeliveryRun, OutcomeRun, Reply};
 use restante_proto::query::Answer;
+use restante_proto::topic::excess_bytes;
 use restante_proto::{Id, ProducerId, Sequence, limits};
 use tokio::sync::Notify;
 
@@ -42,7 +43,11 @@ impl SessionEvent {
             size_of_val(rows) + rows.len() * ROW_HEAP_BYTES
         }
         fn run_bytes(run: &DeliveryRun) -> usize {
-            size_of_val(run) + size_of_val(&run.rest[..]) + run.first.history.as_ref().map_or(0, |past| past.bytes())
+            let topic = run.first.topic.as_ref().map_or(0, |topic| excess_bytes(topic) as usize);
+            size_of_val(run)
+                + size_of_val(&run.rest[..])
+                + topic
+                + run.first.history.as_ref().map_or(0, |past| past.bytes())
         }
         let listed = match &self.reply {
             Reply::Deliver { deliveries, .. } => deliveries.iter().map(run_bytes).sum(),
@@ -59,6 +64,8 @@ impl SessionEvent {
                     Answer::Peek { states, .. } => rows(&states.items),
                     Answer::Subscriptions(page) => rows(&page.items),
                     Answer::Cursors(page) => rows(&page.items),
+                    Answer::Sessions(page) => rows(&page.items),
+                    Answer::LastValues(page) => rows(&page.items),
                     Answer::Scheduled { items, .. } => rows(items),
                     Answer::Access(AccessAnswer::Users(page)) => {
                         page.items.iter().map(|user| rows(&user.roles)).sum::<usize>() + rows(&page.items)
@@ -115,6 +122,14 @@ pub(crate) struct Outbox {
     pub ending: bool,
     /// Whether the client has closed or reset the connection of its own accord.
     pub closed_by_client: bool,
+    /// The requests to finish the input that its connection has not taken yet.
+    pub finish_requests: Vec<FinishRequest>,
+}
+
+/// Asks a connection to submit what its client has sent so far, because another is about to take over its session. Drop it
+/// once those commands are answered.
+pub struct FinishRequest {
+    pub(super) _done: tokio::sync::oneshot::Sender<()>,
 }
 
 /// Everything that was in an outbox.
@@ -126,6 +141,7 @@ pub(crate) struct Drained {
     pub reads_paused: bool,
     /// Hold these until the events are written.
     pub permits: Vec<PoolPermit>,
+    pub finish_requests: Vec<FinishRequest>,
 }
 
 impl Outbox {
@@ -171,11 +187,11 @@ impl Outbox {
 }
 
 impl SessionRegistry {
-    /// Reserves memory for a large reply. The permit is pinned, because until the reply is queued it waits for the
+    /// Reserves `bytes` of memory for a large reply. The permit is pinned, because until the reply is queued it waits for the
     /// cluster.
-    pub async fn reserve_reply(&self, holder: &Holder) -> PoolPermit {
+    pub async fn reserve_reply(&self, holder: &Holder, bytes: usize) -> PoolPermit {
         let pool = self.lock().outbox_pool.clone();
-        let permit = pool.acquire(holder, limits::CONTENT_BYTES_MAX).await;
+        let permit = pool.acquire(holder, bytes).await;
         permit.pin();
         permit
     }
@@ -212,6 +228,7 @@ impl RegistryState {
             ending: outbox.ending,
             reads_paused: std::mem::take(&mut outbox.reads_paused),
             permits: std::mem::take(&mut outbox.permits),
+            finish_requests: std::mem::take(&mut outbox.finish_requests),
         }
     }
 

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use restante_proto::NamespaceId;
 use restante_proto::client::{PresenceChange, PresenceEvent};
-use restante_proto::limits::{PAYLOAD_BYTES_MAX, PRESENCE_EVENTS_MAX};
+use restante_proto::limits::{HTTP_INBOX_BYTES_MAX, PRESENCE_EVENTS_MAX};
 use restante_proto::permission::{Action, Grants, Kind};
 use restante_proto::query::PresenceChanges;
 
@@ -77,8 +77,8 @@ impl PresenceJournal {
                 return Some(PresenceChanges { up_to, events: Some(events) });
             }
             bytes += encoded_bytes(event);
-            if bytes > PAYLOAD_BYTES_MAX {
-                // The response must fit a frame. If this entry's events do not fit alone, the watcher must resync.
+            if bytes > HTTP_INBOX_BYTES_MAX {
+                // The response must fit its reserved memory. If this entry's events do not fit alone, the watcher must resync.
                 events.retain(|earlier| earlier.index != event.index);
                 let last = events.last().map(|last| last.index);
                 return Some(PresenceChanges { up_to: last.unwrap_or(up_to), events: last.map(|_| events) });

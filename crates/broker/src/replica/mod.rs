@@ -68,7 +68,7 @@ impl Replica {
         let member = |f: &BootstrapMember| Member {
             name: f.server.name.clone(),
             address: f.server.address.clone(),
-            settings: Some(bootstrap_record.settings),
+            settings: Some(Box::new(bootstrap_record.settings)),
         };
         let members: BTreeMap<ReplicaId, Member> =
             bootstrap_record.members.iter().map(|f| (f.replica_id, member(f))).collect();

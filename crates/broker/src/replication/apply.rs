@@ -55,6 +55,9 @@ impl crate::raft::ApplyListener for EffectRouter {
         {
             self.latency.lock().get_or_insert(latency);
         }
+        if let Effect::OfflineSkipped { namespace, name, is_group, messages } = &effect {
+            self.metrics.mqtt.offline_skips.record(*namespace, name, *is_group, *messages);
+        }
         self.counters.effect(&self.metrics, &effect);
         self.registry.effect(&effect);
     }

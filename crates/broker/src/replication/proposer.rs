@@ -114,7 +114,7 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
         while let Ok(batch) = queue.try_recv() {
             bytes += batch.frames.len() + 64;
             commands += batch.header.commands as usize;
-            if bytes > limits::ENTRY_BYTES_MAX - 1024 || commands > limits::ENTRY_COMMANDS_MAX {
+            if bytes > limits::COMBINED_ENTRY_BYTES_MAX - 1024 || commands > limits::ENTRY_COMMANDS_MAX {
                 left_over = Some(batch);
                 break;
             }

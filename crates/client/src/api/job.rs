@@ -133,9 +133,9 @@ impl Job {
     /// Acks the message and sends `results` in one atomic operation: both happen, or neither. So a job's results appear
     /// exactly once, even if its worker dies or loses the lease and the job runs again.
     ///
-    /// There may be up to 32 results, with about 1 MiB of content in total and without idempotency keys. They come from
-    /// the [sender](crate::ConsumeOptions::sender) in the consumer's options. The lease is extended until the outcome is
-    /// known.
+    /// There may be up to 32 results without idempotency keys, which together must fit the server's payload limit. They come
+    /// from the [sender](crate::ConsumeOptions::sender) in the consumer's options. The lease is extended until the outcome
+    /// is known.
     ///
     /// If a result is invalid or rejected, for example by a full queue, the [`AckAndSendError`] gives the job back. If
     /// that error or the future is dropped, the job is [retried](Job::retry). To wait for a full destination instead,

@@ -131,7 +131,7 @@ pub(super) fn mismatch(reply: &impl fmt::Debug) -> Error {
 /// Validates a topic or a filter with wildcards.
 pub(super) fn parse_filter(filter: &str) -> Result<Name, Error> {
     match is_filter(filter) {
-        true => Ok(Name::new(filter)?),
+        true => Ok(Name::filter(filter)?),
         false => Err(Error::InvalidFilter { filter: filter.chars().take(80).collect() }),
     }
 }

@@ -12,6 +12,7 @@ mod cursor;
 mod inbox;
 mod job;
 mod manage;
+mod mqtt;
 mod operations;
 mod options;
 mod presence;

@@ -61,7 +61,7 @@ pub(super) struct Settle {
 /// The highest tag that a settlement may name.
 const TAG_MAX: u64 = u64::MAX - 1;
 /// The space for the settlements of one command, in bytes.
-const SETTLEMENTS_BYTES_MAX: usize = limits::COMMAND_HEADER_BYTES_MAX - 128;
+const SETTLEMENTS_BYTES_MAX: usize = 20 << 10;
 
 /// The leases of one consumer id. It outlives the cluster's consumer until all acks and nacks are answered.
 ///

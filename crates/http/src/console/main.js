@@ -11,6 +11,7 @@ import { identity, isAdmin, logOut, session, watchIdentity } from "./lib/session
 import { Access } from "./pages/access.js";
 import { Account, Login } from "./pages/account.js";
 import { Client, Clients } from "./pages/clients.js";
+import { Mqtt } from "./pages/mqtt.js";
 import { Overview, ServersAndEvents } from "./pages/overview.js";
 import { Queue, Queues } from "./pages/queues.js";
 import { Quotas } from "./pages/quotas.js";
@@ -29,6 +30,7 @@ const SECTIONS = [
   { id: "queues", title: "Queues", icon: "layers", Page: Queues, Detail: Queue },
   { id: "topics", title: "Topics", icon: "radio-tower", Page: Topics, Detail: Topic },
   { id: "clients", title: "Clients", icon: "users", Page: Clients, Detail: Client },
+  { id: "mqtt", title: "MQTT", icon: "send", Page: Mqtt },
   { id: "servers", title: "Servers", icon: "server", Page: Servers, isShown: () => identity().monitors_cluster },
   { id: "access", title: "Access", icon: "key-round", Page: Access, isShown: isAdmin },
   { id: "usage", title: "Usage", icon: "database", Page: Usage },

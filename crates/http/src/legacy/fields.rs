@@ -69,12 +69,6 @@ pub enum FieldError {
         /// Why the name is invalid.
         why: restante_proto::BadName,
     },
-    /// The payload exceeds the size limit.
-    #[error("the payload has {bytes} bytes; the limit is {}", limits::PAYLOAD_BYTES_MAX)]
-    TooLarge {
-        /// The payload's size in bytes.
-        bytes: usize,
-    },
 }
 
 impl Fields {
@@ -136,9 +130,6 @@ impl Fields {
         };
         if bytes.is_empty() {
             return Err(FieldError::Field { field: "message", what: "non-empty" });
-        }
-        if bytes.len() > limits::PAYLOAD_BYTES_MAX {
-            return Err(FieldError::TooLarge { bytes: bytes.len() });
         }
         Ok(bytes)
     }
@@ -352,10 +343,6 @@ mod tests {
         ] {
             assert!(matches!(message(invalid), Err(FieldError::Field { .. })), "{invalid}");
         }
-        let large = |bytes| message(&format!(r#"{{"message": "{}"}}"#, "x".repeat(bytes)));
-        assert!(large(limits::PAYLOAD_BYTES_MAX).is_ok());
-        let bytes = limits::PAYLOAD_BYTES_MAX + 1;
-        assert_eq!(large(bytes), Err(FieldError::TooLarge { bytes }));
     }
 
     #[test]

@@ -181,7 +181,7 @@ impl From<BodyError> for LegacyResponse {
     fn from(error: BodyError) -> Self {
         let (status, message) = match error {
             BodyError::NoCapacity => return Self::unavailable(error).closing(),
-            BodyError::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "Payload too large"),
+            BodyError::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "Payload too large"),
             BodyError::Slow | BodyError::Evicted => (StatusCode::REQUEST_TIMEOUT, "Request timeout"),
             BodyError::Broken(_) => (StatusCode::BAD_REQUEST, INVALID_DATA),
         };
@@ -191,10 +191,7 @@ impl From<BodyError> for LegacyResponse {
 
 impl From<FieldError> for LegacyResponse {
     fn from(error: FieldError) -> Self {
-        match error {
-            FieldError::TooLarge { .. } => Self::new(StatusCode::PAYLOAD_TOO_LARGE, "Payload too large").detail(error),
-            other => Self::invalid(other),
-        }
+        Self::invalid(error)
     }
 }
 
@@ -241,6 +238,9 @@ fn from_error_code(error_code: ErrorCode) -> LegacyResponse {
         }
         ErrorCode::NoSuchServer => LegacyResponse::invalid("the cluster has no such server"),
         ErrorCode::ReservedName | ErrorCode::InvalidSetting(_) => LegacyResponse::invalid(&error_code),
+        ErrorCode::PayloadTooLarge(_) => {
+            LegacyResponse::new(StatusCode::PAYLOAD_TOO_LARGE, "Payload too large").detail(&error_code)
+        }
         ErrorCode::Malformed(_) => LegacyResponse::conflict(&error_code),
         ErrorCode::TooManyClients { .. }
         | ErrorCode::TooManyProducers { .. }

@@ -16,15 +16,16 @@ use restante_proto::limits;
 use restante_runtime as runtime;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// How much of an oversized body is read and discarded, so that its sender gets far enough to read the error.
-const DRAIN_BYTES_MAX: usize = 2 * limits::HTTP_BODY_BYTES_MAX;
+/// An oversized body is read and discarded up to this multiple of the limit, so that its sender gets far enough to read the
+/// error.
+const DRAIN_FACTOR: usize = 3;
 
 /// Why a request body could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BodyError {
     /// The body exceeds the size limit.
-    #[error("the request body exceeds the limit of {} bytes", limits::HTTP_BODY_BYTES_MAX)]
-    TooLarge,
+    #[error("the request body exceeds the limit of {0} bytes")]
+    TooLarge(usize),
     /// The body did not arrive in time.
     #[error("the request body did not arrive within {:?}", limits::HTTP_BODY_TIMEOUT)]
     Slow,
@@ -64,9 +65,9 @@ fn mark_received(permit: &BufferPermit, bytes: usize) {
 }
 
 async fn read_bytes(broker: &Broker, mut body: Body) -> Result<(Vec<u8>, BufferPermit), BodyError> {
-    let max = limits::HTTP_BODY_BYTES_MAX;
-    if body.size_hint().lower() > (max + DRAIN_BYTES_MAX) as u64 {
-        return Err(BodyError::TooLarge);
+    let max = broker.settings().max_http_body();
+    if body.size_hint().lower() > (max * DRAIN_FACTOR) as u64 {
+        return Err(BodyError::TooLarge(max));
     }
     let expected = body.size_hint().exact().map_or(max, |length| length as usize);
     let mut bytes = Vec::new();
@@ -76,7 +77,7 @@ async fn read_bytes(broker: &Broker, mut body: Body) -> Result<(Vec<u8>, BufferP
         let frame = frame.map_err(|error| BodyError::Broken(error.to_string()))?;
         let Ok(data) = frame.into_data() else { continue };
         total += data.len();
-        if total > max + DRAIN_BYTES_MAX {
+        if total > max * DRAIN_FACTOR {
             break;
         }
         rejected |= total.max(expected) > max;
@@ -93,7 +94,7 @@ async fn read_bytes(broker: &Broker, mut body: Body) -> Result<(Vec<u8>, BufferP
     mark_received(&permit, total);
     match rejected {
         false => Ok((bytes, permit)),
-        true if total > max => Err(BodyError::TooLarge),
+        true if total > max => Err(BodyError::TooLarge(max)),
         true => Err(BodyError::NoCapacity),
     }
 }
@@ -142,7 +143,8 @@ impl<S> MeteredStream<S> {
     fn charge(&mut self, bytes: usize) {
         self.bytes += bytes;
         if self.permit.is_none() && self.bytes > limits::HTTP_SMALL_BYTES {
-            let (broker, max) = (self.broker.clone(), limits::HTTP_BODY_BYTES_MAX - limits::HTTP_SMALL_BYTES);
+            let (broker, max) =
+                (self.broker.clone(), self.broker.settings().max_http_body() - limits::HTTP_SMALL_BYTES);
             self.pending_permit = Some(async move { broker.reserve_request_body(max).await }.boxed());
         }
     }

@@ -156,9 +156,8 @@ impl Problem {
 
     /// 400 for an invalid name, or 413 if only its size in bytes is wrong, which its schema cannot state.
     pub fn bad_name(reason: &BadName, detail: impl ToString) -> Self {
-        let is_too_large = reason.kind != NameKind::Server
-            && reason.bytes > limits::NAME_BYTES_MAX
-            && reason.characters <= limits::NAME_BYTES_MAX;
+        let limit = if reason.kind == NameKind::Client { limits::NAME_BYTES_MAX } else { limits::TOPIC_BYTES_MAX };
+        let is_too_large = reason.kind != NameKind::Server && reason.bytes > limit && reason.characters <= limit;
         if is_too_large { Self::too_large(detail) } else { Self::invalid(detail) }
     }
 
@@ -244,9 +243,12 @@ impl From<ErrorCode> for Problem {
                 return Self { retry_after: auth::retry_after(&error_code), ..Self::new(status, code, detail) };
             }
             ErrorCode::ShareExceeded(share) => return Self::share_exceeded(StatusCode::TOO_MANY_REQUESTS, *share),
+            ErrorCode::PayloadTooLarge(error) => return Self::too_large(error).at("payload"),
             ErrorCode::InvalidSetting(_) | ErrorCode::TlsRequired => StatusCode::BAD_REQUEST,
             ErrorCode::PermissionDenied { .. } | ErrorCode::NotOwner => StatusCode::FORBIDDEN,
             ErrorCode::NotRegistered
+            | ErrorCode::NoSuchSession
+            | ErrorCode::NoLastValue
             | ErrorCode::NotFound { .. }
             | ErrorCode::NoSuchServer
             | ErrorCode::NoSuchTopic
@@ -427,7 +429,7 @@ impl From<HeaderError> for Problem {
 impl From<BodyError> for Problem {
     fn from(error: BodyError) -> Self {
         match &error {
-            BodyError::TooLarge => Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", error),
+            BodyError::TooLarge(_) => Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", error),
             BodyError::Slow | BodyError::Evicted => Self::new(StatusCode::REQUEST_TIMEOUT, "slow_body", error),
             BodyError::NoCapacity => Self::new(StatusCode::SERVICE_UNAVAILABLE, "busy", error),
             BodyError::Broken(_) => Self::invalid(error),

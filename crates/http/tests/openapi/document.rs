@@ -7,8 +7,8 @@ use utoipa::openapi::path::{Operation, ParameterBuilder, ParameterIn};
 use utoipa::openapi::{RefOr, Schema};
 
 use super::{
-    access, admin, clients, cursors, deliveries, events, frames, inbox, leases, messages, overview, presence, queues,
-    replay, requests, retention, scheduled, topics, usage, websocket,
+    access, admin, clients, cursors, deliveries, events, frames, inbox, leases, messages, mqtt, overview, presence,
+    queues, replay, requests, retention, scheduled, topics, usage, websocket,
 };
 use crate::v1::model;
 
@@ -94,6 +94,7 @@ use crate::v1::model;
         cursors::open,
         cursors::read,
         cursors::commit,
+        mqtt::sessions, mqtt::end_session, mqtt::list_retained, mqtt::get_retained, mqtt::delete_retained,
         clients::list,
         clients::register,
         clients::get,
@@ -120,6 +121,7 @@ use crate::v1::model;
         (name = "leases", description = "Receiving from a queue, acking and nacking."),
         (name = "topics", description = "Topics and subscriptions."),
         (name = "replay", description = "Retained topics and their cursors."),
+        (name = "mqtt", description = "The sessions and retained messages of MQTT clients."),
         (name = "clients", description = "Registration and presence."),
         (name = "usage", description = "What a namespace and its users store."),
         (name = "cluster", description = "Status, events, administration and backups."),
@@ -255,7 +257,7 @@ mod tests {
             assert_eq!(routed, documented, "{path}");
             operations += documented.len();
         }
-        assert_eq!(operations, 123, "the number of documented operations changed");
+        assert_eq!(operations, 128, "the number of documented operations changed");
     }
 
     #[test]

@@ -4,6 +4,7 @@ mod access;
 mod messages;
 pub(crate) mod normalize;
 mod overview;
+mod sessions;
 mod statistics;
 mod usage;
 
@@ -16,11 +17,11 @@ use restante_proto::cluster::{Health, NamespaceStatus};
 use restante_proto::permission::{Action, Kind};
 use restante_proto::query::{Answer, Page, PresenceChanges, Query, Subscription};
 use restante_proto::sharing::Address;
-use restante_proto::{ErrorCode, Id, Name, NamespaceId, Timestamp, history, limits};
+use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, Timestamp, history, limits};
 
 pub use self::normalize::normalize;
 use crate::state::ensure;
-use crate::{Binding, Destination, Model, Owner, Place, Role, covers, needs};
+use crate::{Binding, Destination, Kept, Model, Owner, Place, Role, Stored, covers, needs};
 
 /// The messages that accompany an answer, with their contents.
 pub type Messages = Vec<(Delivery, Bytes)>;
@@ -65,6 +66,22 @@ impl Model {
                 let log = self.topic_log(namespace, topic)?;
                 cursor.iter().try_for_each(|cursor| self.open_cursor(&Owner::of(actor), cursor).map(drop))?;
                 return Ok(log.read(log.position(*start)?, *limit));
+            }
+            Query::LastValue(topic) => {
+                let Kept { message, .. } =
+                    self.namespaces[&namespace].last_values.get(topic).ok_or(ErrorCode::NoLastValue)?;
+                return Ok((
+                    Answer::LastValue,
+                    vec![(Stored::new(message.clone()).delivery(Offset(0)), message.content.clone())],
+                ));
+            }
+            Query::LastValues { branch, recursive, after, limit } => {
+                let items = self.list_last_values(actor, branch, *recursive, after.as_ref())?;
+                Answer::LastValues(page(items, *limit, limits::QUERY_RESULTS_MAX))
+            }
+            Query::Sessions { after, limit } => {
+                let sessions = self.visible(actor, Role::Client, after.as_ref()).filter_map(|it| self.session_info(it));
+                Answer::Sessions(page(sessions, *limit, limits::QUERY_RESULTS_MAX))
             }
             Query::Queue(name) => Answer::Queue(self.queue_info(self.queue(namespace, name)?).into()),
             Query::Inbox(name) => Answer::Inbox(self.inbox_info(self.client(namespace, name)?).into()),

@@ -36,6 +36,9 @@ impl Normalizer {
             Answer::Topic(topic) => topic.log.iter_mut().for_each(|log| self.stats(&mut log.stats)),
             Answer::Consumers(page) => page.items.iter_mut().for_each(|consumer| self.age(&mut consumer.stalled_ms)),
             Answer::Cursors(page) => page.items.iter_mut().for_each(|cursor| self.cursor(cursor)),
+            Answer::Sessions(page) => {
+                page.items.iter_mut().flat_map(|it| &mut it.expires_in_ms).for_each(|it| self.age(it))
+            }
             Answer::Cursor(cursor) => self.cursor(cursor),
             Answer::Overview(overview) => {
                 overview.rates = Rates::default();

@@ -37,7 +37,8 @@ pub struct Counts {
 /// A count differs, or the next timer is later than the model's.
 pub fn check_counts(model: &Model, actual: Counts, next_timer_ms: Option<u64>) -> Result<(), String> {
     let exactly = |count: usize| count..=count;
-    let backlog = || model.pending().filter(|(it, ..)| it.role != Role::Topic).map(|(.., it)| it.message.content.len());
+    let backlog =
+        || model.pending().filter(|(it, ..)| it.role != Role::Topic).map(|(.., it)| it.message.bytes() as usize);
     for (name, actual, expected) in [
         ("clients", actual.clients, exactly(model.destinations.values().filter(|it| it.is_inbox()).count())),
         ("producers", actual.producers, exactly(model.producers.size())),

@@ -64,7 +64,9 @@ pub fn follow(model: &mut Model, index: u64, entry: &Bytes, effects: &[String]) 
     let before = model.destinations.clone();
     let steps = model.apply(index, entry);
     let predicted = Vec::from_iter(steps.iter().flat_map(predict));
-    let reported = Vec::from_iter(effects.iter().flat_map(|effect| single_effects(effect)).map(without_wording));
+    // That effect only feeds the log. The skips themselves are compared through the counters.
+    let effects = effects.iter().filter(|effect| kind(effect) != "OfflineSkipped");
+    let reported = Vec::from_iter(effects.flat_map(|effect| single_effects(effect)).map(without_wording));
     let Some((expected, actual)) = first_difference(&predicted, &reported) else { return Ok(steps) };
     let events = || expected.iter().flat_map(|it| it.event.into_iter().chain(&it.step.events));
     let effect = expected.map(|it| &it.text).or(actual).map_or("", String::as_str);

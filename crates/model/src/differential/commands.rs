@@ -8,7 +8,7 @@ use restante_proto::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::internal::internal_request_id;
 use restante_proto::operation::Operation;
 use restante_proto::queue::{Settlement, Tags};
-use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source, Will};
+use restante_proto::session::{QOS_HEADER, Replay, SessionChange, SessionSubscription, Source, Will};
 use restante_proto::sharing::{AckAndSend, Delivered, LastValue, ResultHeader, SendOptions, Target};
 use restante_proto::{Epoch, FeatureLevel, Name, Offset, ProducerId, Sequence, Tag, Time, frame};
 
@@ -53,7 +53,8 @@ impl Draw<'_> {
 
     fn content(&self) -> Bytes {
         let header = |name: &str| (name.to_owned(), self.dice.pick(&["x", "y"]).to_owned());
-        let headers = [self.dice.rarely(|| header("traceparent")), self.dice.maybe(|| header(MESSAGE_KEY))];
+        let qos = self.dice.rarely(|| (QOS_HEADER.to_owned(), self.dice.pick(&["0", "0", "1"]).to_owned()));
+        let headers = [qos, self.dice.rarely(|| header("traceparent")), self.dice.maybe(|| header(MESSAGE_KEY))];
         encode_content(&headers.into_iter().flatten().collect(), self.dice.pick(&["1", "1", "22"]).as_bytes())
     }
 
@@ -132,7 +133,13 @@ impl Draw<'_> {
         let (producer, sequence, confirmed) = self.numbering()?;
         let command = match self.dice.below(6) {
             0 => Command::Confirm { producer, confirmed },
-            1 => Command::DenySends { producer, sequence, confirmed, count: self.dice.below(3) as u32 },
+            1 => Command::DenySends {
+                producer,
+                sequence,
+                confirmed,
+                count: self.dice.below(3) as u32,
+                rejection: restante_proto::SendRejection::PermissionDenied,
+            },
             2 => Command::Tick,
             3 => {
                 // The same send every time, so that its idempotency key finds a duplicate.
@@ -272,6 +279,7 @@ impl Draw<'_> {
                 subscription: SessionSubscription {
                     includes_parent: self.flag(),
                     when_full: self.when_full(),
+                    is_at_most_once: dice.one_in(4),
                     options: dice.below(3),
                 },
                 replay: dice.pick(&[Replay::Always, Replay::IfNew, Replay::Never]),

@@ -170,7 +170,8 @@ impl Draw<'_> {
     }
 
     pub fn topic(&self) -> Name {
-        self.dice.name(&["a", "a", "a", "a.b", "a.alice", "b.b%2Eb"])
+        let long = || valid_name(&format!("a.{}", "b.".repeat(126) + "long"));
+        self.dice.one_in(12).then(long).unwrap_or_else(|| self.dice.name(&["a", "a", "a", "a.b", "a.alice", "b.b%2Eb"]))
     }
 
     pub fn filter(&self) -> Name {

@@ -124,7 +124,9 @@ impl Draw<'_> {
 
     pub(super) fn topic_operation(&self) -> Option<Operation> {
         let topic = if self.dice.one_in(20) { self.filter() } else { self.topic() };
-        Some(match self.dice.below(18) {
+        Some(match self.dice.below(20) {
+            18 => EndSession { client: self.client() },
+            19 => DeleteLastValues { filter: self.dice.name(&["a", "a.b", "a.>", ">"]) },
             0 => CreateTopic { topic },
             1 => DeleteTopic { topic },
             2..5 => SetRetention { topic, retention: (!self.dice.one_in(6)).then(|| self.retention()) },
@@ -138,7 +140,11 @@ impl Draw<'_> {
 
     pub(super) fn cluster_operation(&self) -> Operation {
         let (dice, server) = (self.dice, valid_name(self.server()));
-        let quota = || match dice.below(10) {
+        let quota = || match dice.below(16) {
+            10 | 11 => ClusterQuota::OfflineSessionBytes(265 * dice.below(6)),
+            12 | 13 => ClusterQuota::OfflineBytes(265 * dice.below(12)),
+            14 => ClusterQuota::OfflineWhenFull(self.when_full()),
+            15 => ClusterQuota::OfflineQos0(self.flag()),
             7.. => ClusterQuota::StorageBytes(dice.maybe(|| {
                 self.model.namespaces.keys().map(|id| self.model.stored_bytes(*id)).sum::<u64>() + 258 * dice.below(40)
             })),

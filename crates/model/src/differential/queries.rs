@@ -12,7 +12,15 @@ impl Draw<'_> {
     pub(super) fn query(&self) -> Query {
         let (dice, limit, after, topic) = (self.dice, self.limit(), Offset(self.dice.below(3)), self.topic());
         let client = self.inbox().map(|client| client.id).filter(|_| dice.one_in(3));
-        match dice.below(28) {
+        match dice.below(32) {
+            28 => Query::Sessions { after: dice.rarely(|| self.client()), limit },
+            29 => Query::LastValue(topic),
+            30 | 31 => Query::LastValues {
+                branch: dice.name(&[">", ">", "a.>", "a.b.>", "a"]),
+                recursive: self.flag(),
+                after: dice.rarely(|| self.filter()),
+                limit,
+            },
             24.. => {
                 let (user, resource, after) = self.object();
                 let accounts = UsageQuery::Accounts { after: dice.rarely(|| user.clone()), limit };

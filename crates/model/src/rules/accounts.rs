@@ -159,6 +159,11 @@ impl Model {
         }
     }
 
+    pub(super) fn delete_session(&mut self, id: Id) {
+        self.close_connection(id);
+        self.end_session(id, SessionEvent::Deregistered);
+    }
+
     fn close_connection(&mut self, id: Id) {
         if self.sessions[&id].is_connected && self.sessions[&id].due.is_none() {
             self.with_presence(id, |model| model.lose_inbox_consumer(id));
@@ -179,10 +184,7 @@ impl Model {
     fn delete_object(&mut self, owner: &Owner, kind: Resource, StoredObject { key, name, detail, .. }: StoredObject) {
         let (id, name) = (self.id_base.apply(Id(key.0)), detail.unwrap_or(name));
         match kind {
-            Resource::Sessions => {
-                self.close_connection(id);
-                self.end_session(id, SessionEvent::Deregistered);
-            }
+            Resource::Sessions => self.delete_session(id),
             Resource::Producers if self.producers[&id].request_id.is_none() => {
                 self.close_connection(self.producers[&id].sender)
             }

@@ -48,8 +48,10 @@ impl Model {
             }
             ConsumerSource::Cursor { cursor, start } => self.attach_cursor(call, attach, new, &cursor, start),
             ConsumerSource::Session { is_clean, expiry_ms, will } => {
+                let topic = will.as_ref().map_or(0, |it| it.topic.len().saturating_sub(limits::NAME_BYTES_MAX));
+                let will_bytes = (content.len() + topic) as u64;
                 let (name, is_reserved) =
-                    self.take_over_session(call, attach, &new, (is_clean, expiry_ms, content.len() as u64))?;
+                    self.take_over_session(call, attach, &new, (is_clean, expiry_ms, will_bytes))?;
                 let attached = self.connect_session(call, &name, new, expiry_ms, will.map(|will| (*will, content)));
                 self.sessions[&attached.link.consumer].is_reserved = is_reserved;
                 Ok(attached)

@@ -163,6 +163,10 @@ impl Model {
                 InboxBytes(bytes @ 1..) => quotas.inbox_bytes = bytes,
                 InboxMessages(count) => quotas.inbox_messages = positive(count)?.unwrap_or(u64::MAX),
                 StorageBytes(bytes) => quotas.storage_bytes = positive(bytes)?,
+                OfflineSessionBytes(bytes @ 1..) => quotas.offline_session_bytes = bytes,
+                OfflineBytes(bytes @ 1..) => quotas.offline_bytes = bytes,
+                OfflineWhenFull(policy) => quotas.offline_when_full = policy,
+                OfflineQos0(is_stored) => quotas.offline_qos0 = is_stored,
                 Clients(count @ 1..) => quotas.clients = count,
                 ProducersPerClient(count @ 1..) => quotas.producers_per_client = count,
                 ProducerMaxInFlight(count @ 1..=limits::PRODUCER_IN_FLIGHT_MAX) => {

@@ -121,7 +121,7 @@ impl Model {
         let (None, Some(sender), load) = (destination, owner, Load::of(&stored.message)) else {
             return Some(Route::default());
         };
-        let mut route = self.fan_out(*namespace, stored.message.topic.as_deref(), |id| self.is_full(id, load));
+        let mut route = self.fan_out(*namespace, &stored.message, |id| self.is_full(id, load));
         let Some(mut budget) = self.budget(*namespace, None) else { return Some(route) };
         for id in route.recipients.clone() {
             // The first copy takes the place of the scheduled message.

@@ -112,8 +112,8 @@ impl Model {
             Command::SendWithOptions { producer, sequence, confirmed, to, options } => {
                 self.send_with_options(call, Numbering { producer, sequence, confirmed }, &to, options, content)
             }
-            Command::DenySends { producer, sequence, confirmed, count } => {
-                self.deny_sends(call, Numbering { producer, sequence, confirmed }, count)
+            Command::DenySends { producer, sequence, confirmed, count, rejection } => {
+                self.deny_sends(call, Numbering { producer, sequence, confirmed }, count, rejection)
             }
             Command::Confirm { producer, confirmed } => _ = self.confirm(call, producer, confirmed),
             Command::CollectReceipts { producer, up_to } => self.collect_receipts(call, producer, up_to),

@@ -33,6 +33,14 @@ impl Model {
         self.emit(Event::LastValue { namespace, topic, message });
     }
 
+    /// Removes the last values that `filter` matches, and returns their number.
+    pub(super) fn delete_last_values(&mut self, namespace: NamespaceId, filter: &str) -> u64 {
+        let topics =
+            Vec::from_iter(self.namespaces[&namespace].last_values.keys().filter(|it| covers(filter, it)).cloned());
+        topics.iter().for_each(|topic| self.set_last_value(namespace, topic.clone(), None));
+        topics.len() as u64
+    }
+
     pub(super) fn expire_last_values(&mut self) {
         for (id, namespace) in self.namespaces.clone().iter() {
             for topic in namespace.last_values.keys_where(|kept| kept.until.is_some_and(|at| at <= self.now.elapsed)) {

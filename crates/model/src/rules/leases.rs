@@ -169,7 +169,7 @@ impl Model {
         let (max_messages, id) = (new.prefetch, self.add_consumer(call, queue, new, lease_ms, false)?);
         let (queue, mut bytes) = (self.consumers[&id].queue.id, 0);
         for (index, offset) in (0..max_messages).zip(self.leasable(queue)) {
-            bytes += self.destinations[&queue].messages[&offset].message.content.len();
+            bytes += self.destinations[&queue].messages[&offset].message.bytes() as usize;
             if index == 0 || bytes <= max_bytes as usize {
                 self.lease(id, offset);
             }

@@ -12,6 +12,7 @@ mod inboxes;
 mod last_values;
 mod leases;
 mod logs;
+mod offline;
 mod producers;
 mod queues;
 mod receipts;

@@ -149,11 +149,9 @@ impl Model {
         Ok(None)
     }
 
-    pub(super) fn deny_sends(&mut self, call: &Applied, first: Numbering, count: u32) {
+    pub(super) fn deny_sends(&mut self, call: &Applied, first: Numbering, count: u32, rejection: SendRejection) {
         for index in 0..count.into() {
-            self.send_once(call, first.nth(index), None, |_| {
-                (SendOutcome::Rejected(SendRejection::PermissionDenied), false)
-            });
+            self.send_once(call, first.nth(index), None, |_| (SendOutcome::Rejected(rejection), false));
         }
     }
 }

@@ -19,7 +19,7 @@ impl Model {
     pub(super) fn record_outcome(&mut self, stored: &Stored, cause: Removal) {
         let Some(Tracked { outcome, .. }) = self.tracked.get_mut(&stored.message.id) else { return };
         match cause {
-            _ if stored.is_moved => return,
+            _ if stored.is_moved || stored.is_claimed => return,
             Removal::Nacked => return,
             Removal::Acked => outcome.acked += 1,
             Removal::Deleted => outcome.ended += 1,
@@ -34,7 +34,7 @@ impl Model {
 
     /// Makes the receipt for a message due, unless a copy is pending. Moved copies and that of a topic do not count.
     pub(super) fn complete_receipt(&mut self, id: MessageId) {
-        let is_copy = |stored: &Stored| stored.message.id == id && !stored.is_moved;
+        let is_copy = |stored: &Stored| stored.message.id == id && !stored.is_moved && !stored.is_claimed;
         if self.tracked.contains_key(&id)
             && !self.scheduled.values().any(|delayed| is_copy(&delayed.stored))
             && !self.pending().any(|(destination, _, stored)| destination.role != Role::Topic && is_copy(stored))

@@ -85,6 +85,7 @@ impl Model {
         let namespace = call.namespace();
         if let Deregister { name, .. }
         | SetInbox { client: name, .. }
+        | EndSession { client: name }
         | Purge(Address::Inbox(name))
         | Subscribe { subscriber: Address::Inbox(name), .. }
         | Unsubscribe { subscriber: Address::Inbox(name), .. }
@@ -108,11 +109,19 @@ impl Model {
             DeleteObjects { user, resource, key } => {
                 return self.delete_objects(&Owner { namespace, user }, resource, key);
             }
+            DeleteLastValues { filter } => {
+                return Ok(Outcome::Removed { messages: self.delete_last_values(namespace, &filter), more: false });
+            }
             ReadClock => return Ok(Outcome::Clock(self.now.elapsed)),
 
             Deregister { name, registration } => self.deregister(call, &name, registration)?,
             AssignServer { name, server, instead_of } => self.assign_server(namespace, &name, server, instead_of)?,
             SetInbox { client, settings } => self.set_inbox(self.client(namespace, &client)?.id, settings)?,
+            EndSession { client } => {
+                let id =
+                    self.client(namespace, &client).ok().map(|it| it.id).filter(|id| self.sessions.contains_key(id));
+                self.delete_session(id.ok_or(ErrorCode::NoSuchSession)?)
+            }
             UpdateInboxRetry { client, settings } => self.update_inbox_retry(call, &client, settings)?,
             CloseProducer { producer } if self.own_producer(&call.owner(), producer).is_none() => {}
             CloseProducer { producer } => self.close_producer(producer),

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use restante_proto::auth::Actor;
 use restante_proto::command::{TRACE_HEADERS, decode_content};
 use restante_proto::queue::LeaseStatus;
+use restante_proto::session::is_hidden;
 use restante_proto::sharing::{AckAndSend, Address, Delivered, LastValue, SendOptions, Target, Unreached, WhenFull};
 use restante_proto::usage::LimitScope;
 use restante_proto::{
@@ -257,7 +258,7 @@ impl Model {
         acked: Option<(Id, Load)>,
     ) -> Result<Route, SendRejection> {
         use SendRejection::*;
-        let (namespace, options, topic) = (outgoing.namespace, outgoing.options, &outgoing.stored.message.topic);
+        let (namespace, options) = (outgoing.namespace, outgoing.options);
 
         ensure(!options.receipt || self.has_capacity(outgoing.sender, Load::receipts(1)), NoCapacityForReceipt)?;
         let is_full = |id: Id| {
@@ -282,7 +283,7 @@ impl Model {
                 ensure(unreached == Unreached::default(), Recipients(unreached)).map(|()| route)
             }
             Target::Topic(_) | Target::Broadcast => {
-                let route = self.fan_out(namespace, topic.as_deref(), is_full);
+                let route = self.fan_out(namespace, &outgoing.stored.message, is_full);
                 let is_unheard = route.recipients.is_empty() && route.skipped.is_empty() && route.log.is_none();
                 ensure(!(options.mandatory && is_unheard), NoSubscribers)?;
                 ensure(!route.is_overfull, SubscriberFull)?;
@@ -294,33 +295,45 @@ impl Model {
     }
 
     /// The route of a publish, or of a broadcast if there is no topic. Each subscriber gets at most one copy.
-    pub(super) fn fan_out(&self, namespace: NamespaceId, topic: Option<&str>, is_full: impl Fn(Id) -> bool) -> Route {
-        let log = topic.and_then(|topic| self.find(namespace, Role::Topic, topic)).map(|log| log.id);
+    pub(super) fn fan_out(&self, namespace: NamespaceId, message: &Message, is_full: impl Fn(Id) -> bool) -> Route {
+        let log = message.topic.as_ref().and_then(|topic| self.find(namespace, Role::Topic, topic)).map(|log| log.id);
         let mut route = Route { log, ..Route::default() };
-        for subscriber in self.destinations.values().filter(|it| it.namespace == namespace) {
-            let policies = match topic {
-                Some(topic) => self.policies(subscriber, topic),
-                None => Vec::from_iter((subscriber.role == Role::Client).then_some(Some(WhenFull::Skip))),
-            };
-            if policies.contains(&Some(WhenFull::Reject)) {
-                route.is_overfull |= is_full(subscriber.id);
-                route.rejecting.insert(subscriber.id);
-                route.recipients.insert(subscriber.id);
-            } else if policies.contains(&Some(WhenFull::Skip)) && !is_full(subscriber.id) {
-                route.recipients.insert(subscriber.id);
+        for subscriber @ &Destination { id, .. } in self.destinations.values().filter(|it| it.namespace == namespace) {
+            let policies = self.policies(subscriber, message);
+            // A subscription that no session has made is not subject to the quotas of offline sessions.
+            let is_limited = policies.iter().flatten().all(|(is_limited, _)| *is_limited);
+            let has = |when_full| policies.contains(&Some((is_limited, when_full)));
+            let is_full = || is_full(id) || (is_limited && !self.fits_offline(subscriber, message.cost()));
+            if has(WhenFull::Reject) {
+                route.is_overfull |= is_full();
+                route.rejecting.insert(id);
+                route.recipients.insert(id);
+            } else if has(WhenFull::Skip) && !is_full() {
+                route.recipients.insert(id);
             } else if !policies.is_empty() {
-                route.skipped.push(subscriber.id);
+                route.skipped.push(id);
             }
         }
         route
     }
 
-    /// The policy of each subscription that matches `topic`, or `None` for one that is suspended. The subscriptions of a
-    /// session match only what their user may read.
-    fn policies(&self, subscriber: &Destination, topic: &str) -> Vec<Option<WhenFull>> {
-        let matching = subscriber.subscriptions.iter().filter(|((filter, _), _)| covers(filter, topic));
-        let policies = matching.map(|(_, it)| self.policy(it, subscriber, topic));
-        policies.filter(|policy| policy.is_some() || !self.sessions.contains_key(&subscriber.id)).collect()
+    /// For each subscription that wants `message`, whether the quotas of offline sessions apply and its policy, or `None` if
+    /// it is suspended. The subscriptions of a session match only what their user may read.
+    fn policies(&self, subscriber: &Destination, message: &Message) -> Vec<Option<(bool, WhenFull)>> {
+        let Some(topic) = &message.topic else {
+            let is_client = subscriber.role == Role::Client;
+            return Vec::from_iter(is_client.then(|| Some((self.is_offline(subscriber), WhenFull::Skip))));
+        };
+        let matching = subscriber
+            .subscriptions
+            .iter()
+            .filter(|((filter, _), it)| covers(filter, topic) && !(it.is_of_session && is_hidden(topic, filter)));
+        let policies = matching.filter_map(|(_, it)| match self.policy(it, subscriber, topic) {
+            None if self.sessions.contains_key(&subscriber.id) => None,
+            Some(when_full) if it.is_of_session => self.session_policy(subscriber, it, when_full, message).map(Some),
+            policy => Some(policy.map(|when_full| (false, when_full))),
+        });
+        policies.collect()
     }
 
     fn store(&mut self, outgoing: &Outgoing<'_>, route: &Route) -> SendOutcome {

@@ -2,7 +2,7 @@
 
 use restante_proto::permission::{Action, Kind};
 use restante_proto::queue::{QueueSetting, RetrySetting};
-use restante_proto::session::{Copied, Copies, Replay, SessionChange, SessionSubscription, Source};
+use restante_proto::session::{Copied, Copies, Replay, SessionChange, SessionSubscription, Source, Superseded};
 use restante_proto::sharing::WhenFull;
 use restante_proto::{ConsumerId, ErrorCode, Id, NamespaceId, Offset, ProducerId, RegistrationId, Tag, limits};
 
@@ -11,13 +11,10 @@ use crate::state::{ensure, malformed, valid_name};
 use crate::{Applied, Arrival, Binding, Destination, Model, Session, Stored, Subscribed};
 
 impl Session {
-    /// The strictest policy among the subscriptions that feed the inbox through `filter`, if there are any.
-    fn policy(&self, filter: &str) -> Option<WhenFull> {
-        let policies = self.subscriptions.iter().filter_map(|(source, it)| match source {
-            Source::Topics(own) => with_parent(own, it.includes_parent).contains(&filter).then_some(it.when_full),
-            Source::Group { .. } | Source::Queue(_) => None,
-        });
-        policies.max_by_key(|policy| *policy == WhenFull::Reject)
+    /// The subscriptions that feed the inbox through `filter`.
+    fn feeding(&self, filter: &str) -> Vec<SessionSubscription> {
+        let feeds = |(source, it): &(&Source, &SessionSubscription)| matches!(source, Source::Topics(own) if with_parent(own, it.includes_parent).contains(&filter));
+        self.subscriptions.iter().filter(feeds).map(|(_, it)| *it).collect()
     }
 }
 
@@ -32,11 +29,25 @@ impl Model {
         let connection = self.own_producer(&call.owner(), producer).filter(|it| it.request_id.is_none());
         let id = connection.ok_or(ErrorCode::AttachedElsewhere)?.sender;
         let first = Offset(self.destinations[&id].end.0 + 1);
+        let oldest = self.destinations[&id].messages.keys().next().copied().unwrap_or(first);
+        self.sessions[&id].superseded.retain(|it| it.last >= oldest);
+        let before = match &change {
+            SessionChange::Subscribe { source, .. } | SessionChange::Unsubscribe(source)
+                if !self.destinations[&id].messages.is_empty() =>
+            {
+                let subscription = self.sessions[&id].subscriptions.get(source).copied();
+                Some(Superseded { last: self.destinations[&id].end, source: source.clone(), subscription })
+            }
+            _ => None,
+        };
         let source = self.change_session(call, id, change)?;
+        let superseded =
+            before.filter(|it| it.subscription.as_ref() != self.sessions[&id].subscriptions.get(&it.source));
+        self.sessions[&id].superseded.extend(superseded.clone());
         let last = self.destinations[&id].end;
         let copies = source.filter(|_| first <= last).map(|source| Copies { first, last, source });
         self.sessions[&id].copies.extend(copies.clone());
-        Ok(Copied { copies, next: None })
+        Ok(Copied { copies, superseded, next: None })
     }
 
     /// Returns the subscription for which messages may have been copied into the inbox.
@@ -108,7 +119,10 @@ impl Model {
         let (count, limit) = (subscriptions.keys().filter(is_partial).count(), limits::SESSION_PARTIAL_FILTERS_MAX);
         let fits = previous.is_some() || !is_partial(&source) || count < limit;
         ensure(fits, ErrorCode::TooManySubscriptions { limit: limit as u64 })?;
-        if previous.is_none() && subscriptions.size() >= limits::RESERVED_SUBSCRIPTIONS {
+        let supersedes = previous != Some(subscription) && !self.destinations[&id].messages.is_empty();
+        if (previous.is_none() && subscriptions.size() >= limits::RESERVED_SUBSCRIPTIONS)
+            || (supersedes && self.sessions[&id].superseded.len() >= limits::RESERVED_SUBSCRIPTIONS)
+        {
             self.check_storage(call, limits::OBJECT_COST_BYTES)?;
         }
         let mut subscriber = id;
@@ -119,6 +133,8 @@ impl Model {
                     &queue,
                     vec![QueueSetting::GraceMs(0), QueueSetting::Retry(RetrySetting::MaxAttempts(None))],
                 )?;
+                let created = self.queue(call.namespace(), &queue)?.id;
+                self.destinations[&created].queue.ends_with_group = true;
             }
             subscriber = self.queue(call.namespace(), &queue)?.id;
             self.destinations[&subscriber].check_subscriptions(2)?;
@@ -129,9 +145,20 @@ impl Model {
         for filter in
             source.filter().into_iter().flat_map(|it| with_parent(it, subscription.includes_parent || had_parent))
         {
-            let policy =
-                if subscriber == id { self.sessions[&id].policy(filter) } else { Some(subscription.when_full) };
-            self.set_filter(subscriber, filter, policy.map(|when_full| Subscribed { when_full, by: by.clone() }));
+            let feeding = if subscriber == id { self.sessions[&id].feeding(filter) } else { vec![subscription] };
+            // A member never weakens the subscription of its group.
+            let of_group = self.destinations[&subscriber].subscriptions.get(&(valid_name(filter), Binding::Filter));
+            let of_group = of_group.filter(|it| subscriber != id && it.is_of_session);
+            let rejects = feeding.iter().any(|it| it.when_full == WhenFull::Reject)
+                || of_group.is_some_and(|it| it.when_full == WhenFull::Reject);
+            let subscribed = Subscribed {
+                when_full: if rejects { WhenFull::Reject } else { WhenFull::Skip },
+                by: by.clone(),
+                is_of_session: true,
+                is_at_most_once: feeding.iter().all(|it| it.is_at_most_once)
+                    && of_group.is_none_or(|it| it.is_at_most_once),
+            };
+            self.set_filter(subscriber, filter, (!feeding.is_empty()).then_some(subscribed));
         }
         Ok(())
     }
@@ -148,7 +175,7 @@ impl Model {
         match (self.sessions[&id].subscriptions.take(source), source) {
             (Some(removed), Source::Topics(filter)) => {
                 for filter in with_parent(filter, removed.includes_parent) {
-                    if self.sessions[&id].policy(filter).is_none() {
+                    if self.sessions[&id].feeding(filter).is_empty() {
                         self.set_filter(id, filter, None);
                     }
                 }
@@ -160,7 +187,8 @@ impl Model {
         }
     }
 
-    /// The last member unsubscribes the group's queue, and deletes it if that leaves it without any use.
+    /// The last member unsubscribes the group's queue, and deletes it with its messages if the group has created it and it
+    /// has no other subscriptions.
     fn leave_group(&mut self, namespace: NamespaceId, group: &Source, filter: &str) {
         let members = self.sessions.keys_where(|session| session.subscriptions.contains_key(group));
         if members.iter().all(|id| self.destinations[id].namespace != namespace)
@@ -168,7 +196,7 @@ impl Model {
             && let Ok(&Destination { id, .. }) = self.queue(namespace, &name)
         {
             with_parent(filter, true).into_iter().for_each(|filter| self.set_filter(id, filter, None));
-            if self.used(id).messages == 0 && self.destinations[&id].subscriptions.is_empty() {
+            if self.destinations[&id].subscriptions.is_empty() && self.destinations[&id].queue.ends_with_group {
                 self.delete_queue(id);
             }
         }
@@ -195,13 +223,18 @@ impl Model {
         }
     }
 
-    /// Moves a leased message into the inbox, whatever its limits.
+    /// Moves a leased message into the inbox, whatever its limits. It keeps its TTL.
     fn claim(&mut self, call: &Applied, id: RegistrationId, consumer: ConsumerId, tag: Tag) {
         if let Some(holder) = self.own_consumer(&call.owner(), consumer)
             && let Some(lease) = holder.leases.get(&tag)
         {
-            let message = self.destinations[&holder.queue.id].messages[&lease.offset].message.clone();
-            self.append(id, Stored { is_moved: true, ..Stored::new(message) }, Arrival::Claimed);
+            let leased = &self.destinations[&holder.queue.id].messages[&lease.offset];
+            let copy = Stored {
+                is_moved: leased.expires().is_none(),
+                is_claimed: true,
+                ..Stored::new(leased.message.clone())
+            };
+            self.append(id, copy, Arrival::Claimed);
             self.ack_lease(consumer, tag);
         }
     }

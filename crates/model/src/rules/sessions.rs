@@ -106,6 +106,7 @@ impl Model {
             });
         }
         session.copies.retain(|copies| copies.last > attached.acked);
+        session.superseded.retain(|superseded| superseded.last > attached.acked);
         self.sessions.put(id, session.clone());
         let state = SessionState {
             is_resumed,
@@ -117,6 +118,7 @@ impl Model {
             received: session.received.into_iter().collect(),
             releasing: session.releasing,
             copies: session.copies,
+            superseded: session.superseded,
         };
         Attached { session: Some(Box::new(state)), ..attached }
     }

@@ -88,7 +88,9 @@ impl Model {
         if is_topic(&filter) {
             self.ensure_topic(call, &filter)?;
         }
-        self.destinations[&id].subscriptions.put(key, Subscribed { when_full, by: call.owner() });
+        self.destinations[&id]
+            .subscriptions
+            .put(key, Subscribed { when_full, by: call.owner(), is_of_session: false, is_at_most_once: false });
         Ok(())
     }
 

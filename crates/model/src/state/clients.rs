@@ -191,4 +191,6 @@ pub struct Session {
     pub releasing: Vec<u16>,
     /// The offsets that were copied into the inbox for a subscription.
     pub copies: Vec<Copies>,
+    /// The subscriptions that were changed while messages were in the inbox, oldest first.
+    pub superseded: Vec<restante_proto::session::Superseded>,
 }

@@ -77,6 +77,10 @@ pub struct Subscribed {
     pub when_full: WhenFull,
     /// Who made it, or the namespace for a shared group.
     pub by: Owner,
+    /// Whether a session has made it.
+    pub is_of_session: bool,
+    /// Whether that session receives at QoS 0.
+    pub is_at_most_once: bool,
 }
 
 /// What an inbox has besides its messages.
@@ -117,6 +121,8 @@ pub struct Queue {
     pub settings: QueueSettings,
     /// The consumer whose turn was last.
     pub last_served: Option<ConsumerId>,
+    /// Whether the first member of a group has created it.
+    pub ends_with_group: bool,
 }
 
 /// What a retained topic has besides its messages.
@@ -186,7 +192,7 @@ impl Destination {
 
     /// The size of the contents of its messages, in bytes.
     pub fn content_bytes(&self) -> u64 {
-        self.messages.values().map(|stored| stored.message.content.len() as u64).sum()
+        self.messages.values().map(|stored| stored.message.bytes()).sum()
     }
 
     /// The metadata of the message at `offset` as a client gets it. See [`Stored::delivery`].

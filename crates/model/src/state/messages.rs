@@ -50,7 +50,19 @@ pub struct Message {
 impl Message {
     /// What each copy counts against limits and quotas, in bytes.
     pub fn cost(&self) -> u64 {
-        self.content.len() as u64 + limits::MESSAGE_OVERHEAD_BYTES
+        self.bytes() + limits::MESSAGE_OVERHEAD_BYTES
+    }
+
+    /// The size of its content and of what its topic has beyond the length of other names.
+    pub fn bytes(&self) -> u64 {
+        (self.content.len() + self.topic.as_ref().map_or(0, |it| it.len().saturating_sub(limits::NAME_BYTES_MAX)))
+            as u64
+    }
+
+    /// Whether an MQTT client has published it at QoS 0.
+    pub fn is_at_most_once(&self) -> bool {
+        let (headers, _) = restante_proto::command::decode_content(&self.content).unwrap_or_default();
+        headers.first().is_some_and(|(name, value)| name == restante_proto::session::QOS_HEADER && value == "0")
     }
 }
 
@@ -61,8 +73,10 @@ pub struct Stored {
     pub message: Arc<Message>,
     /// Its ordering key. An inbox discards it.
     pub key: Option<Arc<str>>,
-    /// Whether it was dead-lettered, redriven or claimed, which ends its TTL and its part in a receipt.
+    /// Whether it has no TTL and no part in a receipt any more, because it was moved from another destination.
     pub is_moved: bool,
+    /// Whether a session has claimed it, which ends its part in a receipt.
+    pub is_claimed: bool,
     /// The time from which its age counts.
     pub entered_at: Time,
     /// Its earlier deliveries, its failed attempts, and why it was dead-lettered.
@@ -98,6 +112,7 @@ impl Stored {
             message,
             key: None,
             is_moved: false,
+            is_claimed: false,
             history,
             status: Status::Waiting,
             backoff_from: None,

@@ -196,7 +196,7 @@ impl Model {
 }
 
 pub(crate) fn valid_name(text: &str) -> Name {
-    Name::new(text).expect("the name is a constant or was validated")
+    Name::of_any_kind(text).expect("the name is a constant or was validated")
 }
 
 pub(crate) fn later(time: Time, millis: u64) -> Time {

@@ -189,6 +189,8 @@ impl Inbound {
             SendRejection::NoSuchClient | SendRejection::NoSuchQueue => {
                 (Ack::TopicNameInvalid, Rec::TopicNameInvalid, Code::TopicNameInvalid)
             }
+            // No ack has a reason code for it.
+            SendRejection::PayloadTooLarge(_) => return Err(Failure::new(Code::PacketTooLarge, reason)),
             _ => (Ack::QuotaExceeded, Rec::QuotaExceeded, Code::QuotaExceeded),
         };
         let reason_string = Some(reason.as_str().into());

@@ -58,6 +58,8 @@ pub struct Terms {
     pub is_bridge: bool,
     /// For how long the lease of a message that the client has not acked is renewed.
     pub max_lease: Duration,
+    /// The server's payload limit, in bytes.
+    pub max_payload: usize,
     /// Request ids count up from this one. It must be random, and far enough below the maximum.
     pub request_id: RequestId,
 }
@@ -86,6 +88,8 @@ pub struct Session {
     denied_filters: Vec<String>,
     is_bridge: bool,
     max_lease: Duration,
+    /// Maximum size of a packet from the client, in bytes.
+    packet_bytes_max: usize,
     output: Encoder,
     /// What has arrived since the last [`Self::take_counts`].
     received: Counts,
@@ -111,10 +115,16 @@ pub(crate) fn expiry_ms(seconds: u32) -> Option<u64> {
     (seconds < u32::MAX).then(|| u64::from(seconds) * 1000)
 }
 
+/// The failure of a connection whose session the cluster has disconnected.
+fn session_lost() -> Failure {
+    Failure::new(Code::ServerBusy, "an operator has ended the session, or the cluster has lost this server; reconnect")
+}
+
 impl Session {
     /// Continues from the `state` that the cluster has returned. `output` must hold the CONNACK.
     pub fn new(terms: Terms, state: &SessionState, mut output: Encoder, now: Instant) -> Self {
-        let subscriptions = Subscriptions::new(&state.subscriptions, output.protocol == Protocol::V500);
+        let mut subscriptions = Subscriptions::new(&state.subscriptions, output.protocol == Protocol::V500);
+        state.superseded.iter().for_each(|superseded| subscriptions.on_superseded(superseded.clone()));
         let mut session = Self {
             inbound: Inbound::new(state.producer, &state.received),
             outbound: Outbound::new(terms.client.clone(), state, terms.window, &mut output),
@@ -125,6 +135,7 @@ impl Session {
             denied_filters: terms.denied_filters,
             is_bridge: terms.is_bridge,
             max_lease: terms.max_lease,
+            packet_bytes_max: codec::accepted_packet_bytes(terms.max_payload),
             output,
             received: Counts::default(),
             rejections: Vec::new(),
@@ -178,7 +189,12 @@ impl Session {
         self.ending.is_none()
             && self.inbound.bytes() <= budget_bytes
             && self.requests.len() < REQUESTS_MAX
-            && self.output.bytes.len() < 2 * OUTPUT_BYTES_MAX + codec::PACKET_BYTES_MAX
+            && self.output.bytes.len() < 2 * OUTPUT_BYTES_MAX + self.packet_bytes_max
+    }
+
+    /// The size of the packet at the start of `input` in bytes, if that is known and within the limit.
+    pub fn packet_bytes(&self, input: &[u8]) -> Option<usize> {
+        codec::packet_bytes(input, self.packet_bytes_max).ok().flatten()
     }
 
     /// Whether the broker should select more messages for the client.
@@ -196,7 +212,7 @@ impl Session {
     pub fn on_input(&mut self, input: &mut BytesMut, budget_bytes: usize, grants: &dyn Fn() -> std::sync::Arc<Grants>) {
         while self.wants_input(budget_bytes) {
             let before = input.len();
-            match codec::decode(self.output.protocol, input).transpose() {
+            match codec::decode(self.output.protocol, input, self.packet_bytes_max).transpose() {
                 None => return,
                 Some(packet) => {
                     self.received.add(matches!(packet, Ok(Packet::Publish(_))), before - input.len());
@@ -267,7 +283,7 @@ impl Session {
                 self.inbound.on_denied(ErrorCode::PermissionDenied { user, permission });
             }
             Reply::SendFailed { reason: SendFailure::ProducerClosed, .. } => {
-                return Err(ErrorCode::AttachedElsewhere.into());
+                return Err(session_lost());
             }
             Reply::SendFailed { sequence, reason, .. } => {
                 let limit = if let SendFailure::TooManyInFlight { max_in_flight } = reason {
@@ -296,7 +312,7 @@ impl Session {
             Reply::Attached { request_id, attached } => {
                 self.on_consuming(request_id, attached.link.consumer, attached.lease_ms)
             }
-            Reply::ConsumerDetached(link) if !link.is_queue() => return Err(ErrorCode::AttachedElsewhere.into()),
+            Reply::ConsumerDetached(link) if !link.is_queue() => return Err(session_lost()),
             Reply::ConsumerDetached(link) if self.outbound.consumers.contains_key(&link.consumer) => {
                 return Err(Failure::new(
                     Code::AdministrativeAction,
@@ -336,7 +352,7 @@ impl Session {
         if self.ending.is_some() {
             return false;
         }
-        let has_more = self.outbound.send(&self.subscriptions, &mut self.output, now);
+        let has_more = self.outbound.send(&mut self.subscriptions, &mut self.output, now);
         while let Some((source, consumer, tag)) = self.outbound.next_claim() {
             self.change(SessionChange::Claim { source, consumer, tag }, None);
         }
@@ -403,6 +419,6 @@ impl Session {
         self.requests.shrink_to_fit();
         self.answers.shrink_to_fit();
         self.inbound.shrink();
-        self.outbound.shrink();
+        self.outbound.shrink(&mut self.subscriptions);
     }
 }

@@ -218,11 +218,14 @@ impl Outbound {
 
     /// Encodes waiting messages in order, until one must wait for an ack or the output is full. Returns whether it has
     /// stopped before that, to let other connections run.
-    pub fn send(&mut self, subscriptions: &Subscriptions, output: &mut Encoder, now: Instant) -> bool {
+    pub fn send(&mut self, subscriptions: &mut Subscriptions, output: &mut Encoder, now: Instant) -> bool {
         for _ in 0..SENT_PER_CALL_MAX {
             let Some(waiting) = self.waiting.pop_front_if(|_| output.bytes.len() < OUTPUT_BYTES_MAX) else {
                 return false;
             };
+            if let Place::Inbox(offset) = waiting.place {
+                subscriptions.advance_to(offset);
+            }
             if !self.try_send(&waiting, subscriptions, output, now) {
                 self.waiting.push_front(waiting);
                 return false;
@@ -252,8 +255,6 @@ impl Outbound {
             (Match::Several(options), _) => return self.queue_copies(waiting, qos, options),
             (Match::Excluded, _) => return self.finish(place, None),
             (Match::Unknown, Place::Lease(..)) => return self.finish(place, Some(Nack::Release)),
-            // A QoS 2 exchange that was begun before an UNSUBSCRIBE must end as one.
-            (Match::Unknown, _) if delivery.redelivered => Options::plain(QoS::Level2),
             (Match::Unknown, _) => Options::plain(QoS::Level1),
         };
         let qos_pid = match (qos.min(options.qos), place) {
@@ -321,8 +322,10 @@ impl Outbound {
             }
         };
         let found = match (source, topic) {
-            (Some(source), _) => subscriptions.match_source(source, topic.as_deref()),
-            (None, Some(topic)) => subscriptions.match_published(topic, *from == self.client),
+            (Some(source), _) => {
+                subscriptions.match_source(source, topic.as_deref(), matches!(waiting.place, Place::Inbox(_)))
+            }
+            (None, Some(topic)) => subscriptions.match_published(topic, *from == self.client, true),
             // MQTT has no way to show a delivery receipt.
             (None, None) if receipt.is_some() => Match::Excluded,
             (None, None) => Match::Wanted(Options::plain(QoS::Level1)),
@@ -512,8 +515,9 @@ impl Outbound {
         if ranges.is_empty() { vec![ack(&[])] } else { ranges.chunks(limits::ACK_RANGES_MAX).map(ack).collect() }
     }
 
-    /// Frees the memory of a past burst.
-    pub fn shrink(&mut self) {
+    /// Frees the memory of a past burst, including the earlier `subscriptions` that no message needs.
+    pub fn shrink(&mut self, subscriptions: &mut Subscriptions) {
+        subscriptions.advance_to(self.unfinished.front().copied().unwrap_or(Offset(self.last_arrived.0 + 1)));
         self.waiting.shrink_to_fit();
         self.in_flight.shrink_to_fit();
         self.completing.shrink_to_fit();

@@ -57,7 +57,12 @@ fn settings(source: &Source, options: Options, grants: &Grants) -> SessionSubscr
     // subscribers, so that needs the permission to manage the topics.
     let rejects = options.qos > QoS::Level0 && allows(Action::Manage, includes_parent);
     let when_full = if rejects { WhenFull::Reject } else { WhenFull::Skip };
-    SessionSubscription { includes_parent, when_full, options: options.encode() }
+    SessionSubscription {
+        includes_parent,
+        when_full,
+        is_at_most_once: options.qos == QoS::Level0,
+        options: options.encode(),
+    }
 }
 
 impl Session {
@@ -105,7 +110,7 @@ impl Session {
                 }
                 Ok(None) => suback.topics[index] = granted(qos.min(QoS::Level1)),
                 Err((code, reason)) => {
-                    self.rejections.push(reason_string(format_args!("{filter}: {reason}")));
+                    self.rejections.push(reason_string(format_args!("{:.80}: {reason}", &filter[..])));
                     reject(&mut suback, index, code, reason);
                 }
             }
@@ -161,8 +166,10 @@ impl Session {
         self.answer_when_complete(key, answer);
     }
 
-    pub(super) fn on_updated(&mut self, request_id: RequestId, Copied { copies, next }: Copied, now: Instant) {
+    pub(super) fn on_updated(&mut self, request_id: RequestId, copied: Copied, now: Instant) {
         let Some(Request::Change(change, slot)) = self.requests.remove(&request_id) else { return };
+        let Copied { copies, superseded, next } = copied;
+        superseded.into_iter().for_each(|superseded| self.subscriptions.on_superseded(superseded));
         copies.into_iter().for_each(|copies| self.outbound.on_copied(copies));
         match change {
             SessionChange::Subscribe { source, subscription, replay } => {
@@ -206,7 +213,7 @@ impl Session {
             (Some(Request::Change(SessionChange::Subscribe { source, .. }, slot)), _)
                 if error != ErrorCode::AttachedElsewhere =>
             {
-                self.rejections.push(reason_string(format_args!("{}: {error}", filter_of(&source))));
+                self.rejections.push(reason_string(format_args!("{:.80}: {error}", filter_of(&source))));
                 let code = match Failure::from(error.clone()).code {
                     v5::DisconnectReasonCode::NotAuthorized => Subscribed::NotAuthorized,
                     v5::DisconnectReasonCode::QuotaExceeded => Subscribed::QuotaExceeded,

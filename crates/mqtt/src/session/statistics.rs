@@ -68,7 +68,7 @@ impl Session {
         }
         let values = read();
         for filter in std::mem::take(&mut statistics.new) {
-            let found = self.subscriptions.match_source(&Source::Topics(filter.clone()), None);
+            let found = self.subscriptions.match_source(&Source::Topics(filter.clone()), None, false);
             for value in values.iter().filter(|(topic, _)| matches_subscription(topic, &filter, true)) {
                 self.put_statistic(value, &found, true);
             }
@@ -77,7 +77,7 @@ impl Session {
             statistics.previous = values;
         } else if statistics.due <= now {
             for value in values.iter().filter(|value| !statistics.previous.contains(value)) {
-                self.put_statistic(value, &self.subscriptions.match_published(value.0, false), false);
+                self.put_statistic(value, &self.subscriptions.match_published(value.0, false, false), false);
             }
             (statistics.previous, statistics.due) = (values, now + INTERVAL);
         }

@@ -1,15 +1,13 @@
 //! A session's subscriptions, and how they decide the delivery of a message.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
 use litemap::LiteMap;
 use mqtt_proto::QoS;
-use restante_proto::Name;
-use restante_proto::session::{SessionSubscription, Source, matches_subscription};
+use restante_proto::session::{SessionSubscription, Source, Superseded, is_hidden, matches_subscription};
 use restante_proto::topic::visit_filters;
-
-use crate::topic::is_hidden;
+use restante_proto::{Name, Offset};
 
 /// Up to this many filters are compared with a topic one by one, which is faster than a search.
 const SCANNED_MAX: usize = 8;
@@ -58,67 +56,126 @@ pub(super) enum Match {
     Several(Vec<Options>),
     /// Every subscription that has put it into the inbox excludes it by a rule that only MQTT has.
     Excluded,
-    /// The client has unsubscribed since, or an operator has subscribed it.
+    /// An operator has subscribed the client, or the client has left the group since.
     Unknown,
 }
 
+/// The options of a subscription, and whether it includes its parent.
+type Settings = (Options, bool);
+
+/// A value for each of some sources.
+#[derive(Debug)]
+struct BySource<V> {
+    topics: BTreeMap<Name, V>,
+    shared: LiteMap<Source, V>,
+}
+
+impl<V> Default for BySource<V> {
+    fn default() -> Self {
+        Self { topics: BTreeMap::new(), shared: LiteMap::new() }
+    }
+}
+
+impl<V> BySource<V> {
+    fn get(&self, source: &Source) -> Option<&V> {
+        if let Source::Topics(filter) = source { self.topics.get(filter) } else { self.shared.get(source) }
+    }
+
+    fn insert(&mut self, source: Source, value: V) -> Option<V> {
+        if let Source::Topics(filter) = source {
+            self.topics.insert(filter, value)
+        } else {
+            self.shared.insert(source, value)
+        }
+    }
+
+    fn remove(&mut self, source: &Source) -> Option<V> {
+        if let Source::Topics(filter) = source { self.topics.remove(filter) } else { self.shared.remove(source) }
+    }
+
+    /// Calls `visit` for the filters that may match `topic`.
+    fn visit(&self, topic: &str, visit: &mut dyn FnMut(&str, &V)) {
+        if self.topics.len() <= SCANNED_MAX {
+            self.topics.iter().for_each(|(filter, value)| visit(filter, value));
+        } else {
+            visit_filters(&self.topics, topic, true, visit);
+        }
+    }
+}
+
 /// The subscriptions that the cluster has confirmed.
+///
+/// A message from the inbox is matched against the subscriptions as they were when it arrived. So it is resent as it was
+/// first sent, from any server and whatever the client has changed since.
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions {
-    /// Those that feed the inbox, with whether each includes its parent.
-    topics: BTreeMap<Name, (Options, bool)>,
-    shared: LiteMap<Source, Options>,
+    current: BySource<Settings>,
+    /// The earlier settings of those that have changed, oldest first. The first apply to the next message from the inbox.
+    earlier: BySource<VecDeque<Option<Settings>>>,
+    /// The last offset to which each of those settings applies, in order.
+    changes: VecDeque<(Offset, Source)>,
+    /// An MQTT 3 client has no identifiers, even if one of MQTT 5 has set them.
+    has_identifiers: bool,
 }
 
 impl Subscriptions {
-    /// The subscriptions of a resumed session. An MQTT 3 client has no identifiers, even if one of MQTT 5 has set them.
+    /// The subscriptions of a resumed session.
     pub fn new(stored: &[(Source, SessionSubscription)], has_identifiers: bool) -> Self {
-        let mut all = Self::default();
-        for (source, subscription) in stored {
-            let options = Options::decode(subscription.options);
-            let options = Options { id: if has_identifiers { options.id } else { 0 }, ..options }.encode();
-            all.insert(source.clone(), SessionSubscription { options, ..*subscription });
-        }
+        let mut all = Self { has_identifiers, ..Self::default() };
+        stored.iter().for_each(|(source, subscription)| _ = all.insert(source.clone(), *subscription));
         all
+    }
+
+    fn settings(&self, subscription: SessionSubscription) -> Settings {
+        let options = Options::decode(subscription.options);
+        (Options { id: if self.has_identifiers { options.id } else { 0 }, ..options }, subscription.includes_parent)
     }
 
     /// Adds or replaces a subscription, and returns whether it is new.
     pub fn insert(&mut self, source: Source, subscription: SessionSubscription) -> bool {
-        let options = Options::decode(subscription.options);
-        match source {
-            Source::Topics(filter) => self.topics.insert(filter, (options, subscription.includes_parent)).is_none(),
-            shared => self.shared.insert(shared, options).is_none(),
-        }
+        self.current.insert(source, self.settings(subscription)).is_none()
     }
 
     /// Removes a subscription, and returns whether it existed.
     pub fn remove(&mut self, source: &Source) -> bool {
-        match source {
-            Source::Topics(filter) => self.topics.remove(filter).is_some(),
-            shared => self.shared.remove(shared).is_some(),
-        }
+        self.current.remove(source).is_some()
     }
 
     pub fn get(&self, source: &Source) -> Option<Options> {
-        match source {
-            Source::Topics(filter) => self.topics.get(filter).map(|(options, _)| *options),
-            shared => self.shared.get(shared).copied(),
+        self.current.get(source).map(|(options, _)| *options)
+    }
+
+    /// Keeps the earlier settings of a subscription for the messages that arrived under them.
+    pub fn on_superseded(&mut self, Superseded { last, source, subscription }: Superseded) {
+        let mut settings = self.earlier.remove(&source).unwrap_or_default();
+        settings.push_back(subscription.map(|it| self.settings(it)));
+        self.earlier.insert(source.clone(), settings);
+        self.changes.push_back((last, source));
+    }
+
+    /// Forgets the settings that apply only to the messages before `offset`.
+    pub fn advance_to(&mut self, offset: Offset) {
+        while let Some((_, source)) = self.changes.pop_front_if(|(last, _)| *last < offset) {
+            if let Some(mut settings) = self.earlier.remove(&source).filter(|settings| settings.len() > 1) {
+                settings.pop_front();
+                self.earlier.insert(source, settings);
+            }
         }
     }
 
     /// Whether a filter that feeds the inbox starts with `prefix`.
     pub fn has_prefix(&self, prefix: &str) -> bool {
-        let next = self.topics.range::<str, _>((Bound::Included(prefix), Bound::Unbounded)).next();
+        let next = self.current.topics.range::<str, _>((Bound::Included(prefix), Bound::Unbounded)).next();
         next.is_some_and(|(filter, _)| filter.starts_with(prefix))
     }
 
-    /// Matches a message that was published to the inbox. It is delivered once for each identifier, at the highest QoS
-    /// among the subscriptions that have it. Those without one count as one group.
+    /// Matches a publish, which is the next message from the inbox if it `is_stored`. It is delivered once for each
+    /// identifier, at the highest QoS among the subscriptions that have it. Those without one count as one group.
     ///
     /// Home Assistant and Node-RED dispatch by identifier, and Node-RED and libmosquitto do not accept two in a PUBLISH.
-    pub fn match_published(&self, topic: &str, is_own: bool) -> Match {
+    pub fn match_published(&self, topic: &str, is_own: bool, is_stored: bool) -> Match {
         let (mut first, mut others, mut is_excluded) = (None::<Options>, Vec::<Options>::new(), false);
-        let mut visit = |filter: &str, &(options, includes_parent): &(Options, bool)| {
+        let mut visit = |filter: &str, &(options, includes_parent): &Settings| {
             if !matches_subscription(topic, filter, includes_parent) {
                 return;
             }
@@ -130,10 +187,14 @@ impl Subscriptions {
                 others.extend(first.replace(options));
             }
         };
-        if self.topics.len() <= SCANNED_MAX {
-            self.topics.iter().for_each(|(filter, subscription)| visit(filter, subscription));
-        } else {
-            visit_filters(&self.topics, topic, true, &mut visit);
+        let has_changed = |filter: &str| is_stored && self.earlier.topics.contains_key(filter);
+        self.current.visit(topic, &mut |filter, settings| {
+            if !has_changed(filter) {
+                visit(filter, settings);
+            }
+        });
+        if is_stored {
+            self.earlier.visit(topic, &mut |filter, all| all.iter().take(1).flatten().for_each(|it| visit(filter, it)));
         }
         match first {
             Some(only) if others.is_empty() => Match::Wanted(only),
@@ -148,12 +209,15 @@ impl Subscriptions {
         }
     }
 
-    /// Matches a message that is for the subscription to `source` alone.
-    pub fn match_source(&self, source: &Source, topic: Option<&str>) -> Match {
+    /// Matches a message that is for the subscription to `source` alone. It is the next one from the inbox if it
+    /// `is_stored`.
+    pub fn match_source(&self, source: &Source, topic: Option<&str>, is_stored: bool) -> Match {
         if topic.zip(source.filter()).is_some_and(|(topic, filter)| is_hidden(topic, filter)) {
             return Match::Excluded;
         }
-        self.get(source).map_or(Match::Unknown, Match::Wanted)
+        let earlier = self.earlier.get(source).and_then(VecDeque::front).filter(|_| is_stored);
+        let settings = earlier.map_or(self.current.get(source), Option::as_ref);
+        settings.map_or(Match::Unknown, |(options, _)| Match::Wanted(*options))
     }
 }
 
@@ -168,18 +232,23 @@ mod tests {
         let filters = [">", "*", "*.>", "a", "a.>", "a.*", "a.b", "a.b.>", "*.b", "*.*.>", "b.>", ".>", "a.", "a..>"];
         let stored = Vec::from_iter((1..).zip(filters).map(|(id, filter)| {
             let options = Options { id, ..Options::plain(QoS::Level1) }.encode();
-            let subscription = SessionSubscription { includes_parent: id != 11, when_full: WhenFull::Skip, options };
+            let subscription = SessionSubscription {
+                includes_parent: id != 11,
+                when_full: WhenFull::Skip,
+                is_at_most_once: false,
+                options,
+            };
             (Source::Topics(Name::new(filter).unwrap()), subscription)
         }));
         for topic in ["a", "b", "a.b", "a.b.c", "c.b", "a.", ".a"] {
-            let Match::Several(found) = Subscriptions::new(&stored, true).match_published(topic, false) else {
+            let Match::Several(found) = Subscriptions::new(&stored, true).match_published(topic, false, true) else {
                 panic!("{topic} matches several filters")
             };
             let mut found = Vec::from_iter(found.iter().map(|options| options.id));
             found.sort_unstable();
             let expected = (1..).zip(filters).filter(|(id, filter)| matches_subscription(topic, filter, *id != 11));
             assert_eq!(found, Vec::from_iter(expected.map(|(id, _)| id)), "{topic}");
-            let without_identifiers = Subscriptions::new(&stored, false).match_published(topic, false);
+            let without_identifiers = Subscriptions::new(&stored, false).match_published(topic, false, true);
             assert_eq!(without_identifiers, Match::Wanted(Options::plain(QoS::Level1)));
         }
     }

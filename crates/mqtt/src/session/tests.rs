@@ -25,9 +25,11 @@ fn session() -> Session {
         denied_filters: Vec::new(),
         is_bridge: false,
         max_lease: Duration::MAX,
+        max_payload: 1 << 20,
         request_id: 0,
     };
-    let subscription = SessionSubscription { includes_parent: true, when_full: WhenFull::Skip, options: 2 };
+    let subscription =
+        SessionSubscription { includes_parent: true, when_full: WhenFull::Skip, is_at_most_once: false, options: 2 };
     let state = SessionState {
         is_resumed: true,
         registration: Id(1),
@@ -38,6 +40,7 @@ fn session() -> Session {
         received: Vec::new(),
         releasing: Vec::new(),
         copies: Vec::new(),
+        superseded: Vec::new(),
     };
     Session::new(terms, &state, Encoder::new(Protocol::V500, &Default::default()), restante_runtime::now())
 }
@@ -75,7 +78,7 @@ impl Session {
 
     fn sent(&mut self) -> Vec<Packet> {
         self.advance(restante_runtime::now());
-        std::iter::from_fn(|| codec::decode(Protocol::V500, self.output()).unwrap()).collect()
+        std::iter::from_fn(|| codec::decode(Protocol::V500, self.output(), usize::MAX).unwrap()).collect()
     }
 
     fn sent_id(&mut self) -> Pid {

@@ -113,7 +113,12 @@ mod replies {
 
     fn session_state() -> SessionState {
         let source = Source::Topics(name("a.>"));
-        let subscription = SessionSubscription { includes_parent: true, when_full: WhenFull::Skip, options: 300 };
+        let subscription = SessionSubscription {
+            includes_parent: true,
+            when_full: WhenFull::Skip,
+            is_at_most_once: false,
+            options: 300,
+        };
         SessionState {
             is_resumed: true,
             registration: ID,
@@ -123,7 +128,12 @@ mod replies {
             subscriptions: vec![(source.clone(), subscription)],
             received: vec![300],
             releasing: vec![7],
-            copies: vec![Copies { first: Offset(4), last: Offset(5), source }],
+            copies: vec![Copies { first: Offset(4), last: Offset(5), source: source.clone() }],
+            superseded: vec![restante_proto::session::Superseded {
+                last: Offset(6),
+                source,
+                subscription: Some(subscription),
+            }],
         }
     }
 
@@ -372,7 +382,11 @@ mod replies {
                 "",
                 Reply::SessionUpdated {
                     request_id,
-                    copied: Box::new(Copied { copies: session_state().copies.pop(), next: Some(name("a.b")) }),
+                    copied: Box::new(Copied {
+                        copies: session_state().copies.pop(),
+                        superseded: session_state().superseded.pop(),
+                        next: Some(name("a.b")),
+                    }),
                 },
                 b"",
             ),
@@ -480,7 +494,7 @@ mod outcomes {
         use super::*;
         variants!(SendRejection: NoSuchClient, InboxFull, Recipients, NoSubscribers, TooManyInboxes, NoCapacityForReceipt,
             TooManyScheduled, NoSuchQueue, QueueFull, SubscriberFull, KeyReused, TooManyKeys, DeliveryEnded,
-            PermissionDenied, StorageQuota, TooManyLastValues, ShareExceeded);
+            PermissionDenied, StorageQuota, TooManyLastValues, ShareExceeded, PayloadTooLarge);
         pub const ALL: &[&str] = VARIANTS;
         pub fn name(value: SendRejection) -> &'static str {
             variant(&value)
@@ -517,6 +531,7 @@ mod outcomes {
             SendRejection::StorageQuota { limit: 300 },
             SendRejection::TooManyLastValues { limit: 300 },
             ShareExceeded { resource: Some(Resource::Topics), scope: LimitScope::User, limit: 300 }.into(),
+            SendRejection::PayloadTooLarge(restante_proto::PayloadTooLarge { limit: 300 }),
         ] {
             all.push(rejections::name(error_code));
             let value = SendOutcome::Rejected(error_code);
@@ -541,6 +556,7 @@ mod error_codes {
         TooManyConsumers, ConsumerEnded, NoSuchMessage, MessageLeased, NotRetained, LogReplaced, OffsetOutOfRange,
         NoSuchCursor, CursorTaken, CursorMoved, TooManyCursors, Unauthenticated, PermissionDenied, PermissionsChanged,
         NotOwner, NotFound, AlreadyExists, InUse, TooMany, QuotaExceeded, TlsRequired, ShareExceeded, Unrecognized,
+        PayloadTooLarge, NoSuchSession, NoLastValue,
     );
 
     #[test]
@@ -615,6 +631,9 @@ mod error_codes {
             ErrorCode::TlsRequired,
             ShareExceeded { resource: Some(Resource::Topics), scope: LimitScope::User, limit: 300 }.into(),
             ErrorCode::Unrecognized { code: 300 },
+            ErrorCode::PayloadTooLarge(restante_proto::PayloadTooLarge { limit: 300 }),
+            ErrorCode::NoSuchSession,
+            ErrorCode::NoLastValue,
         ] {
             golden.value(variant(&value), &value);
         }

@@ -71,7 +71,12 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
     .at(Epoch(ID.0));
     let update_session = |change| Command::UpdateSession { request_id, producer: ID, change };
     let group = Source::Group { name: name("workers"), filter: name("a.>") };
-    let subscription = SessionSubscription { includes_parent: true, when_full: WhenFull::Reject, options: 300 };
+    let subscription = SessionSubscription {
+        includes_parent: true,
+        when_full: WhenFull::Reject,
+        is_at_most_once: false,
+        options: 300,
+    };
     let retained_publish = Command::SendWithOptions {
         producer: ID,
         sequence: Sequence(2),
@@ -182,7 +187,17 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ("", Command::Receive { request_id, queue, max_messages: 2, max_bytes: 300, lease_ms }, b""),
         ("", Command::Settle { request_id, consumer: ID, started: Tag(300), settlements }, b""),
         ("", Command::ActAs(access::actor()), b""),
-        ("", Command::DenySends { producer: ID, sequence: Sequence(300), confirmed: Sequence(2), count: 3 }, b""),
+        (
+            "",
+            Command::DenySends {
+                producer: ID,
+                sequence: Sequence(300),
+                confirmed: Sequence(2),
+                count: 3,
+                rejection: restante_proto::SendRejection::PermissionDenied,
+            },
+            b"",
+        ),
         (".session", open_session, b"\0gone"),
         (
             "subscribe",

@@ -99,12 +99,19 @@ mod bootstrap_reply {
 
 mod hello {
     use super::*;
-    variants!(Purpose: Raft, Snapshot, Forward, Bootstrap, LeaderRequest, ReadIndex, Status);
+    variants!(Purpose: Raft, Snapshot, Forward, Bootstrap, LeaderRequest, ReadIndex, Status, FinishInput);
 
     #[test]
     fn hellos() {
         let mut golden = Golden::open("peer-hello.hex");
-        for purpose in [Purpose::Raft, Purpose::Snapshot, Purpose::Forward, Purpose::ReadIndex, Purpose::Status] {
+        for purpose in [
+            Purpose::Raft,
+            Purpose::Snapshot,
+            Purpose::Forward,
+            Purpose::ReadIndex,
+            Purpose::Status,
+            Purpose::FinishInput,
+        ] {
             let (cluster, from, to) = (Some(ClusterId(REQUEST_ID)), Some(3), Some(1 << 20));
             let hello = Hello { versions: VERSIONS, shard: 7, purpose, cluster, name: name("a"), from, to };
             golden.frame(variant(&purpose), peer::HELLO, &hello, b"");
@@ -249,6 +256,8 @@ fn magics_versions_and_kinds() {
         ("read-index-reply", peer::READ_INDEX_REPLY),
         ("status", peer::STATUS),
         ("probe", peer::PROBE),
+        ("finish_input", peer::FINISH_INPUT),
+        ("finish_input_reply", peer::FINISH_INPUT_REPLY),
     ] {
         golden.check(&format!("kind.{label}"), &[kind]);
     }

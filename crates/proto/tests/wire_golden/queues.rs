@@ -55,7 +55,7 @@ goldens!(operations, "operations.hex", Operation:
     CreateQueue, UpdateQueue, DeleteQueue, Purge, DeleteMessage, Redrive, Subscribe, Unsubscribe,
     UpdateInboxRetry, NackInbox, SetRetention, MoveCursor, CommitCursor, DeleteCursor, CancelScheduled,
     UpdateQuotas, Access, Register, Deregister, AssignServer, SetInbox, OpenProducer, CloseProducer, CreateTopic,
-    DeleteTopic, ReadClock, Membership, DeleteObjects;
+    DeleteTopic, ReadClock, Membership, DeleteObjects, EndSession, DeleteLastValues;
     operation_examples());
 
 fn operation_examples() -> Vec<Operation> {
@@ -114,6 +114,8 @@ fn operation_examples() -> Vec<Operation> {
         Operation::Membership(MembershipChange::AddServer { server: name("d"), address: "127.0.0.1:8083".into() }),
         Operation::Membership(MembershipChange::RemoveServer { server: name("a"), force: true }),
         Operation::Membership(MembershipChange::SetDrained { server: name("b"), drained: true }),
+        Operation::EndSession { client: name("bob") },
+        Operation::DeleteLastValues { filter: name("events.>") },
     ]
 }
 
@@ -157,7 +159,7 @@ goldens!(starts, "starts.hex", Start: Earliest, Latest, Offset, Time, Bookmark;
 
 goldens!(cluster_quotas, "cluster-quotas.hex", ClusterQuota:
     InboxBytes, InboxMessages, Clients, ProducersPerClient, ProducerMaxInFlight, ProducerIdleMs, IdempotencyWindowMs,
-    StorageBytes; [
+    StorageBytes, OfflineSessionBytes, OfflineBytes, OfflineWhenFull, OfflineQos0; [
     ClusterQuota::InboxBytes(300),
     ClusterQuota::InboxMessages(Some(300)),
     ClusterQuota::Clients(300),
@@ -166,11 +168,16 @@ goldens!(cluster_quotas, "cluster-quotas.hex", ClusterQuota:
     ClusterQuota::ProducerIdleMs(300),
     ClusterQuota::IdempotencyWindowMs(300),
     ClusterQuota::StorageBytes(Some(300)),
+    ClusterQuota::OfflineSessionBytes(300),
+    ClusterQuota::OfflineBytes(300),
+    ClusterQuota::OfflineWhenFull(WhenFull::Skip),
+    ClusterQuota::OfflineQos0(true),
 ]);
 
 goldens!(queries, "queries.hex", Query:
     Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access,
-    Overview, History, Quotas, Clients, Topics, Subscribers, Backlog, Retained, Presence, Usage, NamespaceStatus; [
+    Overview, History, Quotas, Clients, Topics, Subscribers, Backlog, Retained, Presence, Usage, NamespaceStatus,
+    Sessions, LastValues, LastValue; [
     Query::Queues { after: Some(name("jobs")), limit: 300 },
     Query::Queue(name("jobs")),
     Query::Consumers { queue: name("jobs"), after: Some(ID), limit: 300 },
@@ -205,11 +212,15 @@ goldens!(queries, "queries.hex", Query:
         limit: 300,
     }),
     Query::History { subject: Subject::Client(name("bob")), points: 300 },
+    Query::Sessions { after: Some(name("bob")), limit: 300 },
+    Query::LastValues { branch: name("events.>"), recursive: true, after: Some(name("events.a")), limit: 300 },
+    Query::LastValue(name("events")),
 ]);
 
 goldens!(answers, "answers.hex", Answer:
     Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access,
-    Overview, History, Quotas, Clients, Topics, Subscribers, Backlog, Retained, Presence, Usage, NamespaceStatus;
+    Overview, History, Quotas, Clients, Topics, Subscribers, Backlog, Retained, Presence, Usage, NamespaceStatus,
+    Sessions, LastValues, LastValue;
     answer_examples());
 
 fn client() -> ClientInfo {
@@ -381,6 +392,22 @@ fn answer_examples() -> Vec<Answer> {
             clients: 5,
             producer_idle_ms: 6,
             idempotency_window_ms: 7,
+            offline_session_bytes: 9,
+            offline_bytes: 10,
+            offline_when_full: WhenFull::Skip,
+            offline_qos0: false,
         }),
+        Answer::Sessions(page(restante_proto::query::SessionInfo {
+            client: name("bob"),
+            server: Some(name("a")),
+            expiry_ms: Some(1),
+            expires_in_ms: Some(2),
+            subscriptions: 3,
+            messages: 4,
+            bytes: 5,
+            skipped: 300,
+        })),
+        Answer::LastValues(page(restante_proto::query::LastValueInfo { name: name("events"), bytes: Some(300) })),
+        Answer::LastValue,
     ]
 }

@@ -18,9 +18,7 @@ use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::index::deadline::Deadline;
 use crate::index::log::LogId;
 use crate::logs::Logs;
-
-/// Approximate limit on the objects that one entry deletes, counting 16 of their messages as one.
-const DELETED_PER_ENTRY_MAX: u64 = 4096;
+use crate::logs::work::DELETED_PER_ENTRY_MAX;
 
 /// Applies `Operation::DeleteObjects`.
 pub(super) fn delete_objects(
@@ -157,10 +155,7 @@ fn delete_object(
     };
     let before = backlog(logs);
     match (resource, key, name) {
-        (Resource::Sessions, Some(key), _) => {
-            close_connection(logs, key, emit)?;
-            sessions::end_session(logs, key, emit)?;
-        }
+        (Resource::Sessions, Some(key), _) => delete_session(logs, key, emit)?,
         (Resource::Producers, ..) => {
             if let Some(producer) = logs.catalog.producers.key(logs.catalog.id_base.apply(Id(*id))) {
                 let sender = logs.catalog.producers.get(producer).owner;
@@ -202,6 +197,12 @@ fn delete_object(
     }
     logs.work.deleted += 1 + before.saturating_sub(backlog(logs)) / 16;
     Ok(())
+}
+
+/// Closes the connection of the session at `key`, and ends the session.
+pub(super) fn delete_session(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
+    close_connection(logs, key, emit)?;
+    sessions::end_session(logs, key, emit)
 }
 
 /// Ends the connection of the session at `key`, if it has one.

@@ -42,8 +42,8 @@ pub(super) fn ack_and_send(
             ..*send
         };
         result.context.id = Id(id);
-        let route = fanout::route(logs, &result, content.len() as u64, &claims)?;
-        claims.add(&route, content.len() as u64);
+        let route = fanout::route(logs, &result, &claims)?;
+        claims.add(&route, result.bytes());
         copies += route.recipients.len() as u32 + route.missed();
         if copies > FANOUT_MAX as u32 {
             return Err(too_many(copies));

@@ -142,8 +142,8 @@ fn apply_command(
                 logs.apply_ack(key, up_to, &ranges, emit)?;
             }
         }
-        Command::DenySends { producer, sequence, confirmed, count } => {
-            send::deny_sends(logs, context, producer, sequence, confirmed, count, emit)
+        Command::DenySends { producer, sequence, confirmed, count, rejection } => {
+            send::deny_sends(logs, context, (producer, sequence, confirmed), count, rejection, emit)
         }
         Command::ConsumerLost { link, server, closed_by_client } => {
             attach::consumer_lost(logs, link, server, closed_by_client, emit)?

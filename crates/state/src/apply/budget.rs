@@ -51,7 +51,7 @@ pub(super) fn admit(
             return Ok(());
         }
         for key in route.recipients.iter().chain(&route.log) {
-            freed += evicted_bytes(logs, *key, message.contents.len() as u64)?;
+            freed += evicted_bytes(logs, *key, message.bytes())?;
         }
     }
     if total <= freed {
@@ -121,7 +121,7 @@ pub(super) fn admit_plain(logs: &mut Logs<'_>, caller: Principal, key: u32, cost
 }
 
 fn cost(send: &Outgoing<'_>) -> u64 {
-    counted_bytes(send.sizes.len() as u64, send.contents.len() as u64)
+    counted_bytes(send.sizes.len() as u64, send.bytes())
 }
 
 fn is_publish(send: &Outgoing<'_>) -> bool {

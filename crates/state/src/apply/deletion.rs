@@ -70,26 +70,22 @@ pub(super) fn unsubscribe_session(
         return Ok(());
     };
     let namespace = logs.catalog.destinations.get(key).namespace;
+    logs.catalog.remeasure_group(key, source);
     if let Source::Topics(_) = source {
-        let unused = plain_filters(filter, removed.includes_parent).filter(|it| session.policy_of(it).is_none());
+        let unused = plain_filters(filter, removed.includes_parent).filter(|it| session.settings_of(it).is_none());
         unused.for_each(|filter| logs.catalog.remove_filter(key, filter));
     } else if logs.catalog.sessions.leave(namespace, source, logs.catalog.destinations.get(key).log_id())
         && let Ok(Some(queue)) = source.queue()
         && let Some(queue) = logs.catalog.destinations.queue_key(namespace, &queue)
     {
         plain_filters(filter, true).for_each(|filter| logs.catalog.remove_filter(queue, filter));
-        if is_unused(logs, queue) {
+        let is_unsubscribed = logs.catalog.destinations.get(queue).config.as_ref().is_none_or(|it| it.len() == 0);
+        if is_unsubscribed && logs.catalog.queue(queue)?.ends_with_group {
             logs.end_consumers(queue, emit);
             remove_destination(logs, queue, emit)?;
         }
     }
     Ok(())
-}
-
-/// Whether a queue has no messages and no subscriptions.
-fn is_unused(logs: &Logs<'_>, key: u32) -> bool {
-    let queue = logs.catalog.destinations.get(key);
-    queue.inbox.used_slots() == 0 && queue.config.as_ref().is_none_or(|config| config.len() == 0)
 }
 
 /// Removes the session of a client that is being deregistered. A will that is not scheduled yet is discarded.
@@ -104,6 +100,7 @@ pub(super) fn release_session(
     emit: EffectSink<'_>,
 ) -> io::Result<()> {
     logs.catalog.changes.touch(DirtyKey::Session(logs.catalog.destinations.get(key).log_id()));
+    logs.catalog.remeasure_session(key, &session);
     wills::discard_will(logs, &mut session)?;
     // All subscriptions end together, so none keeps a filter that it shares with another.
     while let Some(entry) = session.subscriptions.first_entry() {

@@ -3,12 +3,15 @@
 use std::io;
 
 use restante_proto::limits::{FANOUT_ENTRY_MAX, FANOUT_MAX, LAST_VALUES_MAX, SCHEDULED_MAX};
+use restante_proto::session::is_at_most_once;
 use restante_proto::sharing::{DeliveryOutcome, LastValue, SendOptions, Target, Unreached, WhenFull};
+use restante_proto::topic::excess_bytes;
 use restante_proto::{ProducerId, SendOutcome, SendRejection, Sequence};
 use rustc_hash::FxHashMap;
 
-use crate::catalog::destination::Role;
+use crate::catalog::destination::{Role, counted_bytes};
 use crate::catalog::subscriptions::Audience;
+use crate::catalog::topics::Policy;
 use crate::entry::context::{CommandContext, EffectSink};
 use crate::index::annotations::{KeyHash, key_hashes};
 use crate::index::deadline::Deadline;
@@ -69,9 +72,10 @@ pub(crate) enum NotSent {
     Read(#[from] io::Error),
 }
 
-/// Finds the route of a message of `bytes` bytes. Changes nothing but the entry's budget.
-pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, bytes: u64, claims: &Claims) -> Result<Route, NotSent> {
-    let namespace = send.context.namespace();
+/// Finds the route of a run's smallest message, because a subscriber that is too full for that is too full for all. Changes
+/// nothing but the entry's budget.
+pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, claims: &Claims) -> Result<Route, NotSent> {
+    let (namespace, bytes) = (send.context.namespace(), send.smallest_bytes());
     if send.options.receipt && logs.catalog.lacks_capacity(send.sender, 0, 0) {
         return Err(SendRejection::NoCapacityForReceipt.into());
     }
@@ -125,7 +129,7 @@ pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, bytes: u64, claims
         Target::Topic(_) | Target::Broadcast => {
             let topic = if let Target::Topic(name) = send.to { Some(name) } else { None };
             let Audience { subscribers, omitted, lookups } =
-                logs.catalog.audience(namespace, topic, send.context.principal());
+                logs.catalog.audience(namespace, topic, send.context.principal(), is_at_most_once(send.contents));
             logs.work.lookups += lookups;
             if subscribers.len() > FANOUT_MAX {
                 return Err(too_many(subscribers.len() as u32));
@@ -138,14 +142,20 @@ pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, bytes: u64, claims
             if send.options.mandatory && subscribers.is_empty() && route.log.is_none() {
                 return Err(SendRejection::NoSubscribers.into());
             }
-            for (key, when_full) in subscribers {
-                match (is_full(logs, key), when_full) {
-                    (_, None) | (true, Some(WhenFull::Skip)) => route.skipped.push(key),
+            for (key, policy) in subscribers {
+                let Some(Policy { is_offline, when_full }) = policy else {
+                    route.skipped.push(key);
+                    continue;
+                };
+                let exceeds_quota = is_offline && !logs.catalog.fits_offline(key, counted_bytes(1, bytes), 0);
+                match (exceeds_quota || is_full(logs, key), when_full) {
+                    (true, WhenFull::Skip) => route.skipped.push(key),
+                    (true, WhenFull::Reject) => return Err(SendRejection::SubscriberFull.into()),
                     (false, _) => {
                         route.recipients.push(key);
-                        route.rejecting.extend((when_full == Some(WhenFull::Reject)).then_some(key));
+                        route.offline.extend(is_offline.then_some(key));
+                        route.rejecting.extend((when_full == WhenFull::Reject).then_some(key));
                     }
-                    (true, Some(WhenFull::Reject)) => return Err(SendRejection::SubscriberFull.into()),
                 }
             }
             route
@@ -182,7 +192,7 @@ pub(super) fn store(
     route: &Route,
     emit: EffectSink<'_>,
 ) -> io::Result<SendOutcome> {
-    let (id, bytes) = (send.context.id, send.contents.len() as u64);
+    let (id, bytes) = (send.context.id, send.bytes());
     for key in &route.recipients {
         logs.free_capacity(*key, bytes, send.receipt_slots(*key), emit)?;
     }
@@ -295,6 +305,7 @@ fn schedule(
             owner: Some(send.context.principal()),
             was_due: None,
             backoff_from: None,
+            is_at_most_once: is_at_most_once(send.contents),
         };
         logs.reserve_for(&delayed)?;
         logs.index.insert_delayed(due, delayed)?;
@@ -303,6 +314,21 @@ fn schedule(
 }
 
 impl Outgoing<'_> {
+    /// What each of its messages counts besides its content and the fixed overhead, in bytes.
+    pub fn topic_bytes(&self) -> u64 {
+        if let Target::Topic(topic) = self.to { excess_bytes(topic) } else { 0 }
+    }
+
+    /// What its messages count without the fixed overhead, in bytes.
+    pub fn bytes(&self) -> u64 {
+        self.contents.len() as u64 + self.sizes.len() as u64 * self.topic_bytes()
+    }
+
+    /// The same for its smallest message.
+    pub fn smallest_bytes(&self) -> u64 {
+        u64::from(self.sizes.iter().copied().min().unwrap_or(0)) + self.topic_bytes()
+    }
+
     /// The slots that a destination needs besides the message: the sender's inbox needs one for a receipt.
     fn receipt_slots(&self, key: u32) -> u64 {
         u64::from(self.options.receipt && key == self.sender)

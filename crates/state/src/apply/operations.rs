@@ -32,6 +32,7 @@ fn apply_operation(
     let namespace = context.namespace();
     if let Operation::Deregister { name, .. }
     | Operation::SetInbox { client: name, .. }
+    | Operation::EndSession { client: name }
     | Operation::Purge(Address::Inbox(name))
     | Operation::Subscribe { subscriber: Address::Inbox(name), .. }
     | Operation::Unsubscribe { subscriber: Address::Inbox(name), .. }
@@ -113,6 +114,12 @@ fn apply_operation(
         Operation::DeleteObjects { user, resource, key } => {
             accounts::delete_objects(logs, context, user, resource, key, emit)
         }
+        Operation::EndSession { client } => {
+            let key = logs.catalog.destinations.client_key_of(namespace, &client);
+            let key = key.filter(|key| logs.catalog.session(*key).is_some()).ok_or(ErrorCode::NoSuchSession)?;
+            Ok(accounts::delete_session(logs, key, emit).map(|()| Outcome::Done)?)
+        }
+        Operation::DeleteLastValues { filter } => Ok(logs.delete_last_values(namespace, &filter)?),
         Operation::ReadClock => Ok(Outcome::Clock(logs.catalog.time)),
         Operation::Membership(change) => Ok(servers::change_membership(logs.catalog, change).map(|()| Outcome::Done)?),
     }

@@ -6,6 +6,7 @@ use std::io;
 use restante_proto::client::SendFailure;
 use restante_proto::command::without_trace_headers;
 use restante_proto::limits::FANOUT_ENTRY_MAX;
+use restante_proto::session::is_at_most_once;
 use restante_proto::sharing::{SendOptions, Target};
 use restante_proto::{ErrorCode, Id, NamespaceId, Offset, ProducerId, SendOutcome, SendRejection, Sequence};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -65,9 +66,10 @@ impl<'a> Sends<'a> {
         })
     }
 
-    /// The size of the smallest content.
-    fn smallest(&self) -> u64 {
-        self.sizes.iter().copied().min().unwrap_or(0).into()
+    /// Whether either all or none of the messages have QoS 0.
+    fn have_one_qos(&self) -> bool {
+        let (first, mut rest) = (is_at_most_once(self.contents), self.contents);
+        self.sizes.iter().all(|size| rest.split_off(..*size as usize).is_some_and(|it| is_at_most_once(it) == first))
     }
 
     fn outgoing(&self, context: CommandContext<'a>, sender: u32, digest: u64) -> Outgoing<'a> {
@@ -114,22 +116,26 @@ fn accepts_all(logs: &mut Logs<'_>, context: CommandContext<'_>, sends: &Sends<'
     let is_next = sends.sequence.0 == producer.last() + 1
         && confirmed <= producer.last()
         && producer.last() - confirmed + count <= u64::from(logs.catalog.quotas.producer_max_in_flight);
-    let fits = |logs: &Logs<'_>, key| !logs.catalog.lacks_capacity(key, sends.contents.len() as u64, count - 1);
+    let run = sends.outgoing(context, sender, 0);
+    let (bytes, cost) = (run.bytes(), counted_bytes(count, run.bytes()));
+    let fits = |logs: &Logs<'_>, key| !logs.catalog.lacks_capacity(key, bytes, count - 1);
     let is_within_quota = |logs: &mut Logs<'_>, copies: usize| {
-        let bytes = counted_bytes(count, sends.contents.len() as u64).saturating_mul(copies as u64);
-        bytes <= *budget::headroom(logs, context.namespace(), bytes)
+        let total = cost.saturating_mul(copies as u64);
+        total <= *budget::headroom(logs, context.namespace(), total)
     };
     is_next
         && match sends.to {
+            Target::Topic(_) if !sends.have_one_qos() => false,
             Target::Topic(_) => {
                 // The run is routed again to store it, so this lookup does not count against the budget.
                 let lookups = logs.work.lookups;
-                let route =
-                    fanout::route(logs, &sends.outgoing(context, sender, 0), sends.smallest(), &Claims::default());
+                let route = fanout::route(logs, &run, &Claims::default());
                 logs.work.lookups = lookups;
                 route.is_ok_and(|route| {
                     let work = logs.work.fanout + fanout::fanout_work(logs, &route, sends.sizes.len());
+                    let others = cost.saturating_mul(route.offline.len().saturating_sub(1) as u64);
                     route.recipients.iter().all(|key| fits(logs, *key))
+                        && route.offline.iter().all(|key| logs.catalog.fits_offline(*key, cost, others))
                         && is_within_quota(logs, route.recipients.len() + usize::from(route.log.is_some()))
                         && (work <= FANOUT_ENTRY_MAX || key_hashes(sends.sizes, sends.contents).is_empty())
                 })
@@ -151,14 +157,13 @@ fn recipient(logs: &Logs<'_>, namespace: NamespaceId, to: &Target<'_>) -> Result
 pub(super) fn deny_sends(
     logs: &mut Logs<'_>,
     context: CommandContext<'_>,
-    producer: ProducerId,
-    first: Sequence,
-    confirmed: Sequence,
+    (producer, first, confirmed): (ProducerId, Sequence, Sequence),
     count: u32,
+    rejection: SendRejection,
     emit: EffectSink<'_>,
 ) {
     let (origin, principal) = (context.origin, context.principal());
-    let outcome = SendOutcome::Rejected(SendRejection::PermissionDenied);
+    let outcome = SendOutcome::Rejected(rejection);
     for sequence in (0..count).map(|index| Sequence(first.0.saturating_add(index.into()))) {
         if let Some((key, _)) = admit(logs, context, producer, sequence, confirmed, None, emit) {
             logs.catalog.producers.get_mut(key).push(0, outcome);
@@ -255,8 +260,7 @@ fn publish_run(
 ) -> io::Result<()> {
     let digests: Vec<u64> = sends.digests().collect();
     let send = sends.outgoing(context, sender, digests.iter().copied().fold(0, combine_digests));
-    // A subscriber that is too full for the smallest message is too full for all of them.
-    match fan_out(logs, &send, sends.smallest(), emit) {
+    match fan_out(logs, &send, emit) {
         Ok(first) => {
             logs.catalog.producers.get_mut(key).push_run(digests.into_iter(), first);
             let (origin, count) = (context.origin, sends.sizes.len() as u32);
@@ -345,7 +349,7 @@ pub(super) fn send_with_options(
     let result = match (earlier, &send.to) {
         (Some(outcome), _) => Ok(outcome),
         (None, Target::AckAndSend(operation)) => ack_and_send::ack_and_send(logs, &send, operation, emit),
-        (None, _) => fan_out(logs, &send, contents.len() as u64, emit),
+        (None, _) => fan_out(logs, &send, emit),
     };
     if let (Some(row), None, Ok(outcome)) = (row, earlier, &result) {
         remembered::store_key(logs, sender, row, digest, *outcome);
@@ -358,9 +362,9 @@ pub(super) fn send_with_options(
     finish_send(logs, key, &send, result, duplicate, emit)
 }
 
-/// Routes and stores a run, whose smallest content has `bytes` bytes.
-fn fan_out(logs: &mut Logs<'_>, send: &Outgoing<'_>, bytes: u64, emit: EffectSink<'_>) -> Result<SendOutcome, NotSent> {
-    let mut routed = [(send.clone(), fanout::route(logs, send, bytes, &Claims::default())?)];
+/// Routes and stores a run.
+fn fan_out(logs: &mut Logs<'_>, send: &Outgoing<'_>, emit: EffectSink<'_>) -> Result<SendOutcome, NotSent> {
+    let mut routed = [(send.clone(), fanout::route(logs, send, &Claims::default())?)];
     budget::admit(logs, send, &mut routed, 0)?;
     Ok(fanout::store(logs, send, &routed[0].1, emit)?)
 }

@@ -9,12 +9,15 @@ use restante_proto::limits::{
 };
 use restante_proto::permission::{Action, Kind};
 use restante_proto::queue::{LeaseStatus, QueueSetting, RetrySetting};
-use restante_proto::session::{Copied, Copies, Replay, SessionChange, SessionSubscription, Source, plain_filters};
+use restante_proto::session::{
+    Copied, Copies, Replay, SessionChange, SessionSubscription, Source, Superseded, plain_filters,
+};
+use restante_proto::sharing::WhenFull;
 use restante_proto::{ConsumerId, ErrorCode, Name, Offset, ProducerId, Tag};
 
 use super::{attach, deletion, wills};
 use crate::catalog::sessions::{Link, Session};
-use crate::catalog::topics::Subscribed;
+use crate::catalog::topics::{Feed, Subscribed};
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::effect::Response;
 use crate::index::log::{CopyKind, Span};
@@ -36,6 +39,9 @@ pub(super) fn update_session(
         .own_key(producer, context.principal())
         .filter(|key| logs.catalog.is_session_producer(*key));
     let key = logs.catalog.producers.get(own.ok_or(ErrorCode::AttachedElsewhere)?).owner;
+    let mut session = logs.catalog.take_session(key).ok_or(ErrorCode::AttachedElsewhere)?;
+    session.forget_up_to(logs.catalog.destinations.get(key).inbox.ack_floor());
+    logs.catalog.put_session(key, session);
     // A check of a limit must not measure the session while it is out of its table.
     logs.catalog.measure();
     let mut session = logs.catalog.take_session(key).ok_or(ErrorCode::AttachedElsewhere)?;
@@ -60,6 +66,15 @@ fn change_session(
     emit: EffectSink<'_>,
 ) -> Result<Copied, RequestError> {
     let (end, reader) = (logs.catalog.destinations.get(key).inbox.end(), (key, &context.acting.actor));
+    let floor = logs.catalog.destinations.get(key).inbox.ack_floor();
+    let before = match &change {
+        SessionChange::Subscribe { source, .. } | SessionChange::Unsubscribe(source) => Some(Superseded {
+            last: Offset(end),
+            source: source.clone(),
+            subscription: session.subscriptions.get(source).copied(),
+        }),
+        _ => None,
+    };
     let (source, next) = match change {
         SessionChange::Subscribe { source, subscription, replay } => {
             let is_new = !session.subscriptions.contains_key(&source);
@@ -90,7 +105,7 @@ fn change_session(
         }
         SessionChange::Unsubscribe(source) => {
             deletion::unsubscribe_session(logs, key, session, &source, emit)?;
-            return Ok(Copied::default());
+            (source, None)
         }
         SessionChange::Progress { released, delivered, completed } => {
             record_progress(logs, key, session, (&released, &delivered, &completed), emit)?;
@@ -109,7 +124,11 @@ fn change_session(
     let (first, last) = (Offset(end + 1), Offset(logs.catalog.destinations.get(key).inbox.end()));
     let copies = (first <= last).then_some(Copies { first, last, source });
     session.copies.extend(copies.clone());
-    Ok(Copied { copies, next })
+    let superseded =
+        before.filter(|it| it.last > floor && it.subscription.as_ref() != session.subscriptions.get(&it.source));
+    session.superseded.extend(superseded.clone());
+    session.superseded_bytes += superseded.as_ref().map_or(0, Superseded::stored_bytes);
+    Ok(Copied { copies, superseded, next })
 }
 
 /// Checks that the entry and the session can take more copies, and forgets the copies that have left the inbox.
@@ -118,7 +137,6 @@ fn check_copying(logs: &mut Logs<'_>, key: u32, session: &mut Session) -> Result
         return Err(ErrorCode::Busy.into());
     }
     let log = &logs.catalog.destinations.get(key).inbox.log;
-    session.copies.drain(..session.copies.partition_point(|copies| copies.last.0 <= log.floor()));
     // One unacked message holds the floor back, so the later copies must be looked up.
     if session.copies.len() >= SESSION_COPIES_MAX {
         logs.work.lookups += session.copies.len();
@@ -127,7 +145,7 @@ fn check_copying(logs: &mut Logs<'_>, key: u32, session: &mut Session) -> Result
             session.copies.extend(pending.map(|_| copies));
         }
     }
-    if session.copies.len() >= SESSION_COPIES_MAX {
+    if session.copies.len().max(session.superseded.len()) >= SESSION_COPIES_MAX {
         return Err(ErrorCode::TooManySubscriptions { limit: SESSION_COPIES_MAX as u64 }.into());
     }
     Ok(())
@@ -151,7 +169,11 @@ fn subscribe_session(
     if previous.is_none() {
         check_partial_filters(logs, context, session, source)?;
     }
-    if previous.is_none() && session.subscriptions.len() >= RESERVED_SUBSCRIPTIONS {
+    let inbox = &logs.catalog.destinations.get(key).inbox;
+    let supersedes = previous != Some(subscription) && inbox.end() > inbox.ack_floor().0;
+    if (previous.is_none() && session.subscriptions.len() >= RESERVED_SUBSCRIPTIONS)
+        || (supersedes && session.superseded.len() >= RESERVED_SUBSCRIPTIONS)
+    {
         logs.catalog.check_storage(context.acting, OBJECT_COST_BYTES)?;
     }
     let subscriber = match (source.queue().map_err(|bad| ErrorCode::Malformed(bad.to_string()))?, source) {
@@ -172,12 +194,24 @@ fn subscribe_session(
     let Some(filter) = source.filter() else { return Ok(()) };
     let by = if subscriber == key { context.principal() } else { logs.catalog.namespace_account(namespace) };
     for filter in plain_filters(filter, subscription.includes_parent || had_parent) {
-        match if subscriber == key { session.policy_of(filter) } else { Some(subscription.when_full) } {
-            Some(when_full) => logs.catalog.add_filter(subscriber, filter, Subscribed { when_full, by }),
+        let settings = match subscriber == key {
+            true => session.settings_of(filter),
+            false => Some(group_settings(logs, subscriber, filter, subscription)),
+        };
+        match settings {
+            Some((when_full, feed)) => logs.catalog.add_filter(subscriber, filter, Subscribed { when_full, by, feed }),
             None => logs.catalog.remove_filter(subscriber, filter),
         }
     }
     Ok(())
+}
+
+/// The settings of a group's subscription to the plain `filter` once `member` has joined. A member never weakens them, because
+/// the others may receive at a higher QoS.
+fn group_settings(logs: &Logs<'_>, queue: u32, filter: &str, member: SessionSubscription) -> (WhenFull, Feed) {
+    let current = logs.catalog.destinations.get(queue).config.as_ref().and_then(|config| config.filters.get(filter));
+    let own = (member.when_full, Feed::of(&member));
+    current.filter(|it| it.feed != Feed::Always).map_or(own, |it| (it.when_full.min(own.0), it.feed.min(own.1)))
 }
 
 /// Checks that a session can have a new `source`, if that is a filter which its user may read only in part.
@@ -205,6 +239,7 @@ fn ensure_group_queue(logs: &mut Logs<'_>, context: CommandContext<'_>, queue: N
         // A member never resumes its leases, and a lost connection is no fault of the message.
         let settings = vec![QueueSetting::GraceMs(0), QueueSetting::Retry(RetrySetting::MaxAttempts(None))];
         logs.catalog.create_queue(context, queue.clone(), settings)?;
+        logs.catalog.queue_mut(logs.catalog.queue_key(context.namespace(), &queue)?)?.ends_with_group = true;
     }
     Ok(logs.catalog.queue_key(context.namespace(), &queue)?)
 }
@@ -244,11 +279,16 @@ fn claim(
     let mut taken = logs.catalog.consumers.take(logs.catalog.id_base.strip(consumer)).ok_or_else(missing)?;
     let (tags, lease) = taken.consumer.leases_in(tag..tag + 1).next().ok_or_else(missing)?;
     let queue = logs.catalog.owner_of(taken.consumer.queue).ok_or_else(missing)?;
-    let span = Span { copy: CopyKind::Moved, ..logs.message_at(queue, lease.offsets(&tags).start)?.span };
+    let leased = logs.message_at(queue, lease.offsets(&tags).start)?.span;
+    let expires_at = logs.index.runs.get(leased.run)?.expiry_of(leased);
+    let span = Span { copy: if expires_at.is_some() { CopyKind::Claimed } else { CopyKind::Moved }, ..leased };
     let bytes = logs.index.content_bytes(span)?;
     logs.index.add_copies(span, 1)?;
     logs.count_received(key, 1);
-    logs.append(key, Arrival { span, bytes, priority: 0, keys: &[] }, emit)?;
+    let Offset(offset) = logs.append(key, Arrival { span, bytes, priority: 0, keys: &[] }, emit)?;
+    if let Some(deadline) = expires_at {
+        logs.index.expire_later(span.run, deadline, vec![(logs.catalog.destinations.get(key).log_id(), offset)])?;
+    }
     logs.end_leases(&mut taken, tags, Ending::Ack, emit)?;
     logs.put_consumer(taken);
     Ok(())

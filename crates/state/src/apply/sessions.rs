@@ -5,6 +5,7 @@ use std::io;
 use restante_proto::consumer::{Attach, Attached};
 use restante_proto::internal::{ANONYMOUS, is_reply_name};
 use restante_proto::session::{SessionState, Will, is_assigned_name};
+use restante_proto::topic::excess_bytes;
 use restante_proto::{Epoch, ErrorCode, limits};
 
 use super::{deletion, inboxes, wills};
@@ -71,7 +72,7 @@ pub(super) fn open_session(
     }
     (session.producer, session.link, session.expiry_ms) = (context.id, Link::Connected(epoch), new.expiry_ms);
     session.will = new.will.map(|will| wills::store_will(logs, context, (key, producer), will, new.content));
-    session.copies.retain(|copies| copies.last > acked);
+    session.forget_up_to(acked);
     let state = SessionState {
         is_resumed,
         registration: logs.catalog.destinations.get(key).id,
@@ -82,7 +83,9 @@ pub(super) fn open_session(
         received: session.received.iter().copied().collect(),
         releasing: session.releasing.clone(),
         copies: session.copies.clone(),
+        superseded: session.superseded.clone(),
     };
+    logs.catalog.remeasure_session(key, &session);
     logs.catalog.put_session(key, session);
     Ok(Attached { session: Some(Box::new(state)), ..attached })
 }
@@ -116,8 +119,9 @@ fn check_storage(
     client: Option<u32>,
     new: &NewSession<'_>,
 ) -> Result<bool, ErrorCode> {
-    if new.content.len() as u64 > limits::RESERVED_WILL_BYTES {
-        logs.catalog.check_storage(context.acting, new.content.len() as u64)?;
+    let will_bytes = new.will.as_ref().map_or(0, |will| new.content.len() as u64 + excess_bytes(&will.topic));
+    if will_bytes > limits::RESERVED_WILL_BYTES {
+        logs.catalog.check_storage(context.acting, will_bytes)?;
     }
     let has_reserve = match client.and_then(|key| logs.catalog.session(key)) {
         Some(session) if !session.is_reserved => return Ok(false),

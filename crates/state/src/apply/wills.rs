@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use restante_proto::session::Will;
+use restante_proto::session::{Will, is_at_most_once};
 use restante_proto::sharing::{SendOptions, Target};
 use restante_proto::{ProducerId, Sequence, Time};
 
@@ -39,7 +39,8 @@ pub(super) fn store_will(
     };
     fanout::store_run(logs, &send, 1, false);
     let key = key_hashes(send.sizes, contents).pop().flatten();
-    Box::new(StoredWill { will, key, message: context.id, bytes: contents.len() as u32, due: None })
+    let (bytes, is_at_most_once) = (send.bytes() as u32, is_at_most_once(contents));
+    Box::new(StoredWill { will, key, message: context.id, bytes, is_at_most_once, due: None })
 }
 
 /// The row in the schedule of a will that waits for its delay to end.
@@ -65,8 +66,9 @@ pub(super) fn schedule_will(
     let extra = run.extra.as_mut().map(Arc::make_mut).ok_or_else(|| inconsistent("a will has no topic"))?;
     (extra.due, extra.expires_at) = (Some(due_at), (*ttl_ms > 0).then(|| deadline.plus_ms(*ttl_ms)));
     (run.timestamp, stored.due) = (timestamp, Some(due));
-    let delayed =
-        Delayed { to, span, key: stored.key, history: None, owner: Some(owner), was_due: None, backoff_from: None };
+    let StoredWill { key, is_at_most_once, .. } = *stored;
+    let owner = Some(owner);
+    let delayed = Delayed { to, span, key, history: None, owner, was_due: None, backoff_from: None, is_at_most_once };
     logs.reserve_for(&delayed)?;
     logs.index.insert_delayed(deadline, delayed)
 }

@@ -37,10 +37,12 @@ impl Amount {
 pub(crate) struct Totals {
     amounts: [Amount; Resource::ALL.len()],
     bytes: u64,
+    /// What counts against the quota of all offline sessions, in bytes.
+    pub offline_bytes: u64,
 }
 
 impl Totals {
-    const ZERO: Self = Self { amounts: [Amount::ZERO; Resource::ALL.len()], bytes: 0 };
+    const ZERO: Self = Self { amounts: [Amount::ZERO; Resource::ALL.len()], bytes: 0, offline_bytes: 0 };
 
     pub fn of(&self, resource: Resource) -> Amount {
         self.amounts[resource as usize]
@@ -208,6 +210,18 @@ impl Accounts {
             _ => {}
         }
         self.replace_amount(owner, resource, before, after);
+    }
+
+    /// Changes what one destination counts against the quota of all offline sessions.
+    pub(super) fn charge_offline(&mut self, owner: Principal, before: u64, after: u64) {
+        if before != after
+            && let Some(account) = self.by_principal.get_mut(&owner)
+        {
+            let namespace = self.namespaces.entry(account.record.actor.namespace).or_default();
+            for totals in [&mut account.totals, namespace, &mut self.cluster] {
+                totals.offline_bytes = totals.offline_bytes.wrapping_add(after.wrapping_sub(before));
+            }
+        }
     }
 
     fn replace_amount(&mut self, owner: Principal, resource: Resource, before: Amount, after: Amount) {

@@ -96,11 +96,16 @@ impl Changes {
         self.removed.registrations.extend(Some(registration).filter(|id| base.strip(*id).index() <= self.taken_up_to));
     }
 
-    /// Marks a client dirty.
-    pub fn touch_destination(&mut self, key: u32, client: &mut Destination) {
-        if !std::mem::replace(&mut client.is_unmeasured, true) {
+    /// Has a destination measured again, although its record has not changed.
+    pub fn remeasure(&mut self, key: u32, destination: &mut Destination) {
+        if !std::mem::replace(&mut destination.is_unmeasured, true) {
             self.unmeasured.push(key);
         }
+    }
+
+    /// Marks a client dirty.
+    pub fn touch_destination(&mut self, key: u32, client: &mut Destination) {
+        self.remeasure(key, client);
         if !client.dirty {
             client.dirty = true;
             self.clients.push(key);

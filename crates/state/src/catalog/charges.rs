@@ -7,6 +7,7 @@ use restante_proto::access::TokenKind;
 use restante_proto::auth::Actor;
 use restante_proto::limits::{IDEMPOTENCY_KEY_COST_BYTES, OBJECT_COST_BYTES, PERMISSION_COST_BYTES};
 use restante_proto::permission::Permission;
+use restante_proto::topic::excess_bytes;
 use restante_proto::usage::{ObjectKey, Resource};
 use restante_proto::{Name, NamespaceId, RegistrationId};
 
@@ -35,8 +36,8 @@ impl Catalog {
         while let Some(key) = self.changes.unmeasured.pop() {
             if let Some(destination) = self.destinations.try_get_mut(key) {
                 destination.is_unmeasured = false;
-                let now = Accounted { bytes: destination.stored_bytes(), keys: destination.details().idempotency_keys };
-                self.charge_destination(key, now);
+                let (bytes, keys) = (destination.stored_bytes(), destination.details().idempotency_keys);
+                self.charge_destination(key, Accounted { bytes, keys, offline: self.offline_bytes(key) });
             }
         }
         // In order, because a subscription to a topic that was created again has the key of the one that ended.
@@ -52,6 +53,7 @@ impl Catalog {
         let (owner, key) = (destination.account, ObjectKey(destination.log_id().0, None));
         let keys = |it: Accounted| Amount { count: it.keys, bytes: it.keys.saturating_mul(IDEMPOTENCY_KEY_COST_BYTES) };
         self.accounts.charge(owner, Resource::IdempotencyKeys, key.clone(), keys(before), keys(after));
+        self.accounts.charge_offline(owner, before.offline, after.offline);
         let resource = match destination.role {
             Role::Client => Resource::Clients,
             Role::ReplyInbox => Resource::ReplyInboxes,
@@ -86,7 +88,8 @@ impl Catalog {
         let subscriber = |id: &RegistrationId| self.destinations.any_key(*id).map(|key| self.destinations.get(key));
         let subscription = |owner: Principal, of: &Destination, filter: Name, is_topic: bool| {
             let id = of.log_id().0 << 1 | u64::from(is_topic);
-            charge(owner, Resource::Subscriptions, id, Some(filter), OBJECT_COST_BYTES)
+            let bytes = OBJECT_COST_BYTES + excess_bytes(&filter);
+            charge(owner, Resource::Subscriptions, id, Some(filter), bytes)
         };
         Some(match object {
             Charged::Producer(id) => {
@@ -98,7 +101,8 @@ impl Catalog {
             }
             Charged::Record(DirtyKey::Topic(id)) => {
                 let topic = self.topics.get(*id)?;
-                charge(topic.account, Resource::Topics, id.0, Some(topic.name.clone()), OBJECT_COST_BYTES)
+                let bytes = OBJECT_COST_BYTES + excess_bytes(&topic.name);
+                charge(topic.account, Resource::Topics, id.0, Some(topic.name.clone()), bytes)
             }
             Charged::Record(DirtyKey::Subscriber(topic, id)) => {
                 let topic = self.topics.get(*topic)?;
@@ -106,7 +110,7 @@ impl Catalog {
             }
             Charged::Record(DirtyKey::Subscription(id, filter)) => {
                 let of = subscriber(id)?;
-                subscription(of.config.as_ref()?.filters.get(filter)?.by, of, Name::new(filter).ok()?, false)
+                subscription(of.config.as_ref()?.filters.get(filter)?.by, of, Name::filter(filter).ok()?, false)
             }
             Charged::Record(DirtyKey::Consumer(id)) => {
                 let consumer = self.consumers.get(*id).filter(|consumer| !consumer.has_ended())?;

@@ -158,6 +158,9 @@ impl Catalog {
     pub(crate) fn put_session(&mut self, key: u32, session: Box<Session>) {
         let log = self.destinations.get(key).log_id();
         self.changes.touch(DirtyKey::Session(log));
+        if !session.is_connected() {
+            self.remeasure_session(key, &session);
+        }
         self.sessions.put(log, session);
     }
 

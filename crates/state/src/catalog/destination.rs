@@ -86,6 +86,8 @@ impl Details {
 pub(crate) struct Accounted {
     pub bytes: u64,
     pub keys: u64,
+    /// What it counted against the quota of all offline sessions, in bytes.
+    pub offline: u64,
 }
 
 /// A client, a queue or a retained topic.
@@ -290,6 +292,8 @@ pub(crate) struct Queue {
     pub blocked: u64,
     /// The consumer that was last given messages. The next turn is that of its successor.
     pub last_served: Id,
+    /// Whether the first member of a group has created it, and not an operator.
+    pub ends_with_group: bool,
     /// The offsets that are leased, and their number. Both are derived from the consumers.
     #[serde(skip)]
     pub leased: RangeSet<u64>,

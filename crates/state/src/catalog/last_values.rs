@@ -1,6 +1,7 @@
 //! The index of last values by topic.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use restante_proto::limits::LAST_VALUES_MAX;
 use restante_proto::{MessageId, Name, NamespaceId};
@@ -28,6 +29,25 @@ pub(crate) struct LastValues {
 impl LastValues {
     pub fn get(&self, namespace: NamespaceId, topic: &str) -> Option<StoredValue> {
         self.by_namespace.get(&namespace)?.get(topic).copied()
+    }
+
+    /// The values of a topic, or of a filter whose only wildcard is a final `>`, in name order and starting at `from`.
+    pub fn within<'a>(
+        &'a self,
+        namespace: NamespaceId,
+        filter: &'a str,
+        from: Bound<&str>,
+    ) -> impl Iterator<Item = (&'a Name, &'a StoredValue)> + use<'a> {
+        let prefix = filter.strip_suffix('>');
+        let first = prefix.unwrap_or(filter);
+        let from = if matches!(from, Bound::Included(it) | Bound::Excluded(it) if it >= first) {
+            from
+        } else {
+            Bound::Included(first)
+        };
+        let values = self.by_namespace.get(&namespace).map(|topics| topics.range::<str, _>((from, Bound::Unbounded)));
+        let is_within = move |topic: &str| prefix.map_or(topic == filter, |prefix| topic.starts_with(prefix));
+        values.into_iter().flatten().take_while(move |(topic, _)| is_within(topic))
     }
 
     /// Whether `topic` may get a last value without exceeding the limit.

@@ -20,6 +20,7 @@ pub(crate) mod last_values;
 pub(crate) mod logins;
 pub(crate) mod meter;
 mod objects;
+mod offline;
 mod owners;
 pub(crate) mod producers;
 pub(crate) mod queues;

@@ -17,6 +17,12 @@ impl Catalog {
         self.accounts.get(owner).is_some_and(|account| account.record.actor.subject.is_some())
     }
 
+    /// Whether `owner` is a user who is not an administrator.
+    pub(super) fn has_share(&self, owner: Principal) -> bool {
+        let actor = self.accounts.get(owner).map(|account| &account.record.actor);
+        actor.is_some_and(|actor| actor.subject.is_some() && !self.access.is_admin(actor))
+    }
+
     /// What the subscriptions and dead-letter routes of `owner` may do. `None` once its newest JWT has expired.
     fn standing_grants(&self, owner: Principal) -> Option<Grants> {
         let record = &self.accounts.get(owner)?.record;

@@ -24,7 +24,8 @@ pub(crate) struct StoredOutcome {
 impl StoredOutcome {
     fn matches(self, digest: Option<u64>) -> bool {
         digest.is_none_or(|digest| digest == self.digest)
-            || self.outcome == SendOutcome::Rejected(SendRejection::PermissionDenied)
+            // The content of a denied send never reaches the log.
+            || matches!(self.outcome, SendOutcome::Rejected(SendRejection::PermissionDenied | SendRejection::PayloadTooLarge(_)))
     }
 }
 

@@ -7,11 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use restante_proto::limits::OBJECT_COST_BYTES;
-use restante_proto::session::{Copies, SessionSubscription, Source, Will};
+use restante_proto::session::{Copies, SessionSubscription, Source, Superseded, Will};
 use restante_proto::sharing::WhenFull;
-use restante_proto::{Epoch, Id, MessageId, Name, NamespaceId, ProducerId, Time};
+use restante_proto::{Epoch, Id, MessageId, Name, NamespaceId, Offset, ProducerId, Time};
 use serde::{Deserialize, Serialize};
 
+use super::topics::Feed;
 use crate::entry::actor::Principal;
 use crate::index::log::LogId;
 
@@ -35,6 +36,8 @@ pub(crate) struct StoredWill {
     pub message: MessageId,
     /// The size of its message's content.
     pub bytes: u32,
+    /// Whether it has QoS 0.
+    pub is_at_most_once: bool,
     /// `None` while the session holds the message. Otherwise that is a delayed publish, which is due at this time.
     pub due: Option<Time>,
 }
@@ -58,6 +61,9 @@ pub(crate) struct Session {
     pub received: BTreeSet<u16>,
     pub releasing: Vec<u16>,
     pub copies: Vec<Copies>,
+    pub superseded: Vec<Superseded>,
+    /// The sum of their [`Superseded::stored_bytes`].
+    pub superseded_bytes: u64,
 }
 
 impl Session {
@@ -75,22 +81,39 @@ impl Session {
         }
     }
 
-    /// The strictest policy among the subscriptions that feed the inbox through the plain `filter`, if there are any.
-    pub fn policy_of(&self, filter: &str) -> Option<WhenFull> {
-        let of = |own: &str| self.subscriptions.get(&Source::Topics(Name::new(own).ok()?));
+    /// The strictest settings among the subscriptions that feed the inbox through the plain `filter`, if there are any.
+    pub fn settings_of(&self, filter: &str) -> Option<(WhenFull, Feed)> {
+        let of = |own: &str| self.subscriptions.get(&Source::Topics(Name::filter(own).ok()?));
         let as_parent = of(&format!("{filter}.>")).filter(|subscription| subscription.includes_parent);
-        of(filter).into_iter().chain(as_parent).map(|subscription| subscription.when_full).min()
+        let settings = of(filter).into_iter().chain(as_parent).map(|it| (it.when_full, Feed::of(it)));
+        settings.reduce(|one, other| (one.0.min(other.0), one.1.min(other.1)))
+    }
+
+    pub fn is_connected(&self) -> bool {
+        matches!(self.link, Link::Connected(_))
+    }
+
+    /// Its subscriptions to groups and queues.
+    pub fn shared(&self) -> impl Iterator<Item = &Source> {
+        self.subscriptions.keys().rev().take_while(|source| !matches!(source, Source::Topics(_)))
     }
 
     /// Number of subscriptions to groups and queues.
     pub fn shared_count(&self) -> usize {
-        self.subscriptions.keys().rev().take_while(|source| !matches!(source, Source::Topics(_))).count()
+        self.shared().count()
     }
 
     /// What it counts against storage quotas, in bytes. Its subscriptions to topics are objects of their own.
     pub fn stored_bytes(&self) -> u64 {
         let will = self.will.as_ref().filter(|will| will.due.is_none()).map_or(0, |will| will.bytes);
-        (1 + self.shared_count() as u64) * OBJECT_COST_BYTES + u64::from(will)
+        (1 + self.shared_count() as u64) * OBJECT_COST_BYTES + u64::from(will) + self.superseded_bytes
+    }
+
+    /// Forgets the copies and the earlier subscriptions whose messages are all at or below the ack floor.
+    pub fn forget_up_to(&mut self, floor: Offset) {
+        self.copies.drain(..self.copies.partition_point(|it| it.last <= floor));
+        let ended = self.superseded.drain(..self.superseded.partition_point(|it| it.last <= floor));
+        self.superseded_bytes = self.superseded_bytes.saturating_sub(ended.map(|it| it.stored_bytes()).sum());
     }
 
     pub fn new(owner: Principal, owns_registration: bool, epoch: Epoch) -> Self {
@@ -106,6 +129,8 @@ impl Session {
             received: Default::default(),
             releasing: Vec::new(),
             copies: Vec::new(),
+            superseded: Vec::new(),
+            superseded_bytes: 0,
         }
     }
 }
@@ -154,6 +179,14 @@ impl Sessions {
     pub fn owners_in_group(&self, namespace: NamespaceId, queue: &Name) -> Option<impl Iterator<Item = Principal>> {
         let members = self.members.get(&(namespace, queue.clone()))?;
         Some(members.iter().filter_map(|log| Some(self.by_log.get(log)?.owner)))
+    }
+
+    /// Whether `queue` belongs to a group whose members are all offline. One that is taken out is being changed by its
+    /// connection.
+    pub fn is_group_offline(&self, namespace: NamespaceId, queue: &Name) -> bool {
+        let is_offline = |log| self.by_log.get(log).is_some_and(|session| !session.is_connected());
+        !self.members.is_empty()
+            && self.members.get(&(namespace, queue.clone())).is_some_and(|it| it.iter().all(is_offline))
     }
 
     pub fn join(&mut self, namespace: NamespaceId, source: &Source, member: LogId) {

@@ -14,7 +14,7 @@ use rustc_hash::FxHashMap;
 use super::changes::DirtyKey;
 use super::destination::Destination;
 use super::objects::Catalog;
-use super::topics::{ClientConfig, Filter, Subscribed, Topic, TopicId};
+use super::topics::{ClientConfig, Feed, Filter, Policy, Subscribed, Topic, TopicId};
 use crate::entry::actor::{Acting, Principal};
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::effect::Effect;
@@ -24,7 +24,7 @@ use crate::index::reason::ReleaseReason;
 /// Who a publish or broadcast is for.
 pub(crate) struct Audience {
     /// Their keys, in the order of their ids. One has no policy if all of its matching subscriptions are suspended.
-    pub subscribers: Vec<(u32, Option<WhenFull>)>,
+    pub subscribers: Vec<(u32, Option<Policy>)>,
     /// Number of subscribers that are left out, because their owner has too many.
     pub omitted: usize,
     /// Number of lookups that it took to find them.
@@ -89,7 +89,7 @@ impl Catalog {
     ) -> Result<Outcome, ErrorCode> {
         let key = self.subscriber_key(context.namespace(), subscriber)?;
         NameKind::Filter.check(filter).map_err(malformed)?;
-        let subscribed = Subscribed { when_full, by: context.principal() };
+        let subscribed = Subscribed { when_full, by: context.principal(), feed: Feed::Always };
         if !is_topic(filter) {
             if !self.config_mut(key).filters.contains_key(filter) {
                 self.check_subscription_limit(key)?;
@@ -159,41 +159,48 @@ impl Catalog {
         }
     }
 
-    /// The subscribers of a topic, or all clients for `None`, for a message of `sender`.
-    pub(crate) fn audience(&mut self, namespace: NamespaceId, topic: Option<&str>, sender: Principal) -> Audience {
+    /// The subscribers of a topic, or all clients for `None`, for a message of `sender`. If any is offline, the accounts
+    /// are measured, so that [`Self::fits_offline`] can be called.
+    pub(crate) fn audience(
+        &mut self,
+        namespace: NamespaceId,
+        topic: Option<&str>,
+        sender: Principal,
+        is_at_most_once: bool,
+    ) -> Audience {
         let (mut subscribers, lookups) = match topic {
-            Some(topic) => self
-                .topics
-                .matches(namespace, topic)
-                .recipients(|subscribed, key| self.policy(subscribed, self.destinations.get(key), topic)),
+            Some(topic) => self.topics.matches(namespace, topic).recipients(|subscribed, key| {
+                match self.policy(subscribed, self.destinations.get(key), topic) {
+                    Some(when_full) => self.feed_policy(key, subscribed.feed, when_full, is_at_most_once).map(Some),
+                    // A session's filter may reach beyond its permissions, and its counters must not reveal the other topics.
+                    None => self.session(key).is_none().then_some(None),
+                }
+            }),
             None => {
+                let policy = |key| Policy { is_offline: self.is_offline(key), when_full: WhenFull::Skip };
                 let clients = self.destinations.names(namespace).oldest_clients();
-                let clients: Vec<_> = clients.map(|key| (key, Some(WhenFull::Skip))).collect();
+                let clients: Vec<_> = clients.map(|key| (key, Some(policy(key)))).collect();
                 let lookups = clients.len();
                 (clients, lookups)
             }
         };
-        // A session's filter may reach beyond its permissions, and its counters must not reveal the other topics.
-        subscribers.retain(|(key, when_full)| when_full.is_some() || self.session(*key).is_none());
+        if subscribers.iter().any(|(_, policy)| policy.is_some_and(|it| it.is_offline)) {
+            self.measure();
+        }
         let found = subscribers.len();
         if found > FANOUT_MAX {
             // One user's subscribers must not get the messages of the others rejected.
             let mut allowances = FxHashMap::default();
-            subscribers.retain(|(key, when_full)| {
+            subscribers.retain(|(key, policy)| {
                 let owner = self.destinations.get(*key).account;
                 let is_limited = || owner != sender && self.has_share(owner);
                 let left =
                     allowances.entry(owner).or_insert_with(|| if is_limited() { FANOUT_PER_USER_MAX } else { found });
-                *when_full == Some(WhenFull::Reject) || left.checked_sub(1).map(|rest| *left = rest).is_some()
+                policy.is_some_and(|it| it.when_full == WhenFull::Reject)
+                    || left.checked_sub(1).map(|rest| *left = rest).is_some()
             });
         }
         Audience { omitted: found - subscribers.len(), subscribers, lookups }
-    }
-
-    /// Whether `owner` is a user who is not an administrator.
-    fn has_share(&self, owner: Principal) -> bool {
-        let actor = self.accounts.get(owner).map(|account| &account.record.actor);
-        actor.is_some_and(|actor| actor.subject.is_some() && !self.access.is_admin(actor))
     }
 
     /// Number of subscribers from which a topic rejects those of `user`. The last places are kept for users who have few

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use restante_proto::session::{SessionSubscription, is_hidden};
 use restante_proto::sharing::{InboxSettings, WhenFull};
 use restante_proto::topic::visit_filters;
 use restante_proto::{Id, Name, NamespaceId, RegistrationId};
@@ -28,6 +29,32 @@ pub(crate) struct Subscribed {
     pub when_full: WhenFull,
     /// The account of its creator, or that of the namespace for a shared group.
     pub by: Principal,
+    pub feed: Feed,
+}
+
+/// What a subscription stores while its subscriber is an offline session, from the most to the least.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Feed {
+    /// Everything, because no session has made the subscription.
+    Always,
+    /// What the quotas of offline sessions allow.
+    Session,
+    /// The same, but every message counts as one at QoS 0.
+    AtMostOnce,
+}
+
+impl Feed {
+    pub fn of(subscription: &SessionSubscription) -> Self {
+        if subscription.is_at_most_once { Self::AtMostOnce } else { Self::Session }
+    }
+}
+
+/// How a subscriber takes a publish. The least of those of its subscriptions applies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Policy {
+    /// Whether the quotas of offline sessions apply.
+    pub is_offline: bool,
+    pub when_full: WhenFull,
 }
 
 /// The cache of matching subscriptions is cleared when it holds this many topics.
@@ -77,18 +104,17 @@ pub(crate) struct Matches {
 }
 
 impl Matches {
-    /// The keys of the subscribers, deduplicated and in id order. Each has the strictest
-    /// `policy` of its subscriptions that are not suspended, if there are any. Also returns the number of lookups, which
-    /// counts against the entry's work budget even if nothing matched.
-    pub fn recipients(
+    /// The keys of the subscribers, deduplicated and in id order. `policy` returns `None` for a subscription that does not
+    /// want the message, and `Some(None)` for one that is suspended. Each subscriber has the least of its policies, if it
+    /// has any. Also returns the number of lookups, which counts against the entry's work budget even if nothing matched.
+    pub fn recipients<P: Ord + Copy>(
         &self,
-        policy: impl Fn(Subscribed, u32) -> Option<WhenFull>,
-    ) -> (Vec<(u32, Option<WhenFull>)>, usize) {
+        policy: impl Fn(Subscribed, u32) -> Option<Option<P>>,
+    ) -> (Vec<(u32, Option<P>)>, usize) {
         let rank = |&(id, key, subscribed): &(Id, u32, Subscribed)| {
-            let policy = policy(subscribed, key);
-            (id, policy.is_none(), policy, key)
+            policy(subscribed, key).map(|policy| (id, policy.is_none(), policy, key))
         };
-        let mut found: Vec<_> = self.subscriptions.iter().map(rank).collect();
+        let mut found: Vec<_> = self.subscriptions.iter().filter_map(rank).collect();
         found.sort();
         found.dedup_by_key(|(id, ..)| *id);
         let found = found.into_iter().map(|(.., policy, key)| (key, policy));
@@ -216,8 +242,9 @@ impl Topics {
 
     fn search(&self, namespace: NamespaceId, topic: &str) -> Matches {
         let mut subscriptions = Vec::new();
-        let prefixes_visited = self.visit_matches(namespace, topic, &mut |_, subscribers| {
-            subscriptions.extend(subscribers.iter().map(|(id, (key, subscribed))| (*id, *key, *subscribed)));
+        let prefixes_visited = self.visit_matches(namespace, topic, &mut |filter, subscribers| {
+            let wanted = subscribers.iter().filter(|(_, (_, it))| it.feed == Feed::Always || !is_hidden(topic, filter));
+            subscriptions.extend(wanted.map(|(id, (key, subscribed))| (*id, *key, *subscribed)));
         });
         Matches { lookups: prefixes_visited + subscriptions.len(), subscriptions }
     }
@@ -266,7 +293,7 @@ mod tests {
     use restante_proto::sharing::{is_filter, is_topic, matches_filter};
 
     const NAMESPACE: NamespaceId = NamespaceId::DEFAULT;
-    const SKIP: Subscribed = Subscribed { when_full: WhenFull::Skip, by: Principal(0) };
+    const SKIP: Subscribed = Subscribed { when_full: WhenFull::Skip, by: Principal(0), feed: Feed::Always };
 
     #[test]
     fn recipients_are_exactly_the_matching_filters() {
@@ -286,7 +313,7 @@ mod tests {
         for name in ["a", "b", "a.b", "b.b", "a.b.a", "b.a.b.a", "c", "c.a", "a.b.c", ".", "a.", ".a", "a..b", "a%2Eb"]
         {
             assert!(is_topic(name));
-            let (found, lookups) = topics.matches(NAMESPACE, name).recipients(|it, _| Some(it.when_full));
+            let (found, lookups) = topics.matches(NAMESPACE, name).recipients(|it, _| Some(Some(it.when_full)));
             assert!(lookups > found.len());
             let expected = (0..filters.len()).filter(|n| matches_filter(name, &filters[*n]));
             assert_eq!(found, expected.map(|n| (n as u32, Some(WhenFull::Skip))).collect::<Vec<_>>(), "{name}");
@@ -301,7 +328,7 @@ mod tests {
     fn recipients_follow_every_change_to_a_subscription() {
         let mut topics = Topics::default();
         let count = |topics: &mut Topics, namespace| {
-            topics.matches(namespace, "a").recipients(|it, _| Some(it.when_full)).0.len()
+            topics.matches(namespace, "a").recipients(|it, _| Some(Some(it.when_full))).0.len()
         };
         topics.insert(Id(9), Topic::new((NAMESPACE, Principal(0)), Name::new("a").unwrap()));
         assert_eq!(count(&mut topics, NAMESPACE), 0);

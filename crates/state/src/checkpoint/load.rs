@@ -152,7 +152,7 @@ impl Loader {
             }
             Kind::Registration => {
                 let record = records::decode_all::<RegistrationRecord<'_>>(value).map_err(bad("registration"))?;
-                let name = Name::new(record.name)?;
+                let name = Name::of_any_kind(record.name)?;
                 let id = self.checked_id(ids, self.catalog.id_base)?;
                 self.names.insert(id, (record.role, (record.namespace, record.account), name, record.owner));
             }
@@ -453,7 +453,7 @@ impl Loader {
         if let Some((name, ())) = self.known_names.get_key_value(text) {
             return Ok(name.clone());
         }
-        let name = Name::new(text)?;
+        let name = Name::of_any_kind(text)?;
         self.known_names.insert(name.clone(), ());
         Ok(name)
     }
@@ -461,7 +461,7 @@ impl Loader {
 
 /// The object in a valid record, unless it is a destination or is not charged to an account.
 fn charged(kind: Kind, ids: &[u8]) -> Option<Charged> {
-    let (id, name) = (records::id_at(ids, 0), || Name::new(std::str::from_utf8(ids.get(8..)?).ok()?).ok());
+    let (id, name) = (records::id_at(ids, 0), || Name::of_any_kind(std::str::from_utf8(ids.get(8..)?).ok()?).ok());
     let namespace = NamespaceId(id as u32);
     Some(Charged::Record(match kind {
         Kind::Producer => return Some(Charged::Producer(Id(id))),

@@ -146,6 +146,17 @@ pub enum Effect<'a> {
     Presence(NamespaceId, Box<PresenceEvent>),
     /// A login may have ended, or permissions or quotas have changed.
     AccessChanged,
+    /// An offline session or group has missed messages, because it has reached a limit.
+    OfflineSkipped {
+        /// Its namespace.
+        namespace: NamespaceId,
+        /// The name of its client, or of the group's queue.
+        name: Name,
+        /// Whether it is a group.
+        is_group: bool,
+        /// Number of messages.
+        messages: u64,
+    },
     /// A malformed command was skipped. Servers validate commands before forwarding them, so this indicates a bug and
     /// should be logged.
     Skipped {

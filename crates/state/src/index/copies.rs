@@ -75,10 +75,9 @@ impl Index {
         counts.backlog_bytes = counts.backlog_bytes.saturating_sub(bytes);
     }
 
-    /// The size of the contents of some messages.
+    /// The size of the contents of some messages, with the excess of a long topic.
     pub(crate) fn content_bytes(&self, span: Span) -> io::Result<u64> {
-        let run = self.runs.get(span.run)?;
-        Ok(run.sizes.sum(run.indexes(span)?))
+        self.runs.get(span.run)?.bytes_of(span)
     }
 
     /// Counts `copies` more copies of one message that is stored.
@@ -98,7 +97,7 @@ impl Index {
     /// have replaced. Call `Logs::issue_due_receipts` afterwards.
     pub(crate) fn release(&mut self, span: Span, reason: Option<ReleaseReason>) -> io::Result<u64> {
         let (bytes, expires_at, receipt) = self.update(span.run, |run| {
-            let bytes = run.sizes.sum(run.indexes(span)?);
+            let bytes = run.bytes_of(span)?;
             let pending = run.pending.checked_sub(span.count.into());
             run.pending = pending.ok_or_else(|| inconsistent("a run has more copies than it counts"))?;
             let expires_at = run.extra.as_ref().and_then(|extra| extra.expires_at).filter(|_| run.pending == 0);

@@ -46,6 +46,8 @@ pub(crate) enum CopyKind {
     Retained,
     /// It was dead-lettered or redriven, which ends the message's own TTL.
     Moved,
+    /// A session has claimed it from a queue, and it keeps its TTL.
+    Claimed,
 }
 
 impl Row for Span {

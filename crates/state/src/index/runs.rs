@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use restante_proto::limits::{CONTENT_BYTES_MAX, RUN_MESSAGES_MAX};
 use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt};
+use restante_proto::topic::excess_bytes;
 use restante_proto::{Id, MessageId, Name, ProducerId, Sequence, Time, Timestamp};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
@@ -79,7 +80,7 @@ impl TopicExtras {
         if is_plain && let Some(shared) = self.0.get(topic) {
             return Some(shared.clone());
         }
-        let extra = Arc::new(Extra { topic: Name::new(topic).ok(), ..extra });
+        let extra = Arc::new(Extra { topic: Name::topic(topic).ok(), ..extra });
         if is_plain && let Some(topic) = &extra.topic {
             if self.0.len() == Self::TOPICS_MAX {
                 self.0.clear();
@@ -191,6 +192,13 @@ impl Run {
     pub fn indexes(&self, span: Span) -> io::Result<Range<usize>> {
         let range = usize::from(span.skip)..usize::from(span.skip) + usize::from(span.count);
         if range.end <= self.sizes.len() { Ok(range) } else { Err(inconsistent("a span lies outside its run")) }
+    }
+
+    /// What the messages in `span` count against limits without their fixed overhead, in bytes: their contents, and the
+    /// excess of a long topic.
+    pub fn bytes_of(&self, span: Span) -> io::Result<u64> {
+        let excess = self.topic().map_or(0, |topic| excess_bytes(topic));
+        Ok(self.sizes.sum(self.indexes(span)?) + u64::from(span.count) * excess)
     }
 
     /// Whether the run is within the limits that commands are held to.

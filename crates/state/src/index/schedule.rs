@@ -26,6 +26,8 @@ pub(crate) struct Delayed {
     pub was_due: Option<Deadline>,
     /// When its last backoff began. `None` if the consumer chose the delay, which a new retry policy does not change.
     pub backoff_from: Option<restante_proto::Time>,
+    /// Whether it was published at QoS 0.
+    pub is_at_most_once: bool,
 }
 
 /// The destination of a delayed message.

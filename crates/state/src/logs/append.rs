@@ -6,8 +6,9 @@ use restante_proto::Offset;
 use rustc_hash::FxHashSet;
 
 use super::work::Logs;
-use crate::catalog::destination::Role;
+use crate::catalog::destination::{Destination, Role};
 use crate::entry::context::EffectSink;
+use crate::entry::effect::Effect;
 use crate::index::annotations::KeyHash;
 use crate::index::deadline::Deadline;
 use crate::index::log::{CopyKind, Located, Span};
@@ -20,6 +21,8 @@ pub(crate) struct Route {
     pub recipients: Vec<u32>,
     /// The subscribers among them that would reject a publish instead of skipping it.
     pub rejecting: FxHashSet<u32>,
+    /// The offline sessions among the recipients.
+    pub offline: Vec<u32>,
     /// Those that get none because they are full, or their subscriptions are suspended.
     pub skipped: Vec<u32>,
     /// Number of further subscribers that get none because of the fan-out limit.
@@ -59,6 +62,15 @@ impl Logs<'_> {
         for key in &route.skipped {
             self.count_received(*key, count);
             self.count_ended(*key, ReleaseReason::Skipped, count);
+            if self.catalog.is_offline(*key) {
+                let Destination { namespace, name, role, .. } = self.catalog.destinations.get(*key);
+                emit(Effect::OfflineSkipped {
+                    namespace: *namespace,
+                    name: name.clone(),
+                    is_group: *role == Role::Queue,
+                    messages: count,
+                });
+            }
         }
         let (totals, omitted) = (&mut self.index.counts.counters, count * route.omitted as u64);
         totals.received = totals.received.wrapping_add(omitted);

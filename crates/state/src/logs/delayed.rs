@@ -195,8 +195,7 @@ impl Logs<'_> {
             run.visible_at = self.catalog.time;
         }
         let expires_at = run.expiry_of(span);
-        let arrival =
-            Arrival { span, bytes: run.sizes.sum(run.indexes(span)?), priority: run.priority(), keys: &[key] };
+        let arrival = Arrival { span, bytes: run.bytes_of(span)?, priority: run.priority(), keys: &[key] };
         let log = match to {
             DelayedTo::Log(log) => log,
             DelayedTo::Subscribers { namespace, .. } | DelayedTo::LastValue { namespace, .. } => {
@@ -238,7 +237,7 @@ impl Logs<'_> {
         let (topic, bytes) =
             (self.index.runs.get(delayed.span.run)?.topic().cloned(), self.index.content_bytes(delayed.span)?);
         let (sender, cost) = (delayed.owner.unwrap_or_default(), counted_bytes(1, bytes));
-        let audience = self.catalog.audience(namespace, topic.as_deref(), sender);
+        let audience = self.catalog.audience(namespace, topic.as_deref(), sender, delayed.is_at_most_once);
         *work += audience.lookups;
         let mut route = Route {
             log: topic.and_then(|name| self.catalog.destinations.topic_key(namespace, &name)),
@@ -246,7 +245,7 @@ impl Logs<'_> {
             ..Route::default()
         };
         let mut budget = self.catalog.budget(namespace, None);
-        for (key, when_full) in audience.subscribers.into_iter().take(FANOUT_MAX) {
+        for (key, policy) in audience.subscribers.into_iter().take(FANOUT_MAX) {
             let (catalog, owner) = (&*self.catalog, self.catalog.destinations.get(key).account);
             // The first copy takes the place of the scheduled message.
             let mut has_share = || {
@@ -255,9 +254,10 @@ impl Logs<'_> {
                         && (budget.claim_with_reserve(catalog, owner, cost) || route.recipients.is_empty())
                 })
             };
-            let receives = match when_full {
+            let fits_offline = || policy.is_some_and(|it| !it.is_offline || catalog.fits_offline(key, cost, 0));
+            let receives = match policy.map(|it| it.when_full) {
                 None => false,
-                Some(WhenFull::Skip) => !catalog.is_full(key, bytes, 0) && has_share(),
+                Some(WhenFull::Skip) => !catalog.is_full(key, bytes, 0) && fits_offline() && has_share(),
                 Some(WhenFull::Reject) if is_will => has_share(),
                 Some(WhenFull::Reject) if has_share() => true,
                 Some(WhenFull::Reject) => return Ok(None),

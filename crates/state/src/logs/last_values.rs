@@ -7,13 +7,14 @@ use std::io;
 use std::ops::Bound;
 
 use restante_proto::auth::Actor;
+use restante_proto::operation::Outcome;
 use restante_proto::permission::{Action, Kind};
 use restante_proto::session::matches_subscription;
 use restante_proto::sharing::LastValue;
 use restante_proto::{Name, NamespaceId, Offset};
 
 use super::append::Arrival;
-use super::work::Logs;
+use super::work::{DELETED_PER_ENTRY_MAX, Logs};
 use crate::catalog::changes::DirtyKey;
 use crate::catalog::destination::counted_bytes;
 use crate::catalog::last_values::StoredValue;
@@ -54,7 +55,7 @@ impl Logs<'_> {
         }
         let bytes = self.index.update(span.run, |run| {
             run.retained = run.retained.saturating_add(1);
-            Ok(run.sizes.total())
+            run.bytes_of(span)
         })?;
         let inbox = &mut self.catalog.destination_mut(holder).inbox;
         (inbox.retained.messages, inbox.retained.bytes) = (inbox.retained.messages + 1, inbox.retained.bytes + bytes);
@@ -78,6 +79,21 @@ impl Logs<'_> {
         let account = self.catalog.namespace_account(namespace);
         let holder = self.ensure_anonymous((namespace, account));
         self.evict_retained(holder, value.message.0)
+    }
+
+    /// Applies `Operation::DeleteLastValues`.
+    pub(crate) fn delete_last_values(&mut self, namespace: NamespaceId, filter: &str) -> io::Result<Outcome> {
+        let mut messages = 0;
+        loop {
+            let next = self.catalog.last_values.within(namespace, filter, Bound::Unbounded).next();
+            match next.map(|(topic, _)| topic.clone()) {
+                Some(topic) if self.work.deleted < DELETED_PER_ENTRY_MAX => {
+                    self.remove_last_value(namespace, &topic)?
+                }
+                next => return Ok(Outcome::Removed { messages, more: next.is_some() }),
+            }
+            (messages, self.work.deleted) = (messages + 1, self.work.deleted + 1);
+        }
     }
 
     /// Copies a bounded number of the last values that match a filter and that `reader` may subscribe to into the inbox
@@ -125,7 +141,7 @@ impl Logs<'_> {
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
         let run = self.index.runs.get(span.run)?;
-        let (bytes, expires_at) = (run.sizes.total(), run.expiry_of(span));
+        let (bytes, expires_at) = (run.bytes_of(span)?, run.expiry_of(span));
         self.count_received(key, 1);
         let (owner, cost) = (self.catalog.destinations.get(key).account, counted_bytes(1, bytes));
         if self.catalog.lacks_capacity(key, bytes, 0)

@@ -29,7 +29,7 @@ impl Logs<'_> {
                 return Ok(None);
             }
             run.retained = run.retained.saturating_add(acked.span.count.into());
-            Ok(Some(run.sizes.sum(run.indexes(acked.span)?)))
+            run.bytes_of(acked.span).map(Some)
         })?;
         let Some(bytes) = bytes else { return Ok(()) };
         let inbox = &mut self.catalog.destination_mut(key).inbox;
@@ -118,7 +118,7 @@ impl Logs<'_> {
         }
         let bytes = self.index.update(span.run, |run| {
             run.retained = run.retained.saturating_sub(1);
-            Ok(run.sizes.sum(run.indexes(span)?))
+            run.bytes_of(span)
         })?;
         let retained = &mut self.catalog.destination_mut(key).inbox.retained;
         retained.messages = retained.messages.saturating_sub(1);

@@ -104,6 +104,7 @@ impl Logs<'_> {
             was_due: None,
             history,
             backoff_from,
+            is_at_most_once: false,
         };
         self.reserve_for(&delayed)?;
         match delay_ms {

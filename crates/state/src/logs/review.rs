@@ -194,11 +194,8 @@ impl Logs<'_> {
         let (messages, bytes) = self.catalog.excess(key);
         let run = self.index.runs.get(found.span.run)?;
         let (mut count, mut freed) = (0, 0);
-        for index in run.indexes(found.span)? {
-            if count >= messages && freed >= bytes {
-                break;
-            }
-            (count, freed) = (count + 1, freed + counted_bytes(1, run.sizes.get(index).into()));
+        while count < found.count() && (count < messages || freed < bytes) {
+            (count, freed) = (count + 1, freed + counted_bytes(1, run.bytes_of(found.span.slice(count, 1))?));
         }
         Ok(found.clamp(0, found.first + count - 1))
     }

@@ -33,6 +33,9 @@ impl Logs<'_> {
         if new.producer_idle_ms < old.producer_idle_ms {
             self.catalog.producers.idle_from = self.catalog.time;
         }
+        if new.offline_session_bytes != old.offline_session_bytes {
+            self.catalog.remeasure_offline();
+        }
         if new.inbox_bytes < old.inbox_bytes || new.inbox_messages < old.inbox_messages {
             self.sweep(LogId(0), Sweep::Quotas { role: 0, after: None }, emit)?;
         }

@@ -18,6 +18,9 @@ use crate::index::reason::ReleaseReason;
 /// Number of ids that the commands of one entry may take. The other half of the ordinals is for delivery receipts.
 pub(crate) const ENTRY_IDS_MAX: u32 = 1 << 15;
 
+/// Approximate limit on the objects that one entry deletes, counting 16 of their messages as one.
+pub(crate) const DELETED_PER_ENTRY_MAX: u64 = 4096;
+
 /// The work that the current entry has done, by kind. Each kind has a limit.
 #[derive(Debug, Default)]
 pub(crate) struct EntryWork {

@@ -479,7 +479,7 @@ impl StateMachine {
         let stored = operation.results.iter().map(|result| {
             let copies = match &result.to {
                 Address::Topic(topic) => {
-                    self.catalog.audience(namespace, Some(topic), Principal::default()).subscribers.len().max(1)
+                    self.catalog.audience(namespace, Some(topic), Principal::default(), false).subscribers.len().max(1)
                 }
                 _ => 1,
             };

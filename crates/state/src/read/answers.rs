@@ -173,6 +173,13 @@ impl Reader<'_> {
                 return Err(ErrorCode::Malformed("the state alone cannot answer this query".to_owned()).into());
             }
             Query::Usage(query) => Answer::Usage(self.answer_usage(grants, query)?),
+            Query::Sessions { after, limit } => {
+                Answer::Sessions(self.list_sessions(grants, after.as_ref(), *limit, now)?)
+            }
+            Query::LastValues { branch, recursive, after, limit } => {
+                Answer::LastValues(self.list_last_values(grants, (branch, *recursive), after.as_ref(), *limit)?)
+            }
+            Query::LastValue(topic) => return Ok((Answer::LastValue, self.last_value(namespace, topic, max_bytes)?)),
             Query::Quotas => Answer::Quotas(self.catalog.quotas),
             Query::Totals => Answer::Totals {
                 counters: self.index.counts.counters,
@@ -333,7 +340,7 @@ impl Reader<'_> {
         found.retain(|item| after.is_none_or(|(id, filter)| order(item) > (*id, filter.to_string())));
         found.sort_by_cached_key(order);
         let subscriptions = found.into_iter().filter_map(|(key, filter, subscribed)| {
-            let (subscriber, filter) = (self.catalog.destinations.get(key), Name::new(filter).ok()?);
+            let (subscriber, filter) = (self.catalog.destinations.get(key), Name::filter(filter).ok()?);
             let suspended = self.catalog.is_suspended(*subscribed, subscriber, &filter);
             Some(Ok(Subscription {
                 subscriber: subscriber.address(),

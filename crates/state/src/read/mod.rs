@@ -4,6 +4,7 @@ mod access;
 mod answers;
 pub(crate) mod overview;
 mod pages;
+mod sessions;
 mod usage;
 pub(crate) mod views;
 

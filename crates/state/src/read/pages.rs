@@ -8,6 +8,7 @@ use restante_proto::limits::{self, QUERY_RESULTS_MAX};
 use restante_proto::permission::{Action, Grants, Kind};
 use restante_proto::query::Page;
 use restante_proto::queue::History;
+use restante_proto::topic::excess_bytes;
 use restante_proto::{ConsumerId, Id, NamespaceId, Offset, RegistrationId, Sequence, Tag};
 
 use super::views::{Content, PendingRun};
@@ -198,7 +199,9 @@ impl<'a> Reader<'a> {
         let skip = indexes.start;
         // The numbers in a delivery take at most this many bytes.
         let metadata = 128 + run.from.len() + run.topic().map_or(0, |topic| topic.len());
-        let metadata = usize::from(page.counts_runs) * metadata + history.as_ref().map_or(0, |history| history.bytes());
+        let excess = run.topic().map_or(0, |topic| excess_bytes(topic) as usize);
+        let metadata =
+            if page.counts_runs { metadata } else { excess } + history.as_ref().map_or(0, |history| history.bytes());
         if page.messages > 0 && metadata > page.bytes_left {
             return Ok(false);
         }

@@ -204,7 +204,13 @@ fn denied_sends_consume_their_sequences_but_keep_earlier_outcomes() {
     let (_, producer) = (fixture.register_as(&alice, "alice"), fixture.open_as(&alice));
     fixture.run_as(&alice, send(producer, 1, 0, "alice"), b"\0");
     let denied = Ok(SendOutcome::Rejected(SendRejection::PermissionDenied));
-    let deny = Command::DenySends { producer, sequence: Sequence(1), confirmed: Sequence(0), count: 2 };
+    let deny = Command::DenySends {
+        producer,
+        sequence: Sequence(1),
+        confirmed: Sequence(0),
+        count: 2,
+        rejection: restante_proto::SendRejection::PermissionDenied,
+    };
     assert_eq!(outcomes(fixture.run_as(&alice, deny, b"")), [Ok(SendOutcome::Accepted(Offset(1))), denied.clone()]);
     assert_eq!(
         outcomes(fixture.run_as(&alice, send(producer, 2, 0, "alice"), b"\0")),

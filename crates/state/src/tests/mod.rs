@@ -193,6 +193,9 @@ fn owned(effect: &Effect<'_>) -> Effect<'static> {
         Effect::Changed { id } => Effect::Changed { id },
         Effect::Presence(namespace, event) => Effect::Presence(namespace, event),
         Effect::AccessChanged => Effect::AccessChanged,
+        Effect::OfflineSkipped { namespace, name, is_group, messages } => {
+            Effect::OfflineSkipped { namespace, name, is_group, messages }
+        }
         Effect::Skipped { origin, .. } => Effect::Skipped { origin, reason: "" },
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mqtt_proto::Pid;
 use mqtt_proto::v5::{Packet, Publish, PublishProperties};
-use restante_model::{Ending, Event, Removal, Stored, covers};
+use restante_model::{Ending, Event, Removal, Session, Stored, covers};
 use restante_proto::command::{Command, decode_content};
 use restante_proto::queue::{Nack, Settlement};
 use restante_proto::session::{SessionChange, SessionSubscription, Source};
@@ -28,6 +28,8 @@ pub(super) struct Held<'a> {
     pub is_leased: bool,
     /// The one subscription that it is for, if it is leased, was claimed or is a last value.
     pub source: Option<&'a Source>,
+    /// For a message in the inbox, the subscriptions under which it has arrived. No later change affects it.
+    pub subscriptions: Option<BTreeMap<Source, SessionSubscription>>,
     /// Whether an earlier consumer of the inbox may have received it.
     pub is_redelivered: bool,
     /// The position of the log entry from which the connection holds it.
@@ -89,6 +91,16 @@ fn feeds(topic: &str, source: &Source, subscription: &SessionSubscription) -> bo
     covers(filter, topic) || parent.is_some_and(|parent| covers(parent, topic))
 }
 
+/// The subscriptions that `session` had when the message at `offset` entered its inbox.
+fn subscriptions_at(session: &Session, offset: Offset) -> BTreeMap<Source, SessionSubscription> {
+    let mut all = BTreeMap::from_iter(session.subscriptions.iter().map(|(source, it)| (source.clone(), *it)));
+    for earlier in session.superseded.iter().rev().filter(|it| it.last >= offset) {
+        all.remove(&earlier.source);
+        all.extend(earlier.subscription.map(|it| (earlier.source.clone(), it)));
+    }
+    all
+}
+
 impl<'a> Pair<'a> {
     /// All messages that the connection has held.
     pub(super) fn held(&self) -> Checked<BTreeMap<Key, Held<'a>>> {
@@ -102,6 +114,7 @@ impl<'a> Pair<'a> {
                 stored,
                 is_leased: true,
                 source,
+                subscriptions: None,
                 is_redelivered: false,
                 since: position,
                 until: None,
@@ -134,7 +147,13 @@ impl<'a> Pair<'a> {
                     held.entry((inbox, offset.0)).or_insert_with(|| {
                         let copies = session.copies.iter().find(|it| (it.first..=it.last).contains(offset));
                         let is_redelivered = destination.delivery(*offset).is_some_and(|it| it.redelivered);
-                        Held { is_leased: false, is_redelivered, ..new(stored, copies.map(|it| &it.source)) }
+                        let subscriptions = Some(subscriptions_at(session, *offset));
+                        Held {
+                            is_leased: false,
+                            subscriptions,
+                            is_redelivered,
+                            ..new(stored, copies.map(|it| &it.source))
+                        }
                     });
                 }
             }
@@ -198,7 +217,8 @@ impl<'a> Pair<'a> {
     }
 
     /// The options of each copy of a message, or what to do with it instead.
-    fn options(&self, held: &Held<'_>, Version { subscriptions, .. }: &Version) -> Result<Vec<Options>, Duty> {
+    fn options(&self, held: &Held<'_>, version: &Version) -> Result<Vec<Options>, Duty> {
+        let subscriptions = held.subscriptions.as_ref().unwrap_or(&version.subscriptions);
         let (message, topic) = (&held.stored.message, held.stored.message.topic.as_ref());
         let plain = |qos| Ok(vec![Options { qos, ..Options::default() }]);
         let matching: Vec<_> = match (held.source, topic) {
@@ -209,8 +229,7 @@ impl<'a> Pair<'a> {
             (None, None) => return plain(1),
         };
         if matching.is_empty() {
-            // An exchange at QoS 2 that began before an UNSUBSCRIBE must end as one.
-            return if held.is_leased { Err(Duty::Release) } else { plain(1 + u8::from(held.is_redelivered)) };
+            return if held.is_leased { Err(Duty::Release) } else { plain(1) };
         }
         let is_own = held.source.is_none() && *message.from == *self.stay.client;
         let visible = matching.iter().filter(|(source, _)| !is_hidden(topic, source));

@@ -29,7 +29,7 @@ fn to_mqtt(native: &str) -> Option<String> {
 }
 
 fn to_native(mqtt: &str) -> Option<Name> {
-    Name::new(&Levels::parse(mqtt, Spelling::Mqtt).ok()?.spell(Spelling::Native)).ok()
+    Name::filter(&Levels::parse(mqtt, Spelling::Mqtt).ok()?.spell(Spelling::Native)).ok()
 }
 
 /// The topic name that stands for `address`, if MQTT has one.

@@ -118,8 +118,12 @@ impl<'a> Pair<'a> {
                 RetainHandling::SendAtSubscribeIfNotExist => Replay::IfNew,
                 RetainHandling::DoNotSend => Replay::Never,
             };
-            let subscription =
-                SessionSubscription { includes_parent: false, when_full: WhenFull::Skip, options: options.bits() };
+            let subscription = SessionSubscription {
+                includes_parent: false,
+                when_full: WhenFull::Skip,
+                is_at_most_once: options.qos == 0,
+                options: options.bits(),
+            };
             SessionChange::Subscribe { source, subscription, replay }
         });
         changes.collect()

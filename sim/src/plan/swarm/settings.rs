@@ -1,10 +1,9 @@
 //! Draws the cluster and its environment, with limits so low that a short run reaches them.
 
 use rand::RngExt;
-use restante_proto::limits::PAYLOAD_BYTES_MAX;
 
 use super::pick;
-use crate::plan::{Feature, Millis, Mix, Plan};
+use crate::plan::{Feature, Millis, Mix, PAYLOAD_BYTES_MAX, Plan};
 use crate::rng::SeededRng;
 
 /// Sets `setting` to one of `values`, with the probability `chance`.

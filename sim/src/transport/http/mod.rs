@@ -100,7 +100,7 @@ fn fitting<'a>(messages: impl Iterator<Item = &'a Message>) -> usize {
     let mut bytes = 0;
     let fits = |message: &&Message| {
         bytes += message.payload.len() + 1024;
-        bytes <= limits::PAYLOAD_BYTES_MAX
+        bytes <= crate::plan::PAYLOAD_BYTES_MAX
     };
     messages.take_while(fits).count().max(1)
 }

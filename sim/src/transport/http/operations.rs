@@ -53,6 +53,10 @@ fn cluster_field(quota: &ClusterQuota) -> Field {
         ClusterQuota::ProducerIdleMs(value) => (5, "producer_idle_ms", json!(value)),
         ClusterQuota::IdempotencyWindowMs(value) => (6, "idempotency_window_ms", json!(value)),
         ClusterQuota::StorageBytes(value) => (7, "storage_bytes", json!(value)),
+        ClusterQuota::OfflineSessionBytes(value) => (8, "offline_session_bytes", json!(value)),
+        ClusterQuota::OfflineBytes(value) => (9, "offline_bytes", json!(value)),
+        ClusterQuota::OfflineWhenFull(value) => (10, "offline_when_full", json!(value)),
+        ClusterQuota::OfflineQos0(value) => (11, "offline_qos0", json!(value)),
     }
 }
 
@@ -160,6 +164,8 @@ pub(super) fn request(operation: &Operation, is_terse: bool) -> Option<Request> 
         SetInbox { client, settings } => route!("PUT /v1/clients/{name}/inbox/settings", client).body(json!(settings)),
         OpenProducer { name } => route!("POST /v1/producers").body(json!({ "client": name })),
         CloseProducer { producer } => route!("DELETE /v1/producers/{producer}", producer.0),
+        EndSession { client } => route!("DELETE /v1/mqtt/sessions/{name}", client),
+        DeleteLastValues { filter } => route!("DELETE /v1/mqtt/retained").query(json!({ "filter": filter })),
         CreateTopic { topic } => route!("POST /v1/topics").body(json!({ "name": topic })),
         DeleteTopic { topic } => route!("DELETE /v1/topics/{topic}", topic),
         Membership(MembershipChange::RemoveServer { server, force }) => removal(server, *force),
@@ -246,7 +252,7 @@ pub(super) async fn operate(api: &Api, operation: &Operation) -> Outcome {
         CreateTopic { .. } if !is_created => return rejected(json!("TopicExists")),
         Register { .. } if !is_created => return rejected(json!("AlreadyRegistered")),
         Register { .. } => json!("Registered"),
-        DeleteQueue { .. } | Purge(_) | CancelScheduled { .. } | DeleteObjects { .. } => {
+        DeleteQueue { .. } | Purge(_) | CancelScheduled { .. } | DeleteObjects { .. } | DeleteLastValues { .. } => {
             json!({ "Removed": pick(json, "messages=removed") })
         }
         Redrive { .. } => json!({ "Redriven": merge(pick(json, "moved skipped"), json!({ "next": null })) }),

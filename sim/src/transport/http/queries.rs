@@ -33,6 +33,8 @@ pub(super) fn restrict(query: &mut Query) -> Option<()> {
         | Read { limit, .. }
         | Cursors { limit, .. }
         | Scheduled { limit, .. }
+        | Sessions { limit, .. }
+        | LastValues { limit, .. }
         | Clients { limit, .. }
         | Topics { limit, .. }
         | Subscribers { limit, .. }
@@ -90,6 +92,11 @@ pub(super) fn request(query: &Query, is_terse: bool) -> Option<Request> {
         Scheduled { to, after, limit } => route!("GET /v1/scheduled")
             .query(to.as_ref().map(destination).unwrap_or_default())
             .query(page(json!(after.map(|(high, low)| format!("{high:016x}{low:016x}"))), limit)),
+        Sessions { after, limit } => route!("GET /v1/mqtt/sessions").query(page(json!(after), limit)),
+        LastValues { branch, recursive, after, limit } => route!("GET /v1/mqtt/retained")
+            .query(json!({ "branch": branch, "recursive": recursive }))
+            .query(page(json!(after), limit)),
+        LastValue(topic) => route!("GET /v1/mqtt/retained/{topic}", topic),
         Totals => route!("GET /v1/totals"),
         Quotas => route!("GET /v1/quotas"),
         Usage(query) => super::usage::request(query),
@@ -182,6 +189,7 @@ pub(super) async fn query(api: &Api, protocol: Protocol, query: &Query, wait: Du
     let json = &success.json;
     let messages = match query {
         Query::Scheduled { .. } => each(&json["scheduled"], |it| decode::message(&it["message"]))?,
+        Query::LastValue(_) => vec![decode::message(json)?],
         _ if request.is_legacy() => each(&json["messages"], legacy::message)?,
         _ => decode::items(&json["messages"]).iter().map(decode::message).collect::<Result<_, _>>()?,
     };

@@ -34,6 +34,7 @@ pub(super) async fn operate(client: &Client, operation: Operation) -> Result<Kno
         Purge(Address::Queue(name)) => removed(client.queue(&name).purge().await?),
         Purge(Address::Topic(name)) => removed(client.topic(&name).purge().await?),
         CancelScheduled { to, id } => removed(client.cancel_scheduled(to, id).await?),
+        DeleteLastValues { filter } => removed(client.delete_last_values(&filter).await?),
         DeleteObjects { user, resource, key } => removed(client.delete_objects(user.as_ref(), resource, key).await?),
         Redrive { queue, to, from: Offset(0), up_to: None } => {
             let total = client.queue(&queue).redrive(to.as_deref()).await?;
@@ -88,6 +89,7 @@ async fn change(client: &Client, operation: Operation) -> Result<Outcome, Error>
         SetInbox { client: name, settings } => client.set_inbox(&name, settings).await,
         CreateTopic { topic } => client.topic(&topic).create().await,
         DeleteTopic { topic } => client.topic(&topic).delete().await,
+        EndSession { client: name } => client.end_mqtt_session(&name).await,
         other => return client.operate(other).await,
     }
     .map(|()| Outcome::Done)
@@ -194,6 +196,11 @@ pub(super) async fn query(client: &Client, query: Query, wait: Duration) -> Resu
         Usage(UsageQuery::Objects { user, resource, after: None, limit: ALL }) => {
             Answer::Usage(UsageAnswer::Objects(page(client.objects(user.as_ref(), resource).await?)))
         }
+        Sessions { after: None, limit: ALL } => Answer::Sessions(page(client.mqtt_sessions().await?)),
+        LastValues { branch, recursive, after: None, limit: ALL } => {
+            Answer::LastValues(page(client.last_values(&branch, recursive).await?))
+        }
+        LastValue(topic) => return Ok((Answer::LastValue, vec![client.last_value(&topic).await?])),
         NamespaceStatus => Answer::NamespaceStatus(client.namespace_status().await?),
         Clients { after: None, limit: ALL } => Answer::Clients(page(client.clients().await?)),
         Topics { after: None, limit: ALL } => Answer::Topics(page(client.topics().await?)),

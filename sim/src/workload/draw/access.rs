@@ -130,7 +130,8 @@ impl<'a> Draw<'a> {
 
     fn rule(&mut self, action: permission::Action, kind: Kind) -> permission::Rule {
         let pattern = match (kind, self.chance(0.6)) {
-            (Kind::Topic, true) => self.filter(),
+            // A pattern is shorter than the longest topics.
+            (Kind::Topic, true) => Some(self.filter()).filter(|it| Name::is_valid(it)).unwrap_or_else(|| name(">")),
             (Kind::Topic, false) => name(self.pick(&["${user}", "jobs.${user}.>", "jobs.>", "*"])),
             (Kind::Queue, true) if self.chance(0.2) => self.dead_letter_queue(),
             (Kind::Queue, true) => self.pick(&self.swarm.queues),

@@ -86,7 +86,7 @@ impl Draw<'_> {
             1 => RaiseFeatureLevel { level: FeatureLevel::INITIAL },
             1 => ActAs(Actor::default()),
             // The count tells it from the command with which a server denies a forged send.
-            1 => DenySends { producer, sequence, confirmed, count: 2 },
+            1 => DenySends { producer, sequence, confirmed, count: 2, rejection: restante_proto::SendRejection::PermissionDenied },
         });
         let is_send =
             matches!(command, Command::Send { .. } | Command::SendWithOptions { .. } | Command::SendBatch { .. });

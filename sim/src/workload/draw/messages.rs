@@ -79,7 +79,7 @@ impl Draw<'_> {
     /// A message without options.
     pub(super) fn plain_message(&mut self) -> Message {
         let bytes = match self.between(0..=999) < self.plan.mix.large_payloads {
-            true => limits::PAYLOAD_BYTES_MAX - self.pick(&[0, 1, 1000, 800_000]),
+            true => crate::plan::PAYLOAD_BYTES_MAX + 1 - self.pick(&[0, 1, 2, 1000, 800_000]),
             false => self.between(self.plan.payload.clone()) as usize,
         };
         Message {
@@ -140,7 +140,7 @@ impl Draw<'_> {
         let mut message = self.message(matches!(to, Address::Topic(_)));
         (message.idempotency_key, message.options.idempotency_key) = (None, None);
         (message.options.receipt, message.options.last_value) = (false, None);
-        message.payload.truncate(limits::PAYLOAD_BYTES_MAX / 4);
+        message.payload.truncate(crate::plan::PAYLOAD_BYTES_MAX / 4);
         message
     }
 

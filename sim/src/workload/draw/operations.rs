@@ -92,6 +92,10 @@ impl Draw<'_> {
             2 * self.on(Topics) => CreateTopic { topic: self.topic() },
             2 * self.on_topics() * deletion => DeleteTopic { topic: self.topic() },
             8 * deletion => DeleteObjects { user, resource, key: self.maybe(0.6, |_| key) },
+            3 * deletion * self.on(crate::plan::Feature::LastValues) => EndSession {
+                client: self.name_where(Role::Client, |it| it.inbox.consumer.is_some()),
+            },
+            2 * deletion * self.on(crate::plan::Feature::LastValues) => DeleteLastValues { filter: self.filter() },
             self.on(Queries) => ReadClock,
             self.on(Users) => Membership(self.membership_change()),
         })
@@ -234,6 +238,10 @@ impl Draw<'_> {
             // A producer must outlast the time between its opening and its first send.
             1 => ProducerIdleMs(self.millis() + self.plan.round_trip().as_millis() as u64),
             3 => StorageBytes(self.maybe(0.7, |it| it.storage_limit(None))),
+            self.on(crate::plan::Feature::LastValues) => OfflineSessionBytes(self.byte_limit()),
+            self.on(crate::plan::Feature::LastValues) => OfflineBytes(2 * self.byte_limit()),
+            self.on(crate::plan::Feature::LastValues) => OfflineWhenFull(self.when_full()),
+            self.on(crate::plan::Feature::LastValues) => OfflineQos0(self.chance(0.7)),
             2 * self.on(IdempotencyKeys) => IdempotencyWindowMs(self.millis()),
         })
     }

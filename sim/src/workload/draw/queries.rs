@@ -10,7 +10,8 @@ use restante_proto::usage::UsageQuery;
 use restante_proto::{Name, limits};
 
 use super::Draw;
-use crate::plan::Feature::{AccessChanges, Delays, Namespaces, Retention, Users};
+use crate::plan::Feature::{self, AccessChanges, Delays, Namespaces, Retention, Users};
+use crate::workload::name;
 
 impl Draw<'_> {
     pub(super) fn query(&mut self) -> Query {
@@ -47,6 +48,14 @@ impl Draw<'_> {
             4 * self.on(Delays) => Scheduled {
                 to: self.maybe(0.5, |it| it.scheduled().0),
                 after: self.after(Self::scheduled_position).flatten(),
+                limit,
+            },
+            2 * self.on(Feature::LastValues) => Sessions { after: self.after(Self::client), limit },
+            2 * self.on(Feature::LastValues) => LastValue(self.topic()),
+            2 * self.on(Feature::LastValues) => LastValues {
+                branch: name(self.usually(&[">", "jobs.>"], &["jobs.*"])),
+                recursive: self.chance(0.5),
+                after: self.after(Self::filter),
                 limit,
             },
             1 => Totals,

@@ -181,7 +181,7 @@ class Ackable(Delivery):
     def ack_and_send(self, *results: tuple[Destination, Payload | Message]) -> None:
         """Acks this message and sends `results` atomically, so that they appear exactly once, and waits for that.
 
-        Each result is a destination and a message. There may be 32, with about 1 MiB in total and without idempotency
+        Each result is a destination and a message. There may be 32, within the payload limit in total and without idempotency
         keys. They come from the inbox's client, from the `sender` of a queue's consumer, or else from `anonymous`. The
         operation proceeds even if the wait is interrupted.
 

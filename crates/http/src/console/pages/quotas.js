@@ -31,6 +31,16 @@ const CLUSTER_FIELDS = [
     required: true,
     half: true,
   },
+  { name: "offline_session_bytes", label: "Size of an offline MQTT session", type: "size", required: true, half: true },
+  { name: "offline_bytes", label: "Size of all offline sessions", type: "size", required: true, half: true },
+  {
+    name: "offline_when_full",
+    label: "An offline session at its limit",
+    type: "select",
+    half: true,
+    options: { skip: "Skips new messages", reject: "Rejects the publish" },
+  },
+  { name: "offline_qos0", label: "Store QoS 0 for offline sessions", type: "checkbox", half: true },
 ];
 
 const NAMESPACE_FIELDS = [

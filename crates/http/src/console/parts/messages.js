@@ -55,7 +55,8 @@ function Payload({ message }) {
     </div>`;
 }
 
-function Details({ message, actions }) {
+/** The payload and the properties of a message, with its `actions`. */
+export function Details({ message, actions }) {
   const { dead_letter: dead, headers, receipt } = message;
   const facts = [
     ["Accepted", html`<time datetime=${message.timestamp}>${message.timestamp}</time>`],

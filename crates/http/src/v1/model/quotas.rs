@@ -2,6 +2,7 @@
 
 use restante_proto::limits::PRODUCER_IN_FLIGHT_MAX;
 use restante_proto::quota::ClusterQuota;
+use restante_proto::sharing::WhenFull;
 use serde::Deserialize;
 
 use super::{present, within};
@@ -39,6 +40,16 @@ pub struct QuotaChanges {
     #[serde(default, deserialize_with = "present")]
     #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
     storage_bytes: Option<Option<u64>>,
+    /// Maximum size in bytes up to which publishes are stored for one MQTT session that is offline.
+    #[cfg_attr(test, schema(minimum = 1))]
+    offline_session_bytes: Option<u64>,
+    /// The same for all offline sessions together.
+    #[cfg_attr(test, schema(minimum = 1))]
+    offline_bytes: Option<u64>,
+    /// What a publish at QoS 1 or 2 does if an offline session has reached one of its limits.
+    offline_when_full: Option<WhenFull>,
+    /// Whether messages are stored for an offline session that would receive them at QoS 0.
+    offline_qos0: Option<bool>,
 }
 
 impl QuotaChanges {
@@ -58,6 +69,10 @@ impl QuotaChanges {
             positive("producer_idle_ms", self.producer_idle_ms)?.map(ClusterQuota::ProducerIdleMs),
             positive("idempotency_window_ms", self.idempotency_window_ms)?.map(ClusterQuota::IdempotencyWindowMs),
             self.storage_bytes.map(ClusterQuota::StorageBytes),
+            positive("offline_session_bytes", self.offline_session_bytes)?.map(ClusterQuota::OfflineSessionBytes),
+            positive("offline_bytes", self.offline_bytes)?.map(ClusterQuota::OfflineBytes),
+            self.offline_when_full.map(ClusterQuota::OfflineWhenFull),
+            self.offline_qos0.map(ClusterQuota::OfflineQos0),
         ];
         Ok(changes.into_iter().flatten().collect())
     }

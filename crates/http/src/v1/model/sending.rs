@@ -54,7 +54,7 @@ macro_rules! message_schema {
             /// The destination.
             to: Destination,
             /// A text payload. One of `payload`, `payload_json` and `payload_base64` is required.
-            #[schema(nullable = false, max_length = 1048576)]
+            #[schema(nullable = false, max_length = 16777216)]
             payload: Option<String>,
             /// A JSON payload, stored as it is written here. The content type defaults to `application/json`. If
             /// `payload` is given too, as in a received message, both must have the same value, and that is stored.
@@ -287,7 +287,7 @@ impl SendRequest {
     }
 }
 
-/// Encodes headers and payload, enforcing their size limits.
+/// Encodes headers and payload, enforcing the size limit of the headers. The broker checks that of the payload.
 fn content(content_type: Option<&str>, mut headers: Headers, payload: &[u8]) -> Result<Bytes, Problem> {
     if content_type.is_some_and(|text| text.chars().count() > 255) {
         return Err(Problem::invalid_field("content_type", "must have at most 255 characters"));
@@ -295,14 +295,6 @@ fn content(content_type: Option<&str>, mut headers: Headers, payload: &[u8]) -> 
     if let Some(content_type) = content_type {
         headers.retain(|(name, _)| !name.eq_ignore_ascii_case(CONTENT_TYPE));
         headers.insert(0, (CONTENT_TYPE.to_owned(), content_type.to_owned()));
-    }
-    if payload.len() > limits::PAYLOAD_BYTES_MAX {
-        return Err(Problem::too_large(format!(
-            "the payload has {} bytes; the limit is {}",
-            payload.len(),
-            limits::PAYLOAD_BYTES_MAX
-        ))
-        .at("payload"));
     }
     let head = encode_content(&headers, &[]).len();
     if head > limits::HEADERS_BYTES_MAX {

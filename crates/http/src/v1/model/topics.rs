@@ -53,8 +53,8 @@ pub struct ToTopic {
         test,
         schema(
             min_length = 1,
-            max_length = 255,
-            pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$",
+            max_length = 4096,
+            pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$",
             example = "orders.new"
         )
     )]
@@ -128,14 +128,14 @@ impl From<&Address> for Destination {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateTopicRequest {
-    /// The topic's name: up to 12 levels separated by `.`. A level may be empty. Write `.`, `*` and `>` within a level
+    /// The topic's name: up to 128 levels separated by `.`. A level may be empty. Write `.`, `*` and `>` within a level
     /// as `%2E`, `%2A` and `%3E`.
     #[cfg_attr(
         test,
         schema(
             min_length = 1,
-            max_length = 255,
-            pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$",
+            max_length = 4096,
+            pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$",
             example = "orders.new"
         )
     )]

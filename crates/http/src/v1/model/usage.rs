@@ -158,7 +158,7 @@ fn key_text(ObjectKey(number, name): &ObjectKey) -> String {
 /// The inverse of [`key_text`].
 pub fn parse_key(text: &str) -> Option<ObjectKey> {
     Some(match text.split_once(':') {
-        Some((number, name)) => ObjectKey(number.parse().ok()?, Some(Name::new(name).ok()?)),
+        Some((number, name)) => ObjectKey(number.parse().ok()?, Some(Name::of_any_kind(name).ok()?)),
         None => ObjectKey(text.parse().ok()?, None),
     })
 }

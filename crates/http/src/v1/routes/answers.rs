@@ -32,3 +32,17 @@ pub(super) async fn step(caller: &Caller, operation: Operation, is_first: bool) 
     let outcome = async { caller.connect()?.operate(operation).await }.await.map_err(Problem::from);
     if is_first { outcome } else { outcome.map_err(Problem::after_partial_success) }
 }
+
+/// Repeats an operation that removes messages until it is complete.
+pub(super) async fn remove_all(caller: &Caller, operation: Operation) -> Result<Removed, Problem> {
+    let (mut total, mut is_first) = (Removed::default(), true);
+    loop {
+        let Outcome::Removed { messages, more } = step(caller, operation.clone(), is_first).await? else {
+            return Err(Problem::unexpected_answer());
+        };
+        (total.removed, is_first) = (total.removed + messages, false);
+        if !more {
+            return Ok(total);
+        }
+    }
+}

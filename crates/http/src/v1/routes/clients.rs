@@ -54,7 +54,7 @@ pub(super) async fn status(Extension(caller): Extension<Caller>) -> Result<Reply
     responses(
         (status = 200, description = "A page of clients.", body = Clients),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has too many bytes.", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
 pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {

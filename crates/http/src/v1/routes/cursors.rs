@@ -28,7 +28,7 @@ use crate::v1::reply::Reply;
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}/cursors", tag = "replay", operation_id = "listCursors",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
         ("after" = Option<String>, Query, description = "Return only names after this one.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 500),
     ),
@@ -36,7 +36,7 @@ use crate::v1::reply::Reply;
         (status = 200, description = "A page of cursors.", body = Cursors),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_retained`", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has too many bytes.", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
 pub(super) async fn list(
@@ -54,7 +54,7 @@ pub(super) async fn list(
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}/cursors/{cursor}", tag = "replay", operation_id = "getCursor",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
         ("cursor" = String, Path, description = "The cursor's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
     ),
     responses(
@@ -78,7 +78,7 @@ async fn describe(session: &Session, topic: Name, name: Name) -> Result<CursorIn
 #[cfg_attr(test, utoipa::path(
     put, path = "/v1/topics/{topic}/cursors/{cursor}", tag = "replay", operation_id = "moveCursor",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
         ("cursor" = String, Path, description = "The cursor's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
     ),
     request_body(content = StartRequest, content_type = "application/json"),
@@ -108,7 +108,7 @@ pub(super) async fn move_to(
 #[cfg_attr(test, utoipa::path(
     delete, path = "/v1/topics/{topic}/cursors/{cursor}", tag = "replay", operation_id = "deleteCursor",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
         ("cursor" = String, Path, description = "The cursor's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
     ),
     responses(
@@ -133,7 +133,7 @@ pub(super) async fn delete(
 #[cfg_attr(test, utoipa::path(
     post, path = "/v1/topics/{topic}/cursors/{cursor}/open", tag = "replay", operation_id = "openCursor",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
         ("cursor" = String, Path, description = "The cursor's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
     ),
     request_body(content = Option<StartRequest>, content_type = "application/json"),
@@ -163,7 +163,7 @@ pub(super) async fn open(
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}/cursors/{cursor}/messages", tag = "replay", operation_id = "readCursor",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
         ("cursor" = String, Path, description = "The cursor's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         ("epoch" = u64, Query, description = "The epoch under which the cursor was opened.", minimum = 0),
         ("bookmark" = Option<String>, Query, description = "Read ahead from here, instead of from the committed position.", pattern = "^[0-9]{1,19}:[0-9]{1,19}$"),
@@ -200,7 +200,7 @@ pub(super) async fn read(
 #[cfg_attr(test, utoipa::path(
     post, path = "/v1/topics/{topic}/cursors/{cursor}/commit", tag = "replay", operation_id = "commitCursor",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
         ("cursor" = String, Path, description = "The cursor's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
     ),
     request_body(content = CommitRequest, content_type = "application/json"),

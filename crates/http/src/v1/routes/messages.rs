@@ -40,9 +40,9 @@ pub(super) struct DestinationParams {
     queue: Option<String>,
     /// A topic as the destination.
     #[param(
-        pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$",
+        pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$",
         min_length = 1,
-        max_length = 255
+        max_length = 4096
     )]
     topic: Option<String>,
     /// `clients` for a broadcast.
@@ -250,7 +250,7 @@ pub(super) async fn send_to_queue(
 #[cfg_attr(test, utoipa::path(
     post, path = "/v1/topics/{topic}/messages", tag = "topics", operation_id = "publish",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
         SenderParams, OrderParams, TimingParams, KeptHeaderParams, ReceiptParams, IdempotencyParams,
     ),
     request_body(content = RawPayload, content_type = "application/json", example = json!({"resize": 17})),

@@ -14,6 +14,7 @@ mod frames;
 mod inbox;
 mod leases;
 mod messages;
+mod mqtt;
 mod openapi;
 mod overview;
 mod presence;
@@ -79,6 +80,10 @@ pub(crate) fn routes() -> Router {
         .route("/v1/messages/batch", post(messages::send_batch))
         .route("/v1/requests", post(requests::request))
         .route("/v1/scheduled", get(scheduled::list).delete(scheduled::cancel))
+        .route("/v1/mqtt/sessions", get(mqtt::sessions))
+        .route("/v1/mqtt/sessions/{name}", delete(mqtt::end_session))
+        .route("/v1/mqtt/retained", get(mqtt::list_retained).delete(mqtt::delete_retained))
+        .route("/v1/mqtt/retained/{topic}", get(mqtt::get_retained))
         .route("/v1/producers", post(messages::open_producer))
         .route("/v1/producers/{producer}", get(messages::get_producer).delete(messages::close_producer))
         .route("/v1/producers/{producer}/receipts", get(messages::receipts))

@@ -25,7 +25,7 @@ struct OverviewParams {
     /// Only names that contain this text, ignoring ASCII case.
     search: Option<String>,
     /// Only the item with this name.
-    #[param(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)]
+    #[param(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 4096)]
     name: Option<String>,
     /// Only items that hold messages.
     backlog: Option<bool>,
@@ -49,7 +49,7 @@ fn parse(query: &Query, listing: Listing, own_sort: Option<(&'static str, Sort)>
         return Err(Problem::invalid_field("offset", why));
     }
     Ok(OverviewQuery {
-        name: query.name("name")?,
+        name: query.name_of(if listing == Listing::Topics { NameKind::Topic } else { NameKind::Client }, "name")?,
         search: query.text("search")?.unwrap_or_default().to_owned(),
         has_backlog: query.flag("backlog")?,
         descending: query.choice("order", &["asc", "desc"])?.map_or(defaults.descending, |order| order == "desc"),
@@ -79,7 +79,7 @@ async fn fetch<T>(
     responses(
         (status = 200, description = "A page of queues.", body = QueueOverview),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has too many bytes.", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
 pub(super) async fn queues(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
@@ -99,7 +99,7 @@ pub(super) async fn queues(Extension(caller): Extension<Caller>, query: Query) -
     responses(
         (status = 200, description = "A page of topics.", body = TopicOverview),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has too many bytes.", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
 pub(super) async fn topics(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
@@ -118,7 +118,7 @@ pub(super) async fn topics(Extension(caller): Extension<Caller>, query: Query) -
     responses(
         (status = 200, description = "A page of clients.", body = ClientOverview),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has too many bytes.", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
 pub(super) async fn clients(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
@@ -136,14 +136,14 @@ pub(super) async fn clients(Extension(caller): Extension<Caller>, query: Query) 
     params(
         ("scope" = Option<String>, Query, description = "`cluster` covers all namespaces, and needs `monitor cluster`.", pattern = "^(namespace|cluster)$"),
         ("queue" = Option<String>, Query, description = "Only this queue.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
-        ("topic" = Option<String>, Query, description = "Only this topic.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
+        ("topic" = Option<String>, Query, description = "Only this topic.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
         ("client" = Option<String>, Query, description = "Only this client and its inbox.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         ("points" = Option<u32>, Query, description = "Number of intervals. Defaults to 360.", minimum = 1, maximum = 360),
     ),
     responses(
         (status = 200, description = "The history.", body = History),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has too many bytes.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_queue`, `no_such_topic`, `not_registered`", body = Problem, content_type = "application/problem+json"),
     ),
 ))]

@@ -32,7 +32,7 @@ use crate::v1::reply::Reply;
     responses(
         (status = 200, description = "A page of queues.", body = Queues),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has too many bytes.", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
 pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {

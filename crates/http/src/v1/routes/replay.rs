@@ -51,7 +51,7 @@ struct StartParams {
 /// messages that it already holds. Idempotent.
 #[cfg_attr(test, utoipa::path(
     put, path = "/v1/topics/{topic}/retention", tag = "replay", operation_id = "setRetention",
-    params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255)),
+    params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096)),
     request_body(content = Option<Retention>, content_type = "application/json"),
     responses(
         (status = 200, description = "The retained topic.", body = query::TopicDetails),
@@ -76,7 +76,7 @@ pub(super) async fn retain(
 /// Ends a topic's retention, and deletes its retained messages and its cursors. Idempotent.
 #[cfg_attr(test, utoipa::path(
     delete, path = "/v1/topics/{topic}/retention", tag = "replay", operation_id = "deleteRetention",
-    params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255)),
+    params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096)),
     responses(
         (status = 204, description = "The topic is not retained."),
         (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
@@ -95,7 +95,7 @@ pub(super) async fn stop_retaining(
 /// Removes a topic's retained messages. Its offsets continue, and readers are told how many messages they missed.
 #[cfg_attr(test, utoipa::path(
     delete, path = "/v1/topics/{topic}/messages", tag = "replay", operation_id = "purgeTopic",
-    params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255)),
+    params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096)),
     responses(
         (status = 200, description = "The messages were removed.", body = Removed),
         (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
@@ -114,7 +114,7 @@ pub(super) async fn purge(Extension(caller): Extension<Caller>, TopicPath(topic)
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}/messages", tag = "replay", operation_id = "readTopic",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
         StartParams,
         ("last" = Option<u32>, Query, description = "Start this many offsets before the end, in place of any other start.", minimum = 1, maximum = 1000),
         ("limit" = Option<u32>, Query, description = "Maximum number of messages. Defaults to 100. Large messages shorten the page.", minimum = 1, maximum = 1000),
@@ -181,7 +181,7 @@ pub(super) async fn read_page(
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}/events", tag = "replay", operation_id = "watchTopic",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
         StartParams,
         ("Last-Event-ID" = Option<String>, Header, description = "Resume after this event. Takes precedence over the query."),
     ),

@@ -5,14 +5,16 @@ use std::time::Duration;
 use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::Caller;
-use restante_proto::operation::{Operation, Outcome};
+use restante_proto::operation::Operation;
 use restante_proto::query::{self, Answer};
 use restante_proto::{Id, Timestamp};
 
-use super::answers::step;
+use super::answers::remove_all;
 #[cfg(test)]
 use super::messages::DestinationParams;
-use crate::v1::model::{Message, Removed, ScheduledMessage, ScheduledMessages};
+#[cfg(test)]
+use crate::v1::model::Removed;
+use crate::v1::model::{Message, ScheduledMessage, ScheduledMessages};
 use crate::v1::problem::Problem;
 use crate::v1::query::{Query, QueryError};
 use crate::v1::reply::Reply;
@@ -29,7 +31,7 @@ use crate::v1::reply::Reply;
         (status = 200, description = "A page of delayed messages.", body = ScheduledMessages),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`, `no_such_queue`", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has too many bytes.", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
 pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
@@ -69,22 +71,11 @@ fn parse_page_token(text: &str) -> Result<(u64, u64), Problem> {
         (status = 200, description = "The messages were cancelled.", body = Removed),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`, `no_such_queue`; `no_such_message`: it is due or cancelled already.", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has too many bytes.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Some of the messages may have been cancelled.", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
 pub(super) async fn cancel(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let (to, id) = (query.destination()?.ok_or(QueryError::Destination)?, query.integer("id")?.map(Id));
-    let (mut total, mut is_first) = (Removed::default(), true);
-    loop {
-        let operation = Operation::CancelScheduled { to: to.clone(), id };
-        let Outcome::Removed { messages, more } = step(&caller, operation, is_first).await? else {
-            return Err(Problem::unexpected_answer());
-        };
-        total.removed += messages;
-        if !more {
-            return Ok(Reply::json(StatusCode::OK, &total));
-        }
-        is_first = false;
-    }
+    Ok(Reply::json(StatusCode::OK, &remove_all(&caller, Operation::CancelScheduled { to, id }).await?))
 }

@@ -23,18 +23,18 @@ use crate::v1::reply::Reply;
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics", tag = "topics", operation_id = "listTopics",
     params(
-        ("after" = Option<String>, Query, description = "Return only names after this one.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        ("after" = Option<String>, Query, description = "Return only names after this one.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
         ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 1000),
     ),
     responses(
         (status = 200, description = "A page of topics.", body = Topics),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has too many bytes.", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
 pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let session = caller.connect()?;
-    let after = query.name("after")?;
+    let after = query.name_of(NameKind::Topic, "after")?;
     let limit = query.limit()? as u32;
     let query::Page { items: rows, more } = ask!(session, Topics, query::Query::Topics { after, limit })?;
     let topics = rows.into_iter().map(Topic::from).collect();
@@ -71,7 +71,7 @@ pub(super) async fn create(
 /// Returns a topic, with its retention and statistics if it is retained.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}", tag = "topics", operation_id = "getTopic",
-    params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255)),
+    params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096)),
     responses(
         (status = 200, description = "The topic.", body = query::TopicDetails),
         (status = 404, description = "`no_such_topic`", body = Problem, content_type = "application/problem+json"),
@@ -85,7 +85,7 @@ pub(super) async fn get(Extension(caller): Extension<Caller>, TopicPath(topic): 
 /// Deletes a topic with its retained messages and cursors. Copies in the subscribers' inboxes and queues stay.
 #[cfg_attr(test, utoipa::path(
     delete, path = "/v1/topics/{topic}", tag = "topics", operation_id = "deleteTopic",
-    params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255)),
+    params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096)),
     responses(
         (status = 204, description = "The topic was deleted."),
         (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
@@ -107,7 +107,7 @@ pub(super) async fn delete(
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}/subscribers", tag = "topics", operation_id = "listSubscribers",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
         ("after" = Option<u64>, Query, description = "Continue after this registration, the last one of the previous page.", minimum = 0),
         ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 1000),
     ),
@@ -143,7 +143,7 @@ pub(super) async fn subscribers(
 #[cfg_attr(test, utoipa::path(
     put, path = "/v1/topics/{topic}/subscribers/{name}", tag = "topics", operation_id = "addSubscriber",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
         ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         ("when_full" = Option<String>, Query, description = "If the subscriber is full, a publish either skips it, which is the default, or is rejected.", pattern = "^(skip|reject)$"),
     ),
@@ -172,7 +172,7 @@ pub(super) async fn add_subscriber(
 #[cfg_attr(test, utoipa::path(
     delete, path = "/v1/topics/{topic}/subscribers/{name}", tag = "topics", operation_id = "removeSubscriber",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
         ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
     ),
     responses(
@@ -230,14 +230,14 @@ pub(super) async fn subscriptions(
     put, path = "/v1/clients/{name}/subscriptions/{filter}", tag = "topics", operation_id = "subscribe",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
-        ("filter" = String, Path, description = "The percent-encoded filter, such as `orders.*.eu` or `orders.>`.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 255),
+        ("filter" = String, Path, description = "The percent-encoded filter, such as `orders.*.eu` or `orders.>`.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096),
         ("when_full" = Option<String>, Query, description = "If the subscriber is full, a publish either skips it, which is the default, or is rejected.", pattern = "^(skip|reject)$"),
     ),
     responses(
         (status = 204, description = "The client is subscribed."),
         (status = 400, description = "Invalid filter.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has too many bytes.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_subscriptions`: the client's subscription limit is reached.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
@@ -259,13 +259,13 @@ pub(super) async fn subscribe(
     delete, path = "/v1/clients/{name}/subscriptions/{filter}", tag = "topics", operation_id = "unsubscribe",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
-        ("filter" = String, Path, description = "The percent-encoded filter.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 255),
+        ("filter" = String, Path, description = "The percent-encoded filter.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096),
     ),
     responses(
         (status = 204, description = "The client is not subscribed."),
         (status = 400, description = "Invalid filter.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has too many bytes.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
@@ -283,7 +283,7 @@ pub(super) async fn unsubscribe(
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}/subscriptions", tag = "topics", operation_id = "listTopicSubscriptions",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
         ("after" = Option<String>, Query, description = "The `next` of the previous page.", pattern = "^[0-9]{1,19}:[^\\x00-\\x1f\\x7f-\\x9f]{1,255}$"),
         ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 500),
     ),
@@ -291,7 +291,7 @@ pub(super) async fn unsubscribe(
         (status = 200, description = "A page of subscriptions.", body = SubscriptionPage),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`invalid`: the topic's name is invalid.", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has too many bytes.", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
 pub(super) async fn topic_subscriptions(
@@ -314,7 +314,7 @@ pub(super) async fn topic_subscriptions(
         (status = 200, description = "A page of subscriptions.", body = SubscriptionPage),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has too many bytes.", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
 pub(super) async fn queue_subscriptions(
@@ -330,7 +330,7 @@ async fn list_subscriptions(caller: &Caller, of: Address, query: &Query) -> Resu
         let parts = text.split_once(':').and_then(|(id, filter)| Some((Id(parse_digits(id)?), filter)));
         let (id, filter) =
             parts.ok_or_else(|| Problem::invalid_field("after", "must be the `next` of the previous page"))?;
-        Ok::<_, Problem>((id, name_of(NameKind::Client, "after", filter)?))
+        Ok::<_, Problem>((id, name_of(NameKind::Filter, "after", filter)?))
     };
     let (after, limit) = (query.exact_text("after")?.map(parse_after).transpose()?, query.listing_limit()?);
     let session = caller.connect()?;
@@ -344,7 +344,7 @@ async fn list_subscriptions(caller: &Caller, of: Address, query: &Query) -> Resu
     put, path = "/v1/queues/{queue}/subscriptions/{filter}", tag = "queues", operation_id = "subscribeQueue",
     params(
         ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
-        ("filter" = String, Path, description = "A percent-encoded topic or filter, such as `orders.new` or `orders.>`.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 255),
+        ("filter" = String, Path, description = "A percent-encoded topic or filter, such as `orders.new` or `orders.>`.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096),
         ("when_full" = Option<String>, Query, description = "If the subscriber is full, a publish either skips it, which is the default, or is rejected.", pattern = "^(skip|reject)$"),
     ),
     responses(
@@ -352,7 +352,7 @@ async fn list_subscriptions(caller: &Caller, of: Address, query: &Query) -> Resu
         (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`topic_full`: the topic's subscriber limit is reached.", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has too many bytes.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_subscriptions`, `too_many_topics`", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
@@ -375,13 +375,13 @@ pub(super) async fn subscribe_queue(
     delete, path = "/v1/queues/{queue}/subscriptions/{filter}", tag = "queues", operation_id = "unsubscribeQueue",
     params(
         ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
-        ("filter" = String, Path, description = "A percent-encoded topic or filter, such as `orders.new` or `orders.>`.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 255),
+        ("filter" = String, Path, description = "A percent-encoded topic or filter, such as `orders.new` or `orders.>`.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096),
     ),
     responses(
         (status = 204, description = "The queue is not subscribed."),
         (status = 400, description = "Invalid filter.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
-        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has too many bytes.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
 ))]

@@ -11,6 +11,7 @@ use axum::response::{IntoResponse as _, Response};
 use futures::{SinkExt as _, StreamExt as _};
 use hyper::upgrade::Upgraded;
 use hyper_tungstenite::tungstenite::Error;
+use hyper_tungstenite::tungstenite::error::CapacityError;
 use hyper_tungstenite::tungstenite::error::ProtocolError;
 use hyper_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use hyper_tungstenite::tungstenite::protocol::{CloseFrame, Message as Frame, Role, WebSocketConfig};
@@ -103,7 +104,8 @@ pub(super) async fn upgrade(
         return Err(upgrade_required());
     }
     // Validate the handshake before attaching, so that a rejected request changes nothing.
-    let (response, upgraded) = hyper_tungstenite::upgrade(&mut request, Some(config())).map_err(Problem::invalid)?;
+    let (response, upgraded) =
+        hyper_tungstenite::upgrade(&mut request, Some(config(&caller))).map_err(Problem::invalid)?;
     match prepare(&caller, &name, &query).await {
         Ok(socket) => context.upgrade.set(socket.serve(upgraded)),
         // Browsers hide why a handshake failed, and would retry with the same cursor forever.
@@ -119,7 +121,7 @@ pub(super) async fn upgrade(
 async fn reject(caller: Caller, upgraded: HyperWebsocket, problem: Problem) {
     let Ok(socket) = upgraded.await else { return };
     let stream = MeteredStream::new(caller.broker().clone(), socket.into_inner());
-    let mut socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config())).await;
+    let mut socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config(&caller))).await;
     Ending::from(problem).send(&mut socket).await;
     linger(socket).await;
 }
@@ -168,11 +170,9 @@ impl Drop for DetachGuard<'_> {
 }
 
 /// The size limits of a WebSocket.
-fn config() -> WebSocketConfig {
-    WebSocketConfig::default()
-        .read_buffer_size(READ_BUFFER_BYTES)
-        .max_message_size(Some(limits::HTTP_BODY_BYTES_MAX))
-        .max_frame_size(Some(limits::HTTP_BODY_BYTES_MAX))
+fn config(caller: &Caller) -> WebSocketConfig {
+    let limit = Some(caller.broker().settings().max_http_body());
+    WebSocketConfig::default().read_buffer_size(READ_BUFFER_BYTES).max_message_size(limit).max_frame_size(limit)
 }
 
 /// The error for a plain HTTP request to the WebSocket route.
@@ -203,7 +203,7 @@ impl Socket {
         let Ok(socket) = upgraded.await else { return self.detach().await };
         // The WebSocket has read nothing yet, so it can be rebuilt on a metered transport.
         let stream = MeteredStream::new(self.caller.broker().clone(), socket.into_inner());
-        let mut socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config())).await;
+        let mut socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config(&self.caller))).await;
         let ending = self.run(&mut socket).await.unwrap_or_else(|error| {
             tracing::debug!(client = %self.name, %error, "WebSocket failed");
             Ending::of_error(&error)
@@ -375,8 +375,8 @@ impl Ending {
     /// Explains a failure. Returns `None` if the connection itself has failed.
     fn of_error(error: &Error) -> Option<Self> {
         Some(match error {
-            Error::Capacity(_) => {
-                Problem::too_large(format!("a frame may have at most {} bytes", limits::HTTP_BODY_BYTES_MAX)).into()
+            Error::Capacity(CapacityError::MessageTooLong { max_size, .. }) => {
+                Problem::too_large(format!("a frame may have at most {max_size} bytes")).into()
             }
             Error::Utf8(_) => {
                 Self { code: CloseCode::Invalid, problem: Problem::invalid("a text frame must be UTF-8") }
