@@ -1,0 +1,8 @@
+# Clients observe the same in random MQTT sessions with Mosquitto and with three servers, except for known differences.
+source "$(dirname "${BASH_SOURCE[0]}")/lib.bash"
+PATH=$PATH:/usr/sbin
+need_program python3
+need_program mosquitto
+start_cluster 3
+
+python3 tests/interop/mqtt/differential.py --seeds 0..60 --mosquitto "$(command -v mosquitto)"
