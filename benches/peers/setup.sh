@@ -1,8 +1,9 @@
 #!/bin/sh
-# Usage: setup.sh [download | build] [all]
+# Usage: setup.sh [download | build] [all | mqtt]
 #
 # Downloads the peers and builds the load generator, or does only the named step. Without `all`, the load generator
-# supports Restante, the floor, NATS and Redis. `all` adds RabbitMQ, etcd and Mosquitto.
+# supports Restante, the floor, NATS and Redis. `all` adds RabbitMQ, etcd and Mosquitto. `mqtt` adds only Mosquitto
+# and Restante over MQTT.
 #
 # Everything is written to $PEERS_HOME (default: `peers` in the temporary directory). Nothing is installed on the
 # system. Needs Debian (apt-get and dpkg), micromamba and cargo.
@@ -14,7 +15,7 @@ for argument; do
   case $argument in
     download) build=false ;;
     build) download=false ;;
-    all) features=all ;;
+    all | mqtt) features=$argument ;;
     *) sed -n '2,/^set/s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
   esac
 done
@@ -58,7 +59,7 @@ download_conda() {
 if $download; then
   download_debian
   download_conda redis redis-server=8.8.0
-  [ -z "$features" ] || download_conda rabbit rabbitmq-server=4.2.5
+  [ "$features" != all ] || download_conda rabbit rabbitmq-server=4.2.5
 fi
 if $build; then
   PROTOC="$home/bin/protoc" PROTOC_INCLUDE="$home/debian/usr/include" CARGO_TARGET_DIR="$home/target" \

@@ -43,12 +43,20 @@ TABLES = [
         ("w8", "restart, s", "first_delivery_ms", 1e3),
         ("w8", "drain, k/s", "drain_per_s", 1e3),
     ],
+    [
+        ("fanout", "deliveries, k/s", "delivered_per_s", 1e3),
+        ("fanout", "server CPU, µs/delivery", "broker_cpu_s_per_M", 1),
+        ("fanout", "client CPU, µs/delivery", "client_cpu_s_per_M", 1),
+        ("fanout", "peak RSS, MiB", "peak_rss_mb", 1),
+        ("fanout", "lost deliveries", "lost", 1),
+    ],
 ]
 # Counters that are reported unless they are zero.
 COUNTERS = {
     "errors": "errors",
     "lost": "lost",
     "dups": "duplicated",
+    "out_of_sequence": "duplicated or out of order",
     "altered": "corrupted",
     "empty.left": "left unacked",
 }
@@ -69,8 +77,8 @@ def number(value):
 def values(results, column):
     workload, _, path, divisor = column
     found = (field(result, path) for result in results if result["w"] == workload)
-    # The floor has no server processes, so its RSS is 0.
-    return [value / divisor for value in found if value]
+    # The floor has no server processes, so its RSS is 0. Only a counter's 0 is a measurement.
+    return [value / divisor for value in found if value or (value == 0 and path in COUNTERS)]
 
 
 def cell(by_target, target, column):
@@ -82,7 +90,9 @@ def cell(by_target, target, column):
     text = number(median)
     if min(found) != max(found):
         text += f" ({number(min(found))}–{number(max(found))})"
-    if target != "restante" and (reference := values(by_target.get("restante", []), column)):
+    restante = "restante-mqtt" if column[0] == "fanout" else "restante"
+    reference = values(by_target.get(restante, []), column)
+    if target != restante and reference and column[2] not in COUNTERS:
         text += f" ×{number(float(f'{median / statistics.median(reference):.2g}'))}"
     return text
 

@@ -3,6 +3,7 @@
 //! `compare.sh` calls this program for each target and workload, and `table.py` summarizes the results.
 
 mod cluster;
+mod fanout;
 mod floor;
 mod options;
 mod retrying;
@@ -30,7 +31,7 @@ async fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    if !targets::runs(&options.target, options.workload) {
+    if !targets::runs(&options) {
         return ExitCode::SUCCESS;
     }
     cluster::raise_open_file_limit();
@@ -38,12 +39,12 @@ async fn main() -> ExitCode {
     let (mut result, exit) = match measure(&options).await {
         Ok(result) => (result, ExitCode::SUCCESS),
         Err(error) => {
-            eprintln!("error: {} failed on {}: {error:#}", options.target, options.workload);
+            eprintln!("error: {} failed on {}: {error:#}", options.target, options.workload_name());
             (json!({ "failed": format!("{error:#}") }), ExitCode::FAILURE)
         }
     };
     result["target"] = options.target.as_str().into();
-    result["w"] = options.workload.to_string().into();
+    result["w"] = options.workload_name().into();
     result["payload_bytes"] = options.plan.payload_bytes.into();
     result["total_s"] = start.elapsed().as_secs_f64().into();
     println!("{result}");
@@ -56,9 +57,14 @@ async fn measure(options: &Options) -> Result<Value> {
     }
     let broker = targets::start(options).await.context("cannot start the servers")?;
     let limit = Duration::from_secs(options.plan.seconds) + GRACE_PERIOD;
-    let (target, mut cluster) = (retrying::wrap(broker.clone(), options.workload), &*broker);
-    let bench = Bench::new(options.workload, &options.plan, &*target, &mut cluster, Default::default());
-    let result = tokio::time::timeout(limit, bench.run()).await;
+    let run = async {
+        if let Some(fanout) = options.fanout {
+            return fanout::run(&*broker, &options.plan, fanout).await;
+        }
+        let (target, mut cluster) = (retrying::wrap(broker.clone(), options.workload), &*broker);
+        Bench::new(options.workload, &options.plan, &*target, &mut cluster, Default::default()).run().await
+    };
+    let result = tokio::time::timeout(limit, run).await;
     broker.cluster().stop();
     let mut result = result.with_context(|| format!("timed out after {limit:?}"))??;
     let description = broker.describe();

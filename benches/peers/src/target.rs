@@ -28,6 +28,11 @@ pub trait Broker: Target {
         Recovery::Manual
     }
 
+    /// The port for the `index`th MQTT client, or `None` if the target does not use MQTT.
+    fn mqtt_port(&self, _index: usize) -> Option<u16> {
+        None
+    }
+
     /// Returns the index in [`Broker::cluster`] of the server that leads the first of `inboxes`.
     async fn leader(&self, inboxes: &[Name]) -> Result<usize>;
 }

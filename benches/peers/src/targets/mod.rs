@@ -23,9 +23,11 @@ use tokio::time::sleep;
 use crate::options::Options;
 use crate::target::{ACK_DELAY, Broker};
 
-/// Whether this program implements `workload` for `target`.
-pub fn runs(target: &str, workload: Workload) -> bool {
-    match (target.trim_end_matches("-tuned"), workload) {
+/// Whether this program implements the workload for the target.
+pub fn runs(options: &Options) -> bool {
+    let workload = options.workload;
+    match (options.target.trim_end_matches("-tuned"), workload) {
+        (name, _) if options.fanout.is_some() => matches!(name, "mosquitto" | "restante-mqtt"),
         (_, Workload::Names | Workload::Replay | Workload::BlockedKey) => false,
         ("floor", _) => matches!(workload, Workload::W1 | Workload::W2 | Workload::Batch),
         (name, Workload::Batch) => name == "restante",
@@ -53,7 +55,7 @@ pub async fn start(options: &Options) -> Result<Arc<dyn Broker>> {
         #[cfg(feature = "etcd")]
         "etcd" if !tuned => Arc::new(etcd::Etcd::start().await?),
         #[cfg(feature = "mqtt")]
-        "mosquitto" if !tuned => Arc::new(mqtt::Mqtt::start_mosquitto(workload).await?),
+        "mosquitto" if !tuned => Arc::new(mqtt::Mqtt::start_mosquitto(options).await?),
         #[cfg(feature = "mqtt")]
         "restante-mqtt" if !tuned => Arc::new(mqtt::Mqtt::start_restante(options).await?),
         _ => bail!("unknown target {:?}: RabbitMQ, etcd and MQTT need `setup.sh build all`", options.target),

@@ -1,5 +1,5 @@
 //! Mosquitto and Restante through the same MQTT client, with QoS 1 and a persistent session for each inbox. Mosquitto is
-//! the reference for a broker without replication.
+//! the reference for a broker without replication. [`crate::fanout`] uses the same servers with its own clients.
 
 use std::collections::HashMap;
 use std::process::Command;
@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::restante::{self, Restante};
 use crate::cluster::{Cluster, home, port, version};
-use crate::options::Options;
+use crate::options::{Fanout, Options};
 use crate::target::{Broker, Description, RECONNECT_DELAY};
 
 const PORT: u16 = 11_883;
@@ -27,6 +27,7 @@ pub struct Mqtt {
     server: Server,
     /// Whether Nagle's algorithm is off. That lowers the latency of single messages, but costs both brokers throughput.
     no_delay: bool,
+    fanout: Option<Fanout>,
 }
 
 enum Server {
@@ -38,8 +39,9 @@ fn program() -> String {
     format!("{}/bin/mosquitto", home())
 }
 
-fn measures_latency(workload: Workload) -> bool {
-    matches!(workload, Workload::W2 | Workload::W3 | Workload::W5)
+/// Unless the command line says otherwise, Nagle's algorithm is off only where latency is measured.
+fn no_delay(options: &Options) -> bool {
+    options.tcp_nodelay.unwrap_or(matches!(options.workload, Workload::W2 | Workload::W3 | Workload::W5))
 }
 
 /// Polls `events` until a packet arrives for which `is_expected` holds.
@@ -54,13 +56,17 @@ async fn wait_for(events: &mut EventLoop, is_expected: fn(&Packet) -> bool) -> R
 }
 
 impl Mqtt {
-    /// The client of the `index`th producer or consumer. They are spread over the servers.
-    fn client(&self, index: usize, id: &str, clean_session: bool) -> (AsyncClient, EventLoop) {
-        let port = match &self.server {
+    /// The port for the `index`th client. Clients are spread over the servers.
+    fn port(&self, index: usize) -> u16 {
+        match &self.server {
             Server::Mosquitto(_) => PORT,
             Server::Restante(_) => port(restante::PORT, index),
-        };
-        let mut options = MqttOptions::new(id, "127.0.0.1", port);
+        }
+    }
+
+    /// The client of the `index`th producer or consumer.
+    fn client(&self, index: usize, id: &str, clean_session: bool) -> (AsyncClient, EventLoop) {
+        let mut options = MqttOptions::new(id, "127.0.0.1", self.port(index));
         options.set_clean_session(clean_session).set_keep_alive(Duration::from_secs(30));
         options.set_inflight(MAX_IN_FLIGHT as u16).set_max_packet_size(PACKET_BYTES_MAX, PACKET_BYTES_MAX);
         let (client, mut events) = AsyncClient::new(options, 2 * MAX_IN_FLIGHT);
@@ -70,11 +76,11 @@ impl Mqtt {
 
     pub async fn start_restante(options: &Options) -> Result<Self> {
         let server = Server::Restante(Restante::start(options).await?.into());
-        Ok(Self { server, no_delay: measures_latency(options.workload) })
+        Ok(Self { server, no_delay: no_delay(options), fanout: options.fanout })
     }
 
-    pub async fn start_mosquitto(workload: Workload) -> Result<Self> {
-        let no_delay = measures_latency(workload);
+    pub async fn start_mosquitto(options: &Options) -> Result<Self> {
+        let no_delay = no_delay(options);
         let cluster = Cluster::new("mosquitto")?;
         std::fs::create_dir(format!("{}/data", cluster.directory))?;
         let config: &[&str] = &[
@@ -94,7 +100,7 @@ impl Mqtt {
         command.arg("-c").arg(cluster.write("mosquitto.conf", &config.join("\n"))?);
         cluster.add(command, PORT)?;
         cluster.start().await?;
-        Ok(Self { server: Server::Mosquitto(cluster), no_delay })
+        Ok(Self { server: Server::Mosquitto(cluster), no_delay, fanout: options.fanout })
     }
 }
 
@@ -108,14 +114,31 @@ impl Broker for Mqtt {
     }
 
     fn describe(&self) -> Description {
-        match &self.server {
-            Server::Mosquitto(_) => Description {
-                version: version(&program(), "-h"),
-                publish_ack_means: "in the memory of one server, saved every 30 minutes",
-                settings: "MQTT 3.1.1, QoS 1, unlimited queues, 512 deliveries in flight".into(),
-            },
-            Server::Restante(restante) => Description { settings: "MQTT 3.1.1, QoS 1".into(), ..restante.describe() },
+        let clients = match self.fanout {
+            Some(Fanout { subscribers, window }) => {
+                format!("MQTT 3.1.1, QoS 0, {subscribers} subscribers, window {window}")
+            }
+            None => "MQTT 3.1.1, QoS 1".into(),
+        };
+        let mut description = match &self.server {
+            Server::Mosquitto(_) => {
+                let in_flight = if self.fanout.is_some() { "" } else { ", 512 deliveries in flight" };
+                Description {
+                    version: version(&program(), "-h"),
+                    publish_ack_means: "in the memory of one server, saved every 30 minutes",
+                    settings: format!("{clients}, unlimited queues{in_flight}, set_tcp_nodelay {}", self.no_delay),
+                }
+            }
+            Server::Restante(restante) => Description { settings: clients, ..restante.describe() },
+        };
+        if self.fanout.is_some() {
+            description.publish_ack_means = "QoS 0 has no publish ack";
         }
+        description
+    }
+
+    fn mqtt_port(&self, index: usize) -> Option<u16> {
+        Some(self.port(index))
     }
 
     async fn leader(&self, inboxes: &[Name]) -> Result<usize> {
