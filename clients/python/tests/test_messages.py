@@ -41,7 +41,8 @@ def test_payloads_and_options_arrive(client: Client, inbox: Inbox) -> None:
         ("x", {"ttl": -1}, restante.InvalidArgumentError, "negative"),
         ("x", {"priority": 4}, restante.InvalidArgumentError, "priority"),
         ("x", {"deliver_at": datetime(2030, 1, 1)}, restante.InvalidArgumentError, "time zone"),
-        pytest.param(bytes(2 << 20), {}, restante.InvalidArgumentError, "too large", id="large"),
+        pytest.param(bytes(5 << 20), {}, restante.LimitExceededError, "max-payload", id="large for the server"),
+        pytest.param(bytes(17 << 20), {}, restante.InvalidArgumentError, "too large", id="large for any server"),
     ],
 )
 def test_bad_arguments_are_named(inbox: Inbox, payload: Any, options: Any, error: type[Exception], text: str) -> None:

@@ -76,7 +76,7 @@ test("a WebSocket forwards a received frame, and gets its ids back", options, as
 
 test("a WebSocket's close frame says why", options, async (context) => {
   for (const [name, provoke, expected] of [
-    ["large", (socket) => socket.send("x".repeat(3 << 20)), [1009, "too_large"]],
+    ["large", (socket) => socket.send("x".repeat(9 << 20)), [1009, "too_large"]],
     ["garbled", (socket) => socket.send(Buffer.from([0xff]), { binary: false }), [1007, "invalid"]],
     ["unmasked", (socket) => socket.send("{}", { mask: false }), [1002, "invalid"]],
     ["gone", () => call("DELETE", "/clients/gone"), [4409, "registration_ended"]],

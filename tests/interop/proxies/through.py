@@ -192,7 +192,7 @@ class Through(unittest.TestCase):
 
     @through_each
     def test_largest_message_passes(self, proxy):
-        client, payload = proxy.register(), "x" * (1 << 20)
+        client, payload = proxy.register(), "x" * (4 << 20)
         name = urllib.parse.unquote(client.split("/")[-1])
         proxy.call("POST", "/v1/messages", json={"to": name, "payload": payload}).raise_for_status()
         self.assertEqual(proxy.call("GET", f"{client}/inbox").json()["messages"][0]["payload"], payload)

@@ -123,6 +123,7 @@ _REJECTIONS: list[tuple[str, type[RejectedError]]] = [
     (r"no_such_\w+|not_found|not_registered|registration_ended", NotFoundError),
     (r"already_\w+|\w+_exists|address_taken", AlreadyExistsError),
     (r"too_many\w*|\w+_full|(?:quota|share)_exceeded|storage_quota|no_capacity_for_receipt", LimitExceededError),
+    (r"payload_too_large", LimitExceededError),
     (r"unauthenticated", AuthenticationError),
     (r"permission_denied|not_owner", PermissionDeniedError),
     (r"delivery_ended", LeaseEndedError),

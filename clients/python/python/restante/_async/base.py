@@ -179,9 +179,9 @@ class Ackable(Delivery):
     async def ack_and_send(self, *results: tuple[Destination, Payload | Message]) -> None:
         """Acks this message and sends `results` atomically, so that they appear exactly once, and waits for that.
 
-        Each result is a destination and a message. There may be 32, within the payload limit in total and without idempotency
-        keys. They come from the inbox's client, from the `sender` of a queue's consumer, or else from `anonymous`. The
-        operation proceeds even if the wait is interrupted.
+        Each result is a destination and a message. There may be 32 without idempotency keys, which together must fit
+        the payload limit. They come from the inbox's client, from the `sender` of a queue's consumer, or else from
+        `anonymous`. The operation proceeds even if the wait is interrupted.
 
             await job.ack_and_send((totals, {"sum": 7}), (progress, "done"))
 

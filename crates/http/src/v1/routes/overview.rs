@@ -24,9 +24,6 @@ struct OverviewParams {
     order: Option<String>,
     /// Only names that contain this text, ignoring ASCII case.
     search: Option<String>,
-    /// Only the item with this name.
-    #[param(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 4096)]
-    name: Option<String>,
     /// Only items that hold messages.
     backlog: Option<bool>,
     /// Number of items to skip.
@@ -37,7 +34,7 @@ struct OverviewParams {
     limit: Option<u32>,
 }
 
-/// Reads [`OverviewParams`] and `sort`. `own_sort` is the order that only this listing has.
+/// Reads [`OverviewParams`], `name` and `sort`. `own_sort` is the order that only this listing has.
 fn parse(query: &Query, listing: Listing, own_sort: Option<(&'static str, Sort)>) -> Result<OverviewQuery, Problem> {
     let common = [("name", Sort::Name), ("depth", Sort::Depth), ("age", Sort::Age), ("rate", Sort::Rate)];
     let (words, sorts): (Vec<_>, Vec<_>) = common.into_iter().chain(own_sort).unzip();
@@ -74,6 +71,7 @@ async fn fetch<T>(
     params(
         ("sort" = Option<String>, Query, description = "What to sort by. Defaults to `name`.", pattern = "^(name|depth|age|rate|stall)$"),
         ("dead_letter" = Option<bool>, Query, description = "Only dead-letter queues, or only the others."),
+        ("name" = Option<String>, Query, description = "Only this queue.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         OverviewParams,
     ),
     responses(
@@ -94,6 +92,7 @@ pub(super) async fn queues(Extension(caller): Extension<Caller>, query: Query) -
     get, path = "/v1/overview/topics", tag = "topics", operation_id = "getTopicOverview",
     params(
         ("sort" = Option<String>, Query, description = "What to sort by. Defaults to `name`.", pattern = "^(name|depth|age|rate|lag)$"),
+        ("name" = Option<String>, Query, description = "Only this topic.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
         OverviewParams,
     ),
     responses(
@@ -113,6 +112,7 @@ pub(super) async fn topics(Extension(caller): Extension<Caller>, query: Query) -
     get, path = "/v1/overview/clients", tag = "clients", operation_id = "getClientOverview",
     params(
         ("sort" = Option<String>, Query, description = "What to sort by. Defaults to `name`.", pattern = "^(name|depth|age|rate)$"),
+        ("name" = Option<String>, Query, description = "Only this client.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         OverviewParams,
     ),
     responses(

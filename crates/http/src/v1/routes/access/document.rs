@@ -52,6 +52,7 @@ pub(in crate::v1::routes) fn complete_document(mut document: openapi::OpenApi) -
             "429",
             "A quota is reached, or too many logins have failed. Retry after `Retry-After` seconds.",
         );
+        add_error(operation, "431", "`too_large`: the URL and the headers exceed 16 KiB.");
         if operation.request_body.is_some() {
             add_error(operation, "415", "Unsupported content type.");
         }
