@@ -1,27 +1,42 @@
 #!/usr/bin/env python3
-"""Counts the instructions and system calls per message across three servers. Nothing is timed.
+"""Counts the instructions and system calls per message across three servers, and compares them with the recorded ones.
 
     cargo build --release
-    benches/counts.py           (set RESTANTE_BINARY to measure another build)
+    benches/counts.py [--record] [WORKLOAD ...]         (default: all; set RESTANTE_BINARY to measure another build)
 
-The servers run once under valgrind's callgrind, which counts user-space instructions, and once under strace.
-Batching depends on scheduling, so the figures vary slightly between runs.
+Exits with 1 if an instruction count exceeds that in counts.json by more than 10%. `--record` writes the medians of three
+runs to that file instead. Record after an optimization, so that it cannot be lost unnoticed, and after a change of the
+compiler.
+
+The servers run once under valgrind's callgrind, which counts user-space instructions, and once under strace. Nothing is
+timed. System calls are only shown, because their number depends on how the scheduler batches the messages.
 
 Needs Python 3, valgrind and strace. Prints one JSON object per figure.
 """
 
+import argparse
 import json
+import pathlib
+import platform
+import statistics
 import subprocess
-import sys
 
-from cluster import Cluster, result_of
+from cluster import Cluster, report, result_of
 
+RECORDED = pathlib.Path(__file__).with_suffix(".json")
+TOLERANCE = 1.10
 CALLGRIND = ["valgrind", "--tool=callgrind", "--read-inline-info=no"]
 STRACE = ["strace", "--daemonize", "-ff", "--raw=all", "--output=strace"]
 # These tools slow the servers down about fifty times. Stretch the timers so that periodic work does not dominate.
 SLOW_TIMERS = ["--threads", "1", "--heartbeat", "1s", "--election-timeout", "3s..4s", "--disk-stall-timeout", "60s",
                "--checkpoint-interval-bytes", "4GiB"]
-WORKLOADS = [["w2", "--singles", 500], ["w1", "--messages", 50_000, "--seconds", 600]]
+# The arguments of `restante bench`.
+WORKLOADS = {
+    "w2": ["--singles", 500],
+    "w1": ["--messages", 50_000, "--seconds", 600],
+    "w7": ["--messages", 50_000, "--seconds", 600],
+    "batch": ["--messages", 200_000, "--seconds", 600],
+}
 
 
 def instructions(cluster):
@@ -37,19 +52,45 @@ def system_calls(cluster):
     return sum(trace.read_bytes().count(b"\n") for trace in cluster.directory.glob("strace.*"))
 
 
+def per_message(tool, count, workloads):
+    """Runs the workloads on one cluster under `tool`, and yields each with its `count` per delivered message."""
+    with Cluster(settings=SLOW_TIMERS, wrapper=tool) as cluster:
+        for workload in workloads:
+            before = count(cluster)
+            result = result_of(cluster.bench(workload, *WORKLOADS[workload], "--silence-timeout", "30s"))
+            yield workload, (count(cluster) - before) / result["delivered"]
+
+
 def main():
-    if sys.argv[1:]:
-        print(__doc__, file=sys.stderr)
-        return 2
-    for tool, count in (CALLGRIND, instructions), (STRACE, system_calls):
-        with Cluster(settings=SLOW_TIMERS, wrapper=tool) as cluster:
-            for workload in WORKLOADS:
-                before = count(cluster)
-                messages = result_of(cluster.bench(*workload, "--silence-timeout", "30s"))["delivered"]
-                each = round((count(cluster) - before) / messages, 2)
-                print(json.dumps({"w": workload[0], count.__name__: each}), flush=True)
-    return 0
+    parser = argparse.ArgumentParser(usage=__doc__)
+    parser.add_argument("--record", action="store_true")
+    parser.add_argument("workloads", nargs="*")
+    arguments = parser.parse_args()
+    workloads = arguments.workloads or list(WORKLOADS)
+    if unknown := set(workloads) - set(WORKLOADS):
+        parser.error(f"there is no workload {unknown.pop()}: use {', '.join(WORKLOADS)}")
+    architectures = json.loads(RECORDED.read_text())
+    recorded = architectures.setdefault(platform.machine(), {})
+    if not arguments.record and (missing := set(workloads) - set(recorded)):
+        parser.error(f"{missing.pop()} has no recorded count for {platform.machine()}: run with --record first")
+
+    runs = [dict(per_message(CALLGRIND, instructions, workloads)) for _ in range(3 if arguments.record else 1)]
+    slower = []
+    for workload in workloads:
+        each = statistics.median(run[workload] for run in runs)
+        if arguments.record:
+            recorded[workload] = round(each)
+        ratio = each / recorded[workload]
+        report(workload, instructions=round(each), recorded=recorded[workload], ratio=ratio)
+        if ratio > TOLERANCE:
+            slower.append(workload)
+    if arguments.record:
+        RECORDED.write_text(json.dumps(architectures, indent=2) + "\n")
+    for workload, each in per_message(STRACE, system_calls, workloads):
+        report(workload, system_calls=each)
+    if slower:
+        raise SystemExit(f"more instructions than recorded in {', '.join(slower)}: find the cause, or run with --record")
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()
