@@ -2,7 +2,7 @@
 """Counts the instructions and system calls per message across three servers, and compares them with the recorded ones.
 
     cargo build --release
-    benches/counts.py [--record] [WORKLOAD ...]         (default: all; set RESTANTE_BINARY to measure another build)
+    benches/counts.py [--record]         (set RESTANTE_BINARY to measure another build)
 
 Exits with 1 if an instruction count exceeds that in counts.json by more than 10%. `--record` writes the medians of three
 runs to that file instead. Record after an optimization, so that it cannot be lost unnoticed, and after a change of the
@@ -30,7 +30,7 @@ STRACE = ["strace", "--daemonize", "-ff", "--raw=all", "--output=strace"]
 # These tools slow the servers down about fifty times. Stretch the timers so that periodic work does not dominate.
 SLOW_TIMERS = ["--threads", "1", "--heartbeat", "1s", "--election-timeout", "3s..4s", "--disk-stall-timeout", "60s",
                "--checkpoint-interval-bytes", "4GiB"]
-# The arguments of `restante bench`.
+# The arguments of `restante bench`. They share a cluster, so a count depends on the workloads before it.
 WORKLOADS = {
     "w2": ["--singles", 500],
     "w1": ["--messages", 50_000, "--seconds", 600],
@@ -52,31 +52,27 @@ def system_calls(cluster):
     return sum(trace.read_bytes().count(b"\n") for trace in cluster.directory.glob("strace.*"))
 
 
-def per_message(tool, count, workloads):
+def per_message(tool, count):
     """Runs the workloads on one cluster under `tool`, and yields each with its `count` per delivered message."""
     with Cluster(settings=SLOW_TIMERS, wrapper=tool) as cluster:
-        for workload in workloads:
+        for workload, arguments in WORKLOADS.items():
             before = count(cluster)
-            result = result_of(cluster.bench(workload, *WORKLOADS[workload], "--silence-timeout", "30s"))
+            result = result_of(cluster.bench(workload, *arguments, "--silence-timeout", "30s"))
             yield workload, (count(cluster) - before) / result["delivered"]
 
 
 def main():
     parser = argparse.ArgumentParser(usage=__doc__)
     parser.add_argument("--record", action="store_true")
-    parser.add_argument("workloads", nargs="*")
     arguments = parser.parse_args()
-    workloads = arguments.workloads or list(WORKLOADS)
-    if unknown := set(workloads) - set(WORKLOADS):
-        parser.error(f"there is no workload {unknown.pop()}: use {', '.join(WORKLOADS)}")
     architectures = json.loads(RECORDED.read_text())
     recorded = architectures.setdefault(platform.machine(), {})
-    if not arguments.record and (missing := set(workloads) - set(recorded)):
+    if not arguments.record and (missing := set(WORKLOADS) - set(recorded)):
         parser.error(f"{missing.pop()} has no recorded count for {platform.machine()}: run with --record first")
 
-    runs = [dict(per_message(CALLGRIND, instructions, workloads)) for _ in range(3 if arguments.record else 1)]
+    runs = [dict(per_message(CALLGRIND, instructions)) for _ in range(3 if arguments.record else 1)]
     slower = []
-    for workload in workloads:
+    for workload in WORKLOADS:
         each = statistics.median(run[workload] for run in runs)
         if arguments.record:
             recorded[workload] = round(each)
@@ -86,7 +82,7 @@ def main():
             slower.append(workload)
     if arguments.record:
         RECORDED.write_text(json.dumps(architectures, indent=2) + "\n")
-    for workload, each in per_message(STRACE, system_calls, workloads):
+    for workload, each in per_message(STRACE, system_calls):
         report(workload, system_calls=each)
     if slower:
         raise SystemExit(f"more instructions than recorded in {', '.join(slower)}: find the cause, or run with --record")
