@@ -4,11 +4,11 @@
     cargo build --release
     benches/counts.py [--record]         (set RESTANTE_BINARY to measure another build)
 
-Exits with 1 if an instruction count exceeds that in counts.json by more than 10%. `--record` writes the medians of three
-runs to that file instead. Record after an optimization, so that it cannot be lost unnoticed, and after a change of the
-compiler.
+Each count is the median of three runs, because a single one can be 13% off. Exits with 1 if one exceeds that in
+counts.json by more than 10%. `--record` writes them to that file instead. Record after an optimization, so that it
+cannot be lost unnoticed, and after a change of the compiler.
 
-The servers run once under valgrind's callgrind, which counts user-space instructions, and once under strace. Nothing is
+The servers run under valgrind's callgrind, which counts user-space instructions, and then once under strace. Nothing is
 timed. System calls are only shown, because their number depends on how the scheduler batches the messages.
 
 Needs Python 3, valgrind and strace. Prints one JSON object per figure.
@@ -70,7 +70,7 @@ def main():
     if not arguments.record and (missing := set(WORKLOADS) - set(recorded)):
         parser.error(f"{missing.pop()} has no recorded count for {platform.machine()}: run with --record first")
 
-    runs = [dict(per_message(CALLGRIND, instructions)) for _ in range(3 if arguments.record else 1)]
+    runs = [dict(per_message(CALLGRIND, instructions)) for _ in range(3)]
     slower = []
     for workload in WORKLOADS:
         each = statistics.median(run[workload] for run in runs)

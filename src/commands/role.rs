@@ -132,7 +132,7 @@ impl Role {
     }
 }
 
-/// An MQTT filter is a valid pattern, but names one topic that nobody uses.
+/// An MQTT filter is a valid pattern, but matches only a topic with that literal name.
 fn warn_of_mqtt_wildcards(permission: &Permission) {
     let text = permission.to_string();
     if let Some((action, pattern)) = text.split_once(" topic:")
