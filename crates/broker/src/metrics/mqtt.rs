@@ -58,7 +58,7 @@ impl Incident {
 pub struct OfflineSkips {
     /// Number of messages.
     pub(crate) messages: Counter,
-    /// Those that were logged in the last [`Self::REPORTED_FOR`], with whether each is a group.
+    /// The sessions and groups that were logged in the last [`Self::REPORTED_FOR`], with whether each is a group.
     reported: Mutex<VecDeque<(Instant, NamespaceId, Name, bool)>>,
 }
 
@@ -83,7 +83,7 @@ impl OfflineSkips {
         }
     }
 
-    /// The names of those in `namespace` that have skipped recently, and whether each is a group.
+    /// The offline sessions and groups in `namespace` that have skipped messages recently, and whether each is a group.
     pub(crate) fn recent(&self, namespace: NamespaceId) -> Vec<(Name, bool)> {
         self.current()
             .iter()
