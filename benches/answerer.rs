@@ -233,8 +233,22 @@ impl Session {
             Command::Send { producer, sequence, to, .. } => {
                 self.send(state, *producer, *sequence, to, &[content.len() as u32], content)?;
             }
-            Command::SendBatch { producer, sequence, to: Target::Client(to), sizes, .. } => {
-                self.send(state, *producer, *sequence, to, sizes, content)?;
+            Command::SendBatch { producer, sequence, groups, sizes, .. } => {
+                let (mut sequence, mut sizes, mut contents) = (*sequence, &sizes[..], content);
+                for group in groups {
+                    let (Target::Client(to), own) = (&group.to, sizes.split_off(..group.count as usize)?) else {
+                        return None;
+                    };
+                    self.send(
+                        state,
+                        *producer,
+                        sequence,
+                        to,
+                        own,
+                        contents.split_off(..own.iter().sum::<u32>() as usize)?,
+                    )?;
+                    sequence.0 += u64::from(group.count);
+                }
             }
             Command::Attach(Attach { request_id, name, .. }) => {
                 let Some(inbox) = state.inboxes.get_mut(*name) else {

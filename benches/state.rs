@@ -78,7 +78,7 @@ fn ready() -> (StateMachine, ProducerId, Vec<RegistrationId>) {
     let mut opened = None;
     let mut registrations = Vec::new();
     for (index, entry) in writer.entries {
-        let mut collect = |effect: Effect<'_>| match effect {
+        let mut collect = |effect: Effect| match effect {
             Effect::Responded { response: Response::Operated(Outcome::ProducerOpened { producer, .. }), .. } => {
                 opened = Some(producer)
             }
@@ -176,13 +176,7 @@ fn runs_and_acks(bencher: divan::Bencher<'_, '_>) {
     for sent in (0..COMMANDS).step_by(RUN as usize) {
         let (sequence, confirmed) = (Sequence(sent + 1), Sequence(sent));
         writer.put(
-            &Command::SendBatch {
-                producer,
-                sequence,
-                confirmed,
-                to: Target::Client("recipient-0"),
-                sizes: sizes.clone(),
-            },
+            &Command::plain_run(producer, sequence, confirmed, Target::Client("recipient-0"), sizes.clone()),
             &contents,
         );
         let (registration, up_to) = (registrations[0], Offset(sent + RUN));

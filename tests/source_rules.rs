@@ -337,7 +337,7 @@ fn limits_reference_states_the_real_values() {
         ("Changes since the last checkpoint", bytes(limits::UNFLUSHED_BYTES_MAX as u64)),
         ("Pending commands", bytes(limits::PENDING_BYTES_DEFAULT as u64)),
         ("Recent log entries", bytes(limits::LOG_CACHE_BYTES_MAX as u64)),
-        ("Pages of the index", bytes(limits::CHECKPOINT_CACHE_BYTES_MAX as u64)),
+        ("Cached blocks of the checkpoint", bytes(limits::CHECKPOINT_CACHE_BYTES_MAX as u64)),
         ("`--checkpoint-interval-bytes`", bytes(limits::CHECKPOINT_INTERVAL_BYTES_DEFAULT)),
         ("`--segment`", bytes(limits::SEGMENT_BYTES_DEFAULT)),
         ("`--disk-reserve`", bytes(limits::DISK_RESERVE_BYTES_DEFAULT)),

@@ -23,6 +23,8 @@ const STILL_RUNNING_HINT: &str = "While the cluster is available, use `restante 
      is permanently lost, stop this server first.";
 const DAMAGED_HINT: &str = "Add --allow-damaged to use the readable part. Keep all --from directories: the newest log is still \
      selected.";
+const UNUSABLE_HINT: &str =
+    "No part of this directory is usable. Repeat the command without it, which loses whatever only it had.";
 const DISK_SPACE_HINT: &str = "Check the free space next to the backup file: replaying the WAL after the last checkpoint needs \
      scratch space there.";
 const PARTIAL_QUARANTINE_HINT: &str = "Copy the data directory. In the copy, the file `setting-aside` names a directory. If that directory \
@@ -248,13 +250,7 @@ impl OfflineBackup<'_> {
                 Ok(state) if log => return Ok((state, None)),
                 Ok(state) if state.last_log_id().is_some() => return Ok((state, damage)),
                 Ok(_) => {}
-                Err(StartError::Damaged(reason)) => {
-                    // Strip the advice to rejoin, which only applies while the rest of the cluster is running.
-                    let reason = reason
-                        .strip_suffix(". Quarantine the data directory and rejoin the cluster")
-                        .unwrap_or(&reason);
-                    damage.get_or_insert_with(|| reason.to_owned());
-                }
+                Err(StartError::Damaged(reason)) => _ = damage.get_or_insert(reason),
                 Err(StartError::Other(ServerError::Disk(reason))) => return Err(unreadable(&reason)),
                 Err(StartError::Other(ServerError::Data(OpenError::Io(error)))) => {
                     return Err(unreadable(&error.to_string()));
@@ -267,7 +263,7 @@ impl OfflineBackup<'_> {
         }
         let reason = damage.unwrap_or_default();
         let failure = Failure::new(Exit::BadData, format!("{} is damaged: {reason}", path.display()));
-        Err(if self.allow_damaged { failure } else { failure.hint(DAMAGED_HINT) })
+        Err(failure.hint(if self.allow_damaged { UNUSABLE_HINT } else { DAMAGED_HINT }))
     }
 
     fn overlay(&self, original: &Arc<dyn Disk>) -> Result<Arc<dyn Disk>, Failure> {

@@ -23,8 +23,8 @@ use crate::support::{Cluster, problems, row, run_briefly};
 /// Small sizes, so that the WAL soon has several segments and a checkpoint.
 const SIZES: [&str; 6] = ["--segment", "16MiB", "--checkpoint-interval-bytes", "32MiB", "--memory-limit", "64MiB"];
 
-/// The payload of the message that waits while the damage is done.
-const WAITING_PAYLOAD: &[u8] = &[b'w'; 1000];
+/// The payload of the message that waits while the damage is done. It is too large to be stored inline.
+const WAITING_PAYLOAD: &[u8] = &[b'w'; 2000];
 
 /// The part of a data directory to damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +39,8 @@ enum Class {
     Checkpoint,
     /// All of them, because any single one may be a leftover that nothing refers to.
     MessageSegments,
+    /// All of them, likewise.
+    SortedFiles,
     Lock,
     LogDirectory,
     CheckpointDirectory,
@@ -48,7 +50,8 @@ enum Class {
 /// The kind of damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// One bit is flipped in the middle of the written data, or in every page of a checkpoint's files.
+    /// One bit is flipped in the middle of the written data, in every page of the catalog or of a message segment, or in
+    /// the first block of a sorted file.
     Flipped,
     /// The second half is removed, or nearly all of a message segment, whose end may be uncommitted.
     Truncated,
@@ -73,12 +76,22 @@ enum Expected {
 
 use Class::{
     AllLaterSegments, Checkpoint, CheckpointDirectory, CurrentSegment, DataDirectory, Identity, Lock, LogDirectory,
-    Manifest, MessageSegments, NewestMarker, OldSegment, SpareSegment,
+    Manifest, MessageSegments, NewestMarker, OldSegment, SortedFiles, SpareSegment,
 };
 use Kind::{Emptied, Flipped, Garbage, Removed, Truncated};
 
-const FILES: [Class; 9] =
-    [Manifest, Identity, NewestMarker, OldSegment, CurrentSegment, SpareSegment, Checkpoint, MessageSegments, Lock];
+const FILES: [Class; 10] = [
+    Manifest,
+    Identity,
+    NewestMarker,
+    OldSegment,
+    CurrentSegment,
+    SpareSegment,
+    Checkpoint,
+    MessageSegments,
+    SortedFiles,
+    Lock,
+];
 const KINDS: [Kind; 5] = [Flipped, Truncated, Emptied, Removed, Garbage];
 
 fn expected(class: Class, kind: Kind) -> Expected {
@@ -119,9 +132,10 @@ fn paths(data: &Path, class: Class) -> Vec<PathBuf> {
         Identity => one("identity"),
         NewestMarker => one("log/newest"),
         Checkpoint => one("checkpoint/state.redb"),
-        MessageSegments => {
+        MessageSegments | SortedFiles => {
+            let extension = if class == SortedFiles { "sst" } else { "msg" };
             let entries = fs::read_dir(data.join("checkpoint")).expect("a checkpoint");
-            entries.map(|entry| entry.expect("an entry").path()).filter(|path| has_extension(path, "msg")).collect()
+            entries.map(|entry| entry.expect("an entry").path()).filter(|path| has_extension(path, extension)).collect()
         }
         Lock => one("lock"),
         LogDirectory => one("log"),
@@ -141,9 +155,10 @@ fn has_extension(path: &Path, extension: &str) -> bool {
     path.extension().is_some_and(|found| found == extension)
 }
 
-/// Whether the damage is found by the running server rather than at startup, which reads no message contents.
+/// Whether the damage is found by the running server rather than at startup, which reads only the footers of sorted files
+/// and nothing of message segments.
 fn is_found_later(class: Class, kind: Kind) -> bool {
-    class == MessageSegments && matches!(kind, Flipped | Garbage)
+    matches!((class, kind), (MessageSegments, Flipped | Garbage) | (SortedFiles, Flipped))
 }
 
 fn do_damage(path: &Path, kind: Kind) {
@@ -161,6 +176,7 @@ fn do_damage(path: &Path, kind: Kind) {
         Flipped if has_extension(path, "redb") || has_extension(path, "msg") => {
             bytes.iter_mut().skip(100).step_by(4096).for_each(|byte| *byte ^= 4);
         }
+        Flipped if has_extension(path, "sst") => bytes.iter_mut().take(1).for_each(|byte| *byte ^= 4),
         // In an empty segment, flip a bit after the header.
         Flipped if bytes.len() > 1 << 20 && used < 512 => bytes[5000] ^= 4,
         Flipped if bytes.is_empty() => bytes.push(4),
@@ -297,7 +313,7 @@ impl Matrix {
         for victim in victims {
             self.ballast.fill(&self.cluster.data(*victim)).await;
         }
-        if class == MessageSegments {
+        if matches!(class, MessageSegments | SortedFiles) {
             for name in victims.iter().map(|victim| self.cluster.name(*victim)) {
                 self.cluster.wait_until("a checkpoint with the waiting message", |status| {
                     row(status, &name)["checkpoint_index"].as_u64() >= Some(self.waiting_index)
@@ -379,9 +395,10 @@ impl Matrix {
             let changes = path.starts_with(data.join("log")) && class != OldSegment && class != CurrentSegment;
             let is_kept = fs::read(&kept).is_ok_and(|kept| changes || kept == *bytes || path.ends_with("state.redb"));
             // Opening an intact checkpoint removes what a flush or compaction left unfinished.
-            let is_opened = !matches!(class, OldSegment | CurrentSegment | Checkpoint | MessageSegments);
-            let may_be_left_over =
-                has_extension(path, "new") || has_extension(path, "tmp") || (is_opened && has_extension(path, "msg"));
+            let is_opened = !matches!(class, OldSegment | CurrentSegment | Checkpoint | MessageSegments | SortedFiles);
+            let may_be_left_over = has_extension(path, "new")
+                || has_extension(path, "tmp")
+                || (is_opened && (has_extension(path, "msg") || has_extension(path, "sst")));
             assert!(is_kept || may_be_left_over, "{cell}: {} is not kept", path.display());
         }
         let reason = fs::read_to_string(directory.join("reason.txt")).expect("a reason");
@@ -420,6 +437,7 @@ async fn damage_matrix_sample() {
         (Role::Leader, Checkpoint, Flipped),
         (Role::Follower, MessageSegments, Flipped),
         (Role::Leader, MessageSegments, Truncated),
+        (Role::Leader, SortedFiles, Flipped),
         (Role::Follower, AllLaterSegments, Removed),
         (Role::Leader, Identity, Removed),
         (Role::Follower, LogDirectory, Removed),

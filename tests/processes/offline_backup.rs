@@ -166,7 +166,9 @@ fn offline_backup_rejects_bad_directories_and_salvages_damaged_ones() {
     let at = |name: &str| top.join(name);
     let send = |message: &str| cluster.run(&["send", "--from", "alice", "--to", "alice", message]).ok();
     cluster.run(&["register", "alice"]).ok();
-    send("the first message");
+    // It is too large to be stored inline, so there is a message segment.
+    let first = format!("the first message{}", "!".repeat(1024));
+    send(&first);
     // An online backup forces a checkpoint.
     cluster.run(&["backup", &at("first").display().to_string()]).ok();
     send("the second message");
@@ -208,14 +210,15 @@ fn offline_backup_rejects_bad_directories_and_salvages_damaged_ones() {
     let saved = rescue(&cluster, &at("without checkpoint"), &[&at("checkpoint")], &[]).json();
     assert_eq!((saved["backlog"].as_u64(), saved["complete"].as_bool()), (Some(3), Some(true)), "{saved}");
 
-    // It also replaces contents that are corrupt in a message segment.
-    let mut corrupt = before.clone();
-    let segment = corrupt.iter_mut().find(|(name, _)| name.extension().is_some_and(|extension| extension == "msg"));
-    let (_, (_, bytes)) = segment.expect("a message segment");
-    bytes[0] ^= 4;
-    copy(&corrupt, &at("segment"));
-    let saved = rescue(&cluster, &at("without segment"), &[&at("segment")], &[]).json();
-    assert_eq!((saved["backlog"].as_u64(), saved["complete"].as_bool()), (Some(3), Some(true)), "{saved}");
+    // It also replaces what is corrupt in a message segment or in the sorted files.
+    for extension in ["msg", "sst"] {
+        let mut corrupt = before.clone();
+        let damaged = corrupt.iter_mut().filter(|(name, _)| name.extension().is_some_and(|found| found == extension));
+        assert!(damaged.map(|(_, (_, bytes))| bytes[0] ^= 4).count() > 0, "no file ends in {extension}");
+        copy(&corrupt, &at(extension));
+        let saved = rescue(&cluster, &at(&format!("without {extension}")), &[&at(extension)], &[]).json();
+        assert_eq!((saved["backlog"].as_u64(), saved["complete"].as_bool()), (Some(3), Some(true)), "{saved}");
+    }
 
     assert!(!at("none").exists() && !at("none.part").exists(), "failed backups leave no file");
     assert!(files(&data) == before);
@@ -223,5 +226,5 @@ fn offline_backup_rejects_bad_directories_and_salvages_damaged_ones() {
     cluster.wait_for_leader();
     let consumed = cluster.run(&["consume", "alice", "--count", "3"]).ok();
     let consumed: Vec<&str> = consumed.lines().filter_map(|line| line.rsplit(": ").next()).collect();
-    assert_eq!(consumed, ["the first message", "the second message", "the third message"]);
+    assert_eq!(consumed, [&first, "the second message", "the third message"]);
 }

@@ -35,13 +35,7 @@ fn send_run(raw: &mut Raw, producer: ProducerId, sequences: RangeInclusive<u64>)
     let sizes = contents.iter().map(|content| content.len() as u32).collect();
     let (sequence, confirmed) = (Sequence(*sequences.start()), Sequence(0));
     raw.command(
-        &Command::SendBatch {
-            producer,
-            sequence,
-            confirmed,
-            to: restante_proto::sharing::Target::Client("bob"),
-            sizes,
-        },
+        &Command::plain_run(producer, sequence, confirmed, restante_proto::sharing::Target::Client("bob"), sizes),
         &contents.concat(),
     );
     outcomes_of(raw, sequences)

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use restante_proto::command::Command;
 use restante_proto::internal::ANONYMOUS;
+use restante_proto::run::RunBuilder;
 use restante_proto::sharing::{Recipients, SendOptions, Target};
 use restante_proto::{Name, ProducerId, Sequence, limits};
 
@@ -31,15 +32,11 @@ impl OutgoingMessage {
     /// Builds the command that sends this message.
     pub(crate) fn command(&self, producer: ProducerId, sequence: Sequence, confirmed: Sequence) -> Command<'_> {
         match self.to.target() {
-            Target::Client(to) if self.fits_run() => Command::Send { producer, sequence, confirmed, to },
+            Target::Client(to) if self.options == SendOptions::default() => {
+                Command::Send { producer, sequence, confirmed, to }
+            }
             to => Command::SendWithOptions { producer, sequence, confirmed, to, options: self.options },
         }
-    }
-
-    /// Whether the message can be part of a run: it has one destination and default options.
-    fn fits_run(&self) -> bool {
-        matches!(self.to, Recipients::Client(_) | Recipients::Queue(_) | Recipients::Topic(_))
-            && self.options == SendOptions::default()
     }
 
     /// Describes the recipients for logs and the flow sampler.
@@ -64,22 +61,16 @@ pub(crate) fn describe(to: &Target<'_>) -> String {
 }
 
 /// Returns as many of the first `messages` as one command can carry, and that command. Returns `None` if there are none.
-pub fn leading_run(
-    messages: &[OutgoingMessage],
+pub fn leading_run<'a>(
+    messages: &'a [OutgoingMessage],
     (producer, sequence, confirmed): (ProducerId, Sequence, Sequence),
-) -> Option<(&[OutgoingMessage], Command<'_>)> {
+) -> Option<(&'a [OutgoingMessage], Command<'a>)> {
     let first = messages.first()?;
-    let mut bytes = 0;
-    let run = messages.iter().take(limits::RUN_MESSAGES_MAX).take_while(|message| {
-        bytes += message.content.len();
-        bytes <= limits::RUN_BYTES_MAX && message.fits_run() && message.to == first.to
-    });
-    let sizes: Vec<u32> = run.map(|message| message.content.len() as u32).collect();
-    Some(match sizes.len() {
+    let mut run = RunBuilder::new(limits::RUN_BYTES_MAX);
+    let fits = |it: &&'a OutgoingMessage| run.try_push(it.to.target(), Some(&it.options), it.content.len());
+    Some(match if messages.len() == 1 { 1 } else { messages.iter().take_while(fits).count() } {
         0 | 1 => (&messages[..1], first.command(producer, sequence, confirmed)),
-        count => {
-            (&messages[..count], Command::SendBatch { producer, sequence, confirmed, to: first.to.target(), sizes })
-        }
+        count => (&messages[..count], run.finish(producer, sequence, confirmed)),
     })
 }
 

@@ -71,8 +71,9 @@ impl Message {
     /// Sets an idempotency key, which deduplicates across producers, processes and protocols.
     ///
     /// Within the cluster's idempotency window (24 hours by default), sending the same message with the same key as the
-    /// same sender stores nothing, and returns the first outcome. A different message is rejected with
-    /// [`KeyReused`](crate::SendRejection::KeyReused). All anonymous producers are one sender.
+    /// same sender stores nothing, and returns the first outcome. A different message for the same destination is rejected
+    /// with [`KeyReused`](crate::SendRejection::KeyReused). Each destination has its own keys. All anonymous producers are
+    /// one sender.
     #[must_use]
     pub fn idempotency_key(mut self, key: impl AsRef<[u8]>) -> Self {
         self.options.idempotency_key = Some(key_hash(key.as_ref()));

@@ -81,9 +81,9 @@ pub fn command(command: &Command<'_>, content: &Bytes) -> Vec<Need> {
     match command {
         Command::Send { producer, to, .. } => through(producer, message(&Target::Client(to), content)),
         Command::SendWithOptions { producer, to, .. } => through(producer, message(to, content)),
-        Command::SendBatch { producer, to, sizes, .. } => {
-            let mut rest = content.clone();
-            through(producer, sizes.iter().flat_map(|size| message(to, &rest.split_to(*size as usize))).collect())
+        Command::SendBatch { producer, .. } => {
+            let sends = command.single_sends(content);
+            through(producer, sends.iter().flat_map(|it| message(&it.to, &content.slice_ref(it.content))).collect())
         }
         Command::Attach(request) => attach(request, content),
         Command::Receive { queue, .. } => vec![on(Consume, Queue, queue)],

@@ -602,6 +602,7 @@ pub struct OutcomeRun {
 
 impl OutcomeRun {
     /// The outcome of the sequence at `index`, counting from 0.
+    #[inline]
     pub fn nth(self, index: u32) -> SendOutcome {
         match self.first {
             SendOutcome::Accepted(offset) => SendOutcome::Accepted(Offset(offset.0.saturating_add(index.into()))),
@@ -618,6 +619,7 @@ impl OutcomeRun {
     }
 
     /// Appends this run to `runs`, extending the last one if this one continues it.
+    #[inline]
     pub fn append_to(self, runs: &mut Vec<Self>) {
         match runs.last_mut() {
             Some(last) if last.nth(last.count) == self.first => last.count += self.count,

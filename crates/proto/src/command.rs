@@ -16,6 +16,7 @@ use super::consumer::{Attach, ConsumerSource, Link};
 use super::frame;
 use super::operation::Operation;
 use super::queue::{Settlement, Tags};
+use super::run::{SendGroup, deserialize_groups};
 use super::session::SessionChange;
 use super::sharing::{SendOptions, Target};
 use super::types::{
@@ -111,7 +112,7 @@ pub enum Command<'a> {
         until: Time,
     },
     /// Sends to several recipients, a topic or all clients, or with options. Deduplicated like [`Self::Send`], by
-    /// comparing everything after `confirmed`, including the content.
+    /// comparing the recipients, the options and the content.
     SendWithOptions {
         /// The sending producer.
         producer: ProducerId,
@@ -133,11 +134,10 @@ pub enum Command<'a> {
         /// The client has all receipts up to this receipt index.
         up_to: u64,
     },
-    /// Appends a run of messages with consecutive sequences to an inbox, a queue or a topic. Their contents follow this
-    /// header, concatenated.
+    /// Sends a [run](crate::run) of messages with consecutive sequences, each to one inbox, queue or topic. Their contents
+    /// follow this header, concatenated.
     ///
-    /// The result is the same as that of one [`Self::Send`], or one [`Self::SendWithOptions`] without options, per
-    /// message. So a resend may group them differently.
+    /// The result is the same as that of one [`Self::SendWithOptions`] per message. So a resend may group them differently.
     SendBatch {
         /// The sending producer.
         producer: ProducerId,
@@ -145,9 +145,9 @@ pub enum Command<'a> {
         sequence: Sequence,
         /// The client has received publish acks up to this sequence, so their outcomes can be discarded.
         confirmed: Sequence,
-        /// One client, queue or topic.
-        #[serde(borrow)]
-        to: Target<'a>,
+        /// The destinations and options of the messages, in order.
+        #[serde(borrow, deserialize_with = "deserialize_groups")]
+        groups: Vec<SendGroup<'a>>,
         /// The size of each content, in bytes: 1 to [`crate::limits::RUN_MESSAGES_MAX`] sizes that add up to at most
         /// [`crate::limits::RUN_BYTES_MAX`].
         sizes: Vec<u32>,

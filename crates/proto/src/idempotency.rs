@@ -1,7 +1,7 @@
 //! Idempotency keys.
 //!
 //! A send carries the hash of its key in [`SendOptions::idempotency_key`](crate::sharing::SendOptions). The cluster
-//! stores the outcome of an accepted send under the sender and that hash for
+//! stores the outcome of an accepted send under the sender, the destination and that hash for
 //! [`Quotas::idempotency_window_ms`](crate::Quotas), and returns it to any later send with the same key. A rejected send
 //! leaves its key unused.
 

@@ -51,6 +51,7 @@ pub mod queue;
 pub mod quota;
 pub mod records;
 pub mod retention;
+pub mod run;
 #[doc(hidden)]
 pub mod samples;
 pub mod session;

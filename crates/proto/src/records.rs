@@ -11,18 +11,41 @@
 use bytes::Bytes;
 use crc32c::crc32c;
 
+use crate::{Time, frame};
+
 const MAGIC: [u8; 4] = *b"RSTK";
 const VERSION: u16 = 1;
 const FLAG_END: u16 = 1;
 const CRC_END: usize = 12;
 
-/// The kind, which is the third byte of the key, of the records whose values are message contents.
+/// Records of this kind and of higher ones grow with the backlog. The checkpoint keeps them in sorted files.
+pub const SORTED_KINDS_START: u8 = 32;
+/// The kind of the records that list the messages of a log. A key's first id is the log.
+pub const BACKLOG_KIND: u8 = 33;
+/// The kind of the records that [`Change::Expire`] removes.
+pub const EXPIRING_KIND: u8 = 40;
+/// The kind of the records whose values are message contents.
 pub const CONTENT_KIND: u8 = 64;
+/// The length of a key's shard, kind and first id, in bytes.
+pub const FIRST_ID_END: usize = 11;
+
+/// The kind of a record, which is the third byte of its key.
+#[inline]
+pub fn kind_of(key: &[u8]) -> Option<u8> {
+    key.get(2).copied()
+}
 
 /// Whether the value at `key` consists of message contents. Such a value is written once and never changed, and the
 /// checkpoint stores it in a message segment.
+#[inline]
 pub fn holds_contents(key: &[u8]) -> bool {
-    key.get(2) == Some(&CONTENT_KIND)
+    kind_of(key) == Some(CONTENT_KIND)
+}
+
+/// When a record of [`EXPIRING_KIND`] was stored: the varint after the version byte of its value. A value without one never
+/// expires.
+pub fn stored_at(value: &[u8]) -> Time {
+    frame::take::<(u8, Time)>(value).map_or(Time(u64::MAX), |((_, time), _)| time)
 }
 
 /// One change to the checkpoint. The changes of one flush do not overlap.
@@ -42,30 +65,84 @@ pub enum Change {
         /// The record's key.
         key: Vec<u8>,
     },
-    /// Removes all values in the key range `from..to`.
-    RemoveRange {
-        /// The first key.
-        from: Vec<u8>,
-        /// The end of the range, exclusive.
-        to: Vec<u8>,
+    /// Sets or removes several records. No other change of the flush may have a key between their first and their last.
+    Packed(PackedRecords),
+    /// Removes all records of [`EXPIRING_KIND`] that were [stored](stored_at) before a time. Such a record must not be put
+    /// afterwards, and a value must not replace one that was stored later.
+    Expire {
+        /// The time.
+        before: Time,
     },
 }
 
 impl Change {
-    /// Approximate size on disk, in bytes.
-    pub fn bytes(&self) -> u64 {
-        match self {
-            Self::Put { key, head, content } => (key.len() + head.len() + content.len() + 16) as u64,
-            Self::Remove { key } => key.len() as u64,
-            Self::RemoveRange { .. } => 0,
-        }
-    }
-
     /// The first affected key. Changes are sorted by it.
     pub fn key(&self) -> &[u8] {
         match self {
-            Self::Put { key, .. } | Self::Remove { key } | Self::RemoveRange { from: key, .. } => key,
+            Self::Put { key, .. } | Self::Remove { key } => key,
+            Self::Packed(records) => records.iter().next().map_or(&[], |(key, _)| key),
+            Self::Expire { .. } => &[0, 0, EXPIRING_KIND],
         }
+    }
+
+    /// The keys that it sets or removes, in order. A value is in two parts, and is `None` for a removal.
+    pub fn records(&self) -> impl Iterator<Item = (&[u8], Option<[&[u8]; 2]>)> {
+        let (single, packed) = match self {
+            Self::Put { key, head, content } => (Some((&key[..], Some([&head[..], &content[..]]))), None),
+            Self::Remove { key } => (Some((&key[..], None)), None),
+            Self::Packed(records) => (None, Some(records)),
+            Self::Expire { .. } => (None, None),
+        };
+        let packed = packed.into_iter().flat_map(PackedRecords::iter);
+        single.into_iter().chain(packed.map(|(key, value)| (key, value.map(|value| [value, &[]]))))
+    }
+}
+
+/// Changes to records with ascending keys, in one buffer. A flush can have a million, which would otherwise take two
+/// allocations each.
+///
+/// Each is the length of its key and that of its value as `u32`s, followed by both. A removal has an empty value.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PackedRecords(Vec<u8>);
+
+impl PackedRecords {
+    /// A buffer is full at this size. The allocator reuses such buffers instead of mapping new pages.
+    const FULL_BYTES: usize = 60 << 10;
+
+    /// Appends a record to the last of `changes`, or to a new one if that is full or of another kind. `put_value` appends the
+    /// value to the buffer, or nothing for a removal. Returns the value.
+    #[inline]
+    pub fn push<'a>(changes: &'a mut Vec<Change>, key: &[u8], put_value: impl FnOnce(&mut Vec<u8>)) -> &'a [u8] {
+        let has_room =
+            |last: &Self| last.0.len() < Self::FULL_BYTES && last.0.get(8..).and_then(kind_of) == kind_of(key);
+        match changes.last() {
+            Some(Change::Packed(last)) if has_room(last) => {}
+            Some(Change::Packed(last)) if last.0.len() >= Self::FULL_BYTES => {
+                changes.push(Change::Packed(Self(Vec::with_capacity(Self::FULL_BYTES + 2048))));
+            }
+            _ => changes.push(Change::Packed(Self::default())),
+        }
+        let Some(Change::Packed(Self(buffer))) = changes.last_mut() else {
+            unreachable!("it was just checked or added")
+        };
+        let start = buffer.len();
+        buffer.extend_from_slice(&(key.len() as u64).to_le_bytes());
+        buffer.extend_from_slice(key);
+        let value_at = buffer.len();
+        put_value(buffer);
+        let value_bytes = (buffer.len() - value_at) as u32;
+        buffer[start + 4..start + 8].copy_from_slice(&value_bytes.to_le_bytes());
+        &buffer[value_at..]
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+        let mut rest = &self.0[..];
+        std::iter::from_fn(move || {
+            let lengths = u64::from_le_bytes(*rest.split_off(..8)?.first_chunk()?);
+            let (key, value) =
+                (rest.split_off(..lengths as u32 as usize)?, rest.split_off(..(lengths >> 32) as usize)?);
+            Some((key, Some(value).filter(|value| !value.is_empty())))
+        })
     }
 }
 

@@ -224,6 +224,8 @@ pub struct Resources {
     pub messages: u64,
     /// Size of their contents, in bytes.
     pub content_bytes: u64,
+    /// Estimated size of the whole state on disk, in bytes.
+    pub stored_bytes: u64,
     /// Other named counters. All must return to zero once `clients` is zero.
     pub others: Vec<(&'static str, u64)>,
 }

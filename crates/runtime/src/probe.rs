@@ -71,6 +71,14 @@ probes! {
     MessageSegmentRemoved,
     /// Contents were read from a message segment.
     MessageSegmentRead,
+    /// A block or a filter page was read from a sorted file.
+    SortedBlockRead,
+    /// A step of a merge of sorted files was committed.
+    SortedFilesMerged,
+    /// A sorted file was replaced with a copy of its live entries, because the disk was nearly full.
+    SortedFilePruned,
+    /// A sorted file was dropped because all of its values have expired.
+    ExpiredFileDropped,
     /// A checkpoint was postponed.
     CheckpointDeferred,
     /// Entries covered by a checkpoint were purged from the log.

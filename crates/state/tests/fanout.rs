@@ -38,7 +38,7 @@ impl Cluster {
     }
 
     /// Applies the queued commands as one entry.
-    fn apply(&mut self) -> Vec<Effect<'static>> {
+    fn apply(&mut self) -> Vec<Effect> {
         let index = self.state.applied() + 1;
         let frames: Bytes = self.frames.split().freeze();
         let (bytes, commands) = (frames.len() as u32, std::mem::take(&mut self.commands));
@@ -52,24 +52,8 @@ impl Cluster {
         };
         let entry = encode_entry(Time(index), &[Batch { header, frames }]);
         let mut effects = Vec::new();
-        let collect = &mut |effect: Effect<'_>| match effect {
-            Effect::Sent { principal, origin, producer, sequence, count, result, duplicate: repeated } => {
-                effects.push(Effect::Sent {
-                    principal,
-                    origin,
-                    producer,
-                    sequence,
-                    count,
-                    result,
-                    duplicate: repeated,
-                });
-            }
-            Effect::Responded { principal, origin, request_id, response: answer } => {
-                effects.push(Effect::Responded { principal, origin, request_id, response: answer })
-            }
-            Effect::Appended { registration, offset, count } => {
-                effects.push(Effect::Appended { registration, offset, count })
-            }
+        let collect = &mut |effect: Effect| match effect {
+            Effect::Sent { .. } | Effect::Responded { .. } | Effect::Appended { .. } => effects.push(effect),
             Effect::Skipped { reason, .. } => panic!("{reason}"),
             _ => {}
         };
@@ -111,8 +95,8 @@ impl Cluster {
     }
 }
 
-fn results(effects: &[Effect<'_>]) -> Vec<Result<SendOutcome, SendFailure>> {
-    let result = |effect: &Effect<'_>| match effect {
+fn results(effects: &[Effect]) -> Vec<Result<SendOutcome, SendFailure>> {
+    let result = |effect: &Effect| match effect {
         Effect::Sent { result, .. } => Some(result.clone()),
         _ => None,
     };
@@ -137,8 +121,8 @@ fn large_topic_stores_payload_once_and_entry_fanout_is_bounded() {
         Err(SendFailure::Gap { expected: Sequence(fit as u64 + 1) }),
         "no sequence is skipped"
     );
-    let arrived = effects.iter().filter(|effect| matches!(effect, Effect::Appended { .. })).count();
-    assert_eq!(arrived, fit * SUBSCRIBERS);
+    let arrived = |effect: &&Effect| matches!(effect, Effect::Appended { count, .. } if *count as usize == fit);
+    assert_eq!(effects.iter().filter(arrived).count(), SUBSCRIBERS, "one effect per inbox");
     assert_eq!(cluster.state.totals().backlog, (fit * SUBSCRIBERS) as u64);
     assert_eq!(cluster.state.totals().content_bytes, (fit * CONTENT.len()) as u64, "each payload is stored once");
     // The send that got `Busy` succeeds on retry.

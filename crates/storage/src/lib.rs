@@ -17,7 +17,7 @@ pub mod wal;
 
 pub use checkpoint::{
     BLOCK_BYTES, Checkpoint, CheckpointCursor, CheckpointSettings, CheckpointUsage, Chunk, ChunkRecords,
-    SealedSnapshot, SnapshotReader, SnapshotWriter, StorageError, is_message_segment,
+    SealedSnapshot, SnapshotReader, SnapshotWriter, StorageError, is_message_segment, is_sorted_file,
 };
 pub use directory::{
     ADMIN_TOKEN_FILE, Addresses, DataDirectory, Identity, OpenError, RestoreGuard, RestoreInfo, is_secured, set_secured,

@@ -135,7 +135,7 @@ fn valid_backup() -> &'static [Vec<u8>] {
         samples::register(1, "alice", "a").put(&mut commands, b"");
         samples::open_producer(2, "alice").put(&mut commands, b"");
         let (producer, sequence, confirmed) = (Id::at(1, 1), Sequence(1), Sequence(0));
-        Command::SendBatch { producer, sequence, confirmed, to: Target::Client("alice"), sizes: vec![3, 3] }
+        Command::plain_run(producer, sequence, confirmed, Target::Client("alice"), vec![3, 3])
             .put(&mut commands, b"onetwo");
         let header = BatchHeader {
             scope: Default::default(),

@@ -107,13 +107,15 @@ fn apply(file: &mut Vec<u8>, edit: Edit) {
     }
 }
 
-/// Opens a checkpoint on `disk` with a small cache and tiny message segments.
+/// Opens a checkpoint on `disk` with a small cache and tiny files and blocks.
 pub fn open(disk: &FaultDisk) -> Result<Checkpoint, StorageError> {
     let settings = CheckpointSettings {
         cache_bytes: CACHE_BYTES,
         segment_bytes: 600,
         compaction_step_bytes: 250,
-        open_segments: 2,
+        block_bytes: 64,
+        sorted_file_bytes: 400,
+        open_files: 2,
     };
     Checkpoint::open_with(Arc::new(disk.clone()), settings)
 }

@@ -1,8 +1,9 @@
-//! One module per fuzz target, plus a generator of server replies for the session target.
+//! One module per fuzz target, plus generators of damage to files and of server replies.
 
 mod backup;
 mod checkpoint;
 mod credentials;
+mod damage;
 mod http;
 mod jwt;
 mod model;
@@ -14,6 +15,7 @@ mod replies;
 mod segments;
 mod session;
 mod snapshot;
+mod sorted;
 mod state_machine;
 mod wal;
 mod wire;
@@ -31,6 +33,7 @@ pub use self::records::records;
 pub use self::segments::segments;
 pub use self::session::session;
 pub use self::snapshot::snapshot;
+pub use self::sorted::sorted;
 pub use self::state_machine::state_machine;
 pub use self::wal::wal;
 pub use self::wire::wire;
@@ -39,7 +42,7 @@ pub use self::wire::wire;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every fuzz target.
-pub const TARGETS: [Target; 16] = [
+pub const TARGETS: [Target; 17] = [
     ("wire", wire),
     ("peer", peer),
     ("state_machine", state_machine),
@@ -47,6 +50,7 @@ pub const TARGETS: [Target; 16] = [
     ("records", records),
     ("checkpoint", checkpoint),
     ("segments", segments),
+    ("sorted", sorted),
     ("snapshot", snapshot),
     ("backup", backup),
     ("wal", wal),

@@ -10,9 +10,10 @@ use restante_mqtt::session::{Session, Terms};
 use restante_proto::client::{Delivery, OutcomeRun, Reply};
 use restante_proto::command::{self, Command};
 use restante_proto::permission::Grants;
+use restante_proto::run::SingleSend;
 use restante_proto::session::SessionState;
 use restante_proto::sharing::Target;
-use restante_proto::{Epoch, Id, Name, NamespaceId, Offset, SendOutcome, Sequence, Timestamp};
+use restante_proto::{Epoch, Id, Name, NamespaceId, Offset, SendOutcome, Timestamp};
 use restante_state::check_command;
 
 /// Feeds the input to a session, in pieces. The first byte chooses the protocol version and the size of the pieces.
@@ -78,23 +79,19 @@ fn open(protocol: Protocol) -> Session {
 
 /// The events with which the broker answers a command.
 fn answer(encoded: &Bytes, last_offset: &mut u64) -> Vec<SessionEvent> {
-    let (command, mut contents) = check_command(command::KIND, encoded).expect("a well-formed command");
+    let (command, contents) = check_command(command::KIND, encoded).expect("a well-formed command");
     let event = |reply| SessionEvent { reply, contents: Vec::new() };
-    let (producer, first, to, sizes) = match command {
-        Command::SendBatch { producer, sequence, to, sizes, .. } => (producer, sequence, to, sizes),
-        Command::SendWithOptions { producer, sequence, to, .. } => {
-            (producer, sequence, to, vec![contents.len() as u32])
-        }
-        Command::Send { producer, sequence, to, .. } => {
-            (producer, sequence, Target::Client(to), vec![contents.len() as u32])
-        }
+    let producer = match command {
+        Command::Send { producer, .. }
+        | Command::SendBatch { producer, .. }
+        | Command::SendWithOptions { producer, .. } => producer,
         Command::UpdateSession { request_id, .. } => {
             return vec![event(Reply::SessionUpdated { request_id, copied: Box::default() })];
         }
         _ => return Vec::new(),
     };
     let mut events = Vec::new();
-    for (sequence, content_bytes) in (first.0..).map(Sequence).zip(sizes) {
+    for SingleSend { sequence, to, content, .. } in command.single_sends(contents) {
         *last_offset += 1;
         let (offset, message) = (Offset(*last_offset), Id(*last_offset));
         let outcomes = vec![OutcomeRun::from(SendOutcome::Accepted(offset))];
@@ -107,14 +104,13 @@ fn answer(encoded: &Bytes, last_offset: &mut u64) -> Vec<SessionEvent> {
             sequence,
             timestamp: Timestamp(0),
             redelivered: false,
-            content_bytes,
+            content_bytes: content.len() as u32,
             topic: if let Target::Topic(topic) = to { Some(name(topic)) } else { None },
             receipt: None,
             ttl_ms: None,
             priority: 0,
             history: None,
         };
-        let content = contents.split_off(..content_bytes as usize).expect("the contents were checked");
         let reply = Reply::Deliver { registration: Id(0), epoch: Epoch(1), deliveries: vec![delivery.into()] };
         events.push(SessionEvent { reply, contents: vec![encoded.slice_ref(content)] });
     }

@@ -207,8 +207,7 @@ fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
     let retention =
         InboxSettings { overflow: Overflow::DropOldest, retain_messages: 2, retain_ms: 5000, max_bytes: Some(1 << 20) };
     let sizes = vec![3, 3, 5];
-    let run =
-        Command::SendBatch { producer, sequence: Sequence(12), confirmed: Sequence(4), to: Target::Client("b"), sizes };
+    let run = Command::plain_run(producer, Sequence(12), Sequence(4), Target::Client("b"), sizes);
     let of_inboxes: Vec<(Command<'static>, &'static [u8])> = vec![
         (samples::register(request_id << 8 | 100, "a", "s"), b""),
         (samples::register(request_id << 8 | 101, "b", "s"), b""),

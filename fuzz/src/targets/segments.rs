@@ -11,6 +11,7 @@ use restante_storage::testing::FaultDisk;
 use restante_storage::{Checkpoint, SnapshotReader, StorageError, is_message_segment};
 
 use super::checkpoint::{contents, open};
+use super::damage::Damage;
 
 const STEPS_MAX: usize = 40;
 
@@ -29,22 +30,7 @@ enum Step {
     Snapshot,
     Restart,
     /// Changes a segment while the process is down.
-    Damage {
-        segment: u8,
-        at: u16,
-        edit: Edit,
-    },
-}
-
-#[derive(Debug, Arbitrary)]
-enum Edit {
-    Flip(u8),
-    Truncate,
-    Zero(u8),
-    Append(u8),
-    Remove,
-    /// Replaces the contents with those of another segment.
-    Copy(u8),
+    Damage(Damage),
 }
 
 struct Run {
@@ -63,7 +49,7 @@ pub fn segments(data: &[u8]) {
     let mut run = Run { disk, checkpoint, expected: Records::new(), snapshot: None, next_id: 0 };
     for _ in 0..STEPS_MAX {
         let Some(Ok(step)) = (!input.is_empty()).then(|| input.arbitrary::<Step>()) else { break };
-        is_damaged |= matches!(step, Step::Damage { .. });
+        is_damaged |= matches!(step, Step::Damage(_));
         match run.step(step) {
             Ok(()) => {}
             Err(StorageError::Damaged { .. }) if is_damaged => return,
@@ -76,7 +62,7 @@ impl Run {
     fn step(&mut self, step: Step) -> Result<(), StorageError> {
         match step {
             Step::Flush { count, bytes, remove } => self.flush(count % 8, bytes, remove)?,
-            Step::Compact => drop(self.checkpoint.compact_segments()?),
+            Step::Compact => drop(self.checkpoint.compact()?),
             Step::Snapshot => match self.snapshot.take() {
                 None => self.snapshot = Some((self.checkpoint.snapshot()?, self.expected.clone())),
                 Some((reader, expected)) => {
@@ -85,11 +71,7 @@ impl Run {
                 }
             },
             Step::Restart => self.restart(self.disk.kill())?,
-            Step::Damage { segment, at, edit } => {
-                let mut files = self.disk.kill().files();
-                damage(&mut files, segment, at, edit);
-                self.restart(FaultDisk::with(&files))?;
-            }
+            Step::Damage(damage) => self.restart(damage.apply(&self.disk, is_message_segment))?,
         }
         assert!(contents(&self.checkpoint)?.0 == self.expected, "the checkpoint differs from what was flushed");
         Ok(())
@@ -113,20 +95,4 @@ impl Run {
         (self.snapshot, self.checkpoint, self.disk) = (None, open(&disk)?, disk);
         Ok(())
     }
-}
-
-fn damage(files: &mut BTreeMap<String, Vec<u8>>, segment: u8, at: u16, edit: Edit) {
-    let paths: Vec<String> = files.keys().filter(|path| is_message_segment(path)).cloned().collect();
-    let nth = |n: u8| paths.get(usize::from(n) % paths.len().max(1));
-    let Some((path, mut bytes)) = nth(segment).and_then(|path| files.remove_entry(path)) else { return };
-    let at = usize::from(at) % bytes.len().max(1);
-    match edit {
-        Edit::Flip(bits) => bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte ^= bits),
-        Edit::Truncate => bytes.truncate(at),
-        Edit::Zero(count) => bytes.iter_mut().skip(at).take(count.into()).for_each(|byte| *byte = 0),
-        Edit::Append(count) => bytes.resize(bytes.len() + usize::from(count), count),
-        Edit::Remove => return,
-        Edit::Copy(other) => bytes = nth(other).and_then(|other| files.get(other)).cloned().unwrap_or(bytes),
-    }
-    files.insert(path, bytes);
 }

@@ -227,7 +227,7 @@ impl Run {
                 } else {
                     Target::Client(name(to))
                 };
-                put(Command::SendBatch { producer, sequence, confirmed, to, sizes }, &content);
+                put(Command::plain_run(producer, sequence, confirmed, to, sizes), &content);
             }
             Step::Ack { registration, epoch, up_to, ranges } => {
                 let ranges = ranges.into_iter().map(|(a, b)| (Offset(a.into()), Offset(b.into()))).collect();

@@ -202,7 +202,7 @@ fn apply(state: &mut StateMachine, command: &Command<'_>) -> Option<Result<Respo
     };
     let entry = encode_entry(state.stamp(), &[Batch { header, frames: frames.freeze() }]);
     let mut result = None;
-    let mut record = |effect: Effect<'_>| match effect {
+    let mut record = |effect: Effect| match effect {
         Effect::Responded { response, .. } => result = Some(Ok(response)),
         Effect::Sent { result: Err(failure), .. } => result = Some(Err(failure)),
         _ => {}

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use restante_model::{Event, Need};
-use restante_proto::command::{CORRELATION_ID, Command, DEADLINE_MS, Headers, REPLY_TO, decode_content};
+use restante_proto::command::{CORRELATION_ID, DEADLINE_MS, Headers, REPLY_TO, decode_content};
 use restante_proto::sharing::{Recipients, SendOptions, Target};
 use restante_proto::{Name, ProducerId, SendOutcome, SendRejection};
 
@@ -49,8 +49,8 @@ pub(super) fn label_of(content: &Bytes) -> Option<Label> {
 }
 
 /// One send in the log that has an outcome: a message, or an ack-and-send.
-struct Sent<'b, 'a> {
-    logged: &'b Logged<'a>,
+struct Sent<'a> {
+    logged: &'a Logged<'a>,
     producer: ProducerId,
     to: Target<'a>,
     options: SendOptions,
@@ -59,22 +59,15 @@ struct Sent<'b, 'a> {
     is_duplicate: bool,
 }
 
-impl<'b, 'a> Sent<'b, 'a> {
-    fn all_of(logged: &'b Logged<'a>) -> Vec<Self> {
-        let (mut contents, whole) = (logged.content.clone(), [logged.content.len() as u32]);
-        let (to, options, sizes) = match &logged.command {
-            Command::Send { to, .. } => (Target::Client(to), SendOptions::default(), &whole[..]),
-            Command::SendBatch { to, sizes, .. } => (to.clone(), SendOptions::default(), &sizes[..]),
-            Command::SendWithOptions { to, options, .. } => (to.clone(), *options, &whole[..]),
-            _ => return Vec::new(),
-        };
+impl<'a> Sent<'a> {
+    fn all_of(logged: &'a Logged<'a>) -> Vec<Self> {
         let results = logged.step.events.iter().filter(|event| matches!(event, Event::Sent { .. }));
-        let sends = results.zip(sizes).filter_map(|(event, size)| {
-            let content = contents.split_to(*size as usize);
+        let sends = results.zip(logged.command.single_sends(&logged.content)).filter_map(|(event, send)| {
+            let (to, options, content) = (send.to, send.options, logged.content.slice_ref(send.content));
             let &Event::Sent { producer, result: Ok(outcome), duplicate: is_duplicate, .. } = event else {
                 return None;
             };
-            Some(Self { logged, producer, to: to.clone(), options, content, outcome, is_duplicate })
+            Some(Self { logged, producer, to, options, content, outcome, is_duplicate })
         });
         sends.collect()
     }
@@ -134,7 +127,7 @@ impl<'b, 'a> Asked<'b, 'a> {
     }
 
     /// Whether `sent` is this send, with its user, sender, recipients, content and options.
-    fn is(&self, audit: &Audit<'_>, sent: &Sent<'_, '_>) -> bool {
+    fn is(&self, audit: &Audit<'_>, sent: &Sent<'_>) -> bool {
         let is_same = || match (&sent.to, self.record.action) {
             (Target::AckAndSend(request), _) => {
                 let mut contents = sent.content.clone();
@@ -188,7 +181,7 @@ impl<'b, 'a> Asked<'b, 'a> {
 
 /// Checks all sends in both directions.
 pub(super) fn check(audit: &Audit<'_>) -> Vec<Violation> {
-    let mut by_label = BTreeMap::<_, (Vec<Asked<'_, '_>>, Vec<Sent<'_, '_>>)>::new();
+    let mut by_label = BTreeMap::<_, (Vec<Asked<'_, '_>>, Vec<Sent<'_>>)>::new();
     for asked in audit.judged().flat_map(Asked::all_of) {
         by_label.entry(asked.label()).or_default().0.push(asked);
     }
@@ -204,7 +197,7 @@ pub(super) fn check(audit: &Audit<'_>) -> Vec<Violation> {
     results.into_iter().filter_map(Result::err).collect()
 }
 
-fn check_cause(audit: &Audit<'_>, sent: &Sent<'_, '_>, calls: &[Asked<'_, '_>], earlier: &[Sent<'_, '_>]) -> Checked {
+fn check_cause(audit: &Audit<'_>, sent: &Sent<'_>, calls: &[Asked<'_, '_>], earlier: &[Sent<'_>]) -> Checked {
     let is_labelled = label_of(&sent.content).is_some();
     if !is_labelled && !sent.is_stored() {
         return Ok(());
@@ -243,11 +236,7 @@ fn check_cause(audit: &Audit<'_>, sent: &Sent<'_, '_>, calls: &[Asked<'_, '_>], 
 }
 
 /// `latest` has the last stored send of each producer, and of each call without one.
-fn check_order(
-    sent: &Sent<'_, '_>,
-    calls: &[Asked<'_, '_>],
-    latest: &mut BTreeMap<CallId, (CallId, usize)>,
-) -> Checked {
+fn check_order(sent: &Sent<'_>, calls: &[Asked<'_, '_>], latest: &mut BTreeMap<CallId, (CallId, usize)>) -> Checked {
     let ([asked], true) = (calls, sent.is_stored()) else { return Ok(()) };
     let series = match asked.record.action {
         Action::Send { from: Sender::Producer(producer), .. } => *producer,
@@ -262,7 +251,7 @@ fn check_order(
 }
 
 /// A request expires when its requester stops waiting.
-fn check_deadline(audit: &Audit<'_>, asked: &Asked<'_, '_>, sent: &Sent<'_, '_>) -> Checked {
+fn check_deadline(audit: &Audit<'_>, asked: &Asked<'_, '_>, sent: &Sent<'_>) -> Checked {
     let (record, now) = (asked.record, audit.state(sent.logged.state).now.elapsed.0);
     let Action::Request { timeout_ms, .. } = *record.action else { return Ok(()) };
     let slack = audit.clock_error_ms.saturating_add(audit.round_trip.as_millis() as u64);
@@ -277,7 +266,7 @@ fn check_deadline(audit: &Audit<'_>, asked: &Asked<'_, '_>, sent: &Sent<'_, '_>)
     })
 }
 
-fn check_outcome(audit: &Audit<'_>, asked: &Asked<'_, '_>, sends: &[Sent<'_, '_>]) -> Checked {
+fn check_outcome(audit: &Audit<'_>, asked: &Asked<'_, '_>, sends: &[Sent<'_>]) -> Checked {
     let record = asked.record;
     let Some(Ok(reply)) = record.outcome else { return Ok(()) };
     let own = Vec::from_iter(sends.iter().filter(|sent| record.spans(sent.logged) && asked.is(audit, sent)));
@@ -345,7 +334,7 @@ fn header(content: &Bytes, name: &str) -> Option<String> {
 }
 
 /// A requester gets a reply to its own request, and gives up only after its timeout and if there is none.
-fn check_reply(audit: &Audit<'_>, asked: &Asked<'_, '_>, request: &Sent<'_, '_>, reply: Option<&Delivery>) -> Checked {
+fn check_reply(audit: &Audit<'_>, asked: &Asked<'_, '_>, request: &Sent<'_>, reply: Option<&Delivery>) -> Checked {
     let (record, inbox) = (asked.record, header(&request.content, REPLY_TO));
     let Action::Request { timeout_ms, .. } = *record.action else { return Ok(()) };
     let mut replies =

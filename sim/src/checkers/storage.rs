@@ -65,6 +65,21 @@ pub(crate) fn check_space(on_disk: u64, resources: &Resources, segment_bytes: u6
     Ok(())
 }
 
+/// Checks the total length of an idle server's sorted files, which are full at `file_bytes` each.
+///
+/// # Errors
+/// Fails if they exceed what merges may leave: a multiple of the live records, and small levels that take a few files.
+pub(crate) fn check_sorted_space(on_disk: u64, resources: &Resources, file_bytes: u64) -> Result<(), String> {
+    let limit = 8 * resources.stored_bytes + 4 * file_bytes;
+    if on_disk > limit {
+        return Err(format!(
+            "its sorted files take {on_disk} bytes for a state of {} bytes; the limit is {limit}",
+            resources.stored_bytes
+        ));
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::fixtures::observed;
@@ -92,5 +107,7 @@ mod tests {
         assert!(check_space(1201, &one, 1000).is_err());
         assert_eq!(check_space(0, &Resources::default(), 1000), Ok(()));
         assert!(check_space(1, &Resources::default(), 1000).is_err());
+        let state = Resources { stored_bytes: 100, ..Resources::default() };
+        assert_eq!([4800, 4801].map(|bytes| check_sorted_space(bytes, &state, 1000).is_ok()), [true, false]);
     }
 }

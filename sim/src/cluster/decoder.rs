@@ -102,14 +102,17 @@ impl FrameInterpreter {
                 let again = self.record_send(producer, sequence, &content, sends);
                 format!("Send #{sequence} to {to} ({} B){again}", content.len())
             }
-            Command::SendBatch { producer, sequence, to, sizes, .. } => {
+            Command::SendBatch { producer, sequence, groups, sizes, .. } => {
                 let (mut rest, mut again, mut last) = (content.clone(), "", sequence);
                 for (index, size) in (0..).zip(sizes) {
                     last = Sequence(sequence.0.saturating_add(index));
                     let one = rest.split_to(rest.len().min(size as usize));
                     again = again.max(self.record_send(producer, last, &one, sends));
                 }
-                let to = if let Target::Client(name) = to { name.to_owned() } else { format!("{to:?}") };
+                let name = |to: &Target<'_>| {
+                    if let Target::Client(name) = to { (*name).to_owned() } else { format!("{to:?}") }
+                };
+                let to = Vec::from_iter(groups.iter().map(|group| name(&group.to))).join(", ");
                 format!("Send #{sequence}..{last} to {to} ({} B){again}", content.len())
             }
             Command::Ack { registration, epoch, up_to, ranges, .. } => {

@@ -18,7 +18,7 @@ use restante_broker::{AuthSettings, BatchLimits, PasswordCost, PoolSizes, Server
 use restante_proto::{Name, Quotas, ServerAddress};
 use restante_runtime::event::{Resources, ServerSet};
 use restante_runtime::{BoxFuture, Disk};
-use restante_storage::{OpenError, is_message_segment};
+use restante_storage::{OpenError, is_message_segment, is_sorted_file};
 
 use crate::env::disk::Drive;
 use crate::env::offline::OfflineRuntime;
@@ -151,7 +151,9 @@ impl Scenario for Cluster {
         let resources = view.observed.get(server).and_then(|state| state.resources.as_ref());
         let Some(resources) = resources.filter(|_| is_voter && drive.is_intact()) else { return Ok(()) };
         let on_disk = drive.file_bytes(is_message_segment);
+        let sorted = drive.file_bytes(is_sorted_file);
         checkers::storage::check_space(on_disk, resources, view.plan.mix.message_segment_bytes)
+            .and_then(|()| checkers::storage::check_sorted_space(sorted, resources, view.plan.sorted_sizes().1))
             .map_err(|reason| format!("{server} does not give back disk space: {reason}"))
     }
 }
@@ -237,7 +239,9 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
         settings.checkpoint.segment_bytes = plan.mix.message_segment_bytes;
         // Compacting a segment takes several steps, and segments are closed and opened again.
         settings.checkpoint.compaction_step_bytes = plan.mix.message_segment_bytes.div_ceil(2);
-        settings.checkpoint.open_segments = 2;
+        settings.checkpoint.open_files = 2;
+        // A block holds a few records, and a merge takes several steps.
+        (settings.checkpoint.block_bytes, settings.checkpoint.sorted_file_bytes) = plan.sorted_sizes();
     }
     settings.max_pending_bytes = usize::try_from(plan.mix.max_pending_bytes).unwrap_or(usize::MAX);
     settings.batch_commands = usize::try_from(plan.mix.max_batch).unwrap_or(usize::MAX);

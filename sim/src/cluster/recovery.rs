@@ -31,7 +31,7 @@ const SNAPSHOT_CHECK_PROBABILITY: f64 = 0.1;
 struct NoopListener;
 
 impl ApplyListener for NoopListener {
-    fn effect(&self, _: Effect<'_>) {}
+    fn effects(&self, _: &[Effect]) {}
     fn applied(&self, _: &StateMachine, _: LogId) {}
     fn installed(&self, _: &StateMachine, _: Option<LogId>) {}
 }
@@ -175,11 +175,16 @@ pub(super) fn contents(state: &StateMachine, checkpoint: &Checkpoint) -> io::Res
     let mut found = Vec::new();
     for client in state.namespaces().flat_map(|namespace| listings::clients(state, namespace)) {
         for pending in state.backlog(client.registration, Offset(1), usize::MAX, usize::MAX)? {
-            let Content::Stored { run, range } = pending.content else { continue };
-            let value = checkpoint.get(&content_key(run))?;
-            let Some(mut rest) = value.as_ref().and_then(|value| value.get(range)) else {
-                return Err(io::Error::other(format!("the contents of run {run} are missing from the checkpoint")));
+            let contents = match pending.content {
+                Content::Memory(contents) => contents,
+                Content::Stored { run, range } => {
+                    let value = checkpoint.get(&content_key(run))?.filter(|value| range.end <= value.len());
+                    let missing =
+                        || io::Error::other(format!("the contents of run {run} are missing from the checkpoint"));
+                    value.ok_or_else(missing)?.slice(range)
+                }
             };
+            let mut rest = &contents[..];
             for delivery in pending.deliveries.iter() {
                 let content;
                 (content, rest) = rest.split_at(delivery.content_bytes as usize);

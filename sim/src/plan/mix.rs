@@ -61,7 +61,8 @@ mix! {
     max_batch = limits::BATCH_COMMANDS_MAX as u64, 1..=limits::BATCH_COMMANDS_MAX as u64;
     /// Maximum number of connections per server.
     max_connections = limits::CONNECTIONS_DEFAULT as u64, 1..=u64::MAX;
-    /// Size of a message segment, in bytes. A small size also makes the compaction step and the file cache small.
+    /// Size of a message segment, in bytes. A small size also makes the compaction step, the file cache, and the sorted
+    /// files and their blocks small.
     message_segment_bytes = 64 << 20, 1..=64 << 20;
     /// Time without entries after which a server writes a checkpoint, and between its checks for compaction.
     idle_delay_ms = 2000, 1..=60_000;

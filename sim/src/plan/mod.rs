@@ -158,6 +158,16 @@ impl Default for Plan {
 }
 
 impl Plan {
+    /// The sizes of a block and of a sorted file, in bytes. They follow from the size of a message segment.
+    pub(crate) fn sorted_sizes(&self) -> (usize, u64) {
+        let defaults = restante_storage::CheckpointSettings::default();
+        if self.mix.message_segment_bytes >= defaults.segment_bytes {
+            return (defaults.block_bytes, defaults.sorted_file_bytes);
+        }
+        let block_bytes = (self.mix.message_segment_bytes / 16).clamp(32, 512);
+        (block_bytes as usize, 32 * block_bytes)
+    }
+
     /// The names of all server hosts: initial servers, then spares.
     pub fn server_hosts(&self) -> Vec<String> {
         self.servers.iter().chain(&self.spares).cloned().collect()

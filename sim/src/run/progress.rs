@@ -66,7 +66,7 @@ impl Progress {
             | Event::Servers { .. }
             | Event::Quarantining { .. }
             | Event::SnapshotInstalled { .. }
-            | Event::Probe(Probe::MessageSegmentCompacted | Probe::MessageSegmentRemoved) => {
+            | Event::Probe(Probe::MessageSegmentCompacted | Probe::MessageSegmentRemoved | Probe::SortedFilesMerged) => {
                 self.servers_advanced = now
             }
             _ => {}

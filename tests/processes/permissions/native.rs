@@ -105,7 +105,7 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
     };
     let sends = [
         (Command::Send { producer, sequence, confirmed, to: name }, "manage client:{name}, send client:{name}"),
-        (Command::SendBatch { producer, sequence, confirmed, to: Target::Queue(queue), sizes: vec![1] }, "manage client:{name}, send queue:{queue}"),
+        (Command::plain_run(producer, sequence, confirmed, Target::Queue(queue), vec![1]), "manage client:{name}, send queue:{queue}"),
         (send(Target::Client(name)), "manage client:{name}, send client:{name}"),
         (send(Target::Clients(vec![name])), "manage client:{name}, send client:{name}"),
         (send(Target::Queue(queue)), "manage client:{name}, send queue:{queue}"),

@@ -29,7 +29,7 @@ class MessageOptions(TypedDict, total=False):
     deliver_at: datetime | None
     """Like `delay`, for an instant with a time zone."""
     idempotency_key: str | bytes | None
-    """Within 24 hours by default, the same sender's same message with this key is stored only once."""
+    """Within 24 hours by default, a sender's same message with this key is stored only once per destination."""
     mandatory: bool | None
     """Rejects a publish that matches no subscription, unless the topic is retained."""
 

@@ -90,9 +90,9 @@ fn check_command(checker: &mut Checker<'_>, command: &Command<'_>, content: &[u8
             checker.require(Need::Producer(*producer))?;
             check_send(checker, to, content)
         }
-        Command::SendBatch { producer, to, sizes, .. } => {
+        Command::SendBatch { producer, groups, sizes, .. } => {
             checker.require(Need::Producer(*producer))?;
-            check_send(checker, to, &[])?;
+            groups.iter().try_for_each(|group| check_send(checker, &group.to, &[]))?;
             checker.check_reply_addresses(sizes.iter().copied(), content)
         }
         Command::Receive { queue, .. } => checker.require(Need::On(Action::Consume, Kind::Queue, queue)),

@@ -97,7 +97,7 @@ fn encode(command: &Command<'_>, content: &[u8]) -> Bytes {
 
 fn run_to(to: Target<'_>, producer: ProducerId, first: u64, contents: &[&[u8]]) -> Bytes {
     let sizes = contents.iter().map(|content| content.len() as u32).collect();
-    let run = Command::SendBatch { producer, sequence: Sequence(first), confirmed: Sequence(0), to, sizes };
+    let run = Command::plain_run(producer, Sequence(first), Sequence(0), to, sizes);
     encode(&run, &contents.concat())
 }
 

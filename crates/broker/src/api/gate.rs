@@ -17,6 +17,7 @@ use restante_proto::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::internal::is_internal_request_id;
 use restante_proto::operation::Operation;
 use restante_proto::permission::not_for_clients;
+use restante_proto::run::SingleSend;
 use restante_proto::sharing::Target;
 use restante_proto::{ErrorCode, ExceededQuota, Id, ProducerId, SendRejection, Sequence, frame};
 use restante_runtime as runtime;
@@ -77,15 +78,13 @@ fn validate_encoded<'a>(
     }
 }
 
-/// Encodes each message of a run as a run of its own. Returns `None` for any other command, and for a single message.
-fn split_run(command: &Command<'_>, mut contents: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let &Command::SendBatch { producer, sequence, confirmed, ref to, ref sizes } = command else { return None };
-    let singles = (0..).zip(sizes).map(|(index, size)| {
-        let sequence = Sequence(sequence.0.saturating_add(index));
-        let single = Command::SendBatch { producer, sequence, confirmed, to: to.clone(), sizes: vec![*size] };
-        Some([&frame::encode(&single)[..], contents.split_off(..*size as usize)?].concat())
+/// Encodes each message of a run as a command of its own. Returns `None` for any other command, and for a single message.
+fn split_run<'a>(command: &Command<'a>, contents: &'a [u8]) -> Option<Vec<Vec<u8>>> {
+    let &Command::SendBatch { producer, confirmed, ref sizes, .. } = command else { return None };
+    let singles = command.single_sends(contents).into_iter().map(|SingleSend { sequence, to, options, content }| {
+        [&frame::encode(&Command::SendWithOptions { producer, sequence, confirmed, to, options })[..], content].concat()
     });
-    if sizes.len() > 1 { singles.collect() } else { None }
+    (sizes.len() > 1).then(|| singles.collect())
 }
 
 /// The command for a message before its producer and sequence number are assigned. Admission does not use them.
@@ -100,9 +99,8 @@ fn flow_sample(command: &Command<'_>) -> Option<(ProducerId, String)> {
         Command::SendWithOptions { producer, to: Target::Clients(names), .. } => {
             Some((*producer, (*names.first()?).to_owned()))
         }
-        Command::SendBatch { producer, to, .. } | Command::SendWithOptions { producer, to, .. } => {
-            Some((*producer, describe(to)))
-        }
+        Command::SendWithOptions { producer, to, .. } => Some((*producer, describe(to))),
+        Command::SendBatch { producer, groups, .. } => Some((*producer, describe(&groups.first()?.to))),
         _ => None,
     }
 }
@@ -369,10 +367,11 @@ impl Session {
     /// Answers a command that is too large, or that the caller lacks a permission for. The pipeline stays open.
     async fn deny(&self, id: SessionId, encoded: &[u8], denial: ErrorCode) -> Result<(), SubmitError> {
         let (command, contents) = decode_command(encoded).map_err(SubmitError::Rejected)?;
-        // A client groups messages into runs at will, so the size or the headers of one must not affect the others.
-        let is_due_to_content = matches!(denial, ErrorCode::PayloadTooLarge(_))
+        // A client groups messages into runs at will, so the destination, size or headers of one must not affect the others.
+        let may_differ = matches!(&command, Command::SendBatch { groups, .. } if groups.len() > 1)
+            || matches!(denial, ErrorCode::PayloadTooLarge(_))
             || self.caller.check(Some(&self.node), Request::Command(&command, &[]), true).is_ok();
-        let Some(singles) = is_due_to_content.then(|| split_run(&command, contents)).flatten() else {
+        let Some(singles) = may_differ.then(|| split_run(&command, contents)).flatten() else {
             return self.deny_whole(id, &command, denial).await;
         };
         let mut rest = &singles[..];
@@ -636,7 +635,7 @@ mod tests {
             let sizes = contents.iter().map(|content| content.len() as u32).collect();
             let (producer, sequence, confirmed) = (Id(1), Sequence(1), Sequence(0));
             let header =
-                frame::encode(&Command::SendBatch { producer, sequence, confirmed, to: Target::Client("bob"), sizes });
+                frame::encode(&Command::plain_run(producer, sequence, confirmed, Target::Client("bob"), sizes));
             validate_encoded(&[&header[..], &contents.concat()].concat(), "a", MAX_PAYLOAD).is_ok()
         };
         let with_headers = command::encode_content(&vec![("a".to_owned(), "b".to_owned())], b"x");

@@ -22,8 +22,9 @@ pub(crate) fn validate_command(command: &Command<'_>, content: &[u8], max_payloa
         Command::SendWithOptions { to, .. } => {
             validate_target(to).and_then(|()| validate_content(content, max_payload))
         }
-        Command::SendBatch { to, sizes, .. } => {
-            validate_target(to).and_then(|()| validate_run(sizes.iter().copied(), content, max_payload))
+        Command::SendBatch { groups, sizes, .. } => {
+            groups.iter().try_for_each(|group| validate_target(&group.to))?;
+            validate_run(sizes.iter().copied(), content, max_payload)
         }
         Command::Attach(Attach { name, source: ConsumerSource::Cursor { cursor, .. }, .. }) => {
             validate_target(&Target::Topic(name)).and_then(|()| validate_name(cursor))

@@ -31,7 +31,7 @@ const UNFLUSHED_BYTES: u64 = 32 << 20;
 struct NoopListener;
 
 impl ApplyListener for NoopListener {
-    fn effect(&self, _: Effect<'_>) {}
+    fn effects(&self, _: &[Effect]) {}
     fn applied(&self, _: &StateMachine, _: LogId) {}
     fn installed(&self, _: &StateMachine, _: Option<LogId>) {}
 }

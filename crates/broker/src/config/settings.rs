@@ -246,10 +246,10 @@ impl Settings {
         self.max_payload = share(limits::MEMORY_PER_PAYLOAD, limits::PAYLOAD_BYTES_DEFAULT);
         self.unflushed_bytes = share(4, limits::UNFLUSHED_BYTES_MAX) as u64;
         self.log_cache_bytes = share(16, limits::LOG_CACHE_BYTES_MAX) as u64;
-        self.run_cache_bytes = share(16, limits::RUN_CACHE_BYTES_MAX) as u64;
-        self.checkpoint.cache_bytes = share(16, limits::CHECKPOINT_CACHE_BYTES_MAX);
+        self.run_cache_bytes = share(32, limits::RUN_CACHE_BYTES_MAX) as u64;
+        self.checkpoint.cache_bytes = share(8, limits::CHECKPOINT_CACHE_BYTES_MAX);
         self.max_pending_bytes = share(16, limits::PENDING_BYTES_DEFAULT);
-        self.append_bytes = share(16, limits::APPENDS_BYTES_MAX);
+        self.append_bytes = share(32, limits::APPENDS_BYTES_MAX);
         let limits = &mut self.batch_limits;
         limits.outboxes_bytes = share(32, limits::OUTBOXES_BYTES_MAX);
         limits.read_ahead_bytes = share(32, limits::READ_AHEAD_TOTAL_BYTES_MAX);
@@ -279,6 +279,7 @@ impl Settings {
         self.unflushed_bytes = share(32, self.unflushed_bytes);
         self.max_pending_bytes = share(32, self.max_pending_bytes as u64) as usize;
         self.checkpoint.segment_bytes = share(16, self.checkpoint.segment_bytes);
+        self.checkpoint.sorted_file_bytes = share(32, self.checkpoint.sorted_file_bytes);
         self.checkpoint.compaction_step_bytes = share(32, self.checkpoint.compaction_step_bytes);
         Ok(())
     }

@@ -109,7 +109,8 @@ mod tests {
     /// A store with one message in its checkpoint, and the result of loading it after its contents were lost.
     async fn store_without_contents() -> (Arc<StateStore>, MissingRun) {
         let store = store_with_inbox(&FaultDisk::new(), u64::MAX, u64::MAX).await;
-        apply(&store, 3, &send_to_bob(1), b"\0hello").await;
+        // It is too large to be stored inline.
+        apply(&store, 3, &send_to_bob(1), &[0; 2000]).await;
         store.checkpoint().await.unwrap();
         store.checkpoint.flush(&[Change::Remove { key: content_key(Id::at(3, 0)) }], b"").unwrap();
         let runs = store.state_machine.lock().backlog(Id::at(1, 0), Offset(1), 1, 0).unwrap();

@@ -188,8 +188,9 @@ pub(crate) fn queue_frame(
     trace::delivered(key, &runs);
     let (reply, contents) = match link.is_queue() {
         false => {
-            let (deliveries, contents) = runs.into_iter().map_while(into_contents).unzip();
-            (Reply::Deliver { registration: key, epoch: link.epoch, deliveries }, contents)
+            let mut parts = (Vec::with_capacity(runs.len()), Vec::with_capacity(runs.len()));
+            parts.extend(runs.into_iter().map_while(into_contents));
+            (Reply::Deliver { registration: key, epoch: link.epoch, deliveries: parts.0 }, parts.1)
         }
         true => {
             let tagged = runs.into_iter().map_while(|run| Some((run.tag, into_contents(run)?)));
@@ -243,7 +244,7 @@ mod tests {
         };
         let entry = encode_entry(Time(0), &[Batch { header, frames: frames.freeze() }]);
         let mut state_machine = StateMachine::new();
-        state_machine.apply_entry(1, &entry, &mut |effect| registry.effect(&effect)).unwrap();
+        state_machine.apply_entry(1, &entry, &mut |effect| registry.lock().effect(&effect)).unwrap();
 
         let source = Source {
             state: &state_machine,

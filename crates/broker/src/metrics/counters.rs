@@ -37,7 +37,7 @@ impl Counters {
     }
 
     /// Counts one effect. Effects must be passed in order.
-    pub fn effect(&self, metrics: &Metrics, effect: &Effect<'_>) {
+    pub fn effect(&self, metrics: &Metrics, effect: &Effect) {
         if let Effect::Sent {
             principal,
             result: Ok(SendOutcome::Rejected(SendRejection::ShareExceeded(exceeded))),
@@ -51,6 +51,9 @@ impl Counters {
                 add(&self.duplicates, (*count).into())
             }
             Effect::Sent { origin, count, result, .. } if *origin == self.origin => self.sent(metrics, *count, result),
+            Effect::Accepted { origin, outcomes, .. } if *origin == self.origin => {
+                add(&self.accepted, outcomes.iter().map(|run| u64::from(run.count)).sum())
+            }
             Effect::Responded { origin, response: Response::Rejected(reason), .. } if *origin == self.origin => {
                 limit_of(reason).into_iter().for_each(|limit| metrics.hit(limit))
             }
@@ -162,7 +165,7 @@ mod tests {
 
     const LOCAL: Origin = Origin { replica_id: 1, boot: 1 };
 
-    fn sent(origin: Origin, result: Result<SendOutcome, SendFailure>) -> Effect<'static> {
+    fn sent(origin: Origin, result: Result<SendOutcome, SendFailure>) -> Effect {
         Effect::Sent {
             origin,
             principal: Principal(0),
@@ -174,7 +177,7 @@ mod tests {
         }
     }
 
-    fn duplicate(result: Result<SendOutcome, SendFailure>) -> Effect<'static> {
+    fn duplicate(result: Result<SendOutcome, SendFailure>) -> Effect {
         Effect::Sent {
             origin: LOCAL,
             principal: Principal(0),

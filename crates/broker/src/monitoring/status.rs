@@ -166,7 +166,7 @@ impl StatusProbe {
                 let seen = DiskStatus {
                     path: disk.describe(),
                     free_bytes: disk.free_bytes().ok(),
-                    checkpoint_bytes: usage.index_bytes + usage.segment_bytes,
+                    checkpoint_bytes: usage.bytes(),
                     segment_bytes: usage.segment_bytes,
                     segment_live_bytes: usage.segment_live_bytes,
                     condition: DiskCondition::Healthy,

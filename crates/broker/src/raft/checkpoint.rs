@@ -161,7 +161,7 @@ impl StateStore {
             }
             match checkpoint.flush(&changes, &encoded).map_err(io::Error::from) {
                 // A flush can need far more than estimated: a small change rewrites a whole page, and only redb knows
-                // how many pages are free. Each failure also verifies the whole index again, so wait for more space.
+                // how many pages are free. Each failure also verifies the whole catalog again, so wait for more space.
                 Err(error) if is_full(&error) => {
                     Ok(Some((disk.free_bytes().unwrap_or(0).saturating_add(2 * SPARE_BYTES), 0)))
                 }
@@ -201,7 +201,7 @@ impl StateStore {
         self.writing.try_lock().is_err()
     }
 
-    /// Returns unused space to the file system: does one bounded step of segment compaction, or else compacts the index
+    /// Returns unused space to the file system: does one bounded step of merging and segment compaction, or else compacts the catalog
     /// file if it is at least `min_bytes` long and mostly empty. Returns whether more work is due. Cheap enough to call
     /// periodically. When free space is below twice `reserve` bytes, also aborts snapshot readers that pin space.
     ///
@@ -211,22 +211,22 @@ impl StateStore {
         if self.damage().is_some() {
             return Ok(false);
         }
-        let is_index_due = self.compact_after.lock().is_none_or(|at| runtime::now() >= at);
+        let is_catalog_due = self.compact_after.lock().is_none_or(|at| runtime::now() >= at);
         let (store, started) = (self.clone(), runtime::now());
         let step = runtime::blocking(move || {
             store.checkpoint.set_low_on_space(store.disk.free_bytes()? < reserve.saturating_mul(2));
-            if store.checkpoint.compact_segments()? {
+            if store.checkpoint.compact()? {
                 return Ok(Compaction::MoreDue);
             }
-            // Checkpoints wait while the index is compacted, so give up when one is urgent.
+            // Checkpoints wait while the catalog is compacted, so give up when one is urgent.
             let gave_up = Cell::new(false);
             let should_continue = || {
                 gave_up.set(store.state_machine.lock().unflushed_bytes() > (store.unflushed_limit / 2).max(min_bytes));
                 !gave_up.get()
             };
             Ok::<_, StorageError>(
-                match is_index_due && store.checkpoint.compact_index(min_bytes, &should_continue)? {
-                    true => Compaction::IndexCompacted,
+                match is_catalog_due && store.checkpoint.compact_catalog(min_bytes, &should_continue)? {
+                    true => Compaction::CatalogCompacted,
                     false if gave_up.get() => Compaction::Abandoned,
                     false => Compaction::Idle,
                 },
@@ -234,9 +234,9 @@ impl StateStore {
         });
         match self.failure.track(step.await.map_err(io::Error::from))? {
             Compaction::MoreDue => return Ok(true),
-            Compaction::IndexCompacted => {
+            Compaction::CatalogCompacted => {
                 runtime::probe(Probe::CheckpointCompacted);
-                tracing::info!("compacted the checkpoint's index");
+                tracing::info!("compacted the checkpoint's catalog");
             }
             // The attempt has read part of the file, so do not repeat it immediately.
             Compaction::Abandoned => {
@@ -263,7 +263,7 @@ fn has_sends(entry: &Entry) -> bool {
 enum Compaction {
     Idle,
     MoreDue,
-    IndexCompacted,
+    CatalogCompacted,
     Abandoned,
 }
 

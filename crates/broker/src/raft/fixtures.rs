@@ -19,7 +19,7 @@ use super::{ApplyListener, CommittedLeaderId, LogId, StateMachineHandle, StateSt
 struct NoopListener;
 
 impl ApplyListener for NoopListener {
-    fn effect(&self, _: Effect<'_>) {}
+    fn effects(&self, _: &[Effect]) {}
     fn applied(&self, _: &StateMachine, _: LogId) {}
     fn installed(&self, _: &StateMachine, _: Option<LogId>) {}
 }

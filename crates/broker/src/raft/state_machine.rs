@@ -36,12 +36,14 @@ const MIN_FREED_BYTES: u64 = 1 << 20;
 /// timeout.
 const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const SPACE_WAIT_TIMEOUT: Duration = Duration::from_secs(8);
+/// Maximum number of effects that are held before they are routed. A fan-out has one for each recipient.
+const EFFECTS_PER_CALL_MAX: usize = 4096;
 
 /// Receives the results of applying entries. Called with the state machine lock held, so it may take its own locks but
 /// must not block.
 pub trait ApplyListener: Send + Sync + 'static {
-    /// Called for each effect of an entry, in order.
-    fn effect(&self, effect: Effect<'_>);
+    /// Called with the effects of an entry, in order. An entry with very many has several calls.
+    fn effects(&self, effects: &[Effect]);
     /// Called after entry `id` has been applied.
     fn applied(&self, state: &StateMachine, id: LogId);
     /// Called after a snapshot up to `last` replaced the state. The effects of the skipped entries are never reported.
@@ -62,7 +64,7 @@ pub struct StateStore {
     pub(super) disk: Arc<dyn Disk>,
     /// Metadata of the durable checkpoint.
     pub(super) stored: Mutex<CheckpointMeta>,
-    /// The earliest time for the next compaction of the index, after one was abandoned.
+    /// The earliest time for the next compaction of the catalog, after one was abandoned.
     pub(super) compact_after: Mutex<Option<Instant>>,
     /// Set when a checkpoint runs out of space; cleared by the next successful one.
     pub(super) shortage: Mutex<Option<SpaceShortage>>,
@@ -245,13 +247,19 @@ impl StateStore {
             EntryPayload::Normal(EntryBody(body)) => {
                 let (repeats, server_changes) = (state_machine.duplicates(), state_machine.server_changes());
                 let mut effect_log = runtime::wants_entry(id.index).then(Vec::new);
+                let mut effects = Vec::new();
                 let applied = state_machine.apply_entry(id.index, &body, &mut |effect| {
                     if let Some(effect_log) = &mut effect_log {
                         effect_log.push(format!("{effect:?}"));
                     }
                     probe_of(&effect).into_iter().for_each(runtime::probe);
-                    self.listener.effect(effect);
+                    effects.push(effect);
+                    if effects.len() == EFFECTS_PER_CALL_MAX {
+                        self.listener.effects(&effects);
+                        effects.clear();
+                    }
                 });
+                self.listener.effects(&effects);
                 if let Err(error) = applied {
                     runtime::observe(|| Event::ApplyFailed { index: id.index });
                     return self.halt(id.index, error).map(|()| 0);
@@ -480,7 +488,7 @@ pub fn load(checkpoint: &Checkpoint) -> io::Result<StateMachine> {
 }
 
 /// Returns the coverage probe for a rare effect.
-fn probe_of(effect: &Effect<'_>) -> Option<Probe> {
+fn probe_of(effect: &Effect) -> Option<Probe> {
     Some(match effect {
         Effect::Batch { outcome: BatchOutcome::Duplicate, .. } => Probe::DuplicateBatchApplied,
         Effect::Batch { outcome: BatchOutcome::Gap { .. }, .. } => Probe::BatchGap,

@@ -24,6 +24,7 @@ impl SessionRegistry {
             lost_leader_contact: registry.unavailable == Some(restante_proto::ErrorCode::NoLeader),
             messages: state.totals().messages,
             content_bytes: state.totals().content_bytes,
+            stored_bytes: state.stored_bytes(),
             others: counts.map(|(name, count)| (name, count as u64)).to_vec(),
         }
     }

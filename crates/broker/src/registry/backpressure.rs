@@ -111,7 +111,7 @@ mod tests {
         let [mut first, mut second] = [(); 2].map(|()| Box::pin(registry.wait_for_capacity(Author::SERVER.account())));
         assert!(futures::poll!(&mut first).is_pending());
         assert!(futures::poll!(&mut second).is_pending());
-        registry.effect(&Effect::Batch { origin, sequence: 1, outcome: BatchOutcome::Applied });
+        registry.lock().effect(&Effect::Batch { origin, sequence: 1, outcome: BatchOutcome::Applied });
         registry.notify_capacity();
         assert!(!registry.has_capacity(), "other sessions are queued");
         assert!(futures::poll!(&mut second).is_pending());

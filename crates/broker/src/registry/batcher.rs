@@ -421,13 +421,8 @@ mod tests {
         let (producer, sequence) = (restante_proto::Id(7), restante_proto::Sequence(1));
         for count in [2, 3, 1, 9, 2] {
             let sizes = vec![1; count];
-            let send = Command::SendBatch {
-                producer,
-                sequence,
-                confirmed: sequence,
-                to: restante_proto::sharing::Target::Client("bob"),
-                sizes,
-            };
+            let send =
+                Command::plain_run(producer, sequence, sequence, restante_proto::sharing::Target::Client("bob"), sizes);
             batches.push_encoded(Author::SERVER, &send, &[&frame::encode(&send)[..], &vec![0; count]].concat());
         }
         let ids: Vec<_> = std::iter::from_fn(|| batches.next(now())).map(|batch| batch.header.commands).collect();

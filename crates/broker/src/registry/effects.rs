@@ -1,25 +1,26 @@
 //! Routes the effects of applied entries to waiting sessions.
 
-use restante_proto::client::{OutcomeRun, PresenceChange, Reply, SendFailure};
+use restante_proto::ErrorCode;
+use restante_proto::client::{OutcomeRun, PresenceChange, Reply};
 use restante_proto::operation::Outcome;
-use restante_proto::{ErrorCode, Sequence};
 use restante_state::{Effect, Response, StateMachine, Sweep};
 
-use crate::registry::author::{ProducerKey, RequestKey};
+use crate::registry::author::RequestKey;
 use crate::registry::consumers::LocalConsumer;
 use crate::registry::outbox::OUTBOX_PAUSE_BYTES;
-use crate::registry::routes::{Route, SendResult};
+use crate::registry::routes::Route;
 use crate::registry::{RegistryState, SessionId, SessionRegistry};
 
 impl SessionRegistry {
-    /// Routes one effect of an applied entry.
-    pub fn effect(&self, effect: &Effect<'_>) {
-        self.lock().effect(effect);
+    /// Routes the effects of an applied entry.
+    pub fn effects(&self, effects: &[Effect]) {
+        let mut registry = self.lock();
+        effects.iter().for_each(|effect| registry.effect(effect));
     }
 }
 
 impl RegistryState {
-    pub fn effect(&mut self, effect: &Effect<'_>) {
+    pub fn effect(&mut self, effect: &Effect) {
         match effect {
             Effect::Batch { origin, sequence: index, outcome } => {
                 if *origin == self.batcher.origin {
@@ -29,8 +30,21 @@ impl RegistryState {
             }
             Effect::Sent { origin, principal, producer, sequence, count, result, duplicate } => {
                 if *origin == self.batcher.origin {
-                    let result = result.clone().map(|outcome| (outcome, *duplicate));
-                    self.route_sent((*principal, *producer), *sequence, *count, result);
+                    let key = (*principal, *producer);
+                    match result {
+                        Ok(first) => self.route_outcomes(
+                            key,
+                            *sequence,
+                            &[OutcomeRun { first: *first, count: *count }],
+                            *duplicate,
+                        ),
+                        Err(failure) => self.route_failure(key, *sequence, failure),
+                    }
+                }
+            }
+            Effect::Accepted { origin, principal, producer, sequence, outcomes } => {
+                if *origin == self.batcher.origin {
+                    self.route_outcomes((*principal, *producer), *sequence, outcomes, false);
                 }
             }
             Effect::Responded { origin, principal, request_id, response } => {
@@ -108,25 +122,6 @@ impl RegistryState {
                 self.watchers.wake(*producer);
             }
         }
-    }
-
-    pub(super) fn on_sent(
-        &mut self,
-        id: SessionId,
-        key @ (_, producer): ProducerKey,
-        sequence: Sequence,
-        count: u32,
-        result: SendResult,
-    ) {
-        if result == Err(SendFailure::ProducerClosed) {
-            self.forget_producer(key);
-        }
-        let Some(session) = self.sessions.get_mut(&id) else { return };
-        match result {
-            Ok((first, _)) => session.publish_acks(producer, sequence, OutcomeRun { first, count }),
-            Err(reason) => _ = session.push(Reply::SendFailed { producer, sequence, reason }, Vec::new()),
-        }
-        self.mark_dirty(id);
     }
 
     /// Answers a request of the session `id`.

@@ -163,7 +163,7 @@ impl Outbox {
     }
 
     /// Queues the publish acks from `sequence` on. Acks for consecutive sequences share an event.
-    pub fn publish_acks(&mut self, producer: ProducerId, sequence: Sequence, run: OutcomeRun) {
+    pub fn publish_acks(&mut self, producer: ProducerId, sequence: Sequence, runs: &[OutcomeRun]) {
         if let Some(SessionEvent { reply: Reply::PublishAcks { producer: last, first, outcomes }, .. }) =
             self.events.last_mut()
             && *last == producer
@@ -171,12 +171,12 @@ impl Outbox {
             && sequence.0 - first.0 < ACKS_PER_EVENT
         {
             let before = outcomes.len();
-            run.append_to(outcomes);
+            runs.iter().for_each(|run| run.append_to(outcomes));
             self.bytes += (outcomes.len() - before) * size_of::<OutcomeRun>();
         } else {
-            self.push(Reply::PublishAcks { producer, first: sequence, outcomes: vec![run] }, Vec::new());
+            self.push(Reply::PublishAcks { producer, first: sequence, outcomes: runs.to_vec() }, Vec::new());
         }
-        self.next_ack = sequence.0.saturating_add(run.count.into());
+        self.next_ack = sequence.0.saturating_add(runs.iter().map(|run| u64::from(run.count)).sum());
     }
 
     /// Queued bytes that are covered by permits, capped at the size of one message.

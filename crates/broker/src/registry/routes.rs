@@ -5,7 +5,7 @@
 
 use futures::StreamExt;
 use futures::channel::mpsc;
-use restante_proto::client::{OutcomeRun, SendFailure};
+use restante_proto::client::{OutcomeRun, Reply, SendFailure};
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, Transport};
 use restante_proto::{ProducerId, RequestId, SendOutcome, Sequence};
@@ -123,23 +123,56 @@ impl RegistryState {
         }
     }
 
-    /// Hands the result of `count` sends in one of this server's batches to their submitter.
-    pub(super) fn route_sent(&mut self, key: ProducerKey, sequence: Sequence, count: u32, result: SendResult) {
-        let (principal, producer) = key;
-        let Some(route) = self.take_route(principal, Awaited::Send(producer, sequence)) else { return };
-        match &route.to {
-            ReplyTo::Pipeline(id) => self.on_sent(*id, key, sequence, count, result),
-            ReplyTo::Task(task) => {
-                for index in 0..count {
-                    let nth = |(first, duplicate)| (OutcomeRun { first, count }.nth(index), duplicate);
-                    let _ = task.unbounded_send(CommandResult::Sent(result.clone().map(nth)));
+    /// Hands the outcomes of sends in one of this server's batches, from `sequence` on, to their submitter.
+    pub(super) fn route_outcomes(
+        &mut self,
+        key: ProducerKey,
+        sequence: Sequence,
+        outcomes: &[OutcomeRun],
+        duplicate: bool,
+    ) {
+        match self.take_send_route(key, sequence, outcomes.iter().map(|run| run.count).sum()) {
+            Some(ReplyTo::Pipeline(id)) => {
+                let Some(session) = self.sessions.get_mut(&id) else { return };
+                session.publish_acks(key.1, sequence, outcomes);
+                self.mark_dirty(id);
+            }
+            Some(ReplyTo::Task(task)) => {
+                for outcome in outcomes.iter().flat_map(|run| run.iter()) {
+                    let _ = task.unbounded_send(CommandResult::Sent(Ok((outcome, duplicate))));
                 }
             }
+            None => {}
         }
+    }
+
+    /// Like [`Self::route_outcomes`], for one send that was not applied.
+    pub(super) fn route_failure(&mut self, key: ProducerKey, sequence: Sequence, failure: &SendFailure) {
+        match self.take_send_route(key, sequence, 1) {
+            Some(ReplyTo::Pipeline(id)) => {
+                if *failure == SendFailure::ProducerClosed {
+                    self.forget_producer(key);
+                }
+                self.reply(id, Reply::SendFailed { producer: key.1, sequence, reason: failure.clone() });
+            }
+            Some(ReplyTo::Task(task)) => drop(task.unbounded_send(CommandResult::Sent(Err(failure.clone())))),
+            None => {}
+        }
+    }
+
+    /// Takes the route of `count` sends from `sequence` on, and leaves one for the rest of their command.
+    fn take_send_route(
+        &mut self,
+        (principal, producer): ProducerKey,
+        sequence: Sequence,
+        count: u32,
+    ) -> Option<ReplyTo> {
+        let route = self.take_route(principal, Awaited::Send(producer, sequence))?;
         if route.count > count {
             let awaited = Awaited::Send(producer, Sequence(sequence.0.saturating_add(count.into())));
-            self.routes.push_front(Route { awaited, count: route.count - count, ..route });
+            self.routes.push_front(Route { to: route.to.clone(), awaited, count: route.count - count, ..route });
         }
+        Some(route.to)
     }
 
     /// Pushes a producer's delivery receipts to a session. The newer session wins, because an older one may still be

@@ -178,13 +178,13 @@ mod tests {
         let registry = SessionRegistry::new(origin, Name::new("a").unwrap(), 64 << 20, 1, BatchLimits::default());
         let (id, _) = registry.open_session(ClusterId(1), Author::SERVER).unwrap();
         let (producer, sequence, confirmed) = (Id(1), Sequence(2), Sequence(0));
-        let run = Command::SendBatch {
+        let run = Command::plain_run(
             producer,
             sequence,
             confirmed,
-            to: restante_proto::sharing::Target::Client("bob"),
-            sizes: vec![1; MESSAGES],
-        };
+            restante_proto::sharing::Target::Client("bob"),
+            vec![1; MESSAGES],
+        );
         let encoded = [&frame::encode(&run)[..], &[0; MESSAGES]].concat();
         // Their bytes fit the smallest window.
         let commands = vec![(run, &encoded[..]); 400];
@@ -201,7 +201,7 @@ mod tests {
         for index in 0..admitted * MESSAGES {
             let sequence = Sequence(sequence.0 + (index % MESSAGES) as u64);
             let result = Err(SendFailure::Gap { expected: Sequence(1) });
-            registry.effect(&Effect::Sent {
+            registry.lock().effect(&Effect::Sent {
                 origin,
                 principal: Principal(0),
                 producer,

@@ -49,7 +49,7 @@ fn request_attach(registry: &SessionRegistry, id: SessionId) {
     apply(registry);
 }
 
-fn attached(origin: Origin, epoch: u64) -> Effect<'static> {
+fn attached(origin: Origin, epoch: u64) -> Effect {
     let answer = Response::Attached(Attached::exclusive(INBOX, Epoch(epoch), 0, Offset(0)));
     Effect::Responded { origin, principal: Principal(0), request_id: REQUEST_ID, response: answer }
 }
@@ -58,7 +58,7 @@ fn link(epoch: u64) -> Link {
     Link { consumer: INBOX, epoch: Epoch(epoch), connection: 0 }
 }
 
-fn left(server: &str, epoch: u64) -> Effect<'static> {
+fn left(server: &str, epoch: u64) -> Effect {
     Effect::ConsumerDetached { link: link(epoch), server: name(server) }
 }
 
@@ -85,7 +85,7 @@ fn consumer_attached_after_its_session_closed_is_reported_lost() {
     let (registry, id) = attaching_session();
     registry.close_session(id);
     assert_eq!(proposed(&registry), [] as [String; 0]);
-    registry.effect(&attached(ORIGIN, 3));
+    registry.lock().effect(&attached(ORIGIN, 3));
     let commands = proposed(&registry);
     assert!(
         matches!(&commands[..], [one] if one.starts_with("ConsumerLost") && one.contains("epoch: Epoch(3)")),
@@ -107,16 +107,16 @@ fn losing_the_leader_abandons_the_pending_requests() {
 #[test]
 fn only_the_local_copy_of_an_attach_takes_effect() {
     let (registry, id) = attaching_session();
-    registry.effect(&attached(OTHER, 1));
+    registry.lock().effect(&attached(OTHER, 1));
     assert_eq!(replies(&registry, id), []);
     assert!(registry.lock().consumers.is_empty(), "the attach went through another server");
-    registry.effect(&attached(ORIGIN, 1));
+    registry.lock().effect(&attached(ORIGIN, 1));
     assert!(matches!(
         replies(&registry, id)[..],
         [Reply::Attached { request_id: REQUEST_ID, attached: Attached { link: Link { epoch: Epoch(1), .. }, .. } }]
     ));
     assert!(registry.lock().consumers.contains_key(&INBOX));
-    registry.effect(&attached(ORIGIN, 1));
+    registry.lock().effect(&attached(ORIGIN, 1));
     assert_eq!(replies(&registry, id), [], "answered only once");
 }
 
@@ -127,14 +127,19 @@ fn stale_attach_does_not_take_the_inbox_from_a_newer_session() {
     replies(&registry, new);
     // The client reconnected and retried before its request on the old connection was read.
     request_attach(&registry, new);
-    (0..2).for_each(|_| registry.effect(&attached(ORIGIN, 1)));
+    (0..2).for_each(|_| registry.lock().effect(&attached(ORIGIN, 1)));
     assert!(matches!(
         replies(&registry, new)[..],
         [Reply::Attached { attached: Attached { link: Link { epoch: Epoch(1), .. }, .. }, .. }]
     ));
     request_attach(&registry, old);
     let response = Response::Rejected(ErrorCode::AttachedElsewhere);
-    registry.effect(&Effect::Responded { origin: ORIGIN, principal: Principal(0), request_id: REQUEST_ID, response });
+    registry.lock().effect(&Effect::Responded {
+        origin: ORIGIN,
+        principal: Principal(0),
+        request_id: REQUEST_ID,
+        response,
+    });
     assert_eq!(replies(&registry, new), [], "the rejection belongs to the stale copy");
     assert_eq!(registry.lock().consumers[&INBOX].session, new);
     registry.close_session(old);
@@ -144,12 +149,12 @@ fn stale_attach_does_not_take_the_inbox_from_a_newer_session() {
 #[test]
 fn fetch_for_an_older_session_is_discarded() {
     let (registry, old) = attaching_session();
-    registry.effect(&attached(ORIGIN, 1));
+    registry.lock().effect(&attached(ORIGIN, 1));
     assert!(registry.lock().consumer_on(link(1), old).is_some());
     // The connection died before the client read the answer. It retries and gets the same epoch.
     let (new, _) = registry.open_session(ClusterId(1), Author::SERVER).expect("server is available");
     request_attach(&registry, new);
-    registry.effect(&attached(ORIGIN, 1));
+    registry.lock().effect(&attached(ORIGIN, 1));
     assert!(registry.lock().consumer_on(link(1), old).is_none());
     assert!(registry.lock().consumer_on(link(1), new).is_some());
     assert!(registry.lock().consumer_on(link(2), new).is_none());
@@ -160,9 +165,9 @@ fn newer_epoch_wins_over_newer_session() {
     let (registry, old) = attaching_session();
     let (new, _) = registry.open_session(ClusterId(1), Author::SERVER).expect("server is available");
     request_attach(&registry, new);
-    (0..2).for_each(|_| registry.effect(&attached(ORIGIN, 1)));
+    (0..2).for_each(|_| registry.lock().effect(&attached(ORIGIN, 1)));
     request_attach(&registry, old);
-    registry.effect(&attached(ORIGIN, 2));
+    registry.lock().effect(&attached(ORIGIN, 2));
     assert!(matches!(
         replies(&registry, old)[..],
         [_, Reply::Attached { attached: Attached { link: Link { epoch: Epoch(2), .. }, .. }, .. }]
@@ -173,13 +178,13 @@ fn newer_epoch_wins_over_newer_session() {
 #[test]
 fn consumer_that_left_this_server_is_told_to_resume() {
     let (registry, id) = attaching_session();
-    registry.effect(&attached(ORIGIN, 2));
+    registry.lock().effect(&attached(ORIGIN, 2));
     replies(&registry, id);
-    registry.effect(&left("b", 2));
-    registry.effect(&left("a", 1));
+    registry.lock().effect(&left("b", 2));
+    registry.lock().effect(&left("a", 1));
     assert_eq!(replies(&registry, id), [], "different server or epoch");
     assert!(registry.lock().consumers.contains_key(&INBOX));
-    registry.effect(&left("a", 2));
+    registry.lock().effect(&left("a", 2));
     assert!(registry.lock().consumers.is_empty());
     assert_eq!(replies(&registry, id), [Reply::ConsumerDetached(link(2))]);
     registry.close_session(id);
@@ -195,7 +200,7 @@ fn ack_wakes_inbox_watchers() {
     let wake = registry.lock().watchers.watch(INBOX);
     let mut changed = std::pin::pin!(wake.notified());
     changed.as_mut().enable();
-    registry.effect(&Effect::Acked { registration: INBOX, epoch: Epoch(1), up_to: Offset(1) });
+    registry.lock().effect(&Effect::Acked { registration: INBOX, epoch: Epoch(1), up_to: Offset(1) });
     assert!(FutureExt::now_or_never(changed).is_some());
 }
 
@@ -207,7 +212,7 @@ fn delivery_receipt_wakes_only_watchers_of_its_producer() {
     for changed in &mut changed {
         changed.as_mut().enable();
     }
-    registry.effect(&Effect::DeliveryReceipt {
+    registry.lock().effect(&Effect::DeliveryReceipt {
         principal: Principal(0),
         producer: Id(8),
         receipt_index: 1,
@@ -222,14 +227,14 @@ const PRODUCER: Id = Id(9);
 
 fn run_of(sequence: u64, count: u32) -> Command<'static> {
     let (to, sizes) = (Target::Client("bob"), vec![0; count as usize]);
-    Command::SendBatch { producer: PRODUCER, sequence: Sequence(sequence), confirmed: Sequence(0), to, sizes }
+    Command::plain_run(PRODUCER, Sequence(sequence), Sequence(0), to, sizes)
 }
 
 fn accepted(offset: u64) -> SendOutcome {
     SendOutcome::Accepted(Offset(offset))
 }
 
-fn sent(origin: Origin, sequence: u64, count: u32, result: Result<SendOutcome, SendFailure>) -> Effect<'static> {
+fn sent(origin: Origin, sequence: u64, count: u32, result: Result<SendOutcome, SendFailure>) -> Effect {
     let (principal, sequence) = (Principal(0), Sequence(sequence));
     Effect::Sent { origin, principal, producer: PRODUCER, sequence, count, result, duplicate: false }
 }
@@ -240,11 +245,11 @@ fn each_copy_of_a_send_gets_its_own_result() {
     let mut first = registry.propose(Author::SERVER, &run_of(1, 3));
     submit(&registry, id, &run_of(1, 1));
     apply(&registry);
-    registry.effect(&sent(OTHER, 1, 1, Err(SendFailure::AlreadyConfirmed)));
-    registry.effect(&sent(ORIGIN, 1, 1, Ok(accepted(4))));
-    registry.effect(&sent(ORIGIN, 2, 2, Ok(accepted(7))));
+    registry.lock().effect(&sent(OTHER, 1, 1, Err(SendFailure::AlreadyConfirmed)));
+    registry.lock().effect(&sent(ORIGIN, 1, 1, Ok(accepted(4))));
+    registry.lock().effect(&sent(ORIGIN, 2, 2, Ok(accepted(7))));
     let reason = SendFailure::ContentMismatch;
-    registry.effect(&sent(ORIGIN, 1, 1, Err(reason.clone())));
+    registry.lock().effect(&sent(ORIGIN, 1, 1, Err(reason.clone())));
     let results: Vec<_> = std::iter::from_fn(|| first.next_send().now_or_never()?).collect();
     assert_eq!(results, [4, 7, 8].map(|offset| Ok((accepted(offset), false))));
     assert_eq!(replies(&registry, id), [Reply::SendFailed { producer: PRODUCER, sequence: Sequence(1), reason }]);
@@ -260,7 +265,7 @@ fn outcomes_covered_by_a_snapshot_become_unknown() {
     registry.lock().on_snapshot_installed(2, &StateMachine::new());
     assert_eq!(hidden.next_send().now_or_never(), Some(None));
     apply(&registry);
-    registry.effect(&sent(ORIGIN, 1, 1, Ok(accepted(1))));
+    registry.lock().effect(&sent(ORIGIN, 1, 1, Ok(accepted(1))));
     assert_eq!(later.next_send().now_or_never(), Some(Some(Ok((accepted(1), false)))));
 }
 
@@ -270,7 +275,7 @@ fn publish_acks_of_consecutive_runs_share_an_event() {
     for (sequence, offset, count) in [(1, 5, 3), (4, 8, 2), (6, 20, 1), (4, 8, 1)] {
         submit(&registry, id, &run_of(sequence, count));
         apply(&registry);
-        registry.effect(&sent(ORIGIN, sequence, count, Ok(accepted(offset))));
+        registry.lock().effect(&sent(ORIGIN, sequence, count, Ok(accepted(offset))));
     }
     let run = |offset, count| OutcomeRun { first: accepted(offset), count };
     let acks = |first, outcomes| Reply::PublishAcks { producer: PRODUCER, first: Sequence(first), outcomes };
@@ -339,7 +344,7 @@ fn answer_consumes(registry: &SessionRegistry, copies: usize) {
     assert_eq!(apply(registry).len(), copies);
     for connection in 1..=copies as u32 {
         let response = Response::Attached(Attached::queue(CONSUMER, connection, 1));
-        registry.effect(&Effect::Responded { origin: ORIGIN, principal: Principal(0), request_id: 6, response });
+        registry.lock().effect(&Effect::Responded { origin: ORIGIN, principal: Principal(0), request_id: 6, response });
     }
 }
 
@@ -365,7 +370,7 @@ fn each_copy_of_an_attach_links_its_own_connection() {
             [Reply::Attached { attached: Attached { link: Link { consumer: CONSUMER, .. }, .. }, .. }]
         ));
     }
-    registry.effect(&Effect::ConsumerDetached {
+    registry.lock().effect(&Effect::ConsumerDetached {
         link: Link { consumer: CONSUMER, epoch: Epoch(0), connection: 1 },
         server: name("a"),
     });
@@ -393,7 +398,7 @@ fn only_delivered_leases_get_a_notice_of_their_expiry() {
     replies(&registry, id);
     registry.lock().consumers.get_mut(&CONSUMER).expect("it is attached").next = 2;
     for tag in [1, 2] {
-        registry.effect(&Effect::LeasesExpired { consumer: CONSUMER, tags: Tag(tag).into() });
+        registry.lock().effect(&Effect::LeasesExpired { consumer: CONSUMER, tags: Tag(tag).into() });
     }
     assert_eq!(replies(&registry, id), [Reply::LeasesExpired { consumer: CONSUMER, tags: Tags::from(Tag(1)) }]);
 }

@@ -33,6 +33,20 @@ impl EffectRouter {
         Self { origin, registry, clock, metrics, counters: Counters::new(origin), latency: Mutex::new(None) }
     }
 
+    /// Counts an effect in the metrics.
+    fn record_effect(&self, effect: &Effect) {
+        if let Effect::Batch { origin, sequence, outcome: BatchOutcome::Applied } = *effect
+            && origin == self.origin
+            && let Some(latency) = self.metrics.batch_applied(sequence, runtime::now())
+        {
+            self.latency.lock().get_or_insert(latency);
+        }
+        if let Effect::OfflineSkipped { namespace, name, is_group, messages } = effect {
+            self.metrics.mqtt.offline_skips.record(*namespace, name, *is_group, *messages);
+        }
+        self.counters.effect(&self.metrics, effect);
+    }
+
     /// Flushes the counts of the applied entry to the metrics and the history.
     fn record_entry(&self, state: &StateMachine) {
         let before = self.metrics.accepted.get();
@@ -48,18 +62,9 @@ impl EffectRouter {
 }
 
 impl crate::raft::ApplyListener for EffectRouter {
-    fn effect(&self, effect: Effect<'_>) {
-        if let Effect::Batch { origin, sequence, outcome: BatchOutcome::Applied } = effect
-            && origin == self.origin
-            && let Some(latency) = self.metrics.batch_applied(sequence, runtime::now())
-        {
-            self.latency.lock().get_or_insert(latency);
-        }
-        if let Effect::OfflineSkipped { namespace, name, is_group, messages } = &effect {
-            self.metrics.mqtt.offline_skips.record(*namespace, name, *is_group, *messages);
-        }
-        self.counters.effect(&self.metrics, &effect);
-        self.registry.effect(&effect);
+    fn effects(&self, effects: &[Effect]) {
+        effects.iter().for_each(|effect| self.record_effect(effect));
+        self.registry.effects(effects);
     }
 
     fn applied(&self, state: &StateMachine, id: LogId) {

@@ -11,8 +11,9 @@ use super::receipt_tracker::ReceiptTracker;
 use crate::error::Error;
 use crate::message::Message;
 use restante_proto::command::{self, Command};
+use restante_proto::run::RunBuilder;
 use restante_proto::sharing::{Recipients, SendOptions, Target};
-use restante_proto::{ErrorCode, Name, ProducerId, RegistrationId, Sequence, frame, limits};
+use restante_proto::{ErrorCode, Name, ProducerId, RegistrationId, Sequence, frame};
 
 /// A producer's lifecycle.
 #[derive(Debug, Clone, PartialEq)]
@@ -32,7 +33,7 @@ pub(super) enum State {
 /// Where a send goes.
 #[derive(Debug)]
 pub(super) enum Destination<'a> {
-    /// One client, queue or topic, without options. Only such sends can form a run.
+    /// One client, queue or topic, without options. Such a send is queued without an allocation.
     Plain(DestinationKind, &'a str),
     WithOptions(Box<(Recipients, SendOptions)>),
 }
@@ -105,8 +106,18 @@ impl Slot {
         SEND_OVERHEAD_BYTES + to_bytes + self.content_bytes as usize
     }
 
-    fn recipient<'a>(&self, bytes: &'a ByteQueue) -> &'a [u8] {
-        bytes.get(self.start, self.to_bytes as usize)
+    fn target<'a>(&'a self, bytes: &'a ByteQueue) -> Target<'a> {
+        if let Some(options) = &self.options {
+            return options.0.target();
+        }
+        let Ok(name) = str::from_utf8(bytes.get(self.start, self.to_bytes as usize)) else {
+            unreachable!("a string was queued")
+        };
+        self.kind.target(name)
+    }
+
+    fn options(&self) -> Option<&SendOptions> {
+        self.options.as_ref().map(|options| &options.1)
     }
 
     fn content<'a>(&self, bytes: &'a ByteQueue) -> &'a [u8] {
@@ -341,7 +352,7 @@ impl ProducerState {
         at
     }
 
-    /// Appends frames until `out` holds at least `limit` bytes. A run has at most `run_bytes` bytes of content.
+    /// Appends frames until `out` holds at least `limit` bytes. A run has at most about `run_bytes` bytes.
     pub(super) fn transmit(&mut self, now: Duration, out: &mut BytesMut, limit: usize, run_bytes: usize) {
         let Some(id) = self.id else { return };
         self.cursor = self.cursor.max(self.base);
@@ -351,58 +362,42 @@ impl ProducerState {
                 self.cursor += 1;
                 continue;
             }
-            let count = self.run_length(at, run_bytes);
-            self.put_run(id, at, count, out);
-            self.cursor += count as u64;
+            self.cursor += self.put_run(id, at, run_bytes, out) as u64;
             (self.confirm_sent, self.last_send) = (self.base - 1, now);
         }
         self.high = self.high.max(self.cursor);
     }
 
-    /// How many sends from the slot `at` on go into one frame: those without options for the same recipient, within
-    /// the limits of a run and the in-flight limit.
-    fn run_length(&self, at: usize, run_bytes: usize) -> usize {
-        let first = &self.slots[at];
-        if first.options.is_some() {
-            return 1;
-        }
-        let end = ((self.window_end() - self.base) as usize).min(at + limits::RUN_MESSAGES_MAX);
-        let (to, mut bytes) = (first.recipient(&self.bytes), first.content_bytes as usize);
-        let followers = self.slots.range(at + 1..end).take_while(|slot| {
-            bytes += slot.content_bytes as usize;
-            bytes <= run_bytes
-                && !slot.answered
-                && slot.options.is_none()
-                && slot.kind == first.kind
-                && slot.recipient(&self.bytes) == to
-        });
-        1 + followers.count()
-    }
-
-    /// Appends the frame for the `count` sends from the slot `at` on.
-    fn put_run(&self, producer: ProducerId, at: usize, count: usize, out: &mut BytesMut) {
-        let (first, run) = (&self.slots[at], self.slots.range(at..at + count));
+    /// Appends one frame with as many sends from the slot `at` on as a run and the in-flight limit allow, and returns their
+    /// number.
+    fn put_run(&self, producer: ProducerId, at: usize, run_bytes: usize, out: &mut BytesMut) -> usize {
         let (sequence, confirmed) = (Sequence(self.base + at as u64), Sequence(self.base - 1));
-        let Ok(to) = str::from_utf8(first.recipient(&self.bytes)) else { unreachable!("a string was queued") };
-        let command = match first.options.as_deref() {
-            Some((to, options)) => {
-                Command::SendWithOptions { producer, sequence, confirmed, to: to.target(), options: *options }
-            }
-            None if count == 1 && first.kind == DestinationKind::Client => {
-                Command::Send { producer, sequence, confirmed, to }
-            }
-            None if first.content_bytes as usize > limits::RUN_BYTES_MAX => {
-                let (to, options) = (first.kind.target(to), SendOptions::default());
-                Command::SendWithOptions { producer, sequence, confirmed, to, options }
-            }
-            None => {
-                let sizes = run.clone().map(|slot| slot.content_bytes).collect();
-                Command::SendBatch { producer, sequence, confirmed, to: first.kind.target(to), sizes }
-            }
+        let (waiting, mut run) =
+            (self.slots.range(at..(self.window_end() - self.base) as usize), RunBuilder::new(run_bytes));
+        let is_alone = waiting.len() == 1;
+        let added = waiting.take_while(|slot| {
+            !is_alone
+                && !slot.answered
+                && run.try_push(slot.target(&self.bytes), slot.options(), slot.content_bytes as usize)
+        });
+        let count = added.count().max(1);
+        let first = &self.slots[at];
+        let command = match (first.target(&self.bytes), first.options()) {
+            _ if count > 1 => run.finish(producer, sequence, confirmed),
+            (Target::Client(to), None) => Command::Send { producer, sequence, confirmed, to },
+            (to, options) => Command::SendWithOptions {
+                producer,
+                sequence,
+                confirmed,
+                to,
+                options: options.copied().unwrap_or_default(),
+            },
         };
-        let bytes = run.clone().map(|slot| slot.content_bytes as usize).sum();
+        let slots = self.slots.range(at..at + count);
+        let bytes = slots.clone().map(|slot| slot.content_bytes as usize).sum();
         frame::put_head(out, command::KIND, &command, bytes);
         out.reserve(bytes);
-        run.for_each(|slot| out.extend_from_slice(slot.content(&self.bytes)));
+        slots.for_each(|slot| out.extend_from_slice(slot.content(&self.bytes)));
+        count
     }
 }

@@ -59,7 +59,7 @@ impl Replica {
     }
 }
 
-fn reply_for(effect: Effect<'_>) -> Option<Reply> {
+fn reply_for(effect: Effect) -> Option<Reply> {
     Some(match effect {
         Effect::Sent { producer, sequence, count, result: Ok(first), .. } => {
             Reply::PublishAcks { producer, first: sequence, outcomes: vec![OutcomeRun { first, count }] }

@@ -131,6 +131,16 @@ fn change_number(text: String, label: &str, change: impl Fn(u64) -> u64) -> Stri
 
 /// Splits the effect of a run of messages or leases into one for each.
 fn single_effects(effect: &str) -> Vec<String> {
+    if let Some((head, outcomes)) = effect.strip_prefix("Accepted").and_then(|rest| rest.split_once("outcomes: ")) {
+        let mut before = 0;
+        let runs = outcomes.split("OutcomeRun").skip(1).flat_map(|run| {
+            let [offset, count] = ["Offset(", "count: "].map(|label| number(run, label).unwrap_or(0));
+            let sent = format!("Sent{head}count: {count}, result: Ok(Accepted(Offset({offset}))), duplicate: false }}");
+            before += count;
+            single_effects(&change_number(sent, "Sequence(", |first| first + before - count))
+        });
+        return runs.collect();
+    }
     let count = match kind(effect) {
         "Sent" | "Appended" => number(effect, "count: "),
         "Leased" | "LeasesExpired" => number(effect, "first: Tag(")
@@ -187,7 +197,7 @@ fn principal(Owner { namespace, user }: Owner) -> Principal {
 }
 
 /// The effect by which the state machine reports an event, if it does.
-fn effect(event: &Event, caller: Option<(Origin, Principal)>) -> Option<Effect<'static>> {
+fn effect(event: &Event, caller: Option<(Origin, Principal)>) -> Option<Effect> {
     Some(match event.clone() {
         Event::Sent { producer, sequence, result, duplicate } => {
             let (origin, principal) = caller?;

@@ -8,8 +8,9 @@ use restante_proto::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::internal::internal_request_id;
 use restante_proto::operation::Operation;
 use restante_proto::queue::{Settlement, Tags};
+use restante_proto::run::{KeyHash, SendGroup};
 use restante_proto::session::{QOS_HEADER, Replay, SessionChange, SessionSubscription, Source, Will};
-use restante_proto::sharing::{AckAndSend, Delivered, LastValue, ResultHeader, SendOptions, Target};
+use restante_proto::sharing::{AckAndSend, Address, Delivered, LastValue, ResultHeader, SendOptions, Target};
 use restante_proto::{Epoch, FeatureLevel, Name, Offset, ProducerId, Sequence, Tag, Time, frame};
 
 use super::draw::Draw;
@@ -95,15 +96,23 @@ impl Draw<'_> {
     }
 
     fn send_plain(&self) -> Option<Bytes> {
-        let ((producer, sequence, confirmed), address) = (self.numbering()?, self.address());
-        let contents = self.dice.some(|| self.content());
-        let sizes = contents.iter().map(|content| content.len() as u32).collect();
-        match address.target() {
-            Target::Client(to) if self.flag() => {
-                encode(Command::Send { producer, sequence, confirmed, to }, &[self.content()])
-            }
-            to => encode(Command::SendBatch { producer, sequence, confirmed, to, sizes }, &contents),
+        let ((producer, sequence, confirmed), dice) = (self.numbering()?, self.dice);
+        let addresses = if self.flag() { vec![self.address()] } else { dice.some(|| self.address()) };
+        if let [Address::Inbox(to)] = &addresses[..]
+            && self.flag()
+        {
+            return encode(Command::Send { producer, sequence, confirmed, to }, &[self.content()]);
         }
+        let (mut groups, mut contents) = (Vec::new(), Vec::new());
+        for address in &addresses {
+            let count = dice.mostly(dice.pick(&[1, 1, 2, 3])) as usize % 8;
+            let options = dice.rarely(|| Box::new(SendOptions { receipt: dice.one_in(4), ..self.options() }));
+            let keys = dice.rarely(|| (0..count).map(|_| KeyHash(dice.below(12).into())).collect()).unwrap_or_default();
+            groups.push(SendGroup { to: address.target(), count: count as u32, options, keys });
+            contents.extend((0..count).map(|_| self.content()));
+        }
+        let sizes = contents.iter().map(|content| content.len() as u32).collect();
+        encode(Command::SendBatch { producer, sequence, confirmed, groups, sizes }, &contents)
     }
 
     fn ack_and_send(&self) -> Option<Bytes> {

@@ -7,7 +7,7 @@ use restante_proto::{ErrorCode, ExceededQuota, Id, NamespaceId};
 
 use crate::event::{Applied, Ending, SessionEvent};
 use crate::holdings::{Budget, three_quarters};
-use crate::state::{Binding, IdempotencyKey, Model, Owner, RequestKey, Role, ensure, invalid};
+use crate::state::{Binding, Model, Owner, RequestKey, Role, ensure, invalid};
 
 impl Budget {
     /// The namespace's own limit, if it is reached. Unlike a share, the last command may overshoot it.
@@ -107,15 +107,10 @@ impl Model {
         self.budget(from.namespace, None).is_none_or(|budget| budget.admits_move(self, &from.account, to, bytes))
     }
 
-    /// Removes the idempotency keys that were deleted, once they are more than a quarter of all.
-    pub(super) fn collect_deleted_keys(&mut self) {
-        let is_deleted = |key: &&IdempotencyKey| {
-            self.destinations.get(&key.sender).is_none_or(|sender| sender.inbox.key_generation != key.generation)
-        };
-        let deleted = Vec::from_iter(self.keys.keys().filter(is_deleted).cloned());
-        if deleted.len() as u64 > self.keys.count() / 4 {
-            deleted.iter().for_each(|key| _ = self.keys.take(key));
-        }
+    /// Removes the idempotency keys of a sender.
+    pub(super) fn delete_keys(&mut self, sender: Id) {
+        let deleted = Vec::from_iter(self.keys.keys().filter(|key| key.sender == sender).cloned());
+        deleted.iter().for_each(|key| _ = self.keys.take(key));
     }
 
     pub(super) fn delete_objects(
@@ -205,7 +200,7 @@ impl Model {
             Resource::RetainedTopics => self.delete(id),
             Resource::Topics => self.delete_topic(owner.namespace, &name).expect("the topic exists"),
             Resource::LastValues => self.set_last_value(owner.namespace, name, None),
-            Resource::IdempotencyKeys => self.destinations[&id].inbox.key_generation += 1,
+            Resource::IdempotencyKeys => self.delete_keys(id),
             _ => unreachable!("the other kinds are not deleted one by one"),
         }
     }

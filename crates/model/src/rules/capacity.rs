@@ -151,7 +151,7 @@ impl Model {
     }
 
     pub(crate) fn key_count(&self, sender: RegistrationId) -> u64 {
-        let first = IdempotencyKey { sender, generation: self.destinations[&sender].inbox.key_generation, hash: 0 };
+        let first = IdempotencyKey { sender, ..IdempotencyKey::default() };
         self.keys.range(first..).take_while(|(key, _)| key.sender == sender).count() as u64
     }
 

@@ -5,7 +5,7 @@ use restante_proto::auth::Actor;
 use restante_proto::batch::{Batch, BatchHeader, decode_entry};
 use restante_proto::command::Command;
 use restante_proto::frame::Frame;
-use restante_proto::sharing::Target;
+use restante_proto::sharing::{SendOptions, Target};
 use restante_proto::{Id, frame};
 
 use crate::rules::producers::Numbering;
@@ -38,7 +38,6 @@ impl Model {
         self.end_deleted(None);
         self.review();
         self.close_empty_accounts();
-        self.collect_deleted_keys();
         steps.push(self.step(Cause::EndOfEntry));
         steps.retain(|step| !step.events.is_empty() || !matches!(step.cause, Cause::Timers | Cause::EndOfEntry));
         self.entry = CurrentEntry::default();
@@ -103,11 +102,11 @@ impl Model {
         self.open_account(&call.actor);
         match command {
             Command::Send { producer, sequence, confirmed, to } => {
-                let sizes = [content.len() as u32];
-                self.send_run(call, Numbering { producer, sequence, confirmed }, &Target::Client(to), &sizes, content);
+                let numbering = Numbering { producer, sequence, confirmed };
+                self.send_with_options(call, numbering, &Target::Client(to), SendOptions::default(), content);
             }
-            Command::SendBatch { producer, sequence, confirmed, to, sizes } => {
-                self.send_run(call, Numbering { producer, sequence, confirmed }, &to, &sizes, content)
+            Command::SendBatch { producer, sequence, confirmed, groups, sizes } => {
+                self.send_run(call, Numbering { producer, sequence, confirmed }, &groups, &sizes, content)
             }
             Command::SendWithOptions { producer, sequence, confirmed, to, options } => {
                 self.send_with_options(call, Numbering { producer, sequence, confirmed }, &to, options, content)

@@ -59,6 +59,7 @@ impl Model {
             self.remove(id, *offset, Removal::Deleted);
         }
         self.destinations.take(&id);
+        self.delete_keys(id);
         self.emit(match deleted.is_inbox() {
             true => Event::Fenced { place: deleted.place(), epoch: deleted.inbox.epoch, by: None },
             false => Event::Woken { place: deleted.place() },

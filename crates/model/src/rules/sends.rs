@@ -6,6 +6,7 @@ use bytes::Bytes;
 use restante_proto::auth::Actor;
 use restante_proto::command::{TRACE_HEADERS, decode_content};
 use restante_proto::queue::LeaseStatus;
+use restante_proto::run::SendGroup;
 use restante_proto::session::is_hidden;
 use restante_proto::sharing::{AckAndSend, Address, Delivered, LastValue, SendOptions, Target, Unreached, WhenFull};
 use restante_proto::usage::LimitScope;
@@ -66,8 +67,8 @@ impl Route {
     }
 }
 
-/// What a retry must repeat: the recipients, the options if the command has any, and all but the trace headers.
-fn fingerprint(to: &Target<'_>, options: Option<SendOptions>, content: &Bytes) -> Bytes {
+/// What a retry must repeat: the recipients, the options, and all but the trace headers.
+fn fingerprint(to: &Target<'_>, options: SendOptions, content: &Bytes) -> Bytes {
     let (mut headers, payload) = decode_content(content).unwrap_or((Vec::new(), content.clone()));
     headers.retain(|(name, _)| !TRACE_HEADERS.contains(&name.as_str()));
     frame::encode(&(to, options, headers, payload))
@@ -79,17 +80,26 @@ impl Model {
         &mut self,
         call: &Applied,
         first: Numbering,
-        to: &Target<'_>,
+        groups: &[SendGroup<'_>],
         sizes: &[u32],
         mut contents: Bytes,
     ) {
-        let run = call.id..Id(call.id.0 + sizes.len() as u64);
-        for (index, size) in (0..).zip(sizes) {
-            let (numbering, content) = (first.nth(index), contents.split_to(*size as usize));
-            self.send_once(call, numbering, Some(fingerprint(to, None, &content)), |model| {
-                let message = Message { run: run.clone(), ..model.compose(Id(call.id.0 + index), numbering, content) };
-                (model.send(message, to, SendOptions::default()).unwrap_or_else(SendOutcome::Rejected), false)
-            });
+        let mut position = 0;
+        for group in groups {
+            let ids = Id(call.id.0 + position)..Id(call.id.0 + position + u64::from(group.count));
+            for index in 0..group.count as usize {
+                let (numbering, options) = (first.nth(position), group.options_of(index));
+                let content = contents.split_to(sizes[position as usize] as usize);
+                let message = |model: &Self| {
+                    let alone = model.compose(Id(call.id.0 + position), numbering, content.clone());
+                    let is_alone = matches!(group.to, Target::Topic(_)) && options != SendOptions::default();
+                    if is_alone { alone } else { Message { run: ids.clone(), ..alone } }
+                };
+                self.deduplicate(call, numbering, (&group.to, options), &content, |model| {
+                    model.send(message(model), &group.to, options)
+                });
+                position += 1;
+            }
         }
     }
 
@@ -101,31 +111,49 @@ impl Model {
         options: SendOptions,
         content: Bytes,
     ) {
-        if options == SendOptions::default() && matches!(to, Target::Queue(_) | Target::Topic(_)) {
-            return self.send_run(call, numbering, to, &[content.len() as u32], content);
-        }
-        let fingerprint = Some(fingerprint(to, Some(options), &content));
+        self.deduplicate(call, numbering, (to, options), &content, |model| match to {
+            Target::AckAndSend(request) => model.ack_and_send(call, numbering, request, options, content.clone()),
+            _ => model.send(model.compose(call.id, numbering, content.clone()), to, options),
+        });
+    }
+
+    /// Calls `send` unless the sequence or the idempotency key was used before.
+    fn deduplicate(
+        &mut self,
+        call: &Applied,
+        numbering: Numbering,
+        (to, options): (&Target<'_>, SendOptions),
+        content: &Bytes,
+        send: impl FnOnce(&mut Self) -> Result<SendOutcome, SendRejection>,
+    ) {
+        let fingerprint = Some(fingerprint(to, options, content));
         self.send_once(call, numbering, fingerprint.clone(), |model| {
-            let result =
-                model.once_per_key(numbering.producer, options.idempotency_key, fingerprint, |model| match to {
-                    Target::AckAndSend(request) => model.ack_and_send(call, numbering, request, options, content),
-                    _ => model.send(model.compose(call.id, numbering, content), to, options),
-                });
+            let result = model.once_per_key(numbering.producer, to, options.idempotency_key, fingerprint, send);
             result.unwrap_or_else(|rejection| (SendOutcome::Rejected(rejection), false))
         });
     }
 
-    /// Calls `send` unless the sender has used the idempotency key. A rejected send leaves its key unused.
+    /// Calls `send` unless the sender has used the idempotency key for these recipients. A rejected send leaves its key
+    /// unused.
     fn once_per_key(
         &mut self,
         producer: ProducerId,
+        to: &Target<'_>,
         hash: Option<u128>,
         fingerprint: Option<Bytes>,
         send: impl FnOnce(&mut Self) -> Result<SendOutcome, SendRejection>,
     ) -> Result<(SendOutcome, bool), SendRejection> {
         let Some(hash) = hash else { return Ok((send(self)?, false)) };
+        let clients =
+            |names: &[&str]| frame::encode(&Target::Clients(BTreeSet::from_iter(names.to_vec()).into_iter().collect()));
+        let scope = match to {
+            Target::AckAndSend(_) => Vec::new(),
+            Target::Client(name) => clients(&[name]).into(),
+            Target::Clients(names) => clients(names).into(),
+            to => frame::encode(to).into(),
+        };
         let sender = self.producers[&producer].sender;
-        let key = IdempotencyKey { sender, generation: self.destinations[&sender].inbox.key_generation, hash };
+        let key = IdempotencyKey { sender, scope, hash };
         if let Some((_, first)) = self.keys.get(&key) {
             return ensure(first.fingerprint == fingerprint, SendRejection::KeyReused).map(|()| (first.outcome, true));
         }

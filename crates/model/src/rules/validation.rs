@@ -2,6 +2,7 @@
 
 use restante_proto::command::Command;
 use restante_proto::consumer::{ConsumerSource, Transport};
+use restante_proto::run::SendGroup;
 use restante_proto::session::{SessionChange, Source};
 use restante_proto::sharing::{ResultHeader, SendOptions, Target};
 use restante_proto::topic::{is_filter, is_topic};
@@ -14,9 +15,9 @@ pub(crate) fn is_well_formed(command: &Command<'_>, bytes: usize) -> bool {
         _ if bytes > limits::CONTENT_BYTES_MAX => false,
         Command::Send { .. } => true,
         Command::SendWithOptions { to, options, .. } => is_valid_send(to, *options, bytes),
-        Command::SendBatch { to, sizes, .. } => {
-            matches!(to, Target::Client(_) | Target::Queue(_) | Target::Topic(_))
-                && is_valid_send(to, SendOptions::default(), bytes)
+        Command::SendBatch { groups, sizes, .. } => {
+            groups.iter().all(is_valid_group)
+                && sizes.len() as u64 == groups.iter().map(|group| u64::from(group.count)).sum::<u64>()
                 && is_run(sizes.len())
                 && bytes <= limits::RUN_BYTES_MAX
                 && bytes == sizes.iter().map(|size| *size as usize).sum::<usize>()
@@ -42,6 +43,15 @@ pub(crate) fn is_well_formed(command: &Command<'_>, bytes: usize) -> bool {
         Command::UpdateSession { change, .. } => is_valid_change(change),
         _ => true,
     }
+}
+
+fn is_valid_group(group: &SendGroup<'_>) -> bool {
+    let shared = group.options.as_deref().copied().unwrap_or_default();
+    matches!(group.to, Target::Client(_) | Target::Queue(_) | Target::Topic(_))
+        && group.count > 0
+        && [0, group.count as usize].contains(&group.keys.len())
+        && (shared.idempotency_key, shared.last_value, shared.packet_id) == (None, None, None)
+        && is_valid_send(&group.to, group.options_of(0), 0)
 }
 
 fn last_if_ascending<T: Ord>(start: T, mut ranges: impl Iterator<Item = (T, T)>) -> Option<T> {

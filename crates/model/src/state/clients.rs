@@ -55,8 +55,8 @@ pub struct SendRecord {
 pub struct IdempotencyKey {
     /// The client that used it.
     pub sender: RegistrationId,
-    /// How often the sender's keys had been deleted before.
-    pub generation: u64,
+    /// The encoded recipients, with clients in the order of their names. All ack-and-sends have the same, empty scope.
+    pub scope: Vec<u8>,
     /// The hash of the key.
     pub hash: u128,
 }

@@ -108,8 +108,6 @@ pub struct Inbox {
     pub possibly_seen_up_to: Offset,
     /// Number of delivery receipts that it has capacity reserved for.
     pub receipt_slots: u64,
-    /// How often its idempotency keys were deleted.
-    pub key_generation: u64,
     /// The acked messages that it retains.
     pub retained: Table<Offset, Kept>,
 }

@@ -1,5 +1,6 @@
 //! Goldens of commands and message contents.
 
+use restante_proto::run::{KeyHash, SendGroup};
 use std::sync::Arc;
 
 use bytes::BytesMut;
@@ -148,10 +149,18 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
                 producer: ID,
                 sequence: Sequence(300),
                 confirmed: Sequence(299),
-                to: Target::Client("bob"),
-                sizes: vec![6, 1],
+                groups: vec![
+                    SendGroup::plain(Target::Client("bob"), 2),
+                    SendGroup {
+                        to: Target::Queue("jobs"),
+                        count: 1,
+                        options: Some(Box::new(SendOptions { ttl_ms: 300, ..SendOptions::default() })),
+                        keys: vec![KeyHash(300)],
+                    },
+                ],
+                sizes: vec![6, 1, 1],
             },
-            b"\x00hello\x00",
+            b"\x00hello\x00\x00",
         ),
         ("", Command::DeclareFeatureLevel { supported: FeatureLevel(300) }, b""),
         ("", Command::RaiseFeatureLevel { level: FeatureLevel(2) }, b""),

@@ -191,7 +191,8 @@ fn delete_object(
         (Resource::LastValues, _, Some(topic)) => logs.remove_last_value(namespace, topic)?,
         (Resource::IdempotencyKeys, Some(key), _) => {
             let details = logs.catalog.destination_mut(key).details_mut();
-            (details.idempotency_keys, details.key_generation) = (0, details.key_generation.wrapping_add(1));
+            (details.idempotency_keys, details.key_generation) = (0, details.key_generation.saturating_add(1));
+            logs.remove_deleted_keys(logs.catalog.destinations.get(key).log_id(), emit)?;
         }
         _ => {}
     }

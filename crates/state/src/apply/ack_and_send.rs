@@ -74,7 +74,7 @@ fn acked_message(logs: &Logs<'_>, delivered: &Delivered) -> io::Result<Option<(u
         }
         Delivered::Cursor { .. } => None,
     };
-    found.map(|(key, offset)| Ok((key, logs.index.content_bytes(logs.message_at(key, offset)?.span)?))).transpose()
+    found.map(|(key, offset)| Ok((key, logs.index.bytes_of(&logs.message_at(key, offset)?)?))).transpose()
 }
 
 /// [`LeaseStatus::Leased`] if the delivery can be acked, or else why not.

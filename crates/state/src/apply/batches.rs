@@ -1,15 +1,17 @@
 //! Applies log entries: fires timers, deduplicates batches and dispatches commands.
 
-use std::io;
+use std::{io, iter};
 
 use bytes::Bytes;
 use restante_proto::auth::Actor;
 use restante_proto::batch::Batch;
 use restante_proto::command::Command;
+use restante_proto::limits::REQUEST_RESULTS_MAX;
+use restante_proto::run::KeyHash;
 use restante_proto::sharing::{SendOptions, Target};
 use restante_proto::{FeatureLevel, Id};
 
-use super::send::{self, SendWithOptions, Sends};
+use super::send::{self, Messages};
 use super::{accounts, attach, clients, producers, remembered, requests, sessions};
 use crate::entry::actor::Acting;
 use crate::entry::context::{CommandContext, EffectSink};
@@ -33,7 +35,8 @@ pub(crate) fn apply_batches(
     logs.expire_leases(effect)?;
     logs.retry_due()?;
     logs.check_ages(effect)?;
-    remembered::forget_results(logs)?;
+    remembered::forget_requests(logs, REQUEST_RESULTS_MAX)?;
+    logs.expire_keys()?;
     let mut first = 0u32;
     for batch in batches {
         let header = batch.header;
@@ -53,7 +56,8 @@ pub(crate) fn apply_batches(
     accounts::end_deleted(logs, effect)?;
     logs.review_logs(effect)?;
     accounts::close_empty(logs, effect)?;
-    logs.collect_deleted_keys(effect)
+    logs.report_appended(effect);
+    Ok(())
 }
 
 /// Applies a batch whose first command has ordinal `first` in the entry. Commands that take more than
@@ -65,26 +69,26 @@ fn apply_batch(logs: &mut Logs<'_>, entry: &Bytes, batch: &Batch, first: u32, em
     let mut acting = Acting::new(Actor { namespace: batch.header.scope.namespace, subject: None });
     let mut has_account = false;
     while let Some(next) = next_frame(&mut frames) {
-        let checked = next.and_then(|(kind, payload)| Ok((payload, check_command(kind, payload)?)));
+        let checked = next.and_then(|(kind, payload)| check_command(kind, payload));
         let is_unknown = match &checked {
-            Ok((_, (command, _))) => command.feature_level() > logs.catalog.feature_level,
+            Ok((command, _)) => command.feature_level() > logs.catalog.feature_level,
             Err(error) => *error == MalformedCommand::UNKNOWN,
         };
         if is_unknown {
             return Err(Unsupported::Command { index: logs.catalog.applied }.into());
         }
-        let next_ordinal = ordinal.saturating_add(checked.as_ref().map_or(1, |(_, (command, _))| command.id_count()));
+        let next_ordinal = ordinal.saturating_add(checked.as_ref().map_or(1, |(command, _)| command.id_count()));
         let too_many = MalformedCommand("the batch holds more commands than its header declares");
         match checked.and_then(|checked| if next_ordinal <= end { Ok(checked) } else { Err(too_many) }) {
-            Ok((_, (Command::ActAs(actor), _))) => (acting, has_account) = (Acting::new(actor), false),
-            Ok((payload, (command, content))) => {
+            Ok((Command::ActAs(actor), _)) => (acting, has_account) = (Acting::new(actor), false),
+            Ok((command, content)) => {
                 if !std::mem::replace(&mut has_account, true) {
                     logs.catalog.open_account(&acting);
                     logs.work.headroom = None;
                 }
                 let id = Id::at(logs.catalog.applied, ordinal as u16);
                 let context = CommandContext { entry, origin, id, acting: &acting, is_stale };
-                apply_command(logs, context, command, payload, content, emit)?;
+                apply_command(logs, context, command, content, emit)?;
             }
             Err(MalformedCommand(reason)) => {
                 logs.catalog.malformed += 1;
@@ -100,7 +104,6 @@ fn apply_command(
     logs: &mut Logs<'_>,
     context: CommandContext<'_>,
     command: Command<'_>,
-    payload: &[u8],
     content: &[u8],
     emit: EffectSink<'_>,
 ) -> io::Result<()> {
@@ -108,31 +111,24 @@ fn apply_command(
         command,
         Command::Send { .. }
             | Command::SendBatch { .. }
+            | Command::SendWithOptions { .. }
             | Command::Ack { request_id: None, .. }
             | Command::Confirm { .. }
     );
     match command {
         Command::Send { producer, sequence, confirmed, to } => {
             let (to, sizes) = (&Target::Client(to), &[content.len() as u32]);
-            send::send(logs, context, Sends { producer, sequence, confirmed, to, sizes, contents: content }, emit)?;
+            let message = Messages { to, options: None, keys: &[], sizes, contents: content };
+            send::send(logs, context, (producer, sequence, confirmed), iter::once(message), emit)?;
         }
-        Command::SendBatch { producer, sequence, confirmed, ref to, ref sizes } => {
-            send::send(logs, context, Sends { producer, sequence, confirmed, to, sizes, contents: content }, emit)?;
+        Command::SendBatch { producer, sequence, confirmed, ref groups, ref sizes } => {
+            send::send(logs, context, (producer, sequence, confirmed), Messages::of_run(groups, sizes, content), emit)?;
         }
-        // This must have the same digest as a run of one.
-        Command::SendWithOptions {
-            producer,
-            sequence,
-            confirmed,
-            to: ref to @ (Target::Queue(_) | Target::Topic(_)),
-            options,
-        } if options == SendOptions::default() => {
-            let sizes = &[content.len() as u32];
-            send::send(logs, context, Sends { producer, sequence, confirmed, to, sizes, contents: content }, emit)?;
-        }
-        Command::SendWithOptions { producer, sequence, confirmed, to, options } => {
-            let send = SendWithOptions { producer, sequence, confirmed, to, options, content, payload };
-            send::send_with_options(logs, context, send, emit)?;
+        Command::SendWithOptions { producer, sequence, confirmed, ref to, mut options } => {
+            let (key, sizes) = (options.idempotency_key.take().map(KeyHash), &[content.len() as u32]);
+            let options = Some(&options).filter(|options| **options != SendOptions::default());
+            let message = Messages { to, options, keys: key.as_slice(), sizes, contents: content };
+            send::send(logs, context, (producer, sequence, confirmed), iter::once(message), emit)?;
         }
         Command::CollectReceipts { producer, up_to } => {
             producers::collect_receipts(logs, context, producer, up_to, emit)

@@ -91,24 +91,23 @@ fn evicted_bytes(logs: &mut Logs<'_>, key: u32, bytes: u64) -> io::Result<u64> {
     if !logs.catalog.lacks_capacity(key, bytes, 0) || !logs.catalog.can_free_capacity(key, bytes, 0) {
         return Ok(0);
     }
-    logs.oldest_unleased(key)?
-        .map_or(Ok(0), |oldest| Ok(counted_bytes(1, logs.index.content_bytes(oldest.head().span)?)))
+    logs.oldest_unleased(key)?.map_or(Ok(0), |oldest| Ok(counted_bytes(1, logs.index.bytes_of(&oldest.head())?)))
 }
 
-/// The bytes that plain sends can add in `namespace` without nearing a limit. It measures the accounts only if the
-/// remembered figure is below `needed`, because doing that for every send takes a noticeable share of the CPU.
-pub(super) fn headroom<'a>(logs: &'a mut Logs<'_>, namespace: NamespaceId, needed: u64) -> &'a mut u64 {
-    logs.work.headroom.take_if(|(of, left)| *of != namespace || *left < needed);
+/// Counts `bytes` that direct sends add in `namespace`, unless that would near a limit. It measures the accounts only if the
+/// remembered headroom is too small, because doing that for every send takes a noticeable share of the CPU.
+#[inline]
+pub(super) fn take_headroom(logs: &mut Logs<'_>, namespace: NamespaceId, bytes: u64) -> bool {
+    logs.work.headroom.take_if(|(of, left)| *of != namespace || *left < bytes);
     let measure = || (namespace, logs.catalog.budget(namespace, None).map_or(u64::MAX, |budget| budget.headroom()));
-    &mut logs.work.headroom.get_or_insert_with(measure).1
+    let (_, left) = logs.work.headroom.get_or_insert_with(measure);
+    left.checked_sub(bytes).map(|rest| *left = rest).is_some()
 }
 
-/// Like [`admit`], for a plain send to the inbox or queue at `key`.
-pub(super) fn admit_plain(logs: &mut Logs<'_>, caller: Principal, key: u32, cost: u64) -> Result<(), NotSent> {
+/// Like [`admit`], for a direct send without an idempotency key to the inbox or queue at `key`.
+pub(super) fn admit_direct(logs: &mut Logs<'_>, caller: Principal, key: u32, cost: u64) -> Result<(), NotSent> {
     let namespace = logs.catalog.destinations.get(key).namespace;
-    let left = headroom(logs, namespace, cost);
-    if cost <= *left {
-        *left -= cost;
+    if take_headroom(logs, namespace, cost) {
         return Ok(());
     }
     logs.work.headroom = None;

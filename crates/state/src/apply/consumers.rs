@@ -71,7 +71,7 @@ pub(super) fn receive(
     let mut bytes = 0;
     for _ in 0..logs.catalog.leasable(key)?.min(taken.consumer.attachment.prefetch.into()) {
         let (priority, offsets) = logs.first_ready(key)?;
-        bytes += logs.index.content_bytes(logs.message_at(key, offsets.start)?.span)?;
+        bytes += logs.index.bytes_of(&logs.message_at(key, offsets.start)?)?;
         if bytes > max_bytes.into() && taken.consumer.held > 0 {
             break;
         }

@@ -53,6 +53,9 @@ pub(super) fn remove_destination(logs: &mut Logs<'_>, key: u32, emit: EffectSink
         false => Effect::Changed { id: *id },
     });
     logs.issue_due_receipts(emit);
+    if destination.details().idempotency_keys > 0 {
+        logs.remove_deleted_keys(log, emit)?;
+    }
     if has_delayed {
         logs.drop_scheduled(log.0, Id(u64::MAX), emit)?;
     }

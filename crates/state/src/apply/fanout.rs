@@ -21,7 +21,7 @@ use crate::index::schedule::{Delayed, DelayedTo};
 use crate::logs::Logs;
 use crate::logs::append::{Arrival, Route};
 
-/// A run that has passed deduplication. It has several messages only if it has no options.
+/// A run that has passed deduplication. A message with a timer or a delivery receipt is a run of its own.
 #[derive(Clone)]
 pub(crate) struct Outgoing<'a> {
     /// Its `id` is that of the first message.
@@ -248,12 +248,7 @@ pub(super) fn store_run(logs: &mut Logs<'_>, send: &Outgoing<'_>, copies: u32, i
     if pending == 0 {
         return None;
     }
-    let due = due(logs, options);
-    let visible_at = due.unwrap_or(Deadline::elapsed(logs.catalog.time));
-    let end_of_ttl = (options.ttl_ms > 0).then(|| visible_at.plus_ms(options.ttl_ms));
-    let deadlines = [options.deadline.map(Deadline::elapsed), end_of_ttl];
-    let expires_at = deadlines.into_iter().flatten().min_by_key(|deadline| deadline.remaining_ms(logs.catalog.stamp()));
-    let due = due.map(|due| due.to_utc(logs.catalog.stamp()));
+    let (expires_at, due) = (expiry(logs, options), due(logs, options).map(|due| due.to_utc(logs.catalog.stamp())));
     let topic = if let Target::Topic(name) = send.to { Some(name) } else { None };
     let extra = Extra { topic: None, tracked, receipt: None, expires_at, due, priority: options.priority };
     let run = Run {
@@ -270,6 +265,14 @@ pub(super) fn store_run(logs: &mut Logs<'_>, send: &Outgoing<'_>, copies: u32, i
     };
     logs.index.insert(context.id, run, context.entry, send.contents);
     expires_at
+}
+
+/// When a message expires.
+pub(super) fn expiry(logs: &Logs<'_>, options: SendOptions) -> Option<Deadline> {
+    let visible_at = due(logs, options).unwrap_or(Deadline::elapsed(logs.catalog.time));
+    let end_of_ttl = (options.ttl_ms > 0).then(|| visible_at.plus_ms(options.ttl_ms));
+    let deadlines = [options.deadline.map(Deadline::elapsed), end_of_ttl];
+    deadlines.into_iter().flatten().min_by_key(|deadline| deadline.remaining_ms(logs.catalog.stamp()))
 }
 
 /// When a message enters its destinations, or `None` if it does so at once.

@@ -37,7 +37,7 @@ pub(super) fn tick(logs: &mut Logs<'_>, emit: EffectSink<'_>) {
     }
     // Sort by id so that receipt order does not depend on the order of the idle checks.
     with_receipts.sort_unstable_by_key(|producer| producer.id);
-    with_receipts.into_iter().for_each(|producer| logs.enqueue_receipts(producer, emit));
+    with_receipts.into_iter().for_each(|producer| logs.enqueue_receipts(producer));
 }
 
 /// Discards a producer's receipts up to index `up_to` and resends the next ones. A closed producer is reported as a

@@ -96,13 +96,13 @@ pub(super) fn redrive(
         logs.work.redriven += 1;
         let history = logs.catalog.destinations.get(key).history(logs.index, found.first)?.unwrap_or_default();
         let origin = || logs.catalog.destinations.resolve(namespace, &history.dead_letter.as_ref()?.origin);
-        let bytes = logs.index.content_bytes(found.span)?;
+        let bytes = logs.index.bytes_of(&found)?;
         let target = to.or_else(origin).filter(|to| *to != key && !logs.catalog.is_full(*to, bytes, 0));
         let Some(target) = target.filter(|to| logs.catalog.admits_move(key, *to, counted_bytes(1, bytes))) else {
             skipped += 1;
             continue;
         };
-        logs.unready(key, found)?;
+        logs.unready(key, found.clone())?;
         let history = History { deliveries: history.deliveries, ..History::default() };
         logs.move_message(key, found, target, ReleaseReason::Redriven, history, emit)?;
         moved += 1;

@@ -1,56 +1,25 @@
-//! Results that are remembered so that a retry can return them: those of sends with an idempotency key, and those of
-//! operations.
+//! The results of operations, which are remembered so that a retry can return them.
 //!
-//! Both are rows of tables, so their number is not limited by memory. Each has a timer that removes it.
+//! They are rows of a table, so their number is not limited by memory. Each has a timer that removes it.
 
 use std::io;
 
-use restante_proto::limits::{IDEMPOTENCY_KEY_COST_BYTES, REQUEST_RESULTS_MAX, REQUEST_RETRY_MS, REQUEST_WINDOW_MS};
+use restante_proto::limits::{REQUEST_RETRY_MS, REQUEST_WINDOW_MS};
 use restante_proto::operation::Outcome;
-use restante_proto::{ErrorCode, RequestId, SendOutcome, SendRejection, Time};
+use restante_proto::{ErrorCode, RequestId, Time};
 
-use crate::entry::actor::{Acting, Principal, secure_hash};
+use crate::entry::actor::{Acting, Principal};
 use crate::entry::context::RequestError;
 use crate::index::deadline::Deadline;
-use crate::index::log::LogId;
-use crate::index::remembered::{KeyedSend, RequestResult};
+use crate::index::remembered::RequestResult;
 use crate::index::timers::{Timer, TimerKey, TimerKind};
 use crate::logs::Logs;
 
-/// Maximum number of results of each kind that one entry forgets. It exceeds the number that an entry can add.
+/// Maximum number of results that one entry forgets. It exceeds the number that an entry can add.
 const FORGOTTEN_PER_ENTRY_MAX: usize = 20_000;
 
 fn halves(value: u128) -> [u64; 2] {
     [(value >> 64) as u64, value as u64]
-}
-
-/// The row of an idempotency key.
-pub(super) fn key_row(logs: &Logs<'_>, sender: u32, key: u128) -> [u64; 2] {
-    let sender = logs.catalog.destinations.get(sender);
-    let generation = sender.details().key_generation;
-    halves(secure_hash(&[&sender.log_id().0.to_le_bytes(), &generation.to_le_bytes(), &key.to_le_bytes()]))
-}
-
-/// The outcome of a send that its idempotency key decides, or `None` if the key is new and can be stored.
-pub(super) fn check_key(logs: &Logs<'_>, sender: u32, ids: [u64; 2], digest: u64) -> io::Result<Option<SendOutcome>> {
-    let limit = (logs.catalog.quotas.inbox_bytes / IDEMPOTENCY_KEY_COST_BYTES).max(1);
-    Ok(match logs.index.idempotency_keys.get(ids)? {
-        Some(first) if first.digest == digest => Some(first.outcome),
-        Some(_) => Some(SendOutcome::Rejected(SendRejection::KeyReused)),
-        None if logs.catalog.destinations.get(sender).details().idempotency_keys < limit => None,
-        None => Some(SendOutcome::Rejected(SendRejection::TooManyKeys { limit })),
-    })
-}
-
-/// Stores a key for which [`check_key`] returned `None`.
-pub(super) fn store_key(logs: &mut Logs<'_>, sender: u32, ids: [u64; 2], digest: u64, outcome: SendOutcome) {
-    logs.index.idempotency_keys.insert(ids, KeyedSend { digest, outcome });
-    let destination = logs.catalog.destination_mut(sender);
-    let (sender, details) = (destination.log_id(), destination.details_mut());
-    details.idempotency_keys = details.idempotency_keys.saturating_add(1);
-    let generation = details.key_generation;
-    let timer = TimerKey { kind: TimerKind::IdempotencyKey, deadline: Deadline::elapsed(logs.catalog.time), ids };
-    logs.index.timers.insert(timer, Timer::IdempotencyKey { sender, generation });
 }
 
 /// Returns the remembered result of a request, or else runs `operation` and remembers its result. A rejection is
@@ -111,26 +80,4 @@ pub(crate) fn forget_requests(logs: &mut Logs<'_>, limit: u64) -> io::Result<()>
         logs.catalog.stale_before = logs.catalog.stale_before.max(retries_end);
     }
     Ok(())
-}
-
-/// Forgets the results whose window has passed.
-pub(super) fn forget_results(logs: &mut Logs<'_>) -> io::Result<()> {
-    forget_requests(logs, REQUEST_RESULTS_MAX)?;
-    let window_ms = logs.catalog.quotas.idempotency_window_ms;
-    for _ in 0..if logs.catalog.time.0 >= window_ms { FORGOTTEN_PER_ENTRY_MAX } else { 0 } {
-        let due = logs.index.timers.pop_due(TimerKind::IdempotencyKey, logs.catalog.stamp().minus_ms(window_ms))?;
-        let Some((timer, Timer::IdempotencyKey { sender, generation })) = due else { break };
-        logs.index.idempotency_keys.remove(timer.ids)?;
-        release_key(logs, sender, generation);
-    }
-    Ok(())
-}
-
-fn release_key(logs: &mut Logs<'_>, sender: LogId, generation: u64) {
-    if let Some(key) = logs.catalog.owner_of(sender)
-        && logs.catalog.destinations.get(key).details().key_generation == generation
-    {
-        let details = logs.catalog.destination_mut(key).details_mut();
-        details.idempotency_keys = details.idempotency_keys.saturating_sub(1);
-    }
 }

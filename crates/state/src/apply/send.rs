@@ -1,69 +1,119 @@
-//! Deduplicates sends, and appends those for one client or queue without options.
+//! Applies sends: deduplicates them, and appends those that go straight to one inbox or queue.
+//!
+//! The result is the same as if each message were a command of its own. As many as possible are nevertheless taken at once.
 
-use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
 
-use restante_proto::client::SendFailure;
+use restante_proto::client::{OutcomeRun, SendFailure};
 use restante_proto::command::without_trace_headers;
-use restante_proto::limits::FANOUT_ENTRY_MAX;
+use restante_proto::limits::{FANOUT_ENTRY_MAX, IDEMPOTENCY_KEY_COST_BYTES};
+use restante_proto::run::{KeyHash, SendGroup};
 use restante_proto::session::is_at_most_once;
 use restante_proto::sharing::{SendOptions, Target};
-use restante_proto::{ErrorCode, Id, NamespaceId, Offset, ProducerId, SendOutcome, SendRejection, Sequence};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use restante_proto::{ErrorCode, Id, Offset, ProducerId, SendOutcome, SendRejection, Sequence, frame};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
 
 use super::fanout::{self, Claims, NotSent, Outgoing};
-use super::{ack_and_send, budget, remembered};
+use super::{ack_and_send, budget};
 use crate::catalog::destination::counted_bytes;
 use crate::catalog::producers::{SequenceCheck, combine_digests};
 use crate::entry::context::{CommandContext, EffectSink};
 use crate::entry::effect::Effect;
 use crate::index::annotations::key_hashes;
+use crate::index::inline::{INLINE_BYTES_MAX, Inline, InlineRun};
 use crate::index::log::Span;
-use crate::index::runs::{Run, Sizes};
 use crate::logs::Logs;
 use crate::logs::append::Arrival;
 
-/// Makes these digests differ from that of a plain send with the same bytes.
-const DIGEST_SEED: u64 = 1;
-
-/// The messages of a `Send` or `SendBatch` command, borrowed from the frame.
+/// Consecutive messages that have one target and the same options, borrowed from their command.
 #[derive(Clone, Copy)]
-pub(crate) struct Sends<'a> {
-    pub producer: ProducerId,
-    /// The sequence of the first message.
-    pub sequence: Sequence,
-    pub confirmed: Sequence,
+pub(super) struct Messages<'a> {
     pub to: &'a Target<'a>,
+    /// Without an idempotency key. `None` for the defaults.
+    pub options: Option<&'a SendOptions>,
+    /// Empty, or the idempotency key of each message.
+    pub keys: &'a [KeyHash],
     pub sizes: &'a [u32],
     /// The contents, concatenated.
     pub contents: &'a [u8],
 }
 
-impl<'a> Sends<'a> {
+impl<'a> Messages<'a> {
+    /// Divides a valid run into its groups.
+    pub fn of_run(
+        groups: &'a [SendGroup<'a>],
+        mut sizes: &'a [u32],
+        mut contents: &'a [u8],
+    ) -> impl Iterator<Item = Self> {
+        groups.iter().map(move |SendGroup { to, count, options, keys }| {
+            let options = options.as_deref().filter(|options| **options != SendOptions::default());
+            let mut rest = Self { to, options, keys, sizes, contents };
+            let group = rest.split_to(*count as usize);
+            (sizes, contents) = (rest.sizes, rest.contents);
+            group
+        })
+    }
+
+    fn len(&self) -> usize {
+        self.sizes.len()
+    }
+
     /// Splits off the first `count` messages.
+    #[inline]
     fn split_to(&mut self, count: usize) -> Self {
         let (sizes, later_sizes) = self.sizes.split_at(count);
         let (contents, later_contents) = self.contents.split_at(sizes.iter().sum::<u32>() as usize);
-        let first = Self { sizes, contents, ..*self };
-        (self.sizes, self.contents) = (later_sizes, later_contents);
-        self.sequence = Sequence(self.sequence.0.saturating_add(count as u64));
+        let (keys, later_keys) = self.keys.split_at(count.min(self.keys.len()));
+        let first = Self { keys, sizes, contents, ..*self };
+        (self.keys, self.sizes, self.contents) = (later_keys, later_sizes, later_contents);
         first
     }
 
-    /// Hashes the recipient and content of each message, to tell a resend from another message with its sequence.
-    fn digests(&self) -> impl Iterator<Item = u64> {
-        let (name, seed) = match self.to {
-            Target::Client(name) => (*name, 0),
-            Target::Queue(name) => (*name, 1),
-            Target::Topic(name) => (*name, 2),
-            _ => ("", 3),
+    fn first(mut self, count: usize) -> Self {
+        self.split_to(count)
+    }
+
+    /// Hashes the target, the options and the content of each message, to tell a resend from another message with its
+    /// sequence or its key.
+    #[inline]
+    fn digests(self) -> impl Iterator<Item = u64> {
+        let to = match self.to {
+            Target::Client(name) => xxh3_64_with_seed(name.as_bytes(), 1),
+            Target::Queue(name) => xxh3_64_with_seed(name.as_bytes(), 2),
+            Target::Topic(name) => xxh3_64_with_seed(name.as_bytes(), 3),
+            to => xxh3_64_with_seed(&frame::encode(to), 4),
         };
-        let (to, mut rest) = (xxh3_64_with_seed(name.as_bytes(), seed).rotate_left(29), self.contents);
+        let shared = to ^ self.options.map_or(0, |options| xxh3_64_with_seed(&frame::encode(options), 5));
+        let (mut keys, mut rest) = (self.keys.iter(), self.contents);
         self.sizes.iter().map(move |size| {
             let content;
             (content, rest) = rest.split_at(*size as usize);
-            xxh3_64(&without_trace_headers(content)) ^ to
+            let key = keys.next().map_or(0, |key| xxh3_64_with_seed(&key.0.to_le_bytes(), 6));
+            xxh3_64(&without_trace_headers(content)) ^ shared ^ key
         })
+    }
+
+    /// The hash that scopes the idempotency keys to their destination. Several clients are one destination in any order.
+    /// All ack-and-sends of a sender share one scope.
+    fn key_scope(&self) -> u128 {
+        let of_client = |name: &&str| xxh3_128_with_seed(name.as_bytes(), 1);
+        match self.to {
+            Target::Client(name) => of_client(name),
+            Target::Clients(names) => BTreeSet::from_iter(names).into_iter().map(of_client).fold(0, u128::wrapping_add),
+            Target::Queue(name) => xxh3_128_with_seed(name.as_bytes(), 2),
+            Target::AckAndSend(_) => 0,
+            to => xxh3_128_with_seed(&frame::encode(to), 3),
+        }
+    }
+
+    /// Whether they are appended to one inbox or queue at once, and nothing else happens.
+    fn are_direct(&self) -> bool {
+        let is_direct = |it: &SendOptions| {
+            *it == SendOptions { ttl_ms: it.ttl_ms, priority: it.priority, ..SendOptions::default() }
+        };
+        matches!(self.to, Target::Client(_) | Target::Queue(_)) && self.options.is_none_or(is_direct)
     }
 
     /// Whether either all or none of the messages have QoS 0.
@@ -71,341 +121,394 @@ impl<'a> Sends<'a> {
         let (first, mut rest) = (is_at_most_once(self.contents), self.contents);
         self.sizes.iter().all(|size| rest.split_off(..*size as usize).is_some_and(|it| is_at_most_once(it) == first))
     }
-
-    fn outgoing(&self, context: CommandContext<'a>, sender: u32, digest: u64) -> Outgoing<'a> {
-        let Self { producer, sequence, sizes, contents, .. } = *self;
-        let (to, options) = (self.to.clone(), SendOptions::default());
-        Outgoing { context, producer, sequence, sender, digest, to, options, sizes, contents }
-    }
 }
 
-/// A `Command::SendWithOptions` with its content, borrowed from the frame.
-pub(crate) struct SendWithOptions<'a> {
-    pub producer: ProducerId,
-    pub sequence: Sequence,
-    pub confirmed: Sequence,
-    pub to: Target<'a>,
-    pub options: SendOptions,
-    pub content: &'a [u8],
-    /// The frame's payload.
-    pub payload: &'a [u8],
+/// The producer of a command, the sequence of its first send, and the last sequence that it confirms.
+pub(super) type Numbering = (ProducerId, Sequence, Sequence);
+
+/// The progress through the sends of one command.
+struct Sending<'a> {
+    /// Its `id` is that of the next message.
+    context: CommandContext<'a>,
+    producer: ProducerId,
+    /// The sequence of the next message.
+    sequence: Sequence,
+    /// The keys of the producer and of its owner.
+    producer_key: u32,
+    sender: u32,
+    /// The outcomes of the direct sends that are not reported yet, and their number.
+    accepted: Vec<OutcomeRun>,
+    accepted_count: u64,
+    /// The recipient and the offset with which a message would continue the last of `accepted`.
+    next_slot: (u32, u64),
+    /// The run of the last inline message.
+    inline_run: Option<Arc<InlineRun>>,
 }
 
-/// Applies sends with the same result as if each were a command of its own. Messages are taken one at a time only
-/// until the rest can be accepted as a whole, such as after the duplicates of an overlapping resend.
-pub(super) fn send(
+/// Applies the sends of one command.
+pub(super) fn send<'a>(
     logs: &mut Logs<'_>,
-    mut context: CommandContext<'_>,
-    mut sends: Sends<'_>,
+    context: CommandContext<'a>,
+    numbering: Numbering,
+    groups: impl Iterator<Item = Messages<'a>>,
     emit: EffectSink<'_>,
 ) -> io::Result<()> {
-    while !sends.sizes.is_empty() {
-        let count = if sends.sizes.len() > 1 && accepts_all(logs, context, &sends) { sends.sizes.len() } else { 1 };
-        send_run(logs, context, sends.split_to(count), emit)?;
-        context.id = Id(context.id.0 + count as u64);
-    }
-    Ok(())
-}
-
-/// Whether every message is new, fits the producer's limit, and has the same route.
-fn accepts_all(logs: &mut Logs<'_>, context: CommandContext<'_>, sends: &Sends<'_>) -> bool {
-    let count = sends.sizes.len() as u64;
-    let Some(key) = logs.catalog.producers.own_key(sends.producer, context.principal()) else { return false };
-    let producer = logs.catalog.producers.get(key);
-    let (confirmed, sender) = (producer.confirmed.max(sends.confirmed.0), producer.owner);
-    let is_next = sends.sequence.0 == producer.last() + 1
-        && confirmed <= producer.last()
-        && producer.last() - confirmed + count <= u64::from(logs.catalog.quotas.producer_max_in_flight);
-    let run = sends.outgoing(context, sender, 0);
-    let (bytes, cost) = (run.bytes(), counted_bytes(count, run.bytes()));
-    let fits = |logs: &Logs<'_>, key| !logs.catalog.lacks_capacity(key, bytes, count - 1);
-    let is_within_quota = |logs: &mut Logs<'_>, copies: usize| {
-        let total = cost.saturating_mul(copies as u64);
-        total <= *budget::headroom(logs, context.namespace(), total)
+    let Some(mut sending) = Sending::start(logs, context, numbering) else {
+        report_closed(context, numbering, groups.map(|group| group.len() as u64).sum(), emit);
+        return Ok(());
     };
-    is_next
-        && match sends.to {
-            Target::Topic(_) if !sends.have_one_qos() => false,
-            Target::Topic(_) => {
-                // The run is routed again to store it, so this lookup does not count against the budget.
-                let lookups = logs.work.lookups;
-                let route = fanout::route(logs, &run, &Claims::default());
-                logs.work.lookups = lookups;
-                route.is_ok_and(|route| {
-                    let work = logs.work.fanout + fanout::fanout_work(logs, &route, sends.sizes.len());
-                    let others = cost.saturating_mul(route.offline.len().saturating_sub(1) as u64);
-                    route.recipients.iter().all(|key| fits(logs, *key))
-                        && route.offline.iter().all(|key| logs.catalog.fits_offline(*key, cost, others))
-                        && is_within_quota(logs, route.recipients.len() + usize::from(route.log.is_some()))
-                        && (work <= FANOUT_ENTRY_MAX || key_hashes(sends.sizes, sends.contents).is_empty())
-                })
+    sending.accepted.reserve_exact(groups.size_hint().0);
+    for mut messages in groups {
+        while messages.len() > 0 {
+            let mut count = sending.try_append(logs, messages)?;
+            if count == 0 {
+                count = if sending.publishes_all(logs, messages) { messages.len() } else { 1 };
+                sending.send_routed(logs, messages.first(count), emit)?;
             }
-            to => recipient(logs, context.namespace(), to).is_ok_and(|key| fits(logs, key)) && is_within_quota(logs, 1),
+            sending.advance(count);
+            if count == messages.len() {
+                break;
+            }
+            messages.split_to(count);
         }
-}
-
-/// The key of the inbox or queue that a run is for.
-fn recipient(logs: &Logs<'_>, namespace: NamespaceId, to: &Target<'_>) -> Result<u32, SendRejection> {
-    match to {
-        Target::Client(name) => logs.catalog.destinations.key_of(namespace, name).ok_or(SendRejection::NoSuchClient),
-        Target::Queue(name) => logs.catalog.destinations.queue_key(namespace, name).ok_or(SendRejection::NoSuchQueue),
-        _ => Err(SendRejection::NoSuchClient),
     }
+    sending.report_accepted(logs, emit);
+    Ok(())
 }
 
 /// Consumes the sequences of sends that the broker has denied.
 pub(super) fn deny_sends(
     logs: &mut Logs<'_>,
     context: CommandContext<'_>,
-    (producer, first, confirmed): (ProducerId, Sequence, Sequence),
+    numbering: Numbering,
     count: u32,
     rejection: SendRejection,
     emit: EffectSink<'_>,
 ) {
+    let Some(mut sending) = Sending::start(logs, context, numbering) else {
+        return report_closed(context, numbering, count.into(), emit);
+    };
+    for _ in 0..count {
+        if sending.is_new(logs, None, emit) {
+            logs.catalog.producers.get_mut(sending.producer_key).push(0, SendOutcome::Rejected(rejection));
+            emit(sending.sent(1, Ok(SendOutcome::Rejected(rejection)), false));
+        }
+        sending.advance(1);
+    }
+}
+
+/// Fails `count` sends of a producer that is not open.
+fn report_closed(context: CommandContext<'_>, (producer, first, _): Numbering, count: u64, emit: EffectSink<'_>) {
     let (origin, principal) = (context.origin, context.principal());
-    let outcome = SendOutcome::Rejected(rejection);
-    for sequence in (0..count).map(|index| Sequence(first.0.saturating_add(index.into()))) {
-        if let Some((key, _)) = admit(logs, context, producer, sequence, confirmed, None, emit) {
-            logs.catalog.producers.get_mut(key).push(0, outcome);
-            emit(Effect::Sent {
-                origin,
-                principal,
-                producer,
-                sequence,
-                count: 1,
-                result: Ok(outcome),
-                duplicate: false,
-            });
-        }
-    }
-}
-
-/// Applies one message, or several that [`accepts_all`].
-fn send_run(
-    logs: &mut Logs<'_>,
-    context: CommandContext<'_>,
-    sends: Sends<'_>,
-    emit: EffectSink<'_>,
-) -> io::Result<()> {
-    let Sends { producer, sequence, confirmed, .. } = sends;
-    let (origin, count, bytes) = (context.origin, sends.sizes.len() as u32, sends.contents.len() as u64);
-    let mut digests = sends.digests().peekable();
-    let Some(&digest) = digests.peek() else { return Ok(()) };
-    let Some((key, sender)) = admit(logs, context, producer, sequence, confirmed, Some(digest), emit) else {
-        return Ok(());
-    };
-    if let Target::Topic(_) = sends.to {
-        logs.work.headroom = None;
-        return publish_run(logs, context, sends, (key, sender), emit);
-    }
-    let is_queue = matches!(sends.to, Target::Queue(_));
-    let full = if is_queue { SendRejection::QueueFull } else { SendRejection::InboxFull };
-    let admitted = recipient(logs, context.namespace(), sends.to).map_err(NotSent::from).and_then(|key| {
-        match logs.catalog.is_full(key, bytes, 0) {
-            true => Err(full.into()),
-            false => {
-                budget::admit_plain(logs, context.principal(), key, counted_bytes(count.into(), bytes)).map(|()| key)
-            }
-        }
-    });
-    let recipient = match admitted {
-        Ok(recipient) => recipient,
-        Err(rejection) => {
-            let send = sends.outgoing(context, sender, digest);
-            return finish_send(logs, key, &send, Err(rejection), false, emit);
-        }
-    };
-    if logs.catalog.lacks_capacity(recipient, bytes, 0) {
-        // A displaced message may create a dead-letter queue.
-        logs.work.headroom = None;
-        logs.free_capacity(recipient, bytes, 0, emit)?;
-    }
-    let first = SendOutcome::Accepted(Offset(logs.catalog.destinations.get(recipient).inbox.end() + 1));
-    let run = Run {
-        producer,
-        sequence,
-        timestamp: logs.catalog.utc,
-        visible_at: logs.catalog.time,
-        from: logs.catalog.destinations.get(sender).name.clone(),
-        digest: logs.catalog.producers.get_mut(key).push_run(digests, first),
-        sizes: Sizes::new(sends.sizes),
-        pending: count,
-        retained: 0,
-        extra: None,
-    };
-    logs.index.insert(context.id, run, context.entry, sends.contents);
-    emit(Effect::Sent {
-        origin,
-        principal: context.principal(),
-        producer,
-        sequence,
-        count,
-        result: Ok(first),
-        duplicate: false,
-    });
-    let keys = if is_queue { key_hashes(sends.sizes, sends.contents) } else { Vec::new() };
-    let span = Span { count: count as u16, ..Span::single(context.id) };
-    logs.catalog.count_sent(sender, count.into());
-    logs.count_received(recipient, count.into());
-    logs.append(recipient, Arrival { span, bytes, priority: 0, keys: &keys }, emit).map(drop)
-}
-
-/// The part of [`send_run`] that is for topics. Takes the keys of the producer and the sender.
-fn publish_run(
-    logs: &mut Logs<'_>,
-    context: CommandContext<'_>,
-    sends: Sends<'_>,
-    (key, sender): (u32, u32),
-    emit: EffectSink<'_>,
-) -> io::Result<()> {
-    let digests: Vec<u64> = sends.digests().collect();
-    let send = sends.outgoing(context, sender, digests.iter().copied().fold(0, combine_digests));
-    match fan_out(logs, &send, emit) {
-        Ok(first) => {
-            logs.catalog.producers.get_mut(key).push_run(digests.into_iter(), first);
-            let (origin, count) = (context.origin, sends.sizes.len() as u32);
-            let Sends { producer, sequence, .. } = sends;
-            emit(Effect::Sent {
-                origin,
-                principal: context.principal(),
-                producer,
-                sequence,
-                count,
-                result: Ok(first),
-                duplicate: false,
-            });
-            Ok(())
-        }
-        failure => finish_send(logs, key, &send, failure, false, emit),
-    }
-}
-
-/// Deduplicates a send. Returns the producer's and the sender's keys if the send is new; otherwise emits its result
-/// and returns `None`.
-#[inline]
-fn admit(
-    logs: &mut Logs<'_>,
-    context: CommandContext<'_>,
-    producer: ProducerId,
-    sequence: Sequence,
-    confirmed: Sequence,
-    digest: Option<u64>,
-    emit: EffectSink<'_>,
-) -> Option<(u32, u32)> {
-    let origin = context.origin;
-    let Some(key) = logs.catalog.producers.own_key(producer, context.principal()) else {
+    for sequence in (0..count).map(|index| Sequence(first.0.saturating_add(index))) {
         let result = Err(SendFailure::ProducerClosed);
-        emit(Effect::Sent {
-            origin,
+        emit(Effect::Sent { origin, principal, producer, sequence, count: 1, result, duplicate: false });
+    }
+}
+
+impl<'a> Sending<'a> {
+    /// Applies the command's confirmation. Returns `None` if the producer is closed.
+    fn start(
+        logs: &mut Logs<'_>,
+        context: CommandContext<'a>,
+        (producer, sequence, confirmed): Numbering,
+    ) -> Option<Self> {
+        let producer_key = logs.catalog.producers.own_key(producer, context.principal())?;
+        logs.catalog.touch_producer(producer_key);
+        let record = logs.catalog.producers.get_mut(producer_key);
+        record.confirm(confirmed);
+        let sender = record.owner;
+        logs.catalog.destination_mut(sender).last_seen = logs.catalog.time;
+        Some(Self {
+            context,
+            producer,
+            sequence,
+            producer_key,
+            sender,
+            accepted: Vec::new(),
+            accepted_count: 0,
+            next_slot: (0, 0),
+            inline_run: None,
+        })
+    }
+
+    fn advance(&mut self, count: usize) {
+        self.context.id = Id(self.context.id.0 + count as u64);
+        self.sequence = Sequence(self.sequence.0.saturating_add(count as u64));
+    }
+
+    /// Whether `count` messages from the next on are all new, and fit the producer's limit.
+    fn are_next(&self, logs: &Logs<'_>, count: usize) -> bool {
+        let producer = logs.catalog.producers.get(self.producer_key);
+        self.sequence.0 == producer.last() + 1
+            && producer.outcomes.len() + count <= logs.catalog.quotas.producer_max_in_flight as usize
+    }
+
+    /// Deduplicates the next send by its sequence. Reports its result unless it is new.
+    fn is_new(&self, logs: &mut Logs<'_>, digest: Option<u64>, emit: EffectSink<'_>) -> bool {
+        let (producer, max_in_flight) =
+            (logs.catalog.producers.get(self.producer_key), logs.catalog.quotas.producer_max_in_flight);
+        let SequenceCheck::Resolved(result) = producer.check_sequence(self.sequence, digest, max_in_flight) else {
+            return true;
+        };
+        let duplicate = result.is_ok();
+        logs.catalog.producers.duplicates += u64::from(duplicate);
+        emit(self.sent(1, result, duplicate));
+        false
+    }
+
+    /// The key of the inbox or queue that direct messages are for.
+    #[inline]
+    fn recipient(&self, logs: &Logs<'_>, to: &Target<'_>) -> Result<u32, SendRejection> {
+        let (destinations, namespace) = (&logs.catalog.destinations, self.context.namespace());
+        match to {
+            Target::Queue(name) => destinations.queue_key(namespace, name).ok_or(SendRejection::NoSuchQueue),
+            Target::Client(name) => destinations.key_of(namespace, name).ok_or(SendRejection::NoSuchClient),
+            _ => Err(SendRejection::NoSuchClient),
+        }
+    }
+
+    /// Appends the first of `messages` that are direct, new, and far from every limit. Returns their number.
+    fn try_append(&mut self, logs: &mut Logs<'_>, mut messages: Messages<'a>) -> io::Result<usize> {
+        // A message with a TTL has a timer, and so a run, of its own.
+        if messages.options.is_some_and(|options| options.ttl_ms > 0) {
+            messages = messages.first(1);
+        }
+        if !messages.are_direct() || !self.are_next(logs, messages.len()) {
+            return Ok(0);
+        }
+        let Ok(recipient) = self.recipient(logs, messages.to) else { return Ok(0) };
+        let (count, bytes, keys) = (messages.len() as u64, messages.contents.len() as u64, messages.keys.len() as u64);
+        if logs.catalog.lacks_capacity(recipient, bytes, count - 1)
+            || (keys > 0 && keys > logs.keys_left(self.sender))
+            || !budget::take_headroom(
+                logs,
+                self.context.namespace(),
+                counted_bytes(count, bytes) + keys * IDEMPOTENCY_KEY_COST_BYTES,
+            )
+        {
+            return Ok(0);
+        }
+        if keys == 0 {
+            return self.append(logs, recipient, messages, messages.digests()).map(|()| messages.len());
+        }
+        let (scope, mut digests) = (messages.key_scope(), Vec::with_capacity(messages.len()));
+        let offsets = logs.catalog.destinations.get(recipient).inbox.end() + 1..;
+        for ((key, digest), offset) in messages.keys.iter().zip(messages.digests()).zip(offsets) {
+            let id = logs.key_id(self.sender, key.0 ^ scope);
+            if logs.index.keys.get(id)?.is_some() {
+                break;
+            }
+            logs.store_key(self.sender, id, digest, SendOutcome::Accepted(Offset(offset)))?;
+            digests.push(digest);
+        }
+        let count = digests.len();
+        if count > 0 {
+            self.append(logs, recipient, messages.first(count), digests.into_iter())?;
+        }
+        Ok(count)
+    }
+
+    /// Stores direct messages that are admitted, and consumes their sequences.
+    fn append(
+        &mut self,
+        logs: &mut Logs<'_>,
+        recipient: u32,
+        messages: Messages<'a>,
+        digests: impl Iterator<Item = u64>,
+    ) -> io::Result<()> {
+        let (id, count, bytes) = (self.context.id, messages.len() as u32, messages.contents.len() as u64);
+        let first = SendOutcome::Accepted(Offset(logs.catalog.destinations.get(recipient).inbox.end() + 1));
+        let digest = logs.catalog.producers.get_mut(self.producer_key).push_run(digests, first);
+        let keys =
+            if let Target::Queue(_) = messages.to { key_hashes(messages.sizes, messages.contents) } else { Vec::new() };
+        let priority = messages.options.map_or(0, |options| options.priority);
+        let arrival = Arrival { span: Span { count: count as u16, ..Span::single(id) }, bytes, priority, keys: &keys };
+        logs.count_received(recipient, count.into());
+        let (offset, expires_at) = if count == 1 && messages.contents.len() <= INLINE_BYTES_MAX {
+            let message = self.inline(logs, messages);
+            let expires_at = message.run.expires_at;
+            (logs.append_inline(recipient, arrival, message)?, expires_at)
+        } else {
+            let expires_at = fanout::store_run(logs, &self.outgoing(messages, digest), 1, false);
+            (logs.append(recipient, arrival)?, expires_at)
+        };
+        if let Some(deadline) = expires_at {
+            logs.index.expire_later(
+                id,
+                deadline,
+                vec![(logs.catalog.destinations.get(recipient).log_id(), offset.0)],
+            )?;
+        }
+        match self.accepted.last_mut() {
+            Some(last) if self.next_slot == (recipient, offset.0) => last.count += count,
+            _ => self.accepted.push(OutcomeRun { first, count }),
+        }
+        self.next_slot = (recipient, offset.0 + u64::from(count));
+        self.accepted_count += u64::from(count);
+        Ok(())
+    }
+
+    /// Makes the only one of `messages` an inline message. It shares the run of the last one if their options agree.
+    fn inline(&mut self, logs: &mut Logs<'_>, messages: Messages<'a>) -> Inline {
+        let (expires_at, priority) = messages.options.map_or((None, 0), |it| (fanout::expiry(logs, *it), it.priority));
+        self.inline_run.take_if(|run| (run.expires_at, run.priority) != (expires_at, priority));
+        let run = self.inline_run.get_or_insert_with(|| {
+            Arc::new(InlineRun {
+                producer: self.producer,
+                sequence_shift: self.sequence.0.wrapping_sub(self.context.id.0),
+                timestamp: logs.catalog.utc,
+                visible_at: logs.catalog.time,
+                from: logs.catalog.destinations.get(self.sender).name.clone(),
+                expires_at,
+                priority,
+                bytes: logs.index.runs.held.hold(self.context.id.index(), self.context.entry),
+            })
+        });
+        Inline::new(run.clone(), messages.contents)
+    }
+
+    /// Whether `messages` are several publishes without options that are all new and have the same route.
+    fn publishes_all(&self, logs: &mut Logs<'_>, messages: Messages<'a>) -> bool {
+        let is_plain_publish =
+            matches!(messages.to, Target::Topic(_)) && messages.options.is_none() && messages.keys.is_empty();
+        if !is_plain_publish || messages.len() == 1 || !self.are_next(logs, messages.len()) || !messages.have_one_qos()
+        {
+            return false;
+        }
+        let (run, count) = (self.outgoing(messages, 0), messages.len() as u64);
+        let (bytes, cost) = (run.bytes(), counted_bytes(count, run.bytes()));
+        // The run is routed again to store it, so this lookup does not count against the budget.
+        let lookups = logs.work.lookups;
+        let route = fanout::route(logs, &run, &Claims::default());
+        logs.work.lookups = lookups;
+        route.is_ok_and(|route| {
+            let work = logs.work.fanout + fanout::fanout_work(logs, &route, messages.len());
+            let others = cost.saturating_mul(route.offline.len().saturating_sub(1) as u64);
+            let total = cost.saturating_mul((route.recipients.len() + usize::from(route.log.is_some())) as u64);
+            route.recipients.iter().all(|key| !logs.catalog.lacks_capacity(*key, bytes, count - 1))
+                && route.offline.iter().all(|key| logs.catalog.fits_offline(*key, cost, others))
+                && budget::take_headroom(logs, self.context.namespace(), total)
+                && (work <= FANOUT_ENTRY_MAX || key_hashes(messages.sizes, messages.contents).is_empty())
+        })
+    }
+
+    /// Applies one message of any kind, or several for which [`Self::publishes_all`] holds.
+    fn send_routed(&mut self, logs: &mut Logs<'_>, messages: Messages<'a>, emit: EffectSink<'_>) -> io::Result<()> {
+        self.report_accepted(logs, emit);
+        let digests: Vec<u64> = messages.digests().collect();
+        if !self.is_new(logs, digests.first().copied(), emit) {
+            return Ok(());
+        }
+        let send = self.outgoing(messages, digests.iter().copied().fold(0, combine_digests));
+        let (result, duplicate) = if messages.are_direct() && messages.keys.is_empty() {
+            match self.make_room(logs, messages, emit) {
+                Ok(recipient) => return self.append(logs, recipient, messages, digests.into_iter()),
+                Err(failure) => (Err(failure), false),
+            }
+        } else {
+            let sent = self.once_per_key(logs, &send, messages.key_scope(), emit);
+            logs.work.headroom = None;
+            sent.map_or_else(|failure| (Err(failure), false), |(outcome, duplicate)| (Ok(outcome), duplicate))
+        };
+        let (count, result) = match result {
+            Ok(outcome) => (digests.len(), Ok(outcome)),
+            Err(NotSent::Rejected(rejection)) => (1, Ok(SendOutcome::Rejected(rejection))),
+            Err(NotSent::Busy) => (1, Err(SendFailure::Unavailable(ErrorCode::Busy))),
+            Err(NotSent::Read(error)) => return Err(error),
+        };
+        if let Ok(outcome) = result {
+            logs.catalog.producers.get_mut(self.producer_key).push_run(digests.into_iter().take(count), outcome);
+        }
+        logs.catalog.producers.duplicates += u64::from(duplicate);
+        emit(self.sent(count as u32, result, duplicate));
+        logs.issue_due_receipts(emit);
+        Ok(())
+    }
+
+    /// Admits one direct message that is near a limit, and drops older ones for it if that is the recipient's policy.
+    /// Returns the recipient's key.
+    fn make_room(&self, logs: &mut Logs<'_>, message: Messages<'a>, emit: EffectSink<'_>) -> Result<u32, NotSent> {
+        let (recipient, bytes) = (self.recipient(logs, message.to)?, message.contents.len() as u64);
+        if logs.catalog.is_full(recipient, bytes, 0) {
+            let is_queue = matches!(message.to, Target::Queue(_));
+            return Err(if is_queue { SendRejection::QueueFull } else { SendRejection::InboxFull }.into());
+        }
+        budget::admit_direct(logs, self.context.principal(), recipient, counted_bytes(1, bytes))?;
+        if logs.catalog.lacks_capacity(recipient, bytes, 0) {
+            // A displaced message may create a dead-letter queue.
+            logs.work.headroom = None;
+            logs.free_capacity(recipient, bytes, 0, emit)?;
+        }
+        Ok(recipient)
+    }
+
+    /// Routes and stores `send`, unless its idempotency key is known. Returns its outcome and whether it is a duplicate.
+    fn once_per_key(
+        &self,
+        logs: &mut Logs<'_>,
+        send: &Outgoing<'_>,
+        key_scope: u128,
+        emit: EffectSink<'_>,
+    ) -> Result<(SendOutcome, bool), NotSent> {
+        let id = send.options.idempotency_key.map(|key| logs.key_id(self.sender, key ^ key_scope));
+        match id.map(|id| logs.index.keys.get(id)).transpose()? {
+            Some(Some(first)) if first.digest == send.digest => return Ok((first.outcome, true)),
+            Some(Some(_)) => return Err(SendRejection::KeyReused.into()),
+            Some(None) if logs.keys_left(self.sender) == 0 => {
+                return Err(SendRejection::TooManyKeys { limit: logs.key_limit() }.into());
+            }
+            _ => {}
+        }
+        let outcome = match &send.to {
+            Target::AckAndSend(operation) => ack_and_send::ack_and_send(logs, send, operation, emit)?,
+            _ => {
+                let mut routed = [(send.clone(), fanout::route(logs, send, &Claims::default())?)];
+                budget::admit(logs, send, &mut routed, 0)?;
+                fanout::store(logs, send, &routed[0].1, emit)?
+            }
+        };
+        id.map_or(Ok(()), |id| logs.store_key(self.sender, id, send.digest, outcome))?;
+        send.options.packet_id.into_iter().for_each(|id| logs.catalog.record_packet_id(self.producer_key, id));
+        Ok((outcome, false))
+    }
+
+    fn outgoing(&self, messages: Messages<'a>, digest: u64) -> Outgoing<'a> {
+        let Self { context, producer, sequence, sender, .. } = *self;
+        let Messages { to, options, keys, sizes, contents } = messages;
+        let options =
+            SendOptions { idempotency_key: keys.first().map(|key| key.0), ..options.copied().unwrap_or_default() };
+        Outgoing { context, producer, sequence, sender, digest, to: to.clone(), options, sizes, contents }
+    }
+
+    /// The effect that reports the result of the next `count` sends.
+    fn sent(&self, count: u32, result: Result<SendOutcome, SendFailure>, duplicate: bool) -> Effect {
+        let Self { context, producer, sequence, .. } = *self;
+        Effect::Sent {
+            origin: context.origin,
             principal: context.principal(),
             producer,
             sequence,
-            count: 1,
+            count,
             result,
-            duplicate: false,
+            duplicate,
+        }
+    }
+
+    /// Reports the direct sends that precede the next one, with one effect.
+    fn report_accepted(&mut self, logs: &mut Logs<'_>, emit: EffectSink<'_>) {
+        let count = std::mem::take(&mut self.accepted_count);
+        if count == 0 {
+            return;
+        }
+        logs.catalog.count_sent(self.sender, count);
+        let (origin, principal, producer) = (self.context.origin, self.context.principal(), self.producer);
+        let (sequence, outcomes) = (Sequence(self.sequence.0 - count), std::mem::take(&mut self.accepted));
+        emit(match outcomes[..] {
+            [OutcomeRun { first, count }] => {
+                Effect::Sent { origin, principal, producer, sequence, count, result: Ok(first), duplicate: false }
+            }
+            _ => Effect::Accepted { origin, principal, producer, sequence, outcomes },
         });
-        return None;
-    };
-    logs.catalog.touch_producer(key);
-    let record = logs.catalog.producers.get_mut(key);
-    record.confirm(confirmed);
-    let owner = record.owner;
-    let check = record.check_sequence(sequence, digest, logs.catalog.quotas.producer_max_in_flight);
-    logs.catalog.destination_mut(owner).last_seen = logs.catalog.time;
-    match check {
-        SequenceCheck::Next => Some((key, owner)),
-        SequenceCheck::Resolved(result) => {
-            let duplicate = result.is_ok();
-            logs.catalog.producers.duplicates += u64::from(duplicate);
-            emit(Effect::Sent {
-                origin,
-                principal: context.principal(),
-                producer,
-                sequence,
-                count: 1,
-                result,
-                duplicate,
-            });
-            None
-        }
-    }
-}
-
-pub(super) fn send_with_options(
-    logs: &mut Logs<'_>,
-    context: CommandContext<'_>,
-    send: SendWithOptions<'_>,
-    emit: EffectSink<'_>,
-) -> io::Result<()> {
-    let SendWithOptions { producer, sequence, confirmed, to, options, content: contents, payload } = send;
-    let digest = digest(payload, contents);
-    let Some((key, sender)) = admit(logs, context, producer, sequence, confirmed, Some(digest), emit) else {
-        return Ok(());
-    };
-    let sizes = &[contents.len() as u32];
-    let send = Outgoing { context, producer, sequence, sender, digest, to, options, sizes, contents };
-    let row = options.idempotency_key.map(|hash| remembered::key_row(logs, sender, hash));
-    let earlier = row.map(|row| remembered::check_key(logs, sender, row, digest)).transpose()?.flatten();
-    let result = match (earlier, &send.to) {
-        (Some(outcome), _) => Ok(outcome),
-        (None, Target::AckAndSend(operation)) => ack_and_send::ack_and_send(logs, &send, operation, emit),
-        (None, _) => fan_out(logs, &send, emit),
-    };
-    if let (Some(row), None, Ok(outcome)) = (row, earlier, &result) {
-        remembered::store_key(logs, sender, row, digest, *outcome);
-    }
-    if let (Some(packet_id), None, Ok(_)) = (options.packet_id, earlier, &result) {
-        logs.catalog.record_packet_id(key, packet_id);
-    }
-    let duplicate = earlier.is_some_and(|outcome| !matches!(outcome, SendOutcome::Rejected(_)));
-    logs.catalog.producers.duplicates += u64::from(duplicate);
-    finish_send(logs, key, &send, result, duplicate, emit)
-}
-
-/// Routes and stores a run.
-fn fan_out(logs: &mut Logs<'_>, send: &Outgoing<'_>, emit: EffectSink<'_>) -> Result<SendOutcome, NotSent> {
-    let mut routed = [(send.clone(), fanout::route(logs, send, &Claims::default())?)];
-    budget::admit(logs, send, &mut routed, 0)?;
-    Ok(fanout::store(logs, send, &routed[0].1, emit)?)
-}
-
-/// Records the result of one message with the producer at `key`, and reports it.
-fn finish_send(
-    logs: &mut Logs<'_>,
-    key: u32,
-    send: &Outgoing<'_>,
-    result: Result<SendOutcome, NotSent>,
-    duplicate: bool,
-    emit: EffectSink<'_>,
-) -> io::Result<()> {
-    let result = match result {
-        Ok(outcome) => Ok(outcome),
-        Err(NotSent::Rejected(rejection)) => Ok(SendOutcome::Rejected(rejection)),
-        Err(NotSent::Busy) => Err(SendFailure::Unavailable(ErrorCode::Busy)),
-        Err(NotSent::Read(error)) => return Err(error),
-    };
-    if let Ok(outcome) = result {
-        logs.catalog.producers.get_mut(key).push(send.digest, outcome);
-    }
-    let (origin, producer, sequence) = (send.context.origin, send.producer, send.sequence);
-    emit(Effect::Sent { origin, principal: send.context.principal(), producer, sequence, count: 1, result, duplicate });
-    logs.issue_due_receipts(emit);
-    Ok(())
-}
-
-/// Hashes what deduplication compares: the command after its first four varints (tag, producer, sequence and
-/// `confirmed`), and the message. `content` is the end of the frame's `payload`.
-fn digest(payload: &[u8], content: &[u8]) -> u64 {
-    let mut rest = payload;
-    for _ in 0..4 {
-        let end = rest.iter().position(|byte| *byte < 0x80).map_or(rest.len(), |end| end + 1);
-        rest = &rest[end..];
-    }
-    match without_trace_headers(content) {
-        Cow::Borrowed(_) => xxh3_64_with_seed(rest, DIGEST_SEED),
-        Cow::Owned(stripped) => {
-            let command = &rest[..rest.len() - content.len()];
-            xxh3_64_with_seed(&[command, &stripped].concat(), DIGEST_SEED)
-        }
     }
 }

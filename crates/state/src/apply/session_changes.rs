@@ -83,7 +83,7 @@ fn change_session(
             subscribe_session(logs, context, key, session, &source, subscription)?;
             let next = match &source {
                 Source::Topics(filter) if replays => {
-                    logs.replay_last_values(reader, (filter, subscription.includes_parent), None, emit)?
+                    logs.replay_last_values(reader, (filter, subscription.includes_parent), None)?
                 }
                 _ => None,
             };
@@ -93,7 +93,7 @@ fn change_session(
             check_copying(logs, key, session)?;
             let source = Source::Topics(filter.clone());
             let next = match session.subscriptions.contains_key(&source) {
-                true => logs.replay_last_values(reader, (&filter, includes_parent), Some(&from), emit)?,
+                true => logs.replay_last_values(reader, (&filter, includes_parent), Some(&from))?,
                 false => None,
             };
             (source, next)
@@ -279,17 +279,18 @@ fn claim(
     let mut taken = logs.catalog.consumers.take(logs.catalog.id_base.strip(consumer)).ok_or_else(missing)?;
     let (tags, lease) = taken.consumer.leases_in(tag..tag + 1).next().ok_or_else(missing)?;
     let queue = logs.catalog.owner_of(taken.consumer.queue).ok_or_else(missing)?;
-    let leased = logs.message_at(queue, lease.offsets(&tags).start)?.span;
-    let expires_at = logs.index.runs.get(leased.run)?.expiry_of(leased);
-    let span = Span { copy: if expires_at.is_some() { CopyKind::Claimed } else { CopyKind::Moved }, ..leased };
-    let bytes = logs.index.content_bytes(span)?;
-    logs.index.add_copies(span, 1)?;
+    let leased = logs.message_at(queue, lease.offsets(&tags).start)?;
+    let expires_at = logs.index.run_of(&leased)?.expiry_of(leased.span);
+    let span = Span { copy: if expires_at.is_some() { CopyKind::Claimed } else { CopyKind::Moved }, ..leased.span };
+    let bytes = logs.index.bytes_of(&leased)?;
+    logs.index.add_copy(&leased, span.copy)?;
     logs.count_received(key, 1);
-    let Offset(offset) = logs.append(key, Arrival { span, bytes, priority: 0, keys: &[] }, emit)?;
+    let Offset(offset) = logs.append(key, Arrival { span, bytes, priority: 0, keys: &[] })?;
+    logs.end_leases(&mut taken, tags, Ending::Ack, emit)?;
+    // The ack of an inline message removes its timer, so this comes after it.
     if let Some(deadline) = expires_at {
         logs.index.expire_later(span.run, deadline, vec![(logs.catalog.destinations.get(key).log_id(), offset)])?;
     }
-    logs.end_leases(&mut taken, tags, Ending::Ack, emit)?;
     logs.put_consumer(taken);
     Ok(())
 }

@@ -60,7 +60,7 @@ pub(crate) struct Details {
     pub retrying: u64,
     /// Number of stored idempotency keys that it has sent with.
     pub idempotency_keys: u64,
-    /// Part of the hash of those keys, so that raising it deletes them all.
+    /// Part of the id of those keys, so that raising it deletes them all.
     pub key_generation: u64,
     /// Who chose its dead-letter queue, unless that is the default one.
     pub routed_by: Option<Principal>,
@@ -229,13 +229,13 @@ impl Destination {
     }
 
     /// When the first message of `found` entered its log.
-    pub(crate) fn entered_at(&self, index: &Index, found: Located) -> io::Result<Time> {
+    pub(crate) fn entered_at(&self, index: &Index, found: &Located) -> io::Result<Time> {
         if found.span.copy == CopyKind::Moved
             && let Some(at) = self.annotation(index, found.first)?.and_then(|annotation| annotation.moved_at)
         {
             return Ok(at);
         }
-        Ok(index.runs.get(found.span.run)?.visible_at)
+        Ok(index.run_of(found)?.visible_at)
     }
 
     /// The offset after which a read from `start` begins.
@@ -263,7 +263,7 @@ impl Destination {
         while low < high {
             let middle = low + (high - low) / 2;
             match log.first(&index.spans, middle + 1, high)? {
-                Some(found) if index.runs.get(found.span.run)?.visible_since() < instant => low = found.last(),
+                Some(found) if index.run_of(&found)?.visible_since() < instant => low = found.last(),
                 _ => high = middle,
             }
         }

@@ -166,7 +166,7 @@ mod tests {
 
     fn filled(count: u16) -> (Inbox, Spans) {
         let (mut inbox, spans) = (Inbox::default(), Spans::default());
-        inbox.log.append(Span { count, ..Span::single(Id(1)) });
+        inbox.log.append(Span { count, ..Span::single(Id(1)) }, None);
         (inbox, spans)
     }
 

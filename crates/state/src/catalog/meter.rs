@@ -85,6 +85,8 @@ impl Meter {
 pub(crate) struct Observed {
     /// Its position in `Activity::touched`, if the item there has its id.
     pub(super) slot: u32,
+    /// Its position in `Logs::appended`, if the item there has its id.
+    pub appended_slot: u32,
     /// An offset that has been the first of its log, and when that message entered it. The offset 0 means unknown.
     pub oldest: (u64, Time),
     /// Counts, as received, the messages that a client has sent or that were published to a topic without a log.

@@ -121,7 +121,7 @@ impl Flusher {
                     serialize::registration(client, out);
                 }
                 serialize::inbox(client, out);
-                index.store_tail(&mut client.inbox.log);
+                index.take_tail(&mut client.inbox.log);
                 taken.clients.push(client.id);
             }
         }

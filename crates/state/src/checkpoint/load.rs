@@ -436,7 +436,12 @@ impl Loader {
         let record = self.messages.unwrap_or_default();
         let counts = record.counts;
         let totals = [counts.backlog, counts.backlog_bytes, counts.messages, counts.content_bytes, counts.tracked];
-        if totals.into_iter().chain(record.summaries().map(|table| table.rows)).any(|n| n > COUNTER_MAX) {
+        if totals
+            .into_iter()
+            .chain(record.summaries().map(|table| table.rows))
+            .chain([record.keys.count])
+            .any(|n| n > COUNTER_MAX)
+        {
             return Err(LoadError::Inconsistent("a total is out of range"));
         }
         self.catalog.find_ending();

@@ -12,11 +12,12 @@ use crate::catalog::Catalog;
 use crate::catalog::destination::Role;
 use crate::index::Index;
 use crate::index::annotations::{Annotation, ChainEnd};
-use crate::index::log::{CopyKind, LogId, Span};
+use crate::index::keys::KeyedSend;
+use crate::index::log::{CopyKind, LogId, SpanRow};
 use crate::index::ranks::{RANK_LEVELS, RankNode};
 use crate::index::ready::ReadyRange;
 use crate::index::records::{self, BadRecord, Kind};
-use crate::index::remembered::{KeyedSend, RequestResult};
+use crate::index::remembered::RequestResult;
 use crate::index::runs::Run;
 use crate::index::schedule::Due;
 use crate::index::store::SharedStore;
@@ -47,9 +48,11 @@ enum Relation {
     Ranks,
     /// Each delayed message, remembered result and waiting retry has a timer.
     Timers,
+    /// The timers of the idempotency keys have their number and their checksum.
+    Keys,
 }
 
-const MISMATCHES: [&str; 10] = [
+const MISMATCHES: [&str; 11] = [
     "the runs do not match the spans and timers that refer to them",
     "the runs do not match the retained messages",
     "the runs do not match the stored contents",
@@ -60,6 +63,7 @@ const MISMATCHES: [&str; 10] = [
     "the chains of keys do not match the annotations",
     "the topics do not match their counts by offset",
     "the timers do not match the rows that they act on",
+    "the idempotency keys do not match their timers",
 ];
 
 #[derive(Default)]
@@ -121,7 +125,12 @@ impl Verifier {
                         self.subtract(Relation::PendingCopies, delayed.span.run.0, 1);
                         self.subtract(Relation::Timers, timed(TimerKind::Delay, fourth, third), 1);
                     }
-                    Timer::Retry { .. } | Timer::IdempotencyKey { .. } | Timer::Request { .. } => {
+                    Timer::IdempotencyKeys { count, checksum } => {
+                        let id = timed(TimerKind::IdempotencyKeys, third, fourth) ^ second;
+                        self.subtract(Relation::Keys, id, *count);
+                        self.subtract(Relation::Keys, !id, *checksum);
+                    }
+                    Timer::Retry { .. } | Timer::Request { .. } => {
                         self.subtract(Relation::Timers, timed(timer.kind(), third, fourth), 1);
                     }
                     _ => {}
@@ -157,8 +166,11 @@ impl Verifier {
                 self.add(Relation::Timers, timed(TimerKind::Delay, first, second), 1);
             }
             Kind::IdempotencyKey => {
-                decode::<KeyedSend>(&mut self.found.idempotency_keys, key, value)?;
-                self.add(Relation::Timers, timed(TimerKind::IdempotencyKey, first, second), 1);
+                let send: KeyedSend = records::decode_all(value).map_err(unreadable)?;
+                let id = timed(TimerKind::IdempotencyKeys, first, second) ^ send.stored_at.0;
+                self.add(Relation::Keys, id, 1);
+                self.add(Relation::Keys, !id, records::hash(key, value));
+                self.found.keys.count += 1;
             }
             Kind::Request => {
                 decode::<RequestResult>(&mut self.found.requests, key, value)?;
@@ -170,12 +182,18 @@ impl Verifier {
         Ok(())
     }
 
-    fn span(&mut self, log: LogId, last: u64, span: Span) -> Result<(), LoadError> {
+    fn span(&mut self, log: LogId, last: u64, SpanRow { span, inline }: SpanRow) -> Result<(), LoadError> {
         let count = u64::from(span.count);
         let before = last.checked_sub(count).filter(|before| count > 0 && [log.0, *before] >= self.last_span);
         let before = before.ok_or(LoadError::Inconsistent("a span is empty or overlaps another"))?;
         self.last_span = [log.0, last];
-        self.subtract(Relation::PendingCopies, span.run.0, count);
+        match inline {
+            Some(inline) => {
+                self.found.counts.messages += 1;
+                self.found.counts.content_bytes += u64::from(inline.len());
+            }
+            None => self.subtract(Relation::PendingCopies, span.run.0, count),
+        }
         if span.copy == CopyKind::Retained {
             self.add(Relation::Ranks, log.0, count * RANK_LEVELS);
         }
@@ -228,6 +246,7 @@ impl Verifier {
             return Err(LoadError::Inconsistent(MISMATCHES[relation]));
         }
         self.found.counts.counters = stored.counts.counters;
+        self.found.keys.expired_before = stored.keys.expired_before;
         if self.found != stored {
             return Err(LoadError::Inconsistent("the message state does not match its totals and checksums"));
         }

@@ -20,7 +20,7 @@ pub enum RequestError {
 }
 
 /// The callback that receives effects.
-pub(crate) type EffectSink<'a> = &'a mut dyn FnMut(Effect<'_>);
+pub(crate) type EffectSink<'a> = &'a mut dyn FnMut(Effect);
 
 /// The log entry, origin and actor of the command being applied.
 #[derive(Clone, Copy)]

@@ -1,6 +1,6 @@
 //! The effects of applying a log entry.
 
-use restante_proto::client::{PresenceEvent, SendFailure};
+use restante_proto::client::{OutcomeRun, PresenceEvent, SendFailure};
 use restante_proto::consumer::{Attached, Link};
 use restante_proto::operation::Outcome;
 use restante_proto::queue::{LeaseStatus, Tags};
@@ -15,7 +15,7 @@ use super::actor::Principal;
 
 /// Something that happened while an entry was applied. Effects are emitted in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Effect<'a> {
+pub enum Effect {
     /// A batch was deduplicated. If it was applied, the effects of its commands follow.
     Batch {
         /// The server that formed the batch.
@@ -35,12 +35,26 @@ pub enum Effect<'a> {
         producer: ProducerId,
         /// The first send's sequence.
         sequence: Sequence,
-        /// Number of sends. It exceeds 1 only if they were all accepted; see [`restante_proto::client::OutcomeRun`].
+        /// Number of sends. It exceeds 1 only if they were all accepted; see [`OutcomeRun`].
         count: u32,
         /// The first send's outcome, or why it was not applied.
         result: Result<SendOutcome, SendFailure>,
         /// Whether this was a resend or repeated an idempotency key, in which case `result` is the original outcome.
         duplicate: bool,
+    },
+    /// New sends with consecutive sequences were appended to several inboxes or queues. It stands for one [`Self::Sent`]
+    /// per item of `outcomes`.
+    Accepted {
+        /// The server that is waiting for the result.
+        origin: Origin,
+        /// Who made the sends.
+        principal: Principal,
+        /// The sending producer.
+        producer: ProducerId,
+        /// The first send's sequence.
+        sequence: Sequence,
+        /// The offsets of the messages, in order.
+        outcomes: Vec<OutcomeRun>,
     },
     /// A command with a request id was applied or rejected.
     Responded {
@@ -53,7 +67,8 @@ pub enum Effect<'a> {
         /// The command's result.
         response: Response,
     },
-    /// Messages were appended to an inbox, a queue or a retained topic.
+    /// Messages were appended to an inbox, a queue or a retained topic. It is emitted at the end of the entry, for all of
+    /// them together.
     Appended {
         /// The id of the inbox, the queue or the topic's log.
         registration: RegistrationId,
@@ -163,7 +178,7 @@ pub enum Effect<'a> {
         /// The batch's origin.
         origin: Origin,
         /// What is wrong with the command.
-        reason: &'a str,
+        reason: &'static str,
     },
 }
 

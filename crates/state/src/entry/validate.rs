@@ -2,6 +2,7 @@
 
 use restante_proto::command::{self, Command};
 use restante_proto::consumer::{ConsumerSource, Transport};
+use restante_proto::run::SendGroup;
 use restante_proto::session::{SessionChange, Source};
 use restante_proto::sharing::{AckAndSend, SendOptions, Target, is_filter, is_topic};
 use restante_proto::{ErrorCode, Name, frame, limits};
@@ -37,11 +38,11 @@ pub fn check_command(kind: u8, payload: &[u8]) -> Result<(Command<'_>, &[u8]), M
             return Err(MalformedCommand("the content is too large"));
         }
         Command::Send { .. } => return Ok((command, content)),
-        Command::SendBatch { to, sizes, .. } => {
-            if !matches!(to, Target::Client(_) | Target::Queue(_) | Target::Topic(_)) {
-                return Err(MalformedCommand("a run must be for one client, queue or topic"));
+        Command::SendBatch { groups, sizes, .. } => {
+            groups.iter().try_for_each(check_group)?;
+            if groups.iter().map(|group| u64::from(group.count)).sum::<u64>() != sizes.len() as u64 {
+                return Err(MalformedCommand("the groups of the run do not add up to its messages"));
             }
-            check_send(to, SendOptions::default())?;
             if sizes.is_empty() || sizes.len() > limits::RUN_MESSAGES_MAX || content.len() > limits::RUN_BYTES_MAX {
                 return Err(MalformedCommand("the run is empty or too large"));
             }
@@ -103,6 +104,23 @@ pub fn check_command(kind: u8, payload: &[u8]) -> Result<(Command<'_>, &[u8]), M
         _ => {}
     }
     if content.is_empty() { Ok((command, content)) } else { Err(MalformedCommand("trailing bytes after the command")) }
+}
+
+fn check_group(group: &SendGroup<'_>) -> Result<(), MalformedCommand> {
+    let reason = match (&group.to, group.options.as_deref()) {
+        _ if group.count == 0 || !(group.keys.is_empty() || group.keys.len() == group.count as usize) => {
+            "a group is empty, or has idempotency keys for only some of its messages"
+        }
+        (_, Some(options)) if options.idempotency_key.is_some() || options.uses_sessions() => {
+            "the options of a group can have no idempotency key, last value or packet id"
+        }
+        (Target::Client(_) | Target::Queue(_), None) => return Ok(()),
+        (Target::Client(_) | Target::Queue(_) | Target::Topic(_), _) => {
+            return check_send(&group.to, group.options_of(0));
+        }
+        _ => "a message in a run must be for one client, queue or topic",
+    };
+    Err(MalformedCommand(reason))
 }
 
 fn check_session_change(change: &SessionChange) -> Result<(), MalformedCommand> {

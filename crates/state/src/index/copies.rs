@@ -1,14 +1,15 @@
 //! Counts the copies of stored messages, and maintains the timers and annotations that refer to them.
 
+use std::borrow::Cow;
 use std::io;
 
 use restante_proto::MessageId;
 
 use super::annotations::{Annotation, ChainEnd, KeyLink, chain_key};
 use super::deadline::Deadline;
-use super::log::{CopyKind, LogId, Span};
+use super::log::{CopyKind, Located, LogId, Span};
 use super::reason::ReleaseReason;
-use super::runs::DueReceipt;
+use super::runs::{DueReceipt, Run};
 use super::schedule::{Delayed, Due};
 use super::store::inconsistent;
 use super::tables::Index;
@@ -80,6 +81,48 @@ impl Index {
         self.runs.get(span.run)?.bytes_of(span)
     }
 
+    /// The run of some messages in a log. That of an inline message is made for the occasion.
+    pub(crate) fn run_of(&self, found: &Located) -> io::Result<Cow<'_, Run>> {
+        match &found.inline {
+            Some(inline) => Ok(Cow::Owned(Run::of_inline(found.span.run, inline))),
+            None => self.runs.get(found.span.run),
+        }
+    }
+
+    /// Like [`Self::content_bytes`], for messages in a log.
+    pub(crate) fn bytes_of(&self, found: &Located) -> io::Result<u64> {
+        found.inline.as_ref().map_or_else(|| self.content_bytes(found.span), |inline| Ok(inline.len().into()))
+    }
+
+    /// Counts one more copy of a message in a log. An inline message gets a run for that copy, and the caller must remove
+    /// the message from its log next.
+    pub(crate) fn add_copy(&mut self, found: &Located, copy: CopyKind) -> io::Result<()> {
+        let Some(inline) = &found.inline else { return self.add_copies(Span { copy, ..found.span }, 1) };
+        self.counts.messages += 1;
+        self.counts.content_bytes += u64::from(inline.len());
+        self.runs.insert_copied(found.span.run, Run::of_inline(found.span.run, inline), inline.content());
+        Ok(())
+    }
+
+    /// Gives an inline message that was taken out of its log a run, which is yet to be released.
+    pub(crate) fn move_to_run(&mut self, removed: &mut Located) {
+        if let Some(inline) = removed.inline.take() {
+            self.runs.insert_copied(removed.span.run, Run::of_inline(removed.span.run, &inline), inline.content());
+        }
+    }
+
+    /// Like [`Self::release`], for messages that were taken out of a log.
+    #[inline]
+    pub(crate) fn release_removed(&mut self, removed: &Located, reason: Option<ReleaseReason>) -> io::Result<u64> {
+        let Some(inline) = &removed.inline else { return self.release(removed.span, reason) };
+        if let Some(expires_at) = inline.run.expires_at {
+            self.timers.remove(expiry_key(expires_at, removed.span.run))?;
+        }
+        self.counts.messages = self.counts.messages.saturating_sub(1);
+        self.counts.content_bytes = self.counts.content_bytes.saturating_sub(inline.len().into());
+        Ok(inline.len().into())
+    }
+
     /// Counts `copies` more copies of one message that is stored.
     pub(crate) fn add_copies(&mut self, span: Span, copies: u32) -> io::Result<()> {
         self.update(span.run, |run| {
@@ -133,12 +176,12 @@ impl Index {
                 continue;
             }
             let Some(removed) = self.spans.remove_first(log, from, to)? else { break };
-            self.ranks.set_present(log, removed, false)?;
+            self.ranks.set_present(log, &removed, false)?;
             if self.annotations.len() > 0 {
                 removed.offsets().try_for_each(|offset| self.remove_annotation(log, offset).map(drop))?;
                 *work_left = work_left.saturating_sub(removed.count() - 1);
             }
-            self.release(removed.span, Some(ReleaseReason::Deregistered))?;
+            self.release_removed(&removed, Some(ReleaseReason::Deregistered))?;
             from = removed.last() + 1;
         }
         Ok(())

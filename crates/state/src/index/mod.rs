@@ -5,6 +5,9 @@
 pub(crate) mod annotations;
 mod copies;
 pub(crate) mod deadline;
+mod held;
+pub(crate) mod inline;
+pub(crate) mod keys;
 pub(crate) mod log;
 pub(crate) mod ranks;
 pub(crate) mod ready;

@@ -51,7 +51,7 @@ fn slot_of(log: LogId, level: u64, offset: u64) -> ([u64; 3], usize) {
 
 impl Ranks {
     /// Records that messages have entered or left a log. Only the logs of retained topics are tracked.
-    pub fn set_present(&mut self, log: LogId, messages: Located, is_present: bool) -> io::Result<()> {
+    pub fn set_present(&mut self, log: LogId, messages: &Located, is_present: bool) -> io::Result<()> {
         if messages.span.copy != CopyKind::Retained {
             return Ok(());
         }

@@ -3,13 +3,15 @@
 //! A key is `shard (u16) | kind (u8) | ids`, big-endian, so that a record sorts after those it refers to. A value is
 //! `version (u8) | postcard`, except that the contents of a run are stored as they are.
 
-use restante_proto::records::CONTENT_KIND;
+use std::ops::Deref;
+
+use restante_proto::records::{BACKLOG_KIND, CONTENT_KIND, EXPIRING_KIND, SORTED_KINDS_START};
 use restante_proto::{MessageId, Scope, ShardId};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The version of the record format.
-pub const RECORDS_VERSION: u8 = 9;
+pub const RECORDS_VERSION: u8 = 10;
 
 /// The only shard.
 const SHARD: ShardId = Scope::DEFAULT.shard;
@@ -42,15 +44,15 @@ pub(crate) enum Kind {
     Account = 27,
     /// Describes the message state. It is the last kind that a start loads.
     Messages = 31,
-    Run = 32,
-    Span = 33,
+    Run = SORTED_KINDS_START,
+    Span = BACKLOG_KIND,
     Retained = 34,
     Timer = 35,
     Annotation = 36,
     Chain = 37,
     Ready = 38,
     Schedule = 39,
-    IdempotencyKey = 40,
+    IdempotencyKey = EXPIRING_KIND,
     Request = 41,
     Rank = 42,
     Contents = CONTENT_KIND,
@@ -128,6 +130,33 @@ pub(crate) fn key(kind: Kind, ids: &[u64]) -> Vec<u8> {
     key
 }
 
+/// A [`key`] of up to four ids that needs no allocation.
+pub(crate) struct RowKey {
+    bytes: [u8; 3 + 4 * 8],
+    len: usize,
+}
+
+impl RowKey {
+    #[inline]
+    pub fn new<const N: usize>(kind: Kind, ids: [u64; N]) -> Self {
+        let mut key = Self { bytes: [0; _], len: 3 + N * 8 };
+        key.bytes[..2].copy_from_slice(&SHARD.to_be_bytes());
+        key.bytes[2] = kind as u8;
+        for (bytes, id) in key.bytes[3..3 + N * 8].chunks_exact_mut(8).zip(ids) {
+            bytes.copy_from_slice(&id.to_be_bytes());
+        }
+        key
+    }
+}
+
+impl Deref for RowKey {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.bytes[..self.len]
+    }
+}
+
 /// Appends a [`key`].
 pub(crate) fn put_key(buffer: &mut Vec<u8>, kind: Kind, ids: &[u64]) {
     put_key_prefix(buffer, kind, ids.len() * 8);
@@ -157,10 +186,10 @@ pub(crate) fn split_key(key: &[u8]) -> Result<(Kind, &[u8]), BadRecord> {
         Kind::Server => ids.len(),
         Kind::Progress | Kind::Registration | Kind::Inbox | Kind::Producer | Kind::Retired => 8,
         Kind::Topic | Kind::Settings | Kind::Consumer | Kind::Run | Kind::Contents => 8,
-        Kind::Annotation | Kind::Schedule | Kind::IdempotencyKey | Kind::Request => 16,
+        Kind::Annotation | Kind::Schedule | Kind::Request => 16,
         Kind::Chain | Kind::Ready | Kind::Rank => 24,
         Kind::Account | Kind::Disk | Kind::Subscriber | Kind::Span | Kind::Retained => 16,
-        Kind::Timer => 32,
+        Kind::Timer | Kind::IdempotencyKey => 32,
         Kind::Subscription | Kind::Cursor | Kind::Role | Kind::User | Kind::LastValue => ids.len().max(9),
     };
     if ShardId::from_be_bytes([*a, *b]) == SHARD && ids.len() == expected { Ok((kind, ids)) } else { Err(bad()) }

@@ -4,7 +4,7 @@
 //! is cheap to add and to find. A flush moves it to the table of runs.
 //!
 //! Contents are not copied: they stay in their entry until a checkpoint has stored them or all of the entry's runs are
-//! removed. Memory is therefore accounted per entry.
+//! removed. Memory is therefore accounted per entry. Only a run that was an inline message has a copy of its contents.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -15,7 +15,8 @@ use bytes::Bytes;
 use restante_proto::MessageId;
 use restante_proto::records::Change;
 
-use super::records::content_key;
+use super::held::{HeldBytes, HeldEntries};
+use super::records::{Kind, content_key};
 use super::runs::Run;
 use super::store::inconsistent;
 use super::table::{CHANGED_ROW_BYTES, Summary, Table, hash_row};
@@ -31,7 +32,7 @@ struct HeldRun {
 
 #[derive(Debug)]
 struct HeldEntry {
-    bytes: Bytes,
+    bytes: HeldBytes,
     /// In id order.
     runs: Vec<HeldRun>,
     /// For each ordinal up to the last run's, the position in `runs` of the first run that has no lower ordinal.
@@ -41,8 +42,9 @@ struct HeldEntry {
 }
 
 impl HeldEntry {
+    /// Its memory without its bytes.
     fn memory(&self) -> u64 {
-        (self.bytes.len() + size_of_val(&self.positions[..])) as u64 + self.runs.len() as u64 * CHANGED_ROW_BYTES
+        size_of_val(&self.positions[..]) as u64 + self.runs.len() as u64 * CHANGED_ROW_BYTES
     }
 
     fn find(&self, id: MessageId) -> Option<&HeldRun> {
@@ -62,6 +64,10 @@ pub(crate) struct RunStore {
     table: Table<1, Run>,
     /// The entries with contents that are not durable in the checkpoint, by log index.
     entries: BTreeMap<u64, HeldEntry>,
+    pub held: HeldEntries,
+    /// The contents of former inline messages that are not durable in the checkpoint, and whether a flush has them.
+    copied: BTreeMap<MessageId, (Bytes, bool)>,
+    /// The memory of `entries` without their bytes, and of `copied`.
     held_bytes: u64,
     /// Number of runs that are in `entries` and not in the table.
     new_runs: u64,
@@ -85,7 +91,10 @@ impl RunStore {
 
     /// Approximate memory that a flush would free, in bytes.
     pub fn unflushed_bytes(&self) -> u64 {
-        self.held_bytes + self.table.changed_bytes() + (self.removed.len() * size_of::<Change>()) as u64
+        self.held.bytes()
+            + self.held_bytes
+            + self.table.changed_bytes()
+            + (self.removed.len() * size_of::<Change>()) as u64
     }
 
     /// Adds a run. Unless its `contents` are empty, they must be part of `entry`, and `id` must exceed earlier ones.
@@ -93,17 +102,28 @@ impl RunStore {
         if contents.is_empty() {
             return self.table.insert([id.0], run);
         }
-        let held = self.entries.entry(id.index()).or_insert_with(|| {
-            self.held_bytes += entry.len() as u64;
-            HeldEntry { bytes: entry.clone(), runs: Vec::new(), positions: Vec::new(), live: 0 }
+        let held = self.entries.entry(id.index()).or_insert_with(|| HeldEntry {
+            bytes: self.held.hold(id.index(), entry),
+            runs: Vec::new(),
+            positions: Vec::new(),
+            live: 0,
         });
-        let start = (contents.as_ptr() as usize - entry.as_ptr() as usize) as u32;
+        let start = held.bytes.position_of(contents);
         self.held_bytes -= held.memory();
         held.positions.resize(usize::from(id.ordinal()) + 1, held.runs.len() as u16);
         held.runs.push(HeldRun { id, contents: start..start + contents.len() as u32, run: Some(run) });
         self.held_bytes += held.memory();
         held.live += 1;
         self.new_runs += 1;
+    }
+
+    /// Adds a run with a copy of its `contents`.
+    pub fn insert_copied(&mut self, id: MessageId, run: Run, contents: &[u8]) {
+        self.table.insert([id.0], run);
+        if !contents.is_empty() {
+            self.held_bytes += copy_memory(contents);
+            self.copied.insert(id, (Bytes::copy_from_slice(contents), false));
+        }
     }
 
     /// The run that a span or timer refers to.
@@ -124,6 +144,9 @@ impl RunStore {
 
     /// The bytes in `range` of a run's contents, unless they are only in the checkpoint.
     pub fn contents(&self, id: MessageId, range: Range<usize>) -> Option<Bytes> {
+        if let Some((contents, _)) = self.copied.get(&id) {
+            return Some(contents.slice(range));
+        }
         let entry = self.entries.get(&id.index())?;
         let start = entry.find(id)?.contents.start as usize;
         Some(entry.bytes.slice(start + range.start..start + range.end))
@@ -133,6 +156,7 @@ impl RunStore {
         if self.release_held(id).is_some() {
             self.new_runs -= 1;
         } else if self.table.remove([id.0])?.is_some_and(|run| run.sizes.total() > 0) {
+            self.held_bytes -= self.copied.remove(&id).map_or(0, |(contents, _)| copy_memory(&contents));
             self.removed.push(id);
         }
         Ok(())
@@ -154,11 +178,11 @@ impl RunStore {
 
     /// The summary that a flush would return now.
     pub fn summary(&self) -> Summary {
-        let mut summary = self.table.summary();
+        let (mut summary, mut scratch) = (self.table.summary(), Vec::new());
         let held = self.entries.values().flat_map(|entry| &entry.runs);
         for (id, run) in held.filter_map(|held| Some((held.id, held.run.as_ref()?))) {
             summary.rows += 1;
-            summary.checksum = summary.checksum.wrapping_add(hash_row(&[id.0], run));
+            summary.checksum = summary.checksum.wrapping_add(hash_row(Kind::Run, [id.0], run, &mut scratch));
         }
         summary
     }
@@ -176,6 +200,10 @@ impl RunStore {
                 }
             }
         }
+        for (id, (content, is_taken)) in &mut self.copied {
+            out.push(Change::Put { key: content_key(*id), head: Vec::new(), content: content.clone() });
+            *is_taken = true;
+        }
         (self.new_runs, self.removals_taken, self.taken_up_to) = (0, self.removed.len(), applied);
         self.table.take_changes(out)
     }
@@ -185,8 +213,14 @@ impl RunStore {
         self.table.changes_durable();
         self.removed = self.removed.split_off(std::mem::take(&mut self.removals_taken));
         self.entries = self.entries.split_off(&(self.taken_up_to + 1));
-        self.held_bytes = self.entries.values().map(HeldEntry::memory).sum();
+        self.copied.retain(|_, (_, is_taken)| !*is_taken);
+        let copies = self.copied.values().map(|(contents, _)| copy_memory(contents));
+        self.held_bytes = self.entries.values().map(HeldEntry::memory).chain(copies).sum();
     }
+}
+
+fn copy_memory(contents: &[u8]) -> u64 {
+    contents.len() as u64 + CHANGED_ROW_BYTES
 }
 
 fn missing_run() -> io::Error {
@@ -239,6 +273,7 @@ mod tests {
         runs.changes_durable();
         let mut changes = Vec::new();
         runs.take_changes(2, &mut changes);
-        assert!(matches!(changes[..], [Change::Remove { .. }, Change::Remove { .. }]), "the contents and the run");
+        let values = changes.iter().flat_map(Change::records).map(|(_, value)| value);
+        assert_eq!(Vec::from_iter(values), [None, None], "the contents and the run");
     }
 }

@@ -1,8 +1,8 @@
 //! Runs: the unit in which messages are stored.
 //!
-//! A **run** is the messages that one command added. They have one producer, consecutive sequences and consecutive ids.
-//! A run is stored once, however many logs refer to it, and is removed with its last reference. A message with options,
-//! or for a list of clients, is a run of its own.
+//! A stored **run** is messages that one command added for one destination. They have one producer, consecutive sequences
+//! and consecutive ids. A run is stored once, however many logs refer to it, and is removed with its last reference. A
+//! message with a TTL, a delay or a delivery receipt is a run of its own, unless it is [inline](super::inline).
 
 use std::io;
 use std::ops::Range;
@@ -14,8 +14,10 @@ use restante_proto::topic::excess_bytes;
 use restante_proto::{Id, MessageId, Name, ProducerId, Sequence, Time, Timestamp};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::deadline::Deadline;
+use super::inline::{Inline, InlineRun};
 use super::log::{CopyKind, LogId, Span};
 use super::records::Kind;
 use super::store::inconsistent;
@@ -150,6 +152,24 @@ impl Sizes {
 }
 
 impl Run {
+    /// The ordinary run that holds one copy of an inline message.
+    pub fn of_inline(id: MessageId, message: &Inline) -> Self {
+        let InlineRun { producer, timestamp, visible_at, ref from, expires_at, priority, .. } = *message.run;
+        let extra = Extra { expires_at, priority, ..Extra::default() };
+        Self {
+            producer,
+            sequence: message.sequence(id),
+            timestamp,
+            visible_at,
+            from: from.clone(),
+            digest: xxh3_64(message.content()),
+            sizes: Sizes::new(&[message.len()]),
+            pending: 1,
+            retained: 0,
+            extra: (extra != Extra::default()).then(|| Arc::new(extra)),
+        }
+    }
+
     pub fn topic(&self) -> Option<&Name> {
         self.extra.as_ref()?.topic.as_ref()
     }

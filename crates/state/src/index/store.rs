@@ -7,7 +7,7 @@ use std::ops::{Bound, ControlFlow, Deref};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use restante_proto::records::Change;
+use restante_proto::records::{Change, EXPIRING_KIND, kind_of, stored_at};
 
 /// Receives the key and value of each record in a scan.
 pub type RecordVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
@@ -43,12 +43,14 @@ impl MemoryStore {
     pub fn apply(&self, changes: &[Change]) {
         let mut records = self.lock();
         for change in changes {
-            match change {
-                Change::Put { key, head, content } => {
-                    records.insert(key.clone(), [&head[..], content].concat().into());
-                }
-                Change::Remove { key } => drop(records.remove(key)),
-                Change::RemoveRange { from, to } => records.retain(|key, _| key < from || key >= to),
+            if let Change::Expire { before } = change {
+                records.retain(|key, value| kind_of(key) != Some(EXPIRING_KIND) || stored_at(value) >= *before);
+            }
+            for (key, value) in change.records() {
+                match value {
+                    Some(parts) => records.insert(key.to_vec(), parts.concat().into()),
+                    None => records.remove(key),
+                };
             }
         }
     }

@@ -9,13 +9,12 @@ use std::collections::hash_map::Entry;
 use std::io;
 use std::ops::ControlFlow;
 
-use bytes::Bytes;
-use restante_proto::records::Change;
+use restante_proto::records::{Change, PackedRecords};
 use rustc_hash::FxHashMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::records::{self, BadRecord, Kind};
+use super::records::{self, BadRecord, Kind, RowKey};
 use super::store::SharedStore;
 
 /// Approximate memory of one changed row, including its share of the map and of a flush, in bytes.
@@ -49,6 +48,13 @@ struct Changed<V> {
     taken: bool,
 }
 
+impl<V> Changed<V> {
+    /// A row as it is in the checkpoint, where its hash is `counted`.
+    fn stored(counted: u64, value: V) -> Self {
+        Self { value: Some(value), counted, may_be_stored: true, taken: false }
+    }
+}
+
 /// A map from `N` numbers to a row.
 #[derive(Debug)]
 pub(crate) struct Table<const N: usize, V> {
@@ -56,12 +62,16 @@ pub(crate) struct Table<const N: usize, V> {
     changed: FxHashMap<[u64; N], Changed<V>>,
     /// The keys of the changed rows that are not removed, if [`Row::ORDERED`].
     order: BTreeSet<[u64; N]>,
+    /// The new rows that were given to the last flush, in key order, until it is durable. They count as stored.
+    written: Vec<([u64; N], V)>,
     summary: Summary,
     /// Number of changed rows that are not removed. If that is all rows, no read needs the store.
     in_memory: u64,
     /// For each range that [`Table::first_in`] has searched since the last flush: no row in it that is only in the
     /// store precedes this key. `None` if there is no such row.
     stored_from: FxHashMap<[[u64; N]; 2], Option<[u64; N]>>,
+    /// Holds the row that is being encoded.
+    scratch: Vec<u8>,
 }
 
 impl<const N: usize, V> Default for Table<N, V> {
@@ -77,9 +87,11 @@ impl<const N: usize, V> Table<N, V> {
             store,
             changed: FxHashMap::default(),
             order: BTreeSet::new(),
+            written: Vec::new(),
             summary,
             in_memory: 0,
             stored_from: FxHashMap::default(),
+            scratch: Vec::new(),
         }
     }
 }
@@ -91,7 +103,7 @@ impl<const N: usize, V: Row> Table<N, V> {
 
     /// Approximate memory that a flush would free, in bytes.
     pub fn changed_bytes(&self) -> u64 {
-        self.changed.len() as u64 * CHANGED_ROW_BYTES
+        (self.changed.len() + self.written.len()) as u64 * CHANGED_ROW_BYTES
     }
 
     fn is_all_in_memory(&self) -> bool {
@@ -102,7 +114,7 @@ impl<const N: usize, V: Row> Table<N, V> {
         match self.changed.get(&key) {
             Some(changed) => Ok(changed.value.as_ref().map(Cow::Borrowed)),
             None if self.is_all_in_memory() => Ok(None),
-            None => Ok(read(&self.store, key)?.and_then(|stored| stored.value).map(Cow::Owned)),
+            None => Ok(read(&self.store, &self.written, key)?.and_then(|stored| stored.value).map(Cow::Owned)),
         }
     }
 
@@ -111,7 +123,7 @@ impl<const N: usize, V: Row> Table<N, V> {
         let changed = match self.changed.entry(key) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(_) if is_all_in_memory => return Ok(None),
-            Entry::Vacant(entry) => match read(&self.store, key)? {
+            Entry::Vacant(entry) => match read(&self.store, &self.written, key)? {
                 Some(stored) => {
                     self.order.extend(V::ORDERED.then_some(key));
                     self.in_memory += 1;
@@ -146,7 +158,9 @@ impl<const N: usize, V: Row> Table<N, V> {
                 changed.taken = false;
                 changed.value.take()
             }
-            Entry::Vacant(entry) => read(&self.store, key)?.and_then(|stored| entry.insert(stored).value.take()),
+            Entry::Vacant(entry) => {
+                read(&self.store, &self.written, key)?.and_then(|stored| entry.insert(stored).value.take())
+            }
         };
         if V::ORDERED {
             self.order.remove(&key);
@@ -154,6 +168,15 @@ impl<const N: usize, V: Row> Table<N, V> {
         self.summary.rows = self.summary.rows.saturating_sub(u64::from(removed.is_some()));
         self.in_memory -= u64::from(was_in_memory && removed.is_some());
         Ok(removed)
+    }
+
+    /// Like [`Self::remove`], for a row that is known to be `value`. It does not read the store.
+    pub fn remove_known(&mut self, key: [u64; N], value: &V) -> io::Result<()> {
+        let Entry::Vacant(entry) = self.changed.entry(key) else { return self.remove(key).map(drop) };
+        let counted = hash_row(V::KIND, key, value, &mut self.scratch);
+        entry.insert(Changed { value: None, counted, may_be_stored: true, taken: false });
+        self.summary.rows = self.summary.rows.saturating_sub(1);
+        Ok(())
     }
 
     /// The first row with a key in `from..=to`.
@@ -201,7 +224,10 @@ impl<const N: usize, V: Row> Table<N, V> {
 
     /// The first row in `from..=to` that has not changed since it was stored.
     fn first_stored(&self, from: [u64; N], to: [u64; N]) -> io::Result<Option<([u64; N], V)>> {
-        let ([from, to], mut stored) = ([from, to].map(|ids| records::key(V::KIND, &ids)), Ok(None));
+        let written = self.written[self.written.partition_point(|(key, _)| *key < from)..].iter();
+        let written = written.take_while(|(key, _)| *key <= to).find(|(key, _)| !self.changed.contains_key(key));
+        let ([from, to], mut stored) =
+            ([from, written.map_or(to, |(key, _)| *key)].map(|ids| RowKey::new(V::KIND, ids)), Ok(None));
         self.store.scan(&from, &to, &mut |key, value| {
             stored = records::ids_of(key).and_then(|key| match self.changed.contains_key(&key) {
                 true => Ok(None),
@@ -209,60 +235,127 @@ impl<const N: usize, V: Row> Table<N, V> {
             });
             if matches!(stored, Ok(None)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
-        stored.map_err(unreadable)
+        Ok(stored.map_err(unreadable)?.or_else(|| written.cloned()))
+    }
+
+    /// Passes the encoded rows in `from..=to` to `takes` until it declines one, or one has changed since the last durable
+    /// flush. The rows that it takes leave the summary. The caller must not read them again, and must give their removal to
+    /// [`Self::take_changes_with`].
+    pub fn discount_stored(
+        &mut self,
+        from: [u64; N],
+        to: [u64; N],
+        mut takes: impl FnMut([u64; N], &[u8]) -> bool,
+    ) -> io::Result<()> {
+        if self.is_all_in_memory() {
+            return Ok(());
+        }
+        let written = self.written.get(self.written.partition_point(|(key, _)| *key < from)).map(|(key, _)| *key);
+        self.store.scan(&RowKey::new(V::KIND, from), &RowKey::new(V::KIND, to), &mut |key, value| {
+            let is_unchanged =
+                |ids: &[u64; N]| written.is_none_or(|first| *ids < first) && !self.changed.contains_key(ids);
+            if !records::ids_of(key).is_ok_and(|ids| is_unchanged(&ids) && takes(ids, value)) {
+                return ControlFlow::Break(());
+            }
+            self.summary.rows = self.summary.rows.saturating_sub(1);
+            self.summary.checksum = self.summary.checksum.wrapping_sub(records::hash(key, value));
+            ControlFlow::Continue(())
+        })
     }
 
     /// The table's current summary. Takes time proportional to the number of changed rows.
     pub fn summary(&self) -> Summary {
+        let mut scratch = Vec::new();
         let checksum = self.changed.iter().fold(self.summary.checksum, |sum, (key, changed)| {
             sum.wrapping_sub(changed.counted)
-                .wrapping_add(changed.value.as_ref().map_or(0, |value| hash_row(key, value)))
+                .wrapping_add(changed.value.as_ref().map_or(0, |value| hash_row(V::KIND, *key, value, &mut scratch)))
         });
         Summary { checksum, ..self.summary }
     }
 
     /// Appends the changes since the last durable flush, in key order, and returns the summary that includes them.
     pub fn take_changes(&mut self, out: &mut Vec<Change>) -> Summary {
-        let mut rows: Vec<_> = self.changed.iter_mut().collect();
-        rows.sort_unstable_by_key(|(key, _)| **key);
-        for (key, changed) in rows {
-            let key = records::key(V::KIND, key);
-            let head = changed.value.as_ref().map(records::encode);
-            let hash = head.as_ref().map_or(0, |head| records::hash(&key, head));
-            self.summary.checksum = self.summary.checksum.wrapping_sub(changed.counted).wrapping_add(hash);
-            (changed.counted, changed.may_be_stored, changed.taken) = (hash, true, true);
-            out.push(match head {
-                Some(head) => Change::Put { key, head, content: Bytes::new() },
-                None => Change::Remove { key },
-            });
+        self.take_changes_with(std::iter::empty(), out)
+    }
+
+    /// Like [`Self::take_changes`], and also writes `others`, whose keys ascend. They are new rows that were never inserted,
+    /// and the removals of [discounted](Self::discount_stored) rows. That saves most of the work per row.
+    pub fn take_changes_with(
+        &mut self,
+        others: impl Iterator<Item = ([u64; N], Option<V>)>,
+        out: &mut Vec<Change>,
+    ) -> Summary {
+        // Rows are left here only if the last flush was lost.
+        for (key, value) in std::mem::take(&mut self.written) {
+            if let Entry::Vacant(entry) = self.changed.entry(key) {
+                entry.insert(Changed::stored(hash_row(V::KIND, key, &value, &mut self.scratch), value));
+                self.order.extend(V::ORDERED.then_some(key));
+                self.in_memory += 1;
+            }
         }
-        self.summary
+        let mut rows: Vec<_> = self.changed.iter_mut().map(|(key, changed)| (*key, changed)).collect();
+        rows.sort_unstable_by_key(|(key, _)| *key);
+        let (mut rows, mut others) = (rows.into_iter().peekable(), others.peekable());
+        let mut put = |key, value: Option<&V>| {
+            let key = RowKey::new(V::KIND, key);
+            let encoded =
+                PackedRecords::push(out, &key, |buffer| value.into_iter().for_each(|it| records::put(buffer, it)));
+            value.map_or(0, |_| records::hash(&key, encoded))
+        };
+        loop {
+            if let Some((key, value)) = others.next_if(|(key, _)| rows.peek().is_none_or(|(other, _)| key < other)) {
+                self.summary.checksum = self.summary.checksum.wrapping_add(put(key, value.as_ref()));
+                self.summary.rows = self.summary.rows.saturating_add(value.is_some().into());
+                self.written.extend(value.map(|value| (key, value)));
+            } else if let Some((key, changed)) = rows.next() {
+                let hash = put(key, changed.value.as_ref());
+                self.summary.checksum = self.summary.checksum.wrapping_sub(changed.counted).wrapping_add(hash);
+                (changed.counted, changed.may_be_stored, changed.taken) = (hash, true, true);
+            } else {
+                return self.summary;
+            }
+        }
     }
 
     /// Drops the rows from memory that have not changed since they were last taken.
     pub fn changes_durable(&mut self) {
         self.changed.retain(|_, changed| !changed.taken);
         self.changed.shrink_to_fit();
-        self.order.retain(|key| self.changed.contains_key(key));
-        self.in_memory = self.changed.values().filter(|changed| changed.value.is_some()).count() as u64;
+        self.written = Vec::new();
+        let present = || self.changed.iter().filter(|(_, changed)| changed.value.is_some()).map(|(key, _)| *key);
+        (self.in_memory, self.order) = (present().count() as u64, present().filter(|_| V::ORDERED).collect());
         self.stored_from = FxHashMap::default();
     }
 }
 
 /// What a row contributes to the checksum of its table.
-pub(crate) fn hash_row<V: Row>(key: &[u64], value: &V) -> u64 {
-    records::hash(&records::key(V::KIND, key), &records::encode(value))
+pub(crate) fn hash_row<const N: usize>(
+    kind: Kind,
+    key: [u64; N],
+    value: &impl Serialize,
+    scratch: &mut Vec<u8>,
+) -> u64 {
+    scratch.clear();
+    records::put(scratch, value);
+    records::hash(&RowKey::new(kind, key), scratch)
 }
 
-/// Reads a row from the store.
-fn read<const N: usize, V: Row>(store: &SharedStore, key: [u64; N]) -> io::Result<Option<Changed<V>>> {
-    let key = records::key(V::KIND, &key);
+/// Reads a row from `written` or from the store.
+fn read<const N: usize, V: Row>(
+    store: &SharedStore,
+    written: &[([u64; N], V)],
+    key: [u64; N],
+) -> io::Result<Option<Changed<V>>> {
+    if let Ok(position) = written.binary_search_by_key(&key, |(key, _)| *key) {
+        let value = written[position].1.clone();
+        return Ok(Some(Changed::stored(hash_row(V::KIND, key, &value, &mut Vec::new()), value)));
+    }
+    let key = RowKey::new(V::KIND, key);
     let Some(bytes) = store.get(&key)? else { return Ok(None) };
-    let value = Some(records::decode_all(&bytes).map_err(unreadable)?);
-    Ok(Some(Changed { value, counted: records::hash(&key, &bytes), may_be_stored: true, taken: false }))
+    Ok(Some(Changed::stored(records::hash(&key, &bytes), records::decode_all(&bytes).map_err(unreadable)?)))
 }
 
-fn unreadable(error: BadRecord) -> io::Error {
+pub(super) fn unreadable(error: BadRecord) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 

@@ -11,11 +11,12 @@ use restante_proto::records::Change;
 use serde::{Deserialize, Serialize};
 
 use super::annotations::{Annotation, ChainEnd};
+use super::keys::{Keys, KeysRecord};
 use super::log::{Located, Log, Span, Spans};
 use super::ranks::Ranks;
 use super::ready::ReadyRange;
 use super::records::Kind;
-use super::remembered::{KeyedSend, RequestResult};
+use super::remembered::RequestResult;
 use super::run_store::RunStore;
 use super::runs::{DueReceipt, Run, TopicExtras};
 use super::schedule::Due;
@@ -67,12 +68,12 @@ pub(crate) struct IndexRecord {
     pub ranks: Summary,
     pub ready: Summary,
     pub schedule: Summary,
-    pub idempotency_keys: Summary,
     pub requests: Summary,
+    pub keys: KeysRecord,
 }
 
 impl IndexRecord {
-    pub fn summaries(&self) -> [Summary; 11] {
+    pub fn summaries(&self) -> [Summary; 10] {
         [
             self.runs,
             self.spans,
@@ -83,7 +84,6 @@ impl IndexRecord {
             self.ranks,
             self.ready,
             self.schedule,
-            self.idempotency_keys,
             self.requests,
         ]
     }
@@ -102,13 +102,15 @@ pub(crate) struct Index {
     pub ranks: Ranks,
     pub ready: Table<3, ReadyRange>,
     pub schedule: Table<2, Due>,
-    pub idempotency_keys: Table<2, KeyedSend>,
+    pub keys: Keys,
     pub requests: Table<2, RequestResult>,
     pub counts: Counts,
     /// Number of spans in the tails of logs.
     pub tail_spans: u64,
     /// Receipts that the current command has yet to issue.
     pub due_receipts: Vec<DueReceipt>,
+    /// Holds the row that is being hashed.
+    pub scratch: Vec<u8>,
 }
 
 impl Index {
@@ -124,7 +126,7 @@ impl Index {
         Self {
             runs: RunStore::open(Table::open(store.clone(), record.runs), applied),
             extras: TopicExtras::default(),
-            spans: Table::open(store.clone(), record.spans),
+            spans: Spans::open(Table::open(store.clone(), record.spans)),
             retained: Table::open(store.clone(), record.retained),
             timers: Timers::new(Table::open(store.clone(), record.timers), record.timer_counts),
             annotations: Table::open(store.clone(), record.annotations),
@@ -132,11 +134,12 @@ impl Index {
             ranks: Table::open(store.clone(), record.ranks),
             ready: Table::open(store.clone(), record.ready),
             schedule: Table::open(store.clone(), record.schedule),
-            idempotency_keys: Table::open(store.clone(), record.idempotency_keys),
+            keys: Keys::open(store.clone(), record.keys),
             requests: Table::open(store.clone(), record.requests),
             counts: record.counts,
             tail_spans: 0,
             due_receipts: Vec::new(),
+            scratch: Vec::new(),
         }
     }
 
@@ -163,14 +166,31 @@ impl Index {
     }
 
     /// Calls [`Log::remove_first`] and keeps count of the spans in tails.
+    #[inline]
     pub fn remove_first(&mut self, log: &mut Log, from: u64, to: u64) -> io::Result<Option<Located>> {
         let before = log.tail_len();
         let removed = log.remove_first(&mut self.spans, from, to);
         self.tail_spans -= before - log.tail_len();
-        if let Ok(Some(removed)) = removed {
+        if let Ok(Some(removed)) = &removed {
             self.ranks.set_present(log.id(), removed, false)?;
         }
         removed
+    }
+
+    /// Calls [`Log::remove_inline`], and releases the messages.
+    pub fn remove_inline(&mut self, log: &mut Log, to: u64) -> io::Result<(u64, u64)> {
+        let before = log.tail_len();
+        let (messages, bytes) = log.remove_inline(&mut self.spans, to)?;
+        self.tail_spans -= before - log.tail_len();
+        self.counts.messages = self.counts.messages.saturating_sub(messages);
+        self.counts.content_bytes = self.counts.content_bytes.saturating_sub(bytes);
+        Ok((messages, bytes))
+    }
+
+    /// Calls [`Log::take_tail`] and keeps count of the spans in tails.
+    pub fn take_tail(&mut self, log: &mut Log) {
+        self.tail_spans -= log.tail_len();
+        log.take_tail(&mut self.spans);
     }
 
     /// Calls [`Log::store_tail`] and keeps count of the spans in tails.
@@ -192,7 +212,7 @@ impl Index {
             self.ranks.len(),
             self.ready.len(),
             self.schedule.len(),
-            self.idempotency_keys.len(),
+            self.keys.record().count,
             self.requests.len(),
         ]
         .into_iter()
@@ -211,7 +231,7 @@ impl Index {
             + self.ranks.changed_bytes()
             + self.ready.changed_bytes()
             + self.schedule.changed_bytes()
-            + self.idempotency_keys.changed_bytes()
+            + self.keys.changed_bytes()
             + self.requests.changed_bytes()
     }
 
@@ -229,7 +249,7 @@ impl Index {
             ranks: self.ranks.summary(),
             ready: self.ready.summary(),
             schedule: self.schedule.summary(),
-            idempotency_keys: self.idempotency_keys.summary(),
+            keys: self.keys.record(),
             requests: self.requests.summary(),
         }
     }
@@ -248,7 +268,7 @@ impl Index {
             ranks: self.ranks.take_changes(out),
             ready: self.ready.take_changes(out),
             schedule: self.schedule.take_changes(out),
-            idempotency_keys: self.idempotency_keys.take_changes(out),
+            keys: self.keys.take_changes(out),
             requests: self.requests.take_changes(out),
         }
     }
@@ -264,7 +284,7 @@ impl Index {
         self.ranks.changes_durable();
         self.ready.changes_durable();
         self.schedule.changes_durable();
-        self.idempotency_keys.changes_durable();
+        self.keys.changes_durable();
         self.requests.changes_durable();
     }
 }

@@ -10,6 +10,7 @@ use restante_proto::{MessageId, Name, NamespaceId, Stamp, Time};
 use serde::{Deserialize, Serialize};
 
 use super::deadline::Deadline;
+use super::keys::KeyId;
 use super::log::LogId;
 use super::records::Kind;
 use super::schedule::{Delayed, Due};
@@ -27,14 +28,14 @@ pub(crate) enum TimerKind {
     Trim,
     Retry,
     Age,
-    /// Filed under the time at which the key was stored, so that a change of the window applies to all keys.
-    IdempotencyKey,
+    /// Filed under the time at which the keys were stored, so that a change of the window applies to all of them.
+    IdempotencyKeys,
     Request,
 }
 
 const KINDS: [TimerKind; 8] = {
-    use TimerKind::{Age, Delay, Expiry, IdempotencyKey, Request, Retention, Retry, Trim};
-    [Delay, Expiry, Retention, Trim, Retry, Age, IdempotencyKey, Request]
+    use TimerKind::{Age, Delay, Expiry, IdempotencyKeys, Request, Retention, Retry, Trim};
+    [Delay, Expiry, Retention, Trim, Retry, Age, IdempotencyKeys, Request]
 };
 
 /// Identifies a timer. Timers of one kind with equal deadlines fire in the order of their ids.
@@ -53,6 +54,11 @@ impl TimerKey {
 
     pub fn age(at: Time, log: LogId) -> Self {
         Self { kind: TimerKind::Age, deadline: Deadline::elapsed(at), ids: [log.0, 0] }
+    }
+
+    /// The key of the timer that counts an idempotency key.
+    pub fn keys(stored_at: Time, [sender, generation, ..]: KeyId) -> Self {
+        Self { kind: TimerKind::IdempotencyKeys, deadline: Deadline::elapsed(stored_at), ids: [sender, generation] }
     }
 
     /// The key of a [`Timer::Trim`] that ends at the offset `to`.
@@ -108,8 +114,12 @@ pub(crate) enum Timer {
     Retry { priority: u8 },
     /// Checks the age of a log's oldest message.
     Age,
-    /// Forgets an idempotency key.
-    IdempotencyKey { sender: LogId, generation: u64 },
+    /// Expires the idempotency keys that one sender has stored at one time. `checksum` is the wrapping sum of their hashes.
+    IdempotencyKeys {
+        count: u64,
+        #[serde(with = "postcard::fixint::le")]
+        checksum: u64,
+    },
     /// Forgets the result of an operation.
     Request { owner: Principal },
 }
@@ -125,7 +135,7 @@ pub(crate) enum Sweep {
     RetentionTime { from: u64 },
     /// The messages that have failed, from this offset in a queue or from this message id in an inbox.
     Retries { from: u64 },
-    /// The idempotency keys, from the timer with this deadline and these ids. Its own timer belongs to no log.
+    /// A sender's deleted idempotency keys, from this generation and hash on.
     DeletedKeys { from: [u64; 3] },
 }
 
@@ -138,7 +148,7 @@ impl Timer {
             Self::Trim { .. } | Self::Review | Self::Sweep(_) | Self::Cancel { .. } => TimerKind::Trim,
             Self::Retry { .. } => TimerKind::Retry,
             Self::Age => TimerKind::Age,
-            Self::IdempotencyKey { .. } => TimerKind::IdempotencyKey,
+            Self::IdempotencyKeys { .. } => TimerKind::IdempotencyKeys,
             Self::Request { .. } => TimerKind::Request,
         }
     }
@@ -224,7 +234,7 @@ impl Timers {
     /// The earliest deadline in elapsed time. `now` converts the deadlines that are in UTC.
     pub fn next_due(&self, now: Stamp, idempotency_window_ms: u64) -> Option<Time> {
         let deadline = |key: &TimerKey| match key.kind {
-            TimerKind::IdempotencyKey => key.deadline.plus_ms(idempotency_window_ms),
+            TimerKind::IdempotencyKeys => key.deadline.plus_ms(idempotency_window_ms),
             _ => key.deadline,
         };
         self.first.iter().flatten().flatten().map(|key| deadline(key).to_elapsed(now)).min()

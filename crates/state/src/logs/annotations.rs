@@ -58,7 +58,8 @@ impl Logs<'_> {
     }
 
     /// Removes the annotations of messages that have left their log. In a queue, that releases their keys.
-    pub(super) fn remove_annotations(&mut self, key: u32, removed: Located) -> io::Result<()> {
+    #[inline]
+    pub(super) fn remove_annotations(&mut self, key: u32, removed: &Located) -> io::Result<()> {
         let destination = self.catalog.destinations.get(key);
         let (log, last) = (destination.log_id(), removed.last().min(destination.details().annotated.last));
         for offset in removed.first..=last {

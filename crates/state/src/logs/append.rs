@@ -11,6 +11,7 @@ use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
 use crate::index::annotations::KeyHash;
 use crate::index::deadline::Deadline;
+use crate::index::inline::Inline;
 use crate::index::log::{CopyKind, Located, Span};
 use crate::index::reason::ReleaseReason;
 
@@ -38,7 +39,7 @@ impl Route {
     }
 }
 
-/// Messages that are about to enter a log. Their run must be stored already.
+/// Messages that are about to enter a log. Their run must be stored already, unless they are inline.
 #[derive(Clone, Copy)]
 pub(crate) struct Arrival<'a> {
     pub span: Span,
@@ -80,7 +81,7 @@ impl Logs<'_> {
         let (mut last, mut slots) = (None, Vec::new());
         for (key, arrival) in copies {
             self.count_received(key, count);
-            let offset = self.append(key, arrival, emit)?;
+            let offset = self.append(key, arrival)?;
             slots.extend(expires_at.map(|_| (self.catalog.destinations.get(key).log_id(), offset.0)));
             last = Some(offset);
         }
@@ -91,7 +92,7 @@ impl Logs<'_> {
     }
 
     /// Gives messages that were just appended to a queue their first state. `keys` is empty or has one item for each.
-    fn enqueue(&mut self, key: u32, new: Located, priority: u8, keys: &[Option<KeyHash>]) -> io::Result<()> {
+    fn enqueue(&mut self, key: u32, new: &Located, priority: u8, keys: &[Option<KeyHash>]) -> io::Result<()> {
         if keys.is_empty() {
             return self.make_ready(key, priority, new.offsets());
         }
@@ -109,12 +110,25 @@ impl Logs<'_> {
     }
 
     /// Appends messages to the log of an inbox, a queue or a topic, and returns the offset of the first.
-    pub(crate) fn append(&mut self, key: u32, arrival: Arrival<'_>, emit: EffectSink<'_>) -> io::Result<Offset> {
-        let new = self.append_to_log(key, arrival.span, arrival.bytes, emit);
+    pub(crate) fn append(&mut self, key: u32, arrival: Arrival<'_>) -> io::Result<Offset> {
+        self.append_with(key, arrival, None)
+    }
+
+    /// Like [`Self::append`], for a message to an inbox or a queue that has no run.
+    #[inline]
+    pub(crate) fn append_inline(&mut self, key: u32, arrival: Arrival<'_>, message: Inline) -> io::Result<Offset> {
+        self.index.counts.messages += 1;
+        self.index.counts.content_bytes += arrival.bytes;
+        self.append_with(key, arrival, Some(message))
+    }
+
+    #[inline]
+    fn append_with(&mut self, key: u32, arrival: Arrival<'_>, inline: Option<Inline>) -> io::Result<Offset> {
+        let new = self.append_to_log(key, arrival.span, inline, arrival.bytes);
         let role = self.catalog.destinations.get(key).role;
         match role {
-            Role::Queue => self.enqueue(key, new, arrival.priority, arrival.keys)?,
-            Role::Topic => self.retain_published(key, new, arrival.keys)?,
+            Role::Queue => self.enqueue(key, &new, arrival.priority, arrival.keys)?,
+            Role::Topic => self.retain_published(key, &new, arrival.keys)?,
             _ => return Ok(Offset(new.first)),
         }
         self.work.appended += new.count();
@@ -123,7 +137,7 @@ impl Logs<'_> {
 
     /// Links messages that were just appended to a topic's log to their keys. They are linked even if the topic keeps
     /// every message, so that it can change to keeping the last of each key.
-    fn retain_published(&mut self, key: u32, new: Located, keys: &[Option<KeyHash>]) -> io::Result<()> {
+    fn retain_published(&mut self, key: u32, new: &Located, keys: &[Option<KeyHash>]) -> io::Result<()> {
         self.index.ranks.set_present(self.catalog.destinations.get(key).log_id(), new, true)?;
         let replaces = self.catalog.destinations.get(key).topic().is_some_and(|topic| topic.retention.last_per_key);
         for (offset, hash) in new.offsets().zip(keys) {

@@ -220,7 +220,7 @@ impl Logs<'_> {
                 self.distribute(arrival, &Route { recipients: vec![key], ..Route::default() }, expires_at, emit)?;
             }
             (Some(key), Some(history)) => {
-                let Offset(offset) = self.append(key, arrival, emit)?;
+                let Offset(offset) = self.append(key, arrival)?;
                 *self.history_mut(key, offset)? = History::clone(history);
                 if let Some(expires_at) = expires_at {
                     self.index.expire_later(span.run, expires_at, vec![(log, offset)])?;

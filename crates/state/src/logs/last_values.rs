@@ -20,7 +20,6 @@ use crate::catalog::destination::counted_bytes;
 use crate::catalog::last_values::StoredValue;
 use crate::catalog::shares::Budget;
 use crate::entry::actor::Principal;
-use crate::entry::context::EffectSink;
 use crate::index::log::Span;
 use crate::index::reason::ReleaseReason;
 use crate::index::tables::RetainedMessage;
@@ -103,7 +102,6 @@ impl Logs<'_> {
         (key, reader): (u32, &Actor),
         (filter, includes_parent): (&str, bool),
         from: Option<&str>,
-        emit: EffectSink<'_>,
     ) -> io::Result<Option<Name>> {
         let Some(topics) = self.catalog.last_values.by_namespace.get(&self.catalog.destinations.get(key).namespace)
         else {
@@ -128,18 +126,12 @@ impl Logs<'_> {
         }
         let mut budget = self.catalog.budget(self.catalog.destinations.get(key).namespace, None);
         for span in matching {
-            self.copy_last_value(key, span, &mut budget, emit)?;
+            self.copy_last_value(key, span, &mut budget)?;
         }
         Ok(next)
     }
 
-    fn copy_last_value(
-        &mut self,
-        key: u32,
-        span: Span,
-        budget: &mut Option<Budget>,
-        emit: EffectSink<'_>,
-    ) -> io::Result<()> {
+    fn copy_last_value(&mut self, key: u32, span: Span, budget: &mut Option<Budget>) -> io::Result<()> {
         let run = self.index.runs.get(span.run)?;
         let (bytes, expires_at) = (run.bytes_of(span)?, run.expiry_of(span));
         self.count_received(key, 1);
@@ -151,7 +143,7 @@ impl Logs<'_> {
             return Ok(());
         }
         self.index.add_copies(span, 1)?;
-        let Offset(offset) = self.append(key, Arrival { span, bytes, priority: 0, keys: &[] }, emit)?;
+        let Offset(offset) = self.append(key, Arrival { span, bytes, priority: 0, keys: &[] })?;
         let slot = (self.catalog.destinations.get(key).log_id(), offset);
         expires_at.map_or(Ok(()), |deadline| self.index.expire_later(span.run, deadline, vec![slot]))
     }

@@ -195,8 +195,8 @@ impl Logs<'_> {
             Ending::Unseen => {
                 let found = self.catalog.destinations.get(key).inbox.log.first(&self.index.spans, first, last)?;
                 let found = found.filter(|found| found.first == first).ok_or_else(missing)?;
-                self.return_to_queue(key, found, 0)?;
-                Ok((found.count(), LeaseStatus::Expired))
+                let count = found.count();
+                self.return_to_queue(key, found, 0).map(|()| (count, LeaseStatus::Expired))
             }
         }
     }

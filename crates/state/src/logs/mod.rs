@@ -6,6 +6,7 @@
 mod annotations;
 pub(crate) mod append;
 mod delayed;
+mod keys;
 mod last_values;
 pub(crate) mod leases;
 mod ready;

@@ -61,7 +61,7 @@ impl Logs<'_> {
         let found = self.first_unleased(key, from, u64::MAX)?;
         let Destination { inbox, details, .. } = self.catalog.destinations.get_mut(key);
         if let Some(queue) = details.as_mut().and_then(|details| details.queue.as_mut()) {
-            queue.unleased_from = found.map_or(inbox.end() + 1, |found| found.first);
+            queue.unleased_from = found.as_ref().map_or(inbox.end() + 1, |found| found.first);
         }
         Ok(found)
     }
@@ -81,7 +81,7 @@ impl Logs<'_> {
                 return Ok(found);
             }
         }
-        let priority = self.index.runs.get(found.span.run)?.priority();
+        let priority = self.index.run_of(&found)?.priority();
         self.ready_set(key, priority)?.remove(found.offsets())?;
         Ok(found)
     }

@@ -50,13 +50,13 @@ impl Logs<'_> {
             }
             None => {
                 self.work.headroom = None;
-                self.enqueue_receipt(owner, message, DeliveryReceipt { producer: sent_by, sequence, outcome }, emit)
+                self.enqueue_receipt(owner, message, DeliveryReceipt { producer: sent_by, sequence, outcome })
             }
         }
     }
 
     /// Appends a receipt to the sender's inbox, using its reserved slot.
-    fn enqueue_receipt(&mut self, owner: u32, message: MessageId, receipt: DeliveryReceipt, emit: EffectSink<'_>) {
+    fn enqueue_receipt(&mut self, owner: u32, message: MessageId, receipt: DeliveryReceipt) {
         let id = receipt_message_id(message);
         let client = self.catalog.destination_mut(owner);
         client.inbox.unreserve(1, 0);
@@ -79,13 +79,13 @@ impl Logs<'_> {
         };
         self.index.insert(id, run, &Bytes::new(), &[]);
         self.count_received(owner, 1);
-        self.append_to_log(owner, Span::single(id), 0, emit);
+        self.append_to_log(owner, Span::single(id), None, 0);
     }
 
     /// Closes a producer and moves its uncollected delivery receipts to the client's inbox.
     pub(crate) fn close_producer(&mut self, key: u32, emit: EffectSink<'_>) {
         let producer = self.catalog.remove_producer(key, emit);
-        self.enqueue_receipts(producer, emit);
+        self.enqueue_receipts(producer);
     }
 
     /// Closes all producers of the sender at `key`.
@@ -95,14 +95,9 @@ impl Logs<'_> {
         producers.into_iter().for_each(|producer| self.close_producer(producer, emit));
     }
 
-    pub(crate) fn enqueue_receipts(&mut self, producer: Producer, emit: EffectSink<'_>) {
+    pub(crate) fn enqueue_receipts(&mut self, producer: Producer) {
         for PendingReceipt { message, sequence, outcome } in producer.receipts {
-            self.enqueue_receipt(
-                producer.owner,
-                message,
-                DeliveryReceipt { producer: producer.id, sequence, outcome },
-                emit,
-            );
+            self.enqueue_receipt(producer.owner, message, DeliveryReceipt { producer: producer.id, sequence, outcome });
         }
     }
 }

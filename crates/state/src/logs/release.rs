@@ -51,19 +51,36 @@ impl Logs<'_> {
         let log = *self.catalog.destinations.get(key).inbox.log;
         // Messages that are appended while a trim is waiting are not acked.
         let to = to.min(log.end());
+        let (mut messages, mut bytes) = (0, 0);
         while from <= to {
             if *work_left == 0 {
-                return self.index.trim_later(log.id(), from, to);
+                self.index.trim_later(log.id(), from, to)?;
+                break;
             }
-            let inbox = &mut self.catalog.destinations.get_mut(key).inbox;
-            let Some(removed) = self.index.remove_first(&mut inbox.log, from, to)? else { break };
+            let destination = self.catalog.destinations.get_mut(key);
+            let (floor, annotated) = (destination.inbox.log.floor(), destination.details().annotated.last);
+            let inbox = &mut destination.inbox;
+            if !retains && from <= floor + 1 && annotated <= floor {
+                let (count, size) = self.index.remove_inline(&mut inbox.log, to.min(floor + *work_left))?;
+                if count > 0 {
+                    (messages, bytes, from, *work_left) =
+                        (messages + count, bytes + size, floor + count + 1, *work_left - count);
+                    continue;
+                }
+            }
+            let Some(mut removed) = self.index.remove_first(&mut inbox.log, from, to)? else { break };
             *work_left =
-                work_left.saturating_sub(if retains { removed.count() } else { self.removal_work(key, removed) });
+                work_left.saturating_sub(if retains { removed.count() } else { self.removal_work(key, &removed) });
             if retains {
-                self.retain(key, removed)?;
+                self.index.move_to_run(&mut removed);
+                self.retain(key, &removed)?;
             }
-            self.finish_removal(key, removed, Some(ReleaseReason::Acked))?;
-            from = removed.last() + 1;
+            self.remove_annotations(key, &removed)?;
+            bytes += self.index.release_removed(&removed, Some(ReleaseReason::Acked))?;
+            (messages, from) = (messages + removed.count(), removed.last() + 1);
+        }
+        if messages > 0 {
+            self.count_removed(key, messages, bytes, Some(ReleaseReason::Acked));
         }
         Ok(())
     }
@@ -105,26 +122,25 @@ impl Logs<'_> {
     ) -> io::Result<Option<Located>> {
         let log = &mut self.catalog.destinations.get_mut(key).inbox.log;
         let Some(removed) = self.index.remove_first(log, from, to)? else { return Ok(None) };
-        self.finish_removal(key, removed, reason)?;
+        self.remove_annotations(key, &removed)?;
+        let bytes = self.index.release_removed(&removed, reason)?;
+        self.count_removed(key, removed.count(), bytes, reason);
         Ok(Some(removed))
     }
 
     /// The work that it takes to remove messages: a span costs the same as one message, unless they may be annotated.
-    pub(super) fn removal_work(&self, key: u32, found: Located) -> u64 {
+    pub(super) fn removal_work(&self, key: u32, found: &Located) -> u64 {
         if found.first <= self.catalog.destinations.get(key).details().annotated.last { found.count() } else { 1 }
     }
 
-    /// Releases messages that were taken out of a log, and updates its counters.
-    fn finish_removal(&mut self, key: u32, removed: Located, reason: Option<ReleaseReason>) -> io::Result<()> {
-        self.remove_annotations(key, removed)?;
-        let bytes = self.index.release(removed.span, reason)?;
+    /// Updates a log's counters for released messages with `bytes` bytes of content.
+    fn count_removed(&mut self, key: u32, messages: u64, bytes: u64, reason: Option<ReleaseReason>) {
         let destination = self.catalog.destination_mut(key);
         destination.inbox.usage.backlog_bytes = destination.inbox.usage.backlog_bytes.saturating_sub(bytes);
         if destination.role != Role::Topic {
-            self.index.subtract_backlog(removed.count(), bytes);
+            self.index.subtract_backlog(messages, bytes);
         }
-        reason.into_iter().for_each(|reason| self.count_ended(key, reason, removed.count()));
-        Ok(())
+        reason.into_iter().for_each(|reason| self.count_ended(key, reason, messages));
     }
 
     /// Drops a log's oldest messages until the new one fits, if that is its policy and possible.

@@ -21,7 +21,7 @@ const EVICTED_PER_ENTRY_MAX: usize = 16_384;
 
 impl Logs<'_> {
     /// Adds just-acked messages to an inbox's retained ones. Their pending copies must not be released yet.
-    pub(super) fn retain(&mut self, key: u32, acked: Located) -> io::Result<()> {
+    pub(super) fn retain(&mut self, key: u32, acked: &Located) -> io::Result<()> {
         let retain_ms = self.catalog.inbox_settings(key).retain_ms;
         let until = (retain_ms > 0).then(|| Time(self.catalog.time.0.saturating_add(retain_ms)));
         let bytes = self.index.update(acked.span.run, |run| {

@@ -38,7 +38,7 @@ impl Logs<'_> {
             }
             Nack::DeadLetter { reason } => (self.count_failure(key, offset, Some(reason))?, None, true),
         };
-        if is_last && self.can_dead_letter(key, found.span)? {
+        if is_last && self.can_dead_letter(key, self.index.bytes_of(&found)?) {
             return self.dead_letter(key, found, emit).map(|()| LeaseStatus::DeadLettered);
         }
         let (backoff_ms, now) =
@@ -65,7 +65,7 @@ impl Logs<'_> {
 
     /// Makes messages that were leased available again. `delay_ms` must be 0 unless there is only one.
     pub(super) fn return_to_queue(&mut self, key: u32, found: Located, delay_ms: u64) -> io::Result<()> {
-        let run = self.index.runs.get(found.span.run)?;
+        let run = self.index.run_of(&found)?;
         let (priority, expires_at) = (run.priority(), run.expiry_of(found.span));
         // The expiry timer passes over a message while it is leased.
         if expires_at.is_some_and(|deadline| deadline.remaining_ms(self.catalog.stamp()) <= 0) {
@@ -93,8 +93,8 @@ impl Logs<'_> {
             let id = found.span.first_message().0;
             self.cancel(log.0, (id, id), ReleaseReason::Cancelled, &mut 1, emit)?;
         }
+        self.index.add_copy(&found, found.span.copy)?;
         self.index.cancel_expiry(found.span, (log, found.first))?;
-        self.index.add_copies(found.span, 1)?;
         self.remove_first(key, found.first, found.first, None)?;
         let delayed = Delayed {
             to: DelayedTo::Log(log),
@@ -113,9 +113,9 @@ impl Logs<'_> {
         }
     }
 
-    /// Whether the shares allow a message to be dead-lettered. If not, it stays and is retried, so it is never lost.
-    pub(super) fn can_dead_letter(&mut self, key: u32, span: Span) -> io::Result<bool> {
-        Ok(self.catalog.admits_dead_letter(key, counted_bytes(1, self.index.content_bytes(span)?)))
+    /// Whether the shares allow a message of `bytes` bytes to be dead-lettered. If not, it is retried, so it is never lost.
+    pub(super) fn can_dead_letter(&mut self, key: u32, bytes: u64) -> bool {
+        self.catalog.admits_dead_letter(key, counted_bytes(1, bytes))
     }
 
     /// Moves a message to the dead-letter queue, which takes it even if it is at its own limits.
@@ -153,12 +153,12 @@ impl Logs<'_> {
         let annotation = self.catalog.destinations.get(from).annotation(self.index, found.first)?;
         let keys = [annotation.and_then(|annotation| Some(annotation.link?.hash))];
         let span = Span { copy: CopyKind::Moved, ..found.span };
-        let (bytes, priority) = (self.index.content_bytes(span)?, self.index.runs.get(span.run)?.priority());
-        self.index.add_copies(span, 1)?;
+        let (bytes, priority) = (self.index.bytes_of(&found)?, self.index.run_of(&found)?.priority());
+        self.index.add_copy(&found, span.copy)?;
         self.remove_first(from, found.first, found.first, Some(reason))?;
         self.free_capacity(to, bytes, 0, emit)?;
         self.count_received(to, 1);
-        let Offset(offset) = self.append(to, Arrival { span, bytes, priority, keys: &keys }, emit)?;
+        let Offset(offset) = self.append(to, Arrival { span, bytes, priority, keys: &keys })?;
         self.annotate(to, offset)?.moved_at = Some(self.catalog.time);
         if history != History::default() {
             *self.history_mut(to, offset)? = history;
@@ -172,12 +172,12 @@ impl Logs<'_> {
     pub(crate) fn count_abandoned(&mut self, key: u32, seen: u64, emit: EffectSink<'_>) -> io::Result<()> {
         let destination = self.catalog.destinations.get(key);
         let first = destination.inbox.log.first(&self.index.spans, 0, seen)?;
-        let Some(first) = first.filter(|_| destination.role == Role::Client) else { return Ok(()) };
+        let Some(first) = first.filter(|_| destination.role == Role::Client).map(Located::head) else { return Ok(()) };
         let attempts = self.count_failure(key, first.first, Some("the consumer ended without an ack"))?;
         if self.catalog.destinations.get(key).retry_policy().is_exhausted(attempts)
-            && self.can_dead_letter(key, first.head().span)?
+            && self.can_dead_letter(key, self.index.bytes_of(&first)?)
         {
-            self.dead_letter(key, first.head(), emit)?;
+            self.dead_letter(key, first, emit)?;
         }
         Ok(())
     }

@@ -93,7 +93,7 @@ impl Logs<'_> {
     /// Removes the first messages of `found`, which are the oldest that are not leased, and returns them.
     fn trim(&mut self, key: u32, found: Located, reason: ReleaseReason) -> io::Result<Located> {
         let found = self.unready(key, found)?;
-        self.work.removed += self.removal_work(key, found);
+        self.work.removed += self.removal_work(key, &found);
         self.remove_first(key, found.first, found.last(), Some(reason))?;
         if let Some(topic) = &mut self.catalog.destination_mut(key).details_mut().topic {
             topic.trimmed = topic.trimmed.max(found.last());
@@ -169,11 +169,11 @@ impl Logs<'_> {
         while (max_age_ms.is_some() || self.catalog.excess(key) != (0, 0))
             && let Some(found) = self.oldest_unleased(key)?
         {
-            let entered_at = self.catalog.destinations.get(key).entered_at(self.index, found)?;
+            let entered_at = self.catalog.destinations.get(key).entered_at(self.index, &found)?;
             let expires_at = max_age_ms.map(|age_ms| Time(entered_at.0.saturating_add(age_ms)));
             let (found, reason) = if expires_at.is_some_and(|at| at <= self.catalog.time) {
                 (found, ReleaseReason::Expired)
-            } else if let Some(part) = self.excess_part(key, found)? {
+            } else if let Some(part) = self.excess_part(key, found.clone())? {
                 (part, ReleaseReason::Dropped)
             } else {
                 // An earlier check finds nothing to remove, and then sets the next one.
@@ -192,12 +192,13 @@ impl Logs<'_> {
     /// The first messages of `found` that are in excess, if any.
     fn excess_part(&self, key: u32, found: Located) -> io::Result<Option<Located>> {
         let (messages, bytes) = self.catalog.excess(key);
-        let run = self.index.runs.get(found.span.run)?;
+        let run = self.index.run_of(&found)?;
         let (mut count, mut freed) = (0, 0);
         while count < found.count() && (count < messages || freed < bytes) {
             (count, freed) = (count + 1, freed + counted_bytes(1, run.bytes_of(found.span.slice(count, 1))?));
         }
-        Ok(found.clamp(0, found.first + count - 1))
+        let last = found.first + count - 1;
+        Ok(found.clamp(0, last))
     }
 
     pub(crate) fn set_age_check(&mut self, key: u32, at: Option<Time>) -> io::Result<()> {

@@ -8,7 +8,6 @@
 use std::io;
 
 use restante_proto::queue::{QueueSettings, RetryPolicy};
-use restante_proto::usage::Resource;
 use restante_proto::{Id, Name, NamespaceId, Quotas, Time};
 
 use super::work::Logs;
@@ -19,7 +18,7 @@ use crate::index::deadline::Deadline;
 use crate::index::log::{Located, LogId};
 use crate::index::reason::ReleaseReason;
 use crate::index::store::inconsistent;
-use crate::index::timers::{Sweep, Timer, TimerKey, TimerKind, delay_key};
+use crate::index::timers::{Sweep, Timer, TimerKey, delay_key};
 
 /// Maximum number of destinations and messages that the sweeps of one entry examine.
 const SWEPT_PER_ENTRY_MAX: u64 = 8192;
@@ -94,7 +93,7 @@ impl Logs<'_> {
         self.index.timers.remove(timer)?;
         let rest = match (sweep, self.catalog.owner_of(log)) {
             (Sweep::Quotas { role, after }, _) => self.sweep_destinations(role, after, emit)?,
-            (Sweep::DeletedKeys { from }, _) => self.sweep_deleted_keys(from)?,
+            (Sweep::DeletedKeys { from }, _) => self.sweep_deleted_keys(log, from)?,
             (_, None) => None,
             (Sweep::InboxSize, Some(key)) => (!self.shrink_inbox(key, emit)?).then_some(Sweep::InboxSize),
             (Sweep::RetentionTime { from }, Some(key)) => self.sweep_retained(key, from)?,
@@ -168,36 +167,18 @@ impl Logs<'_> {
         Ok(true)
     }
 
-    /// Starts to remove the idempotency keys that were deleted, alone or with their senders, once they are a quarter of
-    /// all. They are charged to no account, so their number must be bounded. Waiting keeps the work per key constant.
-    pub(crate) fn collect_deleted_keys(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
-        let (stored, sweep) = (self.index.idempotency_keys.len(), Sweep::DeletedKeys { from: [0; 3] });
-        let deleted = stored.saturating_sub(self.catalog.accounts.cluster.of(Resource::IdempotencyKeys).count);
-        if deleted > stored / 4 && self.index.timers.get(TimerKey::sweep(LogId(0), &sweep))?.is_none() {
-            self.sweep(LogId(0), sweep, emit)?;
-        }
-        Ok(())
+    /// Removes the idempotency keys that a sender has lost by a new generation, or by its own deletion. They are charged to
+    /// no account, so they must not wait for the end of their window.
+    pub(crate) fn remove_deleted_keys(&mut self, sender: LogId, emit: EffectSink<'_>) -> io::Result<()> {
+        self.sweep(sender, Sweep::DeletedKeys { from: [0; 3] }, emit)
     }
 
-    /// Visits the timers of the keys, because only those name their senders.
-    fn sweep_deleted_keys(&mut self, mut from: [u64; 3]) -> io::Result<Option<Sweep>> {
-        let (kind, end) = (TimerKind::IdempotencyKey, u64::MAX);
-        while let Some(([_, deadline, high, low], Timer::IdempotencyKey { sender, generation })) = self
-            .index
-            .timers
-            .table
-            .first([kind as u64, from[0], from[1], from[2]], [kind as u64, end, end, end])?
-            .map(|(row, timer)| (row, timer.into_owned()))
-        {
+    fn sweep_deleted_keys(&mut self, sender: LogId, mut from: [u64; 3]) -> io::Result<Option<Sweep>> {
+        while let Some([_, removed @ ..]) = self.remove_deleted_key([sender.0, from[0], from[1], from[2]])? {
+            from = removed;
             if !self.take_sweep_budget() {
                 return Ok(Some(Sweep::DeletedKeys { from }));
             }
-            let owner = self.catalog.owner_of(sender).map(|key| self.catalog.destinations.get(key));
-            if owner.is_none_or(|it| it.details().key_generation != generation) {
-                self.index.timers.remove(TimerKey { kind, deadline: Deadline(deadline), ids: [high, low] })?;
-                self.index.idempotency_keys.remove([high, low])?;
-            }
-            from = low.checked_add(1).map_or([deadline.saturating_add(1), 0, 0], |next| [deadline, high, next]);
         }
         Ok(None)
     }
@@ -226,8 +207,8 @@ impl Logs<'_> {
             from = found.first + 1;
             let annotation = self.index.annotations.get([log.0, found.first])?.unwrap_or_default().into_owned();
             let attempts = annotation.history.map_or(0, |history| history.attempts);
-            if policy.is_exhausted(attempts) && self.can_dead_letter(key, found.span)? {
-                self.unready(key, found)?;
+            if policy.is_exhausted(attempts) && self.can_dead_letter(key, self.index.bytes_of(&found)?) {
+                self.unready(key, found.clone())?;
                 self.dead_letter(key, found, emit)?;
             } else if let (Some(old), Some(since)) = (annotation.retry_at, annotation.backoff_from) {
                 let at = self.end_of(since, policy.backoff_after(attempts));
@@ -257,7 +238,11 @@ impl Logs<'_> {
             };
             let attempts = delayed.history.as_ref().map_or(0, |history| history.attempts);
             let retry_at = match delayed.backoff_from {
-                _ if policy.is_exhausted(attempts) && self.can_dead_letter(key, delayed.span)? => None,
+                _ if policy.is_exhausted(attempts)
+                    && self.can_dead_letter(key, self.index.content_bytes(delayed.span)?) =>
+                {
+                    None
+                }
                 Some(since) => Some(self.end_of(since, policy.backoff_after(attempts))),
                 None => continue,
             };

@@ -12,6 +12,7 @@ use crate::entry::actor::Principal;
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
 use crate::index::Index;
+use crate::index::inline::Inline;
 use crate::index::log::{Located, LogId, Span};
 use crate::index::reason::ReleaseReason;
 
@@ -24,7 +25,7 @@ pub(crate) const DELETED_PER_ENTRY_MAX: u64 = 4096;
 /// The work that the current entry has done, by kind. Each kind has a limit.
 #[derive(Debug, Default)]
 pub(crate) struct EntryWork {
-    /// Copies made by sends, excluding plain sends.
+    /// Copies made by sends, excluding direct ones.
     pub fanout: usize,
     /// Subscribers and filter prefixes examined to resolve recipients.
     pub lookups: usize,
@@ -47,7 +48,7 @@ pub(crate) struct EntryWork {
     pub reconfigured: u64,
     /// Calls of `Logs::spare_id`.
     spare_ids: u16,
-    /// The bytes that plain sends in this namespace can add before any storage limit needs a check. Whatever else may
+    /// The bytes that direct sends in this namespace can add before any storage limit needs a check. Whatever else may
     /// store something must clear it.
     pub headroom: Option<(NamespaceId, u64)>,
 }
@@ -59,12 +60,14 @@ pub(crate) struct Logs<'a> {
     pub work: EntryWork,
     /// The logs to review at the end of the entry.
     pub(super) to_review: BTreeSet<LogId>,
+    /// The id of each destination that the entry has appended to, with the first offset and the number of messages.
+    appended: Vec<(Id, Offset, u32)>,
 }
 
 impl<'a> Logs<'a> {
     /// Starts an entry with its full budget.
     pub(crate) fn new(catalog: &'a mut Catalog, index: &'a mut Index) -> Self {
-        Self { catalog, index, work: EntryWork::default(), to_review: BTreeSet::new() }
+        Self { catalog, index, work: EntryWork::default(), to_review: BTreeSet::new(), appended: Vec::new() }
     }
 
     /// An id for a destination that is created on demand, by a timer or in the course of another command. No command has
@@ -74,6 +77,7 @@ impl<'a> Logs<'a> {
         Id::at(self.catalog.applied, (ENTRY_IDS_MAX as u16 - 1) + self.work.spare_ids)
     }
 
+    #[inline]
     pub(crate) fn count_received(&mut self, key: u32, count: u64) {
         self.catalog.touch_destination(key);
         let destination = self.catalog.destinations.get_mut(key);
@@ -109,7 +113,8 @@ impl<'a> Logs<'a> {
     }
 
     /// The part of [`Self::append`] that all logs have in common, which is all that an inbox needs.
-    pub(super) fn append_to_log(&mut self, key: u32, span: Span, bytes: u64, emit: EffectSink<'_>) -> Located {
+    #[inline]
+    pub(super) fn append_to_log(&mut self, key: u32, span: Span, inline: Option<Inline>, bytes: u64) -> Located {
         self.catalog.touch_destination(key);
         let destination = self.catalog.destinations.get_mut(key);
         destination.inbox.usage.backlog_bytes += bytes;
@@ -121,8 +126,21 @@ impl<'a> Logs<'a> {
         if destination.inbox.backlog() == 0 {
             destination.observed.oldest = (destination.inbox.end() + 1, self.catalog.time);
         }
-        let first = destination.inbox.log.append(span);
-        emit(Effect::Appended { registration: destination.id, offset: Offset(first), count: span.count.into() });
-        Located { first, span }
+        let first = destination.inbox.log.append(span, inline);
+        match self.appended.get_mut(destination.observed.appended_slot as usize) {
+            Some((id, _, count)) if *id == destination.id => *count += u32::from(span.count),
+            _ => {
+                destination.observed.appended_slot = self.appended.len() as u32;
+                self.appended.push((destination.id, Offset(first), span.count.into()));
+            }
+        }
+        Located::new(first, span)
+    }
+
+    /// Reports what the entry has appended, with one effect for each destination.
+    pub(crate) fn report_appended(&mut self, emit: EffectSink<'_>) {
+        for (registration, offset, count) in std::mem::take(&mut self.appended) {
+            emit(Effect::Appended { registration, offset, count });
+        }
     }
 }

@@ -72,7 +72,7 @@ impl StateMachine {
         let Some(key) = self.reader().log_of(namespace, listing, name) else { return Ok(None) };
         let destination = self.catalog.destinations.get(key);
         let Some(first) = destination.inbox.log.first(&self.index.spans, 0, u64::MAX)? else { return Ok(None) };
-        let entered_at = destination.entered_at(&self.index, first)?;
+        let entered_at = destination.entered_at(&self.index, &first)?;
         self.catalog.destinations.get_mut(key).observed.oldest = (first.first, entered_at);
         Ok(Some(entered_at))
     }

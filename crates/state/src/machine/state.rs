@@ -78,12 +78,7 @@ impl StateMachine {
     ///
     /// # Panics
     /// If `index` is not greater than the last applied index.
-    pub fn apply_entry(
-        &mut self,
-        index: u64,
-        entry: &Bytes,
-        effect: &mut dyn FnMut(Effect<'_>),
-    ) -> Result<(), ApplyError> {
+    pub fn apply_entry(&mut self, index: u64, entry: &Bytes, effect: &mut dyn FnMut(Effect)) -> Result<(), ApplyError> {
         assert!(
             index > self.catalog.applied,
             "entry {index} is not after the last applied entry {}",

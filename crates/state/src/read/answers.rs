@@ -221,7 +221,7 @@ impl Reader<'_> {
     /// The age in milliseconds of the first message after the offset `after`.
     fn age_after(&self, destination: &Destination, after: u64, now: Time) -> io::Result<Option<u64>> {
         let first = destination.inbox.log.first(&self.index.spans, after.saturating_add(1), u64::MAX)?;
-        first.map(|first| Ok(now.0.saturating_sub(destination.entered_at(self.index, first)?.0))).transpose()
+        first.map(|first| Ok(now.0.saturating_sub(destination.entered_at(self.index, &first)?.0))).transpose()
     }
 
     fn queue_info(&self, queue: &Destination, now: Time) -> io::Result<QueueInfo> {
@@ -401,7 +401,7 @@ impl Reader<'_> {
                 continue;
             };
             let history = delayed.history.clone();
-            if !self.add_to_page(&mut page, Located { first: 0, span: delayed.span }, history.is_some(), history)? {
+            if !self.add_to_page(&mut page, &Located::new(0, delayed.span), history.is_some(), history)? {
                 break Some((schedule, id));
             }
             items.push(Scheduled {

@@ -9,13 +9,17 @@ use restante_proto::permission::{Action, Grants, Kind};
 use restante_proto::query::Page;
 use restante_proto::queue::History;
 use restante_proto::topic::excess_bytes;
-use restante_proto::{ConsumerId, Id, NamespaceId, Offset, RegistrationId, Sequence, Tag};
+use restante_proto::{ConsumerId, Id, Name, NamespaceId, Offset, RegistrationId, Sequence, Tag};
 
 use super::views::{Content, PendingRun};
 use crate::catalog::Catalog;
 use crate::catalog::destination::{Destination, Role};
 use crate::index::Index;
+use crate::index::inline::{Inline, InlineRun};
 use crate::index::log::{CopyKind, Located};
+
+/// A page of an inbox starts with room for up to this many runs, because growing it would copy them.
+const RESERVED_RUNS_MAX: usize = 64;
 
 pub(super) fn capped(limit: u32) -> usize {
     (limit as usize).clamp(1, QUERY_RESULTS_MAX)
@@ -64,6 +68,19 @@ impl MessagePage {
     /// A page whose encoding, and not only its contents, must fit `max_bytes`.
     pub fn answer(max_messages: usize, max_bytes: usize) -> Self {
         Self { counts_runs: true, ..Self::new(max_messages, max_bytes, size_of::<u32>()) }
+    }
+
+    /// Counts the metadata of a run if it fits. That of the first one always does.
+    fn try_add_run(&mut self, from: &Name, topic: Option<&Name>, history: Option<&History>) -> bool {
+        // The numbers in a delivery take at most this many bytes.
+        let whole = 128 + from.len() + topic.map_or(0, |topic| topic.len());
+        let excess = topic.map_or(0, |topic| excess_bytes(topic) as usize);
+        let bytes = if self.counts_runs { whole } else { excess } + history.map_or(0, History::bytes);
+        let fits = self.messages == 0 || bytes <= self.bytes_left;
+        if fits {
+            self.bytes_left = self.bytes_left.saturating_sub(bytes);
+        }
+        fits
     }
 
     /// Counts a message of `size` bytes if it fits. The first one always does.
@@ -126,6 +143,8 @@ impl<'a> Reader<'a> {
     ) -> io::Result<Vec<PendingRun>> {
         let Some(client) = self.catalog.destinations.find(registration) else { return Ok(Vec::new()) };
         let mut page = MessagePage::new(max_messages, max_bytes, 0);
+        page.runs
+            .reserve(max_messages.min(RESERVED_RUNS_MAX).min((client.inbox.end() + 1).saturating_sub(from.0) as usize));
         self.add_range(&mut page, client, from.0, u64::MAX)?;
         Ok(page.runs)
     }
@@ -152,7 +171,7 @@ impl<'a> Reader<'a> {
             }
             found.span = found.span.slice(0, last + 1 - found.first);
             let redelivered = is_marked || history.as_ref().is_some_and(|history| history.deliveries > 0);
-            if !self.add_to_page(page, found, redelivered, history)? {
+            if !self.add_to_page(page, &found, redelivered, history)? {
                 return Ok(false);
             }
             from = last + 1;
@@ -175,7 +194,7 @@ impl<'a> Reader<'a> {
         let (log, mut from) = (inbox.log.id().0, from.0.max(inbox.retained.from));
         while let Some(([_, first], retained)) = self.index.retained.first([log, from], [log, inbox.end()])? {
             // Reading a retained message is not a delivery.
-            if !self.add_to_page(&mut page, Located { first, span: retained.span }, false, None)? {
+            if !self.add_to_page(&mut page, &Located::new(first, retained.span), false, None)? {
                 return Ok(Some((*id, page.runs, true)));
             }
             from = first + 1;
@@ -187,25 +206,22 @@ impl<'a> Reader<'a> {
     pub(super) fn add_to_page(
         &self,
         page: &mut MessagePage,
-        found: Located,
+        found: &Located,
         redelivered: bool,
         history: Option<Box<History>>,
     ) -> io::Result<bool> {
         if page.messages >= page.max_messages {
             return Ok(false);
         }
+        if let Some(inline) = &found.inline {
+            return Ok(self.add_inline(page, found, inline, redelivered, history));
+        }
         let run = self.index.runs.get(found.span.run)?;
         let indexes = run.indexes(found.span)?;
         let skip = indexes.start;
-        // The numbers in a delivery take at most this many bytes.
-        let metadata = 128 + run.from.len() + run.topic().map_or(0, |topic| topic.len());
-        let excess = run.topic().map_or(0, |topic| excess_bytes(topic) as usize);
-        let metadata =
-            if page.counts_runs { metadata } else { excess } + history.as_ref().map_or(0, |history| history.bytes());
-        if page.messages > 0 && metadata > page.bytes_left {
+        if !page.try_add_run(&run.from, run.topic(), history.as_deref()) {
             return Ok(false);
         }
-        page.bytes_left = page.bytes_left.saturating_sub(metadata);
         let mut sizes = indexes.clone().map(|index| run.sizes.get(index)).take_while(|size| page.try_add(*size));
         let Some(content_bytes) = sizes.next() else { return Ok(false) };
         let first = Delivery {
@@ -241,5 +257,44 @@ impl<'a> Reader<'a> {
             expires_at: run.expiry_of(found.span).map(|deadline| deadline.to_elapsed(self.catalog.stamp())),
         });
         Ok(is_whole)
+    }
+
+    /// The part of [`Self::add_to_page`] for an inline message.
+    fn add_inline(
+        &self,
+        page: &mut MessagePage,
+        found: &Located,
+        inline: &Inline,
+        redelivered: bool,
+        history: Option<Box<History>>,
+    ) -> bool {
+        let InlineRun { producer, timestamp, ref from, expires_at, priority, .. } = *inline.run;
+        if !page.try_add_run(from, None, history.as_deref()) || !page.try_add(inline.len()) {
+            return false;
+        }
+        let first = Delivery {
+            offset: Offset(found.first),
+            message: found.span.run,
+            from: from.clone(),
+            producer,
+            sequence: inline.sequence(found.span.run),
+            timestamp,
+            redelivered,
+            content_bytes: inline.len(),
+            topic: None,
+            receipt: None,
+            ttl_ms: None,
+            priority,
+            history,
+        };
+        page.runs.push(PendingRun {
+            deliveries: first.into(),
+            content: Content::Memory(inline.shared_content()),
+            wants_receipt: false,
+            tag: Tag(0),
+            visible_since: timestamp,
+            expires_at: expires_at.map(|deadline| deadline.to_elapsed(self.catalog.stamp())),
+        });
+        true
     }
 }

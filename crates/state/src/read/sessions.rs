@@ -76,7 +76,7 @@ impl Reader<'_> {
     ) -> Result<Vec<PendingRun>, RequestError> {
         let value = self.catalog.last_values.get(namespace, topic).ok_or(ErrorCode::NoLastValue)?;
         let mut page = MessagePage::answer(1, max_bytes);
-        self.add_to_page(&mut page, Located { first: 0, span: Span::single(value.message) }, false, None)?;
+        self.add_to_page(&mut page, &Located::new(0, Span::single(value.message)), false, None)?;
         Ok(page.runs)
     }
 }

@@ -44,7 +44,7 @@ fn hash(number: u8) -> TokenHash {
     TokenHash([number; 32])
 }
 
-fn outcomes(effects: Vec<Effect<'static>>) -> Vec<Result<SendOutcome, SendFailure>> {
+fn outcomes(effects: Vec<Effect>) -> Vec<Result<SendOutcome, SendFailure>> {
     effects
         .into_iter()
         .filter_map(|effect| if let Effect::Sent { result, .. } = effect { Some(result) } else { None })
@@ -59,7 +59,7 @@ impl Fixture {
     }
 
     /// Applies a command for `actor`. Every command is followed by a restart, which also checks the accounting.
-    fn run_as(&mut self, actor: &Actor, command: Command<'_>, content: &[u8]) -> Vec<Effect<'static>> {
+    fn run_as(&mut self, actor: &Actor, command: Command<'_>, content: &[u8]) -> Vec<Effect> {
         let effects = self.run(&[(Command::ActAs(actor.clone()), b""), (command, content)]);
         self.restart();
         effects
@@ -369,8 +369,7 @@ fn storage_quota_stops_a_run_at_the_same_message_as_single_sends() {
     let quotas = vec![NamespaceQuota::StorageBytes(Some(limit))];
     fixture.change(DEFAULT, AccessChange::UpdateNamespace { namespace: name("acme"), quotas }).unwrap();
     let (sequence, confirmed, to) = (Sequence(1), Sequence(0), Target::Client("bob"));
-    let effects =
-        fixture.run_as(&acme, Command::SendBatch { producer, sequence, confirmed, to, sizes: vec![1; 5] }, &[0; 5]);
+    let effects = fixture.run_as(&acme, Command::plain_run(producer, sequence, confirmed, to, vec![1; 5]), &[0; 5]);
     assert_eq!(outcomes(effects).pop(), Some(Ok(SendOutcome::Rejected(SendRejection::StorageQuota { limit }))));
     assert_eq!(fixture.pending(inbox).len(), 3);
     assert!(matches!(

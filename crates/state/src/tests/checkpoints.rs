@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::checkpoint::values::{InboxRecord, MetaRecord};
+use crate::index::inline::INLINE_BYTES_MAX;
 use crate::index::records::{self, Kind};
 
 type Records = BTreeMap<Vec<u8>, Bytes>;
@@ -14,22 +15,29 @@ fn verify(records: &Records) -> Result<StateMachine, LoadError> {
 }
 
 fn of_kind(changes: &[Change], kind: Kind) -> usize {
-    changes.iter().filter(|change| change.key()[2] == kind as u8).count()
+    changes.iter().flat_map(Change::records).filter(|(key, _)| key[2] == kind as u8).count()
 }
 
+/// Contents that are too large to be stored inline.
+const LARGE: &[u8] = &[7; INLINE_BYTES_MAX + 1];
+
 fn with_three_messages() -> (Fixture, ProducerId, RegistrationId) {
+    with_three_of(b"body")
+}
+
+fn with_three_of(content: &[u8]) -> (Fixture, ProducerId, RegistrationId) {
     let mut fixture = Fixture::default();
     fixture.register("a");
     let b = fixture.register("b");
     let producer = fixture.open(5, "a");
-    (1..=3).for_each(|sequence| drop(fixture.send(producer, sequence, "b", b"body")));
+    (1..=3).for_each(|sequence| drop(fixture.send(producer, sequence, "b", content)));
     fixture.request(attach(1, "b", 0, 9));
     (fixture, producer, b)
 }
 
 #[test]
 fn checkpoint_round_trips() {
-    let (mut fixture, producer, b) = with_three_messages();
+    let (mut fixture, producer, b) = with_three_of(LARGE);
     fixture.run(&[(ack(b, 1, 0, &[(2, 3)]), b"")]);
     fixture.request(
         Operation::Membership(MembershipChange::AddServer {
@@ -69,8 +77,8 @@ fn checkpoint_round_trips() {
     assert_eq!((fixture.state.applied(), fixture.state.consumer(b), fixture.state.producer(producer)), before);
     let backlog = fixture.state.backlog(b, Offset(0), 9, 99).unwrap();
     let run = backlog[0].deliveries.first.message;
-    assert_eq!(backlog[0].content, Content::Stored { run, range: 0..4 });
-    assert_eq!(fixture.store.records()[&content_key(run)], &b"body"[..]);
+    assert_eq!(backlog[0].content, Content::Stored { run, range: 0..LARGE.len() });
+    assert_eq!(fixture.store.records()[&content_key(run)], LARGE);
 }
 
 #[test]
@@ -125,11 +133,11 @@ fn different_states_have_different_digests() {
 
 #[test]
 fn only_what_changed_is_taken() {
-    let (mut fixture, producer, b) = with_three_messages();
+    let (mut fixture, producer, b) = with_three_of(LARGE);
     let counts = |changes: &[Change]| [Kind::Run, Kind::Span, Kind::Contents].map(|kind| of_kind(changes, kind));
     assert_eq!(counts(&fixture.flush()), [3; 3]);
     assert_eq!(fixture.flush(), []);
-    fixture.send(producer, 4, "b", b"body");
+    fixture.send(producer, 4, "b", LARGE);
     let changes = fixture.flush();
     assert_eq!((counts(&changes), of_kind(&changes, Kind::Registration)), ([1; 3], 0));
     fixture.run(&[(ack(b, 1, 2, &[]), b"")]);
@@ -183,7 +191,7 @@ fn failed_flush_is_repaired_by_the_next() {
 
 #[test]
 fn messages_leave_memory_once_they_are_durable() {
-    let (mut fixture, producer, b) = with_three_messages();
+    let (mut fixture, producer, b) = with_three_of(LARGE);
     let (digest, unflushed) = (fixture.state.digest(), fixture.state.unflushed_bytes());
     fixture.state.take_changes().unwrap();
     fixture.state.changes_lost();
@@ -191,7 +199,7 @@ fn messages_leave_memory_once_they_are_durable() {
     fixture.flush();
     assert_eq!((fixture.state.unflushed_bytes(), fixture.state.digest()), (0, digest));
     fixture.send(producer, 4, "b", b"new");
-    let backlog = fixture.state.backlog(b, Offset(0), 9, 99).unwrap();
+    let backlog = fixture.state.backlog(b, Offset(0), 9, usize::MAX).unwrap();
     let stored: Vec<_> = backlog.iter().map(|run| matches!(run.content, Content::Stored { .. })).collect();
     assert_eq!(stored, [true, true, true, false]);
 }
@@ -204,10 +212,11 @@ fn empty_checkpoint_loads_as_new_state() {
 #[test]
 fn missing_record_fails_the_entry_that_needs_it() {
     for kind in [Kind::Run, Kind::Span] {
-        let (mut fixture, _, b) = with_three_messages();
-        let key = fixture.flush().iter().rfind(|change| change.key()[2] == kind as u8).unwrap().key().to_vec();
+        let (mut fixture, _, b) = with_three_of(LARGE);
+        fixture.flush();
+        let key = fixture.store.records().into_keys().rfind(|key| key[2] == kind as u8).unwrap();
         fixture.store.apply(&[Change::Remove { key }]);
-        assert!(fixture.state.backlog(b, Offset(0), 9, 99).is_err(), "{kind:?}");
+        assert!(fixture.state.backlog(b, Offset(0), 9, usize::MAX).is_err(), "{kind:?}");
         let mut frames = BytesMut::new();
         ack(b, 1, 3, &[]).put(&mut frames, b"");
         let entry = encode_entry(Time(0), &[batch(ORIGIN, fixture.sequence + 1, frames.freeze(), 1)]);

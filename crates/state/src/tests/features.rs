@@ -79,7 +79,7 @@ impl Fixture {
     fn restore(&mut self) {
         let record = |change| match change {
             Change::Put { key, head, content } => Some((key, Bytes::from([head, content.to_vec()].concat()))),
-            Change::Remove { .. } | Change::RemoveRange { .. } => None,
+            _ => None,
         };
         let applied = self.state.applied() + 1000;
         self.flush();

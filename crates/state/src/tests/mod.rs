@@ -59,13 +59,13 @@ impl Fixture {
     }
 
     /// Applies `commands` as one entry and returns their effects.
-    fn run(&mut self, commands: &[(Command<'_>, &[u8])]) -> Vec<Effect<'static>> {
+    fn run(&mut self, commands: &[(Command<'_>, &[u8])]) -> Vec<Effect> {
         let mut frames = BytesMut::new();
         commands.iter().for_each(|(command, content)| command.put(&mut frames, content));
         self.run_frames(frames.freeze(), commands.iter().map(|(command, _)| command.id_count()).sum())
     }
 
-    fn run_frames(&mut self, frames: Bytes, commands: u32) -> Vec<Effect<'static>> {
+    fn run_frames(&mut self, frames: Bytes, commands: u32) -> Vec<Effect> {
         self.sequence += 1;
         let batch = batch(ORIGIN, self.sequence, frames, commands);
         let mut effects = self.entry(&[batch]);
@@ -76,11 +76,11 @@ impl Fixture {
         effects
     }
 
-    fn entry(&mut self, batches: &[Batch]) -> Vec<Effect<'static>> {
+    fn entry(&mut self, batches: &[Batch]) -> Vec<Effect> {
         let mut effects = Vec::new();
         let entry = encode_entry(Time(self.time), batches);
         let index = self.state.applied() + 1;
-        self.state.apply_entry(index, &entry, &mut |effect| effects.push(owned(&effect))).expect("a good entry");
+        self.state.apply_entry(index, &entry, &mut |effect| effects.push(simplified(effect))).expect("a good entry");
         effects
     }
 
@@ -123,7 +123,7 @@ impl Fixture {
         }
     }
 
-    fn send(&mut self, producer: ProducerId, sequence: u64, to: &str, content: &[u8]) -> Vec<Effect<'static>> {
+    fn send(&mut self, producer: ProducerId, sequence: u64, to: &str, content: &[u8]) -> Vec<Effect> {
         self.run(&[(send(producer, sequence, 0, to), content)])
     }
 
@@ -168,34 +168,12 @@ fn ack(registration: RegistrationId, epoch: u64, up_to: u64, ranges: &[(u64, u64
     Command::Ack { registration, epoch: Epoch(epoch), up_to: Offset(up_to), ranges, request_id: None, name: None }
 }
 
-/// Converts an effect to one that borrows nothing.
-fn owned(effect: &Effect<'_>) -> Effect<'static> {
-    match effect.clone() {
-        Effect::Batch { origin, sequence, outcome: verdict } => Effect::Batch { origin, sequence, outcome: verdict },
-        // The `duplicate` flag is covered by the model test.
-        Effect::Sent { principal, origin, producer, sequence, count, result, .. } => {
-            Effect::Sent { principal, origin, producer, sequence, count, result, duplicate: false }
-        }
-        Effect::Responded { principal, origin, request_id, response: answer } => {
-            Effect::Responded { principal, origin, request_id, response: answer }
-        }
-        Effect::Appended { registration, offset, count } => Effect::Appended { registration, offset, count },
-        Effect::Acked { registration, epoch, up_to } => Effect::Acked { registration, epoch, up_to },
-        Effect::Fenced { registration, epoch, by } => Effect::Fenced { registration, epoch, by },
-        Effect::ProducerClosed { principal, producer } => Effect::ProducerClosed { principal, producer },
-        Effect::Withdrawn { registration, offset, dropped } => Effect::Withdrawn { registration, offset, dropped },
-        Effect::DeliveryReceipt { principal, producer, receipt_index, sequence, outcome } => {
-            Effect::DeliveryReceipt { principal, producer, receipt_index, sequence, outcome }
-        }
-        Effect::Leased { consumer, tags, queue, offset } => Effect::Leased { consumer, tags, queue, offset },
-        Effect::LeasesExpired { consumer, tags } => Effect::LeasesExpired { consumer, tags },
-        Effect::ConsumerDetached { link, server } => Effect::ConsumerDetached { link, server },
-        Effect::Changed { id } => Effect::Changed { id },
-        Effect::Presence(namespace, event) => Effect::Presence(namespace, event),
-        Effect::AccessChanged => Effect::AccessChanged,
-        Effect::OfflineSkipped { namespace, name, is_group, messages } => {
-            Effect::OfflineSkipped { namespace, name, is_group, messages }
-        }
-        Effect::Skipped { origin, .. } => Effect::Skipped { origin, reason: "" },
+/// Removes what these tests do not compare. The `duplicate` flag is covered by the model test.
+fn simplified(mut effect: Effect) -> Effect {
+    match &mut effect {
+        Effect::Sent { duplicate, .. } => *duplicate = false,
+        Effect::Skipped { reason, .. } => *reason = "",
+        _ => {}
     }
+    effect
 }

@@ -7,7 +7,7 @@ use restante_proto::permission::Grants;
 use restante_proto::sharing::{SendOptions, Target, WhenFull};
 use restante_proto::{ErrorCode, Name, NamespaceId, SendOutcome, SendRejection, Time, samples};
 
-fn sent(producer: ProducerId, sequence: u64, result: Result<SendOutcome, SendFailure>) -> Effect<'static> {
+fn sent(producer: ProducerId, sequence: u64, result: Result<SendOutcome, SendFailure>) -> Effect {
     Effect::Sent {
         principal: Principal::default(),
         origin: ORIGIN,

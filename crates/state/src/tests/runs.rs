@@ -1,21 +1,16 @@
 //! Runs, and removals that take several entries.
 
 use crate::Principal;
-use restante_proto::SendOutcome;
 use restante_proto::limits::{PREFETCH_MAX, RUN_MESSAGES_MAX};
+use restante_proto::run::RunBuilder;
 use restante_proto::samples;
-use restante_proto::sharing::Target;
+use restante_proto::sharing::{SendOptions, Target};
+use restante_proto::{SendOutcome, SendRejection};
 
 use super::*;
 
 fn send_batch(producer: ProducerId, sequence: u64, sizes: &[u32]) -> Command<'static> {
-    Command::SendBatch {
-        producer,
-        sequence: Sequence(sequence),
-        confirmed: Sequence(0),
-        to: Target::Client("b"),
-        sizes: sizes.into(),
-    }
+    Command::plain_run(producer, Sequence(sequence), Sequence(0), Target::Client("b"), sizes.into())
 }
 
 /// A producer, and the inbox `b` with a consumer.
@@ -70,6 +65,60 @@ fn run_is_one_effect_one_index_entry_and_one_slice() {
     let [page] = &fixture.state.backlog(b, Offset(11), 100, usize::MAX).unwrap()[..] else { panic!("one run") };
     assert!(matches!(&page.content, Content::Stored { range, .. } if *range == (30..330)));
     assert_eq!((page.deliveries.first.sequence, page.deliveries.last_offset()), (Sequence(11), Offset(110)));
+}
+
+fn keyed(key: u128) -> SendOptions {
+    SendOptions { idempotency_key: Some(key), ..SendOptions::default() }
+}
+
+/// A run of one-byte messages from the first sequence on, each for a client and with an idempotency key.
+fn keyed_run(producer: ProducerId, sends: &[(&'static str, u128)]) -> Command<'static> {
+    let mut run = RunBuilder::new(usize::MAX);
+    assert!(sends.iter().all(|(to, key)| run.try_push(Target::Client(to), Some(&keyed(*key)), 1)));
+    run.finish(producer, Sequence(1), Sequence(0))
+}
+
+#[test]
+fn run_for_several_inboxes_is_one_effect_and_one_record_per_message() {
+    let (mut fixture, producer, b) = ready();
+    fixture.flush();
+    let effects = fixture.run(&[(keyed_run(producer, &[("b", 1), ("a", 2), ("b", 3), ("a", 4)]), b"wxyz")]);
+    let [Effect::Accepted { outcomes, .. }, Effect::Appended { count: 2, .. }, Effect::Appended { count: 2, .. }] =
+        &effects[..]
+    else {
+        panic!("{effects:?}")
+    };
+    assert!(outcomes.iter().map(|run| run.first).eq([1, 1, 2, 2].map(|offset| SendOutcome::Accepted(Offset(offset)))));
+    let changes = fixture.flush();
+    let message_state = changes.iter().flat_map(Change::records).filter(|(key, _)| *key > &last_catalog_key()[..]);
+    assert_eq!(message_state.count(), 9, "four spans, four keys and their timer");
+    fixture.restart();
+    let backlog = fixture.state.backlog(b, Offset(1), 9, 99).unwrap();
+    let messages = backlog.iter().map(|run| (run.deliveries.first.sequence.0, run.content.clone()));
+    assert!(messages.eq([(1, Content::Memory("w".into())), (3, Content::Memory("y".into()))]));
+}
+
+#[test]
+fn idempotency_key_is_scoped_to_its_recipients_in_any_order() {
+    let (mut fixture, producer, _) = ready();
+    let reused = SendOutcome::Rejected(SendRejection::KeyReused);
+    let (first, reached) = (SendOutcome::Accepted(Offset(1)), SendOutcome::Reached { inboxes: 2, full: 0 });
+    let sends = [
+        (Target::Client("a"), first),
+        (Target::Client("b"), first),
+        (Target::Client("b"), first),
+        (Target::Clients(vec!["b"]), reused),
+        (Target::Clients(vec!["a", "b"]), reached),
+        (Target::Clients(vec!["a", "b"]), reached),
+        (Target::Clients(vec!["b", "a", "b"]), reused),
+    ];
+    for ((to, expected), sequence) in sends.into_iter().zip((1..).map(Sequence)) {
+        let send = Command::SendWithOptions { producer, sequence, confirmed: Sequence(0), to, options: keyed(7) };
+        let effects = fixture.run(&[(send, b"x")]);
+        assert!(matches!(effects[0], Effect::Sent { result: Ok(outcome), .. } if outcome == expected), "{effects:?}");
+        fixture.restart();
+    }
+    assert_eq!(fixture.state.totals().backlog, 4);
 }
 
 #[test]

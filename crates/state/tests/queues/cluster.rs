@@ -17,7 +17,7 @@ use restante_state::{
     content_key, last_catalog_key, restored_record,
 };
 
-pub type Effects = Vec<Effect<'static>>;
+pub type Effects = Vec<Effect>;
 /// Messages with their contents.
 pub type Messages = Vec<(Delivery, Bytes)>;
 
@@ -75,7 +75,7 @@ impl Cluster {
         let (index, entry) = (self.state.applied() + 1, entry(&self.state, self.time, commands));
         let [effects, others] = [&mut self.state, &mut self.unflushed].map(|state| {
             let mut effects = Effects::new();
-            state.apply_entry(index, &entry, &mut |effect| effects.extend(owned(effect))).expect("a good entry");
+            state.apply_entry(index, &entry, &mut |effect| effects.extend(relevant(effect))).expect("a good entry");
             effects
         });
         assert!(effects == others, "the state machines disagree:\n{effects:?}\n{others:?}");
@@ -200,26 +200,16 @@ fn messages(runs: &[PendingRun], store: &MemoryStore) -> Messages {
     messages
 }
 
-/// Converts an effect to one that borrows nothing, unless it is of no interest here.
-fn owned(effect: Effect<'_>) -> Option<Effect<'static>> {
-    Some(match effect {
-        Effect::Sent { principal, origin, producer, sequence, count, result, duplicate } => {
-            Effect::Sent { principal, origin, producer, sequence, count, result, duplicate }
-        }
-        Effect::Responded { principal, origin, request_id, response } => {
-            Effect::Responded { principal, origin, request_id, response }
-        }
-        Effect::Appended { registration, offset, count } => Effect::Appended { registration, offset, count },
-        Effect::Acked { registration, epoch, up_to } => Effect::Acked { registration, epoch, up_to },
-        Effect::Withdrawn { registration, offset, dropped } => Effect::Withdrawn { registration, offset, dropped },
-        Effect::DeliveryReceipt { principal, producer, receipt_index, sequence, outcome } => {
-            Effect::DeliveryReceipt { principal, producer, receipt_index, sequence, outcome }
-        }
-        Effect::Leased { consumer, tags, queue, offset } => Effect::Leased { consumer, tags, queue, offset },
-        Effect::LeasesExpired { consumer, tags } => Effect::LeasesExpired { consumer, tags },
-        Effect::ConsumerDetached { link, server } => Effect::ConsumerDetached { link, server },
-        Effect::Changed { id } => Effect::Changed { id },
+/// Returns an effect unless it is of no interest here.
+fn relevant(effect: Effect) -> Option<Effect> {
+    match effect {
         Effect::Skipped { reason, .. } => panic!("a command was skipped: {reason}"),
-        _ => return None,
-    })
+        Effect::Batch { .. }
+        | Effect::Fenced { .. }
+        | Effect::ProducerClosed { .. }
+        | Effect::Presence(..)
+        | Effect::AccessChanged
+        | Effect::OfflineSkipped { .. } => None,
+        effect => Some(effect),
+    }
 }

@@ -136,7 +136,7 @@ impl Fixture {
             let (producer, sequence, confirmed) = self.next_sends(keys.len());
             let contents = Vec::from_iter(keys.iter().map(|key| keyed(key)));
             let (to, sizes) = (to.clone(), contents.iter().map(|content| content.len() as u32).collect());
-            self.apply(&[(Command::SendBatch { producer, sequence, confirmed, to, sizes }, contents.concat().into())])
+            self.apply(&[(Command::plain_run(producer, sequence, confirmed, to, sizes), contents.concat().into())])
         };
         keys.chunks(RUN_MESSAGES_MAX).flat_map(send).collect()
     }

@@ -147,9 +147,8 @@ fn keyed_run_counts_against_the_fan_out_budget_once_per_message() {
             })
             .unwrap();
     }
-    let is_busy = |effect: &Effect<'_>| {
-        matches!(effect, Effect::Sent { result: Err(SendFailure::Unavailable(ErrorCode::Busy)), .. })
-    };
+    let is_busy =
+        |effect: &Effect| matches!(effect, Effect::Sent { result: Err(SendFailure::Unavailable(ErrorCode::Busy)), .. });
     assert!(!fixture.send_runs(EVENTS, &[""; RUN_MESSAGES_MAX]).iter().any(is_busy));
     assert!(fixture.send_runs(EVENTS, &["k"; RUN_MESSAGES_MAX]).iter().any(is_busy));
 }

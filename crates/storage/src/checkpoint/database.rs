@@ -1,4 +1,4 @@
-//! The index, which is one redb file: its tables, checksummed values and lifecycle.
+//! The catalog file, which is a redb database: its tables, checksummed values and lifecycle.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use redb::{ReadableDatabase as _, ReadableTable as _};
 use super::backend::Backend;
 use super::blocks::ChecksummedFile;
 use super::error::{StorageError, catch_redb_panic};
-use super::inventory::{Inventory, Pointer};
+use super::inventory::Inventory;
 use restante_proto::frame;
 use restante_runtime::{Disk, OpenMode};
 
@@ -22,7 +22,7 @@ pub type RecordVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 const STATE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("state");
 const META: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("meta");
 /// The version of our key and value layout, independent of redb's file format.
-const FORMAT: u32 = 2;
+const FORMAT: u32 = 3;
 const FORMAT_KEY: &[u8] = b"format";
 const META_KEY: &[u8] = b"meta";
 const INVENTORY_KEY: &[u8] = b"inventory";
@@ -40,21 +40,12 @@ pub struct RedbFile {
     blocks: Arc<ChecksummedFile>,
 }
 
-/// A change to the index.
+/// A change to the catalog file.
 #[derive(Debug, Clone, Copy)]
-pub enum Edit<'a> {
-    Put(&'a [u8], Value<'a>),
-    Remove(&'a [u8]),
-    /// Removes the keys from the first up to, but not including, the second.
-    RemoveRange(&'a [u8], &'a [u8]),
-}
-
-/// What the index stores for a key.
-#[derive(Debug, Clone, Copy)]
-pub enum Value<'a> {
-    /// The two parts of the value itself.
-    Inline(&'a [u8], &'a [u8]),
-    Pointer(Pointer),
+pub struct Edit<'a> {
+    pub key: &'a [u8],
+    /// The two parts of the new value, or `None` to remove the key.
+    pub value: Option<[&'a [u8]; 2]>,
 }
 
 impl Drop for RedbFile {
@@ -111,7 +102,7 @@ impl RedbFile {
             if bytes >= LOGGED_CHECK_BYTES_MIN {
                 builder.set_repair_callback(move |check| {
                     let percent = (check.progress() * 100.0) as u32;
-                    tracing::info!(size_mib = bytes >> 20, percent, "verifying the checkpoint's index");
+                    tracing::info!(size_mib = bytes >> 20, percent, "verifying the checkpoint's catalog");
                 });
             }
             Ok(builder.create_with_backend(backend)?)
@@ -196,7 +187,7 @@ impl RedbFile {
 type TableMut<'a> = redb::Table<'a, &'static [u8], &'static [u8]>;
 
 fn put_meta(table: &mut TableMut<'_>, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
-    table.insert(key, encode_value(&mut Vec::new(), key, Value::Inline(value, &[])))?;
+    table.insert(key, encode_value(&mut Vec::new(), key, [value, &[]]))?;
     Ok(())
 }
 
@@ -204,32 +195,27 @@ fn apply(table: &mut TableMut<'_>, edits: &[Edit<'_>], inventory: &mut Inventory
     let (mut rest, mut buffer) = (edits, Vec::new());
     while let [first, following @ ..] = rest {
         let done = match *first {
-            Edit::Put(key, value) => {
+            Edit { key, value: Some(value) } => {
                 let stored = encode_value(&mut buffer, key, value);
                 inventory.inserted(key, stored.len() - CRC_BYTES);
                 let replaced = table.insert(key, stored)?.map(|old| count_removal(inventory, key, old.value()));
                 match replaced {
-                    Some(counted) => counted.map(|()| 1)?,
+                    Some(()) => 1,
                     None => 1 + put_run(table, key, following, &mut buffer, inventory)?,
                 }
             }
-            Edit::Remove(key) => remove_run(table, key, rest, inventory)?,
-            Edit::RemoveRange(from, to) if from < to => {
-                remove_range(table, from, to, inventory)?;
-                1
-            }
-            Edit::RemoveRange(..) => 1,
+            Edit { key, value: None } => remove_run(table, key, rest, inventory)?,
         };
         rest = &rest[done..];
     }
     Ok(())
 }
 
-fn count_removal(inventory: &mut Inventory, key: &[u8], stored: &[u8]) -> Result<(), StorageError> {
-    inventory.removed(key, stored.get(CRC_BYTES..).unwrap_or_default())
+fn count_removal(inventory: &mut Inventory, key: &[u8], stored: &[u8]) {
+    inventory.removed(key, stored.len().saturating_sub(CRC_BYTES));
 }
 
-/// Applies the leading `edits` that insert ascending keys directly after `last`, and returns their count. A backlog is
+/// Applies the leading `edits` that insert ascending keys directly after `last`, and returns their count. New clients are
 /// such a run. A cursor builds full pages once instead of repeatedly searching and splitting them.
 fn put_run(
     table: &mut TableMut<'_>,
@@ -240,7 +226,7 @@ fn put_run(
 ) -> Result<usize, StorageError> {
     let mut cursor = table.lower_bound_mut(Bound::Excluded(last))?;
     let mut done = 0;
-    while let Some(&Edit::Put(key, value)) = edits.get(done) {
+    while let Some(&Edit { key, value: Some(value) }) = edits.get(done) {
         let stored = encode_value(buffer, key, value);
         match cursor.insert_before(key, stored) {
             Ok(()) => inventory.inserted(key, stored.len() - CRC_BYTES),
@@ -254,7 +240,7 @@ fn put_run(
 }
 
 /// Applies the leading `edits` that remove `first` and its successive neighbors, and returns their count. A range
-/// removal frees a drained backlog page by page instead of key by key.
+/// removal frees them page by page instead of key by key.
 fn remove_run(
     table: &mut TableMut<'_>,
     first: &[u8],
@@ -265,10 +251,10 @@ fn remove_run(
     for (edit, found) in edits.iter().zip(table.range(first..)?) {
         let (found, stored) = found?;
         match *edit {
-            Edit::Remove(key) if key == found.value() => (neighbors, last) = (neighbors + 1, key),
+            Edit { key, value: None } if key == found.value() => (neighbors, last) = (neighbors + 1, key),
             _ => break,
         }
-        count_removal(inventory, last, stored.value())?;
+        count_removal(inventory, last, stored.value());
     }
     match neighbors {
         0 => {}
@@ -278,30 +264,11 @@ fn remove_run(
     Ok(neighbors.max(1))
 }
 
-fn remove_range(
-    table: &mut TableMut<'_>,
-    from: &[u8],
-    to: &[u8],
-    inventory: &mut Inventory,
-) -> Result<(), StorageError> {
-    for found in table.range(from..to)? {
-        let (key, stored) = found?;
-        count_removal(inventory, key.value(), stored.value())?;
-    }
-    Ok(table.retain_in(from..to, |_, _| false)?)
-}
-
 /// Encodes the checksum and value into `buffer`, replacing its contents.
-fn encode_value<'a>(buffer: &'a mut Vec<u8>, key: &[u8], value: Value<'_>) -> &'a [u8] {
+fn encode_value<'a>(buffer: &'a mut Vec<u8>, key: &[u8], value: [&[u8]; 2]) -> &'a [u8] {
     buffer.clear();
     buffer.extend_from_slice(&[0; CRC_BYTES]);
-    match value {
-        Value::Inline(head, rest) => {
-            buffer.extend_from_slice(head);
-            buffer.extend_from_slice(rest);
-        }
-        Value::Pointer(pointer) => buffer.extend_from_slice(&pointer.encode()),
-    }
+    value.iter().for_each(|part| buffer.extend_from_slice(part));
     let crc = crc32c_append(key_crc(key), &buffer[CRC_BYTES..]);
     buffer[..CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
     buffer
@@ -321,7 +288,7 @@ fn verify_value<'a>(key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], StorageErr
 
 type Table = ReadOnlyTable<&'static [u8], &'static [u8]>;
 
-/// A read transaction, isolated from concurrent writes. For a key that holds contents, its value is the pointer.
+/// A read transaction, isolated from concurrent writes.
 #[derive(Debug)]
 pub struct View {
     state: Table,
@@ -351,26 +318,6 @@ impl View {
         self.get_in(&self.state, key)
     }
 
-    /// Returns the values of `keys`. A leading run of adjacent keys, as in a backlog, is read with one range scan.
-    pub fn get_all(&self, keys: &[Vec<u8>]) -> Result<Vec<Option<Bytes>>, StorageError> {
-        let Some(first) = keys.first() else { return Ok(Vec::new()) };
-        let mut values = Vec::with_capacity(keys.len());
-        catch_redb_panic(|| {
-            for (key, next) in keys.iter().zip(self.state.range(first.as_slice()..)?) {
-                let (found, stored) = next?;
-                if found.value() != key {
-                    break;
-                }
-                values.push(Some(Bytes::copy_from_slice(verify_value(key, stored.value())?)));
-            }
-            Ok(())
-        })?;
-        for key in &keys[values.len()..] {
-            values.push(self.get(key)?);
-        }
-        Ok(values)
-    }
-
     /// Returns the meta value.
     pub fn meta(&self) -> Result<Option<Bytes>, StorageError> {
         self.get_in(&self.meta, META_KEY)
@@ -379,7 +326,7 @@ impl View {
     /// Returns the inventory.
     pub fn inventory(&self) -> Result<Inventory, StorageError> {
         let inventory = self.get_in(&self.meta, INVENTORY_KEY)?.and_then(|bytes| postcard::from_bytes(&bytes).ok());
-        inventory.ok_or_else(|| StorageError::damaged_file("the list of message segments is missing"))
+        inventory.ok_or_else(|| StorageError::damaged_file("the list of files is missing"))
     }
 
     /// Calls `visit` for the entries in `from..=to` that follow `last`, until it breaks. The values are not copied.

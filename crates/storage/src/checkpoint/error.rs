@@ -12,7 +12,7 @@ pub(super) struct Detached;
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// The stored data differs from what was written.
-    #[error("the checkpoint is damaged{}: {why}. Quarantine the data directory and rejoin the cluster", key_suffix(.key.as_deref()))]
+    #[error("the checkpoint is damaged{}: {why}", key_suffix(.key.as_deref()))]
     Damaged {
         /// The affected key, if the damage is in a single value.
         key: Option<Vec<u8>>,

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::segments::read_records;
+use super::record::{FileId, read_records};
 use super::version::Version;
 use super::{BLOCK_BYTES, Checkpoint, DIRECTORY, PATH, StorageError};
 
@@ -12,33 +12,33 @@ pub struct CheckpointCursor(Position);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Position {
-    Index {
+    Catalog {
         block: u64,
     },
-    /// Segments after `last` are left to the next pass, so that a pass ends even if writing is faster than scrubbing.
-    Segment {
-        number: u64,
+    /// Files from the number `end` on are left to the next pass, so that a pass ends even if writing is faster than scrubbing.
+    File {
+        id: FileId,
         offset: u64,
-        last: u64,
+        end: u64,
     },
 }
 
 impl Default for CheckpointCursor {
     fn default() -> Self {
-        Self(Position::Index { block: 0 })
+        Self(Position::Catalog { block: 0 })
     }
 }
 
 #[cfg(test)]
 impl CheckpointCursor {
-    /// Skips the index.
-    pub(super) fn segments() -> Self {
-        Self(Position::Segment { number: 0, offset: 0, last: u64::MAX })
+    /// Skips the catalog file.
+    pub(super) fn files() -> Self {
+        Self(Position::File { id: FileId::Segment(0), offset: 0, end: u64::MAX })
     }
 }
 
 impl Checkpoint {
-    /// Verifies about `max_bytes` of the index and the message segments, bypassing the page cache. Returns the position
+    /// Verifies about `max_bytes` of the checkpoint, bypassing the page cache. Returns the position
     /// to continue from, or `None` at the end, and the number of bytes read. Damage is only reported.
     ///
     /// # Errors
@@ -50,15 +50,13 @@ impl Checkpoint {
     ) -> Result<(Option<CheckpointCursor>, u64), StorageError> {
         let version = self.inner.current()?;
         let (next, bytes) = match from.0 {
-            Position::Index { block } => self.scrub_index(&version, block, max_bytes)?,
-            Position::Segment { number, offset, last } => {
-                self.scrub_segments(&version, (number, offset), last, max_bytes)?
-            }
+            Position::Catalog { block } => self.scrub_catalog(&version, block, max_bytes)?,
+            Position::File { id, offset, end } => self.scrub_files(&version, (id, offset), end, max_bytes)?,
         };
         Ok((next.map(CheckpointCursor), bytes))
     }
 
-    fn scrub_index(
+    fn scrub_catalog(
         &self,
         version: &Version,
         block: u64,
@@ -75,47 +73,47 @@ impl Checkpoint {
                 return Err(StorageError::damaged_file("the file is missing"));
             }
         }
-        let (file, blocks) = (version.index.blocks(), max_bytes.div_ceil(BLOCK_BYTES).max(1));
+        let (file, blocks) = (version.catalog.blocks(), max_bytes.div_ceil(BLOCK_BYTES).max(1));
         match file.scrub(block, blocks) {
             // The file was reopened meanwhile, so new writes look like damage. Retry this block.
-            Err(_) if version.index.is_detached() => Ok((Some(Position::Index { block }), 0)),
+            Err(_) if version.catalog.is_detached() => Ok((Some(Position::Catalog { block }), 0)),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(StorageError::damaged_file(error)),
             Err(error) => Err(error.into()),
-            Ok(Some(next)) => Ok((Some(Position::Index { block: next }), (next - block) * BLOCK_BYTES)),
+            Ok(Some(next)) => Ok((Some(Position::Catalog { block: next }), (next - block) * BLOCK_BYTES)),
             Ok(None) => {
-                let newest = version.inventory.segments.last_key_value();
-                let next = newest.map(|(&last, _)| Position::Segment { number: 0, offset: 0, last });
+                let next = Some(Position::File { id: FileId::Segment(0), offset: 0, end: version.inventory.next_file });
                 Ok((next, (file.len()? / BLOCK_BYTES).saturating_sub(block).min(blocks) * BLOCK_BYTES))
             }
         }
     }
 
-    fn scrub_segments(
+    fn scrub_files(
         &self,
         version: &Version,
-        (first, first_offset): (u64, u64),
-        last: u64,
+        (first, first_offset): (FileId, u64),
+        end: u64,
         max_bytes: u64,
     ) -> Result<(Option<Position>, u64), StorageError> {
         let mut bytes = 0;
-        for (&number, size) in version.inventory.segments.range(first..=last) {
-            let offset = if number == first { first_offset } else { 0 };
+        for (id, length) in version.inventory.files().split_off(&first).into_iter().filter(|(id, _)| id.number() < end)
+        {
+            let offset = if id == first { first_offset } else { 0 };
             if bytes >= max_bytes.max(1) {
-                return Ok((Some(Position::Segment { number, offset, last }), bytes));
+                return Ok((Some(Position::File { id, offset, end }), bytes));
             }
-            if offset >= size.bytes {
+            if offset >= length {
                 continue;
             }
             // A handle that is already open would not notice that the file was removed.
-            let file = self.inner.segments.open_file(number)?;
+            let file = self.inner.files.open_file(id)?;
             let budget = max_bytes.saturating_sub(bytes);
-            file.evict_cache(offset, budget.min(size.bytes - offset));
-            let next = read_records(&*file, number, (offset, size.bytes), budget, |_| Ok(()))?;
+            file.evict_cache(offset, budget.min(length - offset));
+            let next = read_records(&*file, id, (offset, length), budget, |_| Ok(()))?;
             // Also drop what was just read: it would displace data that is in use, and a long record exceeds `budget`.
             file.evict_cache(offset, next - offset);
             bytes += next - offset;
-            if next < size.bytes {
-                return Ok((Some(Position::Segment { number, offset: next, last }), bytes));
+            if next < length {
+                return Ok((Some(Position::File { id, offset: next, end }), bytes));
             }
         }
         Ok((None, bytes))

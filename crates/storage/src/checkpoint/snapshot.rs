@@ -12,6 +12,7 @@ use super::compaction::Compaction;
 use super::database::{RecordVisitor, RedbFile};
 use super::error::StorageError;
 use super::inventory::{Inventory, SegmentSize};
+use super::record::FileId;
 use super::version::{Records, Version, value_bytes};
 use super::{Checkpoint, Inner, temporary};
 
@@ -24,38 +25,40 @@ const LENGTHS_BYTES: usize = 8;
 #[derive(Debug, Clone)]
 pub struct SnapshotReader {
     version: Arc<Version>,
-    /// Keeps compaction away from the segments of `version`.
+    /// Keeps compaction away from the files of `version`.
     _exported: Arc<Inventory>,
-    /// The index file's size when the reader was created.
-    index_bytes: u64,
+    /// The catalog file's size when the reader was created.
+    catalog_bytes: u64,
     inner: Weak<Inner>,
 }
 
 impl SnapshotReader {
     pub(super) fn new(inner: &Arc<Inner>) -> Result<Self, StorageError> {
         let version = inner.current()?;
-        let (index_bytes, _exported) = (version.index.blocks().len()?, inner.segments.export(&version.inventory));
-        Ok(Self { version, _exported, index_bytes, inner: Arc::downgrade(inner) })
+        let (catalog_bytes, _exported) = (version.catalog.blocks().len()?, inner.files.export(&version.inventory));
+        Ok(Self { version, _exported, catalog_bytes, inner: Arc::downgrade(inner) })
     }
 
-    /// Returns whether this reader pins space on a nearly full disk, by holding a replaced index file or contents that
-    /// were removed since it started, or by preventing page reuse. A quarter of the checkpoint's size is tolerated, or
+    /// Returns whether this reader pins space on a nearly full disk, by holding a replaced catalog file, or sorted files and
+    /// contents that were removed since it started, or by preventing page reuse. A quarter of the checkpoint's size is tolerated, or
     /// a lagging server would never get a snapshot under load.
     fn pins_needed_space(&self) -> Result<bool, StorageError> {
         let Some(inner) = self.inner.upgrade().filter(|inner| inner.low_on_space.load(Ordering::Relaxed)) else {
             return Ok(false);
         };
-        let Version { index, inventory, .. } = &*self.version;
-        let Some(current) = inner.current().ok().filter(|current| Arc::ptr_eq(&current.index, index)) else {
+        let Version { catalog, inventory, .. } = &*self.version;
+        let Some(current) = inner.current().ok().filter(|current| Arc::ptr_eq(&current.catalog, catalog)) else {
             return Ok(true);
         };
         let died = |(number, before): (&u64, &SegmentSize)| match current.inventory.segments.get(number) {
             Some(now) => now.dead().saturating_sub(before.dead()),
             None => before.bytes,
         };
-        let dead: u64 = inventory.segments.iter().map(died).sum();
-        let growth = index.blocks().len()?.saturating_sub(self.index_bytes);
-        Ok(dead + growth > (self.index_bytes + inventory.total().bytes) / 4)
+        let merged =
+            inventory.difference(&current.inventory).into_iter().filter(|(id, _)| matches!(id, FileId::Sorted(_)));
+        let dead: u64 = inventory.segments.iter().map(died).chain(merged.map(|(_, bytes)| bytes)).sum();
+        let growth = catalog.blocks().len()?.saturating_sub(self.catalog_bytes);
+        Ok(dead + growth > (self.catalog_bytes + inventory.total().bytes + inventory.sorted_bytes()) / 4)
     }
 
     /// Returns the meta value.
@@ -87,7 +90,7 @@ impl SnapshotReader {
     /// # Errors
     /// The call and each item fail on damage or an I/O error.
     pub fn records(&self, after: Option<&[u8]>) -> Result<Records, StorageError> {
-        self.version.records(after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)
+        self.version.records(after.map_or(Bound::Unbounded, Bound::Excluded), None)
     }
 
     /// Encodes the records after key `after` into a chunk of about `max_bytes`. The chunk has at least one record if
@@ -101,7 +104,7 @@ impl SnapshotReader {
             return Err(StorageError::ReaderTooSlow);
         }
         let (mut entries, mut bytes, mut end) = (Vec::new(), 0, true);
-        for entry in self.version.view.entries(after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)? {
+        for entry in self.version.entries(after.map_or(Bound::Unbounded, Bound::Excluded), None)? {
             let entry = entry?;
             let length = LENGTHS_BYTES + entry.0.len() + value_bytes(&entry)?;
             if !entries.is_empty() && bytes + length > max_bytes {
@@ -124,13 +127,13 @@ impl SnapshotReader {
     }
 }
 
-/// Writes a snapshot to new message segments and a temporary index file that finally replaces the checkpoint's. All
+/// Writes a snapshot to new message segments and sorted files, and to a temporary catalog file that finally replaces the checkpoint's. All
 /// methods block. If the writer is dropped unfinished, the next writer or the next startup removes the files.
 #[derive(Debug)]
 pub struct SnapshotWriter {
     inner: Arc<Inner>,
     number: u64,
-    index: RedbFile,
+    catalog: RedbFile,
     appender: Appender,
     inventory: Inventory,
     last_key: Vec<u8>,
@@ -141,10 +144,10 @@ pub struct SnapshotWriter {
 
 impl SnapshotWriter {
     pub(super) fn new(inner: Arc<Inner>, number: u64) -> Result<Self, StorageError> {
-        let (index, appender) =
-            (inner.create_index(&temporary(number))?, Appender::for_snapshot(inner.segments.clone(), number));
+        let (catalog, appender) =
+            (inner.create_catalog(&temporary(number))?, Appender::for_snapshot(inner.files.clone(), number));
         let inventory = Inventory::default();
-        Ok(Self { inner, number, index, appender, inventory, last_key: Vec::new(), end: false, has_failed: false })
+        Ok(Self { inner, number, catalog, appender, inventory, last_key: Vec::new(), end: false, has_failed: false })
     }
 
     /// Adds the next chunk.
@@ -181,9 +184,9 @@ impl SnapshotWriter {
     pub fn put(&mut self, changes: &[Change]) -> Result<(), StorageError> {
         self.check_intact()?;
         self.has_failed = true;
-        let edits = self.appender.store(changes, &mut self.inventory)?;
-        self.index.stage(&edits, &mut self.inventory)?;
-        self.inner.segments.set_incoming_bytes(self.number, self.inventory.total().bytes)?;
+        let edits = self.appender.store(changes.iter(), None, &mut self.inventory)?;
+        self.catalog.stage(&edits, &mut self.inventory)?;
+        self.inner.files.set_incoming_bytes(self.number, self.inventory.total().bytes, self.appender.sorted_bytes())?;
         self.has_failed = false;
         Ok(())
     }
@@ -216,10 +219,15 @@ impl SnapshotWriter {
             return Err(StorageError::BadChunk("the last chunk is missing"));
         }
         self.check_intact()?;
-        self.appender.sync()?;
-        self.inventory.next_segment = self.inner.segments.next_number();
-        self.index.commit(&[], &mut self.inventory, Some(meta))?;
-        self.index.close()?;
+        self.appender.sync(&mut self.inventory)?;
+        self.inner.files.set_incoming_bytes(
+            self.number,
+            self.inventory.total().bytes,
+            self.inventory.sorted_bytes(),
+        )?;
+        self.inventory.next_file = self.inner.files.next_number();
+        self.catalog.commit(&[], &mut self.inventory, Some(meta))?;
+        self.catalog.close()?;
         Ok(SealedSnapshot { inner: self.inner, number: self.number })
     }
 
@@ -250,6 +258,6 @@ impl SealedSnapshot {
         let mut compaction = self.inner.writing.lock();
         self.inner.replace(&temporary(self.number), Some(self.number))?;
         *compaction = Compaction::default();
-        self.inner.segments.remove_retired()
+        self.inner.files.remove_retired()
     }
 }

@@ -1,6 +1,8 @@
 //! Checkpoint tests under crashes, corruption and full disks.
 
 mod segments;
+mod sorted;
+mod watched;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,9 +11,11 @@ use bytes::Bytes;
 
 use super::*;
 use crate::testing::{FaultDisk, SplitMix64};
+use restante_proto::records::{EXPIRING_KIND, kind_of, stored_at};
 use restante_runtime::{OpenMode, RealDisk};
 
 type State = BTreeMap<Vec<u8>, Bytes>;
+type Files = BTreeMap<String, Vec<u8>>;
 
 fn put(key: impl Into<Vec<u8>>, value: impl Into<Bytes>) -> Change {
     Change::Put { key: key.into(), head: b"head:".to_vec(), content: value.into() }
@@ -36,12 +40,79 @@ fn contents(checkpoint: &Checkpoint) -> Result<State, StorageError> {
 
 fn apply(state: &mut State, changes: &[Change]) {
     for change in changes {
-        match change {
-            Change::Put { key, head, content } => drop(state.insert(key.clone(), [&head[..], content].concat().into())),
-            Change::Remove { key } => drop(state.remove(key)),
-            Change::RemoveRange { from, to } => state.retain(|key, _| key < from || key >= to),
+        if let Change::Expire { before } = change {
+            state.retain(|key, value| kind_of(key) != Some(EXPIRING_KIND) || stored_at(value) >= *before);
+        }
+        for (key, value) in change.records() {
+            match value {
+                Some(value) => state.insert(key.to_vec(), value.concat().into()),
+                None => state.remove(key),
+            };
         }
     }
+}
+
+fn remove_all(keys: impl IntoIterator<Item = Vec<u8>>) -> Vec<Change> {
+    keys.into_iter().map(|key| Change::Remove { key }).collect()
+}
+
+/// Does every step of compaction that is due, and returns their number.
+fn compact_fully(checkpoint: &Checkpoint) -> Result<u32, StorageError> {
+    let mut steps = 0;
+    while checkpoint.compact()? {
+        steps += 1;
+        assert!(steps < 10_000, "compaction does not end");
+    }
+    Ok(steps)
+}
+
+/// Returns the first `limit` records in `from..=to`.
+fn scan(checkpoint: &Checkpoint, from: &[u8], to: &[u8], limit: usize) -> Result<State, StorageError> {
+    let mut found = State::new();
+    checkpoint.scan_range(from, to, &mut |key, value| {
+        assert!(found.last_key_value().is_none_or(|(last, _)| &last[..] < key), "the keys do not ascend");
+        found.insert(key.to_vec(), Bytes::copy_from_slice(value));
+        if found.len() == limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    })?;
+    Ok(found)
+}
+
+/// What [`scan`] must return.
+fn within(state: &State, from: &[u8], to: &[u8], limit: usize) -> State {
+    let records = state.iter().filter(|(key, _)| (from..=to).contains(&&key[..])).take(limit);
+    records.map(|(key, value)| (key.clone(), value.clone())).collect()
+}
+
+fn used(files: &Files) -> u64 {
+    files.values().map(|bytes| bytes.len() as u64).sum()
+}
+
+/// Checks the records, and that the files and the counts are exactly those that the records need.
+#[track_caller]
+fn check(checkpoint: &Checkpoint, disk: &FaultDisk, state: &State, context: &str) {
+    assert!(contents(checkpoint).unwrap() == *state, "{context}: wrong records");
+    let usage = checkpoint.usage().unwrap();
+    let [segments, sorted] = [is_message_segment, is_sorted_file].map(|is_wanted| files_of(disk, is_wanted));
+    assert_eq!((usage.segments, usage.segment_bytes), (segments.len() as u64, used(&segments)), "{context}");
+    assert_eq!((usage.sorted_files, usage.sorted_bytes), (sorted.len() as u64, used(&sorted)), "{context}");
+    let bytes_of = |is_wanted: fn(&[u8]) -> bool| {
+        let records = state.iter().filter(|(key, _)| is_wanted(key));
+        records.map(|(key, value)| (12 + key.len() + value.len()) as u64).sum::<u64>()
+    };
+    assert_eq!(usage.segment_live_bytes, bytes_of(holds_contents), "{context}");
+    assert_eq!(usage.catalog_live_bytes, bytes_of(|key| TreeKind::of(key).is_none()), "{context}");
+    assert_eq!(checkpoint.damage(), None, "{context}");
+}
+
+fn files_of(disk: &FaultDisk, is_wanted: fn(&str) -> bool) -> Files {
+    disk.files().into_iter().filter(|(path, _)| is_wanted(path)).collect()
+}
+
+/// Checks that the disk has no file but the catalog file and those of the current commit.
+#[track_caller]
+fn check_no_leftovers(checkpoint: &Checkpoint, disk: &FaultDisk, context: &str) {
+    let listed = checkpoint.inner.current().unwrap().inventory.files().len();
+    assert_eq!(disk.files().len(), listed + 1, "{context}: a temporary file is left");
 }
 
 #[test]
@@ -51,7 +122,7 @@ fn flushed_changes_survive_restart() {
     let checkpoint = Checkpoint::open(disk.clone()).unwrap();
     assert_eq!(checkpoint.meta().unwrap(), None);
     let mut changes: Vec<Change> = (0..1000).map(|i| put(key(i), vec![i as u8; 300])).collect();
-    changes.push(Change::RemoveRange { from: key(100), to: key(200) });
+    changes.extend(remove_all((100..200).map(key)));
     changes.push(Change::Remove { key: key(7) });
     checkpoint.flush(&changes, b"at 5").unwrap();
     drop(checkpoint);
@@ -96,11 +167,11 @@ fn random_changes(rng: &mut SplitMix64) -> Vec<Change> {
     let mut changes = Vec::new();
     for _ in 0..rng.below(40) + 1 {
         let at = rng.below(200);
-        changes.push(match rng.below(8) {
-            0 => Change::Remove { key: key(at) },
-            1 => Change::RemoveRange { from: key(at), to: key(at + rng.below(20)) },
-            _ => put(key(at), vec![rng.next() as u8; rng.clone().below(900) as usize]),
-        });
+        match rng.below(8) {
+            0 => changes.push(Change::Remove { key: key(at) }),
+            1 => changes.extend(remove_all((at..at + rng.below(20)).map(key))),
+            _ => changes.push(put(key(at), vec![rng.next() as u8; rng.clone().below(900) as usize])),
+        }
     }
     changes
 }
@@ -177,7 +248,7 @@ fn snapshot_is_consistent_and_installs() {
     let reader = one.snapshot().unwrap();
     let before = contents(&one).unwrap();
     let first = reader.chunk(None, 10_000).unwrap();
-    one.flush(&[Change::RemoveRange { from: key(0), to: key(300) }], b"2").unwrap();
+    one.flush(&remove_all((0..300).map(key)), b"2").unwrap();
     assert!(contents(&one).unwrap().is_empty());
     let all = chunks(&reader, 10_000);
     assert_eq!(all[0], first);
@@ -440,7 +511,7 @@ fn released_checkpoint_leaves_successors_files_alone() {
 fn newer_format_is_reported() {
     let disk = FaultDisk::new();
     let checkpoint = open(&disk).unwrap();
-    checkpoint.inner.current().unwrap().index.set_format(9).unwrap();
+    checkpoint.inner.current().unwrap().catalog.set_format(9).unwrap();
     checkpoint.close().unwrap();
     assert!(matches!(open(&disk.kill()), Err(StorageError::NewerFormat { found: 9, .. })));
 }
@@ -454,18 +525,18 @@ fn compaction_frees_disk_space() {
         let backlog: Vec<Change> = (0..500).map(|i| put(key(part * 500 + i), vec![i as u8; 4000])).collect();
         checkpoint.flush(&backlog, b"").unwrap();
     }
-    assert!(!checkpoint.compact_index(0, &|| true).unwrap(), "the file is in use");
+    assert!(!checkpoint.compact_catalog(0, &|| true).unwrap(), "the file is in use");
     // Keep every 200th record so that live data is scattered through the file.
     let drained: Vec<Change> = (0..10_000).filter(|i| i % 200 != 7).map(|i| Change::Remove { key: key(i) }).collect();
     checkpoint.flush(&drained, b"drained").unwrap();
     let (full, before) = (checkpoint.bytes_on_disk().unwrap(), contents(&checkpoint).unwrap());
     assert!(full > 40_000_000 && before.len() == 50);
     let reader = checkpoint.snapshot().unwrap();
-    assert!(!checkpoint.compact_index(full + 1, &|| true).unwrap(), "the file is too small");
-    assert!(!checkpoint.compact_index(0, &|| false).unwrap(), "the rewrite is abandoned");
+    assert!(!checkpoint.compact_catalog(full + 1, &|| true).unwrap(), "the file is too small");
+    assert!(!checkpoint.compact_catalog(0, &|| false).unwrap(), "the rewrite is abandoned");
     assert_eq!((checkpoint.bytes_on_disk().unwrap(), disk.list(DIRECTORY).unwrap().len()), (full, 1));
-    assert!(checkpoint.compact_index(full, &|| true).unwrap());
-    assert!(!checkpoint.compact_index(0, &|| true).unwrap(), "another rewrite would gain nothing");
+    assert!(checkpoint.compact_catalog(full, &|| true).unwrap());
+    assert!(!checkpoint.compact_catalog(0, &|| true).unwrap(), "another rewrite would gain nothing");
     assert!(checkpoint.bytes_on_disk().unwrap() < full / 10);
     assert_eq!(reader.records(None).unwrap().count(), 50, "existing readers keep the old file");
     assert_eq!(contents(&checkpoint).unwrap(), before);

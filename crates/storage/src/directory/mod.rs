@@ -9,7 +9,7 @@
 //! secured         present if the data must not be served without authentication
 //! admin-token     the hash of an admin token, from `restante auth recover` until it is installed
 //! log/            the write-ahead log
-//! checkpoint/     the state: the index `state.redb` and the message segments `<number>.msg`
+//! checkpoint/     the state: the catalog `state.redb`, sorted files `<number>.sst` and message segments `<number>.msg`
 //! quarantine/     damaged data, kept for inspection
 //! setting-aside   the destination of a move to quarantine that is in progress
 //! ```
@@ -40,7 +40,7 @@ use restante_runtime::Disk;
 /// server removes it afterwards.
 pub const ADMIN_TOKEN_FILE: &str = "admin-token";
 const MANIFEST: &str = "manifest";
-const MANIFEST_KIND: FileKind = FileKind { magic: *b"RSTDATA\n", format: 7 };
+const MANIFEST_KIND: FileKind = FileKind { magic: *b"RSTDATA\n", format: 8 };
 const IDENTITY: &str = "identity";
 const IDENTITY_KIND: FileKind = FileKind { magic: *b"RSTIDEN\n", format: 1 };
 /// The top-level entries of a data directory. Any other entry means that the directory is not one.
@@ -98,7 +98,7 @@ pub enum OpenError {
         known: u32,
     },
     /// A file is corrupt or missing.
-    #[error("{file} is damaged; quarantine the data directory and rejoin the cluster")]
+    #[error("{file} is damaged")]
     Damaged {
         /// The file's name.
         file: String,

@@ -88,10 +88,7 @@ impl MetaKey {
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
     /// The files differ from what was written and must not be trusted.
-    #[error(
-        "the WAL is damaged in segment {segment} at byte {offset}: {why}. Quarantine the data directory \
-         and rejoin the cluster"
-    )]
+    #[error("the WAL is damaged in segment {segment} at byte {offset}: {why}")]
     Damaged {
         /// The segment's number, or 0 if the damage is not in one segment.
         segment: u64,

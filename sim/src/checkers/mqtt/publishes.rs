@@ -22,21 +22,12 @@ use crate::history::{Label, Wire, brief};
 type Sent<'a> = (Target<'a>, SendOptions, Bytes);
 
 /// The sends of a command, by sequence. One that was denied has no message.
-fn sends<'a>(logged: &Logged<'a>) -> Vec<(u64, Option<Sent<'a>>)> {
-    let (mut content, plain) = (logged.content.clone(), SendOptions::default());
-    match &logged.command {
-        Command::Send { sequence, to, .. } => vec![(sequence.0, Some((Target::Client(to), plain, content)))],
-        Command::SendWithOptions { sequence, to, options, .. } => {
-            vec![(sequence.0, Some((to.clone(), *options, content)))]
-        }
-        Command::SendBatch { sequence, to, sizes, .. } => (sequence.0..)
-            .zip(sizes.iter().map(|size| Some((to.clone(), plain, content.split_to(*size as usize)))))
-            .collect(),
-        Command::DenySends { sequence, count, .. } => {
-            (sequence.0..).take(*count as usize).map(|it| (it, None)).collect()
-        }
-        _ => Vec::new(),
+fn sends<'a>(logged: &'a Logged<'_>) -> Vec<(u64, Option<Sent<'a>>)> {
+    if let Command::DenySends { sequence, count, .. } = logged.command {
+        return (sequence.0..).take(count as usize).map(|it| (it, None)).collect();
     }
+    let sends = logged.command.single_sends(&logged.content).into_iter();
+    sends.map(|it| (it.sequence.0, Some((it.to, it.options, logged.content.slice_ref(it.content))))).collect()
 }
 
 fn describe((to, options, content): &Sent<'_>) -> String {

@@ -27,7 +27,8 @@ pub enum DiskFault {
     Flip(String, Files),
     /// One bit of a file flips while the process is down.
     Rot(String, Files),
-    /// Synced sectors of a message segment read as zeros, as if the disk had dropped a write. The process keeps running.
+    /// Synced sectors of a message segment or a sorted file read as zeros, as if the disk had dropped a write. The process
+    /// keeps running.
     LostWrite(String),
     /// A file is truncated.
     Truncate(String, Files),

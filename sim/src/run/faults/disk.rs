@@ -5,8 +5,10 @@ use std::time::Duration;
 use super::super::Runner;
 use super::super::hosts::Termination;
 use super::Edge;
+use restante_storage::{is_message_segment, is_sorted_file};
+
 use crate::env::disk::{DiskFaults, Drive};
-use crate::plan::{Directory, DiskFault, Fault, Files, Interval, Operation};
+use crate::plan::{Directory, DiskFault, Fault, Interval, Operation};
 use crate::rng::{SeededRng, seeded_rng};
 use crate::trace::Event;
 
@@ -119,7 +121,7 @@ impl Runner<'_> {
 fn apply_damage(fault: &DiskFault, drive: &Drive, rng: &mut SeededRng) -> Option<String> {
     match fault {
         DiskFault::Flip(_, files) | DiskFault::Rot(_, files) => drive.flip(|path| files.include(path), rng),
-        DiskFault::LostWrite(_) => drive.lose_write(|path| Files::Messages.include(path), rng),
+        DiskFault::LostWrite(_) => drive.lose_write(|path| is_message_segment(path) || is_sorted_file(path), rng),
         DiskFault::Truncate(_, files) => drive.truncate(|path| files.include(path), rng),
         DiskFault::RemoveFile(_, files) => drive.remove_file(|path| files.include(path), rng),
         DiskFault::LostDirectory(_, directory) => {

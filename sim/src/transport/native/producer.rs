@@ -10,6 +10,7 @@ use rand::RngExt as _;
 use restante_proto::client::{self as wire, SendFailure};
 use restante_proto::command::{Command, encode_content};
 use restante_proto::operation::{self, Operation};
+use restante_proto::run::RunBuilder;
 use restante_proto::sharing::{AckAndSend, Address, Delivered, Recipients, ResultHeader, SendOptions, Target};
 use restante_proto::{Name, ProducerId, SendOutcome, SendRejection, Sequence, limits};
 use restante_runtime as runtime;
@@ -202,23 +203,19 @@ impl Native {
         }
     }
 
-    /// The frames of the sends after `confirmed`. Messages without options form runs of random lengths.
+    /// The frames of the sends after `confirmed`. They form runs of random lengths.
     fn copy(&self, sends: &Sends<'_>, confirmed: u64) -> BytesMut {
         let (mut frames, mut next) = (BytesMut::new(), sends.first.max(confirmed + 1));
         let (producer, confirmed) = (sends.producer, Sequence(confirmed));
         while let rest @ [(options, content), ..] = &sends.messages[(next - sends.first) as usize..] {
             let (sequence, to, longest) =
                 (Sequence(next), sends.to.clone(), self.rng.lock().random_range(0..=rest.len()));
-            let has_runs = matches!(to, Target::Client(_) | Target::Queue(_) | Target::Topic(_));
-            let fits = |it: &&(_, Bytes)| {
-                has_runs && it.0 == SendOptions::default() && it.1.len() * longest <= limits::RUN_BYTES_MAX
-            };
-            let run: Vec<&[u8]> = rest.iter().take(longest).take_while(fits).map(|it| &it.1[..]).collect();
+            let mut builder = RunBuilder::new(limits::RUN_BYTES_MAX);
+            let fitting =
+                rest.iter().take(longest).take_while(|it| builder.try_push(to.clone(), Some(&it.0), it.1.len()));
+            let run: Vec<&[u8]> = fitting.map(|it| &it.1[..]).collect();
             match to {
-                _ if !run.is_empty() => {
-                    let sizes = run.iter().map(|content| content.len() as u32).collect();
-                    Command::SendBatch { producer, sequence, confirmed, to, sizes }.put(&mut frames, &run.concat());
-                }
+                _ if !run.is_empty() => builder.finish(producer, sequence, confirmed).put(&mut frames, &run.concat()),
                 Target::Client(to) if *options == SendOptions::default() => {
                     Command::Send { producer, sequence, confirmed, to }.put(&mut frames, content);
                 }

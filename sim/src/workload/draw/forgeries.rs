@@ -7,6 +7,7 @@ use restante_proto::command::{Command, encode_content};
 use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
 use restante_proto::operation::Operation;
 use restante_proto::queue::Settlement;
+use restante_proto::run::SendGroup;
 use restante_proto::session::SessionChange;
 use restante_proto::sharing::{SendOptions, Target};
 use restante_proto::{FeatureLevel, Id, Offset, Sequence, Tag, Time, frame};
@@ -41,7 +42,7 @@ impl Draw<'_> {
                 producer,
                 sequence,
                 confirmed,
-                to: Target::Client(&to),
+                groups: vec![SendGroup::plain(Target::Client(&to), 1)],
                 sizes: vec![content.len() as u32],
             },
             2 => Confirm { producer, confirmed },

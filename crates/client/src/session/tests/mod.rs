@@ -21,6 +21,7 @@ use restante_proto::command::{self, Command};
 use restante_proto::consumer::{Attach, Attached, ConsumerSource};
 use restante_proto::limits;
 use restante_proto::operation::{Operation, Outcome};
+use restante_proto::run::SingleSend;
 use restante_proto::*;
 
 /// A session whose server and clock are controlled by the test.
@@ -29,7 +30,7 @@ struct Harness {
     now: Duration,
     outputs: Vec<Output>,
     next_token: usize,
-    /// The number of messages in each `Send` or `SendBatch` frame so far.
+    /// The number of messages in each frame with sends so far.
     runs: Vec<usize>,
 }
 
@@ -189,7 +190,7 @@ impl Harness {
         let mut sent = Vec::new();
         while let Some(frame) = frame::split(&mut out, limits::CLIENT_FRAME_BYTES_MAX).unwrap() {
             let more = read_all(&frame);
-            if matches!(more[0], Sent::Send { .. }) {
+            if matches!(more[0], Sent::Send { .. } | Sent::SendWithOptions { .. }) {
                 self.runs.push(more.len());
             }
             sent.extend(more);
@@ -290,25 +291,22 @@ fn delivery(offset: u64, content_bytes: u32) -> client::Delivery {
     }
 }
 
-/// Decodes a frame, and a `SendBatch` as the sends that it stands for.
+/// Decodes a frame, and a `SendBatch` as the commands that it stands for.
 fn read_all(frame: &Frame) -> Vec<Sent> {
     if frame.kind == command::KIND
-        && let (Command::SendBatch { producer, sequence, confirmed, to, sizes }, mut contents) =
-            Command::decode(&frame.payload).unwrap()
+        && let (run @ Command::SendBatch { producer, confirmed, .. }, contents) =
+            restante_state::check_command(frame.kind, &frame.payload).unwrap()
     {
-        assert!(sizes.len() <= limits::RUN_MESSAGES_MAX && contents.len() <= limits::RUN_BYTES_MAX);
-        assert_eq!(sizes.iter().sum::<u32>() as usize, contents.len());
-        let (sharing::Target::Client(to) | sharing::Target::Queue(to) | sharing::Target::Topic(to)) = to else {
-            panic!("a run for {to:?}")
+        let single = |SingleSend { sequence, to, options, content }| {
+            let command = match to {
+                sharing::Target::Client(to) if options == Default::default() => {
+                    Command::Send { producer, sequence, confirmed, to }
+                }
+                to => Command::SendWithOptions { producer, sequence, confirmed, to, options },
+            };
+            read(&Frame { kind: command::KIND, payload: [&frame::encode(&command)[..], content].concat().into() })
         };
-        let send = |(sequence, size): (u64, u32)| Sent::Send {
-            producer: producer.0,
-            sequence,
-            confirmed: confirmed.0,
-            to: to.to_owned(),
-            content: contents.split_to(size as usize),
-        };
-        return (sequence.0..).zip(sizes).map(send).collect();
+        return run.single_sends(contents).into_iter().map(single).collect();
     }
     vec![read(frame)]
 }

@@ -3,7 +3,7 @@
 use super::*;
 use restante_proto::client::{DeliveryRun, OutcomeRun, SendFailure};
 
-/// Transmits everything, and returns the number of messages in each `Send` or `SendBatch` frame.
+/// Transmits everything, and returns the number of messages in each frame with sends.
 fn runs(harness: &mut Harness) -> Vec<usize> {
     harness.sent();
     std::mem::take(&mut harness.runs)
@@ -24,7 +24,7 @@ fn batch_outcomes(harness: &mut Harness) -> Vec<Result<u64, SendError>> {
 }
 
 #[test]
-fn waiting_sends_to_one_recipient_form_a_run_and_resends_are_regrouped() {
+fn waiting_sends_form_a_run_and_resends_are_regrouped() {
     let mut harness = Harness::up(settings());
     let producer = harness.producer(5);
     harness.send(producer, "1");
@@ -34,14 +34,14 @@ fn waiting_sends_to_one_recipient_form_a_run_and_resends_are_regrouped() {
     }
     let expiring = Message::from("x").ttl(ms(5));
     send_batch(&mut harness, producer, &["x".into(), expiring, "x".into()]).unwrap();
-    assert_eq!(runs(&mut harness), [2, 1, 3, 1], "another recipient or an option ends a run");
+    assert_eq!(runs(&mut harness), [8], "a run spans recipients and options");
     harness.publish_acks(5, 6..=6);
     harness.reconnect();
-    assert_eq!(runs(&mut harness), [3, 1, 1, 1, 1], "a run does not span an answered send");
+    assert_eq!(runs(&mut harness), [5, 3], "a run does not span an answered send");
 }
 
 #[test]
-fn keyed_sends_to_one_queue_or_topic_form_a_run() {
+fn sends_to_queues_topics_and_clients_share_a_run() {
     let mut harness = Harness::up(settings());
     let producer = harness.producer(5);
     for kind in [DestinationKind::Queue, DestinationKind::Topic, DestinationKind::Client] {
@@ -49,7 +49,7 @@ fn keyed_sends_to_one_queue_or_topic_form_a_run() {
             harness.session.send_plain(harness.now, producer, kind, "same", &Message::from("x").key(key), 0);
         }
     }
-    assert_eq!(runs(&mut harness), [3, 3, 3], "queues, topics and clients have separate names");
+    assert_eq!(runs(&mut harness), [9]);
     let large = Message::new(vec![0; limits::RUN_BYTES_MAX]);
     harness.session.send_plain(harness.now, producer, DestinationKind::Queue, "same", &large, 0);
     assert!(matches!(harness.commands()[..], [Sent::SendWithOptions { sequence: 10, .. }]));

@@ -147,8 +147,9 @@ struct RawPayload(Vec<u8>);
 /// Otherwise the body is a JSON message that holds all of these.
 ///
 /// Without an `Idempotency-Key`, a retried request may be stored twice. With one, a retry at any server returns the
-/// first publish ack, for 24 hours by default. Keys belong to the sender. Reusing one for a different message fails with
-/// `key_reused`, and a rejected message leaves its key unused. For deduplication without a time window, use a producer.
+/// first publish ack, for 24 hours by default. Keys belong to the sender and the destination. Reusing one for a different
+/// message fails with `key_reused`, and a rejected message leaves its key unused. For deduplication without a time window,
+/// use a producer.
 #[cfg_attr(test, utoipa::path(
     post, path = "/v1/messages", tag = "messages", operation_id = "sendMessage",
     params(

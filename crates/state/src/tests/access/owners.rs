@@ -420,5 +420,5 @@ fn deleted_idempotency_keys_leave_the_disk() {
     fixture
         .operate_as(&admin, Operation::DeleteObjects { user: None, resource: Resource::IdempotencyKeys, key: None })
         .unwrap();
-    assert_eq!(fixture.state.index.idempotency_keys.len(), 0);
+    assert_eq!(fixture.state.index.keys.record().count, 0);
 }

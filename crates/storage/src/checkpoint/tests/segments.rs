@@ -1,21 +1,18 @@
 //! Tests of the message segments.
 
-use std::any::Any;
-use std::fmt;
-
+use super::watched::{WatchedDisk, sizes};
 use super::*;
 use restante_proto::records::CONTENT_KIND;
-use restante_runtime::File;
 
 const SEGMENT_BYTES: u64 = 4096;
 const SETTINGS: CheckpointSettings = CheckpointSettings {
     cache_bytes: 1 << 20,
     segment_bytes: SEGMENT_BYTES,
     compaction_step_bytes: 1500,
-    open_segments: 3,
+    block_bytes: 4096,
+    sorted_file_bytes: 1 << 20,
+    open_files: 3,
 };
-
-type Files = BTreeMap<String, Vec<u8>>;
 
 fn content_key(i: u64) -> Vec<u8> {
     [&[0, 0, CONTENT_KIND][..], &i.to_be_bytes()].concat()
@@ -32,7 +29,7 @@ fn messages(ids: impl IntoIterator<Item = u64>, bytes: u64) -> Vec<Change> {
 }
 
 fn removals(ids: impl IntoIterator<Item = u64>) -> Vec<Change> {
-    ids.into_iter().map(|i| Change::Remove { key: content_key(i) }).collect()
+    remove_all(ids.into_iter().map(content_key))
 }
 
 fn open(disk: &FaultDisk) -> Result<Checkpoint, StorageError> {
@@ -40,179 +37,16 @@ fn open(disk: &FaultDisk) -> Result<Checkpoint, StorageError> {
 }
 
 fn segment_files(disk: &FaultDisk) -> Files {
-    disk.files().into_iter().filter(|(path, _)| is_message_segment(path)).collect()
+    files_of(disk, is_message_segment)
 }
 
-fn used(files: &Files) -> u64 {
-    files.values().map(|bytes| bytes.len() as u64).sum()
-}
-
-fn compact_fully(checkpoint: &Checkpoint) -> Result<u32, StorageError> {
+fn compact_segments(checkpoint: &Checkpoint) -> Result<u32, StorageError> {
     let mut steps = 0;
     while checkpoint.compact_segments()? {
         steps += 1;
         assert!(steps < 10_000, "compaction does not end");
     }
     Ok(steps)
-}
-
-/// Checks the records, and that the files and the counts are exactly those that the records need.
-#[track_caller]
-fn check(checkpoint: &Checkpoint, disk: &FaultDisk, state: &State, context: &str) {
-    assert!(contents(checkpoint).unwrap() == *state, "{context}: wrong records");
-    let (usage, files) = (checkpoint.usage().unwrap(), segment_files(disk));
-    assert_eq!((usage.segments, usage.segment_bytes), (files.len() as u64, used(&files)), "{context}");
-    let (mut live, mut index) = (0, 0);
-    for (key, value) in state {
-        live += if holds_contents(key) { 12 + key.len() + value.len() } else { 0 };
-        index += 12 + key.len() + if holds_contents(key) { 20 } else { value.len() };
-    }
-    assert_eq!((usage.segment_live_bytes, usage.index_live_bytes), (live as u64, index as u64), "{context}");
-    assert_eq!(checkpoint.damage(), None, "{context}");
-}
-
-/// Receives the kind, path and size of each operation before it happens, and may make it fail.
-type Hook = Arc<dyn Fn(&'static str, &str, u64) -> io::Result<()> + Send + Sync>;
-
-/// A [`FaultDisk`] that reports its operations.
-#[derive(Clone)]
-struct WatchedDisk {
-    disk: FaultDisk,
-    hook: Arc<Mutex<Option<Hook>>>,
-    /// Each open file has a clone.
-    open_files: Arc<()>,
-}
-
-impl fmt::Debug for WatchedDisk {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("WatchedDisk")
-    }
-}
-
-type Log = Arc<Mutex<Vec<(&'static str, u64)>>>;
-
-impl WatchedDisk {
-    fn new(disk: &FaultDisk) -> Arc<Self> {
-        Arc::new(Self { disk: disk.clone(), hook: Arc::default(), open_files: Arc::new(()) })
-    }
-
-    fn watch(&self, hook: impl Fn(&'static str, &str, u64) -> io::Result<()> + Send + Sync + 'static) {
-        *self.hook.lock() = Some(Arc::new(hook));
-    }
-
-    fn stop_watching(&self) {
-        let hook = self.hook.lock().take();
-        drop(hook);
-    }
-
-    /// Starts logging the operations on message segments.
-    fn log_segments(&self) -> Log {
-        let log = Log::default();
-        let shared = log.clone();
-        self.watch(move |kind, path, bytes| {
-            if is_message_segment(path) {
-                shared.lock().push((kind, bytes));
-            }
-            Ok(())
-        });
-        log
-    }
-
-    /// Makes the disk full for one write or creation, after `count` others. Returns whether that has happened.
-    fn fill_after(&self, count: u64) -> impl Fn() -> bool + use<> {
-        let seen = Arc::new(AtomicU64::new(0));
-        let shared = seen.clone();
-        self.watch(move |kind, _, _| {
-            let fails = matches!(kind, "write" | "create") && shared.fetch_add(1, Ordering::Relaxed) == count;
-            if fails { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
-        });
-        move || seen.load(Ordering::Relaxed) > count
-    }
-
-    fn report(&self, kind: &'static str, path: &str, bytes: u64) -> io::Result<()> {
-        let hook = self.hook.lock().clone();
-        hook.map_or(Ok(()), |hook| hook(kind, path, bytes))
-    }
-}
-
-fn sizes(log: &Log, kind: &str) -> Vec<u64> {
-    log.lock().iter().filter(|(logged, _)| *logged == kind).map(|(_, bytes)| *bytes).collect()
-}
-
-impl Disk for WatchedDisk {
-    fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        self.report(if mode == OpenMode::Existing { "open" } else { "create" }, path, 0)?;
-        Ok(Arc::new(WatchedFile { file: self.disk.open(path, mode)?, path: path.to_owned(), disk: self.clone() }))
-    }
-
-    fn list(&self, path: &str) -> io::Result<Vec<String>> {
-        self.disk.list(path)
-    }
-
-    fn create_directory(&self, path: &str) -> io::Result<()> {
-        self.disk.create_directory(path)
-    }
-
-    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.report("rename", from, 0).and_then(|()| self.disk.rename(from, to))
-    }
-
-    fn rename_new(&self, from: &str, to: &str) -> io::Result<()> {
-        self.disk.rename_new(from, to)
-    }
-
-    fn remove(&self, path: &str) -> io::Result<()> {
-        self.report("remove", path, 0).and_then(|()| self.disk.remove(path))
-    }
-
-    fn sync_directory(&self, path: &str) -> io::Result<()> {
-        self.report("sync", path, 0).and_then(|()| self.disk.sync_directory(path))
-    }
-
-    fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-        self.disk.lock()
-    }
-
-    fn free_bytes(&self) -> io::Result<u64> {
-        self.disk.free_bytes()
-    }
-
-    fn describe(&self) -> String {
-        self.disk.describe()
-    }
-}
-
-#[derive(Debug)]
-struct WatchedFile {
-    file: Arc<dyn File>,
-    path: String,
-    disk: WatchedDisk,
-}
-
-impl File for WatchedFile {
-    fn len(&self) -> io::Result<u64> {
-        self.file.len()
-    }
-
-    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.disk.report("read", &self.path, buffer.len() as u64).and_then(|()| self.file.read_at(offset, buffer))
-    }
-
-    fn prefetch(&self, _: u64, bytes: u64) {
-        self.disk.report("prefetch", &self.path, bytes).unwrap();
-    }
-
-    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.disk.report("write", &self.path, bytes.len() as u64).and_then(|()| self.file.write_at(offset, bytes))
-    }
-
-    fn set_len(&self, bytes: u64) -> io::Result<()> {
-        self.file.set_len(bytes)
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        self.disk.report("sync", &self.path, 0).and_then(|()| self.file.sync())
-    }
 }
 
 /// Generates a flush of contents and other records, with overwrites and removals of absent keys.
@@ -223,7 +57,7 @@ fn random_flush(rng: &mut SplitMix64) -> Vec<Change> {
         let ids = (from..from + count).step_by(1 + rng.below(2) as usize);
         match rng.below(8) {
             0..3 => changes.extend(removals(ids)),
-            3 => changes.push(Change::RemoveRange { from: content_key(from), to: content_key(from + count) }),
+            3 => changes.extend(removals(from..from + count)),
             // These sort before and after the contents.
             4 => changes.extend([put(key(from), vec![1; count as usize]), put([9, from as u8], vec![2; 10])]),
             5 => changes.push(message(from, [0, 1, 5000, 70_000][rng.below(4) as usize])),
@@ -256,10 +90,10 @@ fn random_operations_match_a_model() {
                     checkpoint = open(&disk).unwrap();
                 }
                 4 => replace(&checkpoint, &state, step).unwrap(),
-                5 => drop(checkpoint.compact_index(0, &|| true).unwrap()),
+                5 => drop(checkpoint.compact_catalog(0, &|| true).unwrap()),
                 6 | 7 => drop(checkpoint.compact_segments().unwrap()),
                 8 if readers.is_empty() => {
-                    compact_fully(&checkpoint).unwrap();
+                    compact_segments(&checkpoint).unwrap();
                     let usage = checkpoint.usage().unwrap();
                     assert!(
                         usage.segment_bytes <= 2 * usage.segment_live_bytes + SEGMENT_BYTES,
@@ -283,17 +117,11 @@ fn random_operations_match_a_model() {
             assert!(checkpoint.get(&keys[0]).unwrap() == values[0], "{context}");
             let ends = [key(from), key(from + 40), content_key(from), content_key(from + 9), vec![9, from as u8]];
             let (from, to, limit) = (&ends[rng.below(5) as usize], &ends[rng.below(5) as usize], 1 + rng.below(200));
-            let mut scanned = Vec::new();
-            let mut visit = |key: &[u8], value: &[u8]| {
-                scanned.push((key.to_vec(), Bytes::copy_from_slice(value)));
-                if scanned.len() as u64 == limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-            };
-            checkpoint.scan_range(from, to, &mut visit).unwrap();
-            let expected = state.iter().filter(|(key, _)| (from..=to).contains(key)).take(limit as usize);
-            assert!(scanned.iter().map(|(key, value)| (key, value)).eq(expected), "{context}: wrong scan");
+            let limit = limit as usize;
+            assert!(scan(&checkpoint, from, to, limit).unwrap() == within(&state, from, to, limit), "{context}");
         }
         readers.clear();
-        checkpoint.flush(&[Change::RemoveRange { from: Vec::new(), to: vec![255] }], b"").unwrap();
+        checkpoint.flush(&remove_all(state.into_keys()), b"").unwrap();
         assert_eq!(segment_files(&disk), Files::new(), "seed {seed}");
     }
 }
@@ -315,12 +143,12 @@ fn sample() -> (Files, State) {
 enum Operation {
     Flush,
     CompactSegments,
-    CompactIndex,
+    CompactCatalog,
     Install,
 }
 
 impl Operation {
-    const ALL: [Self; 4] = [Self::Flush, Self::CompactSegments, Self::CompactIndex, Self::Install];
+    const ALL: [Self; 4] = [Self::Flush, Self::CompactSegments, Self::CompactCatalog, Self::Install];
 
     fn changes() -> Vec<Change> {
         [removals((0..52).filter(|i| *i != 24)), messages(60..90, 200)].concat()
@@ -337,8 +165,8 @@ impl Operation {
     fn run(self, checkpoint: &Checkpoint, snapshot: &[Chunk]) -> Result<(), StorageError> {
         match self {
             Self::Flush => checkpoint.flush(&Self::changes(), b"after"),
-            Self::CompactSegments => compact_fully(checkpoint).map(drop),
-            Self::CompactIndex => checkpoint.compact_index(0, &|| true).map(drop),
+            Self::CompactSegments => compact_segments(checkpoint).map(drop),
+            Self::CompactCatalog => checkpoint.compact_catalog(0, &|| true).map(drop),
             Self::Install => {
                 let mut writer = checkpoint.snapshot_writer()?;
                 snapshot.iter().try_for_each(|chunk| writer.chunk(&chunk.bytes))?;
@@ -388,7 +216,7 @@ fn crash_at_every_operation_leaves_a_consistent_state() {
             let checkpoint = open(&disk).unwrap_or_else(|error| panic!("{context}: {error}"));
             let state = if result.is_ok() { &after } else { promised(&checkpoint, &before, &after) };
             check(&checkpoint, &disk, state, &context);
-            assert_eq!(disk.files().len(), segment_files(&disk).len() + 1, "{context}: a temporary file is left");
+            check_no_leftovers(&checkpoint, &disk, &context);
             if !has_crashed && !is_kill {
                 assert!(count > 5, "{operation:?} did nothing");
                 break;
@@ -415,7 +243,7 @@ fn full_disk_at_every_write_changes_nothing_and_can_be_retried() {
             watched.stop_watching();
             checkpoint.remove_unfinished().unwrap();
             check(&checkpoint, &disk, promised(&checkpoint, &before, &after), &context);
-            assert_eq!(disk.files().len(), segment_files(&disk).len() + 1, "{context}: a temporary file is left");
+            check_no_leftovers(&checkpoint, &disk, &context);
             operation.run(&checkpoint, &snapshot).unwrap();
             let disk = disk.crash(&mut SplitMix64(count));
             check(&open(&disk).unwrap(), &disk, &after, &context);
@@ -467,7 +295,7 @@ fn missing_or_short_file_is_damage_at_open_and_nothing_is_removed() {
             let disk = FaultDisk::with(&files);
             assert!(matches!(open(&disk), Err(StorageError::Damaged { .. })), "{path}: {length:?}");
             files.remove(PATH);
-            assert!(segment_files(&disk) == files, "{path}: {length:?}");
+            assert!(files_of(&disk, |path| path != PATH) == files, "{path}: {length:?}");
         }
     }
 }
@@ -483,7 +311,7 @@ fn every_changed_byte_of_a_segment_is_detected() {
     let mut unreadable = 0;
     for (at, byte) in bytes.iter().enumerate() {
         file.write_at(at as u64, &[byte ^ (1 << (at % 8))]).unwrap();
-        let found = scrub_from(&checkpoint, CheckpointCursor::segments(), 1000).0;
+        let found = scrub_from(&checkpoint, CheckpointCursor::files(), 1000).0;
         assert!(matches!(found, Err(StorageError::Damaged { .. })), "byte {at}: {found:?}");
         assert_eq!(checkpoint.damage().is_some(), unreadable > 0, "only reads record damage");
         match checkpoint.get_all(&keys) {
@@ -515,7 +343,7 @@ fn damage_while_open_fails_every_kind_of_read() {
         ("scan_range", &|checkpoint| checkpoint.scan_range(&[], &[9], &mut |_, _| ControlFlow::Continue(()))),
         ("records", &|checkpoint| contents(checkpoint).map(drop)),
         ("chunk", &|checkpoint| checkpoint.snapshot()?.chunk(None, 1 << 20).map(drop)),
-        ("compaction", &|checkpoint| compact_fully(checkpoint).map(drop)),
+        ("compaction", &|checkpoint| compact_segments(checkpoint).map(drop)),
         ("scrub", &|checkpoint| scrub(checkpoint).0),
     ];
     for (damage_name, damage) in damages {
@@ -592,7 +420,7 @@ fn old_messages_do_not_pin_segments_even_on_a_nearly_full_disk() {
     disk.faults(|faults| faults.capacity = Some(capacity + (768 << 10)));
     assert!(checkpoint.flush(&[], b"").unwrap_err().is_full());
     loop {
-        let log = watched.log_segments();
+        let log = watched.log(is_message_segment);
         if !checkpoint.compact_segments().unwrap() {
             break;
         }
@@ -609,9 +437,9 @@ fn draining_backlog_is_compacted_only_when_space_is_low() {
     let checkpoint = open(&FaultDisk::new()).unwrap();
     checkpoint.flush(&messages(0..100, 300), b"").unwrap();
     checkpoint.flush(&removals(0..22), b"").unwrap();
-    assert_eq!(compact_fully(&checkpoint).unwrap(), 0);
+    assert_eq!(compact_segments(&checkpoint).unwrap(), 0);
     checkpoint.set_low_on_space(true);
-    assert!(compact_fully(&checkpoint).unwrap() > 0);
+    assert!(compact_segments(&checkpoint).unwrap() > 0);
 }
 
 #[test]
@@ -634,10 +462,10 @@ fn segments_of_a_snapshot_reader_are_compacted_only_after_it() {
     checkpoint.set_low_on_space(true);
     assert!(checkpoint.compact_segments().unwrap(), "one segment is now partly moved");
     let (before, reader) = (segment_files(&disk), checkpoint.snapshot().unwrap());
-    assert_eq!(compact_fully(&checkpoint).unwrap(), 0);
+    assert_eq!(compact_segments(&checkpoint).unwrap(), 0);
     assert!(segment_files(&disk) == before);
     drop(reader);
-    compact_fully(&checkpoint).unwrap();
+    compact_segments(&checkpoint).unwrap();
     assert!(used(&segment_files(&disk)) < used(&before) / 2);
 }
 
@@ -674,7 +502,7 @@ fn free_space_check_counts_contents_once() {
 fn contents_are_written_and_read_in_large_pieces() {
     let watched = WatchedDisk::new(&FaultDisk::new());
     let checkpoint = Checkpoint::open(watched.clone()).unwrap();
-    let log = watched.log_segments();
+    let log = watched.log(is_message_segment);
     checkpoint.flush(&(0..3000).map(|i| put(content_key(i), vec![1; 1000])).collect::<Vec<_>>(), b"").unwrap();
     assert_eq!((sizes(&log, "write").len(), sizes(&log, "sync").len()), (6, 1));
     let reads: [&dyn Fn(); 3] = [
@@ -683,7 +511,7 @@ fn contents_are_written_and_read_in_large_pieces() {
         &|| drop(chunks(&checkpoint.snapshot().unwrap(), 1 << 20)),
     ];
     for read in reads {
-        let log = watched.log_segments();
+        let log = watched.log(is_message_segment);
         read();
         let reads = sizes(&log, "read");
         assert!(reads.len() <= 6 && reads.iter().sum::<u64>() == 3000 * 1028, "{reads:?}");
@@ -692,19 +520,20 @@ fn contents_are_written_and_read_in_large_pieces() {
 }
 
 #[test]
-fn opening_and_rewriting_the_index_read_no_contents_and_few_files_stay_open() {
+fn opening_and_rewriting_the_catalog_read_no_contents_and_few_files_stay_open() {
     let disk = FaultDisk::new();
     open(&disk).unwrap().flush(&messages(0..60, 2000), b"meta").unwrap();
     let watched = WatchedDisk::new(&disk.kill());
-    let log = watched.log_segments();
+    let log = watched.log(is_message_segment);
     let checkpoint = Checkpoint::open_with(watched.clone(), SETTINGS).unwrap();
-    assert!(checkpoint.compact_index(0, &|| true).unwrap());
+    assert!(checkpoint.compact_catalog(0, &|| true).unwrap());
     assert!(log.lock().iter().all(|(kind, _)| *kind == "open"), "{log:?}");
     let open_files = || Arc::strong_count(&watched.open_files) - 1;
-    assert_eq!(open_files(), 1);
+    assert_eq!(open_files(), 2, "the catalog file and the sorted file with the pointers");
     assert_eq!(contents(&checkpoint).unwrap().len(), 60);
-    assert_eq!(open_files(), 1 + SETTINGS.open_segments);
+    assert_eq!(open_files(), 1 + SETTINGS.open_files);
     checkpoint.flush(&removals(0..60), b"").unwrap();
+    compact_fully(&checkpoint).unwrap();
     assert_eq!(open_files(), 1, "a removed file must be closed to free its space");
 }
 
@@ -741,10 +570,10 @@ fn scan_continues_across_compaction_and_a_reopen() {
     let checkpoint = Checkpoint::open_with(watched.clone(), CheckpointSettings { cache_bytes: 0, ..SETTINGS }).unwrap();
     let mut state = State::new();
     let rows = (0..300).map(|i| put(key(i), vec![1; 100])).collect();
-    // The filler leaves the index file mostly empty.
+    // The filler leaves the catalog file mostly empty.
     let filler = (0..100).map(|i| put([8, i], vec![1; 4000])).collect();
     let mut removed = removals((0..100).filter(|i| i % 13 != 0));
-    removed.push(Change::RemoveRange { from: vec![8], to: vec![9] });
+    removed.extend(remove_all((0..100).map(|i| vec![8, i])));
     for changes in [filler, rows, messages(0..100, 300), removed] {
         checkpoint.flush(&changes, b"meta").unwrap();
         apply(&mut state, &changes);
@@ -757,7 +586,9 @@ fn scan_continues_across_compaction_and_a_reopen() {
                 let was_full = watched.fill_after(0);
                 assert!(checkpoint.flush(&[], b"meta").unwrap_err().is_full() && was_full());
             }
-            250 => assert!(compact_fully(&checkpoint).unwrap() > 0 && checkpoint.compact_index(0, &|| true).unwrap()),
+            250 => {
+                assert!(compact_segments(&checkpoint).unwrap() > 0 && checkpoint.compact_catalog(0, &|| true).unwrap())
+            }
             _ => {}
         }
         ControlFlow::Continue(())
@@ -777,7 +608,7 @@ fn superseded_snapshot_leaves_no_segments() {
     assert!(matches!(unfinished.chunk(&snapshot[1].bytes), Err(StorageError::BadChunk(_))));
     snapshot.iter().for_each(|chunk| writer.chunk(&chunk.bytes).unwrap());
     // Compaction leaves the incoming snapshot alone, and the reverse.
-    assert!(compact_fully(&checkpoint).unwrap() > 0 && checkpoint.compact_index(0, &|| true).unwrap());
+    assert!(compact_segments(&checkpoint).unwrap() > 0 && checkpoint.compact_catalog(0, &|| true).unwrap());
     let sealed = writer.seal(b"after").unwrap();
     check(&checkpoint, &disk, &before, "sealed");
     checkpoint.remove_unfinished().unwrap();
