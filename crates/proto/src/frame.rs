@@ -106,6 +106,7 @@ pub fn put_postcard<T: serde::Serialize + ?Sized>(buffer: &mut BytesMut, value: 
             self.0.extend_from_slice(&[byte]);
             Ok(())
         }
+        #[inline]
         fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
             match *bytes {
                 // Most values are varints of one byte, which need no call of `memcpy`.

@@ -1,6 +1,6 @@
 //! Batches this server's commands on their way into the Raft log.
 //!
-//! Commands accumulate in one open batch. It is sealed when it is full or when fewer than [`in_flight_max`] batches are
+//! Commands accumulate in one open batch. It is sealed when it is full or when fewer than [`IN_FLIGHT_MAX`] batches are
 //! in flight, so batching adds no latency on an idle server. Sealed batches are kept until they are applied, and are
 //! resent in order whenever they may have been lost.
 //!
@@ -19,8 +19,8 @@ use restante_state::BatchOutcome;
 use crate::pool::{Account, Shares};
 use crate::registry::author::Author;
 
-/// A pipeline with this many commands in flight is busy.
-const BUSY_COMMANDS: u64 = 128;
+/// With this many batches in flight, further commands accumulate in the next one.
+const IN_FLIGHT_MAX: usize = 4;
 /// How long a non-urgent command may wait for other commands to share its batch. Every log entry costs each server a
 /// write, an fsync and messages, however small it is.
 const LINGER: Duration = Duration::from_millis(5);
@@ -29,15 +29,6 @@ const LINGER: Duration = Duration::from_millis(5);
 const ABANDON_AFTER: Duration = Duration::from_secs(4);
 /// Initial capacity of the open batch's buffer. Consecutive small batches share one allocation.
 const INITIAL_BUFFER_BYTES: usize = 64 << 10;
-
-/// How many batches or log entries may be in flight, given the `commands` in them. At the limit, further commands
-/// accumulate in the next one.
-///
-/// A deep pipeline has the lowest latency under light load. Under heavy load it only makes entries smaller, and every
-/// entry costs a write and an ack on the connection of each consumer that it has messages for.
-pub(crate) fn in_flight_max(commands: u64) -> usize {
-    if commands < BUSY_COMMANDS { 4 } else { 2 }
-}
 
 /// The open batch and the sealed batches that are not yet applied.
 #[derive(Debug)]
@@ -208,8 +199,7 @@ impl Batcher {
 
     /// Whether the open batch may be sealed before it is full.
     fn may_seal_early(&self) -> bool {
-        let commands = self.sealed.iter().map(|batch| u64::from(batch.header.commands)).sum();
-        self.sealed.len() < in_flight_max(commands)
+        self.sealed.len() < IN_FLIGHT_MAX
     }
 
     /// Whether a batch can be forwarded, now or after lingering, without waiting for another to be applied.
@@ -365,17 +355,6 @@ mod tests {
         let fifth = batches.next(now()).expect("one batch was applied");
         assert_eq!((fifth.header.sequence, fifth.header.commands), (5, 3));
         assert_eq!(batches.next(now()), None);
-    }
-
-    #[test]
-    fn busy_server_keeps_fewer_batches_in_flight() {
-        let mut batches = batcher();
-        for _ in 0..BUSY_COMMANDS {
-            batches.push(&Command::Tick);
-        }
-        assert_eq!(push_and_forward(&mut batches, 3), [1, 2]);
-        batches.applied_up_to(1);
-        assert_eq!(push_and_forward(&mut batches, 4), [3, 4, 5], "the load is light again");
     }
 
     #[test]

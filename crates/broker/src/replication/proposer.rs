@@ -24,7 +24,6 @@ use tokio::sync::mpsc;
 use crate::raft::EntryBody;
 use crate::raft::link::Link;
 use crate::registry::SessionRegistry;
-use crate::registry::batcher::in_flight_max;
 use crate::replica::Replica;
 use crate::trace;
 
@@ -34,6 +33,11 @@ const LOSS_BACKOFF: Duration = Duration::from_millis(20);
 const ISOLATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Capacity of the batch queue. When it is full, backpressure reaches the forwarding connections.
 const QUEUE_CAPACITY: usize = 64;
+/// A pipeline with this many commands in flight is busy.
+const BUSY_COMMANDS: u64 = 128;
+/// An entry with this many bytes or commands gains little from being larger.
+const LARGE_ENTRY_BYTES: u64 = 1 << 20;
+const LARGE_ENTRY_COMMANDS: u64 = limits::ENTRY_COMMANDS_MAX as u64 / 2;
 
 /// The handle through which batches reach the proposer task.
 pub(crate) struct Proposer {
@@ -73,6 +77,20 @@ struct ProposedEntry {
     commands: u64,
 }
 
+/// How many entries may be in flight, given those that are.
+///
+/// A deep pipeline has the lowest latency under light load. Under heavy load it only makes entries smaller, and every
+/// entry costs each server a sync, and each connection that it concerns a write. Once entries are large, a second one
+/// keeps the network and the disks busy.
+fn in_flight_max(proposed: &VecDeque<ProposedEntry>) -> usize {
+    let is_large = |entry: &ProposedEntry| entry.bytes >= LARGE_ENTRY_BYTES || entry.commands >= LARGE_ENTRY_COMMANDS;
+    match proposed.iter().map(|entry| entry.commands).sum::<u64>() {
+        ..BUSY_COMMANDS => 4,
+        _ if proposed.back().is_some_and(is_large) => 2,
+        _ => 1,
+    }
+}
+
 /// Runs the proposer until Raft stops.
 pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionRegistry>, proposer: Arc<Proposer>) {
     let Some(mut queue) = proposer.queue.lock().take() else { return };
@@ -81,7 +99,7 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
     let mut left_over: Option<Batch> = None;
     let mut losses = 0;
     loop {
-        let is_at_limit = in_flight.len() >= in_flight_max(proposed.iter().map(|entry| entry.commands).sum());
+        let is_at_limit = in_flight.len() >= in_flight_max(&proposed);
         // Handle results first: after a loss, the queued batches are useless.
         let first = tokio::select! {
             biased;
