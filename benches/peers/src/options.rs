@@ -11,7 +11,7 @@ pub const USAGE: &str = "\
 Usage: peers TARGET WORKLOAD [OPTIONS]
 
 Targets (README.md describes them; each name with [-tuned] is two targets):
-  restante  floor  nats[-tuned]  nats-always[-tuned]  redis-always[-tuned]  redis-everysec[-tuned]
+  restante  floor  nats[-always][-batches][-tuned]  redis-always[-tuned]  redis-everysec[-tuned]
   rabbitmq[-tuned]  rabbitmq-stream[-tuned]  etcd  mosquitto  restante-mqtt
 
 Workloads: w1 to w8, batch and fanout. Nothing is printed if the target does not run the workload.

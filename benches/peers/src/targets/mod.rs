@@ -5,6 +5,7 @@ mod etcd;
 #[cfg(feature = "mqtt")]
 mod mqtt;
 mod nats;
+mod nats_batches;
 #[cfg(feature = "rabbitmq")]
 mod rabbitmq;
 #[cfg(feature = "rabbitmq")]
@@ -30,6 +31,8 @@ pub fn runs(options: &Options) -> bool {
         (name, _) if options.fanout.is_some() => matches!(name, "mosquitto" | "restante-mqtt"),
         (_, Workload::Names | Workload::Replay | Workload::BlockedKey) => false,
         ("floor", _) => matches!(workload, Workload::W1 | Workload::W2 | Workload::Batch),
+        // A failed batch is not resent.
+        ("nats-batches" | "nats-always-batches", _) => !matches!(workload, Workload::W5 | Workload::W6),
         (name, Workload::Batch) => name == "restante",
         ("rabbitmq-stream" | "etcd" | "mosquitto", Workload::W7) => false,
         // The MQTT client knows one server, so it cannot fail over.
@@ -45,7 +48,9 @@ pub async fn start(options: &Options) -> Result<Arc<dyn Broker>> {
     let tuned = name != options.target;
     Ok(match name {
         "restante" if !tuned => Arc::new(restante::Restante::start(options).await?),
-        "nats" | "nats-always" => Arc::new(nats::Nats::start(name == "nats-always", tuned, workload).await?),
+        "nats" | "nats-always" | "nats-batches" | "nats-always-batches" => {
+            Arc::new(nats::Nats::start(name.contains("-always"), name.ends_with("-batches"), tuned, workload).await?)
+        }
         "redis-always" => Arc::new(redis::Redis::start("always", tuned, workload).await?),
         "redis-everysec" => Arc::new(redis::Redis::start("everysec", tuned, workload).await?),
         #[cfg(feature = "rabbitmq")]

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use restante_bench::{Consumer, Name, Producer, PublishAck, Sink, Target, WORKER_PREFETCH, WORKERS, Workload};
 
+use super::nats_batches::BatchProducer;
 use super::next_to_ack;
 use crate::cluster::{Cluster, SERVERS, home, port, retry, version};
 use crate::target::{ACK_EVERY, Broker, Description, PREFETCH, RECONNECT_DELAY, Recovery};
@@ -38,6 +39,8 @@ enum Mode {
 pub struct Nats {
     cluster: Cluster,
     sync_always: bool,
+    /// Whether producers send fast-ingest batches.
+    batches: bool,
     mode: Mode,
     workload: Workload,
     admin: async_nats::Client,
@@ -47,7 +50,7 @@ fn program() -> String {
     format!("{}/bin/nats-server", home())
 }
 
-fn subject(inbox: &str) -> String {
+pub fn subject(inbox: &str) -> String {
     format!("inbox.{inbox}")
 }
 
@@ -69,7 +72,7 @@ fn context(client: async_nats::Client, timeout_s: u64) -> jetstream::Context {
 }
 
 impl Nats {
-    pub async fn start(sync_always: bool, tuned: bool, workload: Workload) -> Result<Self> {
+    pub async fn start(sync_always: bool, batches: bool, tuned: bool, workload: Workload) -> Result<Self> {
         let mode = match workload {
             _ if !tuned => Mode::Durable,
             // In a failover, a cumulative ack can cover deliveries that never arrived, and a consumer with one replica
@@ -107,7 +110,7 @@ impl Nats {
             cluster.add(command, port(PORT, index))?;
         }
         cluster.start().await?;
-        let nats = Self { cluster, sync_always, mode, workload, admin: retry(|| connect(0)).await? };
+        let nats = Self { cluster, sync_always, batches, mode, workload, admin: retry(|| connect(0)).await? };
         retry(|| nats.create_stream()).await?;
         Ok(nats)
     }
@@ -119,6 +122,7 @@ impl Nats {
             retention: if self.mode == Mode::Tuned { RetentionPolicy::Limits } else { RetentionPolicy::WorkQueue },
             storage: StorageType::File,
             num_replicas: SERVERS,
+            allow_batch_publish: self.batches,
             ..Default::default()
         };
         // The timeout is short because a request gets no reply until the cluster has a leader.
@@ -160,7 +164,7 @@ impl Broker for Nats {
                 true => "synced on a majority",
                 false => "written on a majority, synced every two minutes",
             },
-            settings: settings.into(),
+            settings: if self.batches { format!("fast-ingest batches, {settings}") } else { settings.into() },
         }
     }
 
@@ -189,6 +193,9 @@ impl Target for Nats {
     }
 
     async fn producer(&self, index: usize) -> Result<Box<dyn Producer>> {
+        if self.batches {
+            return Ok(Box::new(BatchProducer::new(connect(index).await?, index).await?));
+        }
         // Deduplication costs throughput, so it is used only where messages are resent.
         let deduplicate = matches!(self.workload, Workload::W5 | Workload::W6);
         let context = context(connect(index).await?, if deduplicate { 3 } else { 15 });
