@@ -121,7 +121,14 @@ fn segments(data: &Path) -> (Vec<PathBuf>, Vec<PathBuf>) {
     let paths = entries.map(|entry| entry.expect("an entry").path());
     let mut paths: Vec<_> = paths.filter(|path| path.extension().is_some_and(|e| e == "seg")).collect();
     paths.sort();
-    paths.into_iter().partition(|path| fs::read(path).expect("a segment")[512..].iter().any(|byte| *byte != 0))
+    // The number of the first batch is zero in a new spare, and lower than all others in a reused one.
+    let mut highest = 0;
+    paths.into_iter().partition(|path| {
+        let first = u64::from_le_bytes(fs::read(path).expect("a segment")[520..528].try_into().expect("eight bytes"));
+        let is_used = first > highest;
+        highest = highest.max(first);
+        is_used
+    })
 }
 
 /// The paths that belong to `class`.

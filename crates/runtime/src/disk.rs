@@ -126,7 +126,7 @@ pub trait File: Debug + Send + Sync + 'static {
     /// Opens a handle that bypasses the page cache, or returns `None` if that is unsupported.
     ///
     /// The caller must be the only writer, stay within the file's length, and write only where the rest of the block is
-    /// zeros, because writes are padded with zeros. Writes still need [`File::sync`].
+    /// unused, because writes are padded with zeros. Writes still need [`File::sync`].
     fn appender(&self) -> Option<Arc<dyn File>> {
         None
     }

@@ -59,6 +59,8 @@ probes! {
     LogTruncated,
     /// Recovery removed a partially written WAL tail.
     TornTailTruncated,
+    /// A WAL segment was created in the file of an obsolete one.
+    WalSegmentReused,
     /// A checkpoint was written.
     CheckpointWritten,
     /// A checkpoint was triggered to shorten the next restart.

@@ -83,6 +83,7 @@ pub const PROBES: &[Probe] = &[
     // The log, the checkpoint and snapshots.
     explicit(Explicit::LogTruncated),
     explicit(Explicit::TornTailTruncated).rare(),
+    explicit(Explicit::WalSegmentReused),
     explicit(Explicit::CheckpointWritten),
     explicit(Explicit::CheckpointForFastRestart),
     explicit(Explicit::CheckpointCompacted).rare(),

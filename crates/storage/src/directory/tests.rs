@@ -152,9 +152,9 @@ fn reports_damage_newer_formats_and_foreign_directories() {
         }
         let disk = FaultDisk::with(&files);
         let kind = if name == "manifest" { MANIFEST_KIND } else { IDENTITY_KIND };
-        small_file::write(&disk, "", name, FileKind { format: 9, ..kind }, b"later").unwrap();
+        small_file::write(&disk, "", name, FileKind { format: 99, ..kind }, b"later").unwrap();
         let error = open(&disk).unwrap_err();
-        assert!(matches!(error, OpenError::NewerFormat { found: 9, .. }));
+        assert!(matches!(error, OpenError::NewerFormat { found: 99, .. }));
         assert!(error.to_string().contains("upgrade this server"), "{error}");
         small_file::write(&disk, "", name, FileKind { format: kind.format - 1, ..kind }, b"earlier").unwrap();
         assert!(matches!(open(&disk), Err(OpenError::OlderFormat { .. })));

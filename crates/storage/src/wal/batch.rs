@@ -10,11 +10,11 @@
 //!
 //! * Header and continuation sectors end with their own CRC.
 //! * A small payload is stored in the header sector in place of the CRCs, so the batch is written atomically.
-//! * Every CRC is seeded with the segment's salt, and all but the header's also with the batch number and sector
+//! * Every CRC is combined with the segment's salt, and all but the header's also with the batch number and sector
 //!   position. A misplaced or stale sector fails verification. The salt is random and never leaves the server, so a
 //!   client cannot forge a batch inside a message.
 
-use crc32c::crc32c_append;
+use crc32c::{crc32c, crc32c_append};
 
 /// The unit that a disk writes atomically, in bytes.
 pub const SECTOR: usize = 512;
@@ -89,8 +89,8 @@ impl BatchBuilder {
         &mut self.bytes
     }
 
-    /// Fills in the header and checksums and returns the encoded batch.
-    pub fn seal(mut self, salt: u64, number: u64, records: u32) -> Vec<u8> {
+    /// Fills in the header and checksums. Returns the encoded batch, and the plain CRC of each of its sectors.
+    pub fn seal(mut self, salt: u64, number: u64, records: u32) -> (Vec<u8>, Vec<u32>) {
         let layout = self.layout;
         assert_eq!(self.bytes.len(), layout.payload_at() + layout.payload, "the payload has the declared length");
         self.bytes.resize(layout.bytes(), 0);
@@ -99,16 +99,18 @@ impl BatchBuilder {
         bytes[4..8].copy_from_slice(&(layout.payload as u32).to_le_bytes());
         bytes[8..16].copy_from_slice(&number.to_le_bytes());
         bytes[16..20].copy_from_slice(&records.to_le_bytes());
+        let (mut checksums, seed) = (vec![0; layout.bytes() / SECTOR], seed(salt, number, 0));
         for i in 0..layout.data {
             let sector = 1 + layout.continuation + i;
-            let crc = crc32c_append(seed(salt, number, sector), &bytes[sector * SECTOR..][..SECTOR]);
-            bytes[Layout::crc_at(i)..][..4].copy_from_slice(&crc.to_le_bytes());
+            checksums[sector] = crc32c(&bytes[sector * SECTOR..][..SECTOR]);
+            bytes[Layout::crc_at(i)..][..4].copy_from_slice(&data_crc(checksums[sector], seed, sector).to_le_bytes());
         }
-        for sector in 0..=layout.continuation {
-            let crc = own_crc(&bytes[sector * SECTOR..][..SECTOR], salt, number, sector);
-            bytes[sector * SECTOR + CRC_AT..][..4].copy_from_slice(&crc.to_le_bytes());
+        for (position, sector) in bytes.chunks_exact_mut(SECTOR).take(1 + layout.continuation).enumerate() {
+            let crc = own_crc(sector, salt, number, position);
+            sector[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
+            checksums[position] = crc32c(sector);
         }
-        self.bytes
+        (self.bytes, checksums)
     }
 }
 
@@ -181,11 +183,12 @@ impl Header {
             crc_sector_valid[sector] = good;
             check_sector(sector, good)?;
         }
+        let seed = seed(salt, self.number, 0);
         for i in 0..layout.data {
             let at = Layout::crc_at(i);
             if crc_sector_valid[at / SECTOR] {
                 let sector = 1 + layout.continuation + i;
-                let crc = crc32c_append(seed(salt, self.number, sector), &bytes[sector * SECTOR..][..SECTOR]);
+                let crc = data_crc(crc32c(&bytes[sector * SECTOR..][..SECTOR]), seed, sector);
                 check_sector(sector, crc == u32_at(bytes, at))?;
             }
         }
@@ -210,7 +213,12 @@ fn seed(salt: u64, number: u64, sector: usize) -> u32 {
     position[..8].copy_from_slice(&salt.to_le_bytes());
     position[8..16].copy_from_slice(&number.to_le_bytes());
     position[16..].copy_from_slice(&(sector as u64).to_le_bytes());
-    crc32c::crc32c(&position)
+    crc32c(&position)
+}
+
+/// Binds the plain CRC of a data sector to its position in the batch with this `seed`.
+fn data_crc(plain: u32, seed: u32, position: usize) -> u32 {
+    plain ^ seed.wrapping_add(position as u32)
 }
 
 /// Computes the trailing CRC of a header or continuation sector. The header's seed omits the batch number, which the
@@ -234,7 +242,9 @@ mod tests {
     fn batch(payload: &[u8], salt: u64, number: u64) -> Vec<u8> {
         let mut builder = BatchBuilder::new(vec![0xff; 5000], payload.len());
         builder.payload().extend_from_slice(payload);
-        builder.seal(salt, number, 1)
+        let (batch, checksums) = builder.seal(salt, number, 1);
+        assert!(batch.chunks(SECTOR).map(crc32c).eq(checksums));
+        batch
     }
 
     fn header(bytes: &[u8], salt: u64) -> Header {

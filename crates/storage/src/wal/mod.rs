@@ -268,9 +268,10 @@ impl Wal {
         (state.batches, state.poisoned.is_none() && (state.writing || !state.queue.is_empty()))
     }
 
-    /// Returns the number of segments that await removal.
+    /// Returns the number of segments that await removal or reuse.
     pub fn obsolete_segments(&self) -> usize {
-        self.handle.shared.state.lock().obsolete.len()
+        let state = self.handle.shared.state.lock();
+        state.obsolete.len() + state.retired.len()
     }
 
     /// Returns the index of the first entry, if any.
@@ -314,12 +315,12 @@ impl Wal {
         self.handle.shared.state.lock().written
     }
 
-    /// Hints that entries below `index` are unlikely to be read again. Evicts them down to a sixteenth of the cache,
+    /// Hints that entries below `index` are unlikely to be read again. Evicts them down to 1/32 of the cache,
     /// kept for slightly lagging followers if this server becomes leader. Early eviction lets memory be reused while it
     /// is still in the CPU cache.
     pub fn release_below(&self, index: u64) {
         let shared = &self.handle.shared;
-        shared.state.lock().index.evict_below(index, shared.settings.cache_bytes / 16);
+        shared.state.lock().index.evict_below(index, shared.settings.cache_bytes / 32);
     }
 
     /// Returns the last entry of the newest segment that a purge up to at most `up_to` could delete while leaving at

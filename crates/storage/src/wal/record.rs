@@ -1,10 +1,10 @@
 //! Encodes and decodes the records inside a batch. No I/O.
 //!
-//! Each entry has its own CRC in addition to the sector CRCs, so it can be verified without reading its whole batch.
-//! That CRC is also salted, so a misdirected read fails verification.
+//! Each entry has its own checksum in addition to the sector CRCs, so it can be verified without reading its whole batch.
+//! That checksum is also salted, so a misdirected read fails verification.
 
 use bytes::Bytes;
-use crc32c::{crc32c, crc32c_append};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{MetaKey, WalEntry};
 
@@ -61,7 +61,7 @@ pub fn put_entry(buffer: &mut Vec<u8>, salt: u64, entry: &WalEntry) {
     let fixed = fixed(entry.index, entry.head.len() as u32, entry.body.len() as u32);
     buffer.push(ENTRY);
     buffer.extend_from_slice(&fixed);
-    buffer.extend_from_slice(&entry_crc(salt, &fixed, &entry.head, &entry.body).to_le_bytes());
+    buffer.extend_from_slice(&entry_checksum(salt, &fixed, &entry.head, &entry.body).to_le_bytes());
     buffer.extend_from_slice(&entry.head);
     buffer.extend_from_slice(&entry.body);
 }
@@ -73,13 +73,13 @@ pub fn read_entry(bytes: &Bytes, salt: u64, index: u64) -> Option<WalEntry> {
         return None;
     }
     let fixed_bytes: [u8; 16] = take(&mut rest)?;
-    let crc = u32::from_le_bytes(take(&mut rest)?);
+    let checksum = u32::from_le_bytes(take(&mut rest)?);
     let head = u32::from_le_bytes(std::array::from_fn(|i| fixed_bytes[8 + i])) as usize;
     let body = u32::from_le_bytes(std::array::from_fn(|i| fixed_bytes[12 + i])) as usize;
     if rest.len() != head.checked_add(body)? || fixed_bytes != fixed(index, head as u32, body as u32) {
         return None;
     }
-    if crc != entry_crc(salt, &fixed_bytes, &rest[..head], &rest[head..]) {
+    if checksum != entry_checksum(salt, &fixed_bytes, &rest[..head], &rest[head..]) {
         return None;
     }
     let rest = bytes.slice(ENTRY_OVERHEAD..);
@@ -139,7 +139,7 @@ pub fn take_record<'a>(bytes: &mut &'a [u8]) -> Option<Record<'a>> {
             let index = u64::from_le_bytes(take(bytes)?);
             let head = u32::from_le_bytes(take(bytes)?) as usize;
             let body = u32::from_le_bytes(take(bytes)?) as usize;
-            let _crc: [u8; 4] = take(bytes)?;
+            let _checksum: [u8; 4] = take(bytes)?;
             take_slice(bytes, head.checked_add(body)?)?;
             Record::Entry { index }
         }
@@ -172,8 +172,10 @@ fn fixed(index: u64, head: u32, body: u32) -> [u8; 16] {
     fixed
 }
 
-fn entry_crc(salt: u64, fixed: &[u8; 16], head: &[u8], body: &[u8]) -> u32 {
-    crc32c_append(crc32c_append(crc32c_append(crc32c(&salt.to_le_bytes()), fixed), head), body)
+/// This is not a CRC, which would miss whatever the sector CRCs miss. Records that end in their own CRC32C all have the same
+/// one, so a stale sector of such a payload can pass for a written one.
+fn entry_checksum(salt: u64, fixed: &[u8; 16], head: &[u8], body: &[u8]) -> u32 {
+    [fixed, head, body].into_iter().fold(salt, |seed, part| xxh3_64_with_seed(part, seed)) as u32
 }
 
 fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {

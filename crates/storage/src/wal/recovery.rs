@@ -5,7 +5,8 @@
 //! * The last segment is read until a sector fails verification. An all-zero sector was never written, so nothing after
 //!   it was acked: batch N+1 is written only after N is synced. The tail is **torn** and is cut, unless a valid later
 //!   batch proves that the zeros are damage.
-//! * A nonzero bad sector is always **damage**, because segments start as zeros and sector writes are atomic.
+//! * A nonzero bad sector is always **damage**, because segments start as zeros and sector writes are atomic. In a
+//!   reused file, a sector that still holds what it held before counts as zeros.
 //! * The marker in [`super::newest`] detects the loss of whole trailing segments.
 //!
 //! A torn tail is cut by zeroing and syncing it, which needs no free space. After a crash during the cut, the tail is
@@ -58,22 +59,20 @@ pub struct Recovered {
 pub fn recover(disk: &dyn Disk, shard: ShardId, cache_bytes: u64) -> Result<Recovered, WalError> {
     disk.create_directory(segment::DIRECTORY)?;
     disk.sync_directory("")?;
-    let (mut numbers, mut unfinished) = (Vec::new(), Vec::new());
+    let marker = newest::read(disk)?;
+    let (mut numbers, mut leftovers, mut last) = (Vec::new(), Vec::new(), marker.map_or(0, |marker| marker.newest));
     for name in disk.list(segment::DIRECTORY)? {
         match segment::parse(&name) {
             EntryName::Segment(number) => numbers.push(number),
-            EntryName::Unfinished(number) => unfinished.push(number),
+            EntryName::Leftover(number) => {
+                last = last.max(number);
+                leftovers.push(name);
+            }
             EntryName::Foreign => {}
         }
     }
-    let marker = newest::read(disk)?;
-    let next_segment = numbers
-        .iter()
-        .chain(&unfinished)
-        .chain(marker.as_ref().map(|marker| &marker.newest))
-        .max()
-        .map_or(1, |last| last + 1);
-    segment::remove_unfinished(disk, &unfinished)?;
+    let next_segment = numbers.iter().copied().fold(last, u64::max) + 1;
+    segment::remove_leftovers(disk, &leftovers)?;
 
     let (mut all, mut extra) = open_all(disk, shard, &numbers)?;
     let used = all.iter().rposition(|(_, segment_start)| segment_start.start().is_some()).map_or(0, |last| last + 1);
@@ -130,7 +129,7 @@ pub fn recover(disk: &dyn Disk, shard: ShardId, cache_bytes: u64) -> Result<Reco
     if marker != Some(now) {
         newest::write(disk, now)?;
     }
-    segment::remove(disk, &extra)?;
+    extra.into_iter().try_for_each(|number| segment::remove(disk, number))?;
     disk.sync_directory(segment::DIRECTORY)?;
     all.truncate(used);
     Ok(Recovered {
@@ -246,7 +245,12 @@ pub(super) fn read_batch(segment: &Segment, offset: u64) -> Result<BatchRead, Wa
     }
     let mut sector = [0; SECTOR];
     segment.file.read_at(offset, &mut sector)?;
-    let header = match batch::classify(&sector, segment.salt) {
+    let mut kind = batch::classify(&sector, segment.salt);
+    if kind == SectorKind::Bad {
+        segment.clear_stale(offset, &mut sector)?;
+        kind = batch::classify(&sector, segment.salt);
+    }
+    let header = match kind {
         SectorKind::Header(header) => header,
         SectorKind::Unwritten => return Ok(BatchRead::Unwritten { resume_at: offset + SECTOR as u64 }),
         SectorKind::Bad => return Err(damage(segment, offset, "batch header checksum mismatch")),
@@ -257,13 +261,16 @@ pub(super) fn read_batch(segment: &Segment, offset: u64) -> Result<BatchRead, Wa
     }
     let mut bytes = vec![0; header.layout.bytes()];
     segment.file.read_at(offset, &mut bytes)?;
+    if header.check(&bytes, segment.salt).is_ok() {
+        return Ok(BatchRead::Batch(header, bytes));
+    }
+    segment.clear_stale(offset, &mut bytes)?;
     match header.check(&bytes, segment.salt) {
-        Ok(()) => Ok(BatchRead::Batch(header, bytes)),
-        Err(bad) if bad.unwritten => Ok(BatchRead::Unwritten { resume_at }),
-        Err(bad) => {
+        Err(bad) if !bad.unwritten => {
             let at = offset + (bad.sector * SECTOR) as u64;
             Err(damage(segment, at, &format!("sector checksum mismatch in batch {}", header.number)))
         }
+        _ => Ok(BatchRead::Unwritten { resume_at }),
     }
 }
 
@@ -343,13 +350,14 @@ fn zero_tail(segment: &Segment, from: u64) -> io::Result<()> {
     })
 }
 
-/// Passes the segment from offset `from` to `each` in pieces, until it returns `false`.
+/// Passes the segment from offset `from` to `each` in pieces, until it returns `false`. Stale sectors are zeros.
 fn scan(segment: &Segment, from: u64, each: &mut dyn FnMut(u64, &[u8]) -> io::Result<bool>) -> io::Result<()> {
     let mut buffer = vec![0; SCAN_BYTES];
     let mut at = from;
     while at < segment.bytes {
         let length = (segment.bytes - at).min(SCAN_BYTES as u64) as usize;
         segment.file.read_at(at, &mut buffer[..length])?;
+        segment.clear_stale(at, &mut buffer[..length])?;
         if !each(at, &buffer[..length])? {
             break;
         }

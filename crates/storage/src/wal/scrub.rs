@@ -76,7 +76,7 @@ fn list_segments(disk: &dyn Disk) -> Result<(Option<NewestMarker>, Vec<u64>), Wa
         if newest::read(disk)? == marker {
             let numbers = names.iter().filter_map(|name| match segment::parse(name) {
                 EntryName::Segment(number) => Some(number),
-                EntryName::Unfinished(_) | EntryName::Foreign => None,
+                EntryName::Leftover(_) | EntryName::Foreign => None,
             });
             return Ok((marker, numbers.collect()));
         }

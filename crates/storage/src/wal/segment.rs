@@ -1,8 +1,13 @@
-//! WAL segment files: naming, header, creation and removal.
+//! WAL segment files: naming, header, creation, reuse and removal.
 //!
-//! A segment is fully allocated before its first batch, so appending never changes its length or needs free space, and
-//! unwritten sectors read as zeros. It is created under a temporary name, so a file with a segment name is always
-//! complete. Segment numbers are never reused.
+//! A segment is fully allocated before its first batch, so appending never changes its length. Unless the file system
+//! copies on write, it needs no free space either. It is created under a temporary name, so a file with a segment name
+//! is always complete. Segment numbers are never reused.
+//!
+//! Files are reused, because overwriting one changes no file system metadata and discards no blocks. Recovery must still
+//! tell an unwritten sector from a corrupt one. In a new file it is zeros. A reused file ends with a table that has the
+//! CRC of what each sector held before, and [`Segment::clear_stale`] turns such sectors into zeros. The table needs no
+//! checksum: a wrong entry can only make an unwritten sector look corrupt.
 
 use std::io;
 use std::sync::Arc;
@@ -17,10 +22,12 @@ use restante_runtime::{Disk, File, OpenMode};
 /// The WAL's directory within the data directory.
 pub const DIRECTORY: &str = "log";
 /// The segment format version.
-pub const FORMAT: u32 = 1;
+pub const FORMAT: u32 = 2;
 
 const MAGIC: [u8; 8] = *b"RSTLOG\r\n";
 const HEADER_BYTES: usize = 40;
+/// The table of a reused file is padded to a multiple of this, because direct I/O needs whole blocks.
+const BLOCK_BYTES: u64 = 4096;
 
 /// The offset of a segment's first batch.
 pub const FIRST_BATCH: u64 = SECTOR as u64;
@@ -32,8 +39,10 @@ pub struct Segment {
     pub number: u64,
     /// The random seed of its CRCs.
     pub salt: u64,
-    /// The file's length.
+    /// The offset at which the space for batches ends. Only the table of a reused file follows.
     pub bytes: u64,
+    /// Whether the file has held an earlier segment.
+    pub is_reused: bool,
     /// The open file.
     pub file: Arc<dyn File>,
 }
@@ -43,6 +52,41 @@ impl Segment {
     pub fn for_appending(&self) -> Self {
         Self { file: self.file.appender().unwrap_or_else(|| self.file.clone()), ..*self }
     }
+
+    /// Zeroes those of the `sectors` read at `offset` that hold what they held before the file was reused. Blocks.
+    ///
+    /// That includes a sector that was overwritten with the same bytes, so verify a batch before calling this.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub fn clear_stale(&self, offset: u64, sectors: &mut [u8]) -> io::Result<()> {
+        if !self.is_reused {
+            return Ok(());
+        }
+        let mut table = vec![[0; 4]; sectors.len() / SECTOR];
+        self.file.read_at(self.bytes + offset / SECTOR as u64 * 4, table.as_flattened_mut())?;
+        for (sector, stale) in sectors.chunks_exact_mut(SECTOR).zip(table) {
+            if crc32c(sector).to_le_bytes() == stale {
+                sector.fill(0);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The file of an obsolete segment, which awaits reuse.
+#[derive(Debug)]
+pub struct Retired {
+    /// The number of that segment.
+    pub number: u64,
+    /// The CRC of each sector that is not zeros.
+    pub checksums: Vec<u32>,
+}
+
+/// Returns the length of the file of a segment with `bytes` of space.
+fn file_bytes(bytes: u64, is_reused: bool) -> u64 {
+    let table = if is_reused { (bytes / SECTOR as u64 * 4).next_multiple_of(BLOCK_BYTES) } else { 0 };
+    bytes.saturating_add(table)
 }
 
 /// Returns the path of segment `number`.
@@ -54,13 +98,17 @@ fn temporary(number: u64) -> String {
     format!("{DIRECTORY}/{number:020}.new")
 }
 
+fn retired(number: u64) -> String {
+    format!("{DIRECTORY}/{number:020}.old")
+}
+
 /// The meaning of a file name in the WAL directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EntryName {
     /// A segment with this number.
     Segment(u64),
-    /// The temporary file of an interrupted segment creation.
-    Unfinished(u64),
+    /// The temporary file of an interrupted segment creation, or a [`Retired`] file. Recovery removes it.
+    Leftover(u64),
     /// Any other file.
     Foreign,
 }
@@ -70,53 +118,53 @@ pub fn parse(name: &str) -> EntryName {
     match name.split_once('.') {
         Some((digits, suffix)) if digits.len() == 20 => match (digits.parse(), suffix) {
             (Ok(number), "seg") => EntryName::Segment(number),
-            (Ok(number), "new") => EntryName::Unfinished(number),
+            (Ok(number), "new" | "old") => EntryName::Leftover(number),
             _ => EntryName::Foreign,
         },
         _ => EntryName::Foreign,
     }
 }
 
-/// Creates and allocates segment `number` with a length of `bytes`. On failure, tries to remove the temporary file to
-/// free its space.
+/// Creates and allocates segment `number` with `bytes` of space, in a `reused` file of that size if there is one. On
+/// failure, tries to remove the file to free its space.
 ///
 /// # Errors
 /// Fails on an I/O error.
-pub fn create(disk: &dyn Disk, shard: ShardId, number: u64, salt: u64, bytes: u64) -> io::Result<Segment> {
-    let from = temporary(number);
-    let created = initialize(disk, &from, shard, number, salt, bytes);
-    if created.is_err() {
-        let _ = disk.remove(&from);
-    }
-    let file = created?;
-    disk.rename(&from, &path(number))?;
-    disk.sync_directory(DIRECTORY)?;
-    Ok(Segment { number, salt, bytes, file })
-}
-
-fn initialize(
+pub fn create(
     disk: &dyn Disk,
-    path: &str,
     shard: ShardId,
-    number: u64,
-    salt: u64,
-    bytes: u64,
-) -> io::Result<Arc<dyn File>> {
-    let file = disk.open(path, OpenMode::CreateNew)?;
-    file.allocate(bytes)?;
-    file.write_at(0, &header(shard, number, salt, bytes))?;
-    file.sync()?;
-    Ok(file)
+    (number, salt, bytes): (u64, u64, u64),
+    reused: Option<&Retired>,
+) -> io::Result<Segment> {
+    let (from, mode) = match reused {
+        Some(reused) => (retired(reused.number), OpenMode::Existing),
+        None => (temporary(number), OpenMode::CreateNew),
+    };
+    let initialize = || {
+        let segment = Segment { number, salt, bytes, is_reused: reused.is_some(), file: disk.open(&from, mode)? };
+        segment.file.allocate(file_bytes(bytes, segment.is_reused))?;
+        if let Some(Retired { checksums, .. }) = reused {
+            segment.file.write_at(bytes, &checksums.iter().flat_map(|crc| crc.to_le_bytes()).collect::<Vec<_>>())?;
+        }
+        segment.file.write_at(0, &header(shard, &segment))?;
+        segment.file.sync()?;
+        disk.rename(&from, &path(number))?;
+        Ok(segment)
+    };
+    let segment = initialize().inspect_err(|_: &io::Error| drop(disk.remove(&from)))?;
+    disk.sync_directory(DIRECTORY)?;
+    Ok(segment)
 }
 
-fn header(shard: ShardId, number: u64, salt: u64, bytes: u64) -> [u8; HEADER_BYTES + 4] {
+fn header(shard: ShardId, segment: &Segment) -> [u8; HEADER_BYTES + 4] {
     let mut header = [0; HEADER_BYTES + 4];
     header[..8].copy_from_slice(&MAGIC);
     header[8..12].copy_from_slice(&FORMAT.to_le_bytes());
     header[12..14].copy_from_slice(&shard.to_le_bytes());
-    header[16..24].copy_from_slice(&number.to_le_bytes());
-    header[24..32].copy_from_slice(&salt.to_le_bytes());
-    header[32..40].copy_from_slice(&bytes.to_le_bytes());
+    header[14] = segment.is_reused.into();
+    header[16..24].copy_from_slice(&segment.number.to_le_bytes());
+    header[24..32].copy_from_slice(&segment.salt.to_le_bytes());
+    header[32..40].copy_from_slice(&segment.bytes.to_le_bytes());
     let crc = crc32c(&header[..HEADER_BYTES]);
     header[HEADER_BYTES..].copy_from_slice(&crc.to_le_bytes());
     header
@@ -130,8 +178,7 @@ pub fn open(disk: &dyn Disk, shard: ShardId, number: u64) -> Result<Segment, Wal
     let file = disk.open(&path(number), OpenMode::Existing)?;
     // Drop cached pages: after a failed sync they may hold data that never reached the disk.
     file.evict_cache(0, file.len()?);
-    let (salt, bytes) = read_header(&*file, shard, number)?;
-    Ok(Segment { number, salt, bytes, file })
+    read_header(file, shard, number)
 }
 
 /// Re-verifies the header of an open segment.
@@ -139,8 +186,8 @@ pub fn open(disk: &dyn Disk, shard: ShardId, number: u64) -> Result<Segment, Wal
 /// # Errors
 /// Fails on damage or an I/O error.
 pub fn check_header(segment: &Segment, shard: ShardId) -> Result<(), WalError> {
-    match read_header(&*segment.file, shard, segment.number)? {
-        (salt, bytes) if salt == segment.salt && bytes == segment.bytes => Ok(()),
+    match read_header(segment.file.clone(), shard, segment.number)? {
+        Segment { salt, bytes, .. } if salt == segment.salt && bytes == segment.bytes => Ok(()),
         _ => Err(WalError::Damaged {
             segment: segment.number,
             offset: 0,
@@ -149,8 +196,8 @@ pub fn check_header(segment: &Segment, shard: ShardId) -> Result<(), WalError> {
     }
 }
 
-/// Verifies the header and returns the salt and length.
-fn read_header(file: &dyn File, shard: ShardId, number: u64) -> Result<(u64, u64), WalError> {
+/// Verifies the header and the file's length.
+fn read_header(file: Arc<dyn File>, shard: ShardId, number: u64) -> Result<Segment, WalError> {
     let damaged = |why: String| WalError::Damaged { segment: number, offset: 0, why };
     let length = file.len()?;
     if length < FIRST_BATCH {
@@ -169,47 +216,60 @@ fn read_header(file: &dyn File, shard: ShardId, number: u64) -> Result<(u64, u64
     if crc_ok && u32_at(8) > FORMAT {
         return Err(WalError::NewerFormat { path: path(number), on_read_error: u32_at(8), known: FORMAT });
     }
+    if crc_ok && u32_at(8) < FORMAT {
+        let text = format!("{} was written by an older version; use that version to back it up", path(number));
+        return Err(io::Error::new(io::ErrorKind::Unsupported, text).into());
+    }
     if !crc_ok {
         return Err(damaged("segment header checksum mismatch".to_owned()));
     }
-    let (header_shard, header_number, salt, bytes) = (u32_at(12), u64_at(16), u64_at(24), u64_at(32));
-    if header_number != number || header_shard != u32::from(shard) {
+    let (header_shard, header_number, salt, bytes) = (u32_at(12) as u16, u64_at(16), u64_at(24), u64_at(32));
+    if header_number != number || header_shard != shard {
         let reason = format!("the header is for segment {header_number} of shard {header_shard}");
         return Err(damaged(reason));
     }
-    if length != bytes {
+    let is_reused = sector[14] != 0;
+    let expected = file_bytes(bytes, is_reused);
+    if length != expected {
         return Err(WalError::Damaged {
             segment: number,
-            offset: length.min(bytes),
-            why: format!("the file has {length} bytes, expected {bytes}"),
+            offset: length.min(expected),
+            why: format!("the file has {length} bytes, expected {expected}"),
         });
     }
-    Ok((salt, bytes))
+    Ok(Segment { number, salt, bytes, is_reused, file })
 }
 
-/// Removes segments in the given order, oldest first. Each removal is synced before the next, so a crash leaves no gap.
+/// Durably removes the file of a segment, retired or not. Remove the oldest first, so that a crash leaves no gap.
 ///
 /// # Errors
-/// Fails on an I/O error.
-pub fn remove(disk: &dyn Disk, numbers: &[u64]) -> io::Result<()> {
-    for &number in numbers {
-        match disk.remove(&path(number)) {
-            // An earlier attempt already removed it.
+/// Fails on an I/O error. The call can be repeated.
+pub fn remove(disk: &dyn Disk, number: u64) -> io::Result<()> {
+    for name in [path(number), retired(number)] {
+        match disk.remove(&name) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             removed => removed?,
         }
-        disk.sync_directory(DIRECTORY)?;
     }
-    Ok(())
+    disk.sync_directory(DIRECTORY)
 }
 
-/// Removes the temporary files of interrupted segment creations.
+/// Like [`remove`], but keeps the file as a [`Retired`] one.
+///
+/// # Errors
+/// Fails on an I/O error. Call [`remove`] then.
+pub fn retire(disk: &dyn Disk, number: u64) -> io::Result<()> {
+    disk.rename(&path(number), &retired(number))?;
+    disk.sync_directory(DIRECTORY)
+}
+
+/// Removes the [`EntryName::Leftover`] files with these names.
 ///
 /// # Errors
 /// Fails on an I/O error.
-pub fn remove_unfinished(disk: &dyn Disk, numbers: &[u64]) -> io::Result<()> {
-    for &number in numbers {
-        disk.remove(&temporary(number))?;
+pub fn remove_leftovers(disk: &dyn Disk, names: &[String]) -> io::Result<()> {
+    for name in names {
+        disk.remove(&format!("{DIRECTORY}/{name}"))?;
     }
     disk.sync_directory(DIRECTORY)
 }

@@ -1,5 +1,6 @@
-//! Background tasks that preallocate segments, monitor free space and remove obsolete segments.
+//! Background tasks that preallocate segments, monitor free space, and reuse or remove obsolete segments.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,16 +9,22 @@ use rand::Rng as _;
 
 use super::batch::SECTOR;
 use super::newest::{self, NewestMarker};
-use super::segment::{self, Segment};
-use super::state::{Shared, is_full};
+use super::segment::{self, Retired, Segment};
+use super::state::{Obsolete, Shared, is_full};
 use super::{WalSettings, writer};
 use restante_runtime as runtime;
 use restante_runtime::{Disk, Probe};
 
 /// How often to retry while the disk is full.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Files are kept for reuse until no segment has been created for this long.
+const REUSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The checksums of this many segments are kept, which limits the files that can be reused. They take 4 bytes per
+/// sector, or 2 MiB with the default segment size.
+const REUSABLE_SEGMENTS_MAX: usize = 16;
 
-/// Creates segment `marker.newest` and writes the marker. The segment number is consumed even on failure.
+/// Creates segment `marker.newest` and writes the marker. The segment number and the `reused` file are consumed even on
+/// failure.
 ///
 /// # Errors
 /// [`io::ErrorKind::StorageFull`] if less than half the reserve would remain, or any other I/O error.
@@ -27,11 +34,17 @@ pub fn create_segment(
     marker: NewestMarker,
     salt: u64,
     bytes: u64,
+    reused: Option<&Retired>,
 ) -> io::Result<Segment> {
     let (number, min_free) = (marker.newest, settings.reserve_bytes / 2);
     let bytes = bytes.next_multiple_of(SECTOR as u64);
     let free = disk.free_bytes()?;
     if free < min_free.saturating_add(bytes) {
+        // A copy-on-write file system needs free space to overwrite a file, so try again without it.
+        if let Some(reused) = reused {
+            segment::remove(disk, reused.number)?;
+            return create_segment(disk, settings, marker, salt, bytes, None);
+        }
         let text = format!(
             "not enough disk space in {}: {free} bytes free, but a segment of {bytes} bytes must leave \
              {min_free} free. Free some space or lower --disk-reserve",
@@ -39,12 +52,12 @@ pub fn create_segment(
         );
         return Err(io::Error::new(io::ErrorKind::StorageFull, text));
     }
-    let created = segment::create(disk, settings.shard, number, salt, bytes)?;
+    let created = segment::create(disk, settings.shard, (number, salt, bytes), reused)?;
     if let Err(error) = newest::write(disk, marker) {
         // Free the segment's space, unless the marker was replaced before the error: removing a segment that it names
         // would be damage. If removal fails, the next startup handles it.
         if newest::read(disk).is_ok_and(|now| now.is_none_or(|now| now.newest < number)) {
-            let _ = segment::remove(disk, &[number]);
+            let _ = segment::remove(disk, number);
         }
         return Err(error);
     }
@@ -91,6 +104,7 @@ pub fn ensure_spare(shared: &Arc<Shared>) {
 
 async fn run_allocator(shared: Arc<Shared>) {
     loop {
+        let mut reused = None;
         let wanted = {
             let mut state = shared.state.lock();
             if state.closed || state.poisoned.is_some() {
@@ -105,21 +119,24 @@ async fn run_allocator(shared: Arc<Shared>) {
                 let number = state.next_segment;
                 state.next_segment += 1;
                 let bytes = state.wanted_bytes.max(shared.settings.segment_bytes);
+                if bytes == shared.settings.segment_bytes {
+                    reused = state.retired.pop();
+                }
                 (number, bytes, state.spare.take(), NewestMarker { newest, current })
             })
         };
         let salt = runtime::rng().next_u64();
         let task_shared = shared.clone();
-        let (created, low) = runtime::blocking(move || {
+        let (created, low, reused) = runtime::blocking(move || {
             let ended = task_shared.released.read();
             if *ended {
-                return (Ok(None), false);
+                return (Ok(None), false, None);
             }
             let create = |(number, bytes, undersized, before): (u64, u64, Option<Segment>, NewestMarker)| {
                 // Remove an undersized spare first, because segments are used in numerical order.
                 if let Some(undersized) = undersized {
                     newest::write(&*task_shared.disk, before)?;
-                    segment::remove(&*task_shared.disk, &[undersized.number])?;
+                    segment::remove(&*task_shared.disk, undersized.number)?;
                 }
                 create_segment(
                     &*task_shared.disk,
@@ -127,11 +144,18 @@ async fn run_allocator(shared: Arc<Shared>) {
                     NewestMarker { newest: number, ..before },
                     salt,
                     bytes,
+                    reused.as_ref(),
                 )
             };
-            (wanted.map(create).transpose(), is_low(&*task_shared.disk, &task_shared.settings))
+            let created = wanted.map(create).transpose();
+            (created, is_low(&*task_shared.disk, &task_shared.settings), reused)
         })
         .await;
+        if let (Err(_), Some(reused)) = (&created, &reused) {
+            // Removing the file may have failed too, and only the cleaner retries that.
+            shared.state.lock().obsolete.push_back(Obsolete { number: reused.number, checksums: None });
+            start_cleaner(&shared);
+        }
         let (no_space, poison) = match &created {
             Ok(_) => (false, None),
             Err(error) if is_full(error) => (true, None),
@@ -144,7 +168,16 @@ async fn run_allocator(shared: Arc<Shared>) {
             }
             (state.full, state.no_space) = (no_space || low, no_space);
             if let Ok(Some(segment)) = created {
-                state.spare = Some(segment);
+                if segment.bytes == shared.settings.segment_bytes {
+                    let reused =
+                        reused.filter(|_| segment.is_reused).inspect(|_| runtime::probe(Probe::WalSegmentReused));
+                    let checksums = reused.map_or_else(|| vec![0; segment.bytes as usize / SECTOR], |it| it.checksums);
+                    state.checksums.insert(segment.number, checksums);
+                    if state.checksums.len() + state.retired.len() > REUSABLE_SEGMENTS_MAX {
+                        state.checksums.pop_first();
+                    }
+                }
+                (state.spare, state.created_at) = (Some(segment), runtime::now());
             }
             let done = !state.full && (state.has_spare() || poison.is_some());
             state.allocating = !done;
@@ -161,40 +194,85 @@ async fn run_allocator(shared: Arc<Shared>) {
     }
 }
 
-/// Starts the task that removes obsolete segments, unless it is running. Removal runs apart from the writer because
-/// deleting a large file can take tens of milliseconds.
+/// Starts the task that removes obsolete segments, or wakes it. Removal runs apart from the writer because deleting a
+/// large file can take tens of milliseconds.
 pub fn start_cleaner(shared: &Arc<Shared>) {
-    if !std::mem::replace(&mut shared.state.lock().cleaning, true) {
+    if std::mem::replace(&mut shared.state.lock().cleaning, true) {
+        shared.garbage.notify_one();
+    } else {
         runtime::spawn(run_cleaner(shared.clone()));
     }
 }
 
-/// Removes obsolete segments. A single task removes them oldest first, so that a crash leaves no gap.
+/// Retires or removes obsolete segments, and removes the retired files once the WAL is quiet or their space is
+/// needed.
 async fn run_cleaner(shared: Arc<Shared>) {
     loop {
-        let obsolete = {
+        let task_shared = shared.clone();
+        let has_room = runtime::blocking(move || has_room_for_retired(&*task_shared.disk, &task_shared.settings)).await;
+        let (may_retire, mut obsolete) = {
             let mut state = shared.state.lock();
-            let finished = state.closed || state.poisoned.is_some() || state.obsolete.is_empty();
-            if finished {
+            if state.closed || state.poisoned.is_some() || (state.obsolete.is_empty() && state.retired.is_empty()) {
                 state.cleaning = false;
                 return;
             }
-            std::mem::take(&mut state.obsolete)
-        };
-        let (task_shared, numbers) = (shared.clone(), obsolete.clone());
-        let removing = runtime::blocking(move || {
-            let ended = task_shared.released.read();
-            if *ended { Ok(()) } else { segment::remove(&*task_shared.disk, &numbers) }
-        });
-        match removing.await {
-            Ok(()) => {}
-            Err(error) if is_full(&error) => {
-                // Requeue at the front to keep the oldest-first order.
-                shared.state.lock().obsolete.splice(0..0, obsolete);
-                runtime::sleep(RETRY_INTERVAL).await;
+            let may_retire = has_room && runtime::now() < state.created_at + REUSE_TIMEOUT;
+            let mut obsolete = std::mem::take(&mut state.obsolete);
+            if !may_retire {
+                obsolete.extend(state.retired.drain(..).map(|file| Obsolete { number: file.number, checksums: None }));
             }
+            (may_retire, obsolete)
+        };
+        if obsolete.is_empty() {
+            let _ = runtime::timeout(RETRY_INTERVAL, shared.garbage.notified()).await;
+            continue;
+        }
+        let task_shared = shared.clone();
+        let (cleaned, left, retired) = runtime::blocking(move || {
+            let (ended, mut retired) = (task_shared.released.read(), Vec::new());
+            let cleaned =
+                if *ended { Ok(()) } else { clean(&*task_shared.disk, may_retire, &mut obsolete, &mut retired) };
+            (cleaned, obsolete, retired)
+        })
+        .await;
+        {
+            let mut state = shared.state.lock();
+            // Requeue at the front to keep the oldest-first order.
+            left.into_iter().rev().for_each(|segment| state.obsolete.push_front(segment));
+            state.retired.extend(retired);
+        }
+        match cleaned {
+            Ok(()) => {}
+            Err(error) if is_full(&error) => runtime::sleep(RETRY_INTERVAL).await,
             Err(error) => writer::poison(&shared, &error).notify(),
         }
         shared.space.notify_one();
     }
+}
+
+/// Returns whether the disk is so far from full that retired files take no space that something else needs.
+fn has_room_for_retired(disk: &dyn Disk, settings: &WalSettings) -> bool {
+    let needed = settings.reserve_bytes.saturating_add(settings.segment_bytes).saturating_mul(2);
+    disk.free_bytes().is_ok_and(|free| free >= needed)
+}
+
+/// Removes the `obsolete` segments in order. If `may_retire`, those that can be reused move to `retired` instead. After an
+/// error, the rest stay in `obsolete`.
+fn clean(
+    disk: &dyn Disk,
+    may_retire: bool,
+    obsolete: &mut VecDeque<Obsolete>,
+    retired: &mut Vec<Retired>,
+) -> io::Result<()> {
+    while let Some(&mut Obsolete { number, ref mut checksums }) = obsolete.front_mut() {
+        match checksums.take().filter(|_| may_retire) {
+            Some(checksums) => {
+                segment::retire(disk, number)?;
+                retired.push(Retired { number, checksums });
+            }
+            None => segment::remove(disk, number)?,
+        }
+        obsolete.pop_front();
+    }
+    Ok(())
 }

@@ -10,9 +10,9 @@ use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::Notify;
 
 use super::index::Index;
-use super::segment::Segment;
+use super::segment::{Retired, Segment};
 use super::{Completion, MetaKey, WalEntry, WalSettings, batch, record};
-use restante_runtime::Disk;
+use restante_runtime::{Disk, Instant};
 
 /// A queued write.
 pub enum Item {
@@ -64,6 +64,13 @@ impl Failure {
     }
 }
 
+/// A segment that holds only purged entries.
+pub struct Obsolete {
+    pub number: u64,
+    /// The CRC of each sector, if the file can be reused.
+    pub checksums: Option<Vec<u32>>,
+}
+
 /// The WAL's mutable state.
 pub struct State {
     pub index: Index,
@@ -83,7 +90,13 @@ pub struct State {
     /// The allocator task is running.
     pub allocating: bool,
     /// Segments that await removal, oldest first.
-    pub obsolete: Vec<u64>,
+    pub obsolete: VecDeque<Obsolete>,
+    /// The CRC of each sector of the newest segments that were created in this run. Only those can be reused.
+    pub checksums: BTreeMap<u64, Vec<u32>>,
+    /// The files that await reuse.
+    pub retired: Vec<Retired>,
+    /// When the last segment was created.
+    pub created_at: Instant,
     /// The cleaner task is running.
     pub cleaning: bool,
     /// The minimum size of the next segment, raised when a large write is waiting.
@@ -115,10 +128,13 @@ impl State {
         self.spare.as_ref().is_some_and(|spare| spare.bytes >= self.wanted_bytes)
     }
 
-    /// Drops segments that are about to be removed.
-    pub fn forget_segments(&mut self, numbers: &[u64]) {
-        self.segments.retain(|number, _| !numbers.contains(number));
-        self.ends.retain(|number, _| !numbers.contains(number));
+    /// Queues a segment for removal. It is forgotten first, or the scrubber would report it missing.
+    pub fn make_obsolete(&mut self, number: u64) {
+        self.ends.remove(&number);
+        // A read that is still running would take the next segment's data for damage.
+        let is_unread = self.segments.remove(&number).is_some_and(|segment| Arc::strong_count(&segment.file) == 1);
+        let checksums = self.checksums.remove(&number).filter(|_| is_unread);
+        self.obsolete.push_back(Obsolete { number, checksums });
     }
 
     /// Fails if the WAL is poisoned.
@@ -139,6 +155,8 @@ pub struct Shared {
     pub work: Notify,
     /// Wakes the allocator when space may have been freed.
     pub space: Notify,
+    /// Wakes the cleaner when segments become obsolete.
+    pub garbage: Notify,
     /// Read-locked while files are created or removed. Set by [`super::Wal::release`].
     pub released: RwLock<bool>,
 }
@@ -193,6 +211,7 @@ impl Shared {
         self.state.lock().closed = true;
         self.work.notify_one();
         self.space.notify_one();
+        self.garbage.notify_one();
     }
 
     /// Makes every later call fail with `error`, and returns the queued items.

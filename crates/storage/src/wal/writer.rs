@@ -46,7 +46,8 @@ pub async fn open(disk: Arc<dyn Disk>, mut settings: WalSettings) -> Result<Arc<
             let number = recovered.next_segment;
             recovered.next_segment += 1;
             let marker = NewestMarker { newest: number, current: 0 };
-            recovered.spare = Some(space::create_segment(&*disk, &settings, marker, salt, settings.segment_bytes)?);
+            recovered.spare =
+                Some(space::create_segment(&*disk, &settings, marker, salt, settings.segment_bytes, None)?);
         }
         Ok::<_, WalError>(recovered)
     })
@@ -66,7 +67,10 @@ pub async fn open(disk: Arc<dyn Disk>, mut settings: WalSettings) -> Result<Arc<
         ends: recovered.ends,
         spare: recovered.spare,
         allocating: false,
-        obsolete: Vec::new(),
+        obsolete: VecDeque::new(),
+        checksums: BTreeMap::new(),
+        retired: Vec::new(),
+        created_at: runtime::now(),
         cleaning: false,
         wanted_bytes: 0,
         next_segment: recovered.next_segment,
@@ -82,7 +86,8 @@ pub async fn open(disk: Arc<dyn Disk>, mut settings: WalSettings) -> Result<Arc<
         segment_free_bytes: 0,
     };
     let (state, ended) = (Mutex::new(state), RwLock::new(false));
-    let shared = Arc::new(Shared { disk, settings, state, work: Notify::new(), space: Notify::new(), released: ended });
+    let [work, space, garbage] = [(); 3].map(|()| Notify::new());
+    let shared = Arc::new(Shared { disk, settings, state, work, space, garbage, released: ended });
     space::start_allocator(&shared);
     let writer = Writer {
         shared: shared.clone(),
@@ -279,8 +284,8 @@ impl Writer {
             };
             state.wanted_bytes = 0;
             state.segments.insert(spare.number, spare.clone());
+            self.initialized_to = if spare.is_reused { spare.bytes } else { 0 };
             self.current = Some((spare, FIRST_BATCH));
-            self.initialized_to = 0;
             meta = state.meta.clone();
         }
         let Some((segment, at)) = self.current.clone() else { unreachable!("the first batch rolls") };
@@ -297,7 +302,7 @@ impl Writer {
         let buffer = std::mem::take(&mut self.buffer);
         let open = self.appending.take();
         let started = runtime::now();
-        let (items, locations, bytes, initialized_to, written, buffer, segment) = runtime::blocking(move || {
+        let (items, locations, checksums, initialized_to, written, buffer, segment) = runtime::blocking(move || {
             let segment = open.filter(|open| open.number == segment.number).unwrap_or_else(|| segment.for_appending());
             let size = start.map_or(0, |_| record::START_BYTES)
                 + meta.values().chain(lazy.values()).map(|value| record::meta_bytes(value)).sum::<usize>()
@@ -311,7 +316,7 @@ impl Writer {
             for item in &items {
                 records += put_item(payload, item, &segment, at, &mut locations);
             }
-            let mut batch = builder.seal(segment.salt, number, records as u32);
+            let (mut batch, checksums) = builder.seal(segment.salt, number, records as u32);
             let bytes = batch.len() as u64;
             assert!(at + bytes <= segment.bytes, "`next_step` checked that the batch fits");
             if bytes < ZERO_FILL_BYTES && at + bytes > initialized_to {
@@ -319,9 +324,10 @@ impl Writer {
                 batch.resize((end - at) as usize, 0);
             }
             let written = write_batch(&segment, at, &batch);
-            ((items, lazy), locations, bytes, initialized_to.max(at + batch.len() as u64), written, batch, segment)
+            ((items, lazy), locations, checksums, initialized_to.max(at + batch.len() as u64), written, batch, segment)
         })
         .await;
+        let (bytes, segment_number) = ((checksums.len() * SECTOR) as u64, segment.number);
         self.appending = Some(segment);
         self.initialized_to = initialized_to;
         if buffer.capacity() <= BUFFER_BYTES_MAX {
@@ -342,6 +348,9 @@ impl Writer {
         self.next_batch += 1;
         let obsolete = {
             let mut state = self.shared.state.lock();
+            if let Some(all) = state.checksums.get_mut(&segment_number) {
+                all[at as usize / SECTOR..][..checksums.len()].copy_from_slice(&checksums);
+            }
             state.written += bytes;
             state.batches += 1;
             state.syncs.observe(runtime::now().saturating_duration_since(started).as_secs_f64());
@@ -358,12 +367,7 @@ impl Writer {
             self.apply_durable(&mut state, &items)
         };
         if !obsolete.is_empty() {
-            {
-                let mut state = self.shared.state.lock();
-                // Forget the segments before deleting them, or the scrubber would report them missing.
-                state.forget_segments(&obsolete);
-                state.obsolete.extend(obsolete);
-            }
+            obsolete.into_iter().for_each(|number| self.shared.state.lock().make_obsolete(number));
             space::start_cleaner(&self.shared);
         }
         self.shared.state.lock().writing = false;

@@ -193,6 +193,8 @@ fn votes_survive_segment_removal() {
         let before = log.bytes_on_disk();
         log.purge(59).await.unwrap();
         assert!(log.bytes_on_disk() < before / 2, "{before} bytes before the purge, {} after", log.bytes_on_disk());
+        // The clock is paused, so this returns once the cleaner is idle.
+        restante_runtime::sleep(std::time::Duration::from_millis(10)).await;
         assert!(!disk.files().contains_key("log/00000000000000000001.seg"));
     });
     run(async {

@@ -4,6 +4,7 @@ mod crashes;
 mod damage;
 mod faults;
 mod real;
+mod reuse;
 
 use std::future::Future;
 use std::io;
