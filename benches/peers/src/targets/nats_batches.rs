@@ -25,6 +25,9 @@ use super::nats::subject;
 const FLOW: u16 = 10_000;
 const TIMEOUT: Duration = Duration::from_secs(15);
 
+/// The publish ack of a batch, which all its sends await. The first poll ends the batch.
+type SharedAck = Shared<BoxFuture<'static, Result<(), String>>>;
+
 #[derive(Clone, Copy)]
 enum Operation {
     Start = 0,
@@ -37,7 +40,7 @@ enum Operation {
 pub struct BatchProducer {
     connection: Arc<Connection>,
     batches: u64,
-    open: Option<(Arc<Batch>, Shared<BoxFuture<'static, Result<(), String>>>)>,
+    open: Option<(Arc<Batch>, SharedAck)>,
 }
 
 struct Connection {
