@@ -162,7 +162,7 @@ fn clients_of_a_killed_server_are_reassigned_without_loss() {
     cluster.start_server(dead);
     cluster.wait_until_equal();
     assert_eq!(server(&cluster, "waits"), before);
-    // It may have the state before its first exchange with the leader lets it serve clients.
+    // A restarted server answers 503 until it has heard from the leader, even if it has already caught up.
     let read = retry_unavailable("a read", || Some(ask(&cluster.address(dead), "GET", "/inbox/waits", None)));
     assert_eq!(texts(&read.expect_status(200)), ["before", "after"]);
 }
