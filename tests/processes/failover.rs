@@ -26,10 +26,12 @@ async fn random_kills_cause_no_loss_duplicates_or_reordering() {
     let traffic = Traffic::start(cluster.addresses(), plan).await;
     traffic.wait_for_progress(500);
     for kill in 0..KILLS {
-        let victim = draw(&cluster, mix(&[seed, kill, 1]));
+        // The first round takes each server down in turn, so that clients must fail over whatever the seed.
+        let first_round = kill < cluster.len() as u64;
+        let victim = draw(&cluster, if first_round { seed % 3 + kill } else { mix(&[seed, kill, 1]) });
         cluster.kill(victim);
         // Usually let traffic continue on the remaining majority; sometimes restart immediately.
-        if !mix(&[seed, kill, 2]).is_multiple_of(3) {
+        if first_round || !mix(&[seed, kill, 2]).is_multiple_of(3) {
             traffic.wait_for_progress(300);
         }
         cluster.start_server(victim);
