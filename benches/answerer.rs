@@ -24,8 +24,8 @@ use restante_proto::operation::{Operation, Outcome};
 use restante_proto::query::{Answer, Page, Query};
 use restante_proto::sharing::Target;
 use restante_proto::{
-    ClusterId, Epoch, ErrorCode, Id, Name, Offset, ProducerId, SendOutcome, SendRejection, Sequence, ServerAddress,
-    Time, Timestamp,
+    ClusterId, Epoch, ErrorCode, Id, Name, Offset, ProducerId, SendAck, SendOutcome, SendRejection, Sequence,
+    ServerAddress, Time, Timestamp,
 };
 use restante_runtime::{Network as _, RealNetwork};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -318,7 +318,7 @@ impl Session {
             }
             None => SendOutcome::Rejected(SendRejection::NoSuchClient),
         };
-        let outcome = OutcomeRun { first: outcome, count: count as u32 };
+        let outcome = OutcomeRun { first: SendAck::new(outcome, Id(sequence.0)), count: count as u32 };
         match &mut self.publish_acks {
             Some((of, sequences, outcomes)) if *of == producer && sequences.end == sequence.0 => {
                 sequences.end += count;

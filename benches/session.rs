@@ -16,7 +16,8 @@ use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
 use restante_proto::operation::Outcome;
 use restante_proto::{
-    CLIENT_MAGIC, ClusterId, Epoch, Id, Name, Offset, RequestId, SendOutcome, Sequence, ServerAddress, Timestamp,
+    CLIENT_MAGIC, ClusterId, Epoch, Id, Name, Offset, RequestId, SendAck, SendOutcome, Sequence, ServerAddress,
+    Timestamp,
 };
 
 const MESSAGES: u64 = 1024;
@@ -115,7 +116,7 @@ fn sends_and_publish_acks(bencher: Bencher<'_, '_>) {
             }
             out.clear();
             fixture.session.transmit(NOW, &mut out);
-            let first = SendOutcome::Accepted(Offset(fixture.done + 1));
+            let first = SendAck::new(SendOutcome::Accepted(Offset(fixture.done + 1)), Id(fixture.done + 1));
             let outcomes = vec![OutcomeRun { first, count: IN_FLIGHT as u32 }];
             let publish_acks =
                 Reply::PublishAcks { producer: Id(1 << 16), first: Sequence(fixture.done + 1), outcomes };

@@ -18,7 +18,7 @@ fn square(payload: &[u8]) -> Result<u64, ParseIntError> {
 pub async fn main() -> Result<(), Error> {
     let servers = std::env::var("RESTANTE_SERVERS").unwrap_or_else(|_| "127.0.0.1:8080".into());
     let client = Client::connect(servers.split(',')).await?;
-    // Each kill counts an attempt for the jobs that were running, and no job should be dead-lettered for that.
+    // A kill counts an attempt for a job that was running alone, and no job should be dead-lettered for that.
     client.queue("numbers").create(QueueOptions::new().max_attempts(None)).await?;
     client.queue("squares").create(QueueOptions::new()).await?;
 

@@ -10,18 +10,19 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::commands::serve::reload::{Configuration, Reloader, Values};
 use crate::commands::{
-    auth, backup, bench, cert, chat, clients, cluster, config, consume, context, cursor, demo, deregister, generate,
-    health, inbox, init, login, mqtt, namespace, queue, quota, register, request, restore, role, scheduled, send,
-    serve, server, status, token, top, topic, usage, user, work,
+    auth, backup, bench, cert, chat, clients, cluster, config, consume, context, cursor, delayed, demo, deregister,
+    generate, health, inbox, init, job, login, mqtt, namespace, queue, quota, register, replay, request, restore, role,
+    schedule, send, serve, server, status, token, top, topic, usage, user, work,
 };
 use crate::common::failure::{Exit, Failure};
 use crate::common::{connection, logging, output};
+use crate::help;
 
 /// A durable, replicated message broker.
 ///
-/// A cluster usually has three servers. A client is a registered name with an inbox, a queue shares its messages among
-/// workers, and a topic copies them to its subscribers. Once a message has its publish ack, it is synced to disk on a
-/// majority of the servers and is delivered, even if servers fail.
+/// A queue shares its jobs among workers, a topic copies its messages to its subscribers, and a client is a registered
+/// name with an inbox. A cluster usually has three servers. Once a message has its publish ack, it is synced to disk on
+/// a majority of the servers and is delivered, even if servers fail.
 #[derive(Debug, Parser)]
 #[command(name = "restante", version, after_long_help = AFTER_HELP, max_term_width = 110)]
 pub struct Arguments {
@@ -39,12 +40,10 @@ pub struct Arguments {
 const AFTER_HELP: &str = "\
 Quick start, in two terminals:
   restante cluster                              run three servers until Ctrl-C
-  restante register alice bob                   in the second terminal
-  restante send --from alice --to bob 'hello'   print the publish ack
-  restante consume bob --count 1                print the message
-  restante queue create jobs                    a queue shares its messages among workers
-  restante queue send jobs 'hello'
-  restante work jobs -- cat                     run a program for each job, until Ctrl-C
+  restante queue create jobs --keep-results 1h  in the second terminal
+  restante queue send jobs 'hello'              print the job's id
+  restante work jobs --count 1 -- tr a-z A-Z    run a program for the job
+  restante job result jobs ID                   print the program's output
   restante status                               show health, servers and problems
   restante top                                  show live throughput
 
@@ -65,6 +64,7 @@ Exit codes:
   11   not authenticated: credentials are missing, wrong, expired or revoked
   12   permission denied
   13   TLS is required, or a certificate was not accepted
+  14   the awaited job was dead-lettered, was cancelled or has expired
   130  interrupted";
 
 #[derive(Debug, Subcommand)]
@@ -82,12 +82,16 @@ pub enum Command {
     Reply(request::Reply),
     Queue(queue::Queue),
     Work(work::Work),
+    Job(job::Job),
+    Schedule(schedule::Schedule),
+    Publish(send::Publish),
     Topic(topic::Topic),
     Cursor(cursor::Cursor),
-    Scheduled(scheduled::Scheduled),
+    #[command(alias = "scheduled")]
+    Delayed(delayed::Delayed),
     Mqtt(mqtt::Mqtt),
     Inbox(inbox::Inbox),
-    Replay(inbox::Replay),
+    Replay(replay::Replay),
     Chat(chat::Chat),
     Clients(clients::Clients),
     Status(status::Status),
@@ -127,7 +131,8 @@ pub fn main() -> ExitCode {
 /// Parses the process arguments and the config file. Also returns the values of a server's settings.
 fn parse(invalid: fn(clap::Error) -> Failure) -> Result<(Arguments, Values), Failure> {
     let mut command = Arguments::command();
-    let mut matches = config::matches(command.clone())?.map_err(invalid)?;
+    let arranged = help::arrange(command.clone(), std::env::args_os().skip(1));
+    let mut matches = config::matches(arranged)?.map_err(invalid)?;
     config::check_connection_flags(&command, &matches)?;
     let values = config::serve_values(&command, &matches);
     let arguments =
@@ -232,10 +237,13 @@ async fn run(arguments: &Arguments, reloader: Reloader) -> Result<(), Failure> {
         Command::Reply(reply) => reply.run(&connection()?).await,
         Command::Queue(queue) => queue.run(&connection()?).await,
         Command::Work(work) => work.run(&connection()?).await,
+        Command::Job(job) => job.run(&connection()?).await,
+        Command::Schedule(schedule) => schedule.run(&connection()?).await,
+        Command::Publish(publish) => publish.run(&connection()?).await,
         Command::Topic(topic) => topic.run(&connection()?).await,
         Command::Cursor(cursor) => cursor.run(&connection()?).await,
         Command::Mqtt(mqtt) => mqtt.run(&connection()?).await,
-        Command::Scheduled(scheduled) => scheduled.run(&connection()?).await,
+        Command::Delayed(delayed) => delayed.run(&connection()?).await,
         Command::Quota(quota) => quota.run(&connection()?).await,
         Command::Usage(usage) => usage.run(&connection()?).await,
         Command::Inbox(inbox) => inbox.run(&connection()?).await,

@@ -3,6 +3,7 @@
 mod cli;
 mod commands;
 mod common;
+mod help;
 mod local;
 
 fn main() -> std::process::ExitCode {

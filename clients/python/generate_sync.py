@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 
 PACKAGE = Path(__file__).parent / "python" / "restante"
-WRITTEN_BY_HAND = {"__init__.py", "waiting.py", "worker.py"}
+WRITTEN_BY_HAND = {"__init__.py", "running.py", "waiting.py"}
 REPLACEMENTS = [
     (r"\b(async|await) ", ""),
     (r"__a(enter|exit|iter|next)__", r"__\1__"),

@@ -333,6 +333,35 @@ tests:
         exp_samples:
           - { labels: '{job="restante", namespace="default", queue="jobs", severity="warning"}', value: 1 }
 
+  - name: RestanteResultsFull fires not for a rate limit
+    interval: 1m
+    input_series:
+      - { series: 'restante_serving{job="restante", instance="a"}', values: 1+0x60 }
+      - { series: 'restante_limited_queues{job="restante", instance="a", limit="results"}', values: 0+0x9 1+0x30 }
+      - { series: 'restante_limited_queues{job="restante", instance="a", limit="rate"}', values: 1+0x60 }
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteResultsFull", alertstate="firing"})
+        eval_time: 14m
+        exp_samples: []
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteResultsFull", alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{job="restante", severity="warning"}', value: 1 }
+
+  - name: RestanteScheduleBlocked fires after five minutes
+    interval: 1m
+    input_series:
+      - { series: 'restante_serving{job="restante", instance="a"}', values: 1+0x60 }
+      - { series: 'restante_blocked_schedules{job="restante", instance="a"}', values: 0+0x9 1+0x30 }
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteScheduleBlocked", alertstate="firing"})
+        eval_time: 14m
+        exp_samples: []
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteScheduleBlocked", alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{job="restante", severity="warning"}', value: 1 }
+
   - name: RestanteOldMessages fires not by the state of a server that is cut off
     interval: 1m
     input_series:

@@ -193,7 +193,7 @@ groups:
 
   - name: restante.messages
     rules:
-      # Consumers that poll over HTTP are not connected between polls, so the age must confirm that there is no consumer.
+      # A worker that polls only now and then is not counted in between, so the age must confirm that there is no consumer.
       - alert: RestanteQueueWithoutConsumer
         expr: |
           max by (job, namespace, queue) (
@@ -254,6 +254,32 @@ groups:
           summary: An inbox's consumer is stuck
           description: A connected client of {{ $labels.job }} has a message that has waited {{ $value | humanizeDuration }} for its ack.
           runbook_url: docs/how-to/respond-to-alerts.md#restanteinboxconsumerstuck
+
+      - alert: RestanteResultsFull
+        expr: |
+          max by (job) (
+            restante_limited_queues{job=~"restante.*", limit="results"}
+            and on (job, instance) restante_serving{job=~"restante.*"} == 1
+          ) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A queue is stopped by its results
+          description: '{{ $value }} queues of {{ $labels.job }} lease nothing, because their results have reached their limit.'
+          runbook_url: docs/how-to/respond-to-alerts.md#restanteresultsfull
+
+      - alert: RestanteScheduleBlocked
+        expr: |
+          max by (job) (
+            restante_blocked_schedules{job=~"restante.*"}
+            and on (job, instance) restante_serving{job=~"restante.*"} == 1
+          ) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A schedule cannot send
+          description: '{{ $value }} schedules of {{ $labels.job }} cannot send the occurrence that is due.'
+          runbook_url: docs/how-to/respond-to-alerts.md#restantescheduleblocked
 
       - alert: RestanteDeadLetters
         expr: |

@@ -44,7 +44,7 @@ for sequence in range(1, 11):
     message = {"to": "py-bob", "payload": f"message {sequence}"}
     once = request("PUT", f"/producers/{producer}/{sequence}", json=message)
     again = request("PUT", f"/producers/{producer}/{sequence}", json=message, first=1)
-    assert once == again, (once, again)
+    assert again["duplicate"] and again["message_id"] == once["message_id"], (once, again)
 
 # Without a producer, an idempotency key makes retries safe for a day.
 key = {"Idempotency-Key": uuid.uuid4().hex}

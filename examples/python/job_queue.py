@@ -1,4 +1,4 @@
-"""A job queue: sends three jobs, works on them with retries, and shows the one that was dead-lettered.
+"""A job queue: sends three jobs, works on them with retries, and waits for the result of each.
 
 Start `restante cluster` and install the package (`pip install ./clients/python`), then run:
 
@@ -7,40 +7,40 @@ Start `restante cluster` and install the package (`pip install ./clients/python`
 `RESTANTE_SERVERS` names other servers.
 """
 
+import threading
+
 import restante
 
 
-def send_email(job: restante.Job) -> None:
-    """Stands in for a mail server. Returning acks the job, and an exception retries it."""
+def send_email(job: restante.Job) -> str | None:
+    """Stands in for a mail server. The return value is the job's result, and an exception retries the job."""
     address = job.json()["to"]
     print(f"{address}: attempt {job.attempt}")
     if "@" not in address:
         job.dead_letter("the address has no @")
-    elif address == "bob@example.com" and job.attempt < 3:
+        return None
+    if address == "bob@example.com" and job.attempt < 3:
         raise ConnectionError("the mail server is unavailable")
+    return f"sent to {address}"
 
 
 with restante.connect() as client:
-    emails, failed = client.queue("python-emails"), client.queue("python-emails.dlq")
-    emails.create(max_attempts=4, backoff=0.1)
-    for address in ["alice@example.com", "bob@example.com", "carol.example.com"]:
-        emails.send({"to": address})
+    emails = client.queue("python-emails")
+    emails.create(max_attempts=4, backoff=0.1, rate_limit=20, result_ttl=3600)
+    ids = [emails.send({"to": to}).id for to in ["alice@example.com", "bob@example.com", "carol.example.com"]]
 
-    # A real worker calls `emails.work(send_email, concurrency=4)`, until Ctrl-C. This one stops when it is done.
-    with emails.consume() as jobs:
-        while emails.info().stats.held > 0:
-            try:
-                with jobs.receive(timeout=0.2) as job:
-                    send_email(job)
-            except ConnectionError as error:
-                print(f"will retry: {error}")
-            except TimeoutError:
-                pass
+    # A real worker is a process of its own that calls `emails.work(send_email, concurrency=4)`.
+    worker = client.worker({emails.name: send_email}, name="mailer")
+    thread = threading.Thread(target=worker.run)
+    thread.start()
+    try:
+        jobs = [emails.job(job_id).wait() for job_id in ids]
+    finally:
+        worker.stop()
+        thread.join()
 
-    for message in failed.peek():
-        if dead := message.dead_letter_info:
-            print(f"failed in {dead.origin}: {dead.error}")
-    print(f"{emails.info().stats.counters.acked} sent")
+    for job in jobs:
+        print(job.result.text if job.result else f"failed: {job.error}")
 
+    client.queue(emails.info().dead_letter_queue).delete()
     emails.delete()
-    failed.delete()

@@ -140,6 +140,9 @@ pub struct Bench {
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=10_000_000),
           help_heading = "Load")]
     keys: u64,
+    /// Make the queue of w7 keep results for a minute, and store 16 bytes for each job
+    #[arg(long, help_heading = "Load")]
+    results: bool,
     /// Messages per call in the batch workload
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=100_000),
           help_heading = "Load")]
@@ -366,6 +369,7 @@ impl Bench {
             ttl: self.ttl,
             idempotency_keys: self.idempotency_keys,
             keys: self.keys,
+            results: self.results,
             batch_size: self.batch_size,
             prefetch: self.prefetch,
             names: self.names as usize,

@@ -141,7 +141,7 @@ pub struct Peek {
 /// Where to start reading an inbox.
 #[derive(Debug, Args)]
 pub struct CursorArgs {
-    /// Show only messages after this offset
+    /// Show only an inbox's messages after this offset
     #[arg(long, value_name = "OFFSET", requires = "registration")]
     after: Option<u64>,
     /// The registration that --after belongs to, from `restante clients --json`

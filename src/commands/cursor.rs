@@ -28,6 +28,7 @@ use crate::common::{stats, values};
 Examples:
   restante cursor list orders
   restante cursor move orders billing earliest              read everything again
+  restante cursor move 'orders.>' billing 1h                the last hour of a family
   restante cursor move orders billing 2025-01-31T09:00:00Z
   restante cursor delete orders billing")]
 pub struct Cursor {
@@ -39,8 +40,8 @@ pub struct Cursor {
 enum Command {
     /// List a topic's cursors with their lag
     List {
-        /// Topic name
-        #[arg(value_parser = Name::topic)]
+        /// Topic name, or the filter of a retained family
+        #[arg(value_parser = values::filter)]
         topic: Name,
         #[command(flatten)]
         output: Output,
@@ -51,7 +52,7 @@ enum Command {
     Move {
         #[command(flatten)]
         target: Target,
-        /// The next message to read: earliest, latest, an offset, or a timestamp in RFC 3339
+        /// The next message to read: earliest, latest, an offset, an age such as 1h, a date, or a timestamp in RFC 3339
         #[arg(value_name = "START", value_parser = values::start)]
         to: Start,
         #[command(flatten)]
@@ -68,8 +69,8 @@ enum Command {
 
 #[derive(Debug, Args)]
 struct Target {
-    /// Topic name
-    #[arg(value_parser = Name::topic)]
+    /// Topic name, or the filter of a retained family
+    #[arg(value_parser = values::filter)]
     topic: Name,
     /// Cursor name
     name: Name,
@@ -175,7 +176,7 @@ fn show(topic: &Name, cursor: &json::Cursor) -> String {
 
 fn list(topic: &Name, cursors: &[json::Cursor]) -> String {
     if cursors.is_empty() {
-        return format!("{topic} has no cursors; create one with `restante topic read {topic} --cursor NAME`\n");
+        return format!("{topic} has no cursors; create one with `restante topic read '{topic}' --cursor NAME`\n");
     }
     let row = |cursor: &json::Cursor| {
         [

@@ -1,13 +1,12 @@
-//! `restante inbox` (settings, statistics and purging) and `restante replay`.
+//! `restante inbox`: settings, statistics and purging.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use restante_client::{Client, Delivery, InboxSettings, Overflow};
+use restante_client::{Client, InboxSettings, Overflow};
 use restante_proto::{Name, limits};
 
-use crate::commands::{consume, topic};
+use crate::commands::topic;
 use crate::common::confirm::{self, Confirm, Loss};
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Failure};
@@ -15,9 +14,6 @@ use crate::common::output::{self, Output, grouped, human_duration, human_size};
 use crate::common::settings::{self, Optional, OverflowPolicy, RetryArgs};
 use crate::common::stats;
 use crate::common::values;
-
-/// Retained messages fetched per request.
-const PAGE_SIZE: u32 = 1000;
 
 /// Show, configure or purge an inbox.
 ///
@@ -74,7 +70,7 @@ enum Command {
         #[command(flatten)]
         output: Output,
     },
-    /// Remove an inbox's pending messages. Delayed ones stay; see `restante scheduled cancel`
+    /// Remove an inbox's pending messages. Delayed ones stay; see `restante delayed cancel`
     Purge {
         /// Client name
         name: Name,
@@ -196,77 +192,6 @@ fn text(name: &str, settings: &InboxSettings, retained: u64) -> String {
         if settings.retain_messages > 0 { format!(" ({} retained now)", grouped(retained)) } else { String::new() };
     let limit = settings.max_bytes.map_or(String::new(), |bytes| format!("holds {}, ", human_size(bytes)));
     format!("{name}'s inbox {limit}{full}, and {retention}{now}")
-}
-
-/// Print the acked messages that an inbox has retained.
-///
-/// This does not change the inbox or affect its consumer. Enable retention with `restante inbox set`.
-#[derive(Debug, Args)]
-#[command(after_long_help = "\
-Examples:
-  restante replay bob
-  restante replay bob --last 10
-  restante replay bob --json | jq -r .payload")]
-pub struct Replay {
-    /// Client name
-    name: Name,
-    #[command(flatten)]
-    cursor: consume::CursorArgs,
-    /// Print only the last N messages
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    last: Option<u32>,
-    #[command(flatten)]
-    output: Output,
-}
-
-impl Replay {
-    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
-        let client = connection.connect(None).await?;
-        let done = self.print_all(&client).await;
-        client.close().await;
-        done
-    }
-
-    async fn print_all(&self, client: &Client) -> Result<(), Failure> {
-        let mut tail: VecDeque<Delivery> = VecDeque::new();
-        let mut printed = false;
-        let mut next = Some(self.cursor.cursor());
-        while let Some(after) = next {
-            let page = client.retained(&self.name, after, PAGE_SIZE).await;
-            let page = page.context(format_args!("cannot replay the inbox of {}", self.name))?;
-            next = page.next.map(Some);
-            match self.last {
-                Some(last) => {
-                    tail.extend(page.messages);
-                    let surplus = tail.len().saturating_sub(last as usize);
-                    tail.drain(..surplus);
-                }
-                None => {
-                    printed |= !page.messages.is_empty();
-                    page.messages.iter().try_for_each(|message| self.print(message))?;
-                }
-            }
-        }
-        tail.iter().try_for_each(|message| self.print(message))?;
-        if !printed && tail.is_empty() && !self.output.json {
-            let (settings, _) = client.inbox_settings(&self.name).await?;
-            if settings.retain_messages == 0 {
-                let name = &self.name;
-                output::print_stderr(&format!(
-                    "retention is off for {name}'s inbox; enable it with `restante inbox set {name} \
-                         --retain 1000`"
-                ));
-            } else {
-                let after = self.cursor.cursor().map_or(String::new(), |at| format!(" after offset {}", at.after));
-                output::print_stderr(&format!("{}'s inbox has no retained messages{after}", self.name));
-            }
-        }
-        Ok(())
-    }
-
-    fn print(&self, message: &Delivery) -> Result<(), Failure> {
-        output::print(&(consume::line(message, self.output) + "\n"))
-    }
 }
 
 #[cfg(test)]

@@ -9,12 +9,13 @@ use restante_proto::limits;
 use restante_proto::{Name, SendRejection};
 
 use crate::commands::consume;
+use crate::commands::queue::hint_if_queue;
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::interrupt::Interrupt;
-use crate::common::output::{self, Output};
+use crate::common::output::{self, Output, human_duration};
 use crate::common::values;
-use crate::local::program::{self, Program, Verdict};
+use crate::local::program::{Exited, Input, Program, Stdout};
 
 /// Send a request to a client or a queue, and print the reply.
 ///
@@ -73,6 +74,10 @@ impl Request {
             _ = interrupt.next() => Err(Failure::interrupted()),
             reply = requester.request_to(to, message, self.deadline) => reply.map_err(|error| request_failure(&name, error)),
         };
+        let result = match (result, &self.to) {
+            (Err(failure), Some(name)) => Err(hint_if_queue(&client, name, "request --queue", failure).await),
+            (result, _) => result,
+        };
         // Always delete the temporary inbox. After a second Ctrl-C, the cluster cleans it up instead.
         let closing = async {
             let closed = requester.close().await;
@@ -108,8 +113,8 @@ fn request_failure(to: &str, error: RequestError) -> Failure {
 /// skipped, as are requests whose reply is rejected because the requester's inbox is full.
 ///
 /// If the program fails, the request is retried after a backoff, and later requests go first. Exit code 65 dead-letters
-/// it at once. `restante inbox set --max-attempts` limits the attempts. The program gets the environment variables of
-/// `restante work`.
+/// it at once, and 75 postpones it. `restante inbox set --max-attempts` limits the attempts. The program gets the
+/// environment variables of `restante work`.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -202,16 +207,23 @@ impl Reply {
     /// Returns the payload of the reply, or `None` if the program failed and the request was nacked.
     async fn answer(&self, request: &Delivery) -> Result<Option<Vec<u8>>, Failure> {
         let Some(path) = &self.exec else { return Ok(Some(self.text.clone().unwrap_or_default().into_bytes())) };
-        let program = Program { path: path.into(), arguments: Vec::new(), timeout: None, queue: None };
-        let (nacked, what) = match program.run(request, true).await? {
-            Verdict::Succeeded(stdout) => return Ok(Some(stdout)),
-            Verdict::Retry(error) => (request.retry(&error), error),
-            Verdict::DeadLetter(reason) => (request.dead_letter(&reason), format!("dead-lettering: {reason}")),
+        let program = Program { path: path.into(), arguments: Vec::new(), timeout: None };
+        let input = Input { message: request, queue: None, stdout: Stdout::Payload };
+        let (nacked, what) = match program.run(input, std::future::pending::<()>()).await? {
+            Exited::Succeeded(stdout) => return Ok(Some(stdout)),
+            Exited::Failed(error) => (request.retry(&error), error),
+            Exited::DeadLetter(reason) => (request.dead_letter(&reason), format!("dead-lettering: {reason}")),
+            Exited::Postponed(delay) => (request.postpone(delay), format!("postponing for {}", human_duration(delay))),
+            Exited::Terminated => unreachable!("nothing stops the program"),
         };
-        program::report(request, &what);
+        let report = |what: &str| {
+            let (offset, attempt) = (request.offset, request.attempt());
+            output::print_stderr(&format!("offset {offset}, attempt {attempt}: {}", output::printable(what)));
+        };
+        report(&what);
         // A nack fails if the request has expired or was purged meanwhile. A fenced consumer also ends by itself.
         if let Err(error) = nacked.await {
-            program::report(request, &format!("cannot nack the request: {error}"));
+            report(&format!("cannot nack the request: {error}"));
         }
         Ok(None)
     }

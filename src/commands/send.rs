@@ -1,33 +1,39 @@
-//! `restante send`, and the part of it that `restante queue send` shares.
+//! `restante send` and `restante publish`, and the part of them that `restante queue send` shares.
 
 use std::collections::VecDeque;
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{ArgGroup, Args};
-use restante_broker::Placement;
+use restante_broker::{Placement, Sent};
 use restante_client::{
-    DeliveryOutcome, Error, Message, Producer, PublishAck, PublishAckFuture, Recipients, SendError, TrackedSend,
+    Client, DeliveryOutcome, Error, Message, Producer, PublishAck, PublishAckFuture, Recipients, SendError, TrackedSend,
 };
 use restante_http::json;
+use restante_proto::command::{MESSAGE_GROUP, MESSAGE_KEY};
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::{Name, SendRejection, Timestamp, limits};
 use serde::Serialize;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 
+use crate::commands::job::{NamedJob, WaitArgs};
+use crate::commands::queue::hint_if_queue;
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::interrupt::Interrupt;
 use crate::common::lines::{self, LineOutcomes, Outcome};
 use crate::common::output::{self, Output, counted, grouped};
-use crate::common::{files, values};
+use crate::common::{files, settings, values};
 
-/// Send a message to clients, a queue or a topic, and print the publish ack.
+/// Send a message to a queue, a topic or clients, and print the publish ack.
 ///
-/// The publish ack confirms that the message is synced to disk on a majority of the servers, and gives its offset in
-/// the inbox, queue or retained topic. After a timeout, the message may or may not have been accepted; with
-/// --idempotency-key, it is safe to repeat the command.
+/// The publish ack confirms that the message is synced to disk on a majority of the servers. It gives the message's offset
+/// in the queue, retained topic or inbox, and for a queue the id for `restante job`. After a timeout, the message may or
+/// may not have been accepted; with --idempotency-key, it is safe to repeat the command.
+///
+/// With --wait, the publish ack goes to stderr, and the job's result to stdout. The exit code is 14 if the job fails.
 ///
 /// With --receipt delivered, the command also waits until the recipients have acked the message. If it is interrupted
 /// first, the delivery receipt goes to the sender's inbox.
@@ -40,11 +46,13 @@ use crate::common::{files, values};
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
+  restante send --queue jobs --key customer-7 --idempotency-key order-1234 'ship it'
+  restante send --queue jobs --group tenant-3 'taking turns with other tenants'
+  restante send --queue reports --wait --deadline 5min 2030-01 > report.pdf
   restante send --from alice --to bob 'see you at eight'
   restante send --from alice --to bob --receipt delivered 'please sign'
   restante send --from alice --to bob --to carol 'both of you, or neither'
   restante send --topic orders.new.eu '3 chairs'
-  restante send --queue jobs --key customer-7 --idempotency-key order-1234 'ship it'
   restante send --from alice --broadcast 'lunch is ready'
   restante send --from alice --to alice --delay 2h 'call the dentist'
   restante send --from alice --to bob --deliver-at 2030-01-01T00:00:00+01:00 'happy new year'
@@ -70,6 +78,63 @@ pub struct Send {
     mandatory: bool,
     #[command(flatten)]
     message: MessageArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+/// Publish a message to a topic, and print the publish ack.
+///
+/// Every inbox and queue that subscribes to the topic gets the message, and so does the history of a retained topic or
+/// family. The topic need not exist. This is the same as `restante send --topic`.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+  restante publish orders.new.eu '3 chairs'
+  restante publish prices --key chair 45
+  restante publish alerts --mandatory 'the disk is full'
+  tail -F app.log | restante publish logs.app --lines")]
+pub struct Publish {
+    /// Topic name
+    #[arg(value_parser = Name::topic)]
+    topic: Name,
+    /// Fail if no subscription matches the topic and it is not retained
+    #[arg(long)]
+    mandatory: bool,
+    #[command(flatten)]
+    message: MessageArgs,
+}
+
+/// The headers and options that a single message and the messages of a schedule have in common.
+#[derive(Debug, Args)]
+pub struct ContentArgs {
+    /// Add a header to the message; can be repeated
+    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = values::header)]
+    headers: Vec<(String, String)>,
+    /// Set the content-type header, e.g. application/json
+    #[arg(long, value_name = "TYPE")]
+    content_type: Option<String>,
+    /// A queue processes the messages of one key one at a time and in order. A retained topic can keep only the last
+    #[arg(long, value_name = "KEY")]
+    key: Option<String>,
+    /// A queue serves its groups in turn, so that one group's backlog does not delay another. Use a customer, for example
+    #[arg(long, value_name = "GROUP")]
+    group: Option<String>,
+    /// A queue delivers higher priorities first: 0 to 3
+    #[arg(long, value_name = "N", default_value_t = 0,
+          value_parser = clap::value_parser!(u8).range(..=i64::from(limits::PRIORITY_MAX)))]
+    pub priority: u8,
+    /// Discard the message if it is still pending this long after reaching its destination, e.g. 30s
+    #[arg(long = "ttl", value_name = "DURATION", value_parser = settings::millis)]
+    pub ttl_ms: Option<u64>,
+}
+
+impl ContentArgs {
+    /// All headers, including those that have flags of their own.
+    pub fn headers(&self) -> Vec<(String, String)> {
+        let named = [(MESSAGE_KEY, &self.key), (MESSAGE_GROUP, &self.group), ("content-type", &self.content_type)];
+        let named = named.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value.clone()?)));
+        named.chain(self.headers.iter().cloned()).collect()
+    }
 }
 
 /// What to send and how, whatever the destination.
@@ -90,33 +155,19 @@ pub struct MessageArgs {
     /// Send each line of stdin (or --file) as a separate message, pipelined
     #[arg(long)]
     lines: bool,
-    /// Add a header to the message; can be repeated
-    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = values::header)]
-    headers: Vec<(String, String)>,
-    /// A queue processes the messages of one key one at a time and in order. A retained topic can keep only the last
-    #[arg(long, value_name = "KEY")]
-    key: Option<String>,
-    /// A queue delivers higher priorities first: 0 to 3
-    #[arg(long, value_name = "N", default_value_t = 0,
-          value_parser = clap::value_parser!(u8).range(..=i64::from(limits::PRIORITY_MAX)))]
-    priority: u8,
+    #[command(flatten)]
+    content: ContentArgs,
     /// Store the message only once, however often the sender repeats this key within the idempotency window
     ///
     /// With --lines, line N has the key KEY/N, so sending the same input again adds only the lines that are missing.
     #[arg(long, value_name = "KEY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     idempotency_key: Option<String>,
-    /// Discard the message if it is still pending this long after reaching its destination, e.g. 30s
-    #[arg(long, value_name = "DURATION", value_parser = values::duration)]
-    ttl: Option<std::time::Duration>,
     /// Delay delivery by this long, e.g. 2h. The TTL starts after the delay
     #[arg(long, value_name = "DURATION", value_parser = values::duration)]
-    delay: Option<std::time::Duration>,
-    /// Deliver at this instant in RFC 3339, e.g. 2030-01-31T09:00:00Z. The TTL starts then
-    #[arg(long, value_name = "TIMESTAMP", conflicts_with = "delay")]
+    delay: Option<Duration>,
+    /// Deliver at this instant in RFC 3339, e.g. 2030-01-31T09:00:00Z, or when this date begins in UTC. The TTL starts then
+    #[arg(long, value_name = "TIMESTAMP", value_parser = values::instant, conflicts_with = "delay")]
     deliver_at: Option<Timestamp>,
-    /// Set the content-type header, e.g. application/json
-    #[arg(long, value_name = "TYPE")]
-    content_type: Option<String>,
     #[command(flatten)]
     output: Output,
 }
@@ -165,15 +216,23 @@ impl Send {
             (.., [one]) => Recipients::Client(one.clone()),
             (.., several) => Recipients::Clients(several.to_vec()),
         };
-        Sender { args: &self.message, to, mandatory: self.mandatory }.run(connection).await
+        Sender { args: &self.message, to, mandatory: self.mandatory, wait: self.wait }.run(connection).await
     }
 }
 
-/// One run of `send` or `queue send`.
+impl Publish {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
+        let to = Recipients::Topic(self.topic.clone());
+        Sender { args: &self.message, to, mandatory: self.mandatory, wait: WaitArgs::default() }.run(connection).await
+    }
+}
+
+/// One run of `send`, `publish` or `queue send`.
 pub struct Sender<'a> {
     pub args: &'a MessageArgs,
     pub to: Recipients,
     pub mandatory: bool,
+    pub wait: WaitArgs,
 }
 
 impl Sender<'_> {
@@ -190,17 +249,30 @@ impl Sender<'_> {
         if self.args.lines && self.args.text.as_deref().is_some_and(|text| text != "-") {
             return Err(Failure::new(Exit::Usage, "--lines reads stdin or --file, and takes no TEXT"));
         }
+        let awaited_queue = self.awaited_queue()?;
         // Open the input before connecting, so a missing file fails without creating a producer.
         let payload = if self.args.lines { None } else { Some(self.read_payload().await?) };
         let input = if self.args.lines { Some(BufReader::with_capacity(256 << 10, self.input()?)) } else { None };
 
         let client = connection.connect(None).await?;
+        if let Some(queue) = awaited_queue {
+            check_keeps_results(&client, queue).await?;
+        }
         let producer =
             client.open_producer(&self.args.from).await.context(format_args!("cannot send as {}", self.args.from))?;
         let sent = match (payload, input) {
+            (Some(payload), _) if let Some(queue) = awaited_queue => {
+                self.send_for_result(&client, &producer, queue, payload).await
+            }
             (Some(payload), _) => self.send_one(&producer, payload).await,
             (None, Some(input)) => self.send_lines(&producer, input).await,
             (None, None) => unreachable!("there is a payload unless --lines is set"),
+        };
+        let sent = match (sent, &self.to) {
+            (Err(failure), Recipients::Client(name)) => {
+                Err(hint_if_queue(&client, name, "send --queue", failure).await)
+            }
+            (sent, _) => sent,
         };
         // A failed close does not affect accepted messages, and the cluster expires idle producers.
         let closing = async {
@@ -219,14 +291,44 @@ impl Sender<'_> {
         sent
     }
 
+    /// The queue whose job `--wait` waits for.
+    fn awaited_queue(&self) -> Result<Option<&Name>, Failure> {
+        match &self.to {
+            _ if !self.wait.wait => Ok(None),
+            _ if self.args.lines || self.args.receipt == WaitFor::Delivered => {
+                Err(Failure::new(Exit::Usage, "--wait cannot be used with --lines or --receipt delivered"))
+            }
+            Recipients::Queue(queue) => Ok(Some(queue)),
+            _ => Err(Failure::new(Exit::Usage, "--wait needs --queue, because only a job has a result")
+                .hint("To wait until other recipients have acked a message, pass --receipt delivered.")),
+        }
+    }
+
     async fn send_one(&self, producer: &Producer, payload: Bytes) -> Result<(), Failure> {
         let message = self.message(payload, None);
         if self.args.receipt == WaitFor::Delivered {
             return self.send_and_wait(producer, message).await;
         }
+        let ack = self.publish_ack(producer, message).await?;
+        self.args.output.print(&self.accepted(ack), |_| self.text(ack))
+    }
+
+    /// Sends a job, and prints its result once it has ended.
+    async fn send_for_result(
+        &self,
+        client: &Client,
+        producer: &Producer,
+        queue: &Name,
+        payload: Bytes,
+    ) -> Result<(), Failure> {
+        let ack = self.publish_ack(producer, self.message(payload, None)).await?;
+        output::print_stderr(&self.text(ack));
+        NamedJob::new(client, queue, ack.id).print_result(self.wait, self.args.output).await
+    }
+
+    async fn publish_ack(&self, producer: &Producer, message: Message) -> Result<PublishAck, Failure> {
         let pending = self.submit(producer, message).await.map_err(|error| self.add_context(error.into()))?;
-        let ack = pending.await.map_err(|error| self.rejection_failure(error))?;
-        self.args.output.print(&self.accepted(ack), |accepted| self.text(accepted))
+        pending.await.map_err(|error| self.rejection_failure(error))
     }
 
     /// Submits a message, using the plain send command when there is a single recipient.
@@ -244,7 +346,7 @@ impl Sender<'_> {
         let ack = accepted.await.map_err(|error| self.rejection_failure(error))?;
         let accepted = self.accepted(ack);
         if !self.args.output.json {
-            output::print(&(self.text(&accepted) + "\n"))?;
+            output::print(&(self.text(ack) + "\n"))?;
         }
         // Handle Ctrl-C only from here on; until now the default handler terminates the process.
         let mut interrupt = Interrupt::new()?;
@@ -289,7 +391,7 @@ impl Sender<'_> {
         }
     }
 
-    /// Names the inbox, queue or retained topic that an offset belongs to.
+    /// Names the inbox or queue that an offset belongs to.
     fn log_text(&self) -> String {
         match &self.to {
             Recipients::Client(name) => format!("{name}'s inbox"),
@@ -306,34 +408,48 @@ impl Sender<'_> {
         }
     }
 
-    fn text(&self, accepted: &json::PublishAck) -> String {
-        if let Some(after) = self.args.delay.filter(|_| accepted.deliver_at.is_some()) {
-            return format!(
-                "accepted: will be delivered to {} in {}",
-                self.recipients_text(),
-                output::human_duration(after)
-            );
+    fn text(&self, ack: PublishAck) -> String {
+        let (accepted, is_job) = (self.accepted(ack), matches!(self.to, Recipients::Queue(_)));
+        let job = |joint| if is_job { format!("job {}{joint}", ack.id) } else { String::new() };
+        let place = if let Some(instant) = &accepted.deliver_at {
+            // The delay of a duplicate has started with the first copy.
+            let delay = self.args.delay.filter(|_| !ack.duplicate);
+            let when = delay.map_or(format!("at {instant}"), |delay| format!("in {}", output::human_duration(delay)));
+            format!("{}will be delivered to {} {when}", job(" "), self.recipients_text())
+        } else {
+            let stored = |offset| match self.to {
+                // The offset may be that of a family.
+                Recipients::Topic(_) => format!("retained at offset {}", grouped(offset)),
+                _ => format!("{}offset {} in {}", job(" at "), grouped(offset), self.log_text()),
+            };
+            let reached = accepted.matched.map(|_| format!("reached {}", self.reached_text(accepted.inboxes)));
+            let full = accepted
+                .full
+                .filter(|full| *full > 0)
+                .map(|full| format!("skipped {} as full or suspended", grouped(full.into())));
+            [accepted.offset.map(stored), reached, full].into_iter().flatten().collect::<Vec<_>>().join("; ")
+        };
+        match ack.duplicate {
+            true => format!("duplicate: nothing was stored, because an earlier send has this idempotency key: {place}"),
+            false => format!("accepted: {place}"),
         }
-        if let Some(instant) = &accepted.deliver_at {
-            return format!("accepted: will be delivered to {} at {instant}", self.recipients_text());
-        }
-        let stored = accepted.offset.map(|offset| format!("offset {} in {}", grouped(offset), self.log_text()));
-        let reached = accepted.matched.map(|_| format!("reached {}", self.reached_text(accepted.inboxes)));
-        let full = accepted
-            .full
-            .filter(|full| *full > 0)
-            .map(|full| format!("skipped {} as full or suspended", grouped(full.into())));
-        format!("accepted: {}", [stored, reached, full].into_iter().flatten().collect::<Vec<_>>().join("; "))
     }
 
     fn summary(&self, counters: &LineCounters) -> String {
         let outcome = match counters.offsets {
             Some((0, _)) if counters.delayed => format!(": delayed delivery to {}", self.recipients_text()),
             Some((0, _)) => format!(": reached up to {}", self.reached_text(counters.max_inboxes)),
+            Some((first, last)) if matches!(self.to, Recipients::Topic(_)) => {
+                format!(": retained at offsets {} to {}", grouped(first), grouped(last))
+            }
             Some((first, last)) => format!(": offsets {} to {} in {}", grouped(first), grouped(last), self.log_text()),
             None => String::new(),
         };
-        format!("sent {}, {}{outcome}\n", grouped(counters.outcomes.sent()), counters.outcomes.counts())
+        let duplicates = match counters.duplicates {
+            0 => String::new(),
+            count => format!("; {} not stored again", counted(count, "duplicate")),
+        };
+        format!("sent {}, {}{outcome}{duplicates}\n", grouped(counters.outcomes.sent()), counters.outcomes.counts())
     }
 
     async fn send_lines(&self, producer: &Producer, input: impl AsyncBufRead + Unpin) -> Result<(), Failure> {
@@ -426,6 +542,7 @@ impl Sender<'_> {
                 counters.outcomes.accept(line);
                 let offset = ack.offset.0;
                 counters.max_inboxes = counters.max_inboxes.max(ack.inboxes);
+                counters.duplicates += u64::from(ack.duplicate);
                 counters.delayed |= ack.scheduled.is_some();
                 counters.offsets = Some(counters.offsets.map_or((offset, offset), |(first, _)| (first, offset)));
                 LineReport::Accepted { line, ack: self.accepted(ack) }
@@ -445,18 +562,15 @@ impl Sender<'_> {
 
     /// Builds a message. `line` is its number, with `--lines`.
     fn message(&self, payload: Bytes, line: Option<u64>) -> Message {
-        let mut message = Message::new(payload).priority(self.args.priority);
+        let mut message = Message::new(payload).priority(self.args.content.priority);
         if self.mandatory {
             message = message.mandatory();
-        }
-        if let Some(key) = &self.args.key {
-            message = message.key(key);
         }
         if let Some(key) = &self.args.idempotency_key {
             message = message.idempotency_key(line.map_or_else(|| key.clone(), |line| format!("{key}/{line}")));
         }
-        if let Some(ttl) = self.args.ttl {
-            message = message.ttl(ttl);
+        if let Some(ttl) = self.args.content.ttl_ms {
+            message = message.ttl(Duration::from_millis(ttl));
         }
         if let Some(delay) = self.args.delay {
             message = message.delay(delay);
@@ -464,21 +578,18 @@ impl Sender<'_> {
         if let Some(instant) = self.args.deliver_at {
             message = message.deliver_at(instant.into());
         }
-        if let Some(content_type) = &self.args.content_type {
-            message = message.header("content-type", content_type);
-        }
-        self.args.headers.iter().fold(message, |message, (name, value)| message.header(name, value))
+        self.args.content.headers().into_iter().fold(message, |message, (name, value)| message.header(name, value))
     }
 
     fn accepted(&self, ack: PublishAck) -> json::PublishAck {
-        let PublishAck { sequence, offset, retained, inboxes, skipped_full: full, scheduled } = ack;
+        let PublishAck { sequence, id, duplicate, offset, retained, inboxes, skipped_full: full, scheduled } = ack;
         let placement = match (scheduled, &self.to) {
             (Some(due), _) => Placement::Delayed(due.into()),
             (None, Recipients::Client(_) | Recipients::Queue(_)) => Placement::At(offset),
             (None, _) if retained => Placement::Retained { offset, inboxes, full },
             (None, _) => Placement::In { inboxes, full },
         };
-        json::PublishAck { sequence: Some(sequence.0), ..placement.into() }
+        json::PublishAck { sequence: Some(sequence.0), ..Sent { placement, message: id, duplicate }.into() }
     }
 
     /// Converts a send error. For a multi-recipient send, names the recipients that caused the rejection.
@@ -536,6 +647,17 @@ impl Sender<'_> {
     }
 }
 
+/// Fails if `queue` is known to keep no results, so that no job is sent whose end cannot be reported.
+async fn check_keeps_results(client: &Client, queue: &Name) -> Result<(), Failure> {
+    // A user may send to a queue that it cannot see, and the send reports a missing queue.
+    if !client.queue(queue).info().await.is_ok_and(|info| info.settings.result_ttl_ms.is_none()) {
+        return Ok(());
+    }
+    Err(Failure::new(Exit::Rejected, format!("not sent: queue {queue} keeps no results to wait for")).hint(format!(
+        "Run `restante queue set {queue} --keep-results 1h`, or wait only for the ack with --receipt delivered."
+    )))
+}
+
 /// Waits for the outcome of the oldest send; a producer's acks arrive in order. Never completes if none is in flight.
 async fn next_publish_ack(flying: &mut VecDeque<PublishAckFuture>) -> Result<PublishAck, SendError> {
     let Some(pending) = flying.front_mut() else { return std::future::pending().await };
@@ -552,6 +674,8 @@ struct LineCounters {
     submitted: u64,
     outcomes: LineOutcomes,
     offsets: Option<(u64, u64)>,
+    /// Number of accepted lines whose idempotency key was known.
+    duplicates: u64,
     /// Whether the messages were accepted for delayed delivery.
     delayed: bool,
     /// The largest number of inboxes that any line reached.

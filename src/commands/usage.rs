@@ -10,7 +10,7 @@ use restante_http::json;
 use restante_proto::Name;
 use serde_json::json;
 
-use crate::commands::scheduled;
+use crate::commands::delayed;
 use crate::common::confirm::Confirm;
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
@@ -99,7 +99,7 @@ impl Usage {
             }
             Some(Command::List { kind: Resource::DelayedMessages }) => match self.user {
                 Some(_) => Err(Failure::new(Exit::Usage, "delayed messages cannot be listed by user; omit --user")),
-                None => scheduled::list(client, None, u64::MAX, output).await,
+                None => delayed::list(client, None, u64::MAX, output).await,
             },
             Some(Command::List { kind }) => {
                 list(*kind, &objects(client, &accounts, *kind).await.context(cannot)?, output)
@@ -283,7 +283,7 @@ impl Delete {
         };
         if kind == Resource::DelayedMessages {
             return Err(Failure::new(Exit::Usage, "delayed messages have no names")
-                .hint("Cancel those of one destination with `restante scheduled cancel`."));
+                .hint("Cancel those of one destination with `restante delayed cancel`."));
         }
         let access = client.access();
         if kind == Resource::Tokens {

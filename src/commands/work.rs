@@ -1,71 +1,94 @@
-//! `restante work`: runs a program for each message of a queue.
+//! `restante work`: runs a program for each job of some queues.
+//!
+//! The client's [`Worker`] decides which jobs are leased and started. This module runs their programs, and reports.
 
 use std::ffi::OsString;
+use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use restante_client::{
-    AckAndSendError, Address, CORRELATION_ID, Client, ConsumeOptions, Delivery, Error, ErrorCode, Job, Message,
-    Outgoing, QueueConsumer, REPLY_TO,
+    AckAndSendError, Address, CORRELATION_ID, Client, Error, ErrorCode, Interruption, Job, JobContext, LeaseStatus,
+    Message, Nack, Outgoing, REPLY_TO, Slot, Verdict, Worker, WorkerOptions,
 };
-use restante_proto::command::MESSAGE_KEY;
+use restante_proto::command::{MESSAGE_GROUP, MESSAGE_KEY};
 use restante_proto::{Name, limits};
+use restante_runtime as runtime;
 
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::interrupt::Interrupt;
 use crate::common::lines::Outcome;
-use crate::common::output::{counted, grouped, print_stderr};
+use crate::common::output::{counted, grouped, human_duration, human_size, joined, print_stderr, printable};
 use crate::common::values;
-use crate::local::program::{self, Program, Verdict};
+use crate::local::program::{Exited, Input, Program, Stdout};
 
-/// Run a program for each message of a queue.
+/// The headers that a result in another queue or a topic takes over from its job.
+const INHERITED_HEADERS: [&str; 4] = [MESSAGE_KEY, MESSAGE_GROUP, REPLY_TO, CORRELATION_ID];
+/// Output up to this size is sent with the ack without asking whether the queue keeps results, in bytes.
+const SMALL_RESULT_BYTES: usize = 1024;
+/// An ack that takes longer than this is reported.
+const SLOW_ACK: Duration = Duration::from_secs(5);
+
+/// Run a program for each job of one or more queues.
 ///
-/// The program gets the payload on stdin. Its exit code decides what happens to the message: 0 acks it, 65 dead-letters
-/// it at once, and anything else retries it, with the end of the program's stderr as the error. The lease is extended
-/// for as long as the program runs. Start any number of workers, on any machines.
+/// The program gets the payload on stdin, and its exit code decides what happens to the job. The lease is extended for as
+/// long as the program runs. If the job is cancelled or its lease is lost, the program gets SIGTERM, and SIGKILL 5 s
+/// later. Start any number of workers, on any machines.
 ///
-/// With --send-to or --publish-to, the program's stdout is sent in one atomic operation with the ack, so each job's
-/// result appears exactly once even if a job runs again. While the destination is full, the job waits. Without these
-/// options, stdout is the reply if the message is a request, and is printed if not.
+/// The program's stdout is printed, and is stored as the job's result if the queue has --keep-results. If the job is a
+/// request, stdout is the reply instead. With --send-to or --publish-to, it is sent there instead, and the job waits while
+/// that destination is full. Each of these is atomic with the ack, so a result appears once even if a job runs again.
 ///
-/// Ctrl-C or SIGTERM lets the running jobs finish, and returns the prefetched ones. A second signal kills the jobs.
+/// Ctrl-C or SIGTERM returns the prefetched jobs, and lets the running ones finish. A second signal kills them.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
   restante work jobs -- cat
-  restante work images --concurrency 4 --job-timeout 5min -- ./resize.sh
+  restante work images videos --name media --concurrency 4 --job-timeout 5min -- ./convert.sh
   restante work texts --send-to shouts -- tr a-z A-Z
-  restante work jobs -- sh -c 'echo \"attempt $RESTANTE_ATTEMPT: $(cat)\"'
+  restante work jobs -- sh -c 'echo \"attempt $RESTANTE_ATTEMPT at job $RESTANTE_JOB_ID: $(cat)\"'
+
+The program's exit code:
+  0        acks the job
+  75       postpones it without spending an attempt: by 10s, or by a last line of stdout such as 30s
+  65       dead-letters it at once
+  other    retries it after the backoff. The end of stderr is stored as the error
 
 The program's environment:
-  RESTANTE_QUEUE, RESTANTE_OFFSET, RESTANTE_MESSAGE_ID, RESTANTE_FROM, RESTANTE_TIMESTAMP, RESTANTE_PRIORITY
+  RESTANTE_QUEUE, RESTANTE_JOB_ID, RESTANTE_OFFSET, RESTANTE_FROM, RESTANTE_TIMESTAMP
+  RESTANTE_MESSAGE_ID                            the same as RESTANTE_JOB_ID
+  RESTANTE_PRIORITY                              0 to 3
   RESTANTE_ATTEMPT, RESTANTE_DELIVERY_COUNT      both count from 1
-  RESTANTE_KEY, RESTANTE_TOPIC                   if the message has one
-  RESTANTE_HEADERS                               a JSON list of [name, value] pairs
+  RESTANTE_KEY, RESTANTE_GROUP, RESTANTE_TOPIC   if the message has one
+  RESTANTE_HEADERS                               a JSON object
 It does not get RESTANTE_TOKEN, RESTANTE_TOKEN_FILE, RESTANTE_CERT or RESTANTE_CERT_KEY.")]
 pub struct Work {
-    /// Queue name
-    queue: Name,
+    /// Queue names
+    #[arg(value_name = "QUEUE", required = true)]
+    queues: Vec<Name>,
     /// The program and its arguments
     #[arg(value_name = "COMMAND", last = true, required = true)]
     command: Vec<OsString>,
-    /// Maximum number of programs that run at once
+    /// The name under which the queues list this worker, beside its host and pid
+    #[arg(long, value_name = "NAME")]
+    name: Option<Name>,
+    /// Maximum number of programs that run at once, for all queues together
     #[arg(long, value_name = "N", default_value_t = 1,
           value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::PREFETCH_MAX)))]
     concurrency: u32,
-    /// Maximum number of leased messages, including those that run [default: the concurrency]
+    /// Maximum number of leased jobs per queue, including those that run. The worker leases only what it can start soon
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::PREFETCH_MAX)))]
     prefetch: Option<u32>,
     /// Exit after running the program this many times, whatever the outcomes
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// Kill a program that runs longer than this, with the processes that it started, and retry its message
+    /// Terminate a program that runs longer than this, with the processes that it started, and retry its job
     #[arg(long, value_name = "DURATION", value_parser = values::duration)]
     job_timeout: Option<Duration>,
-    /// Send the program's stdout to this queue, unless it is empty. The result keeps the message's key and reply address
+    /// Send the program's stdout to this queue, unless it is empty. It keeps the job's key, group and reply address
     #[arg(long, value_name = "QUEUE")]
     send_to: Option<Name>,
     /// Like --send-to, for a topic
@@ -73,12 +96,14 @@ pub struct Work {
     publish_to: Option<Name>,
 }
 
-/// How a job has ended.
+/// How a run has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ending {
     Acked,
     Failed,
-    /// The ack or nack had no effect, usually because the lease had ended before the job did.
+    Postponed,
+    Cancelled,
+    /// The lease had ended before the job did, or the ack or nack had no effect for another reason.
     Unsettled,
     /// The ack or nack may have taken effect.
     Unknown,
@@ -88,6 +113,7 @@ impl Ending {
     /// The ending of a job whose ack or nack failed with `error`.
     fn of(error: &Error) -> Self {
         match error {
+            Error::LeaseEnded(LeaseStatus::Cancelled) => Self::Cancelled,
             Error::LeaseEnded(_) | Error::Rejected(_) => Self::Unsettled,
             Error::Send(error) if Outcome::of(error) != Outcome::Unknown => Self::Unsettled,
             _ => Self::Unknown,
@@ -96,27 +122,50 @@ impl Ending {
 }
 
 impl Work {
-    /// Works until `--count` is reached or Ctrl-C. Fails if the queue is deleted or the program cannot be started.
+    /// Works until `--count` is reached or Ctrl-C. Fails if a queue is deleted or the program cannot be started.
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
-        let prefetch = self.prefetch.unwrap_or(self.concurrency);
-        if prefetch < self.concurrency {
+        if self.prefetch.is_some_and(|prefetch| prefetch < self.concurrency) {
             return Err(Failure::new(Exit::Usage, "--prefetch must be at least --concurrency"));
         }
         let mut interrupt = Interrupt::new()?;
-        let (client, mut jobs) = interrupt.race(self.start(connection, prefetch)).await?;
-        let worked = self.work(&client, &mut jobs, &mut interrupt).await;
+        let (client, worker) = interrupt.race(self.start(connection)).await?;
+        let worked = self.work(&client, &worker, &mut interrupt).await;
         interrupt.exit_on_next_signal();
-        let closed = jobs.close().await.context("cannot return the prefetched messages");
+        let closed = worker.close().await.context("cannot close the worker");
         client.close().await;
         worked.and(closed)
     }
 
-    async fn start(&self, connection: &Connection, prefetch: u32) -> Result<(Client, QueueConsumer), Failure> {
+    async fn start(&self, connection: &Connection) -> Result<(Client, Worker), Failure> {
         // Without a send timeout, a result is resent until the cluster is back.
         let client = Client::connect_with(connection.settings(None)).await?;
         self.check_destination(&client).await?;
-        let jobs = client.queue(&self.queue).consume_with(ConsumeOptions::default().prefetch(prefetch)).await;
-        Ok((client, jobs.context(self.cannot_work())?))
+        // The program has the timeout, so that it is gone before its job is retried, and its stderr is in the error.
+        let mut options = WorkerOptions::new(self.concurrency).max_jobs(self.count);
+        if let Some(prefetch) = self.prefetch {
+            options = options.max_prefetch(prefetch);
+        }
+        if let Some(name) = &self.name {
+            options = options.name(name.as_str());
+        }
+        match client.worker(values::strs(&self.queues), options).await {
+            Ok(worker) => Ok((client, worker)),
+            Err(error) => Err(self.failure(&client, error).await),
+        }
+    }
+
+    /// Converts an error of the worker. If a queue is missing, it names only that one.
+    async fn failure(&self, client: &Client, error: Error) -> Failure {
+        let is_missing = |error: &Error| matches!(error, Error::Rejected(ErrorCode::NoSuchQueue));
+        let mut names = &self.queues[..];
+        for name in self.queues.iter().filter(|_| is_missing(&error)) {
+            if client.queue(name).info().await.is_err_and(|error| is_missing(&error)) {
+                names = std::slice::from_ref(name);
+                break;
+            }
+        }
+        let noun = if names.len() == 1 { "queue" } else { "queues" };
+        Failure::from(error).context(format_args!("cannot work on {noun} {}", joined(names)))
     }
 
     /// Fails if the results cannot be sent, which would otherwise use up the attempts of every message.
@@ -138,26 +187,22 @@ impl Work {
         }
     }
 
-    async fn work(&self, client: &Client, jobs: &mut QueueConsumer, interrupt: &mut Interrupt) -> Result<(), Failure> {
-        let program = Program {
-            path: self.command[0].clone(),
-            arguments: self.command[1..].to_vec(),
-            timeout: self.job_timeout,
-            queue: Some(self.queue.to_string()),
-        };
+    async fn work(&self, client: &Client, worker: &Worker, interrupt: &mut Interrupt) -> Result<(), Failure> {
+        let program =
+            Program { path: self.command[0].clone(), arguments: self.command[1..].to_vec(), timeout: self.job_timeout };
         let mut running = FuturesUnordered::new();
-        let mut to_start = self.count.unwrap_or(u64::MAX);
-        let (mut endings, mut failure, mut signalled) = ([0; 4], None, false);
-        while to_start > 0 || !running.is_empty() {
+        let (mut endings, mut failure, mut error) = ([0; 6], None, None);
+        let (mut is_open, mut signalled) = (true, false);
+        while is_open || !running.is_empty() {
             tokio::select! {
                 biased;
                 _ = interrupt.next() => {
                     if std::mem::replace(&mut signalled, true) {
                         let jobs = counted(running.len() as u64, "job");
-                        let hint = format!("Killed {jobs}; the messages will be retried, unless an ack was in flight.");
+                        let hint = format!("Killed {jobs}; they will be retried, unless an ack was in flight.");
                         return Err(Failure::interrupted().hint(hint));
                     }
-                    to_start = 0;
+                    worker.stop();
                     if !running.is_empty() {
                         let jobs = counted(running.len() as u64, "running job");
                         print_stderr(&format!("finishing {jobs}; repeat the signal to stop at once"));
@@ -165,98 +210,175 @@ impl Work {
                 }
                 Some(ended) = running.next() => match ended {
                     Ok(ending) => endings[ending as usize] += 1,
-                    Err(error) => (to_start, failure) = (0, failure.or(Some(error))),
+                    Err(cause) => failure = failure.or(Some(cause)),
                 },
-                next = jobs.next(), if to_start > 0 && running.len() < self.concurrency as usize => match next {
-                    Some(Ok(job)) => {
-                        to_start -= 1;
-                        running.push(self.handle(client, &program, job));
-                    }
-                    Some(Err(error)) => (to_start, failure) = (0, Some(Failure::from(error).context(self.cannot_work()))),
-                    None => to_start = 0,
+                next = worker.next(), if is_open => match next {
+                    Some(Ok((job, slot))) => running.push(self.handle(client, worker, &program, job, slot)),
+                    Some(Err(cause)) => error = Some(cause),
+                    None => is_open = false,
                 },
             }
         }
-        let [acked, failed, unsettled, unknown] = endings;
-        let unknown = if unknown > 0 { format!(", {} unknown", grouped(unknown)) } else { String::new() };
-        let unsettled = if unsettled > 0 { format!(", {} unsettled", grouped(unsettled)) } else { String::new() };
-        print_stderr(&format!("{} acked, {} failed{unsettled}{unknown}", counted(acked, "job"), grouped(failed)));
-        failure.map_or(Ok(()), Err)
+        print_stderr(&summary(endings));
+        match (failure, error) {
+            (Some(failure), _) => Err(failure),
+            (None, Some(error)) => Err(self.failure(client, error).await),
+            (None, None) => Ok(()),
+        }
     }
 
     /// Runs the program for a job, and waits until the outcome is durable.
-    async fn handle(&self, client: &Client, program: &Program, job: Job) -> Result<Ending, Failure> {
-        let results = self.send_to.clone().map(Address::Queue).or(self.publish_to.clone().map(Address::Topic));
-        let message = Delivery::clone(&job);
-        let report = |what: &str| program::report(&message, what);
-        let (ending, settled) = match program.run(&job, results.is_some() || job.reply_to().is_some()).await {
-            Ok(Verdict::Succeeded(stdout)) => match ack(job, results, stdout).await {
-                Ok(()) => (Ending::Acked, Ok(())),
-                Err(AckAndSendError { error, job: Some(job), .. }) => {
-                    let error = format!("cannot send the result: {error}");
-                    (Ending::Failed, self.retry(client, *job, error).await)
-                }
-                Err(failed) => (Ending::Unsettled, Err(Error::from(failed))),
-            },
-            Ok(Verdict::Retry(error)) => (Ending::Failed, self.retry(client, job, error).await),
-            Ok(Verdict::DeadLetter(reason)) => {
-                report(&format!("dead-lettering: {reason}"));
-                (Ending::Failed, job.dead_letter(reason).await)
+    async fn handle(
+        &self,
+        client: &Client,
+        worker: &Worker,
+        program: &Program,
+        job: Job,
+        slot: Slot,
+    ) -> Result<Ending, Failure> {
+        let context = job.context();
+        let is_sent = self.destination().is_some() || job.reply_to().is_some();
+        let stdout = if is_sent { Stdout::Payload } else { Stdout::Printed };
+        let stop = async {
+            let interruption = context.interrupted().await;
+            self.report(&context, &format!("terminating the program: {interruption}"));
+        };
+        let verdict = match program.run(Input { message: &context, queue: Some(context.queue()), stdout }, stop).await {
+            Ok(Exited::Succeeded(stdout)) => self.success(client, &context, stdout).await,
+            Ok(Exited::Failed(error)) => retry(error),
+            Ok(Exited::DeadLetter(reason)) => Verdict::dead_letter(reason),
+            Ok(Exited::Postponed(delay)) => Verdict::postpone(delay),
+            Ok(Exited::Terminated) if job.interruption() == Some(Interruption::Cancelled) => {
+                return Ok(Ending::Cancelled);
             }
+            Ok(Exited::Terminated) => return Ok(Ending::Unsettled),
             Err(failure) => {
+                worker.stop();
                 drop(job.release());
                 return Err(failure);
             }
         };
-        Ok(settled.map_or_else(
-            |error| {
-                report(&format!("cannot settle the job: {error}"));
-                Ending::of(&error)
-            },
-            |()| ending,
-        ))
+        let settled = match self.settle(client, job, verdict, Some(slot)).await {
+            Err(AckAndSendError { error, job: Some(job), .. }) => {
+                self.settle(client, *job, retry(format!("cannot send the result: {error}")), None).await
+            }
+            settled => settled,
+        };
+        Ok(settled.unwrap_or_else(|failed| {
+            self.report(&context, &format!("cannot settle the job: {failed}"));
+            Ending::of(&failed.error)
+        }))
     }
 
-    /// Reports and settles a failed attempt, and says so if it was the last.
-    async fn retry(&self, client: &Client, job: Job, error: String) -> Result<(), Error> {
-        let message = Delivery::clone(&job);
-        program::report(&message, &error);
-        job.retry(error).await?;
+    /// What becomes of the `stdout` of a program that has succeeded.
+    async fn success(&self, client: &Client, job: &JobContext, stdout: Vec<u8>) -> Verdict {
+        match self.destination() {
+            None if job.reply_to().is_some() => Verdict::Reply(stdout.into()),
+            _ if stdout.is_empty() => Verdict::Ack,
+            Some(to) => {
+                let headers = job.headers.iter().filter(|(name, _)| INHERITED_HEADERS.contains(&name.as_str()));
+                let result = headers.fold(Message::new(stdout), |message, (name, value)| message.header(name, value));
+                Verdict::Send(vec![Outgoing::new(to, result)])
+            }
+            None if stdout.len() <= SMALL_RESULT_BYTES => Verdict::complete(stdout),
+            None => {
+                let max = human_size(limits::JOB_RESULT_BYTES_MAX as u64);
+                let too_large = format!("wrote more than {max}, the maximum size of a result");
+                match (keeps_results(client, job.queue()).await, stdout.len() <= limits::JOB_RESULT_BYTES_MAX) {
+                    (Some(false), _) => Verdict::Ack,
+                    (_, true) => Verdict::complete(stdout),
+                    (Some(true), false) => retry(too_large),
+                    (None, false) => {
+                        self.report(job, &format!("acking without a result: the program {too_large}"));
+                        Verdict::Ack
+                    }
+                }
+            }
+        }
+    }
+
+    /// Reports a verdict other than an ack, applies it, and waits until that is durable.
+    async fn settle(
+        &self,
+        client: &Client,
+        job: Job,
+        verdict: Verdict,
+        slot: Option<Slot>,
+    ) -> Result<Ending, AckAndSendError> {
+        let context = job.context();
+        let (ending, report) = match &verdict {
+            Verdict::Nack(Nack::Retry { error, .. }) => (Ending::Failed, error.clone()),
+            Verdict::Nack(Nack::DeadLetter { reason }) => (Ending::Failed, Some(format!("dead-lettering: {reason}"))),
+            Verdict::Nack(Nack::Postpone { delay_ms }) => (
+                Ending::Postponed,
+                Some(format!("postponing for {}", human_duration(Duration::from_millis(*delay_ms)))),
+            ),
+            _ => (Ending::Acked, None),
+        };
+        if let Some(report) = report {
+            self.report(&context, &report);
+        }
+        let is_retry = matches!(verdict, Verdict::Nack(Nack::Retry { .. }));
+        let may_meet_backpressure = matches!(verdict, Verdict::Send(_) | Verdict::Reply(_));
+        let mut finishing = pin!(job.finish(verdict));
+        // A result that waits for room keeps its slot, so that a full destination slows the worker down.
+        let _slot = slot.filter(|_| may_meet_backpressure);
+        match runtime::timeout(SLOW_ACK, &mut finishing).await {
+            Ok(finished) => finished?,
+            Err(_) => {
+                self.report(
+                    &context,
+                    "waiting to settle the job: there is no room for its result, or no server answers",
+                );
+                finishing.await?;
+            }
+        }
         // The settings are read each time, because they can change while the worker runs.
-        if let Ok(queue) = client.queue(&self.queue).info().await
-            && queue.settings.retry.is_exhausted(message.attempt())
+        if is_retry
+            && let Ok(queue) = client.queue(context.queue()).info().await
+            && queue.settings.retry.is_exhausted(context.attempt())
         {
             let to = queue.dead_letter_queue;
-            program::report(&message, &format!("that was the last attempt; dead-lettering to queue {to}"));
+            self.report(&context, &format!("that was the last attempt; dead-lettering to queue {to}"));
         }
-        Ok(())
+        Ok(ending)
     }
 
-    fn cannot_work(&self) -> String {
-        format!("cannot work on queue {}", self.queue)
+    fn destination(&self) -> Option<Address> {
+        self.send_to.clone().map(Address::Queue).or(self.publish_to.clone().map(Address::Topic))
+    }
+
+    /// Tells the operator what has happened to an attempt at a job.
+    fn report(&self, job: &JobContext, what: &str) {
+        let queue = if self.queues.len() > 1 { format!(" of queue {}", job.queue()) } else { String::new() };
+        print_stderr(&format!("job {}{queue}, attempt {}: {}", job.id(), job.attempt(), printable(what)));
     }
 }
 
-/// Acks a job, and atomically sends `stdout` to `results`, or else to the job's requester if it has one.
-async fn ack(job: Job, results: Option<Address>, stdout: Vec<u8>) -> Result<(), AckAndSendError> {
-    let Some(to) = results else { return job.reply(stdout).await };
-    let result = (!stdout.is_empty()).then(|| {
-        let kept =
-            job.headers.iter().filter(|(name, _)| [MESSAGE_KEY, REPLY_TO, CORRELATION_ID].contains(&name.as_str()));
-        Outgoing::new(to, kept.fold(Message::new(stdout), |message, (name, value)| message.header(name, value)))
-    });
-    let message = Delivery::clone(&job);
-    let Err(mut failed) = job.ack_and_send(result.clone()).await else { return Ok(()) };
-    let is_full = failed.is_full();
-    let Some(job) = failed.job.take_if(|_| is_full) else { return Err(failed) };
-    program::report(&message, &format!("waiting to send the result: {failed}"));
-    job.ack_and_send_when_ready(result.into_iter().collect()).await
+fn retry(error: String) -> Verdict {
+    Verdict::Nack(Nack::Retry { delay_ms: None, error: Some(error) })
+}
+
+/// Whether `queue` keeps results now, or `None` if the user may not know. Waits through an outage.
+async fn keeps_results(client: &Client, queue: &Name) -> Option<bool> {
+    loop {
+        match client.queue(queue).info().await {
+            Err(Error::TimedOut { .. }) => {}
+            info => return Some(info.ok()?.settings.result_ttl_ms.is_some()),
+        }
+    }
+}
+
+/// Formats the number of runs with each [`Ending`].
+fn summary([acked, failed, others @ ..]: [u64; 6]) -> String {
+    let others = others.into_iter().zip(["postponed", "cancelled", "unsettled", "unknown"]);
+    let start = format!("{} acked, {} failed", counted(acked, "job"), grouped(failed));
+    others.filter(|(count, _)| *count > 0).fold(start, |text, (count, how)| format!("{text}, {} {how}", grouped(count)))
 }
 
 #[cfg(test)]
 mod tests {
     use restante_client::{AbortReason, SendError};
-    use restante_proto::queue::LeaseStatus;
 
     use super::*;
 

@@ -35,7 +35,7 @@ impl Confirm {
 
     fn ask_about_loss(self, action: String, loss: Pending<'_, Loss>) -> Pending<'_, ()> {
         self.ask(action, async {
-            Ok(Some(loss.await?).filter(|loss| loss.count > 0).map(|loss| format!("drop {loss}")))
+            Ok(Some(loss.await?).filter(|loss| !loss.is_nothing()).map(|loss| format!("drop {loss}")))
         })
     }
 
@@ -95,6 +95,10 @@ impl Loss {
 
     pub fn up_to(count: u64) -> Self {
         Self { count, precision: Precision::UpTo }
+    }
+
+    pub fn is_nothing(self) -> bool {
+        self.count == 0
     }
 
     /// What a log that drops its oldest messages loses under `limit`. For a byte limit, all messages are assumed to have

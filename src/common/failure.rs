@@ -38,6 +38,8 @@ pub enum Exit {
     PermissionDenied = 12,
     /// A secure connection could not be established.
     Tls = 13,
+    /// The awaited job was dead-lettered, was cancelled or has expired.
+    JobFailed = 14,
     /// Ctrl-C.
     Interrupted = 130,
 }
@@ -129,6 +131,7 @@ fn is_not_found(error_code: &client::ErrorCode) -> bool {
     use client::ErrorCode::{NoSuchCursor, NoSuchDeadLetterQueue, NoSuchQueue, NoSuchTopic, NotFound, NotRegistered};
     match error_code {
         NotFound { kind, .. } => *kind != AccessKind::Namespace,
+        client::ErrorCode::NoSuchSchedule { .. } => true,
         other => {
             matches!(other, NotRegistered | NoSuchQueue | NoSuchDeadLetterQueue { .. } | NoSuchTopic | NoSuchCursor)
         }
@@ -142,6 +145,7 @@ impl From<client::Error> for Failure {
             Error::Send(error) => return error.into(),
             Error::NoServers
             | Error::InvalidOptions(_)
+            | Error::InvalidWorker(_)
             | Error::EmptyCredential(_)
             | Error::InvalidName(_)
             | Error::InvalidPermission(_)

@@ -32,8 +32,13 @@ fn print_line(mut line: String) -> Result<(), Failure> {
 
 /// Writes `text` to stdout and flushes it.
 pub fn print(text: &str) -> Result<(), Failure> {
+    print_bytes(text.as_bytes())
+}
+
+/// Writes `bytes` to stdout as they are, and flushes it.
+pub fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
-    stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()).map_err(|error| stdout_failure(&error))
+    stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|error| stdout_failure(&error))
 }
 
 /// Writes a line to stderr. Unlike `eprintln!`, it does not panic if stderr is closed.

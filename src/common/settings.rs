@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use restante_proto::Name;
-use restante_proto::queue::{RetryPolicy, RetrySetting};
+use restante_proto::queue::{RateLimit, RetryPolicy, RetrySetting};
 use restante_proto::sharing::{Overflow, WhenFull};
 
 use crate::common::output::{counted, exact_duration, human_size};
@@ -61,6 +61,29 @@ pub fn millis_or_zero(text: &str) -> Result<u64, String> {
     if humantime::parse_duration(text) == Ok(Duration::ZERO) { Ok(0) } else { millis(text) }
 }
 
+/// Parses a number of leases per period, such as `50/s` or `10/5min`, or `none`. The limit has the default burst.
+pub fn rate_or_none(text: &str) -> Result<Optional<RateLimit>, String> {
+    optional(text, "none", |text| {
+        let wrong = || "expected COUNT/PERIOD, such as 50/s, 1000/h or 10/5min".to_owned();
+        let (count, period) = text.split_once('/').ok_or_else(wrong)?;
+        let one = if period.starts_with(char::is_alphabetic) { "1" } else { "" };
+        let per_ms = millis(&format!("{one}{period}")).map_err(|_| wrong())?;
+        RateLimit::new(count.parse().map_err(|_| wrong())?, per_ms).check().map_err(|error| error.to_string())
+    })
+}
+
+/// Formats a rate limit as its flag accepts it.
+pub fn rate_text(limit: RateLimit) -> String {
+    let period = exact_duration(limit.per_ms);
+    let unit = period.strip_prefix('1').filter(|unit| unit.starts_with(char::is_alphabetic));
+    format!("{}/{}", limit.count, unit.unwrap_or(&period))
+}
+
+fn percent(text: &str) -> Result<u8, &'static str> {
+    let number = text.strip_suffix('%').unwrap_or(text).parse().ok();
+    number.filter(|number| *number <= 100).ok_or("expected a percentage from 0 to 100")
+}
+
 fn queue_or_default(text: &str) -> Result<Optional<Name>, String> {
     optional(text, "default", |text| Name::new(text).map_err(|error| error.to_string()))
 }
@@ -111,6 +134,9 @@ pub struct RetryArgs {
     /// The longest delay between attempts, even if --backoff is longer [initially: 5min]
     #[arg(long, value_name = "DURATION", value_parser = millis_or_zero)]
     max_backoff: Option<u64>,
+    /// Shorten each backoff by a random part of up to this percentage, to spread retries out [initially: 25]
+    #[arg(long, value_name = "PERCENT", value_parser = percent)]
+    jitter: Option<u8>,
     /// An existing queue for dead-lettered messages, or `default` for one that is created when needed
     #[arg(long, value_name = "QUEUE", value_parser = queue_or_default)]
     dead_letter_queue: Option<Optional<Name>>,
@@ -118,7 +144,7 @@ pub struct RetryArgs {
 
 impl RetryArgs {
     /// The ids of these flags.
-    pub const IDS: [&str; 4] = ["max_attempts", "backoff", "max_backoff", "dead_letter_queue"];
+    pub const IDS: [&str; 5] = ["max_attempts", "backoff", "max_backoff", "jitter", "dead_letter_queue"];
 
     /// One change for each flag that was given.
     pub fn changes(&self) -> Vec<RetrySetting> {
@@ -126,6 +152,7 @@ impl RetryArgs {
             self.max_attempts.map(|max| RetrySetting::MaxAttempts(max.0)),
             self.backoff.map(RetrySetting::BackoffMs),
             self.max_backoff.map(RetrySetting::MaxBackoffMs),
+            self.jitter.map(RetrySetting::JitterPercent),
             self.dead_letter_queue.clone().map(|queue| RetrySetting::DeadLetterQueue(queue.0)),
         ];
         changes.into_iter().flatten().collect()
@@ -136,7 +163,10 @@ impl RetryArgs {
 pub fn retry_text(policy: &RetryPolicy, dead_letter_queue: &Name) -> String {
     let attempts = policy.max_attempts.map_or("unlimited attempts".to_owned(), |max| counted(max.into(), "attempt"));
     let (first, longest) = (exact_duration(policy.backoff_ms), exact_duration(policy.max_backoff_ms));
-    format!("{attempts}, backoff from {first} to {longest}, dead-letter queue {dead_letter_queue}")
+    let jitter = policy.jitter_percent;
+    format!(
+        "{attempts}, backoff from {first} to {longest} with {jitter}% jitter, dead-letter queue {dead_letter_queue}"
+    )
 }
 
 /// Formats the size limits of a queue or a retained topic.
@@ -155,6 +185,17 @@ mod tests {
         assert_eq!(size_or_default("default"), Ok(Optional(None)));
         assert_eq!(size_or_default("1KiB"), Ok(Optional(Some(1024))));
         assert_eq!(number_or_none::<u32>("many"), Err("expected a number; or use `none`".to_owned()));
+    }
+
+    #[test]
+    fn rates_are_printed_as_they_are_parsed() {
+        for text in ["50/s", "1000/h", "10/5min", "1/100ms", "3/10s"] {
+            assert_eq!(rate_or_none(text).unwrap().0.map(rate_text).as_deref(), Some(text));
+        }
+        assert_eq!(rate_or_none("50/s"), Ok(Optional(Some(RateLimit { count: 50, per_ms: 1000, burst: 10 }))));
+        for bad in ["50", "0/s", "-1/s", "5/0s", "5/", "/s", "5/fortnight", "5/99d", "0.5/s"] {
+            assert!(rate_or_none(bad).is_err(), "{bad}");
+        }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use restante_proto::query::{Counters, Stats};
+use restante_proto::query::{Counters, QueueLimit, Stats};
 
 use crate::common::output::{grouped, human_duration, human_size};
 
@@ -26,6 +26,15 @@ pub fn lines(stats: &Stats) -> Vec<(&'static str, String)> {
         ("rates", rates(stats)),
         ("totals", totals(&stats.counters)),
     ]
+}
+
+/// Names the limit that keeps a queue from leasing.
+pub fn limited_text(limit: QueueLimit) -> &'static str {
+    match limit {
+        QueueLimit::Rate => "at its rate limit",
+        QueueLimit::Concurrency => "at its concurrency limit",
+        QueueLimit::Results => "results are full",
+    }
 }
 
 /// Formats the age of the oldest message, or a dash if there is none.

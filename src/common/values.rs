@@ -8,7 +8,10 @@ use std::time::Duration;
 
 use restante_proto::limits;
 use restante_proto::retention::Start;
-use restante_proto::{BadName, Name, NameKind, Offset, ServerAddress};
+use restante_proto::{BadName, Name, NameKind, Offset, ServerAddress, Timestamp};
+use restante_runtime as runtime;
+
+use crate::common::output::print_stderr;
 
 /// A list of server addresses: `HOST:PORT,…`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -180,14 +183,44 @@ pub fn filter(text: &str) -> Result<Name, BadName> {
     NameKind::Topic.parse(text).or_else(|_| NameKind::Filter.parse(text))
 }
 
-/// Parses where to start in a retained topic: `earliest`, `latest`, an offset or an RFC 3339 timestamp.
+/// Warns if a topic or a filter has what MQTT reads as a wildcard. It is valid, but matches only itself.
+pub fn warn_of_mqtt_wildcards(filter: &str) {
+    if let Some(native) = with_native_wildcards(filter) {
+        print_stderr(&format!(
+            "warning: # and + are not wildcards here, so {filter} matches only a topic of that name; did you mean '{native}'?"
+        ));
+    }
+}
+
+/// The native spelling of a filter that has MQTT's wildcards, whether its levels are separated by dots or by slashes.
+fn with_native_wildcards(filter: &str) -> Option<String> {
+    let levels: Vec<&str> = filter.split(['.', '/']).collect();
+    let native = |level| match level {
+        "+" => "*",
+        "#" => ">",
+        text => text,
+    };
+    let converted: Vec<&str> = levels.iter().copied().map(native).collect();
+    (converted != levels).then(|| converted.join("."))
+}
+
+/// Parses a timestamp in RFC 3339, or a date, which means its start in UTC.
+pub fn instant(text: &str) -> Result<Timestamp, &'static str> {
+    let parsed = text.parse().or_else(|_| format!("{text}T00:00:00Z").parse());
+    parsed.map_err(|_| "expected a date such as 2030-01-31, or a timestamp in RFC 3339 such as 2030-01-31T09:00:00Z")
+}
+
+/// Parses where to start in a retained topic: `earliest`, `latest`, an offset, an [`instant`], or a duration before now
+/// by this machine's clock.
 pub fn start(text: &str) -> Result<Start, &'static str> {
-    match (text, text.parse(), text.parse()) {
+    let ago = |age: Duration| Timestamp(runtime::unix_millis().saturating_sub(age.as_millis() as u64));
+    match (text, text.parse(), instant(text).or_else(|_| duration(text).map(ago))) {
         ("earliest", ..) => Ok(Start::Earliest),
         ("latest", ..) => Ok(Start::Latest),
         (_, Ok(offset @ 1..), _) => Ok(Start::Offset(Offset(offset))),
         (_, _, Ok(instant)) => Ok(Start::Time(instant)),
-        _ => Err("expected earliest, latest, an offset from 1, or a timestamp such as 2030-01-31T09:00:00Z"),
+        _ => Err("expected earliest, latest, an offset from 1, an age such as 1h, a date such as 2030-01-31, \
+                  or a timestamp such as 2030-01-31T09:00:00Z"),
     }
 }
 
@@ -207,11 +240,22 @@ mod tests {
     }
 
     #[test]
-    fn starts_are_words_offsets_or_timestamps() {
+    fn starts_are_words_offsets_instants_or_ages() {
         assert_eq!(start("latest"), Ok(Start::Latest));
         assert_eq!(start("17"), Ok(Start::Offset(Offset(17))));
-        assert_eq!(start("1970-01-01T00:00:01Z"), Ok(Start::Time(restante_proto::Timestamp(1000))));
-        assert!(["0", "-1", "yesterday", "2030-01-31"].into_iter().all(|text| start(text).is_err()));
+        assert_eq!(start("1970-01-01T00:00:01Z"), Ok(Start::Time(Timestamp(1000))));
+        assert_eq!(start("1970-01-02"), Ok(Start::Time(Timestamp(86_400_000))));
+        assert!(matches!(start("1h"), Ok(Start::Time(instant)) if instant.0 > 0));
+        assert!(["0", "-1", "-1h", "yesterday", "2030-02-30"].into_iter().all(|text| start(text).is_err()));
+    }
+
+    #[test]
+    fn mqtt_wildcards_are_recognized_with_either_separator() {
+        assert_eq!(with_native_wildcards("orders.#").as_deref(), Some("orders.>"));
+        assert_eq!(with_native_wildcards("sensors/+/t").as_deref(), Some("sensors.*.t"));
+        assert!(
+            ["orders.>", "a/b", "c++.news", "issue.#7"].into_iter().all(|text| with_native_wildcards(text).is_none())
+        );
     }
 
     #[test]

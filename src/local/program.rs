@@ -1,34 +1,43 @@
 //! Runs a program for one message, for `work` and `reply --exec`.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io::{self, Write as _};
-use std::process::Stdio;
+use std::pin::pin;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use restante_client::Delivery;
-use restante_proto::{Timestamp, limits};
+use restante_proto::{Name, Timestamp, limits};
 use restante_runtime as runtime;
 use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::process::{Child, ChildStderr, ChildStdout, Command};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::process::{Child, Command};
 
 use crate::common::failure::{Exit, Failure};
 use crate::common::output::{self, human_duration, human_size};
-use crate::common::secrets;
+use crate::common::{secrets, values};
 use crate::local::parent::die_with_this_process;
 use crate::local::process::describe_exit;
 
 /// The exit code by which a program dead-letters its message at once. It is `EX_DATAERR` of `sysexits.h`.
-pub const DEAD_LETTER_CODE: i32 = 65;
+const DEAD_LETTER_CODE: i32 = 65;
+/// The exit code by which a program postpones its message without spending an attempt. It is `EX_TEMPFAIL`.
+const POSTPONE_CODE: i32 = 75;
+/// How long a message is postponed unless the program prints a duration.
+const POSTPONE_DEFAULT: Duration = Duration::from_secs(10);
+/// The time between SIGTERM and SIGKILL.
+const TERMINATION_GRACE: Duration = Duration::from_secs(5);
 
 /// The variables that describe the message to a program.
-pub const VARIABLES: [&str; 11] = [
+pub const VARIABLES: [&str; 13] = [
     "RESTANTE_QUEUE",
+    "RESTANTE_JOB_ID",
     "RESTANTE_MESSAGE_ID",
     "RESTANTE_OFFSET",
     "RESTANTE_FROM",
     "RESTANTE_TOPIC",
     "RESTANTE_KEY",
+    "RESTANTE_GROUP",
     "RESTANTE_PRIORITY",
     "RESTANTE_TIMESTAMP",
     "RESTANTE_ATTEMPT",
@@ -42,57 +51,97 @@ pub struct Program {
     /// A path, or a name to find in `PATH`.
     pub path: OsString,
     pub arguments: Vec<OsString>,
-    /// A run that takes longer is killed, and counts as a failed attempt.
+    /// A run that takes longer is terminated, and counts as a failed attempt.
     pub timeout: Option<Duration>,
-    /// The queue that the messages come from, if any.
-    pub queue: Option<String>,
+}
+
+/// The message that a program is run for.
+#[derive(Debug, Clone, Copy)]
+pub struct Input<'a> {
+    pub message: &'a Delivery,
+    /// The queue that the message comes from, if any.
+    pub queue: Option<&'a Name>,
+    pub stdout: Stdout,
+}
+
+/// What becomes of a program's stdout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stdout {
+    /// It becomes a message, so the run fails if it exceeds the maximum payload size.
+    Payload,
+    /// It is copied to the stdout of this process, and may have any size. Its end is kept: all of it, or else more than
+    /// [`limits::JOB_RESULT_BYTES_MAX`].
+    Printed,
 }
 
 /// What a run means for its message.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// The program succeeded. Holds its stdout if that was captured.
+pub enum Exited {
+    /// The program succeeded, with this stdout.
     Succeeded(Vec<u8>),
     /// The attempt failed with this error.
-    Retry(String),
+    Failed(String),
     /// The program exited with [`DEAD_LETTER_CODE`].
     DeadLetter(String),
+    /// The program exited with [`POSTPONE_CODE`].
+    Postponed(Duration),
+    /// The program was terminated at the caller's request.
+    Terminated,
 }
 
 impl Program {
-    /// Runs the program with the payload on stdin and the metadata in its environment. Its stderr, and its stdout unless
-    /// `capture` is set, go to those of this process. Dropping the future kills the program's process group.
+    /// Runs the program with the payload on stdin and the metadata in its environment. Its stderr is copied to that of
+    /// this process.
+    ///
+    /// Once `stop` completes or the timeout ends, its process group gets SIGTERM, and SIGKILL after
+    /// [`TERMINATION_GRACE`]. This returns only when the program is gone. Dropping the future kills the group at once.
     ///
     /// # Errors
     /// If the program cannot be started, which would happen with any other message too.
-    pub async fn run(&self, message: &Delivery, capture: bool) -> Result<Verdict, Failure> {
-        let mut running =
-            Running(self.command(message, capture).spawn().map_err(|error| {
-                Failure::new(Exit::Failed, format!("cannot start {}: {error}", self.path.display()))
-            })?);
-        let mut stderr = Vec::new();
-        let finishing = running.finish(&message.payload, &mut stderr);
-        let finished = match self.timeout {
-            Some(limit) => runtime::timeout(limit, finishing)
-                .await
-                .unwrap_or_else(|_| Err(format!("timed out after {}", human_duration(limit)))),
-            None => finishing.await,
-        };
-        Ok(match finished {
-            Ok((status, stdout)) if status.success() => Verdict::Succeeded(stdout),
-            Ok((status, _)) if status.code() == Some(DEAD_LETTER_CODE) => {
-                Verdict::DeadLetter(error_text(&describe_exit(status), &stderr))
+    pub async fn run(&self, input: Input<'_>, stop: impl Future) -> Result<Exited, Failure> {
+        let cannot_start = |error| Failure::new(Exit::Failed, format!("cannot start {}: {error}", self.path.display()));
+        let mut running = Running(self.command(input).spawn().map_err(cannot_start)?);
+        let (group, mut stdout, mut stderr) = (running.group(), Vec::new(), Vec::new());
+        let ended = {
+            let mut finishing = pin!(running.finish(input, &mut stdout, &mut stderr));
+            let timeout = async {
+                let Some(limit) = self.timeout else { return std::future::pending().await };
+                runtime::sleep(limit).await;
+                format!("timed out after {}", human_duration(limit))
+            };
+            let ended = tokio::select! {
+                biased;
+                finished = &mut finishing => Ok(finished),
+                _ = stop => Err(None),
+                error = timeout => Err(Some(error)),
+            };
+            if ended.is_err() {
+                signal(group, Signal::TERM);
+                drop(runtime::timeout(TERMINATION_GRACE, finishing).await);
             }
-            Ok((status, _)) => Verdict::Retry(error_text(&describe_exit(status), &stderr)),
-            Err(what) => Verdict::Retry(error_text(&what, &stderr)),
+            ended
+        };
+        if !matches!(ended, Ok(Ok(_))) {
+            // The program may be reaped already, but its id is not reused while a process that it started is in its group.
+            signal(group, Signal::KILL);
+            drop(running.0.wait().await);
+        }
+        Ok(match ended {
+            Ok(Ok(status)) => match status.code() {
+                Some(0) => Exited::Succeeded(stdout),
+                Some(POSTPONE_CODE) => Exited::Postponed(requested_delay(&stdout).unwrap_or(POSTPONE_DEFAULT)),
+                Some(DEAD_LETTER_CODE) => Exited::DeadLetter(error_text(&describe_exit(status), &stderr)),
+                _ => Exited::Failed(error_text(&describe_exit(status), &stderr)),
+            },
+            Ok(Err(what)) | Err(Some(what)) => Exited::Failed(error_text(&what, &stderr)),
+            Err(None) => Exited::Terminated,
         })
     }
 
-    fn command(&self, message: &Delivery, capture: bool) -> Command {
+    fn command(&self, input: Input<'_>) -> Command {
         let mut command = Command::new(&self.path);
-        command.args(&self.arguments).stdin(Stdio::piped()).stderr(Stdio::piped());
-        command.stdout(if capture { Stdio::piped() } else { Stdio::inherit() });
-        for (name, value) in VARIABLES.into_iter().zip(self.environment(message)) {
+        command.args(&self.arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        for (name, value) in VARIABLES.into_iter().zip(environment(input)) {
             // A variable cannot hold NUL. Absent ones are removed, because this process may itself run under a worker.
             match value.filter(|value| !value.contains('\0')) {
                 Some(value) => command.env(name, value),
@@ -108,96 +157,128 @@ impl Program {
         die_with_this_process(&mut command);
         command
     }
-
-    /// Returns the values of [`VARIABLES`].
-    fn environment(&self, message: &Delivery) -> [Option<String>; VARIABLES.len()] {
-        [
-            self.queue.clone(),
-            Some(message.message_id.to_string()),
-            Some(message.offset.to_string()),
-            Some(message.from.to_string()),
-            message.topic.as_ref().map(ToString::to_string),
-            message.key().map(str::to_owned),
-            Some(message.priority.to_string()),
-            Some(Timestamp::from(message.timestamp).to_string()),
-            Some(message.attempt().to_string()),
-            Some(message.delivery_count().to_string()),
-            Some(output::json(&message.headers)),
-        ]
-    }
 }
 
-/// Tells the operator what has happened to an attempt at a message.
-pub fn report(message: &Delivery, what: &str) {
-    output::print_stderr(&format!(
-        "offset {}, attempt {}: {}",
-        message.offset,
-        message.attempt(),
-        output::printable(what)
-    ));
+/// Returns the values of [`VARIABLES`].
+fn environment(Input { message, queue, .. }: Input<'_>) -> [Option<String>; VARIABLES.len()] {
+    [
+        queue.map(ToString::to_string),
+        queue.map(|_| message.message_id.to_string()),
+        Some(message.message_id.to_string()),
+        Some(message.offset.to_string()),
+        Some(message.from.to_string()),
+        message.topic.as_ref().map(ToString::to_string),
+        message.key().map(str::to_owned),
+        message.group().map(str::to_owned),
+        Some(message.priority.to_string()),
+        Some(Timestamp::from(message.timestamp).to_string()),
+        Some(message.attempt().to_string()),
+        Some(message.delivery_count().to_string()),
+        Some(output::json(&header_object(&message.headers))),
+    ]
+}
+
+/// The headers as HTTP and `--json` show them: the values of a repeated name are separated by commas.
+fn header_object(headers: &[(String, String)]) -> BTreeMap<&str, String> {
+    let mut object = BTreeMap::<&str, String>::new();
+    for (name, value) in headers {
+        object.entry(name).and_modify(|values| values.extend([", ", value])).or_insert_with(|| value.clone());
+    }
+    object
+}
+
+/// The duration on the last line of `stdout`, if that is all that the line has.
+fn requested_delay(stdout: &[u8]) -> Option<Duration> {
+    values::duration(String::from_utf8_lossy(stdout).lines().next_back()?.trim()).ok()
+}
+
+fn signal(group: Option<Pid>, signal: Signal) {
+    if let Some(Err(error)) = group.map(|group| kill_process_group(group, signal)) {
+        tracing::debug!(%error, "could not signal the program");
+    }
 }
 
 /// A program whose process group is killed on drop, unless it has finished.
 struct Running(Child);
 
 impl Running {
-    /// Feeds the program, and waits until it has closed its output and exited. Returns its status and captured stdout.
+    /// The id of its process group, until the program is reaped.
+    fn group(&self) -> Option<Pid> {
+        Pid::from_raw(i32::try_from(self.0.id()?).ok()?)
+    }
+
+    /// Feeds the program, and waits until it has closed its output and exited.
     async fn finish(
         &mut self,
-        payload: &[u8],
-        stderr_tail: &mut Vec<u8>,
-    ) -> Result<(std::process::ExitStatus, Vec<u8>), String> {
-        let (stdin, stdout, stderr) = (self.0.stdin.take(), self.0.stdout.take(), self.0.stderr.take());
-        let feeding = async {
-            if let Some(mut stdin) = stdin {
-                // The program is free to ignore its stdin.
-                drop(stdin.write_all(payload).await);
-            }
+        input: Input<'_>,
+        kept_stdout: &mut Vec<u8>,
+        kept_stderr: &mut Vec<u8>,
+    ) -> Result<ExitStatus, String> {
+        let (Some(mut stdin), Some(stdout), Some(stderr)) =
+            (self.0.stdin.take(), self.0.stdout.take(), self.0.stderr.take())
+        else {
+            unreachable!("all three are pipes")
+        };
+        let feeding = async move {
+            // The program is free to ignore its stdin.
+            drop(stdin.write_all(&input.message.payload).await);
             Ok(())
         };
-        let ((), stdout, ()) = futures::try_join!(feeding, read_stdout(stdout), forward_stderr(stderr, stderr_tail))?;
-        let status = self.0.wait().await.map_err(|error| format!("its exit status could not be read: {error}"))?;
-        Ok((status, stdout))
+        let reading = async {
+            match input.stdout {
+                Stdout::Payload => read_payload(stdout, kept_stdout).await,
+                Stdout::Printed => {
+                    forward(stdout, tokio::io::stdout(), kept_stdout, limits::JOB_RESULT_BYTES_MAX + 1).await
+                }
+            }
+        };
+        futures::try_join!(
+            feeding,
+            reading,
+            forward(stderr, tokio::io::stderr(), kept_stderr, limits::ERROR_BYTES_MAX)
+        )?;
+        self.0.wait().await.map_err(|error| format!("its exit status could not be read: {error}"))
     }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // The child has an id until it is reaped, and until then no other process group can have that id.
-        if let Some(group) = self.0.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?))
-            && let Err(error) = kill_process_group(group, Signal::KILL)
-        {
-            tracing::debug!(%error, "could not kill the program");
-        }
+        signal(self.group(), Signal::KILL);
     }
 }
 
-async fn read_stdout(stdout: Option<ChildStdout>) -> Result<Vec<u8>, String> {
-    let mut captured = Vec::new();
-    if let Some(stdout) = stdout {
-        // The output may be endless, so read only one byte past the payload limit.
-        let read = stdout.take(limits::PAYLOAD_BYTES_MAX as u64 + 1).read_to_end(&mut captured).await;
-        read.map_err(|error| format!("its stdout could not be read: {error}"))?;
-    }
-    if captured.len() > limits::PAYLOAD_BYTES_MAX {
+async fn read_payload(stdout: impl AsyncRead + Unpin, payload: &mut Vec<u8>) -> Result<(), String> {
+    // The output may be endless, so read only one byte past the payload limit.
+    let read = stdout.take(limits::PAYLOAD_BYTES_MAX as u64 + 1).read_to_end(payload).await;
+    if read.map_err(|error| format!("its output could not be read: {error}"))? > limits::PAYLOAD_BYTES_MAX {
         let max = human_size(limits::PAYLOAD_BYTES_MAX as u64);
         return Err(format!("wrote more than {max}, the maximum payload size"));
     }
-    Ok(captured)
+    Ok(())
 }
 
-/// Copies the program's stderr to that of this process, and keeps its end in `tail`.
-async fn forward_stderr(stderr: Option<ChildStderr>, tail: &mut Vec<u8>) -> Result<(), String> {
-    let Some(mut stderr) = stderr else { return Ok(()) };
-    let mut buffer = vec![0; 8 << 10];
+/// Copies an output of the program to one of this process, and keeps at least its last `kept_bytes` in `tail`.
+///
+/// The writes are asynchronous, so that a slow reader holds up only the program, and not the extension of leases.
+async fn forward(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    tail: &mut Vec<u8>,
+    kept_bytes: usize,
+) -> Result<(), String> {
+    let mut buffer = vec![0; 16 << 10];
     loop {
-        let read = stderr.read(&mut buffer).await.map_err(|error| format!("its stderr could not be read: {error}"))?;
+        let read = from.read(&mut buffer).await.map_err(|error| format!("its output could not be read: {error}"))?;
         if read == 0 {
             return Ok(());
         }
-        drop(io::stderr().write_all(&buffer[..read]));
         tail.extend_from_slice(&buffer[..read]);
-        tail.drain(..tail.len().saturating_sub(2 * limits::ERROR_BYTES_MAX));
+        if tail.len() > 2 * kept_bytes {
+            tail.drain(..tail.len() - kept_bytes);
+        }
+        // A job does not fail because nobody reads the worker's output.
+        drop(to.write_all(&buffer[..read]).await);
+        drop(to.flush().await);
     }
 }
 
@@ -217,10 +298,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_duration_on_the_last_line_is_a_delay() {
+        assert_eq!(requested_delay(b"calling\n90s\n"), Some(Duration::from_secs(90)));
+        assert!(
+            [&b""[..], b"90s\ndone\n", b"retry in 90s", b"90"].into_iter().all(|text| requested_delay(text).is_none())
+        );
+    }
+
+    #[test]
     fn error_keeps_the_end_of_stderr_within_the_stored_size() {
         assert_eq!(error_text("failed", b" \n"), "failed");
         assert_eq!(error_text("failed", b"no such file\n"), "failed: no such file");
-        let text = error_text("failed", format!("{}the cause", "€".repeat(200)).as_bytes());
+        let text = error_text("failed", format!("{}the cause", "€".repeat(limits::ERROR_BYTES_MAX)).as_bytes());
         assert!(text.starts_with("failed: €") && text.ends_with("€the cause"), "{text}");
         assert!(text.len() <= limits::ERROR_BYTES_MAX);
     }

@@ -84,7 +84,7 @@ fn outcome(
     raw.send(producer, number, to, payload);
     raw.until("an outcome", |reply, _| match reply {
         Reply::PublishAcks { producer: s, first: Sequence(n), outcomes } if (*s, *n) == (producer, number) => {
-            Some(Ok(outcomes[0].first))
+            Some(Ok(outcomes[0].first.outcome))
         }
         Reply::SendFailed { producer: s, sequence: Sequence(n), reason } if (*s, *n) == (producer, number) => {
             Some(Err(reason.clone()))

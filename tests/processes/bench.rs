@@ -51,7 +51,7 @@ fn backlog_is_filled_and_drained() {
 
 #[test]
 fn work_queue_and_retained_topic_lose_nothing() {
-    let results = bench(&["w7", "replay", "--messages", "3000", "--keys", "32"]);
+    let results = bench(&["w7", "replay", "--messages", "3000", "--keys", "32", "--results"]);
     assert_eq!(results.len(), 2, "{results:?}");
     results.iter().for_each(assert_clean);
     assert_eq!(results[0]["empty"]["left"], 0, "{results:?}");

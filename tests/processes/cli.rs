@@ -8,7 +8,7 @@ use std::process::{Child, Stdio};
 
 use crate::support::{Ran, free_ports, is_alive, restante, run, run_briefly, signal, wait_for};
 
-const COMMANDS: [&str; 25] = [
+const COMMANDS: [&str; 29] = [
     "serve",
     "health",
     "cluster",
@@ -21,7 +21,11 @@ const COMMANDS: [&str; 25] = [
     "work",
     "topic",
     "cursor",
-    "scheduled",
+    "delayed",
+    "job",
+    "schedule",
+    "publish",
+    "replay",
     "quota",
     "request",
     "reply",
@@ -48,6 +52,18 @@ fn help_names_every_command_and_the_exit_codes() {
     }
     assert!(help.contains("Exit codes"));
     assert!(help.contains("RESTANTE_SERVERS"));
+}
+
+#[test]
+fn help_leads_with_jobs_and_has_the_global_options_once() {
+    let help = run_args(&["-h"]).ok();
+    assert!(help.contains("<COMMAND>\n\nJobs:\n  queue ") && !help.contains("scheduled"), "{help}");
+    for arguments in [&["send", "--help"][..], &["queue", "create", "-h"], &["help", "job", "show"]] {
+        let help = run_args(arguments).ok();
+        assert!(!help.contains("--token-file") && help.contains("`restante --help` lists the options"), "{help}");
+    }
+    let help = run_args(&["serve", "--help"]).ok();
+    assert!(help.contains("--log-format") && !help.contains("--token-file"), "{help}");
 }
 
 #[test]
@@ -100,14 +116,26 @@ fn invalid_arguments_exit_with_2_and_a_reason() {
         (&["send", "--queue", "q", "--priority", "4", "text"], "4 is not in"),
         (&["send", "--queue", "q", "--mandatory", "text"], "cannot be used with"),
         (&["send", "text"], "--broadcast"),
-        (&["topic", "read", "orders.>"], "a filter cannot be read"),
+        (&["publish", "orders.>", "text"], "orders.>"),
+        (&["send", "--to", "b", "--wait", "text"], "--wait needs --queue"),
+        (&["queue", "send", "q", "--wait", "--lines"], "--wait cannot be used with --lines"),
+        (&["queue", "create", "q", "--rate-limit", "50"], "COUNT/PERIOD"),
+        (&["queue", "create", "q", "--burst", "5"], "--rate-limit"),
+        (&["queue", "set", "q", "--rate-limit", "none", "--burst", "5"], "--burst cannot be used"),
+        (&["queue", "set", "q", "--jitter", "101"], "0 to 100"),
+        (&["job", "show", "q", "first"], "'first'"),
+        (&["schedule", "create", "s", "--queue", "q"], "--cron"),
+        (&["schedule", "create", "s", "--every", "1s"], "--queue"),
+        (&["schedule", "create", "s", "--queue", "q", "--every", "10ms"], "not 10 ms"),
+        (&["schedule", "create", "s", "--queue", "q", "--every", "1h", "--zone", "UTC"], "cannot be used with"),
+        (&["schedule", "create", "s", "--topic", "t", "--every", "1h", "--overlap", "skip"], "needs a queue"),
         (&["queue", "set", "q"], "no setting was given"),
         (&["queue", "create", "q", "--max-attempts", "many"], "or use `none`"),
         (&["work", "q"], "<COMMAND>"),
         (&["work", "q", "--concurrency", "4", "--prefetch", "2", "--", "cat"], "at least --concurrency"),
         (&["topic", "read", "t", "--from", "yesterday"], "earliest, latest"),
-        (&["scheduled", "cancel", "--all"], "--queue"),
-        (&["scheduled", "cancel", "--queue", "q"], "<ID>"),
+        (&["delayed", "cancel", "--all"], "--queue"),
+        (&["delayed", "cancel", "--queue", "q"], "<ID>"),
         (&["consume", "a", "--count", "0"], "0 is not in"),
         (&["clients", "--servers", "localhost"], "HOST:PORT"),
         (&["clients", "--timeout", "10"], "unit"),

@@ -42,8 +42,8 @@ fn without_a_terminal_a_destructive_command_states_its_loss_and_needs_yes() {
         ("cursor move news audit 2", "skip 1 message"),
         ("cursor move news audit 2999-01-01T00:00:00Z", "skip 3 messages"),
         ("cursor delete news audit", "lose track of 3 messages"),
-        ("scheduled cancel --topic news --all", "drop 1 message"),
-        ("scheduled cancel --queue jobs --all", "drop 1 message"),
+        ("delayed cancel --topic news --all", "drop 1 message"),
+        ("delayed cancel --queue jobs --all", "drop 1 message"),
         ("quota set --inbox-messages 1", "drop 2 messages"),
         ("server remove a", "one copy fewer"),
     ];

@@ -47,17 +47,18 @@ fn every_resource_is_printed_as_http_returns_it() {
         "topic subscribe bob news",
         "cursor move news reader earliest",
         "send --topic news --key k --ttl 1h --header a=1 --header a=2 --content-type application/json [\n1]",
-        "queue send jobs --delay 1h later",
+        "queue send jobs --deliver-at 2999-01-01 later",
         "namespace create shop --max-rate 5",
         "user create ann --role app",
         "token create ann",
+        "schedule create leap --every 3000d --queue jobs --key k --ttl 1h text",
     ] {
         cli(&cluster, line);
     }
     let receive = || http(&cluster, "POST /queues/jobs/receive", Some(json!({ "lease_ms": 3_600_000 })));
     let nack = format!("POST /leases/{}/nack", receive()["messages"][0]["lease"].as_str().expect("a lease"));
     http(&cluster, &nack, Some(json!({ "action": "dead_letter" })));
-    cli(&cluster, "queue send jobs leased");
+    let id = cli(&cluster, "queue send jobs leased")["message_id"].take();
     receive();
 
     let mut dead = get("/queues/jobs.dlq/messages");
@@ -71,13 +72,16 @@ fn every_resource_is_printed_as_http_returns_it() {
         ("queue consumers jobs", get("/queues/jobs/consumers")),
         ("queue subscriptions jobs", get("/queues/jobs/subscriptions")),
         ("queue peek jobs.dlq", dead["messages"][0].take()),
+        (&format!("job show jobs {id}"), get(&format!("/queues/jobs/jobs/{id}"))),
+        ("schedule list", get("/schedules")),
+        ("schedule show leap", get("/schedules/leap")),
         ("topic list", get("/topics")),
         ("topic show news", get("/topics/news")),
         ("topic subscriptions news", get("/topics/news/subscriptions")),
         ("topic read news", get("/topics/news/messages")["messages"][0].take()),
         ("cursor list news", get("/topics/news/cursors")),
         ("cursor show news reader", get("/topics/news/cursors/reader")),
-        ("scheduled list", get("/scheduled")["scheduled"][0].take()),
+        ("delayed list", get("/delayed")["delayed"][0].take()),
         ("quota show", get("/quotas")),
         ("user list", get("/users")),
         ("user show ann", get("/users/ann")),
@@ -109,6 +113,13 @@ fn results_of_changes_have_the_shapes_of_http() {
         ("token create a", "POST /tokens", json!({ "user": "b" })),
         ("queue redrive a", "POST /queues/b/redrive", json!({})),
         ("queue purge a", "DELETE /queues/b/messages", json!({})),
+        ("queue run-now a", "POST /queues/b/retries/run", json!({})),
+        (
+            "schedule create a --every 3000d --queue a",
+            "PUT /schedules/b",
+            json!({ "every_ms": 259_200_000_000_u64, "to": { "queue": "b" } }),
+        ),
+        ("schedule run a", "POST /schedules/b/run", json!({})),
         ("send --to bob x", "POST /clients/bob/messages", json!(1)),
         ("send --topic a x", "POST /topics/a/messages", json!(1)),
         ("send --broadcast x", "POST /messages?all=clients", json!(1)),

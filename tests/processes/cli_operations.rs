@@ -112,9 +112,11 @@ async fn every_server_is_drained_restarted_and_undrained_under_traffic() {
         assert!(cluster.stop(index).success());
         traffic.wait_for_progress(50);
         cluster.start_server(index);
-        cluster.wait_until("the server to catch up", |status| {
-            row(status, &name)["lag"] == 0 && row(status, &name)["reachable"] == true
-        });
+        // Under traffic, a follower's lag need never be 0. It must reach the end that the log has after its return.
+        let back = cluster.wait_until("the server to return", |status| row(status, &name)["reachable"] == true);
+        let end = (0..3).filter_map(|other| row(&back, &cluster.name(other))["last_index"].as_u64()).max();
+        assert!(end.is_some(), "{back:#}");
+        cluster.wait_until("the server to catch up", |status| row(status, &name)["applied_index"].as_u64() >= end);
         assert_eq!(
             row(&cluster.status().expect("a status"), &name)["drained"],
             true,

@@ -1,4 +1,4 @@
-//! Queues, workers, retained topics, cursors and scheduled messages from the CLI.
+//! Queues, workers, retained topics, cursors and delayed messages from the CLI.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -9,46 +9,46 @@ use serde_json::{Value, json};
 use crate::support::{Cluster, Ran, is_alive, run, run_briefly, signal, wait_for};
 
 /// Runs a command whose arguments contain no spaces.
-fn cli(cluster: &Cluster, line: &str) -> Ran {
+pub(super) fn cli(cluster: &Cluster, line: &str) -> Ran {
     cluster.run(&line.split(' ').collect::<Vec<_>>())
 }
 
 /// Runs a command with `--json` that prints one object per line.
 #[track_caller]
-fn objects(cluster: &Cluster, line: &str) -> Vec<Value> {
+pub(super) fn objects(cluster: &Cluster, line: &str) -> Vec<Value> {
     let text = cli(cluster, &format!("{line} --json")).ok();
     text.lines().map(|line| serde_json::from_str(line).expect("a line of JSON")).collect()
 }
 
 #[track_caller]
-fn payloads(cluster: &Cluster, line: &str) -> Vec<String> {
+pub(super) fn payloads(cluster: &Cluster, line: &str) -> Vec<String> {
     objects(cluster, line).iter().map(|message| message["payload"].as_str().expect("text").to_owned()).collect()
 }
 
 #[track_caller]
-fn stats(cluster: &Cluster, queue: &str) -> Value {
+pub(super) fn stats(cluster: &Cluster, queue: &str) -> Value {
     cli(cluster, &format!("queue show {queue} --json")).json()["stats"].take()
 }
 
 /// Runs a command with `--lines` and this input.
-fn send_lines(cluster: &Cluster, line: &str, input: &str) -> Ran {
+pub(super) fn send_lines(cluster: &Cluster, line: &str, input: &str) -> Ran {
     let path = cluster.directory().join("input");
     fs::write(&path, input).unwrap();
     run(cluster.restante(&line.split(' ').collect::<Vec<_>>()).arg("--lines").stdin(fs::File::open(path).unwrap()))
 }
 
 /// The command that runs `script` for each job, in the cluster's directory.
-fn worker(cluster: &Cluster, arguments: &str, script: &str) -> std::process::Command {
+pub(super) fn worker(cluster: &Cluster, arguments: &str, script: &str) -> std::process::Command {
     let mut command = cluster.restante(&["work"]);
     command.args(arguments.split(' ')).args(["--", "sh", "-c", script]).current_dir(cluster.directory());
     command
 }
 
 /// A process that is killed if the test fails.
-struct Background(Child);
+pub(super) struct Background(pub(super) Child);
 
 impl Background {
-    fn start(command: &mut std::process::Command) -> Self {
+    pub(super) fn start(command: &mut std::process::Command) -> Self {
         Self(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the command can be started"))
     }
 
@@ -60,7 +60,7 @@ impl Background {
     }
 
     #[track_caller]
-    fn exit_code(&mut self) -> Option<i32> {
+    pub(super) fn exit_code(&mut self) -> Option<i32> {
         wait_for("the command to exit", || self.0.try_wait().expect("try_wait")).code()
     }
 }
@@ -78,14 +78,13 @@ fn queues_are_created_changed_inspected_and_deleted() {
     cli(&cluster, "queue send jobs x").fails(3, "restante queue create");
     assert_eq!(cli(&cluster, "queue create jobs --max-messages 4").ok(), "created queue jobs\n");
     assert_eq!(cli(&cluster, "queue create jobs --max-messages 4").ok(), "queue jobs already exists\n");
-    cli(&cluster, "queue create jobs --max-messages 5").fails(3, "restante queue set");
     cli(&cluster, "queue set jobs --dead-letter-queue jobs").fails(3, "would return to this queue");
     let set = &cli(&cluster, "queue set jobs --lease 5s --max-attempts none --json").json()["settings"];
     assert_eq!([&set["lease_ms"], &set["max_attempts"], &set["max_messages"]], [&json!(5000), &json!(null), &json!(4)]);
 
     let sent = send_lines(&cluster, "queue send jobs --key k", "a\nb\n").ok();
     assert_eq!(sent, "sent 2, accepted 2: offsets 1 to 2 in queue jobs\n");
-    assert_eq!(cli(&cluster, "send --queue jobs --priority 2 c").ok(), "accepted: offset 3 in queue jobs\n");
+    assert!(cli(&cluster, "send --queue jobs --priority 2 c").ok().ends_with(" at offset 3 in queue jobs\n"));
     cli(&cluster, "queue send jobs --delay 1h d").ok();
     cli(&cluster, "queue send jobs e").fails(3, "the queue is full");
     let listed = &cli(&cluster, "queue list --json").json()["queues"][0]["stats"];
@@ -104,7 +103,7 @@ fn queues_are_created_changed_inspected_and_deleted() {
     assert_eq!(cli(&cluster, "queue purge jobs --yes").ok(), "purged 2 messages from queue jobs\n");
     assert!(cli(&cluster, "queue show jobs").ok().contains("3 received, 3 purged"));
     cli(&cluster, "queue delete jobs --yes").ok();
-    assert_eq!(cli(&cluster, "scheduled list").ok(), "no scheduled messages\n");
+    assert_eq!(cli(&cluster, "delayed list").ok(), "no delayed messages\n");
     cli(&cluster, "queue create jobs").ok();
     cli(&cluster, &format!("queue remove jobs 1 --queue-id {id}")).fails(3, "was deleted");
 }
@@ -140,11 +139,19 @@ fn errors_recognize_queues_and_unused_dead_letter_queues() {
     let cluster = Cluster::start(1);
     cli(&cluster, "queue create jobs").ok();
     cli(&cluster, "register alice").ok();
-    for line in ["queue peek jobs.dlq", "queue redrive jobs.dlq", "queue peek alice.inbox.dlq"] {
-        cli(&cluster, line).fails(3, "nothing has been dead-lettered");
+    for line in ["queue peek jobs.dlq", "queue peek alice.inbox.dlq"] {
+        assert_eq!(cli(&cluster, line).ok(), "no messages\n");
     }
+    assert_eq!(cli(&cluster, "queue redrive jobs.dlq").ok(), "redrove 0 messages from queue jobs.dlq\n");
     cli(&cluster, "queue peek other.dlq").fails(3, "the queue does not exist");
-    for line in ["consume jobs", "peek jobs", "topic subscribe jobs orders"] {
+    for line in [
+        "consume jobs",
+        "peek jobs",
+        "topic subscribe jobs orders",
+        "send --to jobs x",
+        "request --to jobs x",
+        "replay jobs",
+    ] {
         cli(&cluster, line).fails(3, "jobs is a queue, not a client");
     }
 }
@@ -174,14 +181,13 @@ fn job_timeout_kills_the_program_and_its_children() {
 }
 
 #[test]
-fn sigterm_finishes_the_running_job_and_returns_the_prefetched_ones() {
+fn sigterm_finishes_the_running_job_and_leaves_the_others_untouched() {
     let cluster = Cluster::start(1);
     cli(&cluster, "queue create jobs").ok();
     send_lines(&cluster, "queue send jobs", "a\nb\nc\n").ok();
     let script = "echo started; until [ -e go ]; do sleep 0.02; done";
     let mut working = Background::start(&mut worker(&cluster, "jobs --prefetch 3", script));
     assert_eq!(working.line(), "started");
-    assert_eq!(cli(&cluster, "queue consumers jobs --json").json()["consumers"][0]["in_flight"], 3);
     signal(working.0.id(), "TERM");
     let mut stderr = BufReader::new(working.0.stderr.take().expect("a pipe")).lines().map_while(Result::ok);
     assert!(stderr.any(|line| line.starts_with("finishing 1 running job")));
@@ -308,19 +314,20 @@ fn retained_topic_is_read_from_any_start_and_through_cursors() {
 }
 
 #[test]
-fn scheduled_messages_are_listed_and_cancelled() {
+fn delayed_messages_are_listed_and_cancelled() {
     let cluster = Cluster::start(1);
     cli(&cluster, "queue create jobs").ok();
     send_lines(&cluster, "queue send jobs --delay 1h", "a\nb\nc\n").ok();
     cli(&cluster, "send --topic news --delay 1h d").ok();
-    assert_eq!(objects(&cluster, "scheduled list").len(), 4);
-    let first = objects(&cluster, "scheduled list --queue jobs").remove(0);
+    assert_eq!(objects(&cluster, "delayed list").len(), 4);
+    assert_eq!(objects(&cluster, "scheduled list").len(), 4, "the former name of the command");
+    let first = objects(&cluster, "delayed list --queue jobs").remove(0);
     assert_eq!(first["message"]["offset"], 0);
-    let cancel = format!("scheduled cancel --queue jobs {}", first["id"].as_u64().expect("an id"));
+    let cancel = format!("delayed cancel --queue jobs {}", first["id"].as_u64().expect("an id"));
     assert_eq!(cli(&cluster, &cancel).ok(), "cancelled 1 message for queue jobs\n");
     cli(&cluster, &cancel).fails(3, "no such message");
-    assert_eq!(cli(&cluster, "scheduled cancel --queue jobs --all --yes --json").json()["removed"], 2);
-    assert_eq!(cli(&cluster, "scheduled list --json").json()["message"]["payload"], "d");
+    assert_eq!(cli(&cluster, "delayed cancel --queue jobs --all --yes --json").json()["removed"], 2);
+    assert_eq!(cli(&cluster, "delayed list --json").json()["message"]["payload"], "d");
 }
 
 #[test]

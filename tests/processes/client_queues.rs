@@ -1,4 +1,4 @@
-//! Queues, inbox nacks, scheduled messages and idempotency keys, through the client library.
+//! Queues, inbox nacks, delayed messages and idempotency keys, through the client library.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -58,7 +58,10 @@ async fn queues_are_created_changed_listed_and_deleted() {
     assert!(matches!(client.queue("").info().await, Err(Error::InvalidName(_))));
     let options = QueueOptions::new().lease(HOUR).max_attempts(2).max_messages(2);
     assert_eq!((jobs.create(options.clone()).await, jobs.create(options).await), (Ok(true), Ok(false)));
-    assert_eq!(jobs.create(QueueOptions::new().max_attempts(3)).await, rejected(ErrorCode::QueueExists));
+    let attempts = async || jobs.info().await.unwrap().settings.retry.max_attempts;
+    jobs.update(QueueOptions::new().max_attempts(9)).await.unwrap();
+    assert_eq!((jobs.create(QueueOptions::new().max_attempts(2)).await, attempts().await), (Ok(false), Some(9)));
+    assert_eq!((jobs.create(QueueOptions::new().max_attempts(3)).await, attempts().await), (Ok(false), Some(3)));
 
     let invalid = jobs.update(QueueOptions::new().ttl(HOUR).max_attempts(0)).await;
     assert!(matches!(invalid, Err(Error::Rejected(ErrorCode::InvalidSetting(_)))), "{invalid:?}");
@@ -70,7 +73,7 @@ async fn queues_are_created_changed_listed_and_deleted() {
     created(&client, "failed", QueueOptions::new().dead_letter_queue("jobs")).await;
     assert_eq!(jobs.update(to_failed).await, rejected(ErrorCode::DeadLetterCycle { through: name("failed") }));
     let settings = jobs.info().await.unwrap().settings;
-    assert_eq!((settings.lease_ms, settings.retry.max_attempts, settings.ttl_ms), (3_600_000, Some(2), None));
+    assert_eq!((settings.lease_ms, settings.retry.max_attempts, settings.ttl_ms), (3_600_000, Some(3), None));
 
     try_join_all(["a", "b"].map(|payload| jobs.send(payload))).await.unwrap();
     assert_eq!(jobs.send("c").await, send_rejected(SendRejection::QueueFull));

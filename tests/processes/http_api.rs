@@ -80,6 +80,13 @@ pub(super) fn field(list: &Value, name: &str) -> Value {
     list.as_array().expect("a list").iter().map(|item| item[name].clone()).collect()
 }
 
+/// Removes the `message_id` that a publish ack must have.
+#[track_caller]
+pub(super) fn without_id(mut ack: Value) -> Value {
+    assert!(ack.as_object_mut().and_then(|ack| ack.remove("message_id")).is_some_and(|id| id.is_u64()), "{ack}");
+    ack
+}
+
 /// The `/v1` API of one server. Each method asserts the status and returns the body.
 pub(super) struct Api(pub String);
 
@@ -202,10 +209,11 @@ fn batch_keeps_order_and_reports_each_outcome() {
         let text = batch.to_string();
         request(address, "POST", "/v1/messages/batch", &[JSON, ("Idempotency-Key", "batch-1")], Some(text.as_bytes()))
     };
-    let outcome = expect_status(&keyed(&cluster.address(1)), 200);
+    let mut outcome = expect_status(&keyed(&cluster.address(1)), 200);
     assert_eq!(outcome["accepted"], 49);
     assert_eq!(outcome["outcomes"][7]["problem"]["code"], "no_such_client");
     assert_eq!(outcome["outcomes"][8]["offset"], 8);
+    (0..50).filter(|n| *n != 7).for_each(|n| outcome["outcomes"][n]["duplicate"] = json!(true));
     assert_eq!(
         expect_status(&keyed(&cluster.address(2)), 200),
         outcome,
@@ -436,9 +444,10 @@ fn topic_reaches_direct_and_filter_subscribers() {
         let key = ("Idempotency-Key", "three-chairs");
         request(address, "POST", "/v1/messages", &[JSON, key], Some(body.as_bytes()))
     };
-    let receipt = json!({ "inboxes": 2, "matched": 2, "full": 0 });
-    assert_eq!(expect_status(&keyed(&a), 201), receipt);
-    assert_eq!(expect_status(&keyed(&b), 201), receipt, "a retry with the same key returns the same ack");
+    let mut ack = expect_status(&keyed(&a), 201);
+    assert_eq!(without_id(ack.clone()), json!({ "duplicate": false, "inboxes": 2, "matched": 2, "full": 0 }));
+    ack["duplicate"] = json!(true);
+    assert_eq!(expect_status(&keyed(&b), 201), ack, "a retry with the same key returns the first ack");
     for name in ["bob", "carol"] {
         let inbox = expect_status(&call(&c, "GET", &format!("/clients/{name}/inbox"), None), 200);
         assert_eq!((payloads(&inbox), &inbox["messages"][0]["topic"]), (vec!["3 chairs"], &json!("orders.new")));
@@ -447,11 +456,11 @@ fn topic_reaches_direct_and_filter_subscribers() {
 
     expect_status(&call(&a, "DELETE", "/topics/orders.new/subscribers/bob", None), 204);
     expect_status(&call(&a, "DELETE", "/clients/carol/subscriptions/orders.%3E", None), 204);
-    let unrouted = expect_status(&call(&a, "POST", "/messages", Some(to_topic.clone())), 201);
-    assert_eq!(unrouted, json!({ "inboxes": 0, "matched": 0, "full": 0 }));
+    let unrouted = without_id(expect_status(&call(&a, "POST", "/messages", Some(to_topic.clone())), 201));
+    assert_eq!(unrouted, json!({ "duplicate": false, "inboxes": 0, "matched": 0, "full": 0 }));
     expect_status(&call(&b, "DELETE", "/topics/orders.new", None), 204);
     assert_eq!(
-        expect_status(&call(&a, "POST", "/messages", Some(to_topic)), 201),
+        without_id(expect_status(&call(&a, "POST", "/messages", Some(to_topic)), 201)),
         unrouted,
         "a publish needs no topic"
     );
@@ -480,10 +489,13 @@ fn recipient_list_is_atomic_and_broadcast_reaches_all() {
         0,
         "no recipient got the message"
     );
-    assert_eq!(expect_status(&send(json!(["bob", "carol"])), 201), json!({ "inboxes": 2, "matched": 2, "full": 0 }));
     assert_eq!(
-        expect_status(&send(json!({ "all": "clients" })), 201),
-        json!({ "inboxes": 3, "matched": 3, "full": 0 })
+        without_id(expect_status(&send(json!(["bob", "carol"])), 201)),
+        json!({ "duplicate": false, "inboxes": 2, "matched": 2, "full": 0 })
+    );
+    assert_eq!(
+        without_id(expect_status(&send(json!({ "all": "clients" })), 201)),
+        json!({ "duplicate": false, "inboxes": 3, "matched": 3, "full": 0 })
     );
     for (name, waiting) in [("alice", 1), ("bob", 2), ("carol", 2)] {
         assert_eq!(

@@ -94,7 +94,8 @@ fn retry_may_quote_its_key_and_have_another_span() {
         let first = send(&api, method, target, &[("Idempotency-Key", "\"a b/1\""), ("traceparent", TRACE)], body);
         for trace in [RETRY_TRACE, "none"] {
             let retry = send(&api, method, target, &[("Idempotency-Key", "a b/1"), ("traceparent", trace)], body);
-            assert_eq!((retry.status, &retry.text), (first.status, &first.text), "{target}");
+            let marked = first.text.replace(r#""duplicate":false"#, r#""duplicate":true"#);
+            assert_eq!((retry.status, retry.text), (first.status, marked), "{target}");
         }
         let headers: Vec<Value> = take(&api, "bob").iter().map(|message| message["headers"].clone()).collect();
         assert_eq!(headers, [json!({ "traceparent": TRACE })], "{target}");

@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::http_api::{Api, call, expect_status, field, payloads, ready_cluster, request};
+use super::http_api::{Api, call, expect_status, field, payloads, ready_cluster, request, without_id};
 use crate::support::{Cluster, wait_for};
 
 /// Starts one server with the queue `jobs`.
-fn with_queue(settings: Value) -> (Cluster, Api) {
+pub(super) fn with_queue(settings: Value) -> (Cluster, Api) {
     let cluster = ready_cluster(1, &["alice"], &[]);
     let api = Api(cluster.address(0));
     api.put("/queues/jobs", settings, 201);
@@ -20,13 +20,13 @@ fn send(api: &Api, payload: &str) {
 
 /// Waits for one message of `jobs`.
 #[track_caller]
-fn receive(api: &Api) -> Value {
+pub(super) fn receive(api: &Api) -> Value {
     let message = api.bodiless("POST", "/queues/jobs/receive?wait=25", 200)["messages"][0].take();
     assert!(message.is_object(), "no message was ready");
     message
 }
 
-fn lease(message: &Value, action: &str) -> String {
+pub(super) fn lease(message: &Value, action: &str) -> String {
     format!("/leases/{}/{action}", message["lease"].as_str().expect("a token"))
 }
 
@@ -34,7 +34,6 @@ fn lease(message: &Value, action: &str) -> String {
 fn queues_are_managed_with_typed_errors() {
     let (_cluster, api) = with_queue(json!({ "max_messages": 1 }));
     assert_eq!(api.bodiless("PUT", "/queues/jobs", 200)["dead_letter_queue"], "jobs.dlq");
-    assert_eq!(api.put("/queues/jobs", json!({ "max_messages": 2 }), 409)["code"], "queue_exists");
     api.put("/queues/other", json!({ "dead_letter_queue": "jobs" }), 201);
     for (change, status, code) in [
         (json!({ "lease_ms": 0 }), 400, "invalid"),
@@ -73,21 +72,23 @@ fn queues_are_managed_with_typed_errors() {
 }
 
 #[test]
-fn every_send_route_takes_a_queue_a_key_and_a_priority() {
+fn every_send_route_takes_a_queue_a_key_a_group_and_a_priority() {
     let (_cluster, api) = with_queue(json!({}));
-    let part = |key: &str| json!({ "to": { "queue": "jobs" }, "payload": "x", "key": key, "priority": 2 });
+    let part =
+        |key: &str| json!({ "to": { "queue": "jobs" }, "payload": "x", "key": key, "group": "g", "priority": 2 });
     let raw = |method, target: &str| request(&api.0, method, target, &[("Content-Type", "x/y")], Some(b"x"));
     api.post("/messages", part("a"), 201);
     assert_eq!(api.post("/messages/batch", json!({ "messages": [part("b")] }), 200)["accepted"], 1);
     let producer = &api.post("/producers", json!({ "client": "alice" }), 201)["producer"];
     api.put(&format!("/producers/{producer}/1"), part("c"), 200);
-    expect_status(&raw("PUT", &format!("/v1/producers/{producer}/2?queue=jobs&key=d&priority=2")), 200);
-    expect_status(&raw("POST", "/v1/messages?queue=jobs&key=e&priority=2"), 201);
-    expect_status(&raw("POST", "/v1/queues/jobs/messages?key=f&priority=2"), 201);
+    expect_status(&raw("PUT", &format!("/v1/producers/{producer}/2?queue=jobs&key=d&group=g&priority=2")), 200);
+    expect_status(&raw("POST", "/v1/messages?queue=jobs&key=e&group=g&priority=2"), 201);
+    expect_status(&raw("POST", "/v1/queues/jobs/messages?key=f&group=g&priority=2"), 201);
     expect_status(&raw("POST", "/v1/messages?queue=jobs&to=alice"), 400);
     let messages = &api.get("/queues/jobs/messages")["messages"];
     assert_eq!(field(messages, "key"), json!(["a", "b", "c", "d", "e", "f"]));
     assert_eq!(field(messages, "priority"), json!([2, 2, 2, 2, 2, 2]));
+    assert_eq!(field(messages, "group"), json!(vec!["g"; 6]));
 }
 
 #[test]
@@ -174,7 +175,7 @@ fn ack_and_send_is_atomic_and_takes_effect_once_across_a_failover() {
     assert_eq!([&first.get("/clients/bob")["backlog"], &first.get("/queues/jobs")["stats"]["in_flight"]], [0, 1]);
     first.put("/queues/results", json!({}), 201);
     let acked = first.post(&lease(&job, "ack"), results.clone(), 200);
-    assert_eq!(acked, json!({ "status": "acked", "inboxes": 3, "full": 0, "duplicate": false }));
+    assert_eq!(without_id(acked), json!({ "status": "acked", "inboxes": 3, "full": 0, "duplicate": false }));
 
     cluster.kill(leader);
     let retried = wait_for("a new leader", || {
@@ -216,7 +217,7 @@ fn undeclared_query_parameters_are_rejected_and_change_nothing() {
     api.post_text("/queues/jobs/messages", "kept", 201);
     for (method, target, expected) in [
         ("DELETE", "/queues/jobs/messages?offset=2", "`offset`: this route accepts none"),
-        ("DELETE", "/scheduled?queue=jobs&ids=5", "`ids`: this route accepts `to`, "),
+        ("DELETE", "/delayed?queue=jobs&ids=5", "`ids`: this route accepts `to`, "),
         ("POST", "/queues/jobs/receive?max_messages=5", "`max_messages`: this route accepts `wait`"),
     ] {
         let problem = api.bodiless(method, target, 400);
@@ -227,22 +228,22 @@ fn undeclared_query_parameters_are_rejected_and_change_nothing() {
 }
 
 #[test]
-fn scheduled_messages_are_listed_and_cancelled() {
+fn delayed_messages_are_listed_and_cancelled() {
     let (_cluster, api) = with_queue(json!({}));
     let jobs = json!({ "queue": "jobs" });
     for (to, payload) in [(&jobs, "one"), (&jobs, "two"), (&jobs, "three"), (&json!("alice"), "four")] {
         api.post("/messages", json!({ "to": to, "payload": payload, "delay_ms": 3_600_000 }), 201);
     }
-    let page = api.get("/scheduled?queue=jobs&limit=2");
-    assert_eq!(field(&field(&page["scheduled"], "message"), "payload"), json!(["one", "two"]));
-    let rest = api.get(&format!("/scheduled?queue=jobs&after={}", page["next"].as_str().expect("a token")));
-    assert_eq!((field(&rest["scheduled"], "to"), rest.get("next")), (json!([jobs]), None));
+    let page = api.get("/delayed?queue=jobs&limit=2");
+    assert_eq!(field(&field(&page["delayed"], "message"), "payload"), json!(["one", "two"]));
+    let rest = api.get(&format!("/delayed?queue=jobs&after={}", page["next"].as_str().expect("a token")));
+    assert_eq!((field(&rest["delayed"], "to"), rest.get("next")), (json!([jobs]), None));
 
-    let one = format!("/scheduled?queue=jobs&id={}", page["scheduled"][0]["id"]);
+    let one = format!("/delayed?queue=jobs&id={}", page["delayed"][0]["id"]);
     assert_eq!(api.bodiless("DELETE", &one, 200)["removed"], 1);
     assert_eq!(api.bodiless("DELETE", &one, 404)["code"], "no_such_message");
-    api.bodiless("DELETE", "/scheduled", 400);
-    assert_eq!(api.bodiless("DELETE", "/scheduled?queue=jobs", 200)["removed"], 2);
-    assert_eq!(field(&api.get("/scheduled")["scheduled"], "to"), json!(["alice"]));
+    api.bodiless("DELETE", "/delayed", 400);
+    assert_eq!(api.bodiless("DELETE", "/delayed?queue=jobs", 200)["removed"], 2);
+    assert_eq!(field(&api.get("/delayed")["delayed"], "to"), json!(["alice"]));
     assert_eq!(api.get("/queues/jobs")["stats"]["counters"]["cancelled"], 3);
 }

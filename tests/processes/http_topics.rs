@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::http_api::{Api, call, field, payloads, ready_cluster};
+use super::http_api::{Api, call, field, payloads, ready_cluster, without_id};
 use super::http_inbox::Events;
 use crate::support::wait_for;
 
@@ -19,15 +19,24 @@ fn text(value: &Value) -> &str {
 fn publish_reports_matches_and_follows_each_subscriptions_policy() {
     let cluster = ready_cluster(1, &["bob"], &[]);
     let api = Api(cluster.address(0));
-    assert_eq!(publish(&api, "unheard"), json!({ "inboxes": 0, "matched": 0, "full": 0 }));
+    assert_eq!(
+        without_id(publish(&api, "unheard")),
+        json!({ "duplicate": false, "inboxes": 0, "matched": 0, "full": 0 })
+    );
     let mandatory = "/topics/news/messages?mandatory=true";
     assert_eq!(api.post_text(mandatory, "x", 409)["code"], "no_subscribers");
 
     api.bodiless("PUT", "/topics/news/subscribers/bob?when_full=reject", 204);
     api.put("/queues/group", json!({ "max_messages": 1 }), 201);
     api.bodiless("PUT", "/queues/group/subscriptions/*", 204);
-    assert_eq!(api.post_text(mandatory, "x", 201), json!({ "inboxes": 2, "matched": 2, "full": 0 }));
-    assert_eq!(publish(&api, "skipped"), json!({ "inboxes": 1, "matched": 2, "full": 1 }));
+    assert_eq!(
+        without_id(api.post_text(mandatory, "x", 201)),
+        json!({ "duplicate": false, "inboxes": 2, "matched": 2, "full": 0 })
+    );
+    assert_eq!(
+        without_id(publish(&api, "skipped")),
+        json!({ "duplicate": false, "inboxes": 1, "matched": 2, "full": 1 })
+    );
     assert_eq!(api.get("/queues/group")["stats"]["counters"]["skipped"], 1);
     api.bodiless("PUT", "/queues/group/subscriptions/*?when_full=reject", 204);
     assert_eq!(api.post_text("/topics/news/messages", "x", 409)["code"], "subscriber_full");

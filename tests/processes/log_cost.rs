@@ -21,14 +21,14 @@ use crate::support::traffic::{client, name};
 /// Concurrent operations in one burst.
 const BURST: usize = 600;
 
-fn metric(address: &str, metric: &str) -> u64 {
+pub fn metric(address: &str, metric: &str) -> u64 {
     let page = ask(address, "GET", "/metrics", None).text;
     let value = page.lines().find_map(|line| line.strip_prefix(metric)?.strip_prefix(' ')?.parse::<f64>().ok());
     value.unwrap_or_else(|| panic!("no {metric} in {page}")) as u64
 }
 
 /// The last log index, as of a linearizable read.
-fn last_index(cluster: &Cluster) -> u64 {
+pub fn last_index(cluster: &Cluster) -> u64 {
     expect_status(&call(&cluster.address(0), "GET", "/topics", None), 200);
     metric(&cluster.address(0), "restante_applied_index")
 }

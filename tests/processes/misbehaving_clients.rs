@@ -53,7 +53,7 @@ async fn send_to_unknown_recipient_is_rejected_permanently_and_producer_continue
     let producer = raw.open_producer("alice");
     let outcome = |raw: &mut Raw| {
         raw.until("an outcome", |reply, _| match reply {
-            Reply::PublishAcks { first: Sequence(1), outcomes, .. } => Some(outcomes[0].first),
+            Reply::PublishAcks { first: Sequence(1), outcomes, .. } => Some(outcomes[0].first.outcome),
             _ => None,
         })
     };
@@ -65,7 +65,7 @@ async fn send_to_unknown_recipient_is_rejected_permanently_and_producer_continue
     raw.send(producer, 2, "carol", b"hello");
     raw.until("a ack", |reply, _| match reply {
         Reply::PublishAcks { first: Sequence(2), outcomes, .. } => {
-            assert_eq!(outcomes[..], [SendOutcome::Accepted(Offset(1)).into()]);
+            assert_eq!((outcomes.len(), outcomes[0].first.outcome), (1, SendOutcome::Accepted(Offset(1))));
             Some(())
         }
         _ => None,
@@ -100,7 +100,14 @@ async fn malformed_frames_are_rejected_without_affecting_other_clients() {
     let send =
         Command::Send { producer: ProducerId::default(), sequence: Sequence(1), confirmed: Sequence(0), to: "bob" };
     let long = command::encode_content(&Headers::new(), &vec![0; limits::CONTENT_BYTES_MAX]);
-    let bad_name = Command::Receive { request_id: 1, queue: "no\tname", max_messages: 1, max_bytes: 1, lease_ms: None };
+    let bad_name = Command::Receive {
+        request_id: 1,
+        queue: "no\tname",
+        max_messages: 1,
+        max_bytes: 1,
+        lease_ms: None,
+        label: Default::default(),
+    };
     let mut request = BytesMut::new();
     let hello = Request::Hello {
         versions: CLIENT_VERSIONS,
@@ -257,12 +264,14 @@ async fn sequence_gaps_duplicates_and_conflicts_are_detected() {
     let mut answer = |raw: &mut Raw| {
         asked += 1;
         raw.until(&format!("answer {asked}"), |reply, _| match reply {
-            Reply::PublishAcks { first, outcomes, .. } => Some(Ok((first.0, outcomes.clone()))),
+            Reply::PublishAcks { first, outcomes, .. } => {
+                Some(Ok((first.0, Vec::from_iter(outcomes.iter().flat_map(|run| run.iter()).map(|ack| ack.outcome)))))
+            }
             Reply::SendFailed { sequence, reason, .. } => Some(Err((sequence.0, reason.clone()))),
             _ => None,
         })
     };
-    let accepted = |sequence, offset| Ok((sequence, vec![SendOutcome::Accepted(Offset(offset)).into()]));
+    let accepted = |sequence, offset| Ok((sequence, vec![SendOutcome::Accepted(Offset(offset))]));
     raw.send(producer, 2, "bob", b"two");
     assert_eq!(answer(&mut raw), Err((2, SendFailure::Gap { expected: Sequence(1) })));
     raw.send(producer, 1, "bob", b"one");

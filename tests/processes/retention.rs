@@ -224,7 +224,7 @@ fn cli_delays_configures_inboxes_and_replays() {
     let bob = cluster.run(&["register", "bob", "--if-not-exists", "--json"]).json();
     let registration = &bob["registration"].to_string();
     assert_eq!(cluster.run(&["replay", "bob", "--after", "4", "--registration", registration]).ok(), "");
-    cluster.run(&["replay", "missing"]).fails(3, "no client of that name is registered");
+    cluster.run(&["replay", "missing"]).fails(3, "neither a retained topic nor a client");
 }
 
 #[test]

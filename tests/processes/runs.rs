@@ -48,7 +48,7 @@ fn outcomes_of(raw: &mut Raw, sequences: RangeInclusive<u64>) -> Vec<SendOutcome
         assert!(!matches!(reply, Reply::SendFailed { .. }), "{reply:?}");
         let Reply::PublishAcks { first, outcomes, .. } = reply else { return None };
         assert_eq!(first.0, sequences.start() + all.len() as u64, "{reply:?}");
-        all.extend(outcomes.iter().flat_map(|run| run.iter()));
+        all.extend(outcomes.iter().flat_map(|run| run.iter()).map(|ack| ack.outcome));
         (all.len() >= sequences.clone().count()).then_some(())
     });
     all

@@ -6,8 +6,9 @@ import os
 import schemathesis
 
 DESTINATIONS = ("to", "queue", "topic", "all")
-RAW_PARAMETERS = ("from", "key", "priority", "mandatory", "ttl_ms", "delay_ms", "deliver_at", "keep_headers")
+RAW_PARAMETERS = ("from", "key", "group", "priority", "mandatory", "ttl_ms", "delay_ms", "deliver_at", "keep_headers")
 PAYLOADS = ("payload_base64", "payload_json", "payload")
+RESULTS = ("result_base64", "result_json", "result")
 # Their body is a JSON message, unless the query names a destination.
 MESSAGE_ROUTES = ("/v1/messages", "/v1/requests", "/v1/producers/{producer}/{sequence}")
 STARTS = ("bookmark", "time", "offset", "start")
@@ -48,7 +49,7 @@ def before_call(_context, case, _kwargs):
     takes_cursor = case.path.endswith(("/inbox", "/inbox/retained"))
     if takes_cursor and ("after" in query or "from" in query):
         query.setdefault("registration", 1)
-    if case.path == "/v1/scheduled" and case.method == "DELETE":
+    if case.path == "/v1/delayed" and case.method == "DELETE":
         query.setdefault("all", "clients")
     if case.path in MESSAGE_ROUTES and not any(name in query for name in DESTINATIONS):
         query = {name: value for name, value in query.items() if name not in RAW_PARAMETERS}
@@ -62,8 +63,15 @@ def before_call(_context, case, _kwargs):
         return
     body = case.body if isinstance(case.body, dict) else {}
     keep_first(body, STARTS)
-    if body.get("action") not in (None, "retry"):
+    if body.get("action") == "postpone":
+        body["delay_ms"] = body.get("delay_ms") or 1
+    elif body.get("action") not in (None, "retry"):
         body.pop("delay_ms", None)
+    if case.path == "/v1/leases/ack" and not 1 <= len(body.get("leases", []) + body.get("results", [])) <= 1000:
+        body.update(leases=["1-1"], results=body.get("results", [])[:999])
+    for ack in [body, *body.get("results", [])]:
+        for name in [name for name in RESULTS if name in ack][1:]:
+            del ack[name]
     for message in [body, *body.get("messages", []), *body.get("send", [])]:
         keep_first(message, ("delay_ms", "deliver_at"))
         if "to" in message and not case.path.endswith("/redrive"):

@@ -16,13 +16,15 @@ use restante_proto::backup::{Header, Summary};
 use restante_runtime::RealDisk;
 use serde::Serialize;
 
+use crate::delivery::Delivery;
 use crate::engine::{Engine, Local};
 use crate::failure::Failure;
 use crate::operation::{Operation, Value};
-use crate::receive::{Consumer, Delivery, QueueConsumer, Stream, TopicReader};
+use crate::receive::{Consumer, QueueConsumer, Stream, TopicReader};
 use crate::requests;
 use crate::send::{Producer, Requester};
 use crate::values::{Arg, Data, argument, duration, fold_keywords};
+use crate::worker::{self, Worker};
 
 #[pyfunction]
 pub fn connect(servers: Vec<String>, settings: &Bound<'_, PyAny>) -> PyResult<Operation> {
@@ -201,13 +203,20 @@ impl Client {
         lease: Option<Arg<Duration>>,
         auto_extend: bool,
         sender: Option<String>,
+        consumer_name: Option<String>,
     ) -> PyResult<Operation> {
         let options = ConsumeOptions::default().prefetch(prefetch).auto_extend(auto_extend);
         let options = lease.into_iter().fold(options, |options, lease| options.lease(lease.0));
         let options = sender.into_iter().fold(options, ConsumeOptions::sender);
+        let options = consumer_name.into_iter().fold(options, ConsumeOptions::name);
         self.run(async move |engine, client| {
             Ok(QueueConsumer::new(engine, client.queue(&name).consume_with(options).await?))
         })
+    }
+
+    fn worker(&self, queues: Vec<String>, concurrency: u32, options: &Bound<'_, PyAny>) -> PyResult<Operation> {
+        let options = worker::options(concurrency, options)?;
+        self.run(async move |engine, client| Ok(Worker(Local::new(engine, client.worker(queues, options).await?))))
     }
 
     fn read_topic(&self, name: String, cursor: Option<String>, start: Arg<Start>) -> PyResult<Operation> {
@@ -253,7 +262,7 @@ impl Client {
     }
 
     /// Yields each message with its id, its destination and when it is due.
-    fn scheduled(&self, to: Option<Arg<Address>>) -> PyResult<Stream> {
+    fn delayed(&self, to: Option<Arg<Address>>) -> PyResult<Stream> {
         let engine = self.0.engine();
         let scheduled = self.0.with(|client| client.scheduled(to.map(|to| to.0)))?;
         let convert = move |found: rust::ScheduledMessage| {

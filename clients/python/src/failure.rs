@@ -88,6 +88,7 @@ impl From<Error> for Failure {
             | Error::InvalidPermission(_)
             | Error::DelayAndDeliverAt
             | Error::InvalidOptions(_)
+            | Error::InvalidWorker(_)
             | Error::TooManyResults { .. }
             | Error::Unsupported(_)
             | Error::TooLarge { .. }

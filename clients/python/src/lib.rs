@@ -11,6 +11,7 @@
 //! Argument defaults, types and documentation belong to the Python modules.
 
 mod client;
+mod delivery;
 mod engine;
 mod failure;
 mod operation;
@@ -18,15 +19,20 @@ mod receive;
 mod requests;
 mod send;
 mod values;
+mod worker;
 
 #[pyo3::pymodule(gil_used = true)]
 mod _native {
     #[pymodule_export]
     use crate::client::{Client, TokenSource, connect};
     #[pymodule_export]
+    use crate::delivery::Delivery;
+    #[pymodule_export]
     use crate::operation::{Notifier, Operation, Outcome};
     #[pymodule_export]
-    use crate::receive::{Consumer, Delivery, QueueConsumer, Stream, TopicReader};
+    use crate::receive::{Consumer, QueueConsumer, Stream, TopicReader};
     #[pymodule_export]
     use crate::send::{Message, Producer, Requester};
+    #[pymodule_export]
+    use crate::worker::{Slot, Worker};
 }

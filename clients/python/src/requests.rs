@@ -6,16 +6,17 @@ use pyo3::exceptions::PyLookupError;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 use restante_client::{
-    Address, Bookmark, Client, Cursor, Id, InboxPage, InboxQuota, InboxSettings, Message, Name, NamespaceQuota,
-    Overflow, QueueOptions, QueueSetting, Recipients, Registration, Retention, RetrySetting, Start, StatusDetail,
-    WhenFull,
+    Address, Bookmark, Client, Cursor, Id, InboxPage, InboxQuota, InboxSettings, Message, MessageState, MissedPolicy,
+    Name, NamespaceQuota, Overflow, OverlapPolicy, QueueOptions, QueuePage, QueueSetting, RateLimit, Recipients,
+    Registration, Retention, RetrySetting, Schedule, ScheduleInfo, Start, StatusDetail, Timing, WhenFull,
 };
+use serde::Serialize;
 
+use crate::delivery::Delivery;
 use crate::engine::Engine;
 use crate::failure::Failure;
 use crate::operation::Operation;
-use crate::receive::Delivery;
-use crate::values::{Ack, Arg, Data, argument, duration, fold_keywords, millis, optional};
+use crate::values::{Ack, Arg, Data, argument, duration, fold_keywords, millis, one_of, optional};
 
 /// Matches on the name of a request. Each arm extracts its arguments, and evaluates its body in an [`Operation`].
 macro_rules! dispatch {
@@ -41,7 +42,7 @@ fn extract<'py, T: FromPyObjectOwned<'py>>(given: Option<Bound<'py, PyAny>>, nam
 pub fn start(engine: &'static Engine, client: Client, name: &str, given: &Bound<'_, PyTuple>) -> PyResult<Operation> {
     dispatch! { engine, name, given;
         send(to: Arg<Recipients>, message: Arg<Message>) => Ack(client.send_to(to.0, message.0).await?),
-        cancel_scheduled(to: Arg<Address>, id: Option<u64>) => client.cancel_scheduled(to.0, id.map(Id)).await?,
+        cancel_delayed(to: Arg<Address>, id: Option<u64>) => client.cancel_scheduled(to.0, id.map(Id)).await?,
         totals() => {
             let totals = client.totals().await?;
             (Data(totals.counters), totals.idempotency_keys, totals.idempotency_window)
@@ -86,12 +87,11 @@ pub fn start(engine: &'static Engine, client: Client, name: &str, given: &Bound<
         queue_info(name: String) => Data(client.queue(&name).info().await?),
         queue_delete(name: String) => client.queue(&name).delete().await?,
         queue_purge(name: String) => client.queue(&name).purge().await?,
-        queue_peek(name: String, after: Option<Arg<Bookmark>>, limit: u32) => {
-            let page = client.queue(&name).peek(after.map(|after| after.0), limit).await?;
-            let messages = (page.messages.into_iter())
-                .map(|found| (Delivery::new(engine, found.message), found.bookmark.log.0, Data(found.state)));
-            (messages.collect::<Vec<_>>(), page.next.is_some())
-        },
+        queue_peek(name: String, after: Option<Arg<Bookmark>>, limit: u32) =>
+            queue_page(engine, client.queue(&name).peek(after.map(|after| after.0), limit).await?),
+        queue_dead_letters(name: String, after: Option<Arg<Bookmark>>, limit: u32) =>
+            queue_page(engine, client.queue(&name).dead_letters(after.map(|after| after.0), limit).await?),
+        queue_run_retries_now(name: String) => client.queue(&name).run_retries_now().await?,
         queue_delete_message(name: String, message: Arg<Bookmark>) =>
             client.queue(&name).delete_message(message.0).await?,
         queue_redrive(name: String, to: Option<String>) => {
@@ -103,6 +103,22 @@ pub fn start(engine: &'static Engine, client: Client, name: &str, given: &Bound<
         queue_unsubscribe(name: String, filter: String) => client.queue(&name).unsubscribe(&filter).await?,
         queue_subscriptions(name: String) => Data(client.queue(&name).subscriptions().await?),
         queue_consumers(name: String) => Data(client.queue(&name).consumers().await?),
+
+        job_info(queue: String, id: u64) => Data(client.queue(&queue).job(Id(id)).info().await?),
+        job_wait(queue: String, id: u64, timeout: Option<Arg<Duration>>) => Data(match timeout {
+            Some(timeout) => client.queue(&queue).job(Id(id)).wait_for(timeout.0).await?,
+            None => client.queue(&queue).job(Id(id)).wait().await?,
+        }),
+        job_cancel(queue: String, id: u64) => client.queue(&queue).job(Id(id)).cancel().await?,
+        job_run_now(queue: String, id: u64) => client.queue(&queue).job(Id(id)).run_now().await?,
+
+        schedules() => Data(Vec::from_iter(client.schedules().await?.into_iter().map(DescribedSchedule::from))),
+        schedule_put(name: String, schedule: Arg<Schedule>) => client.schedule(&name).put(schedule.0).await?,
+        schedule_info(name: String) => Data(DescribedSchedule::from(client.schedule(&name).info().await?)),
+        schedule_pause(name: String) => client.schedule(&name).pause().await?,
+        schedule_resume(name: String) => client.schedule(&name).resume().await?,
+        schedule_run_now(name: String) => client.schedule(&name).run_now().await?.0,
+        schedule_delete(name: String) => client.schedule(&name).delete().await?,
 
         topics() => Data(client.topics().await?),
         topic_create(name: String) => client.topic(&name).create().await?,
@@ -116,6 +132,8 @@ pub fn start(engine: &'static Engine, client: Client, name: &str, given: &Bound<
         },
         topic_stop_retaining(name: String) => client.topic(&name).stop_retaining().await?,
         topic_info(name: String) => Data(client.topic(&name).info().await?),
+        topic_last_with_key(name: String, key: String) =>
+            client.topic(&name).last_with_key(&key).await?.map(|message| Delivery::new(engine, message)),
         topic_purge(name: String) => client.topic(&name).purge().await?,
         topic_subscriptions(name: String) => Data(client.topic(&name).subscriptions().await?),
         topic_cursors(name: String) => Data(client.topic(&name).cursors().await?),
@@ -195,6 +213,27 @@ fn inbox_page(engine: &'static Engine, page: InboxPage) -> (Vec<(Delivery, u64)>
     (messages.collect(), page.next.is_some())
 }
 
+/// The messages, each with the id of its queue and its state, and whether more follow.
+fn queue_page(engine: &'static Engine, page: QueuePage) -> (Vec<(Delivery, u64, Data<MessageState>)>, bool) {
+    let messages = (page.messages.into_iter())
+        .map(|found| (Delivery::new(engine, found.message), found.bookmark.log.0, Data(found.state)));
+    (messages.collect(), page.next.is_some())
+}
+
+/// A schedule, with the reason why it is blocked as text.
+#[derive(Serialize)]
+struct DescribedSchedule {
+    #[serde(flatten)]
+    info: ScheduleInfo,
+    blocked: Option<String>,
+}
+
+impl From<ScheduleInfo> for DescribedSchedule {
+    fn from(info: ScheduleInfo) -> Self {
+        Self { blocked: info.status.blocked.map(|reason| reason.to_string()), info }
+    }
+}
+
 /// Converts a dictionary of keyword arguments to a list of changes. `change` returns `None` for an unknown name.
 fn changes<T>(
     keywords: &Bound<'_, PyAny>,
@@ -217,11 +256,21 @@ fn retry_setting(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Option<RetryS
         "max_attempts" => RetrySetting::MaxAttempts(value.extract()?),
         "backoff" => RetrySetting::BackoffMs(milliseconds(value)?),
         "max_backoff" => RetrySetting::MaxBackoffMs(milliseconds(value)?),
+        "jitter_percent" => RetrySetting::JitterPercent(value.extract()?),
         "dead_letter_queue" => RetrySetting::DeadLetterQueue(optional(value, |name| {
             Ok(Name::new(name.extract()?).map_err(Failure::from)?)
         })?),
         _ => return Ok(None),
     }))
+}
+
+/// Python's `RateLimit`, or a number of jobs per second.
+fn rate_limit(value: &Bound<'_, PyAny>) -> PyResult<RateLimit> {
+    if !value.hasattr("per")? {
+        return Ok(RateLimit::new(value.extract()?, 1000));
+    }
+    let limit = RateLimit::new(value.getattr("count")?.extract()?, milliseconds(&value.getattr("per")?)?);
+    Ok(RateLimit { burst: value.getattr("burst")?.extract::<Option<u32>>()?.unwrap_or(limit.burst), ..limit })
 }
 
 fn queue_setting(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Option<QueueSetting>> {
@@ -233,6 +282,10 @@ fn queue_setting(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Option<QueueS
         "max_bytes" => QueueSetting::MaxBytes(value.extract()?),
         "overflow" => QueueSetting::Overflow(value.extract::<Arg<Overflow>>()?.0),
         "paused" => QueueSetting::Paused(value.extract()?),
+        "rate_limit" => QueueSetting::RateLimit(optional(value, rate_limit)?),
+        "concurrency_limit" => QueueSetting::ConcurrencyLimit(value.extract()?),
+        "result_ttl" => QueueSetting::ResultTtlMs(optional(value, milliseconds)?),
+        "max_result_bytes" => QueueSetting::MaxResultBytes(value.extract()?),
         _ => return Ok(retry_setting(name, value)?.map(QueueSetting::Retry)),
     }))
 }
@@ -249,3 +302,49 @@ fn namespace_quota(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Option<Name
 argument!(Vec<RetrySetting>, |object| changes(&object, retry_setting)?);
 argument!(QueueOptions, |object| changes(&object, queue_setting)?.into());
 argument!(Vec<NamespaceQuota>, |object| changes(&object, namespace_quota)?);
+
+// A tuple of the expression and the zone, or a duration.
+argument!(Timing, |object| match object.is_instance_of::<PyTuple>() {
+    true => object.extract().map(|(expression, zone)| Timing::Cron { expression, zone })?,
+    false => Timing::Interval { every_ms: milliseconds(&object)? },
+});
+
+// A tuple of the timing, the destination, the message and the keyword arguments.
+argument!(Schedule, |object| {
+    let (timing, to, message, options): (Arg<Timing>, Arg<Address>, Arg<Message>, Bound<'_, PyAny>) =
+        object.extract()?;
+    let defaults = Schedule::new(timing.0, to.0, message.0.payload().clone());
+    fold_keywords(
+        &options,
+        Schedule { headers: message.0.headers().clone(), ..defaults },
+        |mut schedule, name, value| {
+            match name {
+                "priority" => schedule.priority = value.extract()?,
+                "ttl" => schedule.ttl_ms = Some(milliseconds(value)?),
+                "missed" => schedule.missed = missed_policy(value.extract()?)?,
+                "missed_after" => schedule.missed_after_ms = milliseconds(value)?,
+                "overlap" => schedule.overlap = overlap_policy(value.extract()?)?,
+                _ => return Ok(None),
+            }
+            Ok(Some(schedule))
+        },
+    )?
+});
+
+fn missed_policy(name: &str) -> PyResult<MissedPolicy> {
+    match name {
+        "latest" => Ok(MissedPolicy::Latest),
+        "all" => Ok(MissedPolicy::All),
+        "skip" => Ok(MissedPolicy::Skip),
+        other => Err(one_of(other, "\"latest\", \"all\" or \"skip\"")),
+    }
+}
+
+fn overlap_policy(name: &str) -> PyResult<OverlapPolicy> {
+    match name {
+        "allow" => Ok(OverlapPolicy::Allow),
+        "wait" => Ok(OverlapPolicy::Wait),
+        "skip" => Ok(OverlapPolicy::Skip),
+        other => Err(one_of(other, "\"allow\", \"wait\" or \"skip\"")),
+    }
+}

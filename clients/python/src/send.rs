@@ -10,10 +10,10 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyString};
 use restante_client::{self as rust, Recipients};
 
+use crate::delivery::Delivery;
 use crate::engine::{Engine, Local};
 use crate::failure::Failure;
 use crate::operation::{Operation, Outcome};
-use crate::receive::Delivery;
 use crate::values::{Ack, Arg, Data, argument, duration, fold_keywords};
 
 /// A payload with headers and options.
@@ -29,6 +29,7 @@ impl Message {
                 "headers" => (value.extract::<Vec<(String, String)>>()?.into_iter())
                     .fold(message, |message, (name, value)| message.header(name, value)),
                 "key" => message.key(value.extract::<String>()?),
+                "group" => message.group(value.extract::<String>()?),
                 "priority" => message.priority(value.extract()?),
                 "ttl" => message.ttl(duration(value)?),
                 "delay" => message.delay(duration(value)?),

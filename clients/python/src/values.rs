@@ -34,8 +34,8 @@ impl<'py> IntoPyObject<'py> for Ack {
     type Error = PyErr;
 
     fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
-        let PublishAck { sequence, offset, retained, inboxes, skipped_full, scheduled } = self.0;
-        (sequence.0, offset.0, retained, inboxes, skipped_full, scheduled).into_pyobject(py)
+        let PublishAck { id, duplicate, sequence, offset, retained, inboxes, skipped_full, scheduled } = self.0;
+        (id.0, duplicate, sequence.0, offset.0, retained, inboxes, skipped_full, scheduled).into_pyobject(py)
     }
 }
 

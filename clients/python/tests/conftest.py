@@ -54,5 +54,5 @@ def inbox(client: restante.Client, name: str) -> restante.Inbox:
 @pytest.fixture
 def queue(client: restante.Client, name: str) -> restante.Queue:
     queue = client.queue(name)
-    queue.create(max_attempts=2, backoff=0.01)
+    queue.create(max_attempts=2, backoff=0.01, result_ttl=3600)
     return queue

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 from support import Cluster
 
-from restante import Inbox, Queue, aio
+from restante import Inbox, JobFailedError, Postpone, Queue, aio
 
 
 def run(cluster: Cluster, scenario: Callable[[aio.Client], Awaitable[None]], max_in_flight: int = 1000) -> None:
@@ -113,6 +113,56 @@ def test_cancelled_worker_finishes_or_releases_its_jobs(cluster: Cluster, queue:
     run(cluster, scenario)
     left = [(message.text, message.attempt) for message in queue.peek()]
     assert left == [(payload, 1) for payload in ("c" if cancellations == 1 else "abc")]
+
+
+def test_handler_is_cancelled_with_its_job_and_at_its_timeout(cluster: Cluster, queue: Queue) -> None:
+    async def scenario(client: aio.Client) -> None:
+        jobs, events = client.queue(queue.name), asyncio.Queue[str | None]()
+
+        async def hang(job: aio.Job) -> None:
+            events.put_nowait("started")
+            try:
+                await asyncio.Event().wait()
+            finally:
+                events.put_nowait(job.interruption)
+
+        job = jobs.job((await jobs.send("x")).id)
+        worker = asyncio.create_task(jobs.work(hang, max_jobs=1))
+        assert await events.get() == "started"
+        await job.cancel()
+        assert await events.get() == "cancelled"
+        await worker
+
+        job = jobs.job((await jobs.send("x")).id)
+        await jobs.work(hang, job_timeout=0.01, max_jobs=2)
+        assert [events.get_nowait() for _ in range(4)] == ["started", "timed_out"] * 2
+        with pytest.raises(JobFailedError, match="attempt 2: timed out"):
+            await job.result()
+
+    run(cluster, scenario)
+
+
+def test_worker_stores_results_postpones_and_survives_a_stray_cancellation(cluster: Cluster, queue: Queue) -> None:
+    async def handle(job: aio.Job) -> list[int]:
+        if job.delivery_count == 1:
+            raise Postpone(0.001)
+        if job.delivery_count == 2:
+            cancelled = asyncio.Future[None]()
+            cancelled.cancel()
+            await cancelled
+        return [job.delivery_count, job.attempt]
+
+    async def scenario(client: aio.Client) -> None:
+        jobs = client.queue(queue.name)
+        async with client.worker({queue.name: handle}, concurrency=4) as worker:
+            running = asyncio.create_task(worker.run())
+            acks = [await jobs.send("x") for _ in range(20)]
+            results = await asyncio.gather(*(jobs.job(ack.id).result() for ack in acks))
+            worker.stop()
+            await running
+        assert [result.json() for result in results] == [[3, 2]] * 20
+
+    run(cluster, scenario)
 
 
 def test_client_moves_between_event_loops_and_keeps_none_alive(cluster: Cluster, inbox: Inbox) -> None:

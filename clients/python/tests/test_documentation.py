@@ -41,7 +41,17 @@ def test_job_queue_example(cluster: Cluster) -> None:
         with cluster.python(EXAMPLES / "job_queue.py") as example:
             lines = example.finish()
         assert "bob@example.com: attempt 3" in lines
-        assert lines[-2:] == ["failed in queue python-emails: the address has no @", "2 sent"]
+        assert lines[-3:] == [
+            "sent to alice@example.com",
+            "sent to bob@example.com",
+            "failed: the address has no @",
+        ]
+
+
+def test_schedule_example(cluster: Cluster) -> None:
+    for _ in range(2):
+        with cluster.python(EXAMPLES / "scheduled_reports.py") as example:
+            assert [line.split(" for ")[0] for line in example.finish()[1:]] == ["sales report"] * 2
 
 
 def test_replay_example(cluster: Cluster) -> None:

@@ -1,4 +1,4 @@
-"""Sending, inboxes, request/reply, presence and scheduled messages."""
+"""Sending, inboxes, request/reply, presence and delayed messages."""
 
 import pickle
 from concurrent.futures import ThreadPoolExecutor
@@ -12,7 +12,7 @@ from restante import Client, Inbox, Message, Queue
 
 
 def test_payloads_and_options_arrive(client: Client, inbox: Inbox) -> None:
-    inbox.send(b"\x00\xff", headers=[("a", "1"), ("a", "2")], key="k", priority=2, ttl=timedelta(hours=1))
+    inbox.send(b"\x00\xff", headers=[("a", "1"), ("a", "2")], key="k", group="g", priority=2, ttl=timedelta(hours=1))
     inbox.send("josé")
     inbox.send(memoryview(b"view"))
     inbox.send({"é": [1, None]})
@@ -21,6 +21,7 @@ def test_payloads_and_options_arrive(client: Client, inbox: Inbox) -> None:
         raw, text, view, document, scalar = (messages.receive() for _ in range(5))
         assert messages.registration
     assert (raw.payload, raw.key, raw.priority, raw.headers["a"]) == (b"\x00\xff", "k", 2, "1")
+    assert (raw.group, text.group) == ("g", None)
     assert raw.header_list[:2] == [("a", "1"), ("a", "2")]
     assert raw.ttl and timedelta(0) < raw.ttl <= timedelta(hours=1)
     assert (text.text, text.sender, text.offset, text.ttl, text.timestamp.tzinfo) == ("josé", "anonymous", 2, None, UTC)
@@ -36,6 +37,7 @@ def test_payloads_and_options_arrive(client: Client, inbox: Inbox) -> None:
     [
         (5, {}, TypeError, "Message.json"),
         ("x", {"colour": 1}, TypeError, "colour"),
+        ("x", {"group": 5}, TypeError, "group"),
         ("x", {"ttl": "soon"}, TypeError, "ttl"),
         (Message("x"), {"key": "k"}, TypeError, "its own options"),
         ("x", {"ttl": -1}, restante.InvalidArgumentError, "negative"),
@@ -119,14 +121,17 @@ def test_receipts_reach_the_producer_or_else_the_inbox(client: Client, inbox: In
 
 
 def test_inbox_messages_are_retried_and_dead_lettered(client: Client, inbox: Inbox, queue: Queue) -> None:
-    inbox.set_retry(max_attempts=2, backoff=0.01, max_backoff=1, dead_letter_queue=queue.name)
-    assert inbox.info().retry == restante.RetryPolicy(2, timedelta(milliseconds=10), timedelta(seconds=1), queue.name)
+    inbox.set_retry(max_attempts=2, backoff=0.01, max_backoff=1, jitter_percent=0, dead_letter_queue=queue.name)
+    assert inbox.info().retry == restante.RetryPolicy(
+        2, timedelta(milliseconds=10), timedelta(seconds=1), 0, queue.name
+    )
     inbox.send("poison")
     inbox.send("fine")
     with inbox.consume() as messages:
         poison, fine = messages.receive(), messages.receive()
         fine.ack_and_send((queue, "result"))
         poison.release()
+        messages.receive().postpone(0.001)
         messages.receive().retry(KeyError("x"))
         last = messages.receive()
         assert (last.attempt, last.last_error) == (2, "KeyError: 'x'")
@@ -200,12 +205,12 @@ def test_presence_reports_changes_in_order(client: Client, inbox: Inbox) -> None
         assert [next(kinds) for _ in range(3)] == ["online", "offline", "deregistered"]
 
 
-def test_scheduled_messages_are_listed_and_cancelled(client: Client, queue: Queue) -> None:
+def test_delayed_messages_are_listed_and_cancelled(client: Client, queue: Queue) -> None:
     due = datetime(2100, 1, 1, tzinfo=UTC)
-    assert queue.send("first", deliver_at=due).scheduled == due
+    assert queue.send("first", deliver_at=due).due == due
     queue.send("second", delay=timedelta(days=1))
-    first, _ = client.scheduled(queue)
+    first, _ = client.delayed(queue)
     assert (first.text, first.to, first.due) == ("first", queue.address, due)
-    assert client.cancel_scheduled(first) == 1
-    assert [message.text for message in client.scheduled() if message.to == queue.address] == ["second"]
-    assert client.cancel_scheduled(queue) == 1
+    assert client.cancel_delayed(first) == 1
+    assert [message.text for message in client.delayed() if message.to == queue.address] == ["second"]
+    assert client.cancel_delayed(queue) == 1

@@ -16,6 +16,7 @@ from restante import Client, Inbox
         "next(client.inbox(name).consume())",
         "client.requester().request(name, 'x', timeout=3600)",
         "client.producer(name).send_with_receipt(name, 'x').receipt.result()",
+        "(queue := client.queue(name)).create(); queue.job(queue.send('x').id).wait()",
         "restante.connect('127.0.0.1:1', timeout=3600)",
     ],
 )
@@ -97,11 +98,11 @@ for _ in range(1000):
 
 def test_worker_leaves_the_programs_signal_handlers_alone(client: Client, queue: restante.Queue) -> None:
     queue.send("x")
-    with queue.consume() as consumer:
-        previous = signal.signal(signal.SIGTERM, lambda *_: consumer.stop())
+    with client.worker({queue.name: lambda job: signal.raise_signal(signal.SIGTERM)}) as worker:
+        previous = signal.signal(signal.SIGTERM, lambda *_: worker.stop())
         try:
             ours = signal.getsignal(signal.SIGTERM)
-            consumer.work(lambda job: signal.raise_signal(signal.SIGTERM))
+            worker.run()
             assert signal.getsignal(signal.SIGTERM) is ours
             assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
         finally:

@@ -1,24 +1,21 @@
-"""Queues, jobs and the blocking worker."""
+"""Queues and their consumers."""
 
 import ctypes
-import signal
-import threading
+import os
+import urllib.request
 from datetime import timedelta
-from typing import Any
 
 import pytest
 from support import Cluster, eventually
 
 import restante
-from restante import Client, Job, Queue
+from restante import Client, Queue, RateLimit
 
 
 def test_queue_management(client: Client, name: str) -> None:
     queue = client.queue(name)
     assert queue.create(lease=5, grace=2, ttl=timedelta(days=1), max_bytes=1 << 20, overflow="drop_oldest")
     assert not queue.create(lease=5)
-    with pytest.raises(restante.AlreadyExistsError):
-        queue.create(lease=6)
     queue.update(ttl=None, max_attempts=None)
     queue.pause()
     settings = queue.info().settings
@@ -27,13 +24,15 @@ def test_queue_management(client: Client, name: str) -> None:
     queue.resume()
     for payload in "abcd":
         queue.send(payload, key="k" if payload in "bc" else None)
-    with queue.consume(1) as jobs:
+    with queue.consume(1, name="mailer") as jobs:
         jobs.receive().retry(delay=3600).result()
         job = jobs.receive()
         found = list(queue.peek())
         assert [message.state for message in found] == ["retrying", "in_flight", "blocked", "ready"]
         assert found[0].retry_at and not found[1].retry_at
-        assert [(info.id, info.in_flight) for info in queue.consumers()] == [(jobs.id, 1)]
+        (consumer,) = queue.consumers()
+        assert (consumer.id, consumer.in_flight, consumer.name, consumer.pid) == (jobs.id, 1, "mailer", os.getpid())
+        assert consumer.host
         queue.delete_message(found[3])
         job.ack()
     assert queue.purge() == 2
@@ -45,6 +44,8 @@ def test_queue_management(client: Client, name: str) -> None:
 
 
 def test_failed_job_is_dead_lettered_and_redriven(client: Client, queue: Queue) -> None:
+    failed = client.queue(queue.info().dead_letter_queue)
+    assert (list(queue.dead_letters()), list(failed.peek()), failed.info().stats.held) == ([], [], 0)
     queue.send("x")
     with queue.consume() as jobs:
         with pytest.raises(KeyboardInterrupt), jobs.receive():
@@ -53,9 +54,9 @@ def test_failed_job_is_dead_lettered_and_redriven(client: Client, queue: Queue) 
         with pytest.raises(OSError), jobs.receive() as job:
             assert (job.attempt, job.delivery_count, job.last_error) == (2, 3, "dropped without an ack")
             raise OSError("broken")
-    failed = client.queue(queue.info().dead_letter_queue)
-    dead = next(failed.peek()).dead_letter_info
-    assert dead and (dead.origin, dead.attempts, dead.error) == (queue.address, 2, "OSError: broken")
+    dead = next(queue.dead_letters()).dead_letter_info
+    assert dead and (dead.origin, dead.attempts, queue.info().dead_letters) == (queue.address, 2, 1)
+    assert dead.error and dead.error.startswith("OSError: broken\nTraceback")
     assert failed.redrive() == restante.Redriven(moved=1, skipped=0)
 
 
@@ -95,67 +96,63 @@ def test_leases_are_extended_while_the_gil_is_held(queue: Queue) -> None:
         job.ack().result()
 
 
-def test_worker_runs_jobs_concurrently_and_logs_failures(queue: Queue, caplog: pytest.LogCaptureFixture) -> None:
-    together = threading.Barrier(3)
-    for payload in ["a", "b", "c", "poison"]:
+def test_declaration_keeps_an_operators_change(client: Client, name: str) -> None:
+    queue = client.queue(name)
+    assert queue.create(max_attempts=3, lease=5)
+    queue.update(max_attempts=9, lease=9)
+    assert not queue.create(max_attempts=3, lease=6)
+    settings = queue.info().settings
+    assert (settings.retry.max_attempts, settings.lease) == (9, timedelta(seconds=6))
+
+
+@pytest.mark.parametrize(
+    ("settings", "limit"),
+    [({"rate_limit": RateLimit(1, per=timedelta(days=1), burst=2)}, "rate"), ({"concurrency_limit": 2}, "concurrency")],
+)
+def test_limit_holds_across_consumers(queue: Queue, settings: restante.QueueOptions, limit: str) -> None:
+    queue.update(**settings)
+    with queue.consume(), queue.consume():
+        for payload in "abcde":
+            queue.send(payload)
+        info = queue.info()
+    assert (info.stats.in_flight, info.limited_by) == (2, limit)
+    assert {name: getattr(info.settings, name) for name in settings} == settings
+
+
+def test_limits_are_set_checked_and_removed(queue: Queue) -> None:
+    queue.update(rate_limit=50, max_result_bytes=1 << 20, jitter_percent=10)
+    with pytest.raises(restante.RejectedError, match="count of rate_limit"):
+        queue.update(max_result_bytes=None, rate_limit=0)
+    settings = queue.info().settings
+    assert (settings.rate_limit, settings.max_result_bytes) == (RateLimit(50, timedelta(seconds=1), 10), 1 << 20)
+    assert (settings.result_ttl, settings.retry.jitter_percent) == (timedelta(hours=1), 10)
+    queue.update(rate_limit=None)
+    assert queue.info().settings.rate_limit is None
+
+
+def test_groups_are_served_in_turn(client: Client, queue: Queue) -> None:
+    with client.producer() as producer:
+        producer.send_batch(queue, [restante.Message("x", group="large")] * 100)
+        producer.send(queue, "x", group="small")
+    with queue.consume(2) as jobs:
+        assert {jobs.receive().group, jobs.receive().group} == {"large", "small"}
+
+
+def test_consumer_returns_its_prefetched_jobs(queue: Queue) -> None:
+    for payload in "ab":
         queue.send(payload)
-
-    def handle(job: Job) -> None:
-        if job.text != "poison":
-            together.wait()
-            return
-        if job.attempt == 2:
-            consumer.stop()
-        raise ValueError("poison")
-
-    with queue.consume() as consumer:
-        consumer.work(handle, concurrency=3)
-    counters = queue.info().stats.counters
-    assert (counters.acked, counters.dead_lettered) == (3, 1)
-    assert [record.exc_info[0] for record in caplog.records if record.exc_info] == [ValueError] * 2
+    with queue.consume() as first, first.receive():
+        first.set_prefetch(0)
+        first.return_prefetched()
+        with queue.consume() as second, second.receive() as job:
+            assert (job.text, job.delivery_count) == ("b", 1)
 
 
-def test_worker_reports_misuse_and_the_end_of_its_queue(queue: Queue) -> None:
-    async def never_runs(job: Any) -> None: ...
-
-    with pytest.raises(TypeError, match="restante.aio"):
-        queue.work(never_runs)
-    with pytest.raises(ValueError, match="concurrency"):
-        queue.work(print, concurrency=0)
+def test_worker_that_polls_over_http_is_listed(cluster: Cluster, queue: Queue) -> None:
     queue.send("x")
-    with pytest.raises(restante.NotFoundError):
-        queue.work(lambda job: queue.delete(), concurrency=2)
-
-
-WORKER = """
-import logging, sys, restante
-logging.basicConfig(stream=sys.stdout, level="INFO", format="%(message)s")
-def handle(job):
-    print("started")
-    open(0, closefd=False).read()
-with restante.connect() as client:
-    client.queue(sys.argv[1]).work(handle)
-"""
-
-
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_signal_finishes_the_running_job_and_returns_the_rest(cluster: Cluster, queue: Queue, number: int) -> None:
-    queue.send("running")
-    queue.send("prefetched")
-    with cluster.python("-c", WORKER, queue.name) as worker:
-        eventually(lambda: worker.line() == "started")
-        worker.process.send_signal(number)
-        assert "finishing the running jobs" in worker.line()
-        assert "started" not in worker.finish()
-    assert [(left.text, left.state, left.attempt) for left in queue.peek()] == [("prefetched", "ready", 1)]
-
-
-def test_second_ctrl_c_abandons_the_running_job(cluster: Cluster, queue: Queue) -> None:
-    queue.send("stuck")
-    with cluster.python("-c", WORKER, queue.name) as worker:
-        eventually(lambda: worker.line() == "started")
-        worker.process.send_signal(signal.SIGINT)
-        worker.line()
-        worker.process.send_signal(signal.SIGINT)
-        assert worker.process.wait() == -signal.SIGINT
-    assert [left.text for left in queue.peek()] == ["stuck"]
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    url, body = f"http://{cluster.servers}/v1/queues/{queue.name}/receive", b'{"name": "node", "pid": 7}'
+    opener.open(urllib.request.Request(url, body, {"Content-Type": "application/json"})).close()
+    info = queue.info()
+    assert [(poller.name, poller.pid, poller.in_flight) for poller in info.pollers] == [("node", 7, 1)]
+    assert info.stats.pollers == 1

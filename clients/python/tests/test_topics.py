@@ -77,3 +77,25 @@ def test_cursor_continues_after_its_acks(topic: Topic, queue: Queue) -> None:
     assert [cursor.name for cursor in topic.cursors()] == ["c"]
     topic.delete_cursor("c")
     assert queue.info().stats.ready == 1
+
+
+def test_last_message_is_fetched_by_key(topic: Topic) -> None:
+    topic.publish("old", key="k")
+    ack = topic.publish("new", key="k")
+    last = topic.last_with_key("k")
+    assert last and (last.text, last.id, last.offset) == ("new", ack.id, ack.offset)
+    assert topic.last_with_key("other") is None
+
+
+def test_family_is_one_history(client: Client, name: str) -> None:
+    family = client.topic(f"{name}.>")
+    family.retain(max_messages=10)
+    for topic in [f"{name}.new", f"{name}-other.new", f"{name}.paid.eu"]:
+        client.topic(topic).publish("x", key="order-1")
+    with family.cursor("c") as reader:
+        assert [message.topic for message in reader.history()] == [f"{name}.new", f"{name}.paid.eu"]
+    last = family.last_with_key("order-1")
+    assert last and last.topic == f"{name}.paid.eu"
+    with pytest.raises(restante.InvalidArgumentError):
+        family.publish("x")
+    family.delete()

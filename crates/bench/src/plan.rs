@@ -10,6 +10,8 @@ use restante_proto::limits;
 pub const WORKERS: usize = 16;
 /// The prefetch of each worker in W7.
 pub const WORKER_PREFETCH: usize = 256;
+/// The size of each job's result in W7 with [`Plan::results`], in bytes.
+pub(crate) const RESULT_BYTES: usize = 16;
 /// Number of sender and recipient pairs in the batch workload.
 pub const BATCH_PAIRS: usize = 4;
 /// Batches in flight per sender: one can be built and sent while the other is being committed.
@@ -140,6 +142,8 @@ pub struct Plan {
     pub idempotency_keys: bool,
     /// Number of keys over which W7 spreads its messages, or 0 for none.
     pub keys: u64,
+    /// Whether W7's queue keeps results, and each job stores one of 16 bytes.
+    pub results: bool,
     /// Messages per call in the batch workload.
     pub batch_size: u64,
     /// Prefetch of each consumer, except in W4, W8 and the batch workload.
@@ -168,6 +172,7 @@ impl Plan {
         ttl: None,
         idempotency_keys: false,
         keys: 0,
+        results: false,
         batch_size: 1000,
         prefetch: limits::PREFETCH_DEFAULT,
         names: 1_000_000,

@@ -20,7 +20,7 @@ use restante_runtime as runtime;
 use tokio::sync::OnceCell;
 
 use crate::common::unique_names;
-use crate::plan::{Plan, WORKER_PREFETCH, Workload};
+use crate::plan::{Plan, RESULT_BYTES, WORKER_PREFETCH, Workload};
 use crate::sink::Sink;
 use crate::target::{BatchAck, Consumer, Producer, PublishAck, Target};
 
@@ -50,6 +50,11 @@ const BATCH_SIZE: usize = 1024;
 const BULK_PREFETCH: u32 = 16 * limits::PREFETCH_DEFAULT;
 /// Approximate limit on the payload bytes that one consumer of a deep backlog prefetches.
 const PREFETCH_BYTES: usize = 32 << 20;
+
+/// How long W7's queue keeps results. It outlasts a run of the default length, and the queue is deleted afterwards.
+const RESULT_TTL: Duration = Duration::from_secs(60);
+/// The limit on those results. The cluster's default would stop the queue before they expire.
+const RESULTS_BYTES_MAX: u64 = 1 << 40;
 
 /// The clients of one workload on a Restante cluster.
 pub struct Restante {
@@ -105,6 +110,10 @@ impl Restante {
         }
     }
 
+    fn keeps_results(&self) -> bool {
+        self.workload == Workload::W7 && self.plan.results
+    }
+
     /// Opens a new connection, choosing the server round-robin by `turn`.
     pub(crate) async fn connect(&self, turn: usize) -> Result<Client> {
         let mut settings = self.settings.clone();
@@ -151,7 +160,13 @@ impl Restante {
         self.created.lock().destinations.extend((kind != Kind::Inbox).then(|| name.clone()));
         match kind {
             Kind::Inbox => self.register(client, name).await,
-            Kind::Queue => Ok(client.queue(name).create(QueueOptions::new()).await.map(drop)?),
+            Kind::Queue => {
+                let options = match self.keeps_results() {
+                    true => QueueOptions::new().result_ttl(RESULT_TTL).max_result_bytes(RESULTS_BYTES_MAX),
+                    false => QueueOptions::new(),
+                };
+                Ok(client.queue(name).create(options).await.map(drop)?)
+            }
             Kind::Topic => Ok(client.topic(name).retain(Retention::default()).await?),
         }
     }
@@ -223,11 +238,15 @@ impl Target for Restante {
             }
             Kind::Queue => {
                 let mut consumer = client.queue(inbox).consume(self.prefetch()).await?;
+                let keeps_results = self.keeps_results();
                 Consumer::spawn_graceful(|mut stopped| async move {
                     while let Some(first) = until(&mut stopped, consumer.next()).await? {
                         let jobs = with_ready(first, || consumer.next().now_or_never().flatten())?;
                         sink.receive_all(jobs.iter().map(|job| &job.payload[..]));
-                        jobs.into_iter().for_each(|job| drop(job.ack()));
+                        match keeps_results {
+                            true => jobs.into_iter().for_each(complete),
+                            false => jobs.into_iter().for_each(|job| drop(job.ack())),
+                        }
                     }
                     Ok(consumer.close().await?)
                 })
@@ -258,6 +277,12 @@ impl Target for Restante {
             }
         })
     }
+}
+
+/// Acks a job with the start of its payload as the result, so that no two results are equal.
+fn complete(job: client::Job) {
+    let result = job.payload.slice(..job.payload.len().min(RESULT_BYTES));
+    drop(job.complete(result));
 }
 
 /// Awaits a consumer's `next` item, or returns `None` once `stopped` resolves.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use restante_proto::auth::AuthFailure;
 use restante_proto::client::SendFailure;
+use restante_proto::job::{JobInfo, JobState};
 use restante_proto::permission::BadPermission;
 use restante_proto::queue::LeaseStatus;
 use restante_proto::{
@@ -50,6 +51,12 @@ pub enum Error {
     /// message is delivered again.
     #[error("the outcome is unknown: the delivery has ended, and the cluster no longer knows how")]
     Forgotten,
+    /// A job has ended without a result: it was dead-lettered, cancelled or has expired, or its queue has no record of it.
+    #[error("{}", describe_failure(.0))]
+    JobFailed(Box<JobInfo>),
+    /// The options of a worker are out of range.
+    #[error("invalid worker: {0}")]
+    InvalidWorker(String),
     /// An earlier nack or ack-and-send of this message, or of another message of its cursor, has no outcome yet. Nothing
     /// was sent.
     #[error("the nack or ack-and-send of the message at offset {offset} has not completed; await it first")]
@@ -187,7 +194,7 @@ pub enum Error {
     /// A message exceeds a size limit. Nothing was sent.
     #[error("message {part} too large: {bytes} bytes, and the limit is {max}")]
     TooLarge {
-        /// `payload`, `headers`, or the `results` of an ack-and-send.
+        /// `payload`, `headers`, the `result` of a job, or the `results` of an ack-and-send.
         part: &'static str,
         /// The size in bytes.
         bytes: usize,
@@ -229,7 +236,32 @@ pub enum Error {
     Closed,
 }
 
+fn describe_failure(JobInfo { id, state, error, .. }: &JobInfo) -> String {
+    let error = error.as_ref().map_or(String::new(), |error| format!("; its last error: {error}"));
+    match state {
+        JobState::DeadLettered => format!("job {id} was dead-lettered{error}"),
+        JobState::Cancelled => format!("job {id} was cancelled{error}"),
+        JobState::Expired => format!("job {id} has expired{error}"),
+        _ => format!("job {id} has ended, but its queue has no record of how; set or raise the queue's result TTL"),
+    }
+}
+
 impl Error {
+    /// Whether a message was rejected only for lack of space: in a queue, an inbox, a topic's subscriber, a storage quota
+    /// or a share of one. The same send can succeed once messages have been consumed.
+    pub fn is_full(&self) -> bool {
+        matches!(
+            self,
+            Self::Send(SendError::Rejected(
+                SendRejection::QueueFull
+                    | SendRejection::InboxFull
+                    | SendRejection::SubscriberFull
+                    | SendRejection::StorageQuota { .. }
+                    | SendRejection::ShareExceeded(_)
+            ))
+        )
+    }
+
     /// Whether the request was turned away before the cluster looked for an earlier copy of it.
     fn is_denial(&self) -> bool {
         matches!(

@@ -7,6 +7,8 @@
 //!   [`Consumer::next_batch`] takes many with one call and one ack.
 //! * [`Queue`] is a work queue. Each of its [`QueueConsumer`]s is a stream of leased [`Job`]s, and
 //!   [`Job::ack_and_send`] makes a job's results appear exactly once.
+//! * [`Worker`] runs a handler on the jobs of one or more queues, and a [`JobHandle`] follows one job to its result.
+//! * [`ScheduleHandle`] has the cluster send a message by a cron expression or at an interval.
 //! * [`Topic`] manages a topic. If it is retained, a [`TopicReader`] replays its messages and then follows new ones.
 //! * [`Requester`] implements request/reply with a deadline.
 //! * [`Presence`] reports clients registering, connecting and leaving.
@@ -42,22 +44,25 @@ pub use restante_proto::client::{
     ClientInfo, DiskCondition, DiskStatus, MemoryStatus, QuarantineInfo, SendFailure, ServerInfo, Status, StatusDetail,
     TopicInfo,
 };
+pub use restante_proto::consumer::ConsumerLabel;
+pub use restante_proto::job::{JobInfo, JobState};
 pub use restante_proto::operation::{Operation, Outcome};
 pub use restante_proto::permission::Permission;
 pub use restante_proto::query::{
-    Answer, ConsumerInfo, Counters, CursorInfo, InboxInfo, LastValueInfo, MessageState, Query, QueueInfo, Rates,
-    SessionInfo, Stats, Subscription, TopicDetails, TopicLog,
+    Answer, ConsumerInfo, Counters, CursorInfo, InboxInfo, LastValueInfo, MessageState, Query, QueueInfo, QueueLimit,
+    Rates, SessionInfo, Stats, Subscription, TopicDetails, TopicLog,
 };
 pub use restante_proto::queue::{
-    DeadLetter, History, LeaseStatus, Nack, QueueSetting, QueueSettings, RetryPolicy, RetrySetting,
+    DeadLetter, History, LeaseStatus, Nack, QueueSetting, QueueSettings, RateLimit, RetryPolicy, RetrySetting,
 };
 pub use restante_proto::quota::ClusterQuota;
 pub use restante_proto::retention::{Bookmark, Retention, Start};
+pub use restante_proto::schedule::{MissedPolicy, OverlapPolicy, Schedule, ScheduleInfo, ScheduleStatus, Timing};
 pub use restante_proto::sharing::{
     Address, Delivered, DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Recipients, WhenFull,
 };
 pub use restante_proto::{
-    ConsumerId, ErrorCode, Id, InboxQuota, Name, Offset, Quotas, RegistrationId, SendRejection, Sequence,
+    ConsumerId, ErrorCode, Id, InboxQuota, MessageId, Name, Offset, Quotas, RegistrationId, SendRejection, Sequence,
     ServerAddress, Tag, Timestamp, cluster, history, overview, usage,
 };
 pub use restante_runtime::WatchReceiver;
@@ -67,15 +72,16 @@ pub use restante_runtime::tls::TlsError;
 
 pub use self::api::{
     Access, AckAndSendError, AckAndSendFuture, AckFuture, Admin, Backup, BackupError, BatchAckFuture, BatchError,
-    CORRELATION_ID, Client, Consumer, Cursor, DEADLINE_MS, InboxPage, Job, NackFuture, NewToken, Outgoing, Presence,
-    PresenceChange, Producer, PublishAckFuture, Queue, QueueConsumer, QueueOptions, QueuePage, QueuedMessage, REPLY_TO,
-    ReceiptFuture, Redriven, RequestError, Requester, RetentionOptions, RetryOptions, ScheduledMessage, Topic,
-    TopicEvent, TopicReader, Totals, TrackedSend,
+    CORRELATION_ID, Client, Consumer, Cursor, DEADLINE_MS, InboxPage, Interrupted, Job, JobContext, JobHandle,
+    NackFuture, NewToken, Outgoing, Presence, PresenceChange, Producer, PublishAckFuture, Queue, QueueConsumer,
+    QueueOptions, QueuePage, QueuedMessage, REPLY_TO, ReceiptFuture, Redriven, RequestError, Requester,
+    RetentionOptions, RetryOptions, ScheduleHandle, ScheduledMessage, Slot, Topic, TopicEvent, TopicReader, Totals,
+    TrackedSend, Verdict, Worker,
 };
 pub use self::credentials::Credentials;
 pub use self::error::{AbortReason, Error, ReceiptError, SendError};
-pub use self::message::{Delivery, DeliveryBatch, Message, PublishAck, Registration};
-pub use self::settings::{ClientSettings, ConsumeOptions};
+pub use self::message::{Delivery, DeliveryBatch, Interruption, Message, PublishAck, Registration};
+pub use self::settings::{ClientSettings, ConsumeOptions, WorkerOptions};
 
 /// Compiles the example in the README.
 #[cfg(doctest)]

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 
 use crate::error::Error;
-use restante_proto::command::{Headers, MESSAGE_KEY, encode_content};
+use restante_proto::command::{Headers, MESSAGE_GROUP, MESSAGE_KEY, encode_content};
 use restante_proto::idempotency::key_hash;
 use restante_proto::limits;
 use restante_proto::queue::{DeadLetter, History, Nack};
@@ -16,7 +16,7 @@ use restante_proto::sharing::{Address, DeliveryReceipt, SendOptions};
 use restante_proto::{MessageId, Name, Offset, ProducerId, RegistrationId, Sequence, Time};
 use restante_runtime::BoxFuture;
 
-/// A message to send: a payload with optional headers, key, priority, TTL and delay.
+/// A message to send: a payload with optional headers, key, group, priority, TTL and delay.
 ///
 /// ```
 /// use restante_client::Message;
@@ -58,6 +58,13 @@ impl Message {
         self.replace_header(MESSAGE_KEY, key)
     }
 
+    /// Sets the group, such as a customer, which travels in the `message-group` header. A queue leases the messages of one
+    /// priority to each group in turn, so one group's backlog does not delay the others.
+    #[must_use]
+    pub fn group(self, group: impl Into<String>) -> Self {
+        self.replace_header(MESSAGE_GROUP, group)
+    }
+
     /// Sets the priority, from 0 (the default) to 3. A queue leases higher priorities first, but never reorders a key.
     /// Inboxes and retained topics keep their order.
     ///
@@ -71,7 +78,8 @@ impl Message {
     /// Sets an idempotency key, which deduplicates across producers, processes and protocols.
     ///
     /// Within the cluster's idempotency window (24 hours by default), sending the same message with the same key as the
-    /// same sender stores nothing, and returns the first outcome. A different message for the same destination is rejected
+    /// same sender stores nothing, and returns the first ack as a [duplicate](PublishAck::duplicate).
+    /// A different message for the same destination is rejected
     /// with [`KeyReused`](crate::SendRejection::KeyReused). Each destination has its own keys. All anonymous producers are
     /// one sender.
     #[must_use]
@@ -107,7 +115,7 @@ impl Message {
         self
     }
 
-    /// Schedules delivery for `instant` by the servers' wall clocks, rounded up to a millisecond. If the instant has
+    /// Delays delivery until `instant` by the servers' wall clocks, rounded up to a millisecond. If the instant has
     /// passed, the message is delivered at once. Otherwise like [`Self::delay`].
     ///
     /// Sending a message that has both fails with [`Error::DelayAndDeliverAt`].
@@ -213,6 +221,11 @@ impl From<Bytes> for Message {
 pub struct PublishAck {
     /// The message's sequence number within its producer.
     pub sequence: Sequence,
+    /// The cluster-wide message id. In a queue it is the job id; see [`Queue::job`](crate::Queue::job).
+    pub id: MessageId,
+    /// Whether an earlier send had the same [idempotency key](Message::idempotency_key). Nothing was stored, and the other
+    /// fields describe the earlier message.
+    pub duplicate: bool,
     /// The message's offset in the inbox, queue or retained topic. 0 for any other destination, and if it is delayed.
     pub offset: Offset,
     /// Whether the message was published to a retained topic, which stored it at `offset`.
@@ -289,6 +302,17 @@ impl Delivery {
         self.header(MESSAGE_KEY)
     }
 
+    /// The message's group, if it has one. See [`Message::group`].
+    pub fn group(&self) -> Option<&str> {
+        self.header(MESSAGE_GROUP)
+    }
+
+    /// Whether a consumer died, or let its lease expire, while it worked on this job. The queue leases such a job alone,
+    /// and a [`Worker`](crate::Worker) runs no job of another queue beside it.
+    pub fn is_suspect(&self) -> bool {
+        self.history.as_ref().is_some_and(|history| history.is_suspect)
+    }
+
     /// Which delivery of the message this is, counting from 1. Releases count too. In an inbox it is a lower bound.
     pub fn delivery_count(&self) -> u32 {
         let earlier = self.history.as_ref().map_or(0, |history| history.deliveries);
@@ -319,6 +343,27 @@ impl Delivery {
         if let Some(target) = &self.acker.0 {
             target.ack(self.offset, self.offset);
         }
+    }
+}
+
+/// Why a job's lease has ended before its handler settled it. The handler's work can no longer be acked, so it should stop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Interruption {
+    /// The lease has expired or its consumer has ended. The job may already run elsewhere.
+    LeaseLost,
+    /// The job was [cancelled](crate::JobHandle::cancel).
+    Cancelled,
+    /// The job has reached its worker's [timeout](crate::WorkerOptions::job_timeout), and was retried.
+    TimedOut,
+}
+
+impl fmt::Display for Interruption {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::LeaseLost => "the lease was lost",
+            Self::Cancelled => "the job was cancelled",
+            Self::TimedOut => "the job timed out",
+        })
     }
 }
 

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use crate::credentials::Credentials;
+use crate::error::Error;
 use crate::message::millis_rounded_up;
+use restante_proto::consumer::ConsumerLabel;
 use restante_proto::limits;
 use restante_proto::{ClusterId, Name};
 
@@ -39,6 +41,9 @@ pub struct ClientSettings {
     pub send_timeout: Option<Duration>,
     /// Name and version of the application, shown in server logs.
     pub agent: String,
+    /// How listings show this client's queue consumers. [`ConsumeOptions::name`] replaces the name.
+    /// [`Client::connect_with`](crate::Client::connect_with) fills in a missing host and pid with those of this process.
+    pub consumer_label: ConsumerLabel,
     /// The client fails over when a server answers nothing for this long. Deliveries are not answers, but the time that
     /// they take to arrive is added. Default: 1 s.
     ///
@@ -86,6 +91,7 @@ impl ClientSettings {
             timeout: Duration::from_secs(10),
             send_timeout: None,
             agent: concat!("restante/", env!("CARGO_PKG_VERSION")).to_owned(),
+            consumer_label: ConsumerLabel::default(),
             heartbeat_timeout: Duration::from_secs(1),
             connect_timeout: Duration::from_millis(500),
             backoff_min: Duration::from_millis(10),
@@ -137,11 +143,12 @@ pub struct ConsumeOptions {
     pub(crate) lease_ms: Option<u64>,
     pub(crate) auto_extend: bool,
     pub(crate) sender: Option<String>,
+    pub(crate) name: Option<String>,
 }
 
 impl Default for ConsumeOptions {
     fn default() -> Self {
-        Self { prefetch: 16, lease_ms: None, auto_extend: true, sender: None }
+        Self { prefetch: 16, lease_ms: None, auto_extend: true, sender: None, name: None }
     }
 }
 
@@ -162,7 +169,8 @@ impl ConsumeOptions {
     /// Sets whether the client extends the consumer's leases after each third of their duration. Default: `true`.
     ///
     /// Without that, a job that hangs loses its lease, and one that takes long must call
-    /// [`Job::extend`](crate::Job::extend). Time in the prefetch then counts against the lease too.
+    /// [`Job::extend`](crate::Job::extend). Time in the prefetch then counts against the lease too. The client still
+    /// extends the leases once after a failover, because only that tells which of them have ended meanwhile.
     pub fn auto_extend(self, auto_extend: bool) -> Self {
         Self { auto_extend, ..self }
     }
@@ -170,6 +178,90 @@ impl ConsumeOptions {
     /// Sets the registered client that results and replies come from. Default: the anonymous sender.
     pub fn sender(self, name: impl Into<String>) -> Self {
         Self { sender: Some(name.into()), ..self }
+    }
+
+    /// Sets the name under which listings show the consumer: 1 to 255 bytes without control characters. It need not be
+    /// unique. Default: that of [`ClientSettings::consumer_label`].
+    pub fn name(self, name: impl Into<String>) -> Self {
+        Self { name: Some(name.into()), ..self }
+    }
+}
+
+/// By default, a worker leases at most this many jobs of a queue beyond its concurrency.
+const EXTRA_PREFETCH_DEFAULT: u32 = 4096;
+
+/// The options of a [`Worker`](crate::Worker).
+///
+/// ```
+/// # use std::time::Duration;
+/// let options = restante_client::WorkerOptions::new(8).job_timeout(Duration::from_secs(300)).name("thumbnails");
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[must_use]
+pub struct WorkerOptions {
+    pub(crate) concurrency: u32,
+    pub(crate) job_timeout: Option<Duration>,
+    pub(crate) max_jobs: Option<u64>,
+    max_prefetch: Option<u32>,
+    consumer: ConsumeOptions,
+}
+
+impl WorkerOptions {
+    /// A worker that runs up to `concurrency` jobs at once, over all of its queues: 1 to 65,536.
+    pub fn new(concurrency: u32) -> Self {
+        Self { concurrency, job_timeout: None, max_jobs: None, max_prefetch: None, consumer: ConsumeOptions::default() }
+    }
+
+    /// Retries a job whose handler runs longer than this, which counts an attempt. Time during which its results wait for
+    /// space does not count. Default: `None`, so a handler that hangs keeps its lease.
+    pub fn job_timeout(self, timeout: impl Into<Option<Duration>>) -> Self {
+        Self { job_timeout: timeout.into().map(|timeout| timeout.min(DURATION_MAX)), ..self }
+    }
+
+    /// Stops the worker once it has started this many jobs. Default: `None`.
+    pub fn max_jobs(self, jobs: impl Into<Option<u64>>) -> Self {
+        Self { max_jobs: jobs.into(), ..self }
+    }
+
+    /// Limits the leases per queue, including those of running jobs. A value below the concurrency has the effect of the
+    /// concurrency. Default: 4,096 more than the concurrency.
+    ///
+    /// The worker leases more jobs than it can start only while they take less than 10 ms each.
+    pub fn max_prefetch(self, leases: u32) -> Self {
+        Self { max_prefetch: Some(leases), ..self }
+    }
+
+    /// See [`ConsumeOptions::lease`].
+    pub fn lease(self, duration: Duration) -> Self {
+        Self { consumer: self.consumer.lease(duration), ..self }
+    }
+
+    /// See [`ConsumeOptions::sender`].
+    pub fn sender(self, name: impl Into<String>) -> Self {
+        Self { consumer: self.consumer.sender(name), ..self }
+    }
+
+    /// See [`ConsumeOptions::name`].
+    pub fn name(self, name: impl Into<String>) -> Self {
+        Self { consumer: self.consumer.name(name), ..self }
+    }
+
+    pub(crate) fn prefetch_max(&self) -> u32 {
+        let default = self.concurrency.saturating_add(EXTRA_PREFETCH_DEFAULT);
+        self.max_prefetch.unwrap_or(default).max(self.concurrency).min(limits::PREFETCH_MAX)
+    }
+
+    /// Checks the options, and returns those with which each queue's consumer starts.
+    pub(crate) fn consumer(&self) -> Result<ConsumeOptions, Error> {
+        let (concurrency, max) = (self.concurrency, limits::PREFETCH_MAX);
+        if !(1..=max).contains(&concurrency) {
+            return Err(Error::InvalidWorker(format!("concurrency must be between 1 and {max}, not {concurrency}")));
+        }
+        if self.job_timeout == Some(Duration::ZERO) {
+            return Err(Error::InvalidWorker("job_timeout must be longer than 0, or unset".to_owned()));
+        }
+        let prefetch = self.max_jobs.map_or(concurrency, |jobs| jobs.clamp(1, concurrency.into()) as u32);
+        Ok(self.consumer.clone().prefetch(prefetch))
     }
 }
 

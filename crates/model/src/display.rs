@@ -6,7 +6,7 @@ use restante_proto::client::{ClientInfo, PresenceChange, PresenceEvent, SendFail
 use restante_proto::consumer::Link;
 use restante_proto::{NamespaceId, SendOutcome, Sequence};
 
-use crate::{Cause, Deadline, Delayed, Event, Message, Place, Stored};
+use crate::{Cause, Deadline, Delayed, Event, Message, Occurrence, Place, Stored};
 
 impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -86,10 +86,16 @@ fn describe_presence(PresenceEvent { change, client: ClientInfo { name, server, 
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Sent { producer, sequence, result, duplicate } => {
+            Self::Sent { producer, sequence, result, duplicate, .. } => {
                 let repeats = if *duplicate { " repeats one that" } else { "" };
                 write!(f, "send {sequence} of producer {producer}{repeats} {}", describe_send(result))
             }
+            Self::Occurred { name, at, outcome, .. } => match outcome {
+                Occurrence::Sent(id) => write!(f, "schedule {name} sent message {id} for {at}"),
+                Occurrence::Overlapped => write!(f, "schedule {name} left out {at}: its previous job has not ended"),
+                Occurrence::Blocked(rejection) => write!(f, "schedule {name} is blocked at {at}: {rejection}"),
+            },
+            Self::Suspected { place, stored, .. } => write!(f, "{} in {place} is a suspect", stored.message),
             Self::Responded { result: Ok(response), .. } => write!(f, "the request succeeded: {response:?}"),
             Self::Responded { result: Err(code), .. } => write!(f, "the request was rejected: {code}"),
             Self::Repeated => f.write_str("the request is a retry, and gets its first result"),

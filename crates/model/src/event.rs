@@ -14,8 +14,8 @@ use restante_proto::queue::{LeaseStatus, Tags};
 use restante_proto::session::Copied;
 use restante_proto::sharing::Address;
 use restante_proto::{
-    ConsumerId, Epoch, ErrorCode, Id, Name, NamespaceId, Offset, Origin, ProducerId, RegistrationId, ReplicaId,
-    RequestId, SendOutcome, Sequence, Tag,
+    ConsumerId, Epoch, ErrorCode, Id, MessageId, Name, NamespaceId, Offset, Origin, ProducerId, RegistrationId,
+    ReplicaId, RequestId, SendOutcome, SendRejection, Sequence, Tag, Timestamp,
 };
 
 use crate::{Cursor, Delayed, Lease, Message, Owner, Stored, Tracked};
@@ -155,7 +155,7 @@ reasons! {
 }
 
 reasons! {
-    /// Why a copy left a destination or the schedule.
+    /// Why a copy left a destination, or ended while it was delayed.
     Removal {
         Acked: "it was acked",
         Nacked: "it was nacked and will return at a new offset",
@@ -175,6 +175,8 @@ reasons! {
     Ending {
         Acked: "the consumer acked",
         Nacked: "the consumer nacked",
+        Returned: "the consumer gave the message back unseen",
+        Cancelled: "the job was cancelled",
         Expired: "the lease expired",
         Closed: "the consumer closed without an ack",
         Died: "the consumer died or lost its connection",
@@ -196,12 +198,33 @@ reasons! {
     }
 }
 
+/// What became of an occurrence of a schedule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Occurrence {
+    /// It was sent as this message.
+    Sent(MessageId),
+    /// It was left out, because the previous job has not ended.
+    Overlapped,
+    /// It was rejected, and stays due.
+    Blocked(SendRejection),
+}
+
 /// Something that happened. It displays as one line.
 #[derive(Debug, Clone)]
 #[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Event {
     /// One send has a result. A `duplicate` repeats a sequence or an idempotency key, and gets the first outcome.
-    Sent { producer: ProducerId, sequence: Sequence, result: Result<SendOutcome, SendFailure>, duplicate: bool },
+    /// `message` and `repeats_key` are the id and the flag in its publish ack.
+    Sent {
+        producer: ProducerId,
+        sequence: Sequence,
+        result: Result<SendOutcome, SendFailure>,
+        duplicate: bool,
+        message: MessageId,
+        repeats_key: bool,
+    },
+    /// A step of the schedule `name` has handled the occurrence `at`.
+    Occurred { namespace: NamespaceId, name: Name, at: Timestamp, outcome: Occurrence },
     /// A request has a result.
     Responded { request_id: RequestId, result: Result<Response, ErrorCode> },
     /// The request is a retry, so it gets its result from the request table.
@@ -228,11 +251,13 @@ pub enum Event {
     LastValue { namespace: NamespaceId, topic: Name, message: Option<Arc<Message>> },
     /// An attempt was counted. `stored` has the new count and the error.
     AttemptFailed { place: Place, offset: Offset, stored: Stored },
+    /// A consumer has died or hung with a message that it had started.
+    Suspected { place: Place, offset: Offset, stored: Stored },
     /// A message in a queue is ready for its next attempt.
     BackoffEnded { place: Place, offset: Offset, message: Arc<Message> },
     /// A message was leased.
     Leased { place: Place, consumer: ConsumerId, tag: Tag, lease: Lease, stored: Stored },
-    /// A lease has a new deadline.
+    /// A lease was extended: by its consumer, or among the timers after an outage.
     LeaseExtended { place: Place, consumer: ConsumerId, tag: Tag, lease: Lease, message: Arc<Message> },
     /// A lease ended. What becomes of the message follows.
     LeaseEnded { place: Place, consumer: ConsumerId, tag: Tag, lease: Lease, message: Arc<Message>, cause: Ending },
@@ -271,6 +296,7 @@ impl Event {
             Self::Stored { stored, .. }
             | Self::Removed { stored, .. }
             | Self::AttemptFailed { stored, .. }
+            | Self::Suspected { stored, .. }
             | Self::Leased { stored, .. } => Some(&stored.message),
             Self::Scheduled { delayed } | Self::Unscheduled { delayed, .. } => Some(&delayed.stored.message),
             Self::Skipped { message, .. }
@@ -294,6 +320,7 @@ impl Event {
             | Self::Removed { place, .. }
             | Self::Withdrawn { place, .. }
             | Self::AttemptFailed { place, .. }
+            | Self::Suspected { place, .. }
             | Self::BackoffEnded { place, .. }
             | Self::Leased { place, .. }
             | Self::LeaseExtended { place, .. }

@@ -3,6 +3,7 @@
 use restante_proto::auth::{Actor, UserKind};
 use restante_proto::limits::{self, OBJECT_COST_BYTES};
 use restante_proto::permission::Permission;
+use restante_proto::schedule::Schedule;
 use restante_proto::session::Source;
 use restante_proto::usage::{LimitScope, ObjectKey, Resource, StoredObject};
 use restante_proto::{Id, Name, NamespaceId};
@@ -49,6 +50,10 @@ impl Holding {
 
 pub(crate) fn permission_bytes<'a>(permissions: impl IntoIterator<Item = &'a Permission>) -> u64 {
     permissions.into_iter().map(|it| limits::PERMISSION_COST_BYTES + it.to_string().len() as u64).sum()
+}
+
+pub(crate) fn schedule_bytes(schedule: &Schedule) -> u64 {
+    OBJECT_COST_BYTES + (schedule.content_bytes() + schedule.to.name().map_or(0, |name| name.len())) as u64
 }
 
 pub(crate) fn three_quarters(available: u64) -> u64 {
@@ -115,7 +120,9 @@ impl Model {
     }
 
     pub(crate) fn destination_bytes(&self, id: Id) -> u64 {
-        limits::DESTINATION_COST_BYTES + self.used(id).bytes + self.destinations[&id].retained_bytes()
+        let of = &self.destinations[&id];
+        let errors: u64 = of.messages.values().map(|stored| stored.error_bytes()).sum();
+        limits::DESTINATION_COST_BYTES + self.used(id).bytes + of.retained_bytes() + of.queue.result_bytes() + errors
     }
 
     fn amounts(&self, resource: Option<Resource>) -> impl Iterator<Item = (Owner, u64)> {
@@ -163,6 +170,11 @@ impl Model {
             Resource::DelayedMessages => all.extend(self.scheduled.values().filter_map(|it| {
                 Some(Holding::unlisted(it.owner.as_ref()?, it.destination.map_or(it.stored.message.cost(), |_| 0)))
             })),
+            Resource::Schedules => all.extend(
+                self.schedules
+                    .iter()
+                    .map(|(id, it)| Holding::named(&it.owner, id.0, &it.name, schedule_bytes(&it.schedule))),
+            ),
             Resource::OperationResults => all.extend(self.requests.keys().map(|it| Holding::unlisted(&it.owner, 0))),
             Resource::Tokens => all.extend(self.tokens.iter().filter(|(_, it)| it.is_api()).map(|(id, it)| {
                 Holding::named(&Owner::of_namespace(it.subject.namespace), id.0, &it.subject.name, OBJECT_COST_BYTES)

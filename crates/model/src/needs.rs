@@ -29,6 +29,8 @@ pub enum Need {
     On(Action, Kind, String),
     /// `subscribe` on some of the topics that match a filter.
     SubscribeWithin(String),
+    /// `send` or `consume` on this queue, to follow its jobs.
+    Jobs(Name),
     /// A permission on all clients or all queues.
     OnAll(Action, Kind),
     /// The right to send under this name.
@@ -75,6 +77,11 @@ pub(crate) fn on_address(action: Action, address: &Address) -> Need {
     }
 }
 
+/// `send` on an address, or `publish` on a topic.
+pub(crate) fn to_send(address: &Address) -> Need {
+    on_address(if matches!(address, Address::Topic(_)) { Publish } else { Send }, address)
+}
+
 /// What a client needs to submit a command with this content.
 pub fn command(command: &Command<'_>, content: &Bytes) -> Vec<Need> {
     let through = |producer: &ProducerId, rest: Vec<Need>| [vec![Need::Producer(*producer)], rest].concat();
@@ -100,6 +107,7 @@ pub fn command(command: &Command<'_>, content: &Bytes) -> Vec<Need> {
         | Command::DeclareFeatureLevel { .. }
         | Command::RaiseFeatureLevel { .. }
         | Command::ActAs(_)
+        | Command::AdvanceSchedule(_)
         | Command::DenySends { .. } => vec![Need::Server],
     }
 }
@@ -221,7 +229,16 @@ pub fn operation(operation: &Operation) -> Vec<Need> {
             manage_and_move(Client, client, settings.iter().filter_map(chosen_queue))
         }
         Operation::Redrive { queue, to, .. } => manage_and_move(Queue, queue, to.iter()),
-        Operation::DeleteQueue { queue } | Operation::DeleteMessage { queue, .. } => vec![on(Manage, Queue, queue)],
+        Operation::DeleteQueue { queue }
+        | Operation::DeleteMessage { queue, .. }
+        | Operation::CancelJob { queue, .. }
+        | Operation::RunNow { queue, .. } => vec![on(Manage, Queue, queue)],
+        Operation::PutSchedule { schedule, .. } => {
+            let replies = schedule.headers.iter().filter_map(|(name, value)| reply_address(name, value.clone()));
+            std::iter::once(to_send(&schedule.to)).chain(replies).collect()
+        }
+        // The rules decide who may change a schedule.
+        Operation::PauseSchedule { .. } | Operation::RunSchedule { .. } | Operation::DeleteSchedule { .. } => vec![],
         Operation::Subscribe { subscriber, filter, when_full } => {
             [vec![on_address(Manage, subscriber)], subscribe(filter, *when_full)].concat()
         }
@@ -267,7 +284,9 @@ pub fn query(query: &Query) -> Vec<Need> {
     match query {
         Query::Clients { .. } | Query::Topics { .. } | Query::Queues { .. } => vec![],
         Query::Sessions { .. } | Query::LastValues { .. } => vec![],
-        Query::LastValue(topic) => vec![on(Subscribe, Topic, topic)],
+        Query::Schedules { .. } | Query::Schedule(_) => vec![],
+        Query::Job { queue, .. } => vec![Need::Jobs(queue.clone())],
+        Query::LastValue(topic) | Query::LastWithKey { topic, .. } => vec![on(Subscribe, Topic, topic)],
         Query::NamespaceStatus | Query::Presence { .. } | Query::Overview(_) => vec![],
         Query::Queue(queue) | Query::Consumers { queue, .. } => vec![on(Monitor, Queue, queue)],
         Query::Peek { queue, .. } => vec![on(Consume, Queue, queue)],

@@ -222,6 +222,9 @@ impl Model {
             Need::Admin => false,
             Need::On(action, Kind::Client, name) => on_client(*action, name),
             Need::On(action, kind, name) => self.permits(actor, *action, *kind, name),
+            Need::Jobs(queue) => {
+                [Action::Send, Action::Consume].into_iter().any(|it| self.permits(actor, it, Kind::Queue, queue))
+            }
             Need::SubscribeWithin(filter) => self.may_subscribe_within(actor, filter),
             &Need::OnAll(action, kind) => {
                 self.has_rule(actor, &Rule { action, kind, stem: "".into(), is_prefix: true })
@@ -290,8 +293,8 @@ impl Model {
             && self.permits(actor, Action::Monitor, destination.kind(), &destination.name)
     }
 
-    /// The actor for which a subscription or a dead-letter route of `owner` acts. A JWT's roles end with it.
-    fn standing_actor(&self, owner: &Owner) -> Option<&Actor> {
+    /// The actor for which a subscription, a dead-letter route or a schedule of `owner` acts. A JWT's roles end with it.
+    pub(crate) fn standing_actor(&self, owner: &Owner) -> Option<&Actor> {
         let actor = &self.accounts[owner];
         let claims = actor.subject.as_ref().and_then(|subject| subject.claims());
         claims.is_none_or(|it| self.now.utc < it.expires_at).then_some(actor)

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
-use restante_model::Event;
 use restante_model::differential::check;
+use restante_model::{Event, Occurrence, Response};
+use restante_proto::queue::LeaseStatus;
 
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
@@ -24,8 +25,10 @@ proptest! {
 fn histories_reach_every_cause() {
     let (mut arrivals, mut removals, mut endings, mut sessions) =
         (BTreeSet::new(), BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut features = BTreeSet::new();
     let steps = (0..24).flat_map(|mix| check(mix, &Vec::from_iter((mix * 1000..).take(300))));
     for event in steps.flat_map(|step| step.events) {
+        features.extend(feature(&event));
         match event {
             Event::Stored { cause, .. } => arrivals.insert(cause),
             Event::Removed { cause, .. } | Event::Unscheduled { cause, .. } => removals.insert(cause),
@@ -38,4 +41,24 @@ fn histories_reach_every_cause() {
     assert_eq!(Vec::from_iter(removals), restante_model::Removal::ALL);
     assert_eq!(Vec::from_iter(endings), restante_model::Ending::ALL);
     assert_eq!(Vec::from_iter(sessions), restante_model::SessionEvent::ALL);
+    let all = ["backpressure", "blocked", "group", "known key", "late", "long error", "overlap", "schedule", "suspect"];
+    assert_eq!(Vec::from_iter(features), all);
+}
+
+/// The feature of jobs or schedules that an event shows.
+fn feature(event: &Event) -> Option<&'static str> {
+    Some(match event {
+        Event::Sent { repeats_key: true, .. } => "known key",
+        Event::Occurred { outcome: Occurrence::Sent(_), .. } => "schedule",
+        Event::Occurred { outcome: Occurrence::Overlapped, .. } => "overlap",
+        Event::Occurred { outcome: Occurrence::Blocked(_), .. } => "blocked",
+        Event::Leased { stored, .. } if stored.history.is_suspect => "suspect",
+        Event::Leased { stored, .. } if stored.error_bytes() > 0 => "long error",
+        Event::Leased { stored, .. } if stored.is_late => "late",
+        Event::Leased { stored, .. } if stored.group != 0 => "group",
+        Event::Responded { result: Ok(Response::Settled(_, statuses)), .. } => {
+            statuses.iter().find(|(_, status)| *status == LeaseStatus::Backpressure).map(|_| "backpressure")?
+        }
+        _ => return None,
+    })
 }

@@ -1,16 +1,23 @@
-//! Histories on which the state machine once failed, and that are rarely generated.
+//! Histories on which the state machine once failed, or that are rarely generated.
 
 use bytes::BytesMut;
-use restante_model::Model;
 use restante_model::conformance::follow;
-use restante_proto::batch::{Batch, BatchHeader, encode_entry};
+use restante_model::{Model, normalize};
+use restante_proto::auth::Actor;
+use restante_proto::batch::{Batch, BatchHeader, encode_entry_with};
 use restante_proto::command::Command;
-use restante_proto::consumer::{Attach, ConsumerSource, Transport};
+use restante_proto::consumer::{Attach, ConsumerLabel, ConsumerSource, Link, Transport};
+use restante_proto::job::{JobInfo, JobState};
 use restante_proto::operation::Operation;
-use restante_proto::queue::Nack;
+use restante_proto::permission::Grants;
+use restante_proto::query::{Answer, Query};
+use restante_proto::queue::{Nack, QueueSetting, Settlement};
+use restante_proto::retention::Retention;
 use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source};
-use restante_proto::sharing::{LastValue, SendOptions, Target, WhenFull};
-use restante_proto::{Epoch, FeatureLevel, Id, IdBase, Name, Offset, Origin, Scope, Sequence, Time};
+use restante_proto::sharing::{Address, LastValue, SendOptions, Target, WhenFull};
+use restante_proto::{
+    Epoch, ErrorCode, FeatureLevel, Id, IdBase, Name, NamespaceId, Offset, Origin, Scope, Sequence, Tag, Time, samples,
+};
 use restante_state::{MemoryStore, StateMachine};
 
 fn name(text: &str) -> Name {
@@ -19,16 +26,23 @@ fn name(text: &str) -> Name {
 
 /// Applies each command as an entry, 10 ms after the previous one.
 fn check(commands: &[Command<'_>]) -> (StateMachine, Model) {
+    check_entries(commands.chunks(1))
+}
+
+/// An entry without commands follows an outage.
+fn check_entries<'a>(entries: impl IntoIterator<Item = &'a [Command<'a>]>) -> (StateMachine, Model) {
     let (mut state, mut model) = (StateMachine::new(), Model::new(IdBase(0)));
     let members = [(1, name("a"), "a:1".to_owned())];
     model.bootstrap(members.clone(), None);
     state.bootstrap(members.into_iter(), None);
-    for (index, command) in (1..).zip(commands) {
+    for (index, commands) in (1..).zip(entries) {
         let (mut frames, mut effects) = (BytesMut::new(), Vec::new());
-        command.put(&mut frames, &[]);
+        commands.iter().for_each(|command| command.put(&mut frames, &[]));
+        let commands = commands.iter().map(Command::id_count).sum();
         let (origin, bytes, formed_at) = (Origin { replica_id: 1, boot: 1 }, frames.len() as u32, Some(Time(0)));
-        let header = BatchHeader { scope: Scope::DEFAULT, origin, sequence: index, bytes, commands: 1, formed_at };
-        let entry = encode_entry(Time(10 * index), &[Batch { header, frames: frames.freeze() }]);
+        let header = BatchHeader { scope: Scope::DEFAULT, origin, sequence: index, bytes, commands, formed_at };
+        let entry =
+            encode_entry_with(Time(10 * index).into(), commands == 0, &[Batch { header, frames: frames.freeze() }]);
         state.apply_entry(index, &entry, &mut |effect| effects.push(format!("{effect:?}"))).unwrap();
         follow(&mut model, index, &entry, &effects).unwrap_or_else(|mismatch| panic!("{mismatch}"));
     }
@@ -87,4 +101,149 @@ fn session_record_with_a_huge_number_of_subscriptions_is_rejected() {
         }
     });
     assert!(StateMachine::verify(store.records().into_iter()).is_ok() && StateMachine::verify(records).is_err());
+}
+
+/// The answer on which the state machine and the model agree.
+fn answer((state, model): &(StateMachine, Model), query: &Query) -> Answer {
+    let (answer, _) = state.answer(&Grants::unrestricted(NamespaceId::DEFAULT), query, Time(0), usize::MAX).unwrap();
+    assert_eq!(normalize(answer.clone()), normalize(model.answer(&Actor::default(), query).unwrap()));
+    answer
+}
+
+fn job() -> Id {
+    Id::at(2, 0)
+}
+
+fn cancel(request_id: u128) -> Command<'static> {
+    Operation::CancelJob { queue: name("jobs"), job: job() }.command(request_id)
+}
+
+/// Cancels a job in a queue that keeps results for `ttl_ms`, and applies one more entry 10 ms later.
+fn after_cancelled_job(ttl_ms: u64, entry: &[Command<'static>]) -> (StateMachine, Model) {
+    let queue = Operation::CreateQueue { queue: name("jobs"), settings: vec![QueueSetting::ResultTtlMs(Some(ttl_ms))] };
+    let (producer, to, options) = (Id::at(1, 1), Target::Queue("jobs"), SendOptions::default());
+    let send = Command::SendWithOptions { producer, sequence: Sequence(1), confirmed: Sequence(0), to, options };
+    check_entries([&[queue.command(1), samples::open_producer(2, "anonymous")][..], &[send, cancel(3)], entry])
+}
+
+#[test]
+fn results_are_deleted_even_if_the_same_entry_turns_them_on_again() {
+    let set =
+        |ttl_ms| Operation::UpdateQueue { queue: name("jobs"), settings: vec![QueueSetting::ResultTtlMs(ttl_ms)] };
+    let both = after_cancelled_job(1000, &[set(None).command(4), set(Some(1000)).command(5)]);
+    let described = answer(&both, &Query::Job { queue: name("jobs"), id: job() });
+    assert_eq!(described, Answer::Job(JobInfo::new(job(), JobState::Forgotten).into()));
+}
+
+#[test]
+fn result_expires_before_the_commands_of_its_entry() {
+    let (_, model) = after_cancelled_job(10, &[cancel(4)]);
+    let forgotten = Err(ErrorCode::WrongJobState { id: job(), state: JobState::Forgotten });
+    assert!(model.requests.values().any(|(_, result)| *result == forgotten));
+}
+
+#[test]
+fn family_lists_each_subscription_that_covers_it_once() {
+    let filter = |text| Name::filter(text).unwrap();
+    let subscribe = |text| Operation::Subscribe {
+        subscriber: Address::Inbox(name("bob")),
+        filter: filter(text),
+        when_full: WhenFull::Skip,
+    };
+    let both = check(&[
+        samples::register(1, "bob", "a"),
+        Operation::SetRetention { topic: filter("*.>"), retention: Some(Retention::default()) }.command(2),
+        subscribe("*.>").command(3),
+        subscribe("*.*").command(4),
+    ]);
+    let listed = answer(&both, &Query::Subscriptions { of: Address::Topic(filter("*.>")), after: None, limit: 10 });
+    assert!(matches!(listed, Answer::Subscriptions(page) if page.items.len() == 1));
+}
+
+#[test]
+fn unused_dead_letter_queue_counts_its_own_dead_letters() {
+    let queue = |text| Operation::CreateQueue { queue: name(text), settings: Vec::new() };
+    let (producer, to, options) = (Id::at(3, 0), Target::Queue("jobs.dlq.dlq"), SendOptions::default());
+    let both = check(&[
+        queue("jobs").command(1),
+        queue("jobs.dlq.dlq").command(2),
+        samples::open_producer(3, "anonymous"),
+        Command::SendWithOptions { producer, sequence: Sequence(1), confirmed: Sequence(0), to, options },
+    ]);
+    assert!(matches!(answer(&both, &Query::Queue(name("jobs.dlq"))), Answer::Queue(info) if info.dead_letters == 1));
+}
+
+#[test]
+fn expired_jobs_do_not_grow_results_beyond_their_limit() {
+    let settings = vec![QueueSetting::MaxResultBytes(Some(1))];
+    let (producer, to, options) = (Id::at(1, 1), Target::Queue("jobs"), SendOptions::default());
+    let options = SendOptions { deadline: Some(Time(1)), ..options };
+    let both = after_cancelled_job(
+        1000,
+        &[
+            Operation::UpdateQueue { queue: name("jobs"), settings }.command(4),
+            Command::SendWithOptions { producer, sequence: Sequence(2), confirmed: Sequence(0), to, options },
+        ],
+    );
+    let Answer::Queue(info) = answer(&both, &Query::Queue(name("jobs"))) else { panic!("expected a queue") };
+    assert_eq!((info.stats.counters.expired, info.results), (1, 1));
+}
+
+#[test]
+fn record_of_a_late_job_replaces_the_earlier_late_one() {
+    let (producer, to, options) = (Id::at(1, 1), Target::Queue("jobs"), SendOptions::default());
+    let settings = vec![QueueSetting::ResultTtlMs(Some(1000))];
+    let mut commands = vec![
+        Operation::CreateQueue { queue: name("jobs"), settings }.command(1),
+        samples::open_producer(2, "anonymous"),
+        Command::SendWithOptions { producer, sequence: Sequence(1), confirmed: Sequence(0), to, options },
+    ];
+    for request_id in [10, 20, 30] {
+        let (consumer, label) = (Id::at(1, commands.len() as u16), ConsumerLabel::default());
+        let settlements = vec![(Tag(1).into(), Settlement::Nack(Nack::DeadLetter { reason: "bad".into() }))];
+        commands.extend([
+            Command::Receive { request_id, queue: "jobs", max_messages: 1, max_bytes: 1, lease_ms: None, label },
+            Command::Settle { request_id, consumer, started: Tag(1), settlements, prefetch: None },
+            Operation::Redrive { queue: name("jobs.dlq"), to: None, from: Offset(0), up_to: None }.command(request_id),
+        ]);
+    }
+    let Answer::Queue(info) = answer(&check_entries([&commands[..]]), &Query::Queue(name("jobs"))) else {
+        panic!("expected a queue")
+    };
+    assert_eq!((info.stats.counters.dead_lettered, info.results), (3, 2));
+}
+
+#[test]
+fn changed_grace_period_still_excludes_an_outage() {
+    let grace = |millis| Operation::CreateQueue { queue: name("jobs"), settings: vec![QueueSetting::GraceMs(millis)] };
+    let source = ConsumerSource::Queue { lease_ms: None, reports_starts: false, label: ConsumerLabel::default() };
+    let attach = Attach::new(2, "jobs", source, Transport::Push("a"), 1);
+    let link = Link { consumer: Id::at(1, 1), epoch: Epoch(0), connection: attach.connection };
+    let lost = Command::ConsumerLost { link, server: "a", closed_by_client: false };
+    let (start, change) = ([grace(25).command(1), attach.at(Epoch(0)), lost], [grace(26).command(3)]);
+    let both = check_entries([&start[..], &[], &change, &[Command::Tick]]);
+    let listed = answer(&both, &Query::Consumers { queue: name("jobs"), after: None, limit: 10 });
+    assert!(matches!(listed, Answer::Consumers(page) if page.items.len() == 1 && page.items[0].server.is_none()));
+}
+
+#[test]
+fn receipt_that_an_unsubscribe_causes_is_not_a_copy() {
+    let (level, session, producer) = (FeatureLevel::SESSIONS, Id::at(3, 0), Id::at(5, 0));
+    let attach = ConsumerSource::Session { is_clean: true, expiry_ms: None, will: None };
+    let subscription =
+        SessionSubscription { includes_parent: false, when_full: WhenFull::Skip, is_at_most_once: false, options: 0 };
+    let source = Source::Group { name: name("g"), filter: name("news") };
+    let change = SessionChange::Subscribe { source: source.clone(), subscription, replay: Replay::Never };
+    let (to, options) = (Target::Topic("news"), SendOptions { receipt: true, ..SendOptions::default() });
+    let (_, model) = check(&[
+        Command::DeclareFeatureLevel { supported: level },
+        Command::RaiseFeatureLevel { level },
+        Attach::new(1, "bob", attach, Transport::Push("a"), 5).at(Epoch(0)),
+        Command::UpdateSession { request_id: 2, producer: session, change },
+        samples::open_producer(3, "bob"),
+        Command::SendWithOptions { producer, sequence: Sequence(1), confirmed: Sequence(0), to, options },
+        Operation::CloseProducer { producer }.command(4),
+        Command::UpdateSession { request_id: 5, producer: session, change: SessionChange::Unsubscribe(source) },
+    ]);
+    assert_eq!((model.destinations[&session].messages.size(), model.sessions[&session].copies.len()), (1, 0));
 }

@@ -19,6 +19,9 @@ use super::types::{Origin, Scope, Time};
 pub struct EntryHeader {
     /// When the leader proposed the entry.
     pub time: Stamp,
+    /// Whether the cluster may have been unable to commit since the previous entry. Leases and grace periods are then
+    /// extended by the time between the two.
+    pub follows_outage: bool,
     /// Number of batches that follow.
     pub batches: u32,
 }
@@ -73,10 +76,15 @@ pub enum BadEntry {
     },
 }
 
-/// Encodes a log entry.
+/// Encodes a log entry that follows no outage.
 pub fn encode_entry(time: impl Into<Stamp>, batches: &[Batch]) -> Bytes {
+    encode_entry_with(time.into(), false, batches)
+}
+
+/// Encodes a log entry with the fields of its [`EntryHeader`].
+pub fn encode_entry_with(time: Stamp, follows_outage: bool, batches: &[Batch]) -> Bytes {
     let mut buffer = BytesMut::with_capacity(32 + batches.iter().map(|b| b.frames.len() + 40).sum::<usize>());
-    frame::put_postcard(&mut buffer, &EntryHeader { time: time.into(), batches: batches.len() as u32 });
+    frame::put_postcard(&mut buffer, &EntryHeader { time, follows_outage, batches: batches.len() as u32 });
     for batch in batches {
         debug_assert_eq!(batch.header.bytes as usize, batch.frames.len());
         frame::put_postcard(&mut buffer, &batch.header);

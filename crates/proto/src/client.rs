@@ -21,7 +21,7 @@ pub use super::status::{DiskCondition, DiskStatus, MemoryStatus, QuarantineInfo,
 use super::time::Timestamp;
 use super::types::{
     ClusterId, ConsumerId, Epoch, ErrorCode, Id, MessageId, Name, Offset, ProducerId, RegistrationId, RequestId,
-    SendOutcome, Sequence, ServerAddress, Tag, Time,
+    SendAck, SendOutcome, Sequence, ServerAddress, Tag, Time,
 };
 use super::version::{VersionRange, has_variant};
 
@@ -327,12 +327,15 @@ pub enum Reply {
         /// The status of every tag in the command, in order. See [`super::queue::Settlement::leads_to`].
         statuses: Vec<(Tags, LeaseStatus)>,
     },
-    /// Leases have reached their deadline. The client should discard the messages that it has not started.
+    /// Leases have ended without the consumer's word. The client should discard the messages that it has not started,
+    /// and tell the handlers of the others.
     LeasesExpired {
         /// The consumer.
         consumer: ConsumerId,
         /// The leases.
         tags: Tags,
+        /// Whether their jobs were cancelled. Otherwise they have reached their deadline.
+        cancelled: bool,
     },
     /// This connection no longer serves the consumer, which was lost, has ended, or resumed elsewhere. The client finds
     /// out which by resuming it.
@@ -591,30 +594,33 @@ impl From<Delivery> for DeliveryRun {
     }
 }
 
-/// The outcomes of consecutive sequences: messages accepted at consecutive offsets, or one outcome repeated.
+/// The answers to consecutive sequences: messages with consecutive ids and offsets, or one rejection repeated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutcomeRun {
-    /// The outcome of the first sequence.
-    pub first: SendOutcome,
+    /// The answer to the first sequence.
+    pub first: SendAck,
     /// Number of sequences.
     pub count: u32,
 }
 
 impl OutcomeRun {
-    /// The outcome of the sequence at `index`, counting from 0.
+    /// The answer to the sequence at `index`, counting from 0.
     #[inline]
-    pub fn nth(self, index: u32) -> SendOutcome {
-        match self.first {
-            SendOutcome::Accepted(offset) => SendOutcome::Accepted(Offset(offset.0.saturating_add(index.into()))),
+    pub fn nth(self, index: u32) -> SendAck {
+        let later = |Offset(first)| Offset(first.saturating_add(index.into()));
+        let outcome = match self.first.outcome {
+            SendOutcome::Rejected(_) => return self.first,
+            SendOutcome::Accepted(offset) => SendOutcome::Accepted(later(offset)),
             SendOutcome::Retained { offset, inboxes, full } => {
-                SendOutcome::Retained { offset: Offset(offset.0.saturating_add(index.into())), inboxes, full }
+                SendOutcome::Retained { offset: later(offset), inboxes, full }
             }
             repeated => repeated,
-        }
+        };
+        SendAck { outcome, message: Id(self.first.message.0.saturating_add(index.into())), ..self.first }
     }
 
-    /// One outcome per sequence.
-    pub fn iter(self) -> impl Iterator<Item = SendOutcome> {
+    /// One answer per sequence.
+    pub fn iter(self) -> impl Iterator<Item = SendAck> {
         (0..self.count).map(move |index| self.nth(index))
     }
 
@@ -628,8 +634,8 @@ impl OutcomeRun {
     }
 }
 
-impl From<SendOutcome> for OutcomeRun {
-    fn from(first: SendOutcome) -> Self {
+impl From<SendAck> for OutcomeRun {
+    fn from(first: SendAck) -> Self {
         Self { first, count: 1 }
     }
 }

@@ -10,13 +10,15 @@ use std::borrow::Cow;
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::auth::Actor;
-use super::consumer::{Attach, ConsumerSource, Link};
+use super::consumer::{Attach, ConsumerLabel, ConsumerSource, Link};
 use super::frame;
 use super::operation::Operation;
-use super::queue::{Settlement, Tags};
+use super::queue::{PrefetchChange, Settlement, Tags};
 use super::run::{SendGroup, deserialize_groups};
+use super::schedule::ScheduleStep;
 use super::session::SessionChange;
 use super::sharing::{SendOptions, Target};
 use super::types::{
@@ -183,6 +185,8 @@ pub enum Command<'a> {
         max_bytes: u32,
         /// The duration of the leases in milliseconds, or `None` for the queue's.
         lease_ms: Option<u64>,
+        /// How listings show the consumer.
+        label: ConsumerLabel,
     },
     /// Acks, nacks or extends leases. A lease that has ended is left as it is, so a retry changes nothing. The reply
     /// has the resulting status of each tag.
@@ -195,8 +199,11 @@ pub enum Command<'a> {
         /// dies. A consumer should wait for the reply before it starts a redelivered message, so that a message that
         /// kills its consumer at once is counted from the second time on.
         started: Tag,
-        /// Ascending, disjoint ranges; at most [`crate::limits::SETTLEMENTS_MAX`].
+        /// Ascending, disjoint ranges; at most [`crate::limits::SETTLEMENTS_MAX`], whose [`Settlement::bytes`] add up to
+        /// at most [`crate::limits::SETTLE_BYTES_MAX`].
         settlements: Vec<(Tags, Settlement)>,
+        /// A new limit for a consumer whose messages are pushed. It applies before the queue leases what is given back.
+        prefetch: Option<PrefetchChange>,
     },
     /// Says on whose behalf the following commands of its batch are applied. Before the first of these, that is the
     /// server itself, in the namespace of the batch's header. Inserted by servers; has no reply and takes no id.
@@ -225,6 +232,8 @@ pub enum Command<'a> {
         /// The change.
         change: SessionChange,
     },
+    /// Sends the occurrences of a schedule that are due. Proposed by the leader; has no reply.
+    AdvanceSchedule(ScheduleStep),
 }
 
 impl<'a> Command<'a> {
@@ -235,6 +244,7 @@ impl<'a> Command<'a> {
             Command::SendBatch { sizes, .. } => sizes.len() as u32,
             Command::SendWithOptions { to: Target::AckAndSend(operation), .. } => operation.results.len().max(1) as u32,
             Command::DenySends { count, .. } => *count,
+            Command::AdvanceSchedule(step) => step.occurrences.len().max(1) as u32,
             Command::ActAs(_) => 0,
             _ => 1,
         }
@@ -265,6 +275,7 @@ impl<'a> Command<'a> {
             | Command::Settle { .. }
             | Command::ActAs(_)
             | Command::DenySends { .. }
+            | Command::AdvanceSchedule(_)
             | Command::RaiseFeatureLevel { .. } => FeatureLevel::INITIAL,
         }
     }
@@ -315,6 +326,7 @@ impl<'a> Command<'a> {
             | Command::RaiseFeatureLevel { .. }
             | Command::ActAs(_)
             | Command::DenySends { .. }
+            | Command::AdvanceSchedule(_)
             | Command::ReassignClients { .. } => None,
         }
     }
@@ -336,17 +348,32 @@ pub const DEADLINE_MS: &str = "deadline-ms";
 /// topic can keep only the last message of each key.
 pub const MESSAGE_KEY: &str = "message-key";
 
-/// The value of the first [`MESSAGE_KEY`] header in a message's content, if it has one and is well formed up to there.
-pub fn message_key(content: &[u8]) -> Option<&[u8]> {
+/// Header that holds a message's group, such as a customer. A queue leases the ready messages of one priority to each
+/// group in turn. The messages without this header are one group.
+pub const MESSAGE_GROUP: &str = "message-group";
+
+/// The value of the first header called `wanted` in a message's content, if it has one and is well formed up to there.
+#[inline]
+fn header<'a>(content: &'a [u8], wanted: &str) -> Option<&'a [u8]> {
     let (count, mut rest) = frame::take::<u32>(content).ok()?;
     for _ in 0..count {
         let ((name, value), after) = frame::take::<(&[u8], &[u8])>(rest).ok()?;
-        if name == MESSAGE_KEY.as_bytes() {
+        if name == wanted.as_bytes() {
             return Some(value);
         }
         rest = after;
     }
     None
+}
+
+/// The value of a message's [`MESSAGE_KEY`] header.
+pub fn message_key(content: &[u8]) -> Option<&[u8]> {
+    header(content, MESSAGE_KEY)
+}
+
+/// A number below 2^60 for a message's [`MESSAGE_GROUP`], or 0 if it has none. Groups take their turns in this order.
+pub fn message_group(content: &[u8]) -> u64 {
+    header(content, MESSAGE_GROUP).map_or(0, |group| (xxh3_64(group) >> 4).max(1))
 }
 
 /// The headers of W3C Trace Context, which tie a message to the trace of its sender.

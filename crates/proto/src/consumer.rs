@@ -5,7 +5,7 @@
 //! 1. A copy with the request id of an attached consumer moves that consumer to the copy's connection. It keeps its
 //!    epoch and its messages. A copy from an earlier connection is rejected with `AttachedElsewhere`.
 //! 2. Any other copy is rejected with `EpochMismatch` unless it names the source's current epoch, so a delayed copy
-//!    cannot fence a newer consumer.
+//!    cannot fence a newer consumer. A new consumer to which an inbox pushes gets `StaleAttach` instead.
 //! 3. A copy that resumes a consumer never adds one. It is rejected with `ConsumerEnded`.
 //! 4. Otherwise the consumer is new. It fences the previous one under a new epoch, unless the source is a queue.
 
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::command::Command;
 use crate::retention::{Bookmark, Start};
 use crate::session::{SessionState, Will};
-use crate::types::{Epoch, Id, Name, Offset, RegistrationId, RequestId};
+use crate::types::{Epoch, ErrorCode, Id, Name, Offset, RegistrationId, RequestId};
 
 /// How often a new consumer follows `EpochMismatch` to the current epoch. It is reached only when many consumers attach
 /// concurrently.
@@ -87,6 +87,8 @@ pub enum ConsumerSource {
         /// Whether the consumer reports which messages it has started; see [`Command::Settle`]. Otherwise every message
         /// counts as started once it is leased.
         reports_starts: bool,
+        /// How listings show the consumer.
+        label: ConsumerLabel,
     },
     /// A named cursor of a retained topic, over [`Transport::Poll`]. The consumer detaches with its last commit.
     Cursor {
@@ -108,6 +110,31 @@ pub enum ConsumerSource {
         /// What to publish when the connection ends.
         will: Option<Box<Will>>,
     },
+}
+
+/// What a queue's consumer says about itself, so that an operator can find its process. The cluster does not verify it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ConsumerLabel {
+    /// The name that its application has given it.
+    pub name: Option<String>,
+    /// The host name of its machine.
+    pub host: Option<String>,
+    /// The id of its process.
+    pub pid: Option<u32>,
+}
+
+impl ConsumerLabel {
+    /// Checks the name and the host.
+    ///
+    /// # Errors
+    /// [`ErrorCode::InvalidSetting`] unless each has 1 to 255 bytes and no control characters.
+    pub fn check(&self) -> Result<(), ErrorCode> {
+        [("name", &self.name), ("host", &self.host)].into_iter().try_for_each(|(field, text)| {
+            let checked = text.as_deref().map_or(Ok(()), Name::check);
+            checked.map_err(|bad| ErrorCode::InvalidSetting(format!("the consumer's {field} is an {bad}")))
+        })
+    }
 }
 
 /// How messages reach a consumer.

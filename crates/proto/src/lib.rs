@@ -11,6 +11,7 @@
 //! * [`sharing`]: recipients, send options, inbox settings and delivery receipts.
 //! * [`consumer`]: how consumers attach, are lost and resume.
 //! * [`queue`]: queue settings, leases, acks and nacks.
+//! * [`job`] and [`schedule`]: the state and result of a job, and recurring messages.
 //! * [`retention`]: retained topics and the places from which they are read.
 //! * [`operation`] and [`query`]: the changes and the reads that are requested once and answered once.
 //! * [`overview`] and [`history`]: sorted listings, and the rates, backlog and latency of the last hour.
@@ -39,6 +40,7 @@ pub mod history;
 pub mod idempotency;
 mod impairment;
 pub mod internal;
+pub mod job;
 mod json;
 pub mod limits;
 pub mod mqtt_topic;
@@ -54,6 +56,7 @@ pub mod retention;
 pub mod run;
 #[doc(hidden)]
 pub mod samples;
+pub mod schedule;
 pub mod session;
 pub mod sharing;
 mod status;

@@ -129,8 +129,52 @@ pub const PRIORITY_MAX: u8 = 3;
 pub const LEASE_MS_MAX: u64 = 12 * 60 * 60 * 1000;
 /// How long a consumer keeps its leases at most after its connection has closed, in milliseconds.
 pub const CLOSED_GRACE_MS: u64 = 2000;
-/// Maximum size of the error or reason that a nack stores, in bytes.
-pub const ERROR_BYTES_MAX: usize = 256;
+/// Maximum size of the error or reason that a nack stores, in bytes. What exceeds [`SHORT_ERROR_BYTES`] counts against the
+/// storage quotas, and is kept only for a nack of one queue message that fits them.
+pub const ERROR_BYTES_MAX: usize = 8 << 10;
+/// The part of an error that is always kept, in bytes.
+pub const SHORT_ERROR_BYTES: usize = 256;
+/// Maximum size of a job's progress, in bytes.
+pub const PROGRESS_BYTES_MAX: usize = 256;
+/// Maximum size of a job's result, in bytes.
+pub const JOB_RESULT_BYTES_MAX: usize = 256 << 10;
+/// What the record of an ended job counts in addition to its result and its error, in bytes.
+pub const JOB_RECORD_COST_BYTES: u64 = 64;
+/// Maximum size of the settlements in one `Settle` command, in bytes.
+pub const SETTLE_BYTES_MAX: usize = JOB_RESULT_BYTES_MAX + (64 << 10);
+/// Maximum count and burst of a rate limit.
+pub const RATE_COUNT_MAX: u32 = 1_000_000;
+/// Maximum period of a rate limit, in milliseconds.
+pub const RATE_PERIOD_MS_MAX: u64 = 31 * 24 * 60 * 60 * 1000;
+/// While a lease or a grace period runs, the leader writes an entry at least this often, in milliseconds. So an outage is
+/// known to have begun at most this long after the last entry.
+pub const LEASE_TICK_MS: u64 = 1000;
+/// How long a worker is listed after its last poll of a queue has ended.
+pub const POLLER_LINGER: Duration = Duration::from_secs(10);
+/// Maximum number of a queue's pollers that one server tells apart, and that are listed. Further ones count as one.
+pub const QUEUE_POLLERS_MAX: usize = 256;
+/// Maximum number of pollers that one server tells apart. Further ones count as one for each queue.
+pub const POLLERS_MAX: usize = 4096;
+/// Maximum number of queues whose pollers one server reports.
+pub const POLLED_QUEUES_MAX: usize = 16_384;
+/// Maximum number of retained families of topics in a namespace. Each publish is matched against all of them.
+pub const FAMILIES_MAX: usize = 64;
+/// Maximum number of schedules in the cluster.
+pub const SCHEDULES_MAX: u64 = 1 << 18;
+/// Maximum size of a schedule's payload and headers, in bytes. Schedules are kept in memory.
+pub const SCHEDULE_CONTENT_BYTES_MAX: usize = 12 << 10;
+/// Maximum size of a cron expression, and of the name of a time zone, in bytes.
+pub const CRON_BYTES_MAX: usize = 255;
+/// The shortest interval of a schedule, in milliseconds.
+pub const SCHEDULE_INTERVAL_MS_MIN: u64 = 1000;
+/// The longest interval of a schedule, in milliseconds.
+pub const SCHEDULE_INTERVAL_MS_MAX: u64 = 3660 * 24 * 60 * 60 * 1000;
+/// By default, an occurrence that is later than this many milliseconds is missed.
+pub const MISSED_AFTER_MS_DEFAULT: u64 = 60_000;
+/// Maximum number of missed occurrences of a cron expression that one step counts.
+pub const MISSED_COUNTED_MAX: u64 = 1000;
+/// Maximum number of occurrences that one step of a schedule sends.
+pub const STEP_OCCURRENCES_MAX: usize = 64;
 /// Maximum number of ranges in one `Settle` command.
 pub const SETTLEMENTS_MAX: usize = 1024;
 /// Maximum number of results in one ack-and-send.
@@ -197,6 +241,8 @@ pub const GRACE_MS_DEFAULT: u64 = 10_000;
 pub const MAX_ATTEMPTS_DEFAULT: u32 = 5;
 /// Default delay after the first failed attempt, in milliseconds.
 pub const BACKOFF_MS_DEFAULT: u64 = 1000;
+/// Default part of the backoff that is pseudo-random, in percent.
+pub const JITTER_PERCENT_DEFAULT: u8 = 25;
 /// Default limit of the backoff, in milliseconds.
 pub const MAX_BACKOFF_MS_DEFAULT: u64 = 5 * 60 * 1000;
 /// Maximum prefetch: the number of unacked deliveries that a consumer may hold.
@@ -368,6 +414,12 @@ const _: () = {
     assert!(RUN_MESSAGES_MAX <= BATCH_COMMANDS_MAX && RUN_BYTES_MAX <= CONTENT_BYTES_MAX, "a run must fit a batch");
     assert!(RUN_MESSAGES_MAX * 3 + 1024 < COMMAND_HEADER_BYTES_MAX, "the sizes of a run must fit a command header");
     assert!(PREFETCH_DEFAULT <= PREFETCH_MAX);
+    assert!(
+        POLLERS_MAX * 2 * NAME_BYTES_MAX + (POLLERS_MAX + POLLED_QUEUES_MAX) * 32 < PEER_FRAME_BYTES_MAX,
+        "a report of pollers must fit a frame"
+    );
+    assert!(SETTLE_BYTES_MAX + 1024 < COMMAND_HEADER_BYTES_MAX, "the largest settlements must fit a command header");
+    assert!(SCHEDULE_CONTENT_BYTES_MAX + 1024 < HEADERS_BYTES_MAX, "a schedule adds headers to its message");
     assert!(2 * PAYLOAD_BYTES_MAX * 8 <= HTTP_BODIES_BYTES_MAX, "several request bodies must fit the request budget");
     assert!(PAYLOAD_BYTES_MAX * 8 <= HTTP_RESPONSES_BYTES_MAX, "several responses must fit the response budget");
     assert!(

@@ -17,10 +17,11 @@ use crate::permission::{Action, Authorizer, Kind, Need, check_subscription, not_
 use crate::queue::{LeaseStatus, Nack, QueueSetting, RetrySetting};
 use crate::quota::ClusterQuota;
 use crate::retention::{Bookmark, OpenCursor, Retention, Start};
+use crate::schedule::Schedule;
 use crate::session::{ASSIGNED_PREFIX, is_assigned_name};
 use crate::sharing::{Address, InboxSettings, WhenFull, is_filter};
 use crate::types::{
-    AccessKind, Epoch, ErrorCode, Id, Name, NameKind, Offset, ProducerId, RegistrationId, RequestId, Time,
+    AccessKind, Epoch, ErrorCode, Id, MessageId, Name, NameKind, Offset, ProducerId, RegistrationId, RequestId, Time,
 };
 use crate::usage::{AccountUser, ObjectKey, Resource};
 
@@ -30,8 +31,10 @@ const SETTINGS_MAX: usize = 64;
 /// A change that is answered with an [`Outcome`], which is [`Outcome::Done`] unless its variant names another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operation {
-    /// Creates a queue. It also succeeds if the queue exists and already has these settings. Returns
-    /// [`Outcome::Created`] or [`Outcome::Done`].
+    /// Declares a queue, and returns [`Outcome::Created`] or [`Outcome::Done`]. An application can do this at every start.
+    ///
+    /// If the queue exists, only the settings that differ from their last declaration are applied. So a change by
+    /// [`Self::UpdateQueue`] lasts until the application declares another value.
     CreateQueue {
         /// The queue's name. Queues, clients and topics have separate names.
         queue: Name,
@@ -113,7 +116,8 @@ pub enum Operation {
     },
     /// Makes a topic retained, or changes its retention. The topic is created if it is missing.
     SetRetention {
-        /// The topic's name.
+        /// The topic's name, or a filter. The log of a filter is a **family**: one history of all matching topics, which is
+        /// read under the filter as its name.
         topic: Name,
         /// The retention. `None` deletes the retained messages and the cursors.
         retention: Option<Retention>,
@@ -234,6 +238,48 @@ pub enum Operation {
         /// A topic, or a filter whose only wildcard is a final `>`.
         filter: Name,
     },
+    /// Removes a job that has not ended. If it is in flight, its lease ends and its consumer is told. Succeeds if the job
+    /// is recorded as cancelled.
+    CancelJob {
+        /// The queue's name.
+        queue: Name,
+        /// The job's id.
+        job: MessageId,
+    },
+    /// Ends the wait of a job that is delayed or retrying, and does nothing to one that is ready, blocked or in flight.
+    /// Returns [`Outcome::Readied`].
+    RunNow {
+        /// The queue's name.
+        queue: Name,
+        /// The job's id, or `None` for all jobs that are retrying.
+        job: Option<MessageId>,
+    },
+    /// Creates or replaces a schedule, which then acts for the caller. Returns [`Outcome::Created`] or [`Outcome::Done`].
+    /// An application can do this at every start: the schedule stays paused if it is, and keeps its place unless its
+    /// timing changes.
+    PutSchedule {
+        /// The schedule's name.
+        name: Name,
+        /// Its definition.
+        schedule: Box<Schedule>,
+    },
+    /// Pauses or resumes a schedule.
+    PauseSchedule {
+        /// The schedule's name.
+        name: Name,
+        /// `true` to pause, `false` to resume.
+        paused: bool,
+    },
+    /// Sends a schedule's message now, even if it is paused or its previous job has not ended. Returns [`Outcome::Sent`].
+    RunSchedule {
+        /// The schedule's name.
+        name: Name,
+    },
+    /// Deletes a schedule. The messages that it has sent stay.
+    DeleteSchedule {
+        /// The schedule's name.
+        name: Name,
+    },
 }
 
 /// A change to the cluster's servers.
@@ -267,7 +313,7 @@ pub enum MembershipChange {
 pub enum Outcome {
     /// The operation has no further result.
     Done,
-    /// The queue is new.
+    /// The queue or the schedule is new.
     Created,
     /// Messages were removed.
     Removed {
@@ -311,6 +357,13 @@ pub enum Outcome {
     Clock(Time),
     /// The token with this id is stored.
     TokenCreated(TokenId),
+    /// Jobs no longer wait for their time.
+    Readied {
+        /// Their number.
+        jobs: u64,
+    },
+    /// The message with this id is stored.
+    Sent(MessageId),
 }
 
 /// How a server admits an operation while sends wait under backpressure.
@@ -347,14 +400,26 @@ impl Operation {
                     | QueueSetting::MaxMessages(_)
                     | QueueSetting::MaxBytes(_)
                     | QueueSetting::Overflow(_)
-                    | QueueSetting::Paused(_) => Ok(()),
+                    | QueueSetting::Paused(_)
+                    | QueueSetting::RateLimit(_)
+                    | QueueSetting::ConcurrencyLimit(_)
+                    | QueueSetting::ResultTtlMs(_)
+                    | QueueSetting::MaxResultBytes(_) => Ok(()),
                 })
             }
             Self::UpdateInboxRetry { client, settings } => {
                 checker.require(Need::On(Action::Manage, Kind::Client, client))?;
                 settings.iter().try_for_each(|setting| check_retry_setting(checker, (Kind::Client, client), setting))
             }
-            Self::DeleteQueue { queue } | Self::DeleteMessage { queue, .. } => checker.require(manage_queue(queue)),
+            Self::DeleteQueue { queue }
+            | Self::DeleteMessage { queue, .. }
+            | Self::CancelJob { queue, .. }
+            | Self::RunNow { queue, .. } => checker.require(manage_queue(queue)),
+            Self::PutSchedule { schedule, .. } => {
+                checker.require(on_address(&schedule.to, Action::Send, Action::Publish))
+            }
+            // The state machine lets only its owner change a schedule, and those who may manage its destination.
+            Self::PauseSchedule { .. } | Self::RunSchedule { .. } | Self::DeleteSchedule { .. } => Ok(()),
             Self::Redrive { queue, to, .. } => {
                 checker.require(manage_queue(queue))?;
                 to.iter().try_for_each(|to| check_move(checker, (Kind::Queue, queue), to))
@@ -420,6 +485,7 @@ impl Operation {
             Self::UpdateInboxRetry { settings, .. } => validate_settings(settings.len()),
             Self::UpdateQuotas(changes) => validate_settings(changes.len()),
             Self::Access(change) => validate_access_change(change),
+            Self::PutSchedule { schedule, .. } => schedule.check(),
             _ => Ok(()),
         }
     }
@@ -431,6 +497,7 @@ impl Operation {
             | Self::Register { name, .. }
             | Self::OpenProducer { name }
             | Self::MoveCursor { name, .. }
+            | Self::PutSchedule { name, .. }
             | Self::Access(
                 AccessChange::CreateUser { user: name, .. }
                 | AccessChange::CreateRole { role: name, .. }
@@ -449,6 +516,7 @@ impl Operation {
             | Self::Purge(_)
             | Self::DeleteQueue { .. }
             | Self::DeleteMessage { .. }
+            | Self::CancelJob { .. }
             | Self::CancelScheduled { .. } => Admission::Overtakes,
             Self::CloseProducer { .. }
             | Self::Deregister { .. }
@@ -456,6 +524,8 @@ impl Operation {
             | Self::DeleteObjects { .. }
             | Self::EndSession { .. }
             | Self::DeleteLastValues { .. }
+            | Self::DeleteSchedule { .. }
+            | Self::PauseSchedule { paused: true, .. }
             | Self::Unsubscribe { .. }
             | Self::SetRetention { retention: None, .. }
             | Self::UpdateQuotas(_)
@@ -468,6 +538,9 @@ impl Operation {
                 | AccessChange::UpdateRole { permissions: ListChange::Remove(_), .. }
                 | AccessChange::UpdateUser { roles: None | Some(ListChange::Remove(_)), .. },
             ) => Admission::Reserved,
+            Self::UpdateQueue { settings, .. } if matches!(settings[..], [QueueSetting::ResultTtlMs(_)]) => {
+                Admission::Reserved
+            }
             _ => Admission::Waits,
         }
     }
@@ -506,6 +579,7 @@ fn check_retry_setting(
         RetrySetting::DeadLetterQueue(None)
         | RetrySetting::MaxAttempts(_)
         | RetrySetting::BackoffMs(_)
+        | RetrySetting::JitterPercent(_)
         | RetrySetting::MaxBackoffMs(_) => Ok(()),
     }
 }

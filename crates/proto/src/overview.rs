@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::query::{ConsumerInfo, CursorInfo, Rates, Stats};
+use crate::query::{ConsumerInfo, CursorInfo, QueueLimit, Rates, Stats};
 use crate::types::{Id, Name, Time};
 
 /// What an overview lists.
@@ -133,6 +133,14 @@ pub struct QueueDetails {
     pub max_bytes: u64,
     /// How much of the tighter limit is used, in millionths.
     pub fullness_ppm: u64,
+    /// Number of ready messages that wait to be leased alone, because a consumer died with them.
+    pub suspects: u64,
+    /// Number of ended jobs whose record it keeps.
+    pub results: u64,
+    /// What those count against the limit on results, in bytes.
+    pub result_bytes: u64,
+    /// The limit that keeps it from leasing its ready messages, if there is one.
+    pub limited_by: Option<QueueLimit>,
 }
 
 impl QueueDetails {

@@ -6,8 +6,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::consumer::ConsumerLabel;
 use super::time::Timestamp;
-use super::types::{ClusterId, ErrorCode, Name, Quotas, ReplicaId, RequestId, ServerAddress, ShardId};
+use super::types::{ClusterId, ErrorCode, Id, Name, Quotas, ReplicaId, RequestId, ServerAddress, ShardId};
 use super::version::{FeatureLevel, VersionRange};
 
 /// Frame kind of a [`Hello`].
@@ -81,6 +82,20 @@ pub const PROBE: u8 = 54;
 pub const FINISH_INPUT: u8 = 62;
 /// Answers [`FINISH_INPUT`] once that is done. It has no payload.
 pub const FINISH_INPUT_REPLY: u8 = 63;
+/// Frame kind of a list of [`PollerReport`]s, which replaces the sender's previous list, and of its empty reply. Any server
+/// accepts it on a [`Purpose::LeaderRequest`] connection.
+pub const POLLERS: u8 = 55;
+
+/// A worker that has recently polled a queue at the server that reports it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PollerReport {
+    /// The queue's id.
+    pub queue: Id,
+    /// What the worker says about itself.
+    pub label: ConsumerLabel,
+    /// Number of its polls that are open.
+    pub polls: u32,
+}
 
 /// The reply to a [`LeaderRequest`].
 pub type LeaderReply = Result<(), ErrorCode>;

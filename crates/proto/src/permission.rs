@@ -416,6 +416,8 @@ pub enum Need<'a> {
     On(Action, Kind, &'a str),
     /// `subscribe` on some of the topics that match a filter.
     SubscribeWithin(&'a str),
+    /// `send` or `consume` on a queue.
+    Jobs(&'a str),
     /// A permission on all clients.
     OnAllClients(Action),
     /// A permission on all queues.

@@ -8,13 +8,16 @@ use serde::{Deserialize, Serialize};
 use crate::access::{AccessAnswer, AccessQuery};
 use crate::client::{ClientInfo, PresenceEvent, Subscriber, TopicInfo};
 use crate::cluster::NamespaceStatus;
+use crate::consumer::ConsumerLabel;
 use crate::history::{History, Subject};
+use crate::job::JobInfo;
 use crate::overview::{Overview, OverviewQuery};
 use crate::queue::{QueueSettings, RetryPolicy};
 use crate::retention::{Bookmark, OpenCursor, Retention, Start};
+use crate::schedule::ScheduleInfo;
 use crate::sharing::{Address, InboxSettings, WhenFull};
 use crate::time::Timestamp;
-use crate::types::{ConsumerId, Id, Name, Offset, Quotas, RegistrationId};
+use crate::types::{ConsumerId, Id, MessageId, Name, Offset, Quotas, RegistrationId};
 use crate::usage::{UsageAnswer, UsageQuery};
 
 /// A question about the state. Each is answered by the [`Answer`] of the same name.
@@ -27,7 +30,7 @@ pub enum Query {
         /// Maximum number of results.
         limit: u32,
     },
-    /// Describes a queue.
+    /// Describes a queue. Like [`Self::Peek`], it shows a queue's default dead-letter queue that is not created yet as empty.
     Queue(Name),
     /// Lists a queue's consumers, oldest first.
     Consumers {
@@ -181,6 +184,29 @@ pub enum Query {
     },
     /// Reads the last value of a topic.
     LastValue(Name),
+    /// Describes a job. With a time to wait, it is answered once the job has ended, or else after that time.
+    Job {
+        /// The queue that the job was sent to.
+        queue: Name,
+        /// The job's id.
+        id: MessageId,
+    },
+    /// Reads the last message with a key from a retained topic.
+    LastWithKey {
+        /// The topic's name.
+        topic: Name,
+        /// The value of the message's key header.
+        key: String,
+    },
+    /// Lists the schedules that the caller owns or whose destination it may monitor, in name order.
+    Schedules {
+        /// Start after this name.
+        after: Option<Name>,
+        /// Maximum number of results.
+        limit: u32,
+    },
+    /// Describes a schedule.
+    Schedule(Name),
 }
 
 impl Query {
@@ -211,6 +237,10 @@ impl Query {
             | Self::Sessions { .. }
             | Self::LastValues { .. }
             | Self::LastValue(_)
+            | Self::Job { .. }
+            | Self::LastWithKey { .. }
+            | Self::Schedules { .. }
+            | Self::Schedule(_)
             | Self::Overview(_)
             | Self::History { .. }
             | Self::Quotas => 7,
@@ -310,6 +340,14 @@ pub enum Answer {
     LastValues(Page<LastValueInfo>),
     /// One last value, which is the only message. Its offset is 0.
     LastValue,
+    /// One job.
+    Job(Box<JobInfo>),
+    /// The last message with a key, which is the only message.
+    LastWithKey,
+    /// A page of schedules.
+    Schedules(Page<ScheduleInfo>),
+    /// One schedule.
+    Schedule(Box<ScheduleInfo>),
 }
 
 /// An MQTT session.
@@ -387,7 +425,7 @@ pub struct Counters {
     pub purged: u64,
     /// Publishes and broadcasts that were skipped because the destination was full.
     pub skipped: u64,
-    /// Delayed messages that were cancelled.
+    /// Delayed messages and jobs that were cancelled.
     pub cancelled: u64,
     /// Messages of a retained topic that a later one with the same key replaced.
     pub replaced: u64,
@@ -443,8 +481,10 @@ pub struct Stats {
     pub bytes: u64,
     /// How long the oldest message has been here, in milliseconds, or `None` if there is no message.
     pub oldest_age_ms: Option<u64>,
-    /// Number of consumers that are attached.
+    /// Number of consumers that are attached, and of a queue's pollers.
     pub consumers: u32,
+    /// How many of `consumers` are workers that poll a queue, and so have no lasting connection.
+    pub pollers: u32,
     /// The totals since creation.
     pub counters: Counters,
     /// The recent rates.
@@ -465,7 +505,8 @@ pub struct QueueInfo {
     /// The queue's name.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub name: Name,
-    /// The queue's id. A queue that is deleted and created again, or restored from a backup, has a new one.
+    /// The queue's id. A queue that is deleted and created again, or restored from a backup, has a new one. It is 0
+    /// for a dead-letter queue that is not created yet.
     #[cfg_attr(feature = "openapi", schema(value_type = u64))]
     pub id: Id,
     /// The queue's settings.
@@ -475,6 +516,51 @@ pub struct QueueInfo {
     pub dead_letter_queue: Name,
     /// Its messages.
     pub stats: Stats,
+    /// Number of messages in its dead-letter queue, wherever they came from.
+    pub dead_letters: u64,
+    /// Number of ready messages that wait to be leased alone, because a consumer died with them.
+    pub suspects: u64,
+    /// Number of ended jobs whose record it keeps.
+    pub results: u64,
+    /// What those count against the limit on results, in bytes.
+    pub result_bytes: u64,
+    /// The limit that keeps it from leasing its ready messages, if there is one.
+    pub limited_by: Option<QueueLimit>,
+    /// The workers that poll it, in the order of their labels: at most [`crate::limits::QUEUE_POLLERS_MAX`]. Empty in a
+    /// listing of queues.
+    #[serde(default)]
+    pub pollers: Vec<Poller>,
+}
+
+/// A worker that receives from a queue one request at a time. Requests with the same label count as one worker.
+///
+/// Polls are not in the log, so the servers report them to each other, and another server learns of a worker within about
+/// a second. It is listed while it holds leases, and for 10 seconds after its last poll.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = QueuePoller))]
+pub struct Poller {
+    /// What it says about itself.
+    pub label: ConsumerLabel,
+    /// The servers that it has polled recently, in name order.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
+    pub servers: Vec<Name>,
+    /// Number of its polls that are waiting for a message.
+    pub polls: u32,
+    /// Number of leases that it holds.
+    pub in_flight: u64,
+}
+
+/// A limit that keeps a queue from leasing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum QueueLimit {
+    /// Its rate limit.
+    Rate,
+    /// Its concurrency limit, or the limit on leases that all queues have.
+    Concurrency,
+    /// Its limit on the size of its results.
+    Results,
 }
 
 /// An inbox's settings and statistics.
@@ -504,6 +590,8 @@ pub struct ConsumerInfo {
     /// The consumer's id.
     #[cfg_attr(feature = "openapi", schema(value_type = u64))]
     pub id: ConsumerId,
+    /// What it says about itself.
+    pub label: ConsumerLabel,
     /// The server that holds its connection. `None` if it is disconnected or received without a connection.
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub server: Option<Name>,
@@ -598,7 +686,7 @@ pub struct CursorInfo {
 /// A delayed message that is not due yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scheduled {
-    /// The id by which to cancel it. Unlike the message's id, it is not valid after a restore.
+    /// The message's id, by which to cancel it.
     pub id: Id,
     /// Its destination.
     pub to: Address,

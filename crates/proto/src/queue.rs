@@ -3,16 +3,17 @@
 //! A queue leases each message to one consumer at a time. A consumer's leases are numbered by [`Tag`], so an ack or a
 //! nack names one delivery of a message, and not the message itself.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::limits;
 use crate::sharing::{Address, Overflow};
 use crate::time::Timestamp;
-use crate::types::{ErrorCode, Name, Tag};
+use crate::types::{ErrorCode, MessageId, Name, Tag};
 
-/// What happens to a message after a failed attempt. An attempt fails by a nack for a retry, or because the consumer
-/// had started the message and then died or let its lease expire.
+/// What happens to a message after a failed attempt. An attempt fails by a nack for a retry, or because a consumer that
+/// held no other message had started it and then died or let its lease expire.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RetryPolicy {
@@ -23,6 +24,10 @@ pub struct RetryPolicy {
     pub backoff_ms: u64,
     /// The longest delay that the backoff reaches, in milliseconds.
     pub max_backoff_ms: u64,
+    /// Each delay is shortened by a pseudo-random part of up to this many percent, so that messages that fail together
+    /// do not return together.
+    #[cfg_attr(feature = "openapi", schema(maximum = 100))]
+    pub jitter_percent: u8,
     /// The chosen dead-letter queue, or `None` for the default one. It is created if it is missing when needed.
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub dead_letter_queue: Option<Name>,
@@ -34,12 +39,17 @@ impl RetryPolicy {
         max_attempts: None,
         backoff_ms: limits::BACKOFF_MS_DEFAULT,
         max_backoff_ms: limits::MAX_BACKOFF_MS_DEFAULT,
+        jitter_percent: limits::JITTER_PERCENT_DEFAULT,
         dead_letter_queue: None,
     };
 
-    /// The delay after the failure of attempt number `attempt`, counting from 1, in milliseconds.
-    pub fn backoff_after(&self, attempt: u32) -> u64 {
-        self.backoff_ms.saturating_mul(2u64.saturating_pow(attempt.saturating_sub(1))).min(self.max_backoff_ms)
+    /// The delay after the failure of attempt number `attempt` of a message, counting from 1, in milliseconds. The jitter
+    /// is a hash of the two, so every server computes the same.
+    pub fn backoff_after(&self, message: MessageId, attempt: u32) -> u64 {
+        let full =
+            self.backoff_ms.saturating_mul(2u64.saturating_pow(attempt.saturating_sub(1))).min(self.max_backoff_ms);
+        let fraction = xxh3_64_with_seed(&message.0.to_le_bytes(), attempt.into()) >> 32;
+        full - ((u128::from(full) * u128::from(self.jitter_percent.min(100)) * u128::from(fraction) / 100) >> 32) as u64
     }
 
     /// Whether a message is dead-lettered after this many failed attempts.
@@ -57,6 +67,10 @@ impl RetryPolicy {
             RetrySetting::MaxAttempts(max) => self.max_attempts = max,
             RetrySetting::BackoffMs(millis) => self.backoff_ms = millis,
             RetrySetting::MaxBackoffMs(millis) => self.max_backoff_ms = millis,
+            RetrySetting::JitterPercent(percent @ 0..=100) => self.jitter_percent = percent,
+            RetrySetting::JitterPercent(percent) => {
+                return Err(invalid(&format!("jitter_percent must be between 0 and 100, not {percent}")));
+            }
             RetrySetting::DeadLetterQueue(queue) => self.dead_letter_queue = queue,
         }
         Ok(())
@@ -80,6 +94,8 @@ pub enum RetrySetting {
     MaxBackoffMs(u64),
     /// Sets [`RetryPolicy::dead_letter_queue`]. The queue must exist, and must not lead back to this one.
     DeadLetterQueue(Option<Name>),
+    /// Sets [`RetryPolicy::jitter_percent`]: 0 to 100.
+    JitterPercent(u8),
 }
 
 /// Maximum number of bytes that [`default_dead_letter_queue`] keeps of a name that it shortens.
@@ -105,6 +121,47 @@ pub fn kept_prefix(origin: &str) -> Option<&str> {
     (is_hash && (KEPT_BYTES_MAX - 3..=KEPT_BYTES_MAX).contains(&prefix.len())).then_some(prefix)
 }
 
+/// A limit on the leases that a queue grants to all of its consumers together. It is a token bucket: in any period, the
+/// queue grants at most `burst` leases more than `count` per `per_ms` allow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RateLimit {
+    /// Number of leases in each period: 1 to a million.
+    pub count: u32,
+    /// The period in milliseconds: 1 ms to 31 days.
+    pub per_ms: u64,
+    /// Number of leases that a queue which was idle may grant at once: 1 to a million.
+    pub burst: u32,
+}
+
+impl RateLimit {
+    /// A limit whose burst is what it allows in 200 ms, and at least 1. An idle cluster looks at its timers only every
+    /// 50 ms or more, so a smaller burst can keep a queue below its rate.
+    pub fn new(count: u32, per_ms: u64) -> Self {
+        let burst = (u64::from(count) * 200 / per_ms.max(1)).clamp(1, limits::RATE_COUNT_MAX.into());
+        Self { count, per_ms, burst: burst as u32 }
+    }
+
+    /// Checks the ranges of the fields.
+    ///
+    /// # Errors
+    /// [`ErrorCode::InvalidSetting`] with the field and its value.
+    pub fn check(self) -> Result<Self, ErrorCode> {
+        let count_max = u64::from(limits::RATE_COUNT_MAX);
+        let fields = [
+            ("count", self.count.into(), count_max),
+            ("per_ms", self.per_ms, limits::RATE_PERIOD_MS_MAX),
+            ("burst", self.burst.into(), count_max),
+        ];
+        match fields.into_iter().find(|(_, value, max)| !(1..=*max).contains(value)) {
+            Some((field, value, max)) => {
+                Err(invalid(&format!("the {field} of rate_limit must be between 1 and {max}, not {value}")))
+            }
+            None => Ok(self),
+        }
+    }
+}
+
 /// The settings of a queue. A change applies to the messages that the queue already holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -127,6 +184,15 @@ pub struct QueueSettings {
     pub overflow: Overflow,
     /// A paused queue accepts messages but leases none. Existing leases continue.
     pub paused: bool,
+    /// Limits how fast messages are leased, across all consumers. Redeliveries count too.
+    pub rate_limit: Option<RateLimit>,
+    /// Maximum number of messages that are leased at once, across all consumers.
+    pub concurrency_limit: Option<u64>,
+    /// How long the queue keeps how a job ended, and its result, in milliseconds. `None` keeps nothing.
+    pub result_ttl_ms: Option<u64>,
+    /// The queue leases nothing while its results have this many bytes, or for `None` the cluster's quota for inboxes.
+    /// Each job counts 64 bytes more than its result and its error.
+    pub max_result_bytes: Option<u64>,
 }
 
 impl Default for QueueSettings {
@@ -140,6 +206,10 @@ impl Default for QueueSettings {
             max_bytes: None,
             overflow: Overflow::Reject,
             paused: false,
+            rate_limit: None,
+            concurrency_limit: None,
+            result_ttl_ms: None,
+            max_result_bytes: None,
         }
     }
 }
@@ -159,6 +229,10 @@ impl QueueSettings {
             QueueSetting::MaxBytes(max) => self.max_bytes = check_positive("max_bytes", max)?,
             QueueSetting::Overflow(overflow) => self.overflow = overflow,
             QueueSetting::Paused(paused) => self.paused = paused,
+            QueueSetting::RateLimit(limit) => self.rate_limit = limit.map(RateLimit::check).transpose()?,
+            QueueSetting::ConcurrencyLimit(max) => self.concurrency_limit = check_positive("concurrency_limit", max)?,
+            QueueSetting::ResultTtlMs(millis) => self.result_ttl_ms = check_positive("result_ttl_ms", millis)?,
+            QueueSetting::MaxResultBytes(max) => self.max_result_bytes = check_positive("max_result_bytes", max)?,
         }
         Ok(())
     }
@@ -171,7 +245,7 @@ pub enum QueueSetting {
     LeaseMs(u64),
     /// Sets [`QueueSettings::grace_ms`].
     GraceMs(u64),
-    /// Changes [`QueueSettings::retry`]. A message that is waiting for a retry keeps its due time.
+    /// Changes [`QueueSettings::retry`], also for the messages that wait for the end of their backoff.
     Retry(RetrySetting),
     /// Sets [`QueueSettings::ttl_ms`]. At least 1.
     TtlMs(Option<u64>),
@@ -183,12 +257,27 @@ pub enum QueueSetting {
     Overflow(Overflow),
     /// Sets [`QueueSettings::paused`].
     Paused(bool),
+    /// Sets [`QueueSettings::rate_limit`].
+    RateLimit(Option<RateLimit>),
+    /// Sets [`QueueSettings::concurrency_limit`]. At least 1. Running leases continue.
+    ConcurrencyLimit(Option<u64>),
+    /// Sets [`QueueSettings::result_ttl_ms`]. At least 1. `None` deletes the stored results.
+    ResultTtlMs(Option<u64>),
+    /// Sets [`QueueSettings::max_result_bytes`]. At least 1.
+    MaxResultBytes(Option<u64>),
 }
 
 impl QueueSetting {
     /// The change to the retry policy, if it is one.
     pub fn as_retry(&self) -> Option<&RetrySetting> {
         if let Self::Retry(change) = self { Some(change) } else { None }
+    }
+
+    /// Whether both change the same field.
+    pub fn has_field_of(&self, other: &Self) -> bool {
+        use std::mem::discriminant;
+        discriminant(self) == discriminant(other)
+            && self.as_retry().map(discriminant) == other.as_retry().map(discriminant)
     }
 }
 
@@ -220,7 +309,7 @@ pub enum Nack {
     Retry {
         /// The delay in milliseconds, which replaces the backoff. `None` uses the backoff.
         delay_ms: Option<u64>,
-        /// Why the attempt failed. Truncated to [`limits::ERROR_BYTES_MAX`].
+        /// Why the attempt failed. Truncated to [`limits::ERROR_BYTES_MAX`]; see there.
         error: Option<String>,
     },
     /// Counts the attempt and dead-letters the message now.
@@ -228,6 +317,30 @@ pub enum Nack {
         /// Why the message cannot be processed. Truncated to [`limits::ERROR_BYTES_MAX`].
         reason: String,
     },
+    /// Like [`Self::Release`], but the message is delivered again only after a delay. It keeps blocking its key.
+    Postpone {
+        /// The delay in milliseconds.
+        delay_ms: u64,
+    },
+}
+
+impl Nack {
+    /// Shortens the text of the error to at most `max_bytes`.
+    pub fn truncate_error(&mut self, max_bytes: usize) {
+        if let Self::Retry { error: Some(text), .. } | Self::DeadLetter { reason: text } = self {
+            text.truncate(text.floor_char_boundary(max_bytes));
+        }
+    }
+}
+
+/// A change to a queue consumer's limit of leases. The leases that it holds continue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PrefetchChange {
+    /// Numbers the consumer's changes, starting at 1. One that is not above the last is ignored, so a delayed copy cannot
+    /// undo a later change.
+    pub revision: u64,
+    /// The new limit, capped at [`limits::PREFETCH_MAX`]. With 0, the consumer is given nothing.
+    pub prefetch: u32,
 }
 
 /// What a consumer does with a lease.
@@ -242,19 +355,37 @@ pub enum Settlement {
         /// The duration in milliseconds, capped at [`limits::LEASE_MS_MAX`], or `None` for that of a new lease.
         lease_ms: Option<u64>,
     },
+    /// Acks one message and stores its result, of at most [`limits::JOB_RESULT_BYTES_MAX`]. A queue that keeps no results
+    /// discards it. If the storage limits have no room for it, the status is [`LeaseStatus::Backpressure`].
+    Complete(Bytes),
+    /// Records the progress of one message, in at most [`limits::PROGRESS_BYTES_MAX`]. It also extends the lease, unless
+    /// that ends later than a new one would.
+    Progress(String),
+    /// Gives back messages that the application has not seen. That counts neither an attempt nor a delivery.
+    Return,
 }
 
 impl Settlement {
+    /// An upper bound on the encoded size with its tags, in bytes.
+    pub fn bytes(&self) -> usize {
+        48 + match self {
+            Self::Complete(result) => result.len(),
+            Self::Progress(text)
+            | Self::Nack(Nack::Retry { error: Some(text), .. } | Nack::DeadLetter { reason: text }) => text.len(),
+            _ => 0,
+        }
+    }
+
     /// Whether `status` is what this settlement leads to. A retry finds the status that the first copy left.
     pub fn leads_to(&self, status: LeaseStatus) -> bool {
         use LeaseStatus::{Acked, DeadLettered, Leased, Released, Retrying};
         matches!(
             (self, status),
-            (Self::Ack, Acked)
-                | (Self::Nack(Nack::Release), Released)
+            (Self::Ack | Self::Complete(_), Acked)
+                | (Self::Nack(Nack::Release | Nack::Postpone { .. }) | Self::Return, Released)
                 // A dead letter that exceeds a share of the storage is retried instead.
                 | (Self::Nack(Nack::Retry { .. } | Nack::DeadLetter { .. }), Retrying | DeadLettered)
-                | (Self::Extend { .. }, Leased)
+                | (Self::Extend { .. } | Self::Progress(_), Leased)
         )
     }
 }
@@ -286,7 +417,7 @@ pub enum LeaseStatus {
     /// The consumer acked the message.
     #[error("the message was already acked")]
     Acked,
-    /// The consumer released the message.
+    /// The consumer released, postponed or returned the message.
     #[error("the message was already released")]
     Released,
     /// The consumer nacked the message for a retry.
@@ -304,6 +435,12 @@ pub enum LeaseStatus {
     /// The delivery has ended, but the cluster does not know how: too long ago, or in an inbox.
     #[error("the delivery has already ended, and the cluster no longer knows how")]
     Forgotten,
+    /// The job was cancelled.
+    #[error("the job was cancelled")]
+    Cancelled,
+    /// The lease is running, and the message is not acked, because the storage limits have no room for its result.
+    #[error("the storage quota has no room for the result; extend the lease and complete the job again later")]
+    Backpressure,
 }
 
 /// What has happened to a message that is not on its first delivery.
@@ -317,6 +454,9 @@ pub struct History {
     pub last_error: Option<String>,
     /// Set while the message is in a dead-letter queue.
     pub dead_letter: Option<DeadLetter>,
+    /// Whether a consumer died, or let the lease expire, while it worked on the message. A queue leases such a **suspect**
+    /// alone, and a process with several consumers should run nothing else beside it.
+    pub is_suspect: bool,
 }
 
 impl History {
@@ -343,12 +483,23 @@ pub struct DeadLetter {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
+    use crate::Id;
 
     #[test]
     fn backoff_doubles_up_to_its_maximum() {
-        let policy = RetryPolicy { backoff_ms: 100, max_backoff_ms: 500, ..RetryPolicy::UNLIMITED };
-        assert_eq!([1, 2, 3, 4, u32::MAX].map(|attempt| policy.backoff_after(attempt)), [100, 200, 400, 500, 500]);
+        let policy = RetryPolicy { backoff_ms: 100, max_backoff_ms: 500, jitter_percent: 0, ..RetryPolicy::UNLIMITED };
+        let delays = [1, 2, 3, 4, u32::MAX].map(|attempt| policy.backoff_after(Id(7), attempt));
+        assert_eq!(delays, [100, 200, 400, 500, 500]);
+    }
+
+    #[test]
+    fn jitter_spreads_messages_over_its_part_of_the_backoff() {
+        let policy = RetryPolicy { backoff_ms: 100, jitter_percent: 25, ..RetryPolicy::UNLIMITED };
+        let delays: BTreeSet<u64> = (0..1000).map(|id| policy.backoff_after(Id(id), 1)).collect();
+        assert_eq!(delays, (76..=100).collect());
     }
 
     #[test]

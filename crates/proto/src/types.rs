@@ -462,13 +462,39 @@ pub enum SendOutcome {
     Scheduled(Timestamp),
     /// Like [`Self::Reached`], for a publish to a retained topic.
     Retained {
-        /// The message's offset in the topic.
+        /// The message's offset in the topic's own log, or else in the oldest retained family that it belongs to.
         offset: Offset,
         /// Number of inboxes and queues that received the message.
         inboxes: u32,
         /// Number of inboxes and queues that were skipped because they were full.
         full: u32,
     },
+}
+
+/// The answer to a send that has consumed its sequence. A resend gets the same answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SendAck {
+    /// What became of the message.
+    pub outcome: SendOutcome,
+    /// The message's id, which is also its [job id](crate::job); 0 if it was rejected. The results of an ack-and-send have
+    /// consecutive ids from this one on.
+    pub message: MessageId,
+    /// Whether an earlier send had the same idempotency key. Nothing was stored, and the other fields are that send's.
+    pub duplicate: bool,
+}
+
+impl SendAck {
+    /// The answer to the first send of a message.
+    pub fn new(outcome: SendOutcome, message: MessageId) -> Self {
+        let message = if let SendOutcome::Rejected(_) = outcome { Id(0) } else { message };
+        Self { outcome, message, duplicate: false }
+    }
+}
+
+impl From<SendRejection> for SendAck {
+    fn from(rejection: SendRejection) -> Self {
+        Self::new(SendOutcome::Rejected(rejection), Id(0))
+    }
 }
 
 /// Why a send was permanently rejected.
@@ -504,7 +530,7 @@ pub enum SendRejection {
     NoCapacityForReceipt,
     /// The sender has too many delayed publishes and broadcasts.
     #[error(
-        "the sender has reached its limit of {limit} delayed publishes; cancel some with `restante scheduled cancel`"
+        "the sender has reached its limit of {limit} delayed publishes; cancel some with `restante delayed cancel`"
     )]
     TooManyScheduled {
         /// The limit per sender.
@@ -775,9 +801,12 @@ pub enum ErrorCode {
     /// The queue does not exist.
     #[error("the queue does not exist; create it with `restante queue create`")]
     NoSuchQueue,
-    /// The queue exists with other settings than those requested.
-    #[error("the queue already exists with other settings; change them with `restante queue set`")]
-    QueueExists,
+    /// The queue has never had a job with this id.
+    #[error("the queue has no job {id}; use the id from the publish ack, with the queue that the job was sent to")]
+    NoSuchJob {
+        /// The id that was given.
+        id: MessageId,
+    },
     /// The cluster's queue limit is reached.
     #[error("the cluster has reached its limit of {limit} queues; delete some")]
     TooManyQueues {
@@ -817,7 +846,7 @@ pub enum ErrorCode {
     #[error("the message is leased to a consumer; pause the queue and wait for the lease to end")]
     MessageLeased,
     /// The topic has no retention.
-    #[error("the topic is not retained; set its retention with `restante topic retain`")]
+    #[error("the topic is not retained; set its retention, or that of its family, with `restante topic retain`")]
     NotRetained,
     /// The offsets belong to another log than the one that now has this name.
     #[error(
@@ -863,7 +892,7 @@ pub enum ErrorCode {
     /// The user has lost a permission, so the server closes the connection. A new one gets the remaining permissions.
     #[error("the user's permissions have changed; reconnect")]
     PermissionsChanged,
-    /// The cursor, MQTT session or reply inbox was made by another user.
+    /// The cursor, MQTT session, reply inbox or schedule was made by another user.
     #[error(
         "that name belongs to another user; choose another one, or have an administrator find and delete it with \
          `restante usage`"
@@ -925,6 +954,35 @@ pub enum ErrorCode {
     /// The topic has no last value.
     #[error("the topic has no retained MQTT message; list them with `restante mqtt retained list`")]
     NoLastValue,
+    /// The job is in a state to which the operation does not apply.
+    #[error("job {id} was not changed, because its state is {state}")]
+    WrongJobState {
+        /// The job's id.
+        id: MessageId,
+        /// Its state.
+        state: crate::job::JobState,
+    },
+    /// The schedule does not exist, or the caller may not see it.
+    #[error("the schedule {name} does not exist; list them with `restante schedule list`")]
+    NoSuchSchedule {
+        /// The name that was given.
+        name: Name,
+    },
+    /// The message of a schedule was rejected.
+    #[error("the schedule's message was not sent: {0}")]
+    NotSent(SendRejection),
+    /// The retained topic has no message with the key.
+    #[error("the topic retains no message with that key")]
+    NoSuchKey,
+    /// Like [`Self::EpochMismatch`], for a new consumer to which an inbox pushes. Epochs restart with each registration, so
+    /// the next attach must name both.
+    #[error("epoch mismatch: the inbox of registration {registration} is now at epoch {current}")]
+    StaleAttach {
+        /// The inbox.
+        registration: RegistrationId,
+        /// Its current epoch.
+        current: Epoch,
+    },
 }
 
 /// The kinds of object that access control consists of.

@@ -36,11 +36,13 @@ pub enum Resource {
     Subscriptions,
     /// Settings that name another dead-letter queue than the default one.
     DeadLetterRoutes,
+    /// Schedules.
+    Schedules,
     /// Named cursors.
     Cursors,
     /// Clients with the messages of their inboxes.
     Clients,
-    /// Queues with their messages.
+    /// Queues with their messages and results.
     Queues,
     /// The logs of retained topics.
     RetainedTopics,
@@ -64,13 +66,14 @@ pub enum Resource {
 
 impl Resource {
     /// Every kind, in order.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Sessions,
         Self::Producers,
         Self::Consumers,
         Self::ReplyInboxes,
         Self::Subscriptions,
         Self::DeadLetterRoutes,
+        Self::Schedules,
         Self::Cursors,
         Self::Clients,
         Self::Queues,
@@ -94,6 +97,7 @@ impl Resource {
             Self::ReplyInboxes => "reply-inboxes",
             Self::Subscriptions => "subscriptions",
             Self::DeadLetterRoutes => "dead-letter-routes",
+            Self::Schedules => "schedules",
             Self::Cursors => "cursors",
             Self::Clients => "clients",
             Self::Queues => "queues",
@@ -126,6 +130,7 @@ impl Resource {
             Self::Producers => limits::PRODUCERS_MAX,
             Self::Consumers => limits::CONSUMERS_MAX,
             Self::ReplyInboxes => limits::REPLY_INBOXES_MAX,
+            Self::Schedules => limits::SCHEDULES_MAX,
             Self::Cursors => limits::CURSORS_MAX,
             Self::Clients => quotas.clients,
             Self::Queues => limits::QUEUES_MAX,

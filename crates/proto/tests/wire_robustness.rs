@@ -115,7 +115,7 @@ fn sample() -> impl Strategy<Value = Vec<u8>> {
             let settlements = nacks.iter().cloned().map(nack).collect();
             frame::put_postcard(
                 buffer,
-                &Command::Settle { request_id: 1, consumer: Id(1), started: Tag(1), settlements },
+                &Command::Settle { request_id: 1, consumer: Id(1), started: Tag(1), settlements, prefetch: None },
             );
         })),
         entry().prop_map(|(time, batches)| encode_entry(time, &batches).to_vec()),

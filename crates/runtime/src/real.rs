@@ -178,6 +178,13 @@ mod os {
         }
     }
 
+    impl RealNetwork {
+        /// The name of this machine, if the system tells it.
+        pub fn host_name() -> Option<String> {
+            rustix::system::uname().nodename().to_str().ok().map(str::to_owned)
+        }
+    }
+
     impl Network for RealNetwork {
         fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
             Box::pin(async move {

@@ -4,8 +4,8 @@
 //! Every server applies the same log entries in the same order to its own [`StateMachine`] and reaches the same state.
 //! [`StateMachine::apply_entry`] reports what happened as [`Effect`]s, which the broker routes to waiting clients.
 //!
-//! The **catalog** (clients, queues, leases, producers, topics, cursors, users, servers and the counters of each log) is kept
-//! in memory. The **message state** (runs, spans, annotations, timers and idempotency keys)
+//! The **catalog** (clients, queues, leases, producers, topics, cursors, schedules, users, servers and the counters of each log) is kept
+//! in memory. The **message state** (runs, spans, annotations, results, timers and idempotency keys)
 //! grows with the backlog, so it is read on demand through a
 //! [`RecordStore`]; memory holds only what changed since the last checkpoint.
 //!
@@ -55,7 +55,8 @@ pub use machine::access::CredentialCounts;
 pub use machine::state::{ApplyError, StateMachine};
 pub use read::overview::{CursorSummary, Oldest, Summary};
 pub use read::views::{
-    ConsumerKind, ConsumerView, Content, PendingRun, ProducerView, QueueConsumerView, RegistrationView, Sweep, Totals,
+    ConsumerKind, ConsumerView, Content, DueSchedule, PendingRun, ProducerView, QueueConsumerView, RegistrationView,
+    Sweep, Totals,
 };
 pub use restante_proto::batch::BadEntry;
 pub use restante_proto::records::Change;

@@ -97,7 +97,7 @@ impl Cluster {
 
 fn results(effects: &[Effect]) -> Vec<Result<SendOutcome, SendFailure>> {
     let result = |effect: &Effect| match effect {
-        Effect::Sent { result, .. } => Some(result.clone()),
+        Effect::Sent { result, .. } => Some(result.clone().map(|ack| ack.outcome)),
         _ => None,
     };
     effects.iter().filter_map(result).collect()

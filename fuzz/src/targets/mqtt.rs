@@ -13,7 +13,7 @@ use restante_proto::permission::Grants;
 use restante_proto::run::SingleSend;
 use restante_proto::session::SessionState;
 use restante_proto::sharing::Target;
-use restante_proto::{Epoch, Id, Name, NamespaceId, Offset, SendOutcome, Timestamp};
+use restante_proto::{Epoch, Id, Name, NamespaceId, Offset, SendAck, SendOutcome, Timestamp};
 use restante_state::check_command;
 
 /// Feeds the input to a session, in pieces. The first byte chooses the protocol version and the size of the pieces.
@@ -94,7 +94,7 @@ fn answer(encoded: &Bytes, last_offset: &mut u64) -> Vec<SessionEvent> {
     for SingleSend { sequence, to, content, .. } in command.single_sends(contents) {
         *last_offset += 1;
         let (offset, message) = (Offset(*last_offset), Id(*last_offset));
-        let outcomes = vec![OutcomeRun::from(SendOutcome::Accepted(offset))];
+        let outcomes = vec![OutcomeRun::from(SendAck::new(SendOutcome::Accepted(offset), Id(offset.0)))];
         events.push(event(Reply::PublishAcks { producer, first: sequence, outcomes }));
         let delivery = Delivery {
             offset,

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use restante_broker::raft::{CheckpointMeta, Membership, Vote, summarize};
-use restante_proto::batch::{decode_entry, encode_entry, take_batch};
+use restante_proto::batch::{decode_entry, encode_entry_with, take_batch};
 use restante_proto::frame;
 use restante_proto::health::StatusFrame;
 use restante_proto::limits;
@@ -40,6 +40,6 @@ fn batch(mut payload: Bytes) {
 
 fn entry(bytes: &Bytes) {
     let Ok((header, batches)) = decode_entry(bytes) else { return };
-    let encoded = encode_entry(header.time, &batches);
+    let encoded = encode_entry_with(header.time, header.follows_outage, &batches);
     assert_eq!(decode_entry(&encoded).expect("an encoded entry decodes"), (header, batches));
 }

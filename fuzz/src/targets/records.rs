@@ -11,9 +11,10 @@ use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, Link};
 use restante_proto::operation::{MembershipChange, Operation};
 use restante_proto::permission::Grants;
-use restante_proto::queue::{Nack, Settlement};
+use restante_proto::queue::{Nack, QueueSetting, RateLimit, Settlement};
 use restante_proto::retention::{Retention, Start};
-use restante_proto::sharing::{InboxSettings, Overflow, SendOptions, Target, WhenFull};
+use restante_proto::schedule::{Schedule, Timing};
+use restante_proto::sharing::{Address, InboxSettings, Overflow, SendOptions, Target, WhenFull};
 use restante_proto::{Epoch, Id, Name, NamespaceId, Offset, Origin, Sequence, Tag, Time, samples};
 use restante_state::{ApplyError, MemoryStore, StateMachine};
 
@@ -287,19 +288,40 @@ fn queue_commands(request_id: u128, producer: Id, consumer: Id) -> Vec<(Command<
             SendOptions { idempotency_key: Some(request_id + u128::from(sequence)), ..SendOptions::default() };
         Command::SendWithOptions { producer, sequence: Sequence(sequence), confirmed: Sequence(4), to, options }
     };
-    let retry = vec![(Tag(1).into(), Settlement::Nack(Nack::Retry { delay_ms: None, error: None }))];
+    let retry = vec![
+        (Tag(1).into(), Settlement::Nack(Nack::Retry { delay_ms: None, error: None })),
+        (Tag(2).into(), Settlement::Nack(Nack::DeadLetter { reason: "failed".into() })),
+    ];
+    let limit = QueueSetting::RateLimit(Some(RateLimit { count: 1, per_ms: 10, burst: 9 }));
+    let schedule = Box::new(Schedule::new(Timing::Interval { every_ms: 1000 }, Address::Queue(name("q")), "tick"));
     vec![
-        operate(0, Operation::CreateQueue { queue: name("q"), settings: Vec::new() }),
+        operate(
+            0,
+            Operation::CreateQueue { queue: name("q"), settings: vec![QueueSetting::ResultTtlMs(Some(5000)), limit] },
+        ),
         (send(15, Target::Queue("q")), b"\x00"),
         (send(16, Target::Queue("q")), KEYED),
         (send(17, Target::Queue("q")), b"\x00"),
         (send(18, Target::Queue("q")), KEYED),
         (send(19, Target::Queue("q")), b"\x00"),
-        (Command::Receive { request_id, queue: "q", max_messages: 2, max_bytes: 99, lease_ms: None }, b""),
-        (Command::Settle { request_id, consumer, started: Tag(1), settlements: retry }, b""),
+        (
+            Command::Receive {
+                request_id,
+                queue: "q",
+                max_messages: 2,
+                max_bytes: 99,
+                lease_ms: None,
+                label: Default::default(),
+            },
+            b"",
+        ),
+        (Command::Settle { request_id, consumer, started: Tag(1), settlements: retry, prefetch: None }, b""),
         operate(1, Operation::SetRetention { topic: name("kept"), retention: Some(Retention::default()) }),
         (send(20, Target::Topic("kept")), KEYED),
         (Attach::cursor(2, "kept", name("c"), Start::Earliest).at(Epoch(0)), b""),
+        operate(2, Operation::Redrive { queue: name("q.dlq"), to: None, from: Offset(0), up_to: None }),
+        operate(3, Operation::PutSchedule { name: name("s"), schedule }),
+        (send(21, Target::Queue("q")), b"\x01\x0dmessage-group\x01g"),
     ]
 }
 
@@ -318,7 +340,17 @@ fn commands_on_sample() -> Vec<(Command<'static>, &'static [u8])> {
             },
             b"",
         ),
-        (Command::Receive { request_id: 1, queue: "q", max_messages: 9, max_bytes: 99, lease_ms: Some(10) }, b""),
+        (
+            Command::Receive {
+                request_id: 1,
+                queue: "q",
+                max_messages: 9,
+                max_bytes: 99,
+                lease_ms: Some(10),
+                label: Default::default(),
+            },
+            b"",
+        ),
         (samples::delete_topic(111, "kept"), b""),
         (samples::deregister(112, "a", None), b""),
     ]

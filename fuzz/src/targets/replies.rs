@@ -9,8 +9,8 @@ use restante_proto::operation::Outcome;
 use restante_proto::query::{Answer, Page};
 use restante_proto::queue::{LeaseStatus, Tags};
 use restante_proto::{
-    ClusterId, Epoch, ErrorCode, Id, Name, Offset, RequestId, SendOutcome, SendRejection, Sequence, ServerAddress, Tag,
-    Time, Timestamp,
+    ClusterId, Epoch, ErrorCode, Id, Name, Offset, RequestId, SendAck, SendOutcome, SendRejection, Sequence,
+    ServerAddress, Tag, Time, Timestamp,
 };
 
 /// A server reply. Request ids are chosen among those the session sent recently.
@@ -173,13 +173,19 @@ impl ArbitraryReply {
                 // High values stand for runs, some of them empty.
                 outcomes: outcomes
                     .into_iter()
-                    .map(|n| OutcomeRun { first: outcome(n), count: n.checked_sub(248).unwrap_or(1).into() })
+                    .map(|n| OutcomeRun {
+                        first: SendAck::new(outcome(n), Id(n.into())),
+                        count: n.checked_sub(248).unwrap_or(1).into(),
+                    })
                     .collect(),
             },
             Self::NextPublishAcks { producer, count } => {
                 let producer = id(producer);
                 let next = (1..).find(|sequence| !settled.contains(&(producer.0, *sequence))).unwrap_or(1);
-                let run = OutcomeRun { first: SendOutcome::Accepted(Offset(next)), count: (count % 6).into() };
+                let run = OutcomeRun {
+                    first: SendAck::new(SendOutcome::Accepted(Offset(next)), Id(next)),
+                    count: (count % 6).into(),
+                };
                 Reply::PublishAcks { producer, first: Sequence(next), outcomes: vec![run] }
             }
             Self::Failed { producer, sequence, reason } => Reply::SendFailed {
@@ -248,9 +254,11 @@ impl ArbitraryReply {
                 let statuses = statuses.into_iter().map(status).collect();
                 Reply::Settled { request_id: request_id(n), lease_ms: lease_ms.into(), statuses }
             }
-            Self::LeasesExpired { consumer, first, last } => {
-                Reply::LeasesExpired { consumer: id(consumer), tags: Tags { first: tag(first), last: tag(last) } }
-            }
+            Self::LeasesExpired { consumer, first, last } => Reply::LeasesExpired {
+                consumer: id(consumer),
+                tags: Tags { first: tag(first), last: tag(last) },
+                cancelled: first % 2 == 1,
+            },
             Self::ConsumerDetached { consumer, connection } => Reply::ConsumerDetached(Link {
                 consumer: id(consumer),
                 epoch: Epoch(0),

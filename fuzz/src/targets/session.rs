@@ -391,7 +391,7 @@ impl Run {
                         (first.0..=4 * STEPS_MAX as u64).zip(outcomes.iter().flat_map(|run| run.iter()))
                     {
                         self.settled.insert((producer.0, sequence));
-                        if let SendOutcome::Accepted(offset) = outcome {
+                        if let SendOutcome::Accepted(offset) = outcome.outcome {
                             self.acked_by_server.insert((sequence, offset.0));
                         }
                     }
@@ -449,6 +449,7 @@ impl Run {
             | Command::DeclareFeatureLevel { .. }
             | Command::RaiseFeatureLevel { .. }
             | Command::Tick
+            | Command::AdvanceSchedule(_)
             | Command::ConsumerLost { .. }
             | Command::Receive { .. }
             | Command::ReassignClients { .. } => panic!("no client sends {command:?}"),

@@ -88,6 +88,11 @@ impl<'a> Record<'a> {
         !matches!(self.protocol(), Protocol::Library | Protocol::Native | Protocol::Mqtt3 | Protocol::Mqtt5)
     }
 
+    /// Whether it starts the client library's worker.
+    pub(super) fn is_worker(&self) -> bool {
+        matches!(self.source(), Some(Source::Queue { is_worker: true, .. }))
+    }
+
     /// The producer, consumer or connection that it uses.
     pub(super) fn handle(&self) -> CallId {
         match self.action {

@@ -265,7 +265,7 @@ pub(super) fn check_quotas(audit: &Audit<'_>, first: &Record<'_>) -> Checked {
             break;
         }
         if let (Action::Send { .. }, Some(Ok(Reply::Sent(outcomes)))) = (record.action, record.outcome) {
-            let accepted = outcomes.iter().flatten().filter(|outcome| !outcome.may_be("Rejected")).count();
+            let accepted = outcomes.iter().flatten().filter(|outcome| !outcome.is_rejection()).count();
             // Clearing a last value frees space, so it does not count.
             let clears = outgoing(record)
                 .iter()

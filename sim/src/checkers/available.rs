@@ -7,13 +7,16 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
+use restante_model::Response;
+use restante_proto::queue::LeaseStatus;
 use restante_runtime::Event;
 
 use super::audit::{Audit, Record};
 use super::authorized::{has_failed_logins, may_be_reached};
+use super::links::{at_tag, commands_of};
 use super::{deliveries, mqtt};
 use crate::guarantee::{Guarantee, Subject, Violation};
-use crate::history::{Action, ActionKind, Health, is_answer};
+use crate::history::{Action, ActionKind, DeliveryId, Health, Settle, is_answer};
 use crate::observed::Observed;
 use crate::plan::Protocol;
 
@@ -90,7 +93,7 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
             let before = last_answered.values().filter(|it| it.connection == record.connection && it.id < record.id);
             start = before.map(|it| it.end.at).fold(start, Ord::max);
         }
-        let during = start.max(throttled_until(audit, record))..record.end.at;
+        let during = start.max(throttled_until(audit, record)).max(backpressured_until(audit, record))..record.end.at;
         // An MQTT connection ends with its socket, and its own checker demands a cause for that.
         let ends_with_socket = record.connect.session.is_some() && !matches!(record.action, Action::Connect(_));
         if !ends_with_socket
@@ -108,6 +111,17 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
         });
     }
     waits
+}
+
+/// The last time during a call at which the storage limits had no room for its result. The client library waits for room.
+fn backpressured_until(audit: &Audit<'_>, record: &Record<'_>) -> Duration {
+    let Action::Settle { delivery: DeliveryId::Lease(_, tag), settle: Settle::Complete(_), .. } = record.action else {
+        return Duration::ZERO;
+    };
+    let refusals = commands_of(audit, record).filter(|logged| {
+        matches!(logged.result(), Some(Ok(Response::Settled(_, statuses))) if at_tag(statuses, *tag) == Some(&LeaseStatus::Backpressure))
+    });
+    refusals.last().map_or(Duration::ZERO, |logged| logged.at)
 }
 
 /// The last time during a call at which a quota of its namespace may have held it back. A rate quota pauses the reads of

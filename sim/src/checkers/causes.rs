@@ -23,7 +23,7 @@ use super::log::{Logged, deletes_by_account};
 use super::sends::sender_of;
 use crate::guarantee::{Guarantee, Subject, Violation};
 use crate::history::{Action, CallId, DROPPED, DeliveryId, Reply, Settle, Source};
-use crate::plan::Protocol;
+use crate::plan::{Feature, Protocol};
 
 pub(super) fn check(audit: &Audit<'_>) -> Vec<Violation> {
     let mut used = BTreeSet::new();
@@ -270,17 +270,41 @@ impl<'b, 'a> Suspect<'b, 'a> {
     fn check_settle(self, consumer: Id) -> Checked {
         let Command::Settle { settlements, .. } = &self.logged.command else { return Ok(()) };
         self.logged.step.events.iter().try_for_each(|event| {
-            let (Event::LeaseEnded { tag, cause: Ending::Acked | Ending::Nacked, .. } | Event::LeaseExtended { tag, .. }) = *event else {
+            let (Event::LeaseEnded { tag, cause: Ending::Acked | Ending::Nacked | Ending::Returned, .. } | Event::LeaseExtended { tag, .. }) = *event else {
                 return Ok(());
             };
-            let is_automatic = |(holder, _): (&Record<'_>, &Link)| match at_tag(settlements, tag) {
-                Some(Settlement::Extend { lease_ms: None }) => matches!(holder.source(), Some(Source::Queue { auto_extend: true, .. })),
-                Some(Settlement::Nack(Nack::Release)) => self.may_release(holder, consumer, tag),
-                Some(Settlement::Nack(Nack::Retry { delay_ms: None, error: Some(error) })) => {
-                    holder.protocol() == Protocol::Library && self.has_dropped(holder, DeliveryId::Lease(consumer, tag), error)
-                }
-                _ => false,
+            let job = DeliveryId::Lease(consumer, tag);
+            let has_received = |holder: &Record<'_>| holder.deliveries().any(|(_, id, _)| id == job);
+            let has_resumed = |holder: &Record<'_>| {
+                holder.protocol() == Protocol::Library
+                    && may_be_interrupted(self.audit, holder, holder.start, self.audit.moment(self.logged.at))
             };
+            let is_automatic = |(holder, _): (&Record<'_>, &Link)| match at_tag(settlements, tag) {
+                Some(Settlement::Extend { lease_ms: None }) => {
+                    // After a lost connection, the client library learns from an extension which leases still run.
+matches!(holder.source(), Some(Source::Queue { auto_extend: true, .. })) || self.is_completing(holder, job) || has_resumed(holder)
+}
+// It also repeats what is left of a long extension.
+Some(Settlement::Extend { lease_ms: Some(left) }) => {
+    has_resumed(holder) && self.has_asked(job, |it| matches!(it, Settle::Extend(Some(asked)) if left <= asked))
+}
+Some(Settlement::Nack(Nack::Release)) => {
+    self.may_release(holder, consumer, tag) || (self.is_completing(holder, job) && self.may_have_left(holder))
+}
+Some(Settlement::Return) => {
+    let adapts = holder.protocol() == Protocol::Library && self.audit.plan.has(Feature::Workers);
+    (adapts && !has_received(holder)) || self.may_release(holder, consumer, tag)
+}
+// A worker postpones a job whose id or key is still running, or whose messages found no room.
+Some(Settlement::Nack(Nack::Postpone { .. })) => {
+    let is_dropped = || self.has_left(holder) && self.has_asked(job, |it| matches!(it, Settle::AckAndSend { .. }));
+    holder.is_worker() && (!has_received(holder) || is_dropped())
+}
+Some(Settlement::Nack(Nack::Retry { delay_ms: None, error: Some(error) })) => {
+    holder.protocol() == Protocol::Library && self.has_dropped(holder, job, error)
+}
+_ => false,
+};
             if self.audit.holders(consumer, Epoch(0)).any(is_automatic) {
                 return Ok(());
             }
@@ -293,16 +317,24 @@ impl<'b, 'a> Suspect<'b, 'a> {
         })
     }
 
+    fn has_asked(self, job: DeliveryId, is_meant: impl Fn(&Settle) -> bool) -> bool {
+        self.earlier().any(
+            |it| matches!(it.action, Action::Settle { delivery, settle, .. } if *delivery == job && is_meant(settle)),
+        )
+    }
+
+    /// Whether the client library may hold a result for which there is no room. It keeps the lease until its consumer ends.
+    fn is_completing(self, holder: &Record<'_>, job: DeliveryId) -> bool {
+        holder.protocol() == Protocol::Library && self.has_asked(job, |it| matches!(it, Settle::Complete(_)))
+    }
+
     /// Whether the application has dropped a job, alone or with its consumer. The nack then has this `error`, which is
     /// that of the job's last ack-and-send if there was one.
     fn has_dropped(self, holder: &Record<'_>, job: DeliveryId, error: &str) -> bool {
-        let has_asked = |is_meant: &dyn Fn(&Settle) -> bool| {
-            self.earlier().any(|it| matches!(it.action, Action::Settle { delivery, settle, .. } if *delivery == job && is_meant(settle)))
-        };
         let dropping = Settle::Nack(Nack::Retry { delay_ms: None, error: Some(DROPPED.to_owned()) });
         holder.deliveries().any(|(_, id, _)| id == job)
-            && (self.has_left(holder) || has_asked(&|it| *it == dropping))
-            && (error == DROPPED || has_asked(&|it| matches!(it, Settle::AckAndSend { .. })))
+            && (self.has_left(holder) || self.has_asked(job, |it| *it == dropping))
+            && (error == DROPPED || self.has_asked(job, |it| matches!(it, Settle::AckAndSend { .. })))
     }
 
     /// A message that the application never got is released if its consumer leaves, or its TTL or lease is over.

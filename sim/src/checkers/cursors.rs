@@ -106,7 +106,8 @@ impl Held {
     fn check_queues(&self, state: &mut StateMachine) -> Result<(), String> {
         for &(consumer, tag) in &self.leases {
             let settlements = vec![(tag.into(), Settlement::Ack)];
-            match apply(state, &Command::Settle { request_id: 5, consumer, started: tag, settlements }) {
+            match apply(state, &Command::Settle { request_id: 5, consumer, started: tag, settlements, prefetch: None })
+            {
                 Some(Ok(Response::Settled { statuses, .. }))
                     if matches!(statuses[..], [(_, LeaseStatus::NotGranted | LeaseStatus::Forgotten)]) => {}
                 other => return Err(format!("an ack of a lease from an earlier cluster got {other:?}")),
@@ -158,7 +159,17 @@ fn lease_a_message(state: &mut StateMachine, producer: ProducerId) {
     operate(state, Operation::CreateQueue { queue: late(), settings: Vec::new() });
     let (to, options) = (Target::Queue(LATE), SendOptions::default());
     apply(state, &Command::SendWithOptions { producer, sequence: Sequence(1), confirmed: Sequence(0), to, options });
-    apply(state, &Command::Receive { request_id: 4, queue: LATE, max_messages: 1, max_bytes: 1, lease_ms: None });
+    apply(
+        state,
+        &Command::Receive {
+            request_id: 4,
+            queue: LATE,
+            max_messages: 1,
+            max_bytes: 1,
+            lease_ms: None,
+            label: Default::default(),
+        },
+    );
 }
 
 /// Retains another topic, and opens a cursor of every retained topic.

@@ -8,7 +8,7 @@ use restante_proto::command::{Command, encode_content};
 use restante_proto::internal::requester_of;
 use restante_proto::operation::Operation;
 use restante_proto::query::Query;
-use restante_proto::queue::{LeaseStatus, QueueSettings, RetrySetting, check_lease};
+use restante_proto::queue::{LeaseStatus, QueueSetting, QueueSettings, check_lease};
 use restante_proto::retention::OpenCursor;
 use restante_proto::session::is_assigned_name;
 use restante_proto::sharing::Address;
@@ -19,8 +19,10 @@ use super::authorized::{
     has_failed_logins, is_throttled, login_errors, may_be_logged_out, may_be_revoked, may_deny, may_reach_rate,
     needs_of, quotas,
 };
+use super::deliveries::topics::is_skippable;
 use super::links::commands_of;
 use super::log::Logged;
+use super::schedules::Occurrences;
 use super::sends::{outgoing, sender_of};
 use crate::guarantee::Guarantee;
 use crate::history::{Action, DeliveryId, Failure, Known, Settle, Source, brief};
@@ -100,14 +102,20 @@ pub(super) fn has_invalid_arguments(audit: &Audit<'_>, record: &Record<'_>) -> b
             settings.retain_messages > limits::RETAINED_MESSAGES_MAX
         }
         Action::Operate(Operation::SetRetention { retention: Some(retention), .. }) => retention.check().is_err(),
-        Action::Operate(Operation::CreateQueue { settings, .. } | Operation::UpdateQueue { settings, .. }) => {
+        // A declaration is the last value of each field.
+        Action::Operate(Operation::CreateQueue { settings, .. }) => settings.iter().any(|setting| {
+            settings.iter().rfind(|it| it.has_field_of(setting)) == Some(setting)
+                && QueueSettings::default().set(setting.clone()).is_err()
+        }),
+        Action::Operate(Operation::UpdateQueue { settings, .. }) => {
             settings.iter().any(|setting| QueueSettings::default().set(setting.clone()).is_err())
         }
         Action::Operate(Operation::UpdateInboxRetry { settings, .. }) => {
-            settings.contains(&RetrySetting::MaxAttempts(Some(0)))
+            settings.iter().any(|setting| QueueSettings::default().set(QueueSetting::Retry(setting.clone())).is_err())
         }
         Action::Operate(Operation::UpdateQuotas(quotas)) => quotas.iter().any(|quota| quota.check().is_err()),
         Action::Operate(Operation::Redrive { queue, to, .. }) => to.as_ref() == Some(queue),
+        Action::Operate(Operation::PutSchedule { schedule, .. }) if Occurrences::of(&schedule.timing).is_none() => true,
         Action::Operate(operation) => operation.validate().is_err(),
         // The name of its reply inbox would have the prefix that is reserved for MQTT.
         Action::Request { from, .. } if is_assigned_name(from) => true,
@@ -126,7 +134,9 @@ pub(super) fn has_invalid_arguments(audit: &Audit<'_>, record: &Record<'_>) -> b
         Action::CreateToken { description, .. } => {
             description.len() > limits::DESCRIPTION_BYTES_MAX || description.contains(char::is_control)
         }
-        Action::Consume(Source::Queue { lease_ms: Some(lease_ms), .. }) => check_lease(*lease_ms).is_err(),
+        Action::Consume(Source::Queue { lease_ms, label, .. }) => {
+            lease_ms.is_some_and(|lease_ms| check_lease(lease_ms).is_err()) || label.check().is_err()
+        }
         _ => outgoing(record).iter().any(|(to, message)| {
             let (producer, sequence, confirmed) = (Id(0), Sequence(1), Sequence(0));
             let send =
@@ -286,7 +296,11 @@ impl Case<'_, '_> {
         let Self { audit, record, .. } = *self;
         let operation = match record.action {
             Action::Query { query, .. } => {
-                return state.answer(actor, query).err().or_else(|| self.replaced_log(state, actor, query));
+                return state
+                    .answer(actor, query)
+                    .err()
+                    .or_else(|| self.replaced_log(state, actor, query))
+                    .or_else(|| self.expired_key(state, actor, query));
             }
             // The state machine lets a repeated deregistration succeed, but the HTTP API looks the client up first.
             Action::Operate(Operation::Deregister { name, registration: Some(id) }) if record.is_http() => {
@@ -341,6 +355,15 @@ impl Case<'_, '_> {
         let Query::Read { topic, .. } = query else { return None };
         let id = |state: &Model| state.find(actor.namespace, Role::Topic, topic).map(|log| log.id);
         (id(state) != id(self.audit.state(self.record.start.applied))).then_some(ErrorCode::LogReplaced)
+    }
+
+    /// A server hides the last message with a key once its TTL is over, which takes no log entry.
+    fn expired_key(&self, state: &Model, actor: &Actor, query: &Query) -> Option<ErrorCode> {
+        let Query::LastWithKey { topic, .. } = query else { return None };
+        let log = state.find(actor.namespace, Role::Topic, topic)?;
+        let (last, _) = state.answer_with_messages(actor, query).ok()?.1.into_iter().next()?;
+        let has_ttl = log.messages.get(&last.offset)?.expires().is_some();
+        (has_ttl && is_skippable(self.audit, log.id, last.offset, self.end)).then_some(ErrorCode::NoSuchKey)
     }
 
     /// The errors with which the consumer or the producer of the call may have ended.

@@ -1,8 +1,9 @@
 //! Checks an idle, fault-free cluster: connections stay open, the leader is stable, and nothing is written although
-//! clients keep reading.
+//! clients keep reading. While a lease or a grace period runs, the leader writes one tick per second.
 
 use std::time::Duration;
 
+use restante_proto::limits::LEASE_TICK_MS;
 use restante_runtime::Event;
 
 /// An idle leader may find old disk damage or hand over to a healthier server, but only a minority of servers can.
@@ -19,6 +20,9 @@ const HALF_OPEN_TIME: Duration = Duration::from_secs(12);
 #[derive(Debug, Default)]
 pub(crate) struct IdleChecker {
     next_timer_ms: Option<u64>,
+
+    /// Elapsed time from which a tick has a cause, if leases run after the last entry.
+    tick_due_ms: Option<u64>,
     /// Whether a server started, changed its role or found damage since the last entry.
     is_disturbed: bool,
     /// Elapsed time until which entries have a cause.
@@ -30,26 +34,37 @@ pub(crate) struct IdleChecker {
 }
 
 impl IdleChecker {
-    /// Reads one event of the run. Only events of the idle period can fail.
+    /// Reads one event of the run. Only events of the idle period can fail. `has_leases` is about the state after it.
     ///
     /// # Errors
     /// Fails if a client loses its connection, an entry has no cause, or there are too many entries or elections.
-    pub fn read(&mut self, host: &str, event: &Event, now: Duration, is_idle: bool) -> Result<(), String> {
+    pub fn read(
+        &mut self,
+        host: &str,
+        event: &Event,
+        now: Duration,
+        is_idle: bool,
+        has_leases: bool,
+    ) -> Result<(), String> {
         if !is_idle {
             self.idle_since = now;
         }
         match event {
             Event::EntryEffects(entry) => {
+                let tick_due =
+                    std::mem::replace(&mut self.tick_due_ms, has_leases.then_some(entry.time_ms + LEASE_TICK_MS));
+                let is_tick = tick_due.is_some_and(|due| due <= entry.time_ms)
+                    && entry.effects.iter().all(|effect| effect.starts_with("Batch"));
                 let timer = std::mem::replace(&mut self.next_timer_ms, entry.next_timer_ms);
                 if std::mem::take(&mut self.is_disturbed) || timer.is_some_and(|due| due <= entry.time_ms) {
                     self.excused_until_ms = entry.time_ms + RESPONSE_TIME_MS;
                 }
                 let is_due = |timer: Option<u64>| timer.is_some_and(|due| due <= entry.time_ms);
                 let clears_timer = is_due(timer) && !is_due(entry.next_timer_ms);
-                self.entries += u32::from(is_idle && !clears_timer);
+                self.entries += u32::from(is_idle && !clears_timer && !is_tick);
                 let ends_half_open = now < self.idle_since + HALF_OPEN_TIME
                     && entry.effects.iter().any(|effect| effect.starts_with("ConsumerDetached"));
-                let has_cause = ends_half_open || entry.time_ms < self.excused_until_ms;
+                let has_cause = is_tick || ends_half_open || entry.time_ms < self.excused_until_ms;
                 if is_idle && (!has_cause || self.entries > MAX_ENTRIES) {
                     let (index, effects) = (entry.index, &entry.effects);
                     return Err(format!("an idle cluster wrote entry {index}, with the effects {effects:?}"));
@@ -85,8 +100,8 @@ mod tests {
     /// Whether `events` may happen in an idle period that starts with a timer pending for 60 s.
     fn accepts(events: &[Event]) -> bool {
         let mut checker = IdleChecker::default();
-        assert_eq!(checker.read("a", &entry(1000, Some(60_000)), Duration::ZERO, false), Ok(()));
-        events.iter().all(|event| checker.read("a", event, Duration::ZERO, true).is_ok())
+        assert_eq!(checker.read("a", &entry(1000, Some(60_000)), Duration::ZERO, false, false), Ok(()));
+        events.iter().all(|event| checker.read("a", event, Duration::ZERO, true, false).is_ok())
     }
 
     #[test]
@@ -99,10 +114,21 @@ mod tests {
     }
 
     #[test]
+    fn leases_allow_one_tick_per_second() {
+        let accepts_at = |time_ms, has_leases| {
+            let mut checker = IdleChecker::default();
+            assert_eq!(checker.read("a", &entry(1000, None), Duration::ZERO, false, has_leases), Ok(()));
+            checker.read("a", &entry(time_ms, None), Duration::ZERO, true, has_leases).is_ok()
+        };
+        assert!(accepts_at(2000, true) && !accepts_at(1999, true) && !accepts_at(2000, false));
+    }
+
+    #[test]
     fn consumers_are_lost_only_until_half_open_connections_time_out() {
         let effects = vec!["ConsumerDetached { .. }".to_owned()];
         let lost = Event::EntryEffects(Box::new(EntryEffects { effects, ..EntryEffects::default() }));
-        let accepts_at = |seconds| IdleChecker::default().read("a", &lost, Duration::from_secs(seconds), true).is_ok();
+        let accepts_at =
+            |seconds| IdleChecker::default().read("a", &lost, Duration::from_secs(seconds), true, false).is_ok();
         assert!(accepts_at(10) && !accepts_at(12));
     }
 

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use restante_broker::hash_token;
 use restante_proto::access::{AccessChange, TokenKind};
 use restante_proto::command::Command;
-use restante_proto::consumer::{Attach, ConsumerSource};
+use restante_proto::consumer::{Attach, ConsumerLabel, ConsumerSource};
+use restante_proto::limits::{ERROR_BYTES_MAX, SHORT_ERROR_BYTES};
 use restante_proto::operation::Operation;
 use restante_proto::queue::{Nack, Settlement, Tags};
 use restante_proto::retention::Start;
@@ -19,7 +20,7 @@ use super::audit::{Audit, Record};
 use super::log::Logged;
 use super::logins::is_hash_of;
 use crate::history::{Action, CallId, DeliveryId, Failure, Received, Reply, Settle, Source};
-use crate::plan::Protocol;
+use crate::plan::{Feature, Protocol};
 
 /// A consumer as the cluster knows it.
 #[derive(Debug, Clone, Copy)]
@@ -131,7 +132,13 @@ fn is_same_operation(record: &Record<'_>, asked: &Operation, applied: &Operation
 
         (Operation::NackInbox { client, registration, epoch, offset, nack }, _) => {
             let (client, registration, epoch, offset) = (client.clone(), *registration, *epoch, *offset);
-            *applied == Operation::NackInbox { client, registration, epoch, offset, nack: stored(nack) }
+            *applied == Operation::NackInbox { client, registration, epoch, offset, nack: cut(nack, SHORT_ERROR_BYTES) }
+        }
+        // HTTP does not keep the order of headers.
+        (Operation::PutSchedule { name, schedule }, Operation::PutSchedule { name: other, schedule: applied }) => {
+            let mut sorted = applied.clone();
+            sorted.headers.sort();
+            record.is_http() && (name, schedule) == (other, &sorted)
         }
         // No offset is 0.
         (Redrive { queue, to, from, up_to }, Redrive { queue: other, to: target, from: first, up_to: last }) => {
@@ -142,11 +149,9 @@ fn is_same_operation(record: &Record<'_>, asked: &Operation, applied: &Operation
 }
 
 /// A nack with as much of its text as the state keeps. A server or a client may cut off the rest.
-fn stored(nack: &Nack) -> Nack {
+fn cut(nack: &Nack, max_bytes: usize) -> Nack {
     let mut nack = nack.clone();
-    if let Nack::Retry { error: Some(text), .. } | Nack::DeadLetter { reason: text } = &mut nack {
-        text.truncate(text.floor_char_boundary(restante_proto::limits::ERROR_BYTES_MAX));
-    }
+    nack.truncate_error(max_bytes);
     nack
 }
 
@@ -172,21 +177,29 @@ fn is_attach_of(audit: &Audit<'_>, record: &Record<'_>, source: &Source, logged:
     let attach = match (&logged.command, source) {
         (Command::Attach(attach), _) => attach,
         (
-            Command::Receive { queue: name, max_messages, lease_ms: asked, .. },
-            Source::Queue { queue, prefetch, lease_ms, .. },
+            Command::Receive { queue: name, max_messages, lease_ms: asked, label: named, .. },
+            Source::Queue { queue, prefetch, lease_ms, label, .. },
         ) => {
-            return record.is_http() && **name == **queue && max_messages <= prefetch && asked == lease_ms;
+            // The host defaults to the address of the client.
+            let label = ConsumerLabel { host: label.host.clone().or_else(|| named.host.clone()), ..label.clone() };
+            return record.is_http()
+                && **name == **queue
+                && max_messages <= prefetch
+                && (asked, named) == (lease_ms, &label);
         }
         _ => return false,
     };
     let is_for = |name: &str, prefetch: u32| attach.name == name && attach.prefetch.max(1) == prefetch.max(1);
     match (source, &attach.source) {
         (Source::Inbox { client, prefetch }, ConsumerSource::Inbox { .. }) => is_for(client, *prefetch),
-        (Source::Queue { queue, prefetch, lease_ms, .. }, asked) => {
+        (Source::Queue { queue, prefetch, lease_ms, label, is_worker, .. }, asked) => {
+            let may_adapt =
+                record.protocol() == Protocol::Library && audit.plan.has(Feature::Workers) && !record.spans(logged);
+            let prefetch = if *is_worker || may_adapt { &attach.prefetch } else { prefetch };
             let reports_starts = record.protocol() == Protocol::Library;
             !record.is_http()
                 && is_for(queue, *prefetch)
-                && *asked == ConsumerSource::Queue { lease_ms: *lease_ms, reports_starts }
+                && *asked == ConsumerSource::Queue { lease_ms: *lease_ms, reports_starts, label: label.clone() }
         }
         (Source::Topic { topic, cursor: Some(name), start }, ConsumerSource::Cursor { cursor, start: asked }) => {
             *attach.name == **topic && name == cursor && (start == asked || follows_move(audit, record, logged))
@@ -201,6 +214,9 @@ pub(super) fn settlement_of(settle: &Settle) -> Option<Settlement> {
         Settle::Ack | Settle::AckUpTo => Some(Settlement::Ack),
         Settle::Nack(nack) => Some(Settlement::Nack(nack.clone())),
         Settle::Extend(lease_ms) => Some(Settlement::Extend { lease_ms: *lease_ms }),
+        Settle::Complete(result) => Some(Settlement::Complete(result.clone())),
+        Settle::Progress(progress) => Some(Settlement::Progress(progress.clone())),
+        Settle::Return { .. } => Some(Settlement::Return),
         Settle::AckAndSend { .. } => settle.reply().map(|_| Settlement::Ack),
     }
 }
@@ -208,8 +224,8 @@ pub(super) fn settlement_of(settle: &Settle) -> Option<Settlement> {
 /// A settlement within the limits to which a client or a server may cut it.
 fn capped(settlement: Settlement) -> Settlement {
     match settlement {
-        Settlement::Ack => Settlement::Ack,
-        Settlement::Nack(nack) => Settlement::Nack(stored(&nack)),
+        Settlement::Ack | Settlement::Complete(_) | Settlement::Progress(_) | Settlement::Return => settlement,
+        Settlement::Nack(nack) => Settlement::Nack(cut(&nack, ERROR_BYTES_MAX)),
         Settlement::Extend { lease_ms } => {
             Settlement::Extend { lease_ms: lease_ms.map(|it| it.min(limits::LEASE_MS_MAX)) }
         }
@@ -245,7 +261,8 @@ fn is_settlement_of(
             offset <= *up_to && settles_in(audit, record, None, cursor.epoch)
         }
         (Settle::Nack(asked), _, Some(Operation::NackInbox { registration, epoch, offset: nacked, nack, .. })) => {
-            (stored(asked), offset) == (stored(nack), *nacked) && settles_in(audit, record, Some(*registration), *epoch)
+            (cut(asked, SHORT_ERROR_BYTES), offset) == (cut(nack, SHORT_ERROR_BYTES), *nacked)
+                && settles_in(audit, record, Some(*registration), *epoch)
         }
         _ => false,
     }

@@ -138,7 +138,9 @@ impl<'a> Log<'a> {
                 {
                     log.senders.insert(id, name.clone());
                 }
-                log.longest_run = log.longest_run.max(logged.command.id_count().into());
+                if !matches!(logged.command, Command::AdvanceSchedule(_)) {
+                    log.longest_run = log.longest_run.max(logged.command.id_count().into());
+                }
                 if is_forged || !sessions.claim(&logged) {
                     log.commands.push(logged);
                 }

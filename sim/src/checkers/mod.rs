@@ -32,6 +32,7 @@ mod membership;
 mod model;
 pub(crate) mod mqtt;
 mod oracle;
+mod outages;
 mod promotion;
 mod protocol;
 mod quarantine;
@@ -40,6 +41,7 @@ mod quotas;
 mod raft;
 mod receipts;
 mod results;
+pub(crate) mod schedules;
 mod sends;
 mod stable_leader;
 pub(crate) mod storage;
@@ -61,9 +63,15 @@ pub fn check(history: &History, plan: &Plan) -> Vec<Violation> {
     {
         violations.extend(audit.judged().filter_map(|record| check(audit, record).err()));
     }
-    for check in
-        [receipts::check, queries::check_statuses, end_to_end::check_order, end_to_end::check_keys, mqtt::check]
-    {
+    for check in [
+        receipts::check,
+        schedules::check,
+        outages::check,
+        queries::check_statuses,
+        end_to_end::check_order,
+        end_to_end::check_keys,
+        mqtt::check,
+    ] {
         violations.extend(check(audit).err());
     }
     violations.sort_by_key(|violation| violation.at.unwrap_or(audit.end.at));

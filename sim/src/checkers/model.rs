@@ -10,7 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use restante_model::conformance::{self, Counts, Mismatch};
 use restante_model::{Message, Model};
-use restante_proto::Id;
+use restante_proto::batch::EntryHeader;
+use restante_proto::{Id, frame};
 use restante_runtime::Event;
 use restante_runtime::event::EntryEffects;
 use xxhash_rust::xxh3::xxh3_64;
@@ -53,6 +54,11 @@ impl ModelChecker {
         Self { journal: journal.clone(), ..Self::default() }
     }
 
+    /// Whether a lease or a grace period runs after the last entry.
+    pub fn has_leases(&self) -> bool {
+        self.model.as_ref().is_some_and(super::outages::has_leases)
+    }
+
     /// Checks one event from a host.
     pub fn read(&mut self, host: &str, event: &Event, now: Duration) -> Result<(), Violation> {
         let last = self.model.as_ref().map_or(0, |model| model.applied);
@@ -60,7 +66,13 @@ impl ModelChecker {
             // A cluster that has applied nothing may be replaced by a second bootstrap.
             Event::MembershipApplying { applied: 0, id_base, settings, members } if last == 0 => {
                 let state = self.model.insert(conformance::bootstrap(*id_base, settings.as_deref(), members)).clone();
-                self.journal.record_applied(Applied { index: 0, at: now, steps: Vec::new(), state });
+                self.journal.record_applied(Applied {
+                    index: 0,
+                    at: now,
+                    follows_outage: None,
+                    steps: Vec::new(),
+                    state,
+                });
             }
             Event::EntryEffects(entry) if entry.index > last => {
                 return self
@@ -69,6 +81,9 @@ impl ModelChecker {
             }
             Event::ApplyFailed { index } if *index > last => _ = self.partly_applied_at.get_or_insert(now),
             Event::Applied { index, .. } | Event::StateLoaded { index } => {
+                if let Event::Applied { term, .. } = event {
+                    self.journal.record_term(*term, *index);
+                }
                 self.progress.insert(host.to_owned(), *index);
                 self.journal
                     .record_applied_everywhere(self.progress.values().fold(*index, |min, it| min.min(*it)), now);
@@ -98,7 +113,8 @@ impl ModelChecker {
             }
         }
         let at = self.partly_applied_at.take().unwrap_or(now);
-        self.journal.record_applied(Applied { index: entry.index, at, steps, state: model.clone() });
+        let follows_outage = frame::take::<EntryHeader>(&entry.entry).ok().map(|(header, _)| header.follows_outage);
+        self.journal.record_applied(Applied { index: entry.index, at, follows_outage, steps, state: model.clone() });
         verdict
     }
 
@@ -173,16 +189,14 @@ fn guarantee_of(expected: &str, actual: &str) -> Guarantee {
 
 #[cfg(test)]
 mod tests {
-    use restante_proto::batch::EntryHeader;
-    use restante_proto::frame;
-
     use super::*;
 
     #[test]
     fn extra_effect_and_unknown_content_are_violations() {
         let mut checker = ModelChecker { model: Some(conformance::bootstrap(0, None, &[])), ..ModelChecker::default() };
         let mut apply = |index, effects| {
-            let entry = frame::encode(&EntryHeader { time: Default::default(), batches: 0 }).to_vec();
+            let entry =
+                frame::encode(&EntryHeader { time: Default::default(), follows_outage: false, batches: 0 }).to_vec();
             checker.follow(&EntryEffects { index, entry, effects, ..EntryEffects::default() }, Duration::ZERO)
         };
         assert!(apply(1, Vec::new()).is_ok());

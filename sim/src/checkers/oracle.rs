@@ -93,7 +93,8 @@ impl Oracle for Checkers {
         self.clocks
             .read(event, context.now.as_millis() as u64, self.tolerance)
             .map_err(|text| violation(Guarantee::OnTime, text))?;
-        self.idle.read(host, event, context.now, context.is_idle).map_err(unavailable)?;
+        let has_leases = matches!(event, Event::EntryEffects(_)) && self.model.has_leases();
+        self.idle.read(host, event, context.now, context.is_idle, has_leases).map_err(unavailable)?;
         available::read(observed).map_err(unavailable)?;
         bounded::read(observed).map_err(|text| violation(Guarantee::Bounded, text))
     }

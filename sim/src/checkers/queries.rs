@@ -14,11 +14,12 @@ use serde_json::Value;
 
 use super::audit::{Audit, Checked, Record, ensure};
 use super::deliveries::topics::{is_skippable, skippable_end};
-use super::deliveries::{presence, shows};
+use super::deliveries::{Owed, presence, shows};
 use super::failures::may_be_interrupted;
 use super::logins::log_in;
+use super::schedules;
 use crate::guarantee::Guarantee;
-use crate::history::{Delivery, Known, Reply, brief};
+use crate::history::{Action, Delivery, Known, Reply, brief};
 use crate::plan::Protocol;
 
 /// A page that has this many bytes of content may end before its limit, whatever the settings.
@@ -34,7 +35,16 @@ pub(super) fn check(
     if let Query::Presence { since } = query {
         return presence::check_poll(audit, record, *since, &answer.pattern()["Presence"]);
     }
-    let read = Read { audit, record, answer, messages };
+    let mut pattern = answer.pattern().clone();
+    match query {
+        Query::Schedule(_) => schedules::take_next(audit, record, &mut pattern["Schedule"])?,
+        Query::Schedules { .. } => {
+            let mut items = pattern["Schedules"]["items"].as_array_mut().into_iter().flatten();
+            items.try_for_each(|info| schedules::take_next(audit, record, info))?;
+        }
+        _ => {}
+    }
+    let read = Read { audit, record, answer: &Known::partly(pattern), messages };
     let is_answer_to = |query: &Query| audit.states(record.window()).any(|state| read.is_answer_in(state, query));
     ensure(
         is_answer_to(query) || read.continuations(query).iter().any(is_answer_to) || read.is_joined_listing(query),
@@ -56,6 +66,20 @@ pub(super) fn check(
         },
     )?;
     read.check_long_poll(query, Duration::from_millis(wait_ms.into()).min(limits::READ_WAIT_MAX))
+}
+
+/// The periods in which a query kept waiting for a job that had ended.
+pub(super) fn owed<'b, 'a>(audit: &Audit<'_>, record: &'b Record<'a>) -> Vec<Owed<'b, 'a>> {
+    let Action::Query { query: query @ Query::Job { .. }, wait_ms: 1.. } = record.action else { return Vec::new() };
+    Owed::whenever(audit, record, "the end of a job", record.start.at..record.end.min(record.released).at, |number| {
+        !is_pending_job(record, audit.state(number), query)
+    })
+}
+
+/// Whether the answer to `query` in `state` is a job that has not ended.
+fn is_pending_job(record: &Record<'_>, state: &Model, query: &Query) -> bool {
+    let answer = record.actor(state).map(|actor| state.answer(actor, query));
+    matches!(answer, Some(Ok(Answer::Job(job))) if !job.state.has_ended())
 }
 
 /// The limit of a query whose page a server may shorten.
@@ -220,15 +244,15 @@ impl Read<'_, '_> {
     /// A long poll returns when it has something to report, and otherwise waits for as long as it was asked to.
     fn check_long_poll(&self, query: &Query, wait: Duration) -> Checked {
         let Self { audit, record, .. } = *self;
-        let Query::Read { topic, .. } = query else { return Ok(()) };
         let (due, took) = (record.start.at + audit.round_trip, record.end.at - record.start.at);
-        let is_timely = match self.messages.first() {
-            None => {
-                self.answer.pattern()["Read"]["missed"] != 0
-                    || took + Duration::from_millis(audit.clock_error_ms) >= wait
+        let has_waited = took + Duration::from_millis(audit.clock_error_ms) >= wait;
+        let is_timely = match (query, self.messages.first()) {
+            // A redrive may bring the job back before the answer is read. `owed` finds an answer that is late.
+            (Query::Job { .. }, _) => {
+                has_waited || audit.states(record.window()).any(|state| !is_pending_job(record, state, query))
             }
-            Some(_) if record.end.at <= due => true,
-            Some(first) => {
+            (Query::Read { .. }, None) => self.answer.pattern()["Read"]["missed"] != 0 || has_waited,
+            (Query::Read { topic, .. }, Some(first)) if record.end.at > due => {
                 let recent =
                     audit.log.events_between(audit.state_at(record.end.at - audit.round_trip), record.end.known);
                 recent.iter().any(|(_, event)| {
@@ -236,6 +260,7 @@ impl Read<'_, '_> {
                     if place.address.name() == Some(topic) && first.metadata.pattern()["offset"] == offset.0)
                 })
             }
+            _ => true,
         };
         ensure(is_timely || may_be_interrupted(audit, record, record.start, record.end), || {
             record.violation(Guarantee::OnTime, "a long poll returned early or missed a message")

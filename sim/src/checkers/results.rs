@@ -46,6 +46,7 @@ pub(super) fn check(audit: &Audit<'_>, record: &Record<'_>) -> Checked {
         (Action::Consume(Source::Presence | Source::Topic { cursor: None, .. }), _) => true,
         (Action::Consume(_), _) => record.links.iter().any(|link| link.state <= record.end.known),
         (Action::Settle { settle: Settle::AckAndSend { .. }, .. }, _) => true,
+        (Action::Settle { settle: Settle::Progress(_), .. }, Reply::Done) if is_superseded(audit, record) => true,
         (Action::Settle { delivery: DeliveryId::Lease(_, tag), settle, .. }, _) => results.any(|result| {
             let Ok(Response::Settled(_, statuses)) = result else { return false };
             at_tag(statuses, *tag).zip(settlement_of(settle)).is_some_and(|(status, asked)| match reply {
@@ -65,12 +66,22 @@ pub(super) fn check(audit: &Audit<'_>, record: &Record<'_>) -> Checked {
     })
 }
 
+/// Whether the client library may have replaced a report of progress by a later one before it was sent.
+fn is_superseded(audit: &Audit<'_>, record: &Record<'_>) -> bool {
+    let Action::Settle { delivery: job, .. } = record.action else { return false };
+    let mut later = audit.calls().filter(|it| record.start < it.start && it.start < record.end);
+    record.protocol() == Protocol::Library
+        && later.any(
+            |it| matches!(it.action, Action::Settle { delivery, settle: Settle::Progress(_), .. } if delivery == job),
+        )
+}
+
 /// Whether the ack or nack of `record` has had no effect up to the state with this number, although it could have.
 fn is_unapplied(audit: &Audit<'_>, record: &Record<'_>, number: usize) -> bool {
     let Action::Settle { consumer, delivery, settle } = record.action else { return false };
     let (consumer, state) = (audit.call(*consumer), audit.state(number));
     let offset = match *delivery {
-        _ if matches!(settle, Settle::Extend(_) | Settle::AckAndSend { .. }) => return false,
+        _ if matches!(settle, Settle::Extend(_) | Settle::Progress(_) | Settle::AckAndSend { .. }) => return false,
         _ if !consumer.deliveries().any(|(_, id, _)| id == *delivery) => return false,
         DeliveryId::Lease(id, tag) => return state.consumers.get(&id).is_some_and(|it| it.leases.contains_key(&tag)),
         DeliveryId::Offset { offset, .. } => offset,

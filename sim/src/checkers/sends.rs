@@ -7,7 +7,7 @@ use bytes::Bytes;
 use restante_model::{Event, Need};
 use restante_proto::command::{CORRELATION_ID, DEADLINE_MS, Headers, REPLY_TO, decode_content};
 use restante_proto::sharing::{Recipients, SendOptions, Target};
-use restante_proto::{Name, ProducerId, SendOutcome, SendRejection};
+use restante_proto::{Name, ProducerId, SendAck, SendOutcome, SendRejection};
 
 use super::audit::{Audit, Checked, Record, ensure};
 use super::authorized::{check_permitted, may_deny, needs_of, needs_of_message};
@@ -55,7 +55,7 @@ struct Sent<'a> {
     to: Target<'a>,
     options: SendOptions,
     content: Bytes,
-    outcome: SendOutcome,
+    ack: SendAck,
     is_duplicate: bool,
 }
 
@@ -64,16 +64,19 @@ impl<'a> Sent<'a> {
         let results = logged.step.events.iter().filter(|event| matches!(event, Event::Sent { .. }));
         let sends = results.zip(logged.command.single_sends(&logged.content)).filter_map(|(event, send)| {
             let (to, options, content) = (send.to, send.options, logged.content.slice_ref(send.content));
-            let &Event::Sent { producer, result: Ok(outcome), duplicate: is_duplicate, .. } = event else {
+            let &Event::Sent { producer, result: Ok(outcome), duplicate: is_duplicate, message, repeats_key, .. } =
+                event
+            else {
                 return None;
             };
-            Some(Self { logged, producer, to, options, content, outcome, is_duplicate })
+            let ack = SendAck { outcome, message, duplicate: repeats_key };
+            Some(Self { logged, producer, to, options, content, ack, is_duplicate })
         });
         sends.collect()
     }
 
     fn is_stored(&self) -> bool {
-        !self.is_duplicate && !matches!(self.outcome, SendOutcome::Rejected(_))
+        !self.is_duplicate && !matches!(self.ack.outcome, SendOutcome::Rejected(_))
     }
 
     fn violation(&self, guarantee: Guarantee, rule: &str) -> Violation {
@@ -103,14 +106,14 @@ impl<'b, 'a> Asked<'b, 'a> {
         Label::of(&self.messages.first()?.1.payload)
     }
 
-    fn outcome(&self) -> Option<&'a Result<Known<SendOutcome>, Failure>> {
+    fn outcome(&self) -> Option<&'a Result<Known<SendAck>, Failure>> {
         if let Ok(Reply::Sent(outcomes)) = self.record.outcome? { outcomes.get(self.index) } else { None }
     }
 
     /// Whether the client was told that nothing was stored.
     fn has_failed(&self) -> bool {
         match self.outcome() {
-            Some(Ok(outcome)) => outcome.may_be("Rejected"),
+            Some(Ok(outcome)) => outcome.is_rejection(),
             Some(Err(failure)) => !matches!(failure, Failure::Unknown(_) | Failure::Malformed(_)),
             // An ack-and-send that is repeated through another producer finds its own ack.
             None => {
@@ -270,13 +273,15 @@ fn check_outcome(audit: &Audit<'_>, asked: &Asked<'_, '_>, sends: &[Sent<'_>]) -
     let record = asked.record;
     let Some(Ok(reply)) = record.outcome else { return Ok(()) };
     let own = Vec::from_iter(sends.iter().filter(|sent| record.spans(sent.logged) && asked.is(audit, sent)));
-    let accepted = own.iter().find(|sent| !matches!(sent.outcome, SendOutcome::Rejected(_)));
+    let accepted = own.iter().find(|sent| !matches!(sent.ack.outcome, SendOutcome::Rejected(_)));
     let is_right = match (reply, asked.outcome()) {
         (_, Some(Err(failure))) => return failures::check(audit, record, failure, record.end),
-        (_, Some(Ok(outcome))) if own.iter().any(|sent| outcome.matches(&sent.outcome) && !is_denial(sent.outcome)) => {
+        (_, Some(Ok(outcome))) if own.iter().any(|sent| outcome.matches(&sent.ack) && !is_denial(sent.ack.outcome)) => {
             true
         }
-        (_, Some(Ok(outcome))) if outcome.matches(&SendOutcome::Rejected(SendRejection::PermissionDenied)) => {
+        (_, Some(Ok(outcome)))
+            if outcome.outcome().matches(&SendOutcome::Rejected(SendRejection::PermissionDenied)) =>
+        {
             // Over HTTP, one denied message rejects its whole batch.
             let needs = if record.is_http() { needs_of(audit, record) } else { asked.needs(audit) };
             return ensure(may_deny(audit, record, &needs, record.window()), || {
@@ -284,7 +289,7 @@ fn check_outcome(audit: &Audit<'_>, asked: &Asked<'_, '_>, sends: &[Sent<'_>]) -
             });
         }
         (_, Some(Ok(outcome)))
-            if outcome.matches(&SendOutcome::Rejected(SendRejection::PayloadTooLarge(TOO_LARGE))) =>
+            if outcome.outcome().matches(&SendOutcome::Rejected(SendRejection::PayloadTooLarge(TOO_LARGE))) =>
         {
             super::failures::is_too_large(record)
         }
@@ -294,11 +299,11 @@ fn check_outcome(audit: &Audit<'_>, asked: &Asked<'_, '_>, sends: &[Sent<'_>]) -
         // The client library turns a reply to a requester that is gone into a plain ack.
         (Reply::Done | Reply::DeliveryEnded(_), _)
             if super::links::commands_of(audit, record).next().is_some()
-                && own.iter().any(|sent| sent.outcome == SendOutcome::Rejected(SendRejection::NoSuchClient)) =>
+                && own.iter().any(|sent| sent.ack.outcome == SendOutcome::Rejected(SendRejection::NoSuchClient)) =>
         {
             true
         }
-        (Reply::DeliveryEnded(status), _) => own.iter().any(|sent| match sent.outcome {
+        (Reply::DeliveryEnded(status), _) => own.iter().any(|sent| match sent.ack.outcome {
             SendOutcome::Rejected(SendRejection::DeliveryEnded(ended)) => status.matches(&ended),
             // Over HTTP, an idempotency key recognizes the second ack-and-send of an inbox's message.
             outcome if sent.is_duplicate || outcome == SendOutcome::Rejected(SendRejection::KeyReused) => {
@@ -312,7 +317,7 @@ fn check_outcome(audit: &Audit<'_>, asked: &Asked<'_, '_>, sends: &[Sent<'_>]) -
     ensure(is_right, || match own.last() {
         Some(sent) => asked
             .violation(Guarantee::Honest, "the outcome of a send is not the model's")
-            .answers(brief(&sent.outcome), reply.to_string()),
+            .answers(brief(&sent.ack), reply.to_string()),
         None => asked
             .violation(Guarantee::Durable, "a send has an outcome but is not in the log")
             .answers("no outcome", reply.to_string()),

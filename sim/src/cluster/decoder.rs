@@ -175,6 +175,9 @@ impl FrameInterpreter {
             Command::UpdateSession { change, .. } => format!("Session: {change:?}"),
             Command::DenySends { sequence, count, .. } => format!("Deny {count} sends from #{sequence}"),
             Command::Tick => "Tick".to_owned(),
+            Command::AdvanceSchedule(step) => {
+                format!("Advance schedule {} by {} occurrences", step.schedule, step.occurrences.len())
+            }
         })
     }
 
@@ -238,7 +241,8 @@ impl FrameInterpreter {
                 client(format!("Producer {producer} of {} opened", self.owner(registration)))
             }
             Reply::PublishAcks { producer, first, outcomes } => {
-                let outcomes: Vec<SendOutcome> = outcomes.into_iter().flat_map(|run| run.iter()).collect();
+                let outcomes: Vec<SendOutcome> =
+                    outcomes.into_iter().flat_map(|run| run.iter()).map(|ack| ack.outcome).collect();
                 self.publish_acks(producer, first, &outcomes)
             }
             Reply::SendFailed { producer, sequence, reason } => {
@@ -285,8 +289,9 @@ impl FrameInterpreter {
                 client(format!("Lease to consumer {consumer}: {}", shortened(&runs.collect::<Vec<_>>())))
             }
             Reply::Settled { statuses, .. } => client(format!("Settled: {}", by_tags(&statuses))),
-            Reply::LeasesExpired { consumer, tags } => {
-                client(format!("Leases {}..{} of consumer {consumer} expired", tags.first, tags.last))
+            Reply::LeasesExpired { consumer, tags, cancelled } => {
+                let end = if cancelled { "were cancelled" } else { "expired" };
+                client(format!("Leases {}..{} of consumer {consumer} {end}", tags.first, tags.last))
             }
             Reply::ConsumerDetached(Link { consumer, connection, .. }) => {
                 client(format!("Consumer {consumer} left its connection {connection}"))

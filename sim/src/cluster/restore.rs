@@ -10,7 +10,7 @@ use restante_broker::{self as broker, Settings};
 use restante_proto::backup::{Header, Parser, Part};
 use restante_proto::client::{ClientInfo, Delivery};
 use restante_proto::peer::{BootstrapMember, BootstrapRecord};
-use restante_proto::query::{Query, QueueInfo, Scheduled, Stats};
+use restante_proto::query::{Query, QueueInfo, Stats};
 use restante_proto::{ClusterId, Id, NamespaceId, Offset, ServerAddress, Time};
 use restante_runtime as runtime;
 use restante_runtime::{Disk as _, File, OpenMode};
@@ -183,11 +183,11 @@ fn compare_namespace(namespace: NamespaceId, before: &StateMachine, after: &Stat
     compare_retained_topics(namespace, before, after)?;
     let totals = |state| listings::answer(state, namespace, &Query::Totals).0;
     expect_equal("counters and idempotency keys", &totals(before), &totals(after))?;
+    let schedules = |state| listings::answer(state, namespace, &Query::Schedules { after: None, limit: u32::MAX }).0;
+    expect_equal("schedules", &schedules(before), &schedules(after))?;
     let scheduled = |state| {
         let all = listings::scheduled(state, namespace).into_iter();
-        Vec::from_iter(
-            all.map(|(item, run)| (Scheduled { id: renewed(item.id, state, before), ..item }, run.deliveries)),
-        )
+        Vec::from_iter(all.map(|(item, run)| (item, run.deliveries)))
     };
     expect_equal("scheduled messages", &scheduled(before), &scheduled(after))?;
     rows(before).iter().try_for_each(|client| compare_inboxes(namespace, client, before, after))

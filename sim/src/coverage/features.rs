@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use restante_model::{Event, Removal};
+use restante_model::{Cause, Event, Removal, Role};
 use restante_proto::access::AccessChange;
+use restante_proto::command::{Command, message_group};
 use restante_proto::operation::Operation;
+use restante_proto::query::{Query, QueueLimit};
 use restante_proto::queue::QueueSetting;
-use restante_proto::sharing::{Address, Recipients};
+use restante_proto::sharing::{Address, Recipients, is_filter};
 use restante_proto::{ErrorCode, NamespaceId, session};
 
 use crate::history::{Action, Call, Closing, Failure, History, Observation, Reply, Settle};
@@ -21,6 +23,10 @@ pub(super) fn has_occurred(feature: Feature, history: &History, succeeded: &[&Ca
     let (before, with_tenants) =
         history.ledger.split_at(history.ledger.iter().take_while(|it| it.state.namespace_id(GREEDY).is_none()).count());
     let event = |is: fn(&Event) -> bool| before.iter().flat_map(|it| &it.steps).flat_map(|it| &it.events).any(is);
+    let commands = || {
+        let causes = before.iter().flat_map(|it| &it.steps).map(|step| &step.cause);
+        causes.filter_map(|cause| if let Cause::Command(applied) = cause { Some(applied) } else { None })
+    };
     let seen = |is: fn(&Observation) -> bool| history.entries.iter().any(|entry| is(&entry.observation));
     let call = |is: fn(&Action) -> bool| succeeded.iter().any(|call| is(&call.action));
     // The setup and the final stages use some features even if they are off.
@@ -45,6 +51,24 @@ pub(super) fn has_occurred(feature: Feature, history: &History, succeeded: &[&Ca
         Feature::Requests => call(|it| matches!(it, Action::Request { .. })),
         Feature::Retries => call(|it| matches!(it, Action::Settle { settle: Settle::Nack(_), .. })),
         Feature::AckAndSend => call(|it| matches!(it, Action::Settle { settle: Settle::AckAndSend { .. }, .. })),
+        Feature::Jobs => call(|it| {
+            matches!(
+                it,
+                Action::Query { query: Query::Job { .. }, .. } | Action::Settle { settle: Settle::Complete(_), .. }
+            )
+        }),
+        Feature::QueueLimits => before.iter().any(|applied| {
+            let mut queues = applied.state.destinations.values().filter(|it| it.role == Role::Queue);
+            queues.any(|it| matches!(applied.state.limited_by(it), Some(QueueLimit::Rate | QueueLimit::Concurrency)))
+        }),
+        Feature::MessageGroups => {
+            event(|it| matches!(it, Event::Leased { stored, .. } if message_group(&stored.message.content) > 0))
+        }
+        Feature::Workers => commands().any(|it| matches!(it.command().0, Command::Settle { prefetch: Some(_), .. })),
+        Feature::Schedules => before.iter().any(|it| it.state.schedules.values().any(|it| it.status.sent > 0)),
+        Feature::Families => event(
+            |it| matches!(it, Event::Stored { place, .. } if matches!(&place.address, Address::Topic(log) if is_filter(log))),
+        ),
         Feature::Wills => event(|it| matches!(it, Event::WillPublished { .. })),
         Feature::LastValues => event(|it| matches!(it, Event::LastValue { .. })),
         Feature::Groups => call(|it| matches!(it, Action::Subscribe(session::Source::Group { .. }, _))),

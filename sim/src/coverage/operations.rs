@@ -28,6 +28,7 @@ pub(super) enum Class {
 pub(super) type Impossible = (&'static [Class], &'static str);
 
 const FOR_ANYONE: Impossible = (&[Denied], "it needs no permission");
+const FOR_OWNER: Impossible = (&[Denied], "the state machine rejects another user's call");
 const FILTERED: Impossible = (&[Denied], "it leaves out what the user may not see");
 const INFALLIBLE: Impossible = (&[Rejected], "it has no argument that can be wrong");
 const FOR_OPERATOR: Impossible = (&[Succeeded], "clients name no real server; faults change the membership");
@@ -78,6 +79,10 @@ operations! {
     Action::Settle { settle: Settle::Nack(Nack::Retry { .. }), .. } => "retry";
     Action::Settle { settle: Settle::Nack(Nack::DeadLetter { .. }), .. } => "dead-letter";
     Action::Settle { settle: Settle::Extend(_), .. } => "extend";
+    Action::Settle { settle: Settle::Nack(Nack::Postpone { .. }), .. } => "postpone";
+    Action::Settle { settle: Settle::Complete(_), .. } => "complete";
+    Action::Settle { settle: Settle::Progress(_), .. } => "report progress";
+    Action::Settle { settle: Settle::Return { .. }, .. } => "return";
     Action::Settle { settle: Settle::AckAndSend { .. }, .. }
     | Action::Send { to: Recipients::AckAndSend(_), .. } => "ack and send";
 
@@ -98,6 +103,12 @@ operations! {
     Operate(Op::DeleteMessage { .. }) => "delete message";
     Operate(Op::Purge(_)) => "purge";
     Operate(Op::Redrive { .. }) => "redrive";
+    Operate(Op::CancelJob { .. }) => "cancel job";
+    Operate(Op::RunNow { .. }) => "run now";
+    Operate(Op::PutSchedule { .. }) => "put schedule";
+    Operate(Op::PauseSchedule { .. }) => "pause schedule", FOR_OWNER;
+    Operate(Op::RunSchedule { .. }) => "run schedule";
+    Operate(Op::DeleteSchedule { .. }) => "delete schedule", FOR_OWNER;
     Operate(Op::CreateTopic { .. }) => "create topic";
     Operate(Op::DeleteTopic { .. }) => "delete topic";
     Operate(Op::Subscribe { .. }) => "subscribe";
@@ -134,6 +145,11 @@ operations! {
     Query { query: Q::Queue(_), .. } => "query queue";
     Query { query: Q::Consumers { .. }, .. } => "query consumers";
     Query { query: Q::Peek { .. }, .. } => "query peek";
+    Query { query: Q::Job { .. }, wait_ms: 0 } => "query job";
+    Query { query: Q::Job { .. }, .. } => "wait for a job";
+    Query { query: Q::Schedules { .. }, .. } => "query schedules", FILTERED, INFALLIBLE;
+    Query { query: Q::Schedule(_), .. } => "query schedule", FILTERED;
+    Query { query: Q::LastWithKey { .. }, .. } => "query last with key";
     Query { query: Q::Topics { .. }, .. } => "query topics", FILTERED, INFALLIBLE;
     Query { query: Q::Topic(_), .. } => "query topic";
     Query { query: Q::Subscribers { .. }, .. } => "query subscribers";

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use restante_proto::auth::{Credentials, Secret};
 use restante_proto::command::Headers;
+use restante_proto::consumer::ConsumerLabel;
 use restante_proto::operation::Operation;
 use restante_proto::query::Query;
 use restante_proto::queue::Nack;
@@ -273,6 +274,11 @@ pub enum Source {
         lease_ms: Option<u64>,
         /// Whether leases are extended without a call.
         auto_extend: bool,
+        /// How listings show the consumer.
+        label: ConsumerLabel,
+        /// Whether it is the client library's worker, with `prefetch` as its concurrency. A job runs until it is settled,
+        /// or an extension or a report of progress finds its lease ended.
+        is_worker: bool,
     },
     /// The messages of a retained topic.
     Topic {
@@ -301,6 +307,15 @@ pub enum Settle {
     Nack(Nack),
     /// Moves the deadline of its lease to this many milliseconds from now, or by the duration of a new lease.
     Extend(Option<u64>),
+    /// Acks a job with this result.
+    Complete(Bytes),
+    /// Reports the progress of a job, which also extends its lease.
+    Progress(String),
+    /// Gives a job back as if the application had not seen it.
+    Return {
+        /// The consumer's new prefetch.
+        prefetch: Option<u32>,
+    },
     /// Acks it and sends messages, atomically.
     AckAndSend {
         /// The sender's name.
@@ -311,6 +326,11 @@ pub enum Settle {
 }
 
 impl Settle {
+    /// Whether only the lease of a queue's message can be settled in this way.
+    pub fn needs_lease(&self) -> bool {
+        matches!(self, Self::Extend(_) | Self::Complete(_) | Self::Progress(_) | Self::Return { .. })
+    }
+
     /// Its only result, if that answers a request. The client library then acks a job even if the requester is gone.
     pub fn reply(&self) -> Option<&Message> {
         let Self::AckAndSend { results, .. } = self else { return None };

@@ -147,6 +147,9 @@ impl Display for Action {
                 let results = list(results.iter().map(|(to, message)| format!("{message} to {to}")));
                 write!(f, "ack {delivery} through {consumer}, and send from {from}: {results}")
             }
+            Self::Settle { consumer, delivery, settle: Settle::Complete(result) } => {
+                write!(f, "complete {delivery} through {consumer} with {}", label(result))
+            }
             Self::Settle { consumer, delivery, settle } => {
                 write!(f, "{} {delivery} through {consumer}", phrase(settle))
             }

@@ -11,6 +11,8 @@ pub struct Applied {
     pub index: u64,
     /// The simulated time at which the first server applied it.
     pub at: Duration,
+    /// Its flag `follows_outage`, or `None` for an entry of Raft itself, which has no stamp.
+    pub follows_outage: Option<bool>,
     /// Its commands and timers, with their results.
     pub steps: Vec<Step>,
     /// The state after it.

@@ -106,6 +106,8 @@ pub struct History {
     pub ledger: Vec<Arc<Applied>>,
     /// When the last server applied each entry of the ledger. It ends before the first that some server lacks.
     pub applied_everywhere: Vec<Duration>,
+    /// The index of the first committed entry of each term.
+    pub terms: std::collections::BTreeMap<u64, u64>,
     /// Whether the run reached its end, so that nothing is still in flight.
     pub complete: bool,
     /// The faults that took effect, oldest first.
@@ -162,6 +164,11 @@ impl Journal {
         let History { ledger, applied_everywhere, .. } = &mut self.0.lock().history;
         let count = ledger.partition_point(|entry| entry.index <= index);
         applied_everywhere.resize(count.max(applied_everywhere.len()), at);
+    }
+
+    /// Records that a server has applied an entry of `term`.
+    pub(crate) fn record_term(&self, term: u64, index: u64) {
+        self.0.lock().history.terms.entry(term).or_insert(index);
     }
 
     /// Records the start of a stage.

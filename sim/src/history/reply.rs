@@ -10,9 +10,9 @@ use restante_proto::command::Headers;
 use restante_proto::operation;
 use restante_proto::query::Answer;
 use restante_proto::queue::LeaseStatus;
-use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Name, Offset, SendOutcome, Tag};
+use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Name, Offset, SendAck, SendOutcome, Tag};
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{Backup, Label};
 
@@ -49,6 +49,25 @@ impl<T: Serialize> Known<T> {
     /// Whether `value` agrees with all that is known.
     pub fn matches(&self, value: &T) -> bool {
         matches(&self.0, &Self::exactly(value).0)
+    }
+}
+
+impl Known<SendAck> {
+    /// What is known of the outcome.
+    pub fn outcome(&self) -> Known<SendOutcome> {
+        Known::partly(self.0["outcome"].clone())
+    }
+
+    /// Whether the message may have been rejected.
+    pub fn is_rejection(&self) -> bool {
+        self.outcome().may_be("Rejected")
+    }
+}
+
+/// A publish ack that reveals neither the message's id nor whether it is a duplicate.
+impl From<Known<SendOutcome>> for Known<SendAck> {
+    fn from(outcome: Known<SendOutcome>) -> Self {
+        Self::partly(json!({ "outcome": outcome.0 }))
     }
 }
 
@@ -113,7 +132,7 @@ pub enum Reply {
     /// A complete backup.
     Backup(Backup),
     /// The outcome of each message of a send. A request or an ack-and-send that was rejected has one.
-    Sent(Vec<Result<Known<SendOutcome>, Failure>>),
+    Sent(Vec<Result<Known<SendAck>, Failure>>),
     /// A request was stored. This is its reply, if one arrived in time.
     Replied(Option<Delivery>),
     /// A settlement changed nothing, because its delivery had already ended.

@@ -25,7 +25,7 @@ pub enum Feature {
     Ordering,
     /// Idempotency keys.
     IdempotencyKeys,
-    /// Delayed and scheduled messages.
+    /// Delayed messages.
     Delays,
     /// TTLs and deadlines.
     Expiry,
@@ -37,6 +37,18 @@ pub enum Feature {
     Retries,
     /// Atomic ack-and-send.
     AckAndSend,
+    /// Queries of jobs, waiting for their end, cancelling them, running them now, their progress and their results.
+    Jobs,
+    /// Rate limits and concurrency limits of queues.
+    QueueLimits,
+    /// Fair dispatch between the groups of a queue's messages.
+    MessageGroups,
+    /// Consumers with labels that change their prefetch and return messages, and the client library's worker.
+    Workers,
+    /// Schedules by cron expressions and intervals.
+    Schedules,
+    /// Retained families of topics.
+    Families,
     /// MQTT wills.
     Wills,
     /// MQTT retained messages.

@@ -149,7 +149,7 @@ pub const PROBES: &[Probe] = &[
     // Requests and replies.
     inferred("RequestReplied", "client.returned", "Replied(Some"),
     inferred("RequestTimedOut", "client.returned", "Replied(None"),
-    explicit(Explicit::StaleReplySkipped),
+    explicit(Explicit::StaleReplySkipped).rare(),
     explicit(Explicit::AbandonedReplyInboxRemoved).rare(),
     // Producers and consumers.
     explicit(Explicit::ProducerClosed),

@@ -105,7 +105,7 @@ fn producer_of(action: &Action) -> Option<CallId> {
 /// Whether the deliveries of `source` can be settled in this way.
 fn can_settle(source: &Source, settle: &Settle) -> bool {
     match source {
-        Source::Inbox { .. } => !matches!(settle, Settle::Extend(_)),
+        Source::Inbox { .. } => !settle.needs_lease(),
         Source::Queue { .. } => *settle != Settle::AckUpTo,
         Source::Topic { cursor, .. } => cursor.is_some() && matches!(settle, Settle::Ack | Settle::AckAndSend { .. }),
         Source::Presence => false,
@@ -113,9 +113,16 @@ fn can_settle(source: &Source, settle: &Settle) -> bool {
 }
 
 fn answer(answer: Answer, messages: Vec<Delivery>) -> Reply {
-    // Changes of presence are compared with the model's events, and not with its answer.
-    let answer = if matches!(answer, Answer::Presence(_)) { answer } else { restante_model::normalize(answer) };
-    Reply::Answer(Known::exactly(&answer), messages)
+    Reply::Answer(Known::exactly(&normalize(answer)), messages)
+}
+
+/// Resets what the model cannot predict, except for what other checkers verify: changes of presence, and the next
+/// occurrences of schedules.
+fn normalize(answer: Answer) -> Answer {
+    match answer {
+        Answer::Presence(_) | Answer::Schedule(_) | Answer::Schedules(_) => answer,
+        _ => restante_model::normalize(answer),
+    }
 }
 
 /// Leaves out the cluster's id, which is too large for a JSON number.

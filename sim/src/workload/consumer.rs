@@ -8,7 +8,8 @@ use restante_model::{Model, Role, Status};
 use restante_proto::access::{AccessChange, ListChange};
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::operation::Operation;
-use restante_proto::queue::Nack;
+use restante_proto::query::QueueLimit;
+use restante_proto::queue::{LeaseStatus, Nack};
 use restante_proto::sharing::Address;
 use restante_proto::{NamespaceId, Offset};
 use restante_runtime as runtime;
@@ -78,8 +79,10 @@ impl Consumer {
             Some(Source::Queue { queue, .. }) => model.find(namespace, Role::Queue, queue).is_some_and(|queue| {
                 let is_connected = |id| model.consumers[&id].attachment.server.is_some();
                 let holds = |status| matches!(status, Status::Leased(id, _) if is_own(id) && is_connected(id));
-                queue.messages.values().any(|it| holds(it.status))
-                    || !(queue.queue.settings.paused || queue.ready().is_empty())
+                // The other limits may last for as long as the leases of consumers that are gone, or as results.
+                let will_lease =
+                    || !queue.queue.settings.paused && matches!(model.limited_by(queue), None | Some(QueueLimit::Rate));
+                queue.messages.values().any(|it| holds(it.status)) || (!queue.ready().is_empty() && will_lease())
             }),
             Some(Source::Topic { topic, cursor, .. }) => model.find(namespace, Role::Topic, topic).is_some_and(|log| {
                 let committed = cursor.as_ref().and_then(|name| log.topic.cursors.get(name)).map(|it| it.position);
@@ -169,7 +172,17 @@ impl Task {
                 continue;
             }
             let Some(Action::Settle { settle, .. }) = possible else { return };
-            let gives_up = match (self.call(&connection, action(settle.clone())).await, settle) {
+            let outcome = self.call(&connection, action(settle.clone())).await;
+            if settle == (Settle::Return { prefetch: Some(0) }) {
+                self.pause(2000).await;
+                if !matches!(self.call(&connection, action(Settle::Return { prefetch: Some(4) })).await, Some(Ok(_)))
+                    && consumer.is_open()
+                {
+                    self.call(&connection, Action::Close(consumer.id, Closing::Graceful)).await;
+                }
+            }
+            let gives_up = match (outcome, settle) {
+                (Some(Ok(Reply::DeliveryEnded(status))), _) if status.matches(&LeaseStatus::Backpressure) => continue,
                 (Some(Ok(Reply::DeliveryEnded(_))), _) => {
                     let mut progress = consumer.progress.lock();
                     progress.late_acks += 1;
@@ -180,7 +193,7 @@ impl Task {
                     next = Some(Settle::Ack);
                     continue;
                 }
-                (Some(_), Settle::Extend(_)) | (Some(Ok(Reply::Sent(_))), _) => continue,
+                (Some(_), Settle::Extend(_) | Settle::Progress(_)) | (Some(Ok(Reply::Sent(_))), _) => continue,
                 _ => false,
             };
             if gives_up && consumer.is_open() {

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use rand::RngExt as _;
-use restante_proto::Name;
 use restante_proto::operation::Operation;
 use restante_proto::query::Query;
 use restante_proto::sharing::{Address, Recipients};
+use restante_proto::{Id, MessageId, Name};
 
 use super::connection::{Connection, Slot};
 use super::elapsed;
 use super::task::Task;
-use crate::history::{Action, Message, Observation, Outcome, Sender};
+use crate::history::{Action, Message, Observation, Outcome, Reply, Sender};
 use crate::plan::Feature;
 
 /// How often an operation draws before it gives up on finding an action that its connection can express.
@@ -121,7 +121,25 @@ impl Task {
             self.pause(gap_ms).await;
             messages = self.draw(connection.namespace(), |draw| draw.messages(&to));
         }
-        self.call(connection, Action::Send { from, to, messages }).await.map(drop)
+        let outcome = self.call(connection, Action::Send { from, to: to.clone(), messages }).await?;
+        if let (Recipients::Queue(queue), Ok(Reply::Sent(acks))) = (to, outcome) {
+            let id = Id(acks.last()?.as_ref().ok()?.pattern()["message"].as_u64()?);
+            self.follow_job(connection, queue, id).await;
+        }
+        Some(())
+    }
+
+    /// Often waits for the end of a job that was just sent, and sometimes cancels it meanwhile.
+    async fn follow_job(&mut self, connection: &Arc<Connection>, queue: Name, id: MessageId) {
+        if !(self.is_in_faults() && self.uses(Feature::Jobs, 0.5)) {
+            return;
+        }
+        let wait_ms = [0, 300, 2000, 4000][self.rng.random_range(0..4)];
+        self.start_call(connection, Action::Query { query: Query::Job { queue: queue.clone(), id }, wait_ms });
+        self.pause(300).await;
+        if self.is_in_faults() && self.rng.random_bool(0.3) {
+            self.call(connection, Action::Operate(Operation::CancelJob { queue, job: id })).await;
+        }
     }
 
     /// Sends one message as `from`, or as the connection's MQTT session.
@@ -194,6 +212,12 @@ fn query_after(action: &Action) -> Option<Query> {
             Operation::SetInbox { client, .. } | Operation::Purge(Address::Inbox(client)) => Query::Inbox(client),
             Operation::CreateQueue { queue, .. } | Operation::UpdateQueue { queue, .. } => Query::Queue(queue),
             Operation::Subscribe { subscriber, .. } => Query::Subscriptions { of: subscriber, after: None, limit: 100 },
+            Operation::CancelJob { queue, job: id } | Operation::RunNow { queue, job: Some(id) } => {
+                Query::Job { queue, id }
+            }
+            Operation::PutSchedule { name, .. }
+            | Operation::PauseSchedule { name, .. }
+            | Operation::RunSchedule { name } => Query::Schedule(name),
             Operation::MoveCursor { topic, name, .. } => Query::Cursor { topic, name },
             _ => return None,
         },

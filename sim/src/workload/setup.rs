@@ -8,6 +8,7 @@ use rand::RngExt as _;
 use restante_proto::access::{ADMIN, AccessChange, MONITOR};
 use restante_proto::auth::DEFAULT_NAMESPACE;
 use restante_proto::operation::Operation;
+use restante_proto::schedule::Schedule;
 use restante_proto::sharing::Address;
 use restante_proto::{Name, NamespaceId};
 use restante_runtime as runtime;
@@ -84,14 +85,27 @@ fn objects(draw: &mut Draw<'_>) -> Vec<Vec<Action>> {
     }
     for queue in swarm.queues.iter().filter(|_| plan.has(Feature::Queues)) {
         let create = Operation::CreateQueue { queue: queue.clone(), settings: draw.queue_settings() };
-        objects.push(subscribed(draw, vec![create], Address::Queue(queue.clone())));
+        let mut steps = subscribed(draw, vec![create], Address::Queue(queue.clone()));
+        steps.extend(schedule(draw, Address::Queue(queue.clone())));
+        objects.push(steps);
     }
     for topic in swarm.topics.iter().step_by(2).filter(|_| plan.has(Feature::Retention)) {
-        let retain = Operation::SetRetention { topic: topic.clone(), retention: Some(draw.retention()) };
-        objects.push(vec![Action::Operate(retain)]);
+        let log = if plan.has(Feature::Families) && draw.rng.random() { draw.filter() } else { topic.clone() };
+        let retain = Operation::SetRetention { topic: log, retention: Some(draw.retention()) };
+        objects
+            .push([Action::Operate(retain)].into_iter().chain(schedule(draw, Address::Topic(topic.clone()))).collect());
     }
     objects.extend(swarm.users.iter().filter(|_| plan.has(Feature::Users)).map(|name| user(draw, name)));
     objects
+}
+
+/// Often a schedule that sends to `to`.
+fn schedule(draw: &mut Draw<'_>, to: Address) -> Option<Action> {
+    (draw.plan.has(Feature::Schedules) && draw.rng.random()).then(|| {
+        let name = draw.new_schedule_name();
+        let schedule = Box::new(Schedule { to, ..*draw.schedule(&name) });
+        Action::Operate(Operation::PutSchedule { name, schedule })
+    })
 }
 
 /// The `steps` that create a subscriber, often followed by a subscription.

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rand::RngExt as _;
-use restante_model::{Destination, Model, Role};
+use restante_model::{Destination, Event, Model, Response, Role};
 use restante_proto::access::{AccessChange, NamespaceQuota, NamespaceQuotas};
 use restante_proto::auth::{Credentials, DEFAULT_NAMESPACE};
 use restante_proto::operation::Operation;
-use restante_proto::query::Query;
+use restante_proto::query::{Query, QueueLimit};
+use restante_proto::queue::{LeaseStatus, QueueSetting};
 use restante_proto::retention::Start;
 use restante_proto::usage::UsageQuery;
 use restante_proto::{Name, NamespaceId, Offset, Quotas, limits};
@@ -19,12 +20,21 @@ use super::connection::Connection;
 use super::task::{POLL_INTERVAL, Task, until};
 use super::{admin_login, is_mqtt, name};
 use crate::checkers::logins::log_in;
+use crate::checkers::schedules::Occurrences;
 use crate::history::{
     Action, Closing, Connect, Failure, Message, Observation, Outcome, Reply, SessionOptions, Source, Stage,
 };
 use crate::plan::{Feature, Protocol};
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// A queue whose rate limit allows fewer leases per second could not be drained within a stage.
+const DRAINING_RATE_MIN: u64 = 20;
+
+fn has_slow_rate(queue: &Destination) -> bool {
+    queue.queue.settings.rate_limit.is_some_and(|limit| {
+        u64::from(limit.count) * 1000 < DRAINING_RATE_MIN * limit.per_ms && !queue.ready().is_empty()
+    })
+}
 
 impl Task {
     /// Does what each stage asks for, and returns when the run stops.
@@ -37,6 +47,8 @@ impl Task {
             }
             self.catch_up().await;
             if stage == Stage::Heal && self.plan().mix.idle_period_ms > 0 {
+                self.stop_schedules().await;
+                self.lift_queue_limits(|queue| !queue.messages.is_empty()).await;
                 self.close_producers().await;
             }
             if stage == Stage::Service {
@@ -58,14 +70,70 @@ impl Task {
         loop {
             let model = self.model();
             self.close_locked_out(&model);
-            if model.namespaces.values().any(|it| it.quotas.connections.or(it.quotas.messages_per_second).is_some()) {
+            let is_throttled =
+                model.namespaces.values().any(|it| it.quotas.connections.or(it.quotas.messages_per_second).is_some());
+            if is_throttled || self.is_result_waiting(&model) {
                 // These quotas could keep a client waiting for ever.
                 let admin = self.admin(DEFAULT_NAMESPACE).await;
                 self.lift_quotas(&admin).await;
+            } else if model.destinations.values().any(has_slow_rate) {
+                self.lift_queue_limits(has_slow_rate).await;
             } else if self.is_idle() && !self.client.connections.lock().iter().any(|it| has_work(it, &model)) {
                 return;
             }
             runtime::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Whether a storage quota has recently had no room for the result of a job, and is still set.
+    fn is_result_waiting(&self, model: &Model) -> bool {
+        let is_refusal = |event: &Event| {
+            matches!(event, Event::Responded { result: Ok(Response::Settled(_, statuses)), .. }
+                if statuses.iter().any(|(_, status)| *status == LeaseStatus::Backpressure))
+        };
+        let has_quota =
+            model.namespaces.values().any(|it| it.quotas.storage_bytes.is_some()) || model.quotas != Quotas::default();
+        has_quota
+            && self.client.ctx.journal.read(|history| {
+                history.ledger.iter().rev().take(8).flat_map(|it| &it.steps).flat_map(|it| &it.events).any(is_refusal)
+            })
+    }
+
+    /// Makes one call as the administrator of a namespace.
+    async fn administer(&mut self, namespace: &Name, operation: Operation) {
+        let admin = self.admin(namespace).await;
+        self.insist(&admin, Action::Operate(operation)).await;
+        self.call(&admin, Action::Close(admin.id, Closing::Graceful)).await;
+    }
+
+    /// Removes the limits on leases from the queues that are `chosen`.
+    async fn lift_queue_limits(&mut self, chosen: fn(&Destination) -> bool) {
+        use QueueSetting::{ConcurrencyLimit, RateLimit, ResultTtlMs};
+        let model = self.model();
+        for queue in model.destinations.values().filter(|it| it.role == Role::Queue && chosen(it)) {
+            let mut settings = vec![RateLimit(None), ConcurrencyLimit(None)];
+            settings.extend((model.limited_by(queue) == Some(QueueLimit::Results)).then_some(ResultTtlMs(None)));
+            if queue.queue.settings.rate_limit.is_some() || model.limited_by(queue).is_some() {
+                let update = Operation::UpdateQueue { queue: queue.name.clone(), settings };
+                self.administer(&model.namespaces[&queue.namespace].name, update).await;
+            }
+        }
+    }
+
+    /// Pauses or deletes the schedules that would write to the log before the run ends.
+    async fn stop_schedules(&mut self) {
+        let model = self.model();
+        for stored in model.schedules.values().filter(|it| !it.status.paused) {
+            if stored.status.blocked.is_some()
+                || Occurrences::of(&stored.schedule.timing).is_some_and(Occurrences::are_frequent)
+            {
+                let name = stored.name.clone();
+                let stop = match self.rng.random() {
+                    true => Operation::PauseSchedule { name, paused: true },
+                    false => Operation::DeleteSchedule { name },
+                };
+                self.administer(&model.namespaces[&stored.owner.namespace].name, stop).await;
+            }
         }
     }
 
@@ -183,6 +251,7 @@ impl Task {
         self.lift_quotas(&admin).await;
         until(|| self.finished_clients() + 1 >= self.plan().clients as usize).await;
         self.probe_servers(&admin).await;
+        self.stop_schedules().await;
         let deletes = self.uses(Feature::Deletion, 0.5);
         for namespace in self.model().namespaces.values().map(|it| it.name.clone()) {
             self.spawn(|task| task.read_namespace(namespace, deletes));
@@ -210,7 +279,7 @@ impl Task {
         let accounts = Query::Usage(UsageQuery::Accounts { after: None, limit: limits::QUERY_RESULTS_MAX as u32 });
         self.start_call(&admin, Action::Query { query: accounts, wait_ms: 0 });
         for destination in model.destinations.values().filter(|it| it.namespace == admin.namespace()) {
-            self.spawn(|task| task.read_destination(admin.clone(), destination.clone(), deletes));
+            self.spawn(|task| task.read_destination(namespace.clone(), destination.clone(), deletes));
         }
         let topics = model.namespaces[&admin.namespace()].topics.keys();
         for topic in topics.filter(|topic| deletes && model.find(admin.namespace(), Role::Topic, topic).is_none()) {
@@ -219,7 +288,9 @@ impl Task {
     }
 
     /// Reads with queries, because no consumer would get the messages that are leased, paused or retrying.
-    async fn read_destination(mut self, admin: Arc<Connection>, destination: Destination, deletes: bool) {
+    ///
+    /// It has its own connection, because a server answers the queries of one in turn, and a page may have one message.
+    async fn read_destination(mut self, namespace: Name, destination: Destination, deletes: bool) {
         let (name, limit) = (|| destination.name.clone(), limits::QUERY_RESULTS_MAX as u32);
         let delete = match destination.role {
             Role::Client => Operation::Deregister { name: name(), registration: Some(destination.id) },
@@ -227,7 +298,7 @@ impl Task {
             Role::Topic => Operation::DeleteTopic { topic: name() },
             Role::ReplyInbox | Role::Anonymous => return,
         };
-        let mut after = Offset(0);
+        let (admin, mut after) = (self.admin(&namespace).await, Offset(0));
         while destination.messages.last().is_some_and(|(last, _)| after < *last) {
             let query = match destination.role {
                 Role::Queue => Query::Peek { queue: name(), after, limit },

@@ -19,6 +19,7 @@ use restante_proto::query::Query;
 use restante_proto::queue::{QueueSetting, RetrySetting};
 use restante_proto::quota::ClusterQuota;
 use restante_proto::retention::{Retention, Start};
+use restante_proto::schedule::{Schedule, Timing};
 use restante_proto::sharing::{Address, LastValue, Recipients, WhenFull};
 use restante_proto::usage::{Resource, UsageQuery};
 use restante_proto::{Name, limits};
@@ -123,8 +124,7 @@ impl Task {
             for _ in 0..FILLS_MAX {
                 let message = self.bare_message(&vec![b'x'; bytes]);
                 let outcome = self.send(greedy, name(ANONYMOUS), name(BACKLOG), message).await;
-                if matches!(outcome, Some(Ok(Reply::Sent(all))) if all.iter().flatten().any(|it| it.may_be("Rejected")))
-                {
+                if matches!(outcome, Some(Ok(Reply::Sent(all))) if all.iter().flatten().any(|it| it.is_rejection())) {
                     break;
                 }
             }
@@ -135,6 +135,7 @@ impl Task {
     async fn take_objects(&mut self, greedy: &Arc<Connection>, object: &Name) {
         let (object, backlog) = (|| object.clone(), Address::Inbox(name(BACKLOG)));
         let route = vec![QueueSetting::Retry(RetrySetting::DeadLetterQueue(Some(object())))];
+        let schedule = Schedule::new(Timing::Interval { every_ms: super::draw::LONG_MS }, Address::Topic(object()), "");
         for (feature, operation) in [
             (Feature::Queues, Operation::CreateQueue { queue: object(), settings: Vec::new() }),
             (Feature::Queues, Operation::CreateQueue { queue: name("routed"), settings: route }),
@@ -144,6 +145,7 @@ impl Task {
             ),
             (Feature::Retention, Operation::SetRetention { topic: object(), retention: Some(Retention::default()) }),
             (Feature::Retention, Operation::MoveCursor { topic: object(), name: object(), to: Start::Earliest }),
+            (Feature::Schedules, Operation::PutSchedule { name: object(), schedule: schedule.into() }),
         ] {
             if self.plan().has(feature) {
                 self.call(greedy, Action::Operate(operation)).await;

@@ -98,7 +98,7 @@ fn producer_order_is_preserved() {
 #[test]
 fn results_are_those_of_the_model() {
     let accepted = Known::exactly(&SendOutcome::Accepted(Offset(0)));
-    rejects!("the outcome of a send is not", outcome, Ok(Reply::Sent(all)) => all[0] = Ok(accepted.clone()));
+    rejects!("the outcome of a send is not", outcome, Ok(Reply::Sent(all)) => all[0] = Ok(accepted.clone().into()));
     rejects!("a result is not", outcome, Ok(Reply::Operated(it)) => *it = Known::partly(json!("TokenCreated")));
     rejects!("a delivery receipt is", Some, Receipt(_, it) => it.expired += 1);
     rejects!("an answer is not", outcome, Ok(Reply::Answer(_, messages)) => messages.pop()?);
@@ -166,7 +166,7 @@ fn success_needs_a_login_and_denial_a_missing_permission() {
     let stranger = || Some(Credentials::Token(restante_proto::auth::Secret::token([7; 32])));
     let denied = Known::exactly(&SendOutcome::Rejected(SendRejection::PermissionDenied));
     rejects!("a user was served without", action, Action::Connect(connect) => connect.credentials = stranger());
-    rejects!("a send was denied", outcome, Ok(Reply::Sent(all)) => all[0] = Ok(denied.clone()));
+    rejects!("a send was denied", outcome, Ok(Reply::Sent(all)) => all[0] = Ok(denied.clone().into()));
     rejects!("a rejection is not", outcome, it @ Ok(Reply::Answer(..)) => *it = rejection("PermissionDenied"));
     rejects!("a rejection is not", outcome, it @ Ok(Reply::Answer(..)) => *it = rejection("Unauthenticated"));
 }

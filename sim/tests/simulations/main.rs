@@ -12,6 +12,7 @@ mod damage;
 mod determinism;
 mod environment;
 mod failover;
+mod jobs;
 mod known_incidents;
 mod membership;
 mod mqtt_checker;

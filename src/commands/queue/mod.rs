@@ -1,23 +1,25 @@
 //! `restante queue`: manages work queues, and sends to them.
 
+mod settings;
 mod view;
 
 use clap::{Args, Subcommand};
-use restante_client::{Client, Error, ErrorCode, Overflow, Recipients};
+use restante_client::{Client, Error, ErrorCode, Operation, Outcome, QueuePage, Recipients, Redriven};
 use restante_http::json;
 use restante_proto::query::QueueInfo;
-use restante_proto::queue::QueueSetting;
 use restante_proto::retention::Bookmark;
 use restante_proto::{Id, Name, Offset};
 use serde_json::json;
 
+use self::settings::SettingArgs;
+use crate::commands::job::WaitArgs;
 use crate::commands::send::{MessageArgs, Sender};
 use crate::commands::topic;
-use crate::common::confirm::{self, Confirm, Loss};
+use crate::common::confirm::{Confirm, Loss};
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::output::{self, Output, counted};
-use crate::common::settings::{self, Optional, OverflowPolicy, RetryArgs, WhenFullPolicy};
+use crate::common::settings::WhenFullPolicy;
 use crate::common::values;
 
 /// Manage work queues, and send to them.
@@ -28,20 +30,22 @@ use crate::common::values;
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
-  restante queue create jobs --max-attempts 3 --backoff 10s
+  restante queue create jobs --max-attempts 3 --backoff 10s --keep-results 1h
+  restante queue set jobs --rate-limit 50/s --concurrency-limit 8
   restante queue send jobs --key customer-7 'ship order 1234'
   ls *.jpg | restante queue send jobs --lines
   restante queue subscribe jobs 'orders.>'       feed the queue from topics
   restante queue list
   restante queue peek jobs.dlq                   see what failed, and why
   restante queue redrive jobs.dlq                try those messages again
+  restante queue run-now jobs                    end the backoff of all jobs that wait for a retry
 
 States of a message:
   ready       can be leased now
   in flight   is leased to a consumer
   blocked     waits for an earlier message with the same key
-  retrying    waits for its next attempt
-  delayed     is not due yet; see `restante scheduled list`")]
+  retrying    has failed or was postponed, and waits for its next delivery
+  delayed     is not due yet; see `restante delayed list`")]
 pub struct Queue {
     #[command(subcommand)]
     command: Command,
@@ -49,24 +53,31 @@ pub struct Queue {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Send a message to a queue, and print the publish ack
+    /// Send a job to a queue, and print its id or wait for its result
     Send {
         /// Queue name
         queue: Name,
         #[command(flatten)]
         message: Box<MessageArgs>,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
     /// List queues with their messages, consumers and rates
     List {
         #[command(flatten)]
         output: Output,
     },
-    /// Create a queue. Succeeds if it already exists with these settings
+    /// Create a queue, or declare its settings again. Safe to run at every start of an application
+    ///
+    /// If the queue exists, only the settings that differ from their last declaration are applied. So an operator's
+    /// `restante queue set` lasts until another value is declared. Pass --yes in a script.
     Create {
         #[command(flatten)]
         target: Target,
         #[command(flatten)]
         settings: SettingArgs,
+        #[command(flatten)]
+        confirm: Confirm,
     },
     /// Show a queue's settings, messages, rates and totals
     Show(Target),
@@ -124,13 +135,9 @@ enum Command {
         queue_id: Option<u64>,
     },
     /// Move the messages of a dead-letter queue back to where they failed, and reset their attempts
-    Redrive {
-        #[command(flatten)]
-        target: Target,
-        /// Move the messages to this queue instead
-        #[arg(long, value_name = "QUEUE")]
-        to: Option<Name>,
-    },
+    Redrive(Redrive),
+    /// Make all jobs that wait for a retry ready now. For one job, see `restante job run-now`
+    RunNow(Target),
     /// Subscribe a queue to a topic or a filter, so that its workers share what is published there
     Subscribe {
         #[command(flatten)]
@@ -152,7 +159,7 @@ enum Command {
     },
     /// List a queue's subscriptions
     Subscriptions(Target),
-    /// List a queue's consumers. STALLED is the time for which one has held leases without ending any
+    /// List a queue's consumers with their names, hosts and pids. STALLED is the time for which one has held leases without ending any
     Consumers(Target),
 }
 
@@ -165,72 +172,36 @@ struct Target {
     output: Output,
 }
 
+/// Which dead letters to move, and where.
 #[derive(Debug, Args)]
-struct SettingArgs {
-    /// How long a worker holds a message unless it extends the lease, as `restante work` does [initially: 30s]
-    #[arg(long, value_name = "DURATION", value_parser = settings::millis)]
-    lease: Option<u64>,
-    /// How long a worker keeps its leases after its server has failed [initially: 10s]
-    #[arg(long, value_name = "DURATION", value_parser = settings::millis_or_zero)]
-    grace: Option<u64>,
+struct Redrive {
     #[command(flatten)]
-    retry: RetryArgs,
-    /// Discard a message this long after it entered the queue, or `none` [initially: none]
-    #[arg(long, value_name = "DURATION", value_parser = settings::millis_or_none)]
-    ttl: Option<Optional<u64>>,
-    /// Maximum number of messages, or `default` for the cluster's inbox quota
-    #[arg(long, value_name = "N", value_parser = settings::number_or_default)]
-    max_messages: Option<Optional<u64>>,
-    /// Maximum size of the messages, e.g. 10GiB, or `default` for the cluster's inbox quota
-    #[arg(long, value_name = "SIZE", value_parser = settings::size_or_default)]
-    max_bytes: Option<Optional<u64>>,
-    /// What to do when a message arrives at a full queue [initially: reject]
-    #[arg(long, value_name = "POLICY")]
-    overflow: Option<OverflowPolicy>,
-}
-
-impl SettingArgs {
-    /// One change for each flag that was given.
-    fn changes(&self) -> Vec<QueueSetting> {
-        let own = [
-            self.lease.map(QueueSetting::LeaseMs),
-            self.grace.map(QueueSetting::GraceMs),
-            self.ttl.map(|ttl| QueueSetting::TtlMs(ttl.0)),
-            self.max_messages.map(|max| QueueSetting::MaxMessages(max.0)),
-            self.max_bytes.map(|max| QueueSetting::MaxBytes(max.0)),
-            self.overflow.map(|policy| QueueSetting::Overflow(policy.into())),
-        ];
-        own.into_iter().flatten().chain(self.retry.changes().into_iter().map(QueueSetting::Retry)).collect()
-    }
-
-    /// What the queue loses to a shorter TTL, or to a lower limit if it drops its oldest messages.
-    async fn loss(&self, client: &Client, target: &Target) -> Result<Loss, Failure> {
-        let info = target.of(client).info().await.context(target.cannot("change"))?;
-        let (old, stats, mut loss) = (info.settings, info.stats, Loss::default());
-        if self.ttl.and_then(|ttl| ttl.0).is_some_and(|ttl| stats.oldest_age_ms >= Some(ttl)) {
-            loss = Loss::up_to(stats.held() - stats.in_flight);
-        }
-        let changes_limit = self.overflow.is_some() || self.max_messages.is_some() || self.max_bytes.is_some();
-        if changes_limit && self.overflow.map_or(old.overflow, Into::into) == Overflow::DropOldest {
-            let max_messages = self.max_messages.map_or(old.max_messages, |new| new.0);
-            let limit = confirm::limit(client, max_messages, self.max_bytes.map_or(old.max_bytes, |new| new.0));
-            loss = loss.max(Loss::beyond(&stats, limit.await));
-        }
-        Ok(loss)
-    }
+    target: Target,
+    /// Move the messages to this queue instead
+    #[arg(long, value_name = "QUEUE")]
+    to: Option<Name>,
+    /// The first offset to move, from `restante queue peek` [default: the start of the queue]
+    #[arg(long, value_name = "OFFSET")]
+    from: Option<u64>,
+    /// The last offset to move [default: the end of the queue]
+    #[arg(long, value_name = "OFFSET")]
+    up_to: Option<u64>,
 }
 
 impl Queue {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         match &self.command {
-            Command::Send { queue, message } => {
-                Sender { args: message, to: Recipients::Queue(queue.clone()), mandatory: false }.run(connection).await
+            Command::Send { queue, message, wait } => {
+                let to = Recipients::Queue(queue.clone());
+                return Sender { args: message, to, mandatory: false, wait: *wait }.run(connection).await;
             }
             Command::Set { settings, .. } if settings.changes().is_empty() => {
-                Err(Failure::new(Exit::Usage, "no setting was given").hint("See `restante queue set --help`."))
+                return Err(Failure::new(Exit::Usage, "no setting was given").hint("See `restante queue set --help`."));
             }
-            command => connection.with_client(async |client| command.execute(client).await).await,
+            Command::Create { settings, .. } | Command::Set { settings, .. } => settings.check()?,
+            _ => {}
         }
+        connection.with_client(async |client| self.command.execute(client).await).await
     }
 }
 
@@ -242,17 +213,14 @@ impl Command {
                 let queues = client.queues().await.context("cannot list the queues")?;
                 output.print(&json::Queues { queues, more: false }, |all| view::list(&all.queues))
             }
-            Self::Create { target, settings } => {
-                let created = target.of(client).create(settings.changes()).await;
-                let text = match created.context(target.cannot("create"))? {
-                    true => format!("created queue {}", target.queue),
-                    false => format!("queue {} already exists", target.queue),
-                };
-                target.output.print(&target.info(client).await.context(&text)?, |_| text)
-            }
+            Self::Create { target, settings, confirm } => target.declare(client, settings, *confirm).await,
             Self::Show(target) => target.output.print(&target.info(client).await?, view::show),
             Self::Set { target, settings, confirm } => {
-                confirm.dropping(format!("changing queue {}", target.queue), settings.loss(client, target)).await?;
+                let effect = async {
+                    let queue = target.of(client).info().await.context(target.cannot("change"))?;
+                    Ok(settings.effect(client, &queue).await)
+                };
+                confirm.ask(format!("changing queue {}", target.queue), effect).await?;
                 target.of(client).update(settings.changes()).await.context(target.cannot("change"))?;
                 let info = target.info(client).await.context(format_args!("changed queue {}", target.queue))?;
                 target.output.print(&info, view::show_settings)
@@ -296,10 +264,17 @@ impl Command {
                 removed.context(target.cannot(&format!("remove offset {offset} from")))?;
                 output::print_removed(*output, 1, |messages| format!("removed {messages} from queue {queue}"))
             }
-            Self::Redrive { target, to } => target.redrive(client, to.as_deref()).await,
+            Self::Redrive(redrive) => redrive.execute(client).await,
+            Self::RunNow(target @ Target { queue, output }) => {
+                let jobs = target.of(client).run_retries_now().await.context(target.cannot("run the retries of"))?;
+                output.print(&json::Readied { readied: jobs }, |_| {
+                    format!("made {} of queue {queue} ready", counted(jobs, "job"))
+                })
+            }
             Self::Subscribe { target: target @ Target { queue, output }, topic, when_full } => {
                 let subscribed = target.of(client).subscribe(topic, (*when_full).into()).await;
                 subscribed.context(format_args!("cannot subscribe queue {queue} to {topic}"))?;
+                values::warn_of_mqtt_wildcards(topic);
                 let done = json!({ "action": "subscribed", "queue": queue, "topic": topic });
                 output.print(&done, |_| format!("subscribed queue {queue} to {topic}"))
             }
@@ -314,28 +289,37 @@ impl Command {
                 topic::print_subscriptions(&rows.context(target.cannot("list the subscriptions of"))?, target.output)
             }
             Self::Consumers(target) => {
-                let rows = target.of(client).consumers().await.context(target.cannot("list the consumers of"))?;
-                target.output.print(&json::QueueConsumers { consumers: rows, more: false }, |all| {
-                    view::consumers(&target.queue, &all.consumers)
-                })
+                let queue = target.of(client);
+                let listed = futures::try_join!(queue.consumers(), queue.info());
+                let (consumers, info) = listed.context(target.cannot("list the consumers of"))?;
+                let all = json::QueueConsumers { consumers, pollers: info.pollers, more: false };
+                target.output.print(&all, |all| view::consumers(&target.queue, &all.consumers, &all.pollers))
             }
         }
     }
 }
 
-/// Converts the result of a command for the client `name`. If a queue has that name and no client does, the failure
-/// suggests `command` instead of a registration.
+/// Converts the result of a command for the client `name`, with [`hint_if_queue`].
 pub async fn suggest_if_queue<T>(
     client: &Client,
     name: &Name,
     command: &str,
     result: Result<T, Error>,
 ) -> Result<T, Failure> {
-    if matches!(result, Err(Error::Rejected(ErrorCode::NotRegistered))) && client.queue(name).info().await.is_ok() {
-        let failure = Failure::new(Exit::Rejected, format!("{name} is a queue, not a client"));
-        return Err(failure.hint(format!("For a queue, use `restante {command}`.")));
+    match result {
+        Ok(value) => Ok(value),
+        Err(error) => Err(hint_if_queue(client, name, command, error.into()).await),
     }
-    Ok(result?)
+}
+
+/// If `failure` says that there is no client `name`, and a queue has that name, suggests `command` instead of a
+/// registration.
+pub async fn hint_if_queue(client: &Client, name: &Name, command: &str, failure: Failure) -> Failure {
+    if !failure.is_not_found || client.queue(name).info().await.is_err() {
+        return failure;
+    }
+    Failure::new(Exit::Rejected, format!("{name} is a queue, not a client"))
+        .hint(format!("For a queue, use `restante {command}`."))
 }
 
 impl Target {
@@ -356,35 +340,53 @@ impl Target {
         self.of(client).info().await.context(self.cannot("read"))
     }
 
-    /// Replaces the advice to create this queue if it is a dead-letter queue, which is created when it is needed.
-    async fn explain_missing<T>(&self, client: &Client, result: Result<T, Error>) -> Result<T, Failure> {
-        if matches!(result, Err(Error::Rejected(ErrorCode::NoSuchQueue)))
-            // The missing queue may also be the destination of a redrive.
-            && matches!(self.of(client).info().await, Err(Error::Rejected(ErrorCode::NoSuchQueue)))
-            && let Some(origin) = self.dead_letter_origin(client).await
-        {
-            let hint = format!("It is the dead-letter queue of {origin}, and is created when it is first needed.");
-            return Err(Failure::new(Exit::Rejected, "nothing has been dead-lettered to it yet").hint(hint));
+    /// The queue, or `None` if it is not created yet.
+    async fn find(&self, client: &Client) -> Result<Option<QueueInfo>, Error> {
+        match self.of(client).info().await {
+            Err(Error::Rejected(ErrorCode::NoSuchQueue)) => Ok(None),
+            found => Ok(Some(found?).filter(|queue| queue.id != Id(0))),
         }
-        Ok(result?)
     }
 
-    /// Describes an inbox or a queue that dead-letters to this queue, if one can be found.
-    async fn dead_letter_origin(&self, client: &Client) -> Option<String> {
-        if let Some(name) = self.queue.strip_suffix(".inbox.dlq")
-            && client.inbox_info(name).await.is_ok_and(|inbox| inbox.dead_letter_queue == self.queue)
-        {
-            return Some(format!("{name}'s inbox"));
+    /// Whether this is the dead-letter queue of a queue or an inbox, which is created when it is first needed.
+    async fn awaits_first_dead_letter(&self, client: &Client) -> bool {
+        match (self.of(client).info().await, self.queue.strip_suffix(".inbox.dlq")) {
+            (Ok(queue), _) => queue.id == Id(0),
+            (Err(Error::Rejected(ErrorCode::NoSuchQueue)), Some(name)) => {
+                client.inbox_info(name).await.is_ok_and(|inbox| inbox.dead_letter_queue == self.queue)
+            }
+            _ => false,
         }
-        let origin = client.queues().await.ok()?.into_iter().find(|queue| queue.dead_letter_queue == self.queue)?;
-        Some(format!("queue {}", origin.name))
+    }
+
+    async fn declare(&self, client: &Client, settings: &SettingArgs, confirm: Confirm) -> Result<(), Failure> {
+        let (name, before) = (&self.queue, self.find(client).await.context(self.cannot("create"))?);
+        if let Some(queue) = &before {
+            confirm.ask(format!("changing queue {name}"), async { Ok(settings.effect(client, queue).await) }).await?;
+        }
+        let is_new = self.of(client).create(settings.changes()).await.context(self.cannot("create"))?;
+        let after = self.info(client).await.context(format_args!("declared queue {name}"))?;
+        if settings.applied_to(&after.settings).is_some_and(|declared| declared != after.settings) {
+            output::print_stderr(&format!(
+                "note: queue {name} keeps what `restante queue set` has changed since these values were first declared"
+            ));
+        }
+        self.output.print(&after, |after| match before {
+            _ if is_new => format!("created queue {name}"),
+            Some(before) if before.settings != after.settings => format!("changed the settings of queue {name}"),
+            _ => format!("queue {name} already exists"),
+        })
     }
 
     async fn peek(&self, client: &Client, mut after: Option<Bookmark>, count: u64) -> Result<(), Failure> {
         let mut remaining = count;
         loop {
-            let page = self.of(client).peek(after, u32::try_from(remaining).unwrap_or(u32::MAX)).await;
-            let page = self.explain_missing(client, page).await.context(self.cannot("peek at"))?;
+            let page = match self.of(client).peek(after, u32::try_from(remaining).unwrap_or(u32::MAX)).await {
+                Err(Error::Rejected(ErrorCode::NoSuchQueue)) if self.awaits_first_dead_letter(client).await => {
+                    QueuePage { messages: Vec::new(), next: None }
+                }
+                page => page.context(self.cannot("peek at"))?,
+            };
             for queued in &page.messages {
                 view::print_peeked(queued, self.output)?;
             }
@@ -402,21 +404,61 @@ impl Target {
             }
         }
     }
+}
 
-    async fn redrive(&self, client: &Client, to: Option<&str>) -> Result<(), Failure> {
-        let redriven = self.of(client).redrive(to).await;
-        let redriven = self.explain_missing(client, redriven).await.context(self.cannot("redrive"))?;
-        let (moved, skipped) = (redriven.moved, redriven.skipped);
-        self.output.print(&json::Redriven { moved, skipped }, |_| {
+impl Redrive {
+    async fn execute(&self, client: &Client) -> Result<(), Failure> {
+        let (target @ Target { queue, output }, to) = (&self.target, self.to.as_deref());
+        if let Some((from, up_to)) = self.from.zip(self.up_to).filter(|(from, up_to)| from > up_to) {
+            return Err(Failure::new(Exit::Usage, format!("--from {from} is greater than --up-to {up_to}")));
+        }
+        let Redriven { moved, skipped } = self.move_range(client).await?;
+        if moved == 0
+            && let Ok(QueueInfo { dead_letters: dead_letters @ 1.., dead_letter_queue, .. }) =
+                target.of(client).info().await
+        {
+            let messages = counted(dead_letters, "message");
+            let text = format!(
+                "redrove nothing from queue {queue}, but its dead-letter queue {dead_letter_queue} has {messages}"
+            );
+            let hint = format!("To try those again, run `restante queue redrive {dead_letter_queue}`.");
+            return Err(Failure::new(Exit::Rejected, text).hint(hint));
+        }
+        output.print(&json::Redriven { moved, skipped }, |_| {
             let to = to.map_or(String::new(), |to| format!(" to queue {to}"));
-            format!("redrove {} from queue {}{to}", counted(moved, "message"), self.queue)
+            format!("redrove {} from queue {queue}{to}", counted(moved, "message"))
         })?;
         if skipped == 0 {
             return Ok(());
         }
-        let text = format!("{} stayed in queue {}", counted(skipped, "message"), self.queue);
-        Err(Failure::new(Exit::Rejected, text).hint(
+        Err(Failure::new(Exit::Rejected, format!("{} stayed in queue {queue}", counted(skipped, "message"))).hint(
             "A message stays if its destination is full or gone, or if it was never dead-lettered. --to names another.",
         ))
+    }
+
+    /// Moves the messages in the range, in as many steps as the cluster needs.
+    async fn move_range(&self, client: &Client) -> Result<Redriven, Failure> {
+        let (mut from, mut up_to) = (Offset(self.from.unwrap_or(0)), self.up_to.map(Offset));
+        let (target, mut total) = (&self.target, Redriven::default());
+        loop {
+            let step = Operation::Redrive { queue: target.queue.clone(), to: self.to.clone(), from, up_to };
+            let (moved, skipped, next) = match client.operate(step).await {
+                Ok(Outcome::Redriven { moved, skipped, next }) => (moved, skipped, next),
+                Ok(other) => {
+                    return Err(Failure::new(Exit::Failed, format!("unexpected answer to a redrive: {other:?}")));
+                }
+                Err(error) if total.moved > 0 => {
+                    let what = format!("redrove {} from queue {}", counted(total.moved, "message"), target.queue);
+                    return Err(Failure::from(error).context(what + ", but not the rest"));
+                }
+                Err(Error::Rejected(ErrorCode::NoSuchQueue)) if target.awaits_first_dead_letter(client).await => {
+                    (0, 0, None)
+                }
+                Err(error) => return Err(error).context(target.cannot("redrive")),
+            };
+            total = Redriven { moved: total.moved + moved, skipped: total.skipped + skipped };
+            let Some((first, last)) = next else { return Ok(total) };
+            (from, up_to) = (first, Some(last));
+        }
     }
 }

@@ -2,19 +2,21 @@
 
 use restante_client::QueuedMessage;
 use restante_http::json;
-use restante_proto::query::{ConsumerInfo, MessageState, QueueInfo, Stats};
+use restante_proto::consumer::ConsumerLabel;
+use restante_proto::query::{ConsumerInfo, MessageState, Poller, QueueInfo, QueueLimit, Stats};
 use restante_proto::queue::QueueSettings;
 use restante_proto::{Id, Name};
 use serde::Serialize;
 
 use crate::commands::consume::MessageView;
 use crate::common::failure::Failure;
-use crate::common::output::{Output, exact_duration, grouped};
+use crate::common::output::{Output, counted, exact_duration, grouped, human_size, joined};
 use crate::common::table::{Align, render};
 use crate::common::{settings, stats};
 
 pub fn show(queue: &QueueInfo) -> String {
-    stats::describe(&format!("queue {}", title(queue)), &[setting_lines(queue), stats::lines(&queue.stats)].concat())
+    let lines = [setting_lines(queue), stats::lines(&queue.stats), job_lines(queue)].concat();
+    stats::describe(&format!("queue {}", title(queue)), &lines)
 }
 
 pub fn show_settings(queue: &QueueInfo) -> String {
@@ -22,16 +24,47 @@ pub fn show_settings(queue: &QueueInfo) -> String {
 }
 
 fn title(queue: &QueueInfo) -> String {
-    format!("{}{}", queue.name, if queue.settings.paused { " (paused)" } else { "" })
+    match queue.limited_by {
+        _ if queue.settings.paused => format!("{} (paused)", queue.name),
+        Some(limit) => format!("{} ({})", queue.name, stats::limited_text(limit)),
+        None => queue.name.to_string(),
+    }
+}
+
+/// The lines that appear only while they have something to report.
+fn job_lines(queue: &QueueInfo) -> Vec<(&'static str, String)> {
+    let limited = queue.limited_by.map(|limit| match limit {
+        QueueLimit::Rate => "ready jobs wait for the rate limit; see --rate-limit",
+        QueueLimit::Concurrency => "ready jobs wait until others end; see --concurrency-limit",
+        QueueLimit::Results => "ready jobs wait until results expire; see --max-result-bytes and --keep-results",
+    });
+    let lines = [
+        (queue.results > 0)
+            .then(|| ("ended", format!("{} kept, {}", counted(queue.results, "job"), human_size(queue.result_bytes)))),
+        (queue.dead_letters > 0).then(|| {
+            ("dead", format!("{} in queue {}", counted(queue.dead_letters, "message"), queue.dead_letter_queue))
+        }),
+        (queue.suspects > 0)
+            .then(|| ("suspects", format!("{}, to be run alone because a worker died", grouped(queue.suspects)))),
+        limited.map(|text| ("limited", text.to_owned())),
+    ];
+    lines.into_iter().flatten().collect()
 }
 
 fn setting_lines(queue: &QueueInfo) -> Vec<(&'static str, String)> {
     let QueueSettings { lease_ms, grace_ms, ttl_ms, max_messages, max_bytes, overflow, .. } = queue.settings;
+    let QueueSettings { rate_limit, concurrency_limit, result_ttl_ms, max_result_bytes, .. } = queue.settings;
+    let rate = rate_limit.map(|limit| format!("{} with a burst of {}", settings::rate_text(limit), limit.burst));
+    let concurrency = concurrency_limit.map(|max| format!("{} at a time", counted(max, "job")));
+    let results = result_ttl_ms
+        .map(|ttl| format!("kept for {}, up to {}", exact_duration(ttl), settings::limit_text(None, max_result_bytes)));
     vec![
         ("lease", format!("{}, grace period {}", exact_duration(lease_ms), exact_duration(grace_ms))),
         ("retries", settings::retry_text(&queue.settings.retry, &queue.dead_letter_queue)),
         ("TTL", ttl_ms.map_or("none".to_owned(), exact_duration)),
         ("limit", format!("{}, then {}", settings::limit_text(max_messages, max_bytes), overflow.name())),
+        ("throttle", joined(&rate.into_iter().chain(concurrency).collect::<Vec<_>>())),
+        ("results", results.unwrap_or_else(|| "not kept".to_owned())),
     ]
 }
 
@@ -60,29 +93,48 @@ pub fn list(queues: &[QueueInfo]) -> String {
     render(columns, &queues.iter().map(row).collect::<Vec<_>>())
 }
 
-pub fn consumers(queue: &Name, consumers: &[ConsumerInfo]) -> String {
-    if consumers.is_empty() {
+/// One row for each consumer, and one for each idle worker that polls over HTTP.
+pub fn consumers(queue: &Name, consumers: &[ConsumerInfo], pollers: &[Poller]) -> String {
+    if consumers.is_empty() && pollers.is_empty() {
         return format!("queue {queue} has no consumers\n");
     }
-    let row = |consumer: &ConsumerInfo| {
+    let or_dash = |cell: Option<String>| cell.unwrap_or_else(|| "-".to_owned());
+    let cells = |label: &ConsumerLabel| {
+        [label.name.clone(), label.host.clone(), label.pid.map(|pid| pid.to_string())].map(or_dash)
+    };
+    let consumer_row = |consumer: &ConsumerInfo| {
+        let [name, host, pid] = cells(&consumer.label);
         [
             consumer.id.to_string(),
-            consumer.server.as_deref().unwrap_or("-").to_owned(),
+            name,
+            host,
+            pid,
+            or_dash(consumer.server.as_ref().map(ToString::to_string)),
             grouped(consumer.prefetch.into()),
             grouped(consumer.in_flight),
             grouped(consumer.delivered),
             stats::age(Some(consumer.stalled_ms).filter(|_| consumer.in_flight > 0)),
         ]
     };
+    let poller_row = |poller: &Poller| {
+        let ([name, host, pid], dash) = (cells(&poller.label), || or_dash(None));
+        let servers = if poller.servers.is_empty() { dash() } else { joined(&poller.servers) };
+        ["polling".to_owned(), name, host, pid, servers, dash(), grouped(poller.in_flight), dash(), dash()]
+    };
     let columns = [
         ("CONSUMER", Align::Left),
+        ("NAME", Align::Left),
+        ("HOST", Align::Left),
+        ("PID", Align::Right),
         ("SERVER", Align::Left),
         ("PREFETCH", Align::Right),
         ("IN FLIGHT", Align::Right),
         ("DELIVERED", Align::Right),
         ("STALLED", Align::Right),
     ];
-    render(columns, &consumers.iter().map(row).collect::<Vec<_>>())
+    // A poller that holds leases has a row for each receive among the consumers.
+    let idle = pollers.iter().filter(|poller| poller.in_flight == 0);
+    render(columns, &consumers.iter().map(consumer_row).chain(idle.map(poller_row)).collect::<Vec<_>>())
 }
 
 /// A message in a queue, with the `queue_id` that HTTP gives once per page.
@@ -102,6 +154,7 @@ pub fn print_peeked(QueuedMessage { message, state, bookmark }: &QueuedMessage, 
             MessageState::Blocked => ("blocked", String::new()),
             MessageState::Retrying { at } => ("retrying", format!("\n        next attempt at {at}")),
         };
-        format!("{:>6}  {state:<9}  {}{}{next}", message.offset.0, view.summary(), view.failures())
+        let (offset, id) = (message.offset.0, message.message_id);
+        format!("{offset:>6}  job {id}  {state:<9}  {}{}{next}", view.summary(), view.failures())
     })
 }

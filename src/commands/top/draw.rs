@@ -7,12 +7,13 @@ use ratatui::text::{Line, Span};
 use restante_client::cluster::{ClusterView, Health, ServerState, ServerView, Severity};
 use restante_client::history::{INTERVAL_MS, Point};
 use restante_client::overview::{Details, Item, QueueDetails};
+use restante_proto::query::{ConsumerInfo, QueueLimit};
 
 use super::fetch::{Snapshot, Traffic};
 use super::layout::{line, share, shorten, table};
 use crate::commands::status::{self, View};
 use crate::common::output::{grouped, human_duration, human_size, printable};
-use crate::common::stats::{age, per_second};
+use crate::common::stats::{age, limited_text, per_second};
 use crate::common::table::Align::{Left, Right};
 
 /// Highlights the leader and the graph.
@@ -39,16 +40,18 @@ pub fn screen(snapshot: &Snapshot, width: usize, height: usize) -> Lines {
     });
     let queues = |queues: &[Item]| if traffic.is_ok() { queues.len().max(1) } else { 0 };
     let server_count = cluster.map_or(0, |cluster| cluster.servers.len());
-    let wanted = [view.problems().len(), queues(&known.stuck), queues(&known.busiest), server_count];
+    let wanted =
+        [view.problems().len(), queues(&known.stuck), queues(&known.busiest), known.inboxes.len(), server_count];
     // Each section has an empty line before it, and each but the problems has a heading.
     let frame = 2 * wanted.iter().filter(|rows| **rows > 0).count() - usize::from(wanted[0] > 0);
-    let [problem_rows, stuck_rows, busiest_rows, server_rows] =
+    let [problem_rows, stuck_rows, busiest_rows, inbox_rows, server_rows] =
         share(height.saturating_sub(lines.len() + frame), wanted);
     for (rows, section) in [
         (problem_rows, problems(view, problem_rows, width)),
         (server_rows, cluster.map_or_else(Vec::new, |cluster| servers(cluster, server_rows, width))),
         (stuck_rows, stuck(&known.stuck, stuck_rows, width)),
         (busiest_rows, busiest(&known.busiest, busiest_rows, width)),
+        (inbox_rows, inboxes(&known.inboxes, inbox_rows, width)),
     ] {
         if rows > 0 {
             lines.push(Line::default());
@@ -241,15 +244,50 @@ fn stuck(queues: &[Item], rows: usize, width: usize) -> Lines {
     table(&columns, rows, width)
 }
 
+fn inboxes(clients: &[Item], rows: usize, width: usize) -> Lines {
+    let row = |Item { name, stats, details, .. }: &Item| {
+        let is_online = matches!(details, Details::Client(client) if client.online);
+        vec![
+            text(name),
+            count(stats.held()),
+            Span::from(age(stats.oldest_age_ms)),
+            if is_online { "online".into() } else { "offline".yellow() },
+            rate(stats.rates.received_per_minute),
+            rate(stats.rates.acked_per_minute),
+        ]
+    };
+    let columns = [
+        ("LARGEST INBOXES", Left),
+        ("DEPTH", Right),
+        ("OLDEST", Right),
+        ("CLIENT", Left),
+        ("IN/S", Right),
+        ("ACKED/S", Right),
+    ];
+    table(&columns, clients.iter().take(rows).map(row).collect(), width)
+}
+
+/// Names a consumer by what best locates its process: its host and pid, its name, or its server.
+fn consumer_text(ConsumerInfo { label, server, .. }: &ConsumerInfo) -> String {
+    let short = |name: &str, width| shorten(text(name), width, 3);
+    match (&label.host, label.pid, &label.name, server) {
+        (Some(host), Some(pid), ..) => format!("pid {pid} on {}", short(host, 12)),
+        (.., Some(name), _) => short(name, 20).to_string(),
+        (.., Some(server)) => format!("consumer on {}", short(server, 10)),
+        _ => "consumer".to_owned(),
+    }
+}
+
 /// The likely reason why a queue's messages wait.
 fn cause(Item { stats, .. }: &Item, queue: &QueueDetails) -> Span<'static> {
     let is_acking = stats.rates.acked_per_minute > 0;
     match &queue.stalled_consumer {
         _ if queue.paused => "paused".yellow(),
         Some(consumer) if consumer.stalled_ms >= STALLED_MS => {
-            let on = consumer.server.as_ref().map(|server| format!(" on {}", shorten(text(server), 10, 3)));
-            Span::from(format!("consumer{} stalled {}", on.unwrap_or_default(), age(Some(consumer.stalled_ms)))).red()
+            Span::from(format!("{} stalled {}", consumer_text(consumer), age(Some(consumer.stalled_ms)))).red()
         }
+        _ if queue.limited_by == Some(QueueLimit::Results) => limited_text(QueueLimit::Results).red(),
+        _ if let Some(limit) = queue.limited_by => limited_text(limit).yellow(),
         _ if queue.is_dead_letter_queue && !is_acking => "dead letters".yellow(),
         _ if stats.retrying > 0 && stats.ready == 0 => "retrying".yellow(),
         None if stats.consumers == 0 && !is_acking => "no consumer".red(),
@@ -266,7 +304,7 @@ mod tests {
     use restante_client::cluster::Problem;
     use restante_client::history::{Counts, Latency};
     use restante_client::overview::DeadLetters;
-    use restante_proto::query::{self, ConsumerInfo, Stats};
+    use restante_proto::query::{self, Stats};
     use restante_proto::{Id, Name};
 
     use super::super::fetch::Rates;
@@ -281,6 +319,7 @@ mod tests {
         let rates = query::Rates { received_per_minute: n, acked_per_minute: 0 };
         let consumer = |server| ConsumerInfo {
             id: Id(1),
+            label: Default::default(),
             server: Some(name(server)),
             prefetch: 1,
             in_flight: 1,
@@ -295,6 +334,10 @@ mod tests {
             max_messages: n,
             max_bytes: n,
             fullness_ppm: 0,
+            suspects: 0,
+            results: 0,
+            result_bytes: 0,
+            limited_by: queue.starts_with("limited").then_some(QueueLimit::Rate),
         });
         let stats = Stats { ready: n, oldest_age_ms: Some(n), rates, ..Stats::default() };
         Item { name: name(queue), id: Id(1), stats, details }
@@ -347,7 +390,7 @@ mod tests {
         let rates = Some(Rates { received: n, acked: n, failed: Some(n) });
         Snapshot {
             view: View::Cluster(Box::new(cluster)),
-            traffic: Ok(Traffic { contents: None, rates, history, busiest: queues.clone(), stuck: queues }),
+            traffic: Ok(Traffic { rates, history, busiest: queues.clone(), stuck: queues, ..Traffic::default() }),
         }
     }
 
@@ -380,6 +423,22 @@ mod tests {
             assert!(rows.iter().any(|row| row == expected), "{expected:?} is not in\n{}", rows.join("\n"));
         }
         assert!(rows[3].ends_with("·████████████████████ last 9 min, peak 120/s"), "{}", rows[3]);
+    }
+
+    #[test]
+    fn screen_names_limits_stalled_processes_and_large_inboxes() {
+        let mut queues = vec![queue("limited", 6000, None), queue("video", 90_000, Some("b"))];
+        if let Details::Queue(QueueDetails { stalled_consumer: Some(consumer), .. }) = &mut queues[1].details {
+            (consumer.label.host, consumer.label.pid) = (Some("web-3".to_owned()), Some(4711));
+        }
+        let mut snapshot = snapshot(&["a", "b", "c"].map(str::to_owned), queues, 1200);
+        snapshot.traffic.as_mut().unwrap().inboxes = vec![queue("bob", 4800, None)];
+        let all = rows(&snapshot, 80, 24).join("\n");
+        for expected in
+            ["at its rate limit", "pid 4711 on web-3 stalled 90 s", "LARGEST INBOXES", "4,800  4.80 s  offline"]
+        {
+            assert!(all.contains(expected), "{expected:?} is not in\n{all}");
+        }
     }
 
     #[test]

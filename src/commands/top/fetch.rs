@@ -11,11 +11,13 @@ use crate::commands::status::{View, Viewer};
 use crate::common::connection::Connection;
 use crate::common::failure::Failure;
 
+/// Number of inboxes that are shown.
+const INBOXES_MAX: u32 = 5;
 /// Number of queues that are fetched for each table. A tall terminal shows them all.
 const QUEUES_MAX: u32 = 30;
 /// A queue is stuck if its oldest message has waited this long, in milliseconds.
 const STUCK_AGE_MS: u64 = 5000;
-/// Connecting takes three round trips and each of five queries two at most, but they are sent together.
+/// Connecting takes three round trips and each of six queries two at most, but they are sent together.
 const TRAFFIC_ROUND_TRIPS: u32 = 8;
 
 /// Everything on the screen.
@@ -39,6 +41,8 @@ pub struct Traffic {
     pub busiest: Vec<Item>,
     /// The queues whose oldest message has waited longest, and then the dead-letter queues that hold messages.
     pub stuck: Vec<Item>,
+    /// The clients whose inboxes hold the most messages, largest first.
+    pub inboxes: Vec<Item>,
 }
 
 /// The queues and clients of a namespace that the user may monitor, and their messages.
@@ -120,13 +124,18 @@ impl<'a> Source<'a> {
             queues(Sort::Rate, None),
             queues(Sort::Age, Some(false)),
             queues(Sort::Depth, Some(true)),
+            client.overview(OverviewQuery {
+                has_backlog: true,
+                limit: INBOXES_MAX,
+                ..OverviewQuery::new(Listing::Clients, Sort::Depth)
+            }),
         );
-        let (figures, busiest, oldest, dead) = answers.map_err(|error| error.to_string())?;
+        let (figures, busiest, oldest, dead, inboxes) = answers.map_err(|error| error.to_string())?;
         // After a failure the next snapshot connects again, possibly to another server.
         self.client = Some(client);
         let busiest = busiest.items.into_iter().filter(|queue| queue.stats.rates != Default::default()).collect();
         let stuck = oldest.items.into_iter().filter(|queue| queue.stats.oldest_age_ms >= Some(STUCK_AGE_MS));
-        Ok(Traffic { busiest, stuck: stuck.chain(dead.items).collect(), ..figures })
+        Ok(Traffic { busiest, stuck: stuck.chain(dead.items).collect(), inboxes: inboxes.items, ..figures })
     }
 
     /// The traffic of the cluster, without queues.

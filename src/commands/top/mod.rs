@@ -25,11 +25,11 @@ const TEXT_SIZE: (usize, usize) = (120, 50);
 /// How long one wait for a key blocks a thread, which delays the exit.
 const KEY_WAIT: Duration = Duration::from_millis(100);
 
-/// Show a live dashboard: health, rates, servers, and the queues that are stuck or busiest.
+/// Show a live dashboard: health, rates, servers, stuck and busy queues, and the largest inboxes.
 ///
 /// This is the terminal counterpart of the web console. One reachable address is enough, such as that of a load
-/// balancer. The figures at the top cover the whole cluster, and the queues are those of the namespace. A user of
-/// another namespace than `default` sees no servers, and figures for what it may monitor in that namespace.
+/// balancer. The figures at the top cover the whole cluster, and the queues and inboxes are those of the namespace. A
+/// user of another namespace than `default` sees no servers, and figures for what it may monitor in that namespace.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Press q, Esc or Ctrl-C to quit.

@@ -1,6 +1,6 @@
 //! `restante topic`: manages topics, their subscriptions and their retention, and reads retained topics.
 
-mod read;
+pub mod read;
 
 use std::time::Duration;
 
@@ -9,15 +9,16 @@ use restante_client::{Address, Client, Error, ErrorCode};
 use restante_http::json;
 use restante_proto::query::{Answer, Page, Query, Subscription, TopicDetails, TopicLog};
 use restante_proto::retention::{Retention, Start};
+use restante_proto::topic::is_topic;
 use restante_proto::{Name, Timestamp};
 use restante_runtime as runtime;
 use serde_json::json;
 
 use crate::commands::queue::suggest_if_queue;
-use crate::commands::scheduled;
+use crate::commands::{consume, delayed};
 use crate::common::confirm::{self, Confirm, Loss};
 use crate::common::connection::Connection;
-use crate::common::failure::{Context as _, Failure};
+use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::output::{self, Output, counted, exact_duration, grouped, human_size};
 use crate::common::settings::{self, Optional, WhenFullPolicy};
 use crate::common::table::{Align, render};
@@ -31,17 +32,21 @@ use crate::common::{stats, values};
 /// A topic name consists of levels separated by dots. A filter may use * to match one level, and a trailing > to match
 /// one or more. A subscriber with several matching subscriptions receives each message once.
 ///
-/// A retained topic also stores its messages, so that readers can start at any point in its past.
+/// A retained topic also stores its messages, so that readers can start at any point in its past. Retaining a
+/// filter makes a family: one history of all matching topics, which the other commands take under the filter as its name.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
   restante topic subscribe alice orders.new.eu
   restante topic subscribe bob 'orders.*.eu' --when-full reject
   restante queue subscribe billing 'orders.>'
-  restante send --topic orders.new.eu '3 chairs'
+  restante publish orders.new.eu '3 chairs'
   restante topic subscriptions orders.new.eu
   restante topic retain orders.new.eu --max-age 7d
-  restante topic read orders.new.eu --follow")]
+  restante topic read orders.new.eu --follow
+  restante topic retain 'orders.>' --max-age 7d
+  restante topic read 'orders.>' --from 1h
+  restante topic get prices chair")]
 pub struct Topic {
     #[command(subcommand)]
     command: Command,
@@ -50,7 +55,13 @@ pub struct Topic {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Create a topic. Subscribing and retaining also do that
-    Create(Target),
+    Create {
+        /// Topic name
+        #[arg(value_parser = Name::topic)]
+        topic: Name,
+        #[command(flatten)]
+        output: Output,
+    },
     /// Delete a topic with its retained messages, cursors and subscriptions. Messages in inboxes and queues stay
     Delete {
         #[command(flatten)]
@@ -74,12 +85,25 @@ enum Command {
         output: Output,
     },
     /// List the subscriptions that match a topic, including filters
-    Subscriptions(Target),
-    /// Make a topic store its messages, or change which it keeps. Omitted settings keep their values
+    Subscriptions {
+        /// Topic name
+        #[arg(value_parser = Name::topic)]
+        topic: Name,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Make a topic or a family store its messages, or change which it keeps. Omitted settings keep their values
     Retain(Retain),
     /// Show a topic's retention, offsets and totals
     Show(Target),
     Read(read::Read),
+    /// Print the last retained message with a key
+    Get {
+        #[command(flatten)]
+        target: Target,
+        /// The key that the message was published with
+        key: String,
+    },
     /// Remove a topic's retained messages. Readers are told how many they missed
     Purge {
         #[command(flatten)]
@@ -91,8 +115,8 @@ enum Command {
 
 #[derive(Debug, Args)]
 struct Target {
-    /// Topic name
-    #[arg(value_parser = Name::topic)]
+    /// Topic name, or a filter such as 'orders.>' for a family of topics
+    #[arg(value_parser = values::filter)]
     topic: Name,
     #[command(flatten)]
     output: Output,
@@ -141,20 +165,24 @@ impl Topic {
 impl Command {
     async fn execute(&self, client: &Client) -> Result<(), Failure> {
         match self {
-            Self::Create(target @ Target { topic, output }) => {
-                client.topic(topic).create().await.context(target.cannot("create"))?;
+            Self::Create { topic, output } => {
+                client.topic(topic).create().await.context(format_args!("cannot create topic {topic}"))?;
                 let created = json::CreateTopicResponse { name: topic.to_string(), created: true };
                 output.print(&created, |_| format!("created topic {topic}"))
             }
             Self::Delete { target: target @ Target { topic, output }, confirm } => {
                 let loss = async {
                     let retained = target.retained_messages(client).await?.unwrap_or(0);
-                    let scheduled = match scheduled::count(client, &Address::Topic(topic.clone())).await {
+                    // Nothing is sent to a family by its name.
+                    if !is_topic(topic) {
+                        return Ok(Loss::exactly(retained));
+                    }
+                    let delayed = match delayed::count(client, &Address::Topic(topic.clone())).await {
                         // The deletion reports a missing topic, and does not need the permission to list.
                         Err(Error::Rejected(_)) => 0,
                         count => count.context(target.cannot("delete"))?,
                     };
-                    Ok(Loss::exactly(retained + scheduled))
+                    Ok(Loss::exactly(retained + delayed))
                 };
                 confirm.dropping(format!("deleting topic {topic}"), loss).await?;
                 let retained = target.retained_messages(client).await?;
@@ -167,6 +195,7 @@ impl Command {
                 let subscribed = client.subscribe_with(name, topic, (*when_full).into()).await;
                 let subscribed = suggest_if_queue(client, name, "queue subscribe", subscribed).await;
                 subscribed.context(format_args!("cannot subscribe {name} to {topic}"))?;
+                values::warn_of_mqtt_wildcards(topic);
                 let done = json!({ "action": "subscribed", "name": name, "topic": topic });
                 output.print(&done, |_| format!("subscribed {name} to {topic}"))
             }
@@ -181,13 +210,21 @@ impl Command {
                 let topics = client.topics().await?.into_iter().map(json::Topic::from).collect();
                 output.print(&json::Topics { topics, more: false }, |all| list(&all.topics))
             }
-            Self::Subscriptions(target) => {
-                let rows = client.topic(&target.topic).subscriptions().await;
-                print_subscriptions(&rows.context(target.cannot("list the subscriptions of"))?, target.output)
+            Self::Subscriptions { topic, output } => {
+                let rows = client.topic(topic).subscriptions().await;
+                let rows = rows.context(format_args!("cannot list the subscriptions of topic {topic}"))?;
+                print_subscriptions(&rows, *output)
             }
             Self::Retain(retain) => retain.execute(client).await,
             Self::Show(target) => target.output.print(&target.info(client).await?, show),
             Self::Read(read) => read.execute(client).await,
+            Self::Get { target: Target { topic, output }, key } => {
+                let found = client.topic(topic).last_with_key(key).await;
+                let missing =
+                    || Failure::new(Exit::Rejected, format!("topic {topic} retains no message with the key {key:?}"));
+                let message = found.context(format_args!("cannot read topic {topic}"))?.ok_or_else(missing)?;
+                output::print(&(consume::line(&message, *output) + "\n"))
+            }
             Self::Purge { target: target @ Target { topic, output }, confirm } => {
                 confirm.dropping(format!("purging topic {topic}"), target.all_retained(client)).await?;
                 let removed = client.topic(topic).purge().await.context(target.cannot("purge"))?;
@@ -248,6 +285,7 @@ impl Retain {
             self.confirm.dropping(format!("changing the retention of topic {topic}"), loss).await?;
         }
         client.topic(topic).retain(retention).await.context(target.cannot("retain"))?;
+        values::warn_of_mqtt_wildcards(topic);
         output.print(&target.info(client).await?, title)
     }
 }

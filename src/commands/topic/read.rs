@@ -12,7 +12,7 @@ use crate::common::interrupt::Interrupt;
 use crate::common::output::{self, Output, counted, grouped};
 use crate::common::values;
 
-/// Print the messages of a retained topic
+/// Print the messages of a retained topic or family
 ///
 /// Reading removes nothing. It stops at the message that is the last when it starts, unless --follow or --count makes it
 /// wait for new ones. If retention has removed messages before they were read, their number goes to stderr.
@@ -21,15 +21,19 @@ use crate::common::values;
 Examples:
   restante topic read orders                                 everything that is retained
   restante topic read orders --from latest --follow          only new messages, until Ctrl-C
+  restante topic read orders --from 1h                       the last hour
+  restante topic read orders --from 2025-01-31               since that day began in UTC
   restante topic read orders --from 2025-01-31T09:00:00Z
+  restante topic read 'orders.>'                             a retained family of topics
   restante topic read orders --cursor billing                what billing has not read yet
 
 The --json format is that of `restante consume`.")]
 pub struct Read {
-    /// Topic name
-    #[arg(value_parser = single_topic)]
+    /// Topic name, or the filter of a retained family
+    #[arg(value_parser = values::filter)]
     topic: Name,
-    /// The first message: earliest, latest, an offset, or a timestamp in RFC 3339. An existing cursor overrides it
+    /// The first message: earliest, latest, an offset, an age such as 1h, a date, or a timestamp in RFC 3339. An
+    /// existing cursor overrides it
     #[arg(long, value_name = "START", default_value = "earliest", value_parser = values::start)]
     from: Start,
     /// Continue from this durable cursor, and advance it past each printed message. It is created if it is missing
@@ -45,15 +49,12 @@ pub struct Read {
     output: Output,
 }
 
-/// Parses a topic name, with a specific error for a filter.
-fn single_topic(text: &str) -> Result<Name, String> {
-    Name::topic(text).map_err(|error| match values::filter(text) {
-        Ok(_) => "a filter cannot be read; name one topic from `restante topic list`".to_owned(),
-        Err(_) => error.to_string(),
-    })
-}
-
 impl Read {
+    /// Reads from `from` to the current end, or until Ctrl-C with `follow`.
+    pub fn without_cursor(topic: Name, from: Start, follow: bool, output: Output) -> Self {
+        Self { topic, from, cursor: None, follow, count: None, output }
+    }
+
     pub async fn execute(&self, client: &Client) -> Result<(), Failure> {
         let topic = client.topic(&self.topic);
         let opened = match &self.cursor {

@@ -33,7 +33,7 @@ before(async () => {
   // This consumer counts as stuck by the time that its test runs.
   await api("PUT", "queues/invoices");
   await send({ queue: "invoices" }, numbered(1, 30));
-  await api("POST", "queues/invoices/receive", { max_messages: 2, lease_ms: 3_600_000 });
+  await api("POST", "queues/invoices/receive", { max_messages: 2, lease_ms: 3_600_000, name: "biller", pid: 7 });
   admin = await Window.open();
   page = admin.page;
 });
@@ -80,10 +80,10 @@ test("a queue is created, filled, browsed, changed, purged and deleted", async (
   await admin.act("Delete message", "Delete 1 message");
   await admin.messages([json]);
 
-  await admin.tab("Scheduled");
+  await admin.tab("Delayed");
   await admin.openMessage("later");
-  await admin.act("Cancel message", "Delete 1 scheduled message");
-  await admin.see("Nothing is scheduled");
+  await admin.act("Cancel message", "Delete 1 delayed message");
+  await admin.see("Nothing is delayed");
 
   await admin.tab("Settings");
   await admin.click("Edit settings");
@@ -125,7 +125,9 @@ test("dead letters show their reason, and are redriven", async () => {
     return (await stats("payments")).counters.dead_lettered;
   }, 3);
   await admin.go("queues", "Queues");
-  await admin.row("payments").getByRole("link", { name: "3", exact: true }).click();
+  await admin.row("payments").getByRole("link", { name: "3", exact: true }).waitFor();
+  await page.getByRole("link", { name: "payments.dlq" }).click();
+  await admin.see("card <declined>");
   await admin.openMessage("number 2");
   await admin.see(/card <declined>\s*Dead-lettered from queue payments after/);
   await admin.act("Redrive message", "Redrive 1 message");
@@ -133,6 +135,82 @@ test("dead letters show their reason, and are redriven", async () => {
   await admin.act("Redrive", "Redrive 2 messages");
   await admin.see("No messages are waiting");
   assert.equal((await stats("payments")).ready, 3);
+});
+
+test("a queue gets limits, and its jobs are looked up, run now and cancelled", async () => {
+  await admin.go("queues", "Queues");
+  await admin.act("Create queue", "Create queue", { Name: "reports", "Keep results for": "1h" });
+  await admin.tab("Settings");
+  await admin.act("Edit settings", "Save", { "Maximum jobs in flight": "1", "Rate limit in jobs": "50" });
+  assert.deepEqual((await api("GET", "queues/reports")).settings.rate_limit, { count: 50, per_ms: 1000, burst: 10 });
+  const [{ message_id: later }] = (await send({ queue: "reports" }, ["later"], { delay_ms: 3_600_000 })).outcomes;
+  await admin.go("queues", "Queues");
+  await admin.see("+1 delayed", admin.row("reports"));
+
+  await send({ queue: "reports" }, ["now"]);
+  const worker = { name: "reporter", host: "web-1", pid: 4711, lease_ms: 3_600_000 };
+  const [job] = (await api("POST", "queues/reports/receive?wait=30", worker)).messages;
+  await api("POST", `leases/${job.lease}/progress`, { progress: "page <17>" });
+  await admin.go("queues/reports", "reports");
+  await admin.see("web-1, pid 4711", admin.row("reporter"));
+  await admin.tab("Jobs");
+  async function show(id) {
+    await admin.fill({ "Job id": String(id) }, page);
+    await admin.click("Show job");
+  }
+  await show(later);
+  await admin.click("Run now");
+  await admin.see("has reached its limit of 1 job in flight");
+  await admin.act("Cancel job", "Cancel the job");
+  await admin.see(/^Cancelled$/, page.locator(".job"));
+  await show(job.message_id);
+  await admin.see("page <17>");
+  await api("POST", `leases/${job.lease}/ack`, { result_json: { pages: 40 } });
+  await eventually(() => page.locator(".payload pre").allTextContents(), ['{\n  "pages": 40\n}']);
+  await admin.go("queues/reports.dlq", "reports.dlq");
+  await admin.see("No dead letters");
+});
+
+test("a schedule is created, edited, run, paused and deleted", async () => {
+  await admin.go("schedules", "Schedules");
+  const fields = { Name: "leap", "Queue or topic": "reports", "Cron expression": "0 3 29 2 *", Payload: "[1]" };
+  await admin.act("Create schedule", "Create schedule", { ...fields, "Time zone": "Asia/Tokyo" });
+  await admin.see(/-02-29 03:00:00/, page.getByRole("table", { name: "Next occurrences" }));
+  await admin.act("Edit", "Save", { Group: "acme" });
+  const { payload_json, group, zone } = await api("GET", "schedules/leap");
+  assert.deepEqual([payload_json, group, zone], [[1], "acme", "Asia/Tokyo"]);
+  await admin.act("Run now", "Send the message");
+  await admin.figure("Sent", "1");
+  await admin.go("schedules", "Schedules");
+  await admin.click("Pause leap");
+  await admin.see("Paused", admin.row("leap"));
+  await page.getByRole("link", { name: "leap" }).click();
+  await admin.act("Delete schedule", "Delete schedule");
+  await admin.see("No schedules");
+});
+
+test("the overview names a backlog without consumers and an unread inbox", async () => {
+  await api("PUT", "queues/forsaken");
+  await api("POST", "clients", { name: "absent" });
+  for (const to of [{ queue: "forsaken" }, "absent"]) await send(to, numbered(1, 1000));
+  await admin.go("", "Overview");
+  await admin.see(/forsaken has no consumers and 1,000 messages waiting/, verdict());
+  await admin.see(/Nobody reads the inbox of absent/, verdict());
+  await admin.see("absent", page.getByRole("table", { name: "Fullest inboxes" }));
+  await call("DELETE", "queues/forsaken");
+  await call("DELETE", "clients/absent");
+});
+
+test("a family is retained, and searched by key", async () => {
+  await admin.go("topics", "Topics");
+  await admin.act("Create topic", "Create topic", { Name: "users.>" });
+  await send({ topic: "users.new" }, ["first"], { key: "ann" });
+  await send({ topic: "users.moved" }, ["second"], { key: "bob" });
+  await admin.tab("Messages");
+  await admin.messages(["second", "first"]);
+  await admin.see("users.moved");
+  await admin.act("Key…", "Show", { Key: "ann" });
+  await admin.messages(["first"]);
 });
 
 test("a topic is subscribed to, published to and browsed, and its cursor is moved", async () => {
@@ -237,7 +315,7 @@ test("a restricted user sees only what it may, until it is disabled", async () =
   await ann.logIn({ User: "ann", Password: PASSWORD });
   await ann.see("consume queue:audit");
   const links = await ann.page.getByRole("navigation", { name: "Main" }).getByRole("link").allTextContents();
-  assert.deepEqual(links, ["Overview", "Queues", "Topics", "Clients", "MQTT", "Usage", "Quotas", "API reference"]);
+  assert.deepEqual(links, ["Overview", "Queues", "Schedules", "Topics", "Clients", "MQTT", "Usage", "Quotas", "API reference"]);
   await ann.go("quotas", "Quotas");
   await ann.row("default").waitFor();
   await ann.go("queues", "Queues");
@@ -316,10 +394,13 @@ test("no page is wider than a phone, whatever the names are", async () => {
   const hostile = encodeURIComponent(HOSTILE);
   await api("PUT", `queues/${hostile}`);
   await send({ queue: HOSTILE }, [HOSTILE], { key: HOSTILE, headers: { name: HOSTILE } });
+  await api("PUT", `schedules/${hostile}`, { cron: "0 0 29 2 *", to: { queue: HOSTILE }, payload: HOSTILE });
   const tabs = (kind, name, title, ids) => ids.map((id) => [`${kind}/${name}/${id}`, title]);
   const routes = [
     ["", "Overview"],
     ["queues", "Queues"],
+    ["schedules", "Schedules"],
+    [`schedules/${hostile}`, HOSTILE],
     ["topics", "Topics"],
     ["clients", "Clients"],
     ["mqtt", "MQTT"],
@@ -333,7 +414,7 @@ test("no page is wider than a phone, whatever the names are", async () => {
     ["access/tokens", "Access"],
     ...tabs("topics", "orders.new", "orders.new", ["activity", "messages", "settings"]),
     ...tabs("clients", "bob", "bob", ["messages", "activity", "subscriptions", "settings"]),
-    ...tabs("queues", hostile, HOSTILE, ["activity", "settings", "messages"]),
+    ...tabs("queues", hostile, HOSTILE, ["activity", "jobs", "settings", "messages"]),
   ];
   const overflow = () =>
     page.evaluate(() =>
@@ -425,7 +506,9 @@ test("the console reports the leader's death and keeps working, and explains a l
 test("a stuck consumer is named on the overview and marked in its queue", async () => {
   await admin.go("", "Overview");
   await admin.see(/invoices has a consumer that has acked nothing for/, verdict());
+  await admin.see(/biller on 127\.0\.0\.\d, pid 7 holds 2 messages/, verdict());
   await verdict().getByRole("link", { name: "invoices" }).click();
+  await admin.figure("Consumers", "1");
   await admin.see(/Stuck for/, page.getByRole("table", { name: "Consumers" }));
 });
 

@@ -13,8 +13,9 @@ use crate::support::http::Response;
 pub const SECRET: &str = "classified";
 
 /// Members of a description that change by themselves, and a producer's next sequence, which a denied send uses up.
-/// A subscription is suspended whenever a test takes `subscribe` from its maker.
-const VOLATILE: [&str; 9] = [
+/// A subscription is suspended whenever a test takes `subscribe` from its maker. A poller's servers expire.
+const VOLATILE: [&str; 11] = [
+    "servers",
     "suspended",
     "next",
     "oldest_age_ms",
@@ -24,6 +25,7 @@ const VOLATILE: [&str; 9] = [
     "received_per_minute",
     "acked_per_minute",
     "deliver_at",
+    "due",
 ];
 
 /// One server with authentication, and the users that all fixtures share.
@@ -85,7 +87,7 @@ impl Server {
 
 /// A user, and a client, two queues and a retained topic with messages. The user has a producer for the client, a lease
 /// on the first queue and an open cursor. For administration there are a second user with a token, a role and a namespace.
-/// An MQTT device has a session, and has set the topic's last value.
+/// An MQTT device has a session, and has set the topic's last value. The administrator has a schedule for the first queue.
 #[derive(Debug, Default)]
 pub struct Fixture {
     /// Ends every name, so that fixtures do not meet and no name is part of another.
@@ -103,6 +105,8 @@ pub struct Fixture {
     pub epoch: u64,
     pub producer: u64,
     pub lease: String,
+    /// The id of the delayed job in the first queue.
+    pub job: u64,
     pub cursor_epoch: u64,
 }
 
@@ -145,7 +149,12 @@ impl Fixture {
         let mut messages = [json!("{name}"), queue.clone(), queue.clone(), topic, queue];
         messages.iter_mut().for_each(|to| *to = json!({ "to": to, "payload": SECRET }));
         messages[4]["delay_ms"] = json!(3_600_000);
-        assert_eq!(user(&it, "POST", "/v1/messages/batch", json!({ "messages": messages }))["accepted"], 5);
+        messages[3]["key"] = json!("key");
+        let mut sent = user(&it, "POST", "/v1/messages/batch", json!({ "messages": messages }));
+        assert_eq!(sent["accepted"], 5);
+        it.job = number(sent["outcomes"][4].take(), "message_id");
+        let schedule = json!({ "every_ms": 300_000_000_000_u64, "to": { "queue": "{queue}" }, "payload": SECRET });
+        admin(&it, "PUT", "/v1/schedules/{schedule}", schedule);
         user(&it, "PUT", "/v1/queues/{queue}/subscriptions/{topic}", Value::Null);
         it.producer = number(user(&it, "POST", "/v1/producers", json!({ "client": "{name}" })), "producer");
         it.lease = text(&user(&it, "POST", "/v1/queues/{queue}/receive", Value::Null)["messages"][0]["lease"]);
@@ -167,6 +176,7 @@ impl Fixture {
             ("{topic}", "topic"),
             ("{filter}", "topic"),
             ("{cursor}", "cursor"),
+            ("{schedule}", "schedule"),
             ("{me}", "me"),
             ("{user}", "user"),
             ("{role}", "role"),
@@ -179,6 +189,7 @@ impl Fixture {
             ("{epoch}", self.epoch.to_string()),
             ("{producer}", self.producer.to_string()),
             ("{lease}", self.lease.clone()),
+            ("{job}", self.job.to_string()),
             ("{cursor_epoch}", self.cursor_epoch.to_string()),
             ("{server}", "nowhere".to_owned()),
             ("{sequence}", "1".to_owned()),
@@ -222,6 +233,8 @@ impl Fixture {
             "/v1/queues/{queue}",
             "/v1/queues/{queue}/subscriptions",
             "/v1/queues/{queue}/consumers",
+            "/v1/queues/{queue}/jobs/{job}",
+            "/v1/schedules/{schedule}",
             "/v1/topics/{topic}",
             "/v1/topics/{topic}/cursors",
             "/v1/mqtt/retained/{topic}",
@@ -231,8 +244,8 @@ impl Fixture {
             "/v1/roles/{role}",
             "/v1/namespaces/{namespace}",
         ];
-        let created =
-            ["clients", "queues", "topics", "users", "roles", "namespaces"].map(|kind| format!("/v1/{kind}/{{new}}"));
+        let created = ["clients", "queues", "schedules", "topics", "users", "roles", "namespaces"]
+            .map(|kind| format!("/v1/{kind}/{{new}}"));
         let reads =
             targets.into_iter().chain(created.iter().map(String::as_str)).map(|target| (&server.admin_token, target));
         let describe = |(token, target): (&String, &str)| {

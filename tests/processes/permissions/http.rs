@@ -6,7 +6,7 @@ use std::net::TcpStream;
 
 use serde_json::{Value, json};
 
-use super::fixture::{Fixture, Server};
+use super::fixture::{Fixture, SECRET, Server};
 use super::{CLUSTER_ADMIN, Outcome, Rule, Who, needs, violations};
 use crate::support::TIMEOUT;
 use crate::support::http::{Http, Response};
@@ -80,9 +80,9 @@ fn sends() -> Vec<Case> {
         ("PUT /v1/producers/{producer}/{sequence}", to_queue, needs("manage client:{name}, send queue:{queue}").owned()),
         ("GET /v1/producers/{producer}/receipts", NONE, needs("").owned()),
         ("DELETE /v1/producers/{producer}", NONE, needs("").owned()),
-        ("GET /v1/scheduled", NONE, needs("consume queue:{queue}").lists("{queue}")),
-        ("GET /v1/scheduled?queue={queue}", NONE, needs("consume queue:{queue}")),
-        ("DELETE /v1/scheduled?queue={queue}", NONE, needs("manage queue:{queue}")),
+        ("GET /v1/delayed", NONE, needs("consume queue:{queue}").lists("{queue}")),
+        ("GET /v1/delayed?queue={queue}", NONE, needs("consume queue:{queue}")),
+        ("DELETE /v1/delayed?queue={queue}", NONE, needs("manage queue:{queue}")),
     ]
 }
 
@@ -141,6 +141,33 @@ fn queues_and_topics() -> Vec<Case> {
         ("GET /v1/topics/{topic}/cursors/{cursor}/messages?epoch={cursor_epoch}&bookmark={bookmark}", NONE, subscribe().owned()),
         ("POST /v1/topics/{topic}/cursors/{cursor}/commit", json!({ "epoch": "{cursor_epoch}", "up_to": 1 }), subscribe().owned()),
         ("POST /v1/topics/{topic}/cursors/{cursor}/commit", json!({ "epoch": "{cursor_epoch}", "up_to": 1, "send": results }), needs("subscribe topic:{topic}, send queue:{target}").owned()),
+    ]
+}
+
+#[rustfmt::skip]
+fn jobs_and_schedules() -> Vec<Case> {
+    let (manage, consume) = (|| needs("manage queue:{queue}"), || needs("consume queue:{queue}"));
+    let read_job = || needs("send queue:{queue}").unless("consume queue:{queue}");
+    let schedule = |to| json!({ "every_ms": 300_000_000_000_u64, "to": to });
+    vec![
+        ("GET /v1/queues/{queue}/jobs/{job}", NONE, read_job()),
+        ("GET /v1/queues/{queue}/jobs/{job}/result", NONE, read_job().may_fail()),
+        ("POST /v1/queues/{queue}/jobs/{job}/cancel", NONE, manage()),
+        ("POST /v1/queues/{queue}/jobs/{job}/run", NONE, manage()),
+        ("POST /v1/queues/{queue}/retries/run", NONE, manage()),
+        ("POST /v1/leases/{lease}/ack", json!({ "result": "x" }), consume().owned()),
+        ("POST /v1/leases/{lease}/progress", json!({ "progress": "x" }), consume().owned()),
+        ("GET /v1/topics/{topic}/messages?key=key", NONE, needs("subscribe topic:{topic}")),
+        ("GET /v1/schedules", NONE, needs("monitor queue:{queue}").lists("{schedule}")),
+        ("GET /v1/schedules/{schedule}", NONE, needs("monitor queue:{queue}").checked_late()),
+        ("GET /v1/schedules/{schedule}", NONE, manage().lists(SECRET)),
+        ("PUT /v1/schedules/{new}", schedule(json!({ "queue": "{queue}" })), needs("send queue:{queue}")),
+        ("PUT /v1/schedules/{new}", schedule(json!({ "topic": "{topic}" })), needs("publish topic:{topic}")),
+        ("PUT /v1/schedules/{schedule}", schedule(json!({ "queue": "{target}" })), needs("send queue:{target}, manage queue:{queue}").checked_late()),
+        ("POST /v1/schedules/{schedule}/pause", NONE, manage().checked_late()),
+        ("POST /v1/schedules/{schedule}/resume", NONE, manage().checked_late()),
+        ("POST /v1/schedules/{schedule}/run", NONE, manage().checked_late()),
+        ("DELETE /v1/schedules/{schedule}", NONE, manage().checked_late()),
     ]
 }
 
@@ -363,6 +390,11 @@ fn routes_for_queues_and_topics() {
 }
 
 #[test]
+fn routes_for_jobs_and_schedules() {
+    check_all(jobs_and_schedules());
+}
+
+#[test]
 fn routes_for_administration() {
     check_all(administration());
 }
@@ -374,7 +406,7 @@ fn event_streams_and_websockets() {
 
 #[test]
 fn every_route_has_a_case() {
-    let cases = [clients(), sends(), queues_and_topics(), administration(), streams()].concat();
+    let cases = [clients(), sends(), queues_and_topics(), jobs_and_schedules(), administration(), streams()].concat();
     let covered: BTreeSet<_> =
         cases.iter().filter_map(|(line, ..)| Some(line.split('?').next()?.replace("{device}", "{name}"))).collect();
     let document = Server::start().admin("GET", "/v1/openapi.json", NONE);

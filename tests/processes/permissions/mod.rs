@@ -55,6 +55,8 @@ struct Rule {
     lists: Option<&'static str>,
     /// It names something that belongs to the fixture's user, and that no permission lets another user touch.
     is_owned: bool,
+    /// The state machine checks `needs`, so a caller without them passes the gate and fails behind it.
+    is_checked_late: bool,
     /// It is made to fail behind the gate, because it would disturb the server, or because no one answers it.
     may_fail: bool,
     /// It has no reply if it succeeds, which shows only in that something changes.
@@ -81,6 +83,10 @@ impl Rule {
 
     fn owned(self) -> Self {
         Self { is_owned: true, ..self }
+    }
+
+    fn checked_late(self) -> Self {
+        Self { is_checked_late: true, ..self }
     }
 
     fn may_fail(self) -> Self {
@@ -153,6 +159,7 @@ fn violations(server: &Server, fixture: &Fixture, rule: &Rule, attempt: Attempt<
         expect(&format!("without `{lacking}`"), by(Who::with(&fixture.token)), &|outcome| match outcome {
             Outcome::Denied(permission) => permission == lacking && rule.lists.is_none(),
             Outcome::AckDenied => rule.is_silent,
+            Outcome::Failed(_) if rule.is_checked_late => reveals_nothing(outcome),
             Outcome::Done(_) | Outcome::Failed(_) => rule.lists.is_some() && reveals_nothing(outcome),
             _ => false,
         });

@@ -8,7 +8,7 @@ use restante_proto::access::{AccessChange, AccessQuery, ListChange, NamespaceQuo
 use restante_proto::auth::{Actor, AuthFailure, Credentials, Secret, TokenHash};
 use restante_proto::client::{Reply, Request, StatusDetail};
 use restante_proto::command::{Command, REPLY_TO, encode_content};
-use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
+use restante_proto::consumer::{Attach, ConsumerLabel, ConsumerSource, Link, Transport};
 use restante_proto::history::Subject;
 use restante_proto::operation::{MembershipChange, Operation};
 use restante_proto::overview::{Listing, OverviewQuery, Sort};
@@ -17,6 +17,7 @@ use restante_proto::query::Query;
 use restante_proto::queue::{Nack, QueueSetting, RetrySetting, Settlement};
 use restante_proto::quota::ClusterQuota;
 use restante_proto::retention::{OpenCursor, Start};
+use restante_proto::schedule::{Schedule, ScheduleStep, Timing};
 use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source};
 use restante_proto::sharing::{
     AckAndSend, Address, Delivered, InboxSettings, ResultHeader, SendOptions, Target, WhenFull,
@@ -28,7 +29,7 @@ use restante_proto::{
 };
 use serde::Deserialize;
 
-use super::fixture::{Fixture, Server};
+use super::fixture::{Fixture, SECRET, Server};
 use super::{CLUSTER_ADMIN, Outcome, Rule, Who, needs, violations};
 use crate::support::raw::Raw;
 
@@ -49,6 +50,7 @@ struct Names {
     target: Name,
     topic: Name,
     cursor: Name,
+    schedule: Name,
     user: Name,
     role: Name,
     namespace: Name,
@@ -70,6 +72,7 @@ impl Names {
             target: name("{target}"),
             topic: name("{topic}"),
             cursor: name("{cursor}"),
+            schedule: name("{schedule}"),
             user: name("{user}"),
             role: name("{role}"),
             namespace: name("{namespace}"),
@@ -136,8 +139,8 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         (samples::create_topic(request_id, &names.new), needs("manage topic:{new}")),
         (samples::delete_topic(request_id, topic), needs("manage topic:{topic}")),
         (Operation::ReadClock.command(request_id), needs("")),
-        (Command::Attach(Attach::new(request_id, queue, ConsumerSource::Queue { lease_ms: None, reports_starts: false }, Transport::Push(server), 1)), needs("consume queue:{queue}")),
-        (Command::Settle { request_id, consumer, started, settlements: vec![(Tag(1).into(), Settlement::Ack)] }, needs("consume queue:{queue}").owned()),
+        (Command::Attach(Attach::new(request_id, queue, ConsumerSource::Queue { lease_ms: None, reports_starts: false, label: ConsumerLabel::default() }, Transport::Push(server), 1)), needs("consume queue:{queue}")),
+        (Command::Settle { request_id, consumer, started, settlements: vec![(Tag(1).into(), Settlement::Ack)], prefetch: None }, needs("consume queue:{queue}").owned()),
         (Command::Detach { request_id, consumer, epoch: Epoch(0), delivered: Some(started.0) }, needs("").owned()),
         (Attach::new(request_id, &names.new, ConsumerSource::Session { is_clean: true, expiry_ms: None, will: None }, Transport::Push(server), 1).at(Epoch(0)), needs("manage client:{new}, consume client:{new}")),
         (Attach::cursor(request_id, topic, names.cursor.clone(), Start::Earliest).at(Epoch(fixture.cursor_epoch)), needs("subscribe topic:{topic}").owned()),
@@ -158,7 +161,8 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         Operation::Membership(MembershipChange::SetDrained { server: server.parse().expect("a name"), drained: true }).command(request_id),
         Command::DeclareFeatureLevel { supported: FeatureLevel::INITIAL },
         Command::RaiseFeatureLevel { level: FeatureLevel::INITIAL },
-        Command::Receive { request_id, queue, max_messages: 1, max_bytes: 1, lease_ms: None },
+        Command::Receive { request_id, queue, max_messages: 1, max_bytes: 1, lease_ms: None, label: ConsumerLabel::default() },
+        Command::AdvanceSchedule(ScheduleStep { schedule: Id(1), revision: 0, missed: None, occurrences: Vec::new(), next: None }),
         Command::ActAs(Actor::default()),
         Command::DenySends { producer, sequence, confirmed, count: 1, rejection: restante_proto::SendRejection::PermissionDenied },
     ];
@@ -176,6 +180,8 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
     let to_target = || RetrySetting::DeadLetterQueue(Some(names.target.clone()));
     let move_to_target = || needs("manage queue:{queue}, consume queue:{queue}, send queue:{target}");
     let (registration, epoch, hash) = (Id(fixture.registration), Epoch(fixture.epoch), TokenHash([9; 32]));
+    let schedule = || names.schedule.clone();
+    let rarely = |to| Box::new(Schedule::new(Timing::Interval { every_ms: 300_000_000_000 }, to, ""));
     let operations = [
         (Operation::CreateQueue { queue: new(), settings: Vec::new() }, needs("manage queue:{new}")),
         (Operation::CreateQueue { queue: new(), settings: vec![QueueSetting::Retry(to_target())] }, needs("manage queue:{new}, consume queue:{new}, send queue:{target}")),
@@ -200,6 +206,15 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
         (Operation::DeleteCursor { topic: topic(), name: cursor() }, subscribe().unless("manage topic:{topic}")),
         (Operation::CancelScheduled { to: Address::Queue(queue()), id: None }, manage()),
         (Operation::CancelScheduled { to: Address::Broadcast, id: None }, needs("manage client:*")),
+        (Operation::CancelJob { queue: queue(), job: Id(fixture.job) }, manage()),
+        (Operation::RunNow { queue: queue(), job: Some(Id(fixture.job)) }, manage()),
+        (Operation::RunNow { queue: queue(), job: None }, manage()),
+        (Operation::PutSchedule { name: new(), schedule: rarely(Address::Queue(queue())) }, needs("send queue:{queue}")),
+        (Operation::PutSchedule { name: new(), schedule: rarely(Address::Topic(topic())) }, needs("publish topic:{topic}")),
+        (Operation::PutSchedule { name: schedule(), schedule: rarely(Address::Queue(names.target.clone())) }, needs("send queue:{target}, manage queue:{queue}").checked_late()),
+        (Operation::PauseSchedule { name: schedule(), paused: true }, manage().checked_late()),
+        (Operation::RunSchedule { name: schedule() }, manage().checked_late()),
+        (Operation::DeleteSchedule { name: schedule() }, manage().checked_late()),
         (Operation::UpdateQuotas(vec![ClusterQuota::IdempotencyWindowMs(60_000)]), cluster_admin()),
         (Operation::DeleteObjects { user: None, resource: Resource::Queues, key: None }, admin()),
     ];
@@ -270,6 +285,11 @@ fn requests<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         (Query::Cursor { topic: topic(), name: names.cursor.clone() }, monitor_topic()),
         (Query::Scheduled { to: None, after: None, limit }, needs("consume queue:{queue}").lists("{queue}")),
         (Query::Scheduled { to: Some(Address::Queue(queue())), after: None, limit }, needs("consume queue:{queue}")),
+        (Query::Job { queue: queue(), id: Id(fixture.job) }, needs("send queue:{queue}").unless("consume queue:{queue}")),
+        (Query::LastWithKey { topic: topic(), key: "key".to_owned() }, needs("subscribe topic:{topic}")),
+        (Query::Schedules { after: None, limit }, monitor_queue().lists("{schedule}")),
+        (Query::Schedule(names.schedule.clone()), monitor_queue().checked_late()),
+        (Query::Schedule(names.schedule.clone()), needs("manage queue:{queue}").lists(SECRET)),
         (Query::Totals, monitor()),
         (Query::Quotas, monitor()),
         (Query::NamespaceStatus, needs("")),
@@ -355,7 +375,7 @@ fn attempt(server: &Server, who: Who<'_>, input: Input<'_>, on_open: &dyn Fn()) 
             Reply::AckDenied { .. } => Outcome::AckDenied,
             Reply::Rejected { error_code, .. } => outcome_of(error_code),
             Reply::SendFailed { reason, .. } => Outcome::Failed(reason.to_string()),
-            Reply::PublishAcks { outcomes, .. } => match (outcomes[0].first, denial) {
+            Reply::PublishAcks { outcomes, .. } => match (outcomes[0].first.outcome, denial) {
                 (SendOutcome::Rejected(_), Some(permission)) => Outcome::Denied(permission),
                 (SendOutcome::Rejected(reason), None) => Outcome::Failed(reason.to_string()),
                 (accepted, _) => Outcome::Done(format!("{accepted:?}")),

@@ -22,6 +22,11 @@ from ._errors import (
     FencedError,
     ForkError,
     InvalidArgumentError,
+    JobCancelledError,
+    JobError,
+    JobExpiredError,
+    JobFailedError,
+    JobForgottenError,
     LeaseEndedError,
     LimitExceededError,
     NoReplyError,
@@ -29,21 +34,25 @@ from ._errors import (
     NotSentError,
     OutcomeUnknownError,
     PermissionDeniedError,
+    Postpone,
     RejectedError,
     RestanteError,
     TimedOutError,
     TlsError,
     UnreachableError,
 )
-from ._message import Delivery, Message, MessageOptions, Payload, QueuedMessage, ScheduledMessage, StoredMessage
+from ._message import DelayedMessage, Delivery, Message, MessageOptions, Payload, QueuedMessage, StoredMessage
 from ._sync.access import Access
 from ._sync.admin import Admin, Backup
 from ._sync.client import Client, Presence, connect
 from ._sync.inbox import Consumer, Inbox, InboxMessage
+from ._sync.job import Job, JobHandle
 from ._sync.producer import Producer, Requester, TrackedSend
-from ._sync.queue import Job, Queue, QueueConsumer
+from ._sync.queue import Queue, QueueConsumer
+from ._sync.schedule import Schedule
 from ._sync.topic import Topic, TopicMessage, TopicReader
 from ._sync.waiting import Pending
+from ._sync.worker import Worker
 from ._types import (
     BROADCAST,
     Address,
@@ -63,13 +72,20 @@ from ._types import (
     InboxInfo,
     InboxQuota,
     InboxSettings,
+    Interruption,
+    JobInfo,
+    JobResult,
+    JobState,
     MemoryStatus,
     Missed,
+    MissedPolicy,
     Moved,
     NamespaceInfo,
     NamespaceQuotas,
     NewToken,
     Overflow,
+    OverlapPolicy,
+    Poller,
     PresenceChange,
     PublishAck,
     QuarantineInfo,
@@ -77,6 +93,7 @@ from ._types import (
     QueueOptions,
     QueueSettings,
     QuotaOptions,
+    RateLimit,
     Rates,
     Redriven,
     Registration,
@@ -84,6 +101,8 @@ from ._types import (
     RetryOptions,
     RetryPolicy,
     RoleInfo,
+    ScheduleInfo,
+    ScheduleOptions,
     ServerAddress,
     ServerInfo,
     Start,
@@ -98,6 +117,7 @@ from ._types import (
     Totals,
     UserInfo,
     WhenFull,
+    WorkerOptions,
 )
 
 __all__ = [
@@ -121,6 +141,7 @@ __all__ = [
     "Counters",
     "CursorInfo",
     "DeadLetter",
+    "DelayedMessage",
     "Delivery",
     "DeliveryOutcome",
     "DeliveryReceipt",
@@ -135,14 +156,25 @@ __all__ = [
     "InboxMessage",
     "InboxQuota",
     "InboxSettings",
+    "Interruption",
     "InvalidArgumentError",
     "Job",
+    "JobCancelledError",
+    "JobError",
+    "JobExpiredError",
+    "JobFailedError",
+    "JobForgottenError",
+    "JobHandle",
+    "JobInfo",
+    "JobResult",
+    "JobState",
     "LeaseEndedError",
     "LimitExceededError",
     "MemoryStatus",
     "Message",
     "MessageOptions",
     "Missed",
+    "MissedPolicy",
     "Moved",
     "NamespaceInfo",
     "NamespaceQuotas",
@@ -152,9 +184,12 @@ __all__ = [
     "NotSentError",
     "OutcomeUnknownError",
     "Overflow",
+    "OverlapPolicy",
     "Payload",
     "Pending",
     "PermissionDeniedError",
+    "Poller",
+    "Postpone",
     "Presence",
     "PresenceChange",
     "Producer",
@@ -167,6 +202,7 @@ __all__ = [
     "QueueSettings",
     "QueuedMessage",
     "QuotaOptions",
+    "RateLimit",
     "Rates",
     "Recipients",
     "Redriven",
@@ -178,7 +214,9 @@ __all__ = [
     "RetryOptions",
     "RetryPolicy",
     "RoleInfo",
-    "ScheduledMessage",
+    "Schedule",
+    "ScheduleInfo",
+    "ScheduleOptions",
     "ServerAddress",
     "ServerInfo",
     "Start",
@@ -201,5 +239,7 @@ __all__ = [
     "UnreachableError",
     "UserInfo",
     "WhenFull",
+    "Worker",
+    "WorkerOptions",
     "connect",
 ]

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from ._decode import snake_case
-from ._types import PublishAck
+from ._types import Duration, JobInfo, PublishAck
 
 
 class RestanteError(Exception):
@@ -24,11 +24,11 @@ class RejectedError(RestanteError):
 
 
 class NotFoundError(RejectedError):
-    """The client, queue, topic, cursor, message, server, user, role, token or namespace does not exist."""
+    """The client, queue, job, schedule, topic, cursor, message, server, user, role, token or namespace is missing."""
 
 
 class AlreadyExistsError(RejectedError):
-    """The name is taken, or the queue exists with other settings."""
+    """The name is taken."""
 
 
 class LimitExceededError(RejectedError):
@@ -44,7 +44,7 @@ class PermissionDeniedError(RejectedError):
 
 
 class LeaseEndedError(RejectedError):
-    """An ack, nack or extension changed nothing, because the job was already settled or its lease had expired."""
+    """An ack, nack or extension had no effect, because the job was settled or cancelled, or its lease expired."""
 
 
 class FencedError(RejectedError):
@@ -104,6 +104,40 @@ class ForkError(RestanteError, RuntimeError):
     """The object was created before a `fork`. Connect again in the child process."""
 
 
+class JobError(RestanteError):
+    """A job has ended without a result. `code` is its state.
+
+    Attributes:
+        job: What the queue knows of it.
+    """
+
+    job: JobInfo
+
+
+class JobFailedError(JobError):
+    """The job has failed for good, and is in the dead-letter queue."""
+
+
+class JobCancelledError(JobError):
+    """The job was cancelled."""
+
+
+class JobExpiredError(JobError):
+    """The job's TTL ended before it was completed."""
+
+
+class JobForgottenError(JobError):
+    """The queue has no record of how the job ended. It may have succeeded."""
+
+
+class Postpone(Exception):
+    """A handler raises this to have its job delivered again after `delay`, without spending an attempt."""
+
+    def __init__(self, delay: Duration) -> None:
+        super().__init__(delay)
+        self.delay = delay
+
+
 _BY_KIND: dict[str, type[RestanteError]] = {
     "backup": BackupError,
     "batch": BatchError,
@@ -148,6 +182,22 @@ def build(kind: str, variant: str, message: str, batch: list[Any]) -> RestanteEr
 def invalid(message: str) -> RestanteError:
     """Makes the exception for an argument that is rejected in Python."""
     return build("invalid", "InvalidArgument", message, [])
+
+
+def job_error(queue: str, job: JobInfo) -> JobError:
+    """Makes the exception for a job that has ended in another way than by an ack."""
+    subject = f"job {job.id} of queue {queue}"
+    error: JobError
+    if job.state == "dead_lettered":
+        error = JobFailedError(f"{subject} failed in attempt {job.attempts}: {job.error or 'no error was stored'}")
+    elif job.state == "cancelled":
+        error = JobCancelledError(f"{subject} was cancelled")
+    elif job.state == "expired":
+        error = JobExpiredError(f"{subject} has expired")
+    else:
+        error = JobForgottenError(f"{subject} has left no record; set or raise the queue's result_ttl to keep results")
+    error.code, error.job = job.state, job
+    return error
 
 
 def count_outcomes(outcome: PublishAck | RestanteError) -> Counter[str]:

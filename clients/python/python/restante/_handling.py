@@ -1,17 +1,41 @@
-"""What the workers of both APIs do when a handler ends."""
+"""What both APIs do when a job's handler ends."""
+
+from traceback import TracebackException
 
 from . import _native
-from ._background import log
-from ._errors import invalid
+from ._errors import Postpone
 
-
-def check_concurrency(concurrency: int) -> None:
-    if concurrency < 1:
-        raise invalid(f"concurrency must be at least 1, not {concurrency}")
+_ERROR_BYTES_MAX = 8 << 10
+# Bounds the text of each exception, so that a long one leaves room for the frames.
+_PART_BYTES_MAX = 2 << 10
+_OMISSION = b"[...]\n"
 
 
 def describe(error: object) -> str:
-    return f"{type(error).__name__}: {error}" if isinstance(error, BaseException) else str(error)
+    """The text to store for an error.
+
+    An exception's class and message come first, because an ended job keeps only the start. Its traceback follows, and
+    loses its outer frames if it is too long.
+    """
+    if not isinstance(error, BaseException):
+        return _encode(str(error)).decode()
+    report = TracebackException.from_exception(error)
+    text = _shorten(f"{type(error).__name__}: {report}")
+    if error.__traceback__ is not None:
+        text += b"\n"
+        trace, room = b"".join(map(_shorten, report.format())).rstrip(), _ERROR_BYTES_MAX - len(text)
+        text += trace if len(trace) <= room else _OMISSION + trace[len(_OMISSION) - room :]
+    return text.decode(errors="ignore")
+
+
+def _encode(text: str) -> bytes:
+    """A file name in an error can hold lone surrogates, which are not valid UTF-8."""
+    return text.encode(errors="backslashreplace")
+
+
+def _shorten(text: str) -> bytes:
+    encoded = _encode(text)
+    return encoded if len(encoded) <= _PART_BYTES_MAX else encoded[:_PART_BYTES_MAX] + _OMISSION
 
 
 def settle(job: _native.Delivery, error: BaseException | None) -> None:
@@ -20,12 +44,14 @@ def settle(job: _native.Delivery, error: BaseException | None) -> None:
         return
     if error is None:
         job.ack()
+    elif isinstance(error, Postpone):
+        try:
+            job.postpone(error.delay)
+        except (TypeError, ValueError) as invalid:
+            job.retry(describe(invalid), None)
+            raise
     elif isinstance(error, Exception):
         job.retry(describe(error), None)
     else:
         # A cancellation or an exit is not the job's fault.
         job.release()
-
-
-def log_failure(queue: str, job: _native.Delivery, error: Exception) -> None:
-    log.error("the job at offset %d of queue %s failed in attempt %d", job.offset, queue, job.attempt, exc_info=error)

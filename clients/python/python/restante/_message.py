@@ -20,6 +20,8 @@ class MessageOptions(TypedDict, total=False):
     """As pairs, names may repeat. The order is kept."""
     key: str | None
     """A queue runs the messages of one key one at a time and in order. A retained topic can keep only the last."""
+    group: str | None
+    """A queue serves its groups in turn, so that one customer's backlog does not delay another's jobs."""
     priority: int | None
     """From 0, the default, to 3. A queue leases higher priorities first, but never reorders a key."""
     ttl: Duration | None
@@ -88,6 +90,15 @@ def encode(payload: Payload | Message, options: MessageOptions) -> bytes | _nati
     return _build(payload, options)
 
 
+def encode_result(value: object) -> bytes | _native.Message:
+    """Like `encode`, but `None` is empty, and any other value is JSON."""
+    if value is None:
+        return b""
+    if isinstance(value, bytes | bytearray | memoryview | str | Message):
+        return encode(value, {})
+    return _build(value, {}, as_json=True)
+
+
 class Delivery:
     """A message that was received or read."""
 
@@ -133,7 +144,7 @@ class Delivery:
 
     @property
     def id(self) -> int:
-        """The message's id in the cluster."""
+        """The message's id in the cluster, as in its publish ack. In a queue it is the job's id."""
         return self._inner.id
 
     @property
@@ -167,6 +178,11 @@ class Delivery:
         return self._inner.key
 
     @property
+    def group(self) -> str | None:
+        """The group that it was sent with, if any."""
+        return self._inner.group
+
+    @property
     def priority(self) -> int:
         """Its priority, from 0 to 3."""
         return self._inner.priority
@@ -194,7 +210,7 @@ class Delivery:
 
     @property
     def last_error(self) -> str | None:
-        """Why the previous attempt failed, if that is known."""
+        """Why the previous attempt failed, if that is known. For an exception, the traceback follows its first line."""
         error: str | None = (self._inner.history or {}).get("last_error")
         return error
 
@@ -240,7 +256,7 @@ class StoredMessage(Delivery):
 
 
 class QueuedMessage(StoredMessage):
-    """A message that `Queue.peek` has found.
+    """A message that `Queue.peek` or `Queue.dead_letters` has found.
 
     Attributes:
         state: `"blocked"` means that it waits for an earlier message with the same key.
@@ -257,19 +273,19 @@ class QueuedMessage(StoredMessage):
         self.retry_at = decode(datetime, details["at"]) if details else None
 
 
-class ScheduledMessage(Delivery):
+class DelayedMessage(Delivery):
     """A delayed message that is not due yet. It has no offset.
 
     Attributes:
-        schedule_id: Identifies it in `Client.cancel_scheduled`. It is not valid after a restore.
+        delay_id: Identifies it in `Client.cancel_delayed`. It is the id in the publish ack.
         to: Its destination. A message for several clients is listed once for each.
         due: When it is delivered.
     """
 
-    __slots__ = ("due", "schedule_id", "to")
+    __slots__ = ("delay_id", "due", "to")
 
-    def __init__(self, native: _native.Delivery, schedule_id: int, to: Any, due: datetime) -> None:
+    def __init__(self, native: _native.Delivery, delay_id: int, to: Any, due: datetime) -> None:
         super().__init__(native)
-        self.schedule_id = schedule_id
+        self.delay_id = delay_id
         self.to = decode(Address, to)
         self.due = due

@@ -1,6 +1,8 @@
 """The values that both APIs take and return."""
 
+import json
 import os
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Annotated, Any, Final, Literal, Self, TypeAlias, TypedDict
@@ -15,6 +17,33 @@ Overflow: TypeAlias = Literal["reject", "drop_oldest"]
 
 WhenFull: TypeAlias = Literal["skip", "reject"]
 """What a publish does if a subscriber is full: it skips that subscriber, or it is rejected and no one gets it."""
+
+JobState: TypeAlias = Literal[
+    "delayed",
+    "ready",
+    "blocked",
+    "in_flight",
+    "retrying",
+    "acked",
+    "dead_lettered",
+    "cancelled",
+    "expired",
+    "forgotten",
+]
+"""Where a job is, or how it ended.
+
+A `"blocked"` job waits for an earlier one with its key. A `"retrying"` one has failed or was postponed. A `"forgotten"`
+one has left no record: the queue has no `result_ttl`, that time is over, or the job was dropped, purged or redriven.
+"""
+
+Interruption: TypeAlias = Literal["lease_lost", "cancelled", "timed_out"]
+"""Why a running job is no longer its handler's. Unless it was cancelled, it may already run elsewhere."""
+
+MissedPolicy: TypeAlias = Literal["latest", "all", "skip"]
+"""Which of a schedule's missed occurrences are sent: the latest, all of them in order, or none."""
+
+OverlapPolicy: TypeAlias = Literal["allow", "wait", "skip"]
+"""While a schedule's previous job has not ended, the next one runs beside it, waits for it, or is not sent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,8 +146,22 @@ class RetryOptions(TypedDict, total=False):
     """The delay after the first failed attempt, which doubles with each further one. Default: 1 s."""
     max_backoff: Duration
     """The longest delay that the backoff reaches. Default: 5 minutes."""
+    jitter_percent: int
+    """Each delay is shortened by a random part of up to this many percent, from 0 to 100. Default: 25."""
     dead_letter_queue: str | None
     """An existing queue. Default: `NAME.dlq`, or `NAME.inbox.dlq` for an inbox, which is created when it is needed."""
+
+
+@dataclass(frozen=True, slots=True)
+class RateLimit:
+    """How fast a queue starts jobs, across all workers: `RateLimit(100, per=60)` is 100 a minute. Retries count too."""
+
+    count: int
+    """The number of jobs in each period, from 1 to a million."""
+    per: Duration = timedelta(seconds=1)
+    """The period, from 1 ms to 31 days."""
+    burst: int | None = None
+    """How many jobs an idle queue may start at once. Default: what the rate allows in 200 ms, and at least 1."""
 
 
 class QueueOptions(RetryOptions, total=False):
@@ -138,6 +181,48 @@ class QueueOptions(RetryOptions, total=False):
     """Default: `"reject"`."""
     paused: bool
     """A paused queue accepts messages but leases none."""
+    rate_limit: RateLimit | int | None
+    """A `RateLimit`, or a number of jobs per second. Default: no limit."""
+    concurrency_limit: int | None
+    """The most jobs that are leased at once, across all workers. Default: no limit."""
+    result_ttl: Duration | None
+    """How long to keep each job's result and how it ended. Default: `None`, which keeps neither."""
+    max_result_bytes: int | None
+    """The queue leases nothing while its results have this size. Default: the cluster's quota."""
+
+
+class WorkerOptions(TypedDict, total=False):
+    """The keyword arguments of `Client.worker` and `Queue.work`."""
+
+    job_timeout: Duration | None
+    """A job that runs for this long has failed, and its handler is interrupted. Default: no limit."""
+    name: str | None
+    """The name under which `Queue.consumers` and the console list the worker, beside its host and pid."""
+    max_jobs: int | None
+    """The worker stops after it has started this many jobs. Default: no limit."""
+    max_prefetch: int | None
+    """The most leases per queue. Below that, the worker holds only as many jobs as it can start soon."""
+    lease: Duration | None
+    """How long a lease lasts after the worker's last extension. Default: the queue's setting."""
+    sender: str | None
+    """The registered client that replies and the results of `ack_and_send` come from. Default: `anonymous`."""
+
+
+class ScheduleOptions(TypedDict, total=False):
+    """The keyword arguments of `Schedule.put`. For the first five, see `MessageOptions`."""
+
+    headers: Mapping[str, str] | Iterable[tuple[str, str]] | None
+    """The cluster adds `schedule-name`, and `schedule-time` with the occurrence in RFC 3339."""
+    key: str | None
+    group: str | None
+    priority: int | None
+    ttl: Duration | None
+    missed: MissedPolicy
+    """Default: `"latest"`."""
+    missed_after: Duration
+    """An occurrence that is later than this, as after an outage, is missed. At least 1 s. Default: 1 minute."""
+    overlap: OverlapPolicy
+    """Default: `"allow"`. `"skip"` needs a queue."""
 
 
 class QuotaOptions(TypedDict, total=False):
@@ -152,6 +237,10 @@ class QuotaOptions(TypedDict, total=False):
 class PublishAck:
     """The cluster's confirmation that a message is durable on a majority of servers."""
 
+    id: int
+    """The message's id. In a queue it is the job's id, which `Queue.job` takes."""
+    duplicate: bool
+    """Whether an earlier send had the same `idempotency_key`. If so, nothing was stored, and `id` is that send's."""
     sequence: int
     """The message's number within its producer."""
     offset: int
@@ -162,8 +251,103 @@ class PublishAck:
     """The number of inboxes and queues that received it, or 0 if it is delayed."""
     skipped_full: int
     """The number of subscribers or broadcast recipients that were skipped because they were full."""
-    scheduled: datetime | None
+    due: datetime | None
     """When a delayed message is due."""
+
+
+@dataclass(frozen=True, slots=True)
+class JobResult:
+    """What a job's handler has returned, or has passed to `Job.complete`."""
+
+    payload: bytes
+    """The stored bytes, which are empty for `None`."""
+
+    @property
+    def text(self) -> str:
+        """The result of a handler that returned a `str`. Raises `UnicodeDecodeError` if it is not UTF-8."""
+        return self.payload.decode()
+
+    def json(self) -> Any:
+        """The result of a handler that returned neither bytes nor a `str`. Raises `ValueError` if it is not JSON."""
+        return json.loads(self.payload) if self.payload else None
+
+    @classmethod
+    def _decode(cls, data: bytes) -> Self:
+        return cls(data)
+
+
+@dataclass(frozen=True, slots=True)
+class JobInfo:
+    """What a queue knows of a job."""
+
+    id: int
+    state: JobState
+    attempts: int
+    """The number of attempts that have failed."""
+    error: str | None
+    """Why the last attempt failed. An ended job keeps the first 256 bytes, and its dead letter all of it."""
+    progress: str | None
+    """What its handler last passed to `Job.progress`, until the job ends."""
+    due: datetime | None
+    """When a delayed or retrying job becomes ready."""
+    consumer: int | None
+    """The `ConsumerInfo.id` of the consumer that holds it."""
+    ended_at: datetime | None
+    result: JobResult | None
+
+    @property
+    def ended(self) -> bool:
+        """Whether the job has left its queue. Only a redrive brings it back."""
+        return self.state in ("acked", "dead_lettered", "cancelled", "expired", "forgotten")
+
+
+def _definition(name: str) -> Any:
+    return lambda data: data["schedule"][name]
+
+
+def _timing(name: str) -> Any:
+    return lambda data: variant(data["schedule"]["timing"])[1].get(name)
+
+
+def _status(name: str) -> Any:
+    return lambda data: data["status"][name]
+
+
+def _last_run(index: int) -> Any:
+    return lambda data: data["status"]["last"] and data["status"]["last"][index]
+
+
+@dataclass(frozen=True, slots=True)
+class ScheduleInfo:
+    """A schedule: the arguments of `Schedule.put`, and what it has done so far."""
+
+    name: str
+    to: Annotated[Address, _definition("to")]
+    cron: Annotated[str | None, _timing("expression")]
+    zone: Annotated[str | None, _timing("zone")]
+    every: Annotated[timedelta | None, _timing("every_ms")]
+    payload: Annotated[bytes, _definition("payload")]
+    """Like the headers, it is empty in a listing, and for a user who may only monitor the destination."""
+    headers: Annotated[list[tuple[str, str]], _definition("headers")]
+    priority: Annotated[int, _definition("priority")]
+    ttl: Annotated[timedelta | None, _definition("ttl_ms")]
+    missed: Annotated[MissedPolicy, _definition("missed")]
+    missed_after: Annotated[timedelta, _definition("missed_after_ms")]
+    overlap: Annotated[OverlapPolicy, _definition("overlap")]
+    paused: Annotated[bool, _status("paused")]
+    next: list[datetime]
+    """The next occurrences, in UTC. Empty if it is paused."""
+    last_at: Annotated[datetime | None, _last_run(0)]
+    """The occurrence for which it last sent a message."""
+    last_id: Annotated[int | None, _last_run(1)]
+    """The id of that message."""
+    sent_count: Annotated[int, _status("sent")]
+    missed_count: Annotated[int, _status("missed")]
+    """The number of occurrences that the `missed` policy has left out."""
+    overlapped_count: Annotated[int, _status("overlapped")]
+    """The number of occurrences that the `overlap` policy has left out."""
+    blocked: str | None
+    """Why the occurrence that is due could not be sent, such as a full queue. It is tried again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -292,6 +476,8 @@ class Stats:
     bytes: int
     oldest_age: timedelta | None
     consumers: int
+    pollers: int
+    """How many of the consumers are workers that poll a queue over HTTP."""
     counters: Counters
     rates: Annotated[Rates, lambda data: data]
 
@@ -317,6 +503,7 @@ class RetryPolicy:
     max_attempts: int | None
     backoff: timedelta
     max_backoff: timedelta
+    jitter_percent: int
     dead_letter_queue: str | None
 
 
@@ -332,6 +519,28 @@ class QueueSettings:
     max_bytes: int | None
     overflow: Overflow
     paused: bool
+    rate_limit: RateLimit | None
+    concurrency_limit: int | None
+    result_ttl: timedelta | None
+    max_result_bytes: int | None
+
+
+def _label(name: str) -> Any:
+    return lambda data: data["label"][name]
+
+
+@dataclass(frozen=True, slots=True)
+class Poller:
+    """A worker that polls a queue over HTTP. It is listed while it holds leases, and for 10 s after its last poll."""
+
+    name: Annotated[str | None, _label("name")]
+    host: Annotated[str | None, _label("host")]
+    pid: Annotated[int | None, _label("pid")]
+    servers: list[str]
+    """The servers that it has polled recently."""
+    polls: int
+    """The number of its polls that are waiting for a message."""
+    in_flight: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -340,17 +549,32 @@ class QueueInfo:
 
     name: str
     id: int
+    """0 for a dead-letter queue that is not created yet."""
     settings: QueueSettings
     dead_letter_queue: str
-    """The name of its dead-letter queue, which may not exist yet."""
+    """The name of its dead-letter queue, which reads as empty until the first failure creates it."""
     stats: Stats
+    dead_letters: int
+    """The number of messages in its dead-letter queue, wherever they came from."""
+    suspects: int
+    """The number of jobs that wait to run alone, because a worker died with them."""
+    results: int
+    """The number of ended jobs whose record it keeps."""
+    result_bytes: int
+    limited_by: Literal["rate", "concurrency", "results"] | None
+    """The limit that keeps it from leasing its ready jobs, if there is one."""
+    pollers: list[Poller]
+    """The workers that poll it over HTTP. Empty in `Client.queues`."""
 
 
 @dataclass(frozen=True, slots=True)
 class ConsumerInfo:
-    """A consumer of a queue."""
+    """A consumer of a queue. The cluster does not verify its name, host and pid."""
 
     id: int
+    name: Annotated[str | None, _label("name")]
+    host: Annotated[str | None, _label("host")]
+    pid: Annotated[int | None, _label("pid")]
     server: str | None
     prefetch: int
     in_flight: int

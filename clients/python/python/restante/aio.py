@@ -11,10 +11,13 @@ from ._async.access import Access
 from ._async.admin import Admin, Backup
 from ._async.client import Client, Presence, connect
 from ._async.inbox import Consumer, Inbox, InboxMessage
+from ._async.job import Job, JobHandle
 from ._async.producer import Producer, Requester, TrackedSend
-from ._async.queue import Job, Queue, QueueConsumer
+from ._async.queue import Queue, QueueConsumer
+from ._async.schedule import Schedule
 from ._async.topic import Topic, TopicMessage, TopicReader
 from ._async.waiting import Opening, Pending
+from ._async.worker import Worker
 
 __all__ = [
     "Access",
@@ -25,6 +28,7 @@ __all__ = [
     "Inbox",
     "InboxMessage",
     "Job",
+    "JobHandle",
     "Opening",
     "Pending",
     "Presence",
@@ -32,9 +36,11 @@ __all__ = [
     "Queue",
     "QueueConsumer",
     "Requester",
+    "Schedule",
     "Topic",
     "TopicMessage",
     "TopicReader",
     "TrackedSend",
+    "Worker",
     "connect",
 ]

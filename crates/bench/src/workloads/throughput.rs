@@ -27,7 +27,8 @@ impl Bench<'_> {
         let to = self.create_inboxes(1).await?;
         let workers = self.attach_many(&to, WORKERS, &|| Ledger::with_keys(WORKERS, keys)).await?;
         let senders = self.open(WORKERS, &|_| Route::One(0, Arc::clone(&to))).await?;
-        Ok(extend(self.saturate(&to, workers, senders).await?, json!({ "keys": keys * WORKERS })))
+        let settings = json!({ "keys": keys * WORKERS, "results": self.plan.results });
+        Ok(extend(self.saturate(&to, workers, senders).await?, settings))
     }
 
     /// Sender `i` sends batches to recipient `i`.

@@ -8,6 +8,7 @@ use restante_proto::access::AccessQuery;
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, ConsumerSource};
 use restante_proto::history::Subject;
+use restante_proto::operation::Operation;
 use restante_proto::permission::{Action, Authorizer, Kind, Need, check_subscription, not_for_clients, on_address};
 use restante_proto::query::Query;
 use restante_proto::session::{SessionChange, Source, is_assigned_name, is_private_name, plain_filters};
@@ -102,10 +103,15 @@ fn check_command(checker: &mut Checker<'_>, command: &Command<'_>, content: &[u8
         Command::Ack { registration, .. } => checker.require(Need::Inbox(*registration)),
         // The state machine lets only their owner use these, and no one is kept from freeing what they hold.
         Command::Confirm { .. } | Command::CollectReceipts { .. } | Command::Detach { .. } => Ok(()),
+        Command::Operate { operation: operation @ Operation::PutSchedule { schedule, .. }, .. } => {
+            operation.authorize(checker)?;
+            schedule.headers.iter().try_for_each(|(name, value)| checker.check_header(name, value))
+        }
         Command::Operate { operation, .. } => operation.authorize(checker),
         Command::UpdateSession { change, .. } => check_session_change(checker, change),
         Command::Join { .. }
         | Command::Tick
+        | Command::AdvanceSchedule(_)
         | Command::ConsumerLost { .. }
         | Command::DeclareFeatureLevel { .. }
         | Command::RaiseFeatureLevel { .. }
@@ -196,8 +202,11 @@ fn check_query(checker: &mut Checker<'_>, query: &Query) -> Result<(), ErrorCode
         | Query::NamespaceStatus
         | Query::Sessions { .. }
         | Query::LastValues { .. }
+        | Query::Schedules { .. }
+        | Query::Schedule(_)
         | Query::Overview(_) => return Ok(()),
-        Query::LastValue(topic) => Need::On(Action::Subscribe, Kind::Topic, topic),
+        Query::Job { queue, .. } => Need::Jobs(queue),
+        Query::LastValue(topic) | Query::LastWithKey { topic, .. } => Need::On(Action::Subscribe, Kind::Topic, topic),
         Query::Queue(queue) | Query::Consumers { queue, .. } => Need::On(Action::Monitor, Kind::Queue, queue),
         Query::Peek { queue, .. } => Need::On(Action::Consume, Kind::Queue, queue),
         Query::Inbox(client) => Need::On(Action::Monitor, Kind::Client, client),

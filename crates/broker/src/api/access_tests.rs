@@ -147,7 +147,9 @@ impl Connection {
         let (mut all, mut denials) = (Vec::new(), Vec::new());
         while all.len() < count {
             match self.next().await {
-                Reply::PublishAcks { outcomes, .. } => all.extend(outcomes.iter().flat_map(|run| run.iter())),
+                Reply::PublishAcks { outcomes, .. } => {
+                    all.extend(outcomes.iter().flat_map(|run| run.iter()).map(|ack| ack.outcome))
+                }
                 Reply::SendDenied { permission, .. } => denials.push(permission),
                 other => panic!("{other:?}"),
             }

@@ -45,6 +45,8 @@ impl Authorizer for Checker<'_> {
             _ if grants.is_admin() => Ok(()),
             Need::On(action, Kind::Client, name) => self.require_on_client(action, name),
             Need::On(action, kind, name) => grants.require(action, kind, name),
+            Need::Jobs(queue) if grants.allows(Action::Consume, Kind::Queue, queue) => Ok(()),
+            Need::Jobs(queue) => grants.require(Action::Send, Kind::Queue, queue),
             Need::SubscribeWithin(filter) if grants.may_subscribe_within(filter) => Ok(()),
             Need::SubscribeWithin(filter) => grants.require(Action::Subscribe, Kind::Topic, filter),
             Need::OnAllClients(action) | Need::OnAllQueues(action) => {
@@ -134,8 +136,8 @@ impl<'a> Checker<'a> {
         self.subject().is_some_and(|user| is_private_to(name, user))
     }
 
-    /// The case of `name` is ignored, as an HTTP library would.
-    fn check_header(&self, name: &str, value: &str) -> Result<(), ErrorCode> {
+    /// Checks one header that may be a reply address. The case of `name` is ignored, as an HTTP library would.
+    pub fn check_header(&self, name: &str, value: &str) -> Result<(), ErrorCode> {
         if name.eq_ignore_ascii_case(REPLY_TO) {
             return self.require_reply_address(value);
         }

@@ -332,8 +332,8 @@ impl Session {
         Ok(())
     }
 
-    /// Admits the commands at the front of `run` and removes them from it. Stops at one that is too large or that the
-    /// caller lacks a permission for, and returns that denial.
+    /// Admits the commands at the front of `run` and removes them from it. Stops at one that is too large, has an invalid
+    /// setting or that the caller lacks a permission for, and returns that denial.
     async fn admit_allowed(
         &self,
         id: SessionId,
@@ -359,12 +359,17 @@ impl Session {
         self.admit_checked(id, &commands).await?;
         match checked {
             Ok(()) => Ok(None),
-            Err(denial @ (ErrorCode::PermissionDenied { .. } | ErrorCode::PayloadTooLarge(_))) => Ok(Some(denial)),
+            // A client cannot know these in advance. For example, only a server can check a cron expression.
+            Err(
+                denial @ (ErrorCode::PermissionDenied { .. }
+                | ErrorCode::PayloadTooLarge(_)
+                | ErrorCode::InvalidSetting(_)),
+            ) => Ok(Some(denial)),
             Err(code) => Err(SubmitError::Rejected(code)),
         }
     }
 
-    /// Answers a command that is too large, or that the caller lacks a permission for. The pipeline stays open.
+    /// Answers a command at which [`Self::admit_allowed`] has stopped. The pipeline stays open.
     async fn deny(&self, id: SessionId, encoded: &[u8], denial: ErrorCode) -> Result<(), SubmitError> {
         let (command, contents) = decode_command(encoded).map_err(SubmitError::Rejected)?;
         // A client groups messages into runs at will, so the destination, size or headers of one must not affect the others.
@@ -384,7 +389,7 @@ impl Session {
     }
 
     async fn deny_whole(&self, id: SessionId, command: &Command<'_>, denial: ErrorCode) -> Result<(), SubmitError> {
-        if !matches!(denial, ErrorCode::PayloadTooLarge(_)) {
+        if matches!(denial, ErrorCode::PermissionDenied { .. }) {
             self.caller.record_denial(&denial);
         }
         let reply = |reply| {
@@ -656,7 +661,14 @@ mod tests {
         assert_eq!(error_for(attach("a")), None);
         assert!(error_for(attach("b")).is_some());
         for command in [
-            Command::Receive { request_id: 1, queue: "jobs", max_messages: 1, max_bytes: 1, lease_ms: None },
+            Command::Receive {
+                request_id: 1,
+                queue: "jobs",
+                max_messages: 1,
+                max_bytes: 1,
+                lease_ms: None,
+                label: Default::default(),
+            },
             Operation::Membership(MembershipChange::RemoveServer {
                 server: "b".parse().expect("a name"),
                 force: false,

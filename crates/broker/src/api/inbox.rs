@@ -202,11 +202,17 @@ impl Session {
 
     /// Reserves memory for messages from the response pool.
     pub(super) async fn reserve_messages(&self, runs: &[PendingRun]) -> Result<Permit, RequestError> {
-        let pool = &self.broker().0.response_pool;
         let contents: u64 = runs.iter().map(|run| run.deliveries.content_bytes()).sum();
         let excess = |run: &PendingRun| run.deliveries.first.topic.as_ref().map_or(0, |topic| excess_bytes(topic));
         let topics: u64 = runs.iter().map(|run| excess(run) * run.deliveries.count() as u64).sum();
-        let bytes = (contents + topics) as usize + count_messages(runs) * limits::DELIVERY_BYTES_MAX;
+        let errors: usize = runs.iter().filter_map(|run| Some(run.deliveries.first.history.as_ref()?.bytes())).sum();
+        let heads = count_messages(runs) * limits::DELIVERY_BYTES_MAX;
+        self.reserve_response_bytes((contents + topics) as usize + errors + heads).await
+    }
+
+    /// Reserves memory for a response of this size from the response pool.
+    pub(super) async fn reserve_response_bytes(&self, bytes: usize) -> Result<Permit, RequestError> {
+        let pool = &self.broker().0.response_pool;
         // A pipeline reserves memory for its replies before it runs the query.
         if self.position.is_some() || bytes <= limits::HTTP_SMALL_BYTES {
             return Ok(None);
@@ -296,12 +302,22 @@ impl Session {
         prefetch: u32,
         transport: Transport<'_>,
     ) -> Result<Attached, RequestError> {
-        let expected = match epoch {
-            Some(epoch) => epoch,
-            None => self.registration(Request::ConsumeInbox(name), name).await?.epoch,
-        };
-        let attach = Attach::new(request_id, name, ConsumerSource::Inbox { registration }, transport, prefetch);
-        self.propose_attach(attach, expected).await
+        loop {
+            // Epochs restart with each registration, so one that is read here counts only for the inbox that had it.
+            let (inbox, expected) = match epoch {
+                Some(epoch) => (registration, epoch),
+                None => {
+                    let current = self.registration(Request::ConsumeInbox(name), name).await?;
+                    (registration.or(Some(current.registration)), current.epoch)
+                }
+            };
+            let attach =
+                Attach::new(request_id, name, ConsumerSource::Inbox { registration: inbox }, transport, prefetch);
+            match self.propose_attach(attach, expected).await {
+                Err(RequestError::Rejected(ErrorCode::RegistrationEnded)) if inbox != registration => {}
+                result => return result,
+            }
+        }
     }
 
     /// Attaches as the consumer of a named cursor, fencing the current one. A new cursor begins at `start`.

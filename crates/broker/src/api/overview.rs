@@ -191,6 +191,9 @@ mod tests {
             oldest,
             is_dead_letter_queue: false,
             stalled_ms: 0,
+            limited_by: None,
+            suspects: 0,
+            result_bytes: 0,
             cursors: Vec::new(),
         }
     }

@@ -4,22 +4,23 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use restante_calendar::Calendar;
 use restante_proto::access::AccessQuery;
 use restante_proto::auth::AuthFailure;
 use restante_proto::client::{Delivery, DeliveryRun};
 use restante_proto::command::Command;
 use restante_proto::operation::{Operation, Outcome};
+use restante_proto::overview::Details;
 use restante_proto::permission::Grants;
-use restante_proto::query::{Answer, Query};
+use restante_proto::query::{Answer, Query, Stats};
 use restante_proto::retention::Start;
-use restante_proto::{ErrorCode, RequestId, Time, limits};
+use restante_proto::{ErrorCode, MessageId, RequestId, Time, Timestamp, limits};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Instant};
 use restante_state::{PendingRun, Response, StateMachine};
 
 use crate::api::access::Request;
 use crate::api::inbox::PeekOptions;
-use crate::api::queues::truncate_error;
 use crate::api::session::Session;
 use crate::delivery::contents::{into_contents, split_run};
 use crate::delivery::expiry::set_ttls;
@@ -29,6 +30,9 @@ use crate::monitoring::history::read_history;
 use crate::random::new_request_id;
 use crate::registry::outbox::Permit;
 use crate::request_error::RequestError;
+
+/// Number of occurrences that the description of one schedule shows.
+const NEXT_OCCURRENCES: usize = 5;
 
 /// The result of [`Session::query`].
 #[derive(Debug)]
@@ -90,6 +94,20 @@ fn skip_empty_page(query: &mut Query, answer: &Answer, has_messages: bool) -> bo
     }
 }
 
+/// Gives the schedules in `answer` their next occurrences after `now`: one in a listing, and otherwise several.
+fn add_next_occurrences(answer: &mut Answer, now: Timestamp) {
+    let (schedules, count) = match answer {
+        Answer::Schedules(page) => (&mut page.items[..], 1),
+        Answer::Schedule(info) => (std::slice::from_mut(&mut **info), NEXT_OCCURRENCES),
+        _ => return,
+    };
+    for info in schedules.iter_mut().filter(|info| !info.status.paused) {
+        if let Ok(calendar) = Calendar::new(&info.schedule.timing) {
+            info.next = calendar.after(now.max(info.status.handled_up_to)).take(count).collect();
+        }
+    }
+}
+
 impl Session {
     /// Applies an operation under a new request id.
     pub async fn operate(&self, operation: Operation) -> Result<Outcome, RequestError> {
@@ -107,7 +125,7 @@ impl Session {
             return Box::pin(self.change_membership(request_id, change)).await.map(|()| Outcome::Done);
         }
         if let Operation::NackInbox { nack, .. } = &mut operation {
-            truncate_error(nack);
+            nack.truncate_error(limits::SHORT_ERROR_BYTES);
         }
         match self.propose(&Command::Operate { request_id, operation }).await? {
             Response::Operated(outcome) => Ok(outcome),
@@ -118,7 +136,8 @@ impl Session {
     /// Answers a query. The read is linearizable, and a page may have fewer messages than its limit.
     ///
     /// A [`Query::Read`] leaves out expired messages. At the end of its topic it waits for a message, up to `wait` and
-    /// at most [`limits::READ_WAIT_MAX`]. A [`Query::Presence`] waits likewise for a change. Other queries ignore `wait`.
+    /// at most [`limits::READ_WAIT_MAX`]. A [`Query::Presence`] waits likewise for a change, and a [`Query::Job`] for
+    /// the end of the job. Other queries ignore `wait`.
     pub fn query<'a>(&'a self, query: &'a Query, wait: Duration) -> BoxFuture<'a, Result<QueryResult, RequestError>> {
         // Boxed, so that this large future is compiled once and is not part of every caller's.
         Box::pin(self.run_query(query, wait))
@@ -154,6 +173,9 @@ impl Session {
             *user = grants.actor().subject.as_ref().filter(|_| !grants.is_admin()).map(|subject| subject.name.clone());
         }
         self.read_barrier(Request::Query(&query)).await?;
+        if let Query::Job { id, .. } = query {
+            self.wait_for_end(&query, id, deadline).await?;
+        }
         loop {
             if matches!(query, Query::Read { .. }) && !self.must_answer(deadline) {
                 self.wait_for_message(&mut query, deadline).await?;
@@ -199,6 +221,42 @@ impl Session {
         Ok(())
     }
 
+    /// Waits until the job `id` of `query` has ended, or the query must be answered.
+    async fn wait_for_end(&self, query: &Query, id: MessageId, deadline: Instant) -> Result<(), RequestError> {
+        while !self.must_answer(deadline) {
+            let grants = self.grants()?;
+            let change = {
+                let state = self.state();
+                match answer_from(&state, &grants, query, Time(0), 0) {
+                    Ok(Ok((Answer::Job(job), _))) if !job.state.has_ended() => self.next_change(id),
+                    Ok(_) => break,
+                    Err(error) => {
+                        ReadFailure::record_query(&self.node.replica.store, &state, &error);
+                        break;
+                    }
+                }
+            };
+            change.wait(deadline).await;
+        }
+        Ok(())
+    }
+
+    /// Adds the workers that poll to the queues in `answer`. The state machine does not know them.
+    fn add_pollers(&self, answer: &mut Answer) {
+        let add = |stats: &mut Stats, id, name: &str| {
+            self.node.registry.pollers.add_to(stats, id, self.state().receivers(self.namespace(), name))
+        };
+        match answer {
+            Answer::Queue(queue) => queue.pollers = add(&mut queue.stats, queue.id, &queue.name),
+            Answer::Queues(page) => page.items.iter_mut().for_each(|it| drop(add(&mut it.stats, it.id, &it.name))),
+            Answer::Overview(overview) => {
+                let queues = overview.items.iter_mut().filter(|item| matches!(item.details, Details::Queue(_)));
+                queues.for_each(|it| drop(add(&mut it.stats, it.id, &it.name)));
+            }
+            _ => {}
+        }
+    }
+
     /// Answers a query from the local state, and loads its messages.
     async fn answer(&self, query: &Query) -> Result<QueryResult, RequestError> {
         let (replica, registry) = (&self.node.replica, &self.node.registry);
@@ -223,7 +281,9 @@ impl Session {
         let without_messages = |answer, permit| QueryResult { answer, runs: Vec::new(), permit };
         match query {
             Query::Overview(query) => {
-                return Ok(without_messages(Answer::Overview(self.overview(&grants, query).await?), reply_permit));
+                let mut answer = Answer::Overview(self.overview(&grants, query).await?);
+                self.add_pollers(&mut answer);
+                return Ok(without_messages(answer, reply_permit));
             }
             Query::NamespaceStatus => {
                 let status = self.broker().0.process.account_scans.namespace_status(replica, &grants).await;
@@ -251,14 +311,22 @@ impl Session {
             let (now, estimate) = (replica.clock.recent_time(), replica.estimated_time());
             let answered =
                 self.read_state(|state| answer_from(state, &grants, &limited, now.max(estimate), max_bytes)).await?;
-            let Some((answer, mut runs)) = answered.transpose()? else { continue };
+            let Some((mut answer, mut runs)) = answered.transpose()? else { continue };
+            add_next_occurrences(&mut answer, replica.clock.utc().max(replica.estimated_stamp().utc));
+            self.add_pollers(&mut answer);
             // The TTL of an acked message no longer applies.
             if !matches!(answer, Answer::Retained { .. }) {
                 set_ttls(&mut runs, now);
             }
             let is_read = matches!(answer, Answer::Read { .. });
+            if answer == Answer::LastWithKey && runs.iter().any(|run| run.deliveries.first.ttl_ms == Some(0)) {
+                return Err(RequestError::Rejected(ErrorCode::NoSuchKey));
+            }
             runs.retain(|run| !is_read || run.deliveries.first.ttl_ms != Some(0));
-            let permit = self.reserve_messages(&runs).await?;
+            let permit = match &answer {
+                Answer::Job(job) => self.reserve_response_bytes(job.result.as_ref().map_or(0, Bytes::len)).await?,
+                _ => self.reserve_messages(&runs).await?,
+            };
             let Some(runs) = self.load_runs(MessageList::Answer(&grants, &limited), runs).await? else { continue };
             let runs: Vec<_> = runs.into_iter().filter_map(into_contents).collect();
             if is_read {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use restante_proto::client::Delivery;
 use restante_proto::command::Command;
-use restante_proto::consumer::{Attached, Link};
-use restante_proto::queue::{LeaseStatus, Nack, Settlement, Tags, check_lease};
+use restante_proto::consumer::{Attached, ConsumerLabel, Link};
+use restante_proto::queue::{LeaseStatus, Settlement, Tags, check_lease};
 use restante_proto::sharing::Address;
 use restante_proto::{ConsumerId, ErrorCode, Id, Name, Tag, limits};
 use restante_runtime as runtime;
@@ -28,7 +28,7 @@ use crate::request_error::RequestError;
 use crate::trace;
 
 /// Parameters of [`Session::receive`].
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReceiveOptions {
     /// Maximum number of messages, or 0 for the server's limit.
     pub max_messages: usize,
@@ -36,6 +36,8 @@ pub struct ReceiveOptions {
     pub lease_ms: Option<u64>,
     /// How long to wait if no message is ready. Capped at [`limits::HTTP_WAIT_MAX`].
     pub wait: Duration,
+    /// How listings show the consumer.
+    pub label: ConsumerLabel,
 }
 
 /// Messages that were leased by [`Session::receive`].
@@ -99,11 +101,11 @@ struct Unclaimed {
 impl Drop for Unclaimed {
     fn drop(&mut self) {
         if !self.tags.is_empty() {
-            let settlements = self.tags.iter().map(|tags| (*tags, Settlement::Nack(Nack::Release))).collect();
+            let settlements = self.tags.iter().map(|tags| (*tags, Settlement::Return)).collect();
             let (request_id, consumer) = (new_request_id(), self.consumer);
             self.registry.propose_and_forget(
                 &self.author,
-                &Command::Settle { request_id, consumer, started: Tag(0), settlements },
+                &Command::Settle { request_id, consumer, started: Tag(0), settlements, prefetch: None },
             );
         }
     }
@@ -111,32 +113,28 @@ impl Drop for Unclaimed {
 
 const _: () = assert!(limits::HTTP_INBOX_MESSAGES_MAX <= limits::SETTLEMENTS_MAX, "one command releases a receive");
 
-/// Shortens the text of a nack to what the state stores, which keeps its command small.
-pub(super) fn truncate_error(nack: &mut Nack) {
-    if let Nack::Retry { error: Some(text), .. } | Nack::DeadLetter { reason: text } = nack {
-        text.truncate(text.floor_char_boundary(limits::ERROR_BYTES_MAX));
-    }
-}
-
 fn tags_of(run: &PendingRun) -> Tags {
     Tags { first: run.tag, last: Tag(run.tag.0 + run.deliveries.rest.len() as u64) }
 }
 
 impl Session {
     /// Leases messages that are ready, waiting for one if necessary. Returns `None` if there was none in time. A poll
-    /// that finds no message writes nothing to the log.
+    /// that finds no message writes nothing to the log, but listings show it as a [`Poller`](restante_proto::query::Poller).
     ///
     /// The leases end by [`Self::settle`] or at their deadline. After [`RequestError::Unknown`], messages may stay
     /// leased until then.
     pub async fn receive(&self, queue: &Name, options: ReceiveOptions) -> Result<Option<Received>, RequestError> {
         let deadline = runtime::now() + options.wait.min(limits::HTTP_WAIT_MAX);
         options.lease_ms.map(check_lease).transpose().map_err(RequestError::Rejected)?;
+        options.label.check().map_err(RequestError::Rejected)?;
         self.read_barrier(Request::ConsumeQueue(queue)).await?;
+        let id = self.state().id_of(self.namespace(), &Address::Queue(queue.clone()));
+        let _poll = id.and_then(|id| self.node.registry.pollers.open(id, &options.label));
         let wanted = if options.max_messages == 0 { limits::HTTP_INBOX_MESSAGES_MAX } else { options.max_messages };
         while let Some(claim) = self.wait_for_ready(queue, wanted, deadline).await? {
             // The task outlives a request that is cancelled, and then releases the leases by dropping its result.
-            let (session, name) = (self.renew()?, queue.clone());
-            let leasing = runtime::spawn(async move { session.lease(&name, claim, options.lease_ms).await });
+            let (session, name, options) = (self.renew()?, queue.clone(), options.clone());
+            let leasing = runtime::spawn(async move { session.lease(&name, claim, options).await });
             let leases = leasing.await.map_err(|_| RequestError::Unknown)??;
             let received = self.with_new_deadline().load_leases(leases).await?;
             if received.is_some() || self.must_answer(deadline) {
@@ -176,10 +174,11 @@ impl Session {
         }
     }
 
-    async fn lease(&self, queue: &Name, claim: Claim, lease_ms: Option<u64>) -> Result<Unclaimed, RequestError> {
+    async fn lease(&self, queue: &Name, claim: Claim, options: ReceiveOptions) -> Result<Unclaimed, RequestError> {
+        let ReceiveOptions { lease_ms, label, .. } = options;
         let (request_id, max_messages) = (new_request_id(), claim.messages as u32);
         let max_bytes = self.response_limits().1 as u32;
-        let command = Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms };
+        let command = Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms, label };
         let Response::Attached(Attached { link: Link { consumer, .. }, lease_ms, .. }) = self.propose(&command).await?
         else {
             return Err(RequestError::Unknown);
@@ -226,11 +225,14 @@ impl Session {
     ) -> Result<Settled, RequestError> {
         for (_, settlement) in &mut settlements {
             if let Settlement::Nack(nack) = settlement {
-                truncate_error(nack);
+                nack.truncate_error(limits::ERROR_BYTES_MAX);
             }
         }
         let request_id = new_request_id();
-        match self.propose(&Command::Settle { request_id, consumer, started: Tag(0), settlements }).await? {
+        match self
+            .propose(&Command::Settle { request_id, consumer, started: Tag(0), settlements, prefetch: None })
+            .await?
+        {
             Response::Settled { lease_ms, statuses } => Ok(Settled { lease_ms, statuses }),
             _ => Err(RequestError::Unknown),
         }

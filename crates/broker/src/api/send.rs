@@ -9,7 +9,8 @@ use restante_proto::internal::ANONYMOUS;
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::sharing::DeliveryOutcome;
 use restante_proto::{
-    ErrorCode, Name, Offset, ProducerId, RegistrationId, RequestId, SendOutcome, Sequence, Timestamp, limits,
+    ErrorCode, MessageId, Name, Offset, ProducerId, RegistrationId, RequestId, SendAck, SendOutcome, Sequence,
+    Timestamp, limits,
 };
 use restante_runtime as runtime;
 use restante_runtime::Probe;
@@ -56,6 +57,8 @@ pub enum Placement {
 pub struct Sent {
     /// Where the message was stored.
     pub placement: Placement,
+    /// The message's id, which is also its job id.
+    pub message: MessageId,
     /// Whether the send repeated an idempotency key or a sequence number, so that `placement` is that of the first copy.
     pub duplicate: bool,
 }
@@ -76,7 +79,7 @@ impl Placement {
 
 /// Converts the state machine's result for a send.
 fn sent_of(result: SendResult) -> Result<Sent, RequestError> {
-    let (outcome, duplicate) = result.map_err(RequestError::Producer)?;
+    let (SendAck { outcome, message, .. }, duplicate) = result.map_err(RequestError::Producer)?;
     let placement = match outcome {
         SendOutcome::Accepted(offset) => Placement::At(offset),
         SendOutcome::Reached { inboxes, full } => Placement::In { inboxes, full },
@@ -84,7 +87,7 @@ fn sent_of(result: SendResult) -> Result<Sent, RequestError> {
         SendOutcome::Retained { offset, inboxes, full } => Placement::Retained { offset, inboxes, full },
         SendOutcome::Rejected(rejection) => return Err(RequestError::Send(rejection)),
     };
-    Ok(Sent { placement, duplicate })
+    Ok(Sent { placement, message, duplicate })
 }
 
 /// A delivery receipt: its index among the producer's receipts, the send's sequence number, and the outcome.
@@ -156,7 +159,8 @@ impl Session {
             };
             let result = self.with_deadline(results.next_send()).await.map_err(|_| RequestError::Unknown)?;
             // After a snapshot the state has the outcome, because this sequence has had no other content.
-            let result = result.or_else(|| Some(Ok((self.state().outcome(producer, sequence)?, false))));
+            let result =
+                result.or_else(|| self.state().outcome(producer, sequence).map(|ack| Ok((ack, ack.duplicate))));
             if let Some(result @ Ok(_)) = result {
                 let send = SendId(producer, sequence);
                 tracing::debug!(%send, from = %sender, to = %message.describe(), outcome = ?result, "send completed");

@@ -11,6 +11,7 @@ use restante_proto::access::{AccessChange, TokenKind};
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, ConsumerSource};
 use restante_proto::operation::Operation;
+use restante_proto::queue::{Settlement, Tags};
 use restante_proto::session::{SessionChange, Source};
 use restante_proto::sharing::{Address, LastValue, Target};
 use restante_proto::{ProducerId, RegistrationId, limits};
@@ -89,6 +90,15 @@ impl DiskAllowance {
     }
 }
 
+/// By how many bytes the results among `settlements` exceed the least that their acks free.
+fn result_growth(settlements: &[(Tags, Settlement)]) -> u64 {
+    let growth = |(_, settlement): &(Tags, Settlement)| match settlement {
+        Settlement::Complete(result) => (result.len() as u64).saturating_sub(limits::MESSAGE_OVERHEAD_BYTES),
+        _ => 0,
+    };
+    settlements.iter().map(growth).sum()
+}
+
 /// Whether an operation that frees nothing is [`NetEffect::Neutral`].
 fn is_neutral(operation: &Operation) -> bool {
     matches!(
@@ -97,6 +107,8 @@ fn is_neutral(operation: &Operation) -> bool {
             | Operation::ReadClock
             | Operation::AssignServer { .. }
             | Operation::UpdateQueue { .. }
+            | Operation::RunNow { .. }
+            | Operation::PauseSchedule { .. }
             | Operation::UpdateInboxRetry { .. }
             | Operation::SetInbox { .. }
             | Operation::Membership(_)
@@ -163,6 +175,10 @@ impl Session {
                 if self.state().id_of(namespace, &Address::Topic(topic.clone())).is_some() =>
             {
                 NetEffect::Neutral
+            }
+            Command::Operate { operation: Operation::RunSchedule { .. }, .. } => NetEffect::Stores,
+            Command::Settle { settlements, .. } if let growth @ 1.. = result_growth(settlements) => {
+                NetEffect::Adds(growth)
             }
             Command::Operate { operation, .. } if is_neutral(operation) => NetEffect::Neutral,
             Command::DenySends { .. } => NetEffect::Neutral,
@@ -270,7 +286,7 @@ mod tests {
     async fn ack_and_send_is_judged_by_its_net_effect() {
         let server = Server::start_with(None, Presented::nothing("127.0.0.1:2")).await;
         server.send(message(jobs(), "ab")).await;
-        let options = ReceiveOptions { max_messages: 1, lease_ms: None, wait: LONG };
+        let options = ReceiveOptions { max_messages: 1, lease_ms: None, wait: LONG, label: Default::default() };
         let consumer = server.session().receive(&name("jobs"), options).await.unwrap().unwrap().consumer;
         let forward = |payload: &str| {
             let content_bytes = 1 + payload.len() as u32;

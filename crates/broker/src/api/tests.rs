@@ -74,7 +74,9 @@ impl Server {
     }
 
     async fn receive(&self, wait: Duration) -> Result<Option<Received>, RequestError> {
-        self.session().receive(&name("jobs"), ReceiveOptions { max_messages: 1, lease_ms: None, wait }).await
+        self.session()
+            .receive(&name("jobs"), ReceiveOptions { max_messages: 1, lease_ms: None, wait, label: Default::default() })
+            .await
     }
 
     async fn stats(&self) -> Stats {
@@ -100,7 +102,13 @@ impl Server {
         let consume = Command::Attach(Attach {
             resumes,
             connection,
-            ..Attach::new(7, queue, ConsumerSource::Queue { lease_ms, reports_starts }, Transport::Push(server), 2)
+            ..Attach::new(
+                7,
+                queue,
+                ConsumerSource::Queue { lease_ms, reports_starts, label: Default::default() },
+                Transport::Push(server),
+                2,
+            )
         });
         pipeline.submit(&[Bytes::copy_from_slice(&frame::encode(&consume))]).await.unwrap();
         let links = || self.session().state().consumers_at("a", &mut Default::default(), 9);
@@ -183,7 +191,7 @@ async fn cancelled_receive_releases_its_messages() {
     drop(receive);
     until(async || session.node.registry.lock().watchers.receiving.is_empty()).await;
     let received = server.receive(LONG).await.unwrap().expect("the lease was released before its deadline");
-    assert_eq!((received.messages[0].1.delivery_count(), received.messages[0].1.attempt()), (2, 1));
+    assert_eq!((received.messages[0].1.delivery_count(), received.messages[0].1.attempt()), (1, 1));
 }
 
 #[tokio::test(start_paused = true)]
@@ -206,9 +214,9 @@ async fn ack_and_send_with_a_key_takes_effect_once() {
     let mut send = message(Recipients::AckAndSend(Arc::new(operation)), "b");
     send.options.idempotency_key = Some(1);
     let placement = Placement::In { inboxes: 1, full: 0 };
-    for duplicate in [false, true] {
-        assert_eq!(server.send(send.clone()).await, Sent { placement, duplicate });
-    }
+    let (first, second) = (server.send(send.clone()).await, server.send(send).await);
+    let expected = [false, true].map(|duplicate| Sent { placement, duplicate, message: first.message });
+    assert_eq!([first, second], expected);
     let settled = server.session().settle(consumer, vec![(Tag(1).into(), Settlement::Ack)]).await.unwrap();
     assert_eq!(settled.statuses, [(Tags::from(Tag(1)), LeaseStatus::Acked)]);
     let stats = server.stats().await;

@@ -1,7 +1,9 @@
 //! Stateless checks on what clients submit. A command in the log cannot be taken back, so they run first.
 
+use restante_calendar::Calendar;
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, ConsumerSource};
+use restante_proto::operation::Operation;
 use restante_proto::sharing::Target;
 use restante_proto::{ErrorCode, NameKind, PayloadTooLarge, command, frame, limits};
 use restante_state::check_command;
@@ -26,13 +28,17 @@ pub(crate) fn validate_command(command: &Command<'_>, content: &[u8], max_payloa
             groups.iter().try_for_each(|group| validate_target(&group.to))?;
             validate_run(sizes.iter().copied(), content, max_payload)
         }
-        Command::Attach(Attach { name, source: ConsumerSource::Cursor { cursor, .. }, .. }) => {
-            validate_target(&Target::Topic(name)).and_then(|()| validate_name(cursor))
-        }
+        Command::Attach(Attach { name, source: ConsumerSource::Cursor { cursor, .. }, .. }) => NameKind::Filter
+            .check(name)
+            .map_err(|error| ErrorCode::Malformed(error.to_string()))
+            .and_then(|()| validate_name(cursor)),
         // Only a will has content.
         Command::Attach(attach) if content.is_empty() => validate_name(attach.name),
         Command::Attach(attach) => validate_name(attach.name).and_then(|()| validate_content(content, max_payload)),
         Command::Ack { name: Some(name), .. } | Command::Receive { queue: name, .. } => validate_name(name),
+        Command::Operate { operation: operation @ Operation::PutSchedule { schedule, .. }, .. } => {
+            operation.validate().and_then(|()| Calendar::new(&schedule.timing).map(drop))
+        }
         Command::Operate { operation, .. } => operation.validate(),
         _ => Ok(()),
     }

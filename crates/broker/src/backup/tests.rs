@@ -51,7 +51,7 @@ fn run(
     state
         .apply_entry(state.applied() + 1, &entry, &mut |effect| match effect {
             Effect::Responded { response: answer, .. } => answers.push(answer),
-            Effect::Sent { result, .. } => sent.push(result),
+            Effect::Sent { result, .. } => sent.push(result.map(|ack| ack.outcome)),
             _ => {}
         })
         .expect("a good entry");

@@ -31,6 +31,7 @@ use crate::maintenance::scrub::{quarantine_when_safe, run_scrub};
 use crate::maintenance::ticker::run_maintenance;
 use crate::metrics::Metrics;
 use crate::monitoring::history::exchange_history;
+use crate::monitoring::pollers::report_pollers;
 use crate::monitoring::status::StatusProbe;
 use crate::pool::FairPool;
 use crate::raft;
@@ -196,6 +197,7 @@ impl Node {
             exit.spawn_critical(run_maintenance(replica(), registry(), self.backups.clone())),
             exit.spawn_critical(install_admin_tokens(replica(), registry())),
             exit.spawn_critical(exchange_history(replica())),
+            exit.spawn_critical(report_pollers(replica(), registry())),
             exit.spawn_critical(run_compaction(replica())),
             exit.spawn_critical(run_scrub(replica(), exit.clone())),
         ];

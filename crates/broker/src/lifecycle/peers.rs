@@ -98,6 +98,10 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
                     let response: peer::LeaderReply = answer_as_leader(&node.replica, &request).await;
                     link.writer.put(peer::LEADER_REPLY, &response).await
                 }
+                peer::POLLERS => {
+                    node.registry.pollers.receive(hello.name, decode_payload(&payload)?);
+                    runtime::timeout(HANDSHAKE_TIMEOUT, link.writer.put(peer::POLLERS, &())).await?
+                }
                 peer::HISTORY => {
                     let response = answer_history_request(&node.replica, &decode_payload(&payload)?);
                     runtime::timeout(HANDSHAKE_TIMEOUT, link.writer.put(peer::HISTORY_REPLY, &response)).await?

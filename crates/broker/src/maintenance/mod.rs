@@ -4,6 +4,7 @@ pub(crate) mod admin_token;
 pub(crate) mod checkpoints;
 mod ignored_flags;
 pub(crate) mod reply_inboxes;
+mod schedules;
 pub(crate) mod scrub;
 pub(crate) mod stale_consumers;
 pub(crate) mod ticker;

@@ -14,6 +14,7 @@ use crate::cluster::announcer::{AddressAnnouncer, publish_server_list};
 use crate::cluster::features::FeatureLevelDriver;
 use crate::maintenance::checkpoints::{CheckpointSchedule, LogTruncation, excess_unflushed_bytes};
 use crate::maintenance::ignored_flags::IgnoredFlags;
+use crate::maintenance::schedules::ScheduleDriver;
 use crate::maintenance::stale_consumers::StaleConsumerReaper;
 use crate::pool::FairPool;
 use crate::raft::LogId;
@@ -37,6 +38,7 @@ pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<Session
     let mut checkpoints = CheckpointSchedule::new();
     let mut truncation = LogTruncation::default();
     let mut timers = TimerDriver::default();
+    let mut schedules = ScheduleDriver::default();
     loop {
         runtime::sleep(interval).await;
         report_sizes(&replica, &registry, &backups);
@@ -52,6 +54,7 @@ pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<Session
         checkpoints.tick(&replica);
         truncation.tick(&replica).await;
         release_entries(&replica);
+        schedules.tick(&replica, &registry);
         timers.tick(&replica, &registry);
     }
 }
@@ -83,7 +86,7 @@ impl MembershipWatcher {
     }
 }
 
-/// Makes the leader propose a tick when a timer is due or UTC was corrected.
+/// Makes the leader propose a tick when a timer is due or UTC was corrected, and regularly while leases run.
 #[derive(Debug, Default)]
 struct TimerDriver {
     /// Elapsed time of the last tick.
@@ -97,7 +100,8 @@ impl TimerDriver {
         let Some(now) = replica.leader_time() else { return };
         let is_needed = {
             let state = replica.store.state_machine.lock();
-            state.is_timer_due(now) || is_utc_corrected(state.stamp(), now)
+            let is_quiet = now.elapsed.0.saturating_sub(state.stamp().elapsed.0) >= limits::LEASE_TICK_MS;
+            state.is_timer_due(now) || (is_quiet && state.has_leases()) || is_utc_corrected(state.stamp(), now)
         };
         if is_needed && now.elapsed.0.abs_diff(self.last.0) >= TICK_INTERVAL_MIN_MS {
             self.last = now.elapsed;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::Metrics;
 use super::limits::Limit;
 use restante_proto::client::SendFailure;
-use restante_proto::{ErrorCode, ExceededQuota, Origin, SendOutcome, SendRejection};
+use restante_proto::{ErrorCode, ExceededQuota, Origin, SendAck, SendOutcome, SendRejection};
 use restante_state::{Effect, Response, StateMachine};
 
 /// Per-entry counts, flushed to [`Metrics`] after each entry. Only the apply task writes them, so they need no atomic
@@ -40,7 +40,7 @@ impl Counters {
     pub fn effect(&self, metrics: &Metrics, effect: &Effect) {
         if let Effect::Sent {
             principal,
-            result: Ok(SendOutcome::Rejected(SendRejection::ShareExceeded(exceeded))),
+            result: Ok(SendAck { outcome: SendOutcome::Rejected(SendRejection::ShareExceeded(exceeded)), .. }),
             ..
         } = effect
         {
@@ -61,8 +61,8 @@ impl Counters {
         }
     }
 
-    fn sent(&self, metrics: &Metrics, count: u32, result: &Result<SendOutcome, SendFailure>) {
-        match result {
+    fn sent(&self, metrics: &Metrics, count: u32, result: &Result<SendAck, SendFailure>) {
+        match result.as_ref().map(|ack| &ack.outcome) {
             Ok(
                 SendOutcome::Accepted(_)
                 | SendOutcome::Reached { .. }
@@ -172,7 +172,7 @@ mod tests {
             producer: Id(1),
             sequence: Sequence(1),
             count: 1,
-            result,
+            result: result.map(|outcome| SendAck::new(outcome, Default::default())),
             duplicate: false,
         }
     }
@@ -184,7 +184,7 @@ mod tests {
             producer: Id(1),
             sequence: Sequence(1),
             count: 1,
-            result,
+            result: result.map(|outcome| SendAck::new(outcome, Default::default())),
             duplicate: true,
         }
     }

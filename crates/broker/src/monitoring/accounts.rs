@@ -1,4 +1,4 @@
-//! Finds the limits that the cluster, a namespace or a user has nearly reached, and whatever is suspended.
+//! Finds the limits that the cluster, a namespace or a user has nearly reached, and whatever is suspended or blocked.
 //!
 //! A scan reads one page of accounts per hold of the state lock. Its result is reused for a time in proportion to the
 //! number of accounts, so polling takes a bounded share of a server's time, and a small cluster is always current.
@@ -10,16 +10,18 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use restante_proto::auth::{Actor, Claims, DEFAULT_NAMESPACE, Subject, UserKind};
 use restante_proto::cluster::{Health, NamespaceStatus, Problem, Severity};
+use restante_proto::overview::Listing;
 use restante_proto::permission::{Action, Grants, Kind};
-use restante_proto::query::{Answer, Query};
+use restante_proto::query::{Answer, Query, QueueLimit};
 use restante_proto::usage::{AccountUsage, Resource, ShareExceeded, Usage, UsageAnswer, UsageQuery};
-use restante_proto::{Name, NamespaceId, Time, limits};
+use restante_proto::{Name, NamespaceId, SendRejection, Time, limits};
 use restante_runtime as runtime;
 use restante_runtime::Instant;
-use restante_state::Principal;
+use restante_state::{Principal, Summary};
 
 use crate::metrics::limits::Limit;
 use crate::monitoring::health::problem;
+use crate::monitoring::scan::scan_all;
 use crate::monitoring::view::name_worst;
 use crate::replica::Replica;
 
@@ -31,6 +33,8 @@ const PROBLEMS_MAX: usize = 20;
 const REUSE_PER_PAGE: Duration = Duration::from_millis(50);
 /// Checking the permissions of this many subscriptions counts as reading one account.
 const SUBSCRIPTIONS_PER_ACCOUNT: usize = 8;
+/// Examining this many queues or blocked schedules counts as reading one account.
+const OBJECTS_PER_ACCOUNT: usize = 16;
 
 /// The problems of the last scan, and until when they are reused. Locked while a scan runs.
 type LastScan = tokio::sync::Mutex<Option<(Vec<Problem>, Instant)>>;
@@ -178,6 +182,29 @@ fn offline_session_full(name: &Name, is_group: bool, namespace: Holder<'_>) -> P
     problem(Severity::Info, "offline_session_full", None, message, action)
 }
 
+fn schedule_blocked(name: &Name, reason: SendRejection, namespace: Holder<'_>) -> Problem {
+    let message = format!("the schedule {name} in {} is blocked: {reason}", namespace.name());
+    let action = format!(
+        "It tries again by itself. Remove the cause, or stop it with `restante schedule pause {name}{}`.",
+        namespace.namespace_flag()
+    );
+    problem(Severity::Warning, "schedule_blocked", None, message, action)
+}
+
+fn results_full(queue: &Summary<'_>, namespace: Holder<'_>) -> Problem {
+    let Summary { name, result_bytes, .. } = queue;
+    let message = format!(
+        "the queue {name} in {} leases nothing: its results have reached their limit with {result_bytes} bytes",
+        namespace.name()
+    );
+    let action = format!(
+        "It continues when results expire. Raise --max-result-bytes or lower --keep-results with `restante queue set \
+         {name}{}`.",
+        namespace.namespace_flag()
+    );
+    problem(Severity::Warning, "results_full", None, message, action)
+}
+
 #[derive(Debug, Default)]
 struct Scan {
     /// The first problems of the cluster, of namespaces and of users.
@@ -205,6 +232,7 @@ impl Scan {
                 self.add(whole, || offline_session_full(&name, is_group, whole));
             }
         }
+        self.add_stopped_jobs(replica, grants, whole).await;
         // In a full namespace every share is 0, so only the largest holders are named.
         let is_full = usage.storage_limit.is_some_and(|limit| usage.stored_bytes >= limit);
         let (named_from, rejected) =
@@ -225,6 +253,24 @@ impl Scan {
             let Some(last) = page.items.last().filter(|_| page.more) else { return };
             after = Some(last.user.clone());
         }
+    }
+
+    /// Adds the schedules that are blocked, and the queues that their results have stopped.
+    async fn add_stopped_jobs(&mut self, replica: &Replica, grants: &Grants, namespace: Holder<'_>) {
+        let mut examined = 0;
+        for (name, reason) in replica.store.state_machine.lock().blocked_schedules(grants) {
+            examined += 1;
+            self.add(namespace, || schedule_blocked(name, reason, namespace));
+        }
+        let mut add_queue = |queue: Summary<'_>| {
+            examined += 1;
+            if queue.limited_by == Some(QueueLimit::Results) {
+                self.add(namespace, || results_full(&queue, namespace));
+            }
+        };
+        // The server reports a failure to read in its disk condition.
+        let _ = scan_all(replica, grants, Listing::Queues, Time(0), &mut add_queue).await;
+        self.accounts += examined / OBJECTS_PER_ACCOUNT;
     }
 
     /// A large message is rejected long before 90 % of a share are used.
@@ -315,7 +361,7 @@ impl Scan {
         problems.sort_by_key(|problem| problem.severity == Severity::Info);
         problems.truncate(PROBLEMS_MAX);
         if self.found > PROBLEMS_MAX {
-            let message = format!("more limits and suspensions are not listed: {}", self.found - PROBLEMS_MAX);
+            let message = format!("more problems are not listed: {}", self.found - PROBLEMS_MAX);
             problems.push(problem(Severity::Warning, "more_problems", None, message, "See `restante usage`."));
         }
         problems
@@ -337,6 +383,6 @@ mod tests {
         let messages: Vec<_> = scan.into_problems().into_iter().map(|problem| problem.message).collect();
         assert_eq!(messages[0], "the cluster has reached its limit of last values: 5 of 5");
         assert_eq!(messages[1], "user ann of namespace acme has nearly reached its limit of storage: 90 of 100 bytes");
-        assert_eq!(messages[PROBLEMS_MAX..], ["more limits and suspensions are not listed: 21"]);
+        assert_eq!(messages[PROBLEMS_MAX..], ["more problems are not listed: 21"]);
     }
 }

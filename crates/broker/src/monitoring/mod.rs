@@ -3,6 +3,7 @@
 pub(crate) mod accounts;
 pub(crate) mod health;
 pub(crate) mod history;
+pub(crate) mod pollers;
 pub(crate) mod prometheus;
 mod resources;
 pub(crate) mod scan;

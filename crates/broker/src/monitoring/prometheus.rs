@@ -29,7 +29,7 @@ pub(crate) async fn render_page(
     put_messages(&mut page, metrics, member.map(|(replica, _)| replica));
     if let Some((replica, registry)) = member {
         put_totals(&mut page, replica, grants);
-        put_resources(&mut page, replica, grants).await;
+        put_resources(&mut page, replica, &registry.pollers, grants).await;
         put_namespaces(&mut page, replica);
         let help = "Age of the oldest unacked message in the inboxes whose consumers are connected to this server.";
         let age = oldest_unacked_ms(replica, registry) as f64 / 1000.0;

@@ -9,16 +9,21 @@ use prometheus_client::registry::Unit;
 use restante_proto::limits::METRIC_LABELS_MAX;
 use restante_proto::overview::{Details, Listing, QueueDetails, TopicDetails};
 use restante_proto::permission::Grants;
-use restante_proto::query::{Answer, CursorInfo, Query, Stats};
+use restante_proto::query::{Answer, CursorInfo, Query, QueueLimit, Stats};
 use restante_proto::{Id, Name, Time};
 use restante_state::{StateMachine, Summary};
 
 use crate::metrics::page::{Labels, MetricsPage};
 use crate::monitoring::scan::{READ_PER_STEP, Smallest, scan_all};
+use crate::registry::pollers::Pollers;
 use crate::replica::Replica;
 
 /// A backlog or lag of this many messages needs attention even while messages are acked.
 const LARGE_BACKLOG: u64 = 1000;
+
+/// The values of the label `limit`.
+const LIMITS: [(&str, QueueLimit); 3] =
+    [("rate", QueueLimit::Rate), ("concurrency", QueueLimit::Concurrency), ("results", QueueLimit::Results)];
 
 /// How much an item deserves series. Greater is more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -114,15 +119,21 @@ fn scopes_of(state: &StateMachine, grants: &Grants) -> Vec<Scope> {
 
 /// Adds the series of the queues, topics and cursors that `grants` may monitor. Adds none if the checkpoint cannot be
 /// read, because the totals would be wrong.
-pub(crate) async fn put_resources(page: &mut MetricsPage, replica: &Replica, grants: &Grants) {
+pub(crate) async fn put_resources(page: &mut MetricsPage, replica: &Replica, pollers: &Pollers, grants: &Grants) {
     let (now, scopes) = (replica.estimated_time(), scopes_of(&replica.store.state_machine.lock(), grants));
     let (mut queues, mut topics, mut cursors) = (Selection::new(), Selection::new(), Selection::new());
     let (mut dead_letters, mut stalled_ms, mut lag) = (0_u64, 0, 0);
+    let (mut suspects, mut result_bytes, mut limited) = (0_u64, 0_u64, LIMITS.map(|_| 0));
     for (scope, (_, grants)) in scopes.iter().enumerate() {
         let mut add_queue = |queue: Summary<'_>| {
             queues.add(scope, &queue, None, Importance::new(queue.depth, queue.rates.acked_per_minute, queue.received));
             dead_letters = dead_letters.saturating_add(if queue.is_dead_letter_queue { queue.depth } else { 0 });
             stalled_ms = stalled_ms.max(queue.stalled_ms);
+            suspects = suspects.saturating_add(queue.suspects);
+            result_bytes = result_bytes.saturating_add(queue.result_bytes);
+            for ((_, limit), count) in LIMITS.iter().zip(&mut limited) {
+                *count += u64::from(queue.limited_by == Some(*limit));
+            }
         };
         let Ok(()) = scan_all(replica, grants, Listing::Queues, now, &mut add_queue).await else { return };
         let mut add_topic = |topic: Summary<'_>| {
@@ -146,9 +157,15 @@ pub(crate) async fn put_resources(page: &mut MetricsPage, replica: &Replica, gra
     let help = "Longest time for which a consumer of any queue has held leases without acking or nacking one.";
     page.float_gauges("max_stalled", help, Some(Unit::Seconds), [(Vec::new(), seconds(stalled_ms))]);
     page.gauge("max_cursor_lag_messages", "Largest lag of any cursor.", None, lag);
+    page.gauge("suspect_messages", "Messages of all queues that wait to be leased alone.", None, suspects);
+    page.gauge("results_size", "Size of the results that all queues keep.", Some(Unit::Bytes), result_bytes);
+    let limited = LIMITS.iter().zip(limited).map(|((name, _), count)| (vec![("limit", (*name).to_owned())], count));
+    page.gauges("limited_queues", "Queues that a limit keeps from leasing their ready messages.", None, limited);
+    put_schedules(page, &replica.store.state_machine.lock(), &scopes);
 
     let queues = queues.describe(replica, &scopes, "queue", |state, grants, queue| {
-        let item = state.overview_item(grants, Listing::Queues, &queue.name, now).ok()??;
+        let mut item = state.overview_item(grants, Listing::Queues, &queue.name, now).ok()??;
+        pollers.add_to(&mut item.stats, item.id, state.receivers(grants.namespace(), &item.name));
         if let Details::Queue(details) = item.details { Some((item.stats, details)) } else { None }
     });
     put_queues(page, &queues.await);
@@ -160,6 +177,13 @@ pub(crate) async fn put_resources(page: &mut MetricsPage, replica: &Replica, gra
     let cursors =
         cursors.describe(replica, &scopes, "topic", |state, grants, item| read_cursor(state, grants, item, now));
     put_cursors(page, &cursors.await);
+}
+
+fn put_schedules(page: &mut MetricsPage, state: &StateMachine, scopes: &[Scope]) {
+    let count = scopes.iter().map(|(_, grants)| state.schedule_count(grants.namespace())).sum();
+    page.gauge("schedules", "Schedules.", None, count);
+    let blocked = scopes.iter().map(|(_, grants)| state.blocked_schedules(grants).count() as u64).sum();
+    page.gauge("blocked_schedules", "Schedules that cannot send the occurrence that is due.", None, blocked);
 }
 
 fn read_cursor(state: &StateMachine, grants: &Grants, item: &Candidate, now: Time) -> Option<CursorInfo> {
@@ -204,7 +228,7 @@ fn put_queues(page: &mut MetricsPage, queues: &[(Labels, (Stats, QueueDetails))]
     page.gauges("queue_messages", "Messages in a queue, by state.", None, held);
     let help = "How long a queue has held its oldest message.";
     page.float_gauges("queue_oldest_age", help, Some(Unit::Seconds), each(queues, |(stats, _)| oldest_age(stats)));
-    let help = "Connected consumers of a queue.";
+    let help = "Consumers of a queue that are connected or polling.";
     page.gauges("queue_consumers", help, None, each(queues, |(stats, _)| u64::from(stats.consumers)));
     let help = "Messages that came into a queue.";
     page.counters("queue_messages_received", help, None, each(queues, |(stats, _)| stats.counters.received));
@@ -226,6 +250,16 @@ fn put_queues(page: &mut MetricsPage, queues: &[(Labels, (Stats, QueueDetails))]
     page.gauges("queue_max_size", help, Some(Unit::Bytes), each(queues, |(_, queue)| queue.max_bytes));
     let help = "How much of a queue's tighter limit is used.";
     page.float_gauges("queue_fullness_ratio", help, None, each(queues, |(_, queue)| queue.fullness()));
+    let help = "Messages of a queue that wait to be leased alone, because a consumer died with them.";
+    page.gauges("queue_suspects", help, None, each(queues, |(_, queue)| queue.suspects));
+    let help = "Ended jobs whose record a queue keeps.";
+    page.gauges("queue_results", help, None, each(queues, |(_, queue)| queue.results));
+    let help = "What the results of a queue count against its limit.";
+    page.gauges("queue_results_size", help, Some(Unit::Bytes), each(queues, |(_, queue)| queue.result_bytes));
+    let limited = each_by(queues, "limit", |(_, queue)| {
+        LIMITS.map(|(name, limit)| (name, u64::from(queue.limited_by == Some(limit))))
+    });
+    page.gauges("queue_limited", "1 if a limit keeps a queue from leasing its ready messages.", None, limited);
 }
 
 fn put_topics(page: &mut MetricsPage, topics: &[(Labels, (Stats, TopicDetails, u64))]) {

@@ -22,7 +22,7 @@ use super::records::CheckpointRecords;
 use super::types::{Entry, EntryBody, LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use restante_proto::client::SendFailure;
 use restante_proto::peer::InitialSettings;
-use restante_proto::{ErrorCode, Name, ReplicaId, SendOutcome, SendRejection, frame};
+use restante_proto::{ErrorCode, Name, ReplicaId, SendAck, SendOutcome, SendRejection, frame};
 use restante_runtime as runtime;
 use restante_runtime::event::{EntryEffects, ServerSet, StateCounters};
 use restante_runtime::{Disk, Event, Instant, Probe};
@@ -492,10 +492,13 @@ fn probe_of(effect: &Effect) -> Option<Probe> {
     Some(match effect {
         Effect::Batch { outcome: BatchOutcome::Duplicate, .. } => Probe::DuplicateBatchApplied,
         Effect::Batch { outcome: BatchOutcome::Gap { .. }, .. } => Probe::BatchGap,
-        Effect::Sent { result: Ok(SendOutcome::Rejected(SendRejection::NoSuchClient)), .. } => {
-            Probe::SendToUnknownClient
-        }
-        Effect::Sent { result: Ok(SendOutcome::Rejected(SendRejection::InboxFull)), .. } => Probe::SendToFullInbox,
+        Effect::Sent {
+            result: Ok(SendAck { outcome: SendOutcome::Rejected(SendRejection::NoSuchClient), .. }),
+            ..
+        } => Probe::SendToUnknownClient,
+        Effect::Sent {
+            result: Ok(SendAck { outcome: SendOutcome::Rejected(SendRejection::InboxFull), .. }), ..
+        } => Probe::SendToFullInbox,
         Effect::Sent { result: Err(SendFailure::Gap { .. }), .. } => Probe::SendSequenceGap,
         Effect::Sent { result: Err(SendFailure::ProducerClosed), .. } => Probe::SendOnClosedProducer,
         Effect::Sent { result: Err(SendFailure::AlreadyConfirmed), .. } => Probe::SendAlreadyConfirmed,
@@ -510,15 +513,18 @@ fn probe_of(effect: &Effect) -> Option<Probe> {
         Effect::Fenced { by: Some(_), .. } => Probe::ConsumerFenced,
         Effect::Fenced { by: None, .. } => Probe::ConsumerDeregistered,
         Effect::ProducerClosed { .. } => Probe::ProducerClosed,
-        Effect::Sent { result: Ok(SendOutcome::Reached { full: 1.., .. }), .. } => Probe::FanoutSkippedFullInbox,
-        Effect::Sent { result: Ok(SendOutcome::Reached { .. }), .. } => Probe::FanoutAccepted,
-        Effect::Sent { result: Ok(SendOutcome::Rejected(SendRejection::Recipients(_))), .. } => {
-            Probe::FanoutRecipientsRejected
+        Effect::Sent { result: Ok(SendAck { outcome: SendOutcome::Reached { full: 1.., .. }, .. }), .. } => {
+            Probe::FanoutSkippedFullInbox
         }
+        Effect::Sent { result: Ok(SendAck { outcome: SendOutcome::Reached { .. }, .. }), .. } => Probe::FanoutAccepted,
+        Effect::Sent {
+            result: Ok(SendAck { outcome: SendOutcome::Rejected(SendRejection::Recipients(_)), .. }),
+            ..
+        } => Probe::FanoutRecipientsRejected,
         Effect::DeliveryReceipt { .. } => Probe::DeliveryReceiptIssued,
         Effect::Withdrawn { dropped: true, .. } => Probe::OldestMessageDropped,
         Effect::Withdrawn { .. } => Probe::MessageExpired,
-        Effect::Sent { result: Ok(SendOutcome::Scheduled(_)), .. } => Probe::MessageDelayed,
+        Effect::Sent { result: Ok(SendAck { outcome: SendOutcome::Scheduled(_), .. }), .. } => Probe::MessageDelayed,
         _ => return None,
     })
 }

@@ -51,9 +51,14 @@ impl SessionRegistry {
     /// Proposes a periodically repeated command unless its previous copy is still unapplied, so that copies do not pile
     /// up without a quorum. `last` tracks that copy's batch and starts at 0.
     pub fn propose_unless_pending(&self, last: &mut u64, command: &Command<'_>) {
+        self.propose_all_unless_pending(last, std::slice::from_ref(command));
+    }
+
+    /// Like [`Self::propose_unless_pending`], for several commands.
+    pub fn propose_all_unless_pending(&self, last: &mut u64, commands: &[Command<'_>]) {
         let mut registry = self.lock();
         if registry.batcher.is_applied(*last) {
-            *last = registry.batcher.push(command);
+            commands.iter().for_each(|command| *last = registry.batcher.push(command));
             drop(registry);
             self.forward.notify_one();
         }

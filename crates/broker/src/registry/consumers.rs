@@ -230,12 +230,12 @@ impl RegistryState {
         self.reply(id, Reply::Settled { request_id, lease_ms, statuses: statuses.to_vec() });
     }
 
-    pub(super) fn on_leases_expired(&mut self, key: ConsumerId, tags: Tags) {
+    pub(super) fn on_leases_expired(&mut self, key: ConsumerId, tags: Tags, cancelled: bool) {
         // Leases that were not delivered need no notice, so the outbox of a client that does not read stays bounded.
         if let Some(consumer) = self.consumers.get_mut(&key).filter(|consumer| tags.first.0 < consumer.next) {
             consumer.has_lost_lease = true;
             let id = consumer.session;
-            self.reply(id, Reply::LeasesExpired { consumer: key, tags });
+            self.reply(id, Reply::LeasesExpired { consumer: key, tags, cancelled });
         }
     }
 }

@@ -96,7 +96,8 @@ impl RegistryState {
                 }
             }
             Effect::Leased { consumer, .. } => self.mark_ready(*consumer),
-            Effect::LeasesExpired { consumer, tags } => self.on_leases_expired(*consumer, *tags),
+            Effect::LeasesExpired { consumer, tags, cancelled } => self.on_leases_expired(*consumer, *tags, *cancelled),
+            Effect::JobsEnded(ranges) => ranges.iter().for_each(|ids| self.watchers.wake_jobs(ids)),
             Effect::ConsumerDetached { link, server } => {
                 if *server == self.server_name {
                     self.on_consumer_detached(*link);

@@ -18,6 +18,7 @@ pub(crate) mod commands;
 pub(crate) mod consumers;
 pub(crate) mod effects;
 pub(crate) mod outbox;
+pub(crate) mod pollers;
 pub(crate) mod presence;
 pub(crate) mod producer_pool;
 pub(crate) mod reserve;
@@ -43,6 +44,7 @@ use crate::registry::author::{Author, ProducerKey};
 use crate::registry::batcher::Batcher;
 use crate::registry::consumers::LocalConsumer;
 use crate::registry::outbox::Outbox;
+use crate::registry::pollers::Pollers;
 use crate::registry::presence::PresenceJournal;
 use crate::registry::producer_pool::ProducerPool;
 use crate::registry::routes::Route;
@@ -58,6 +60,7 @@ pub(crate) struct SessionRegistry {
     state: Mutex<RegistryState>,
     /// When `state` is also needed, take this lock first.
     pool: Mutex<ProducerPool>,
+    pub pollers: Pollers,
     /// Each request in progress outside a pipeline holds a clone.
     pub request_guard: Arc<()>,
     /// Notified when there may be a batch to forward.
@@ -126,6 +129,7 @@ impl SessionRegistry {
         batch_commands: usize,
         batch_limits: BatchLimits,
     ) -> Self {
+        let pollers = Pollers::new(server_name.clone());
         let state = RegistryState {
             batcher: Batcher::new(origin, batch_commands),
             pending_bytes_max,
@@ -150,6 +154,7 @@ impl SessionRegistry {
         Self {
             state: Mutex::new(state),
             pool: Mutex::default(),
+            pollers,
             request_guard: Arc::default(),
             forward,
             applied,

@@ -60,7 +60,13 @@ impl SessionEvent {
                     Answer::Subscribers(page) => rows(&page.items),
                     Answer::Presence(changes) => changes.events.as_deref().map_or(0, rows),
                     Answer::Queues(page) => rows(&page.items),
+                    Answer::Queue(queue) => rows(&queue.pollers),
                     Answer::Consumers(page) => rows(&page.items),
+                    Answer::Job(job) => {
+                        job.result.as_ref().map_or(0, Bytes::len) + job.error.as_ref().map_or(0, String::len)
+                    }
+                    Answer::Schedules(page) => rows(&page.items),
+                    Answer::Schedule(info) => info.schedule.content_bytes(),
                     Answer::Peek { states, .. } => rows(&states.items),
                     Answer::Subscriptions(page) => rows(&page.items),
                     Answer::Cursors(page) => rows(&page.items),

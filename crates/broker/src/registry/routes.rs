@@ -8,7 +8,7 @@ use futures::channel::mpsc;
 use restante_proto::client::{OutcomeRun, Reply, SendFailure};
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, Transport};
-use restante_proto::{ProducerId, RequestId, SendOutcome, Sequence};
+use restante_proto::{ProducerId, RequestId, SendAck, Sequence};
 use restante_state::{Principal, Response};
 
 use crate::message::{first_send, send_count};
@@ -16,7 +16,7 @@ use crate::registry::author::{ProducerKey, RequestKey};
 use crate::registry::{RegistryState, SessionId};
 
 /// The state machine's result for one send, with whether it was a duplicate.
-pub(crate) type SendResult = Result<(SendOutcome, bool), SendFailure>;
+pub(crate) type SendResult = Result<(SendAck, bool), SendFailure>;
 
 /// Who has submitted a command.
 #[derive(Debug, Clone)]

@@ -5,7 +5,7 @@ use restante_proto::consumer::{Attach, Attached, ConsumerSource, Transport};
 use restante_proto::operation::Outcome;
 use restante_proto::queue::Tags;
 use restante_proto::sharing::Target;
-use restante_proto::{Epoch, Id, Offset, RequestId, SendOutcome, Sequence, Tag, frame, samples};
+use restante_proto::{Epoch, Id, Offset, RequestId, SendAck, SendOutcome, Sequence, Tag, frame, samples};
 use restante_state::{Effect, Principal, Response, StateMachine};
 
 use super::*;
@@ -230,11 +230,11 @@ fn run_of(sequence: u64, count: u32) -> Command<'static> {
     Command::plain_run(PRODUCER, Sequence(sequence), Sequence(0), to, sizes)
 }
 
-fn accepted(offset: u64) -> SendOutcome {
-    SendOutcome::Accepted(Offset(offset))
+fn accepted(offset: u64) -> SendAck {
+    SendAck::new(SendOutcome::Accepted(Offset(offset)), Id(offset))
 }
 
-fn sent(origin: Origin, sequence: u64, count: u32, result: Result<SendOutcome, SendFailure>) -> Effect {
+fn sent(origin: Origin, sequence: u64, count: u32, result: Result<SendAck, SendFailure>) -> Effect {
     let (principal, sequence) = (Principal(0), Sequence(sequence));
     Effect::Sent { origin, principal, producer: PRODUCER, sequence, count, result, duplicate: false }
 }
@@ -330,7 +330,7 @@ fn consuming_session(registry: &SessionRegistry, connection: u32) -> SessionId {
         ..Attach::new(
             request_id,
             queue,
-            ConsumerSource::Queue { lease_ms, reports_starts: true },
+            ConsumerSource::Queue { lease_ms, reports_starts: true, label: Default::default() },
             Transport::Push(server),
             1,
         )
@@ -398,7 +398,10 @@ fn only_delivered_leases_get_a_notice_of_their_expiry() {
     replies(&registry, id);
     registry.lock().consumers.get_mut(&CONSUMER).expect("it is attached").next = 2;
     for tag in [1, 2] {
-        registry.lock().effect(&Effect::LeasesExpired { consumer: CONSUMER, tags: Tag(tag).into() });
+        registry.lock().effect(&Effect::LeasesExpired { consumer: CONSUMER, tags: Tag(tag).into(), cancelled: false });
     }
-    assert_eq!(replies(&registry, id), [Reply::LeasesExpired { consumer: CONSUMER, tags: Tags::from(Tag(1)) }]);
+    assert_eq!(
+        replies(&registry, id),
+        [Reply::LeasesExpired { consumer: CONSUMER, tags: Tags::from(Tag(1)), cancelled: false }]
+    );
 }

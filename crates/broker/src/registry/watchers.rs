@@ -1,6 +1,7 @@
-//! The long polls that wait for a change to a log or for a delivery receipt.
+//! The long polls that wait for a change to a log, for a delivery receipt or for the end of a job.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use restante_proto::Id;
@@ -9,8 +10,8 @@ use tokio::sync::Notify;
 /// Everything that long polls are waiting for.
 #[derive(Debug, Default)]
 pub(crate) struct Watchers {
-    /// Watchers of an inbox, a queue or a topic's log by its id, and of delivery receipts by producer id. No two of
-    /// these have the same id.
+    /// Watchers of an inbox, a queue or a topic's log by its id, of delivery receipts by producer id, and of a job by its
+    /// id. If two of these have the same id, a watcher only looks once more.
     watched: BTreeMap<Id, Watched>,
     /// How many messages the receives in progress have asked for, by queue id.
     pub receiving: BTreeMap<Id, u64>,
@@ -44,6 +45,11 @@ impl Watchers {
         if let Some(watched) = self.watched.get(&id) {
             watched.wake.notify_waiters();
         }
+    }
+
+    /// Wakes the watchers of the jobs with these ids.
+    pub fn wake_jobs(&self, ids: &Range<u64>) {
+        self.watched.range(Id(ids.start)..Id(ids.end)).for_each(|(_, watched)| watched.wake.notify_waiters());
     }
 
     pub fn watched(&self) -> usize {

@@ -74,11 +74,16 @@ impl Replica {
 
     /// Elapsed time for display. A follower estimates it from its own clocks, so nothing may be decided by it.
     pub fn estimated_time(&self) -> Time {
+        self.estimated_stamp().elapsed
+    }
+
+    /// Like [`Self::estimated_time`], with UTC.
+    pub fn estimated_stamp(&self) -> Stamp {
         let estimate = || {
             let last = self.clock.local.applied().stamp;
             last.plus_ms(majority::time_since(last, &self.clock.local.read()))
         };
-        self.leader_time().unwrap_or_else(estimate).elapsed
+        self.leader_time().unwrap_or_else(estimate)
     }
 
     /// How far each voter's wall clock is ahead of the cluster's UTC, in milliseconds. Empty unless this server leads.

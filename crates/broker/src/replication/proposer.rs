@@ -16,7 +16,7 @@ use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use restante_proto::batch::Batch;
 use restante_proto::health::Suspicion;
-use restante_proto::{Origin, Stamp, batch, frame, limits, peer};
+use restante_proto::{Origin, Stamp, Time, batch, frame, limits, peer};
 use restante_runtime as runtime;
 use restante_runtime::{Event, Probe, WatchReceiver, WatchSender, watch};
 use tokio::sync::mpsc;
@@ -75,6 +75,7 @@ struct ProposedEntry {
     batches: Vec<(Origin, u64)>,
     bytes: u64,
     commands: u64,
+    stamped_at: Time,
 }
 
 /// How many entries may be in flight, given those that are.
@@ -98,6 +99,7 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
     let mut proposed = VecDeque::<ProposedEntry>::new();
     let mut left_over: Option<Batch> = None;
     let mut losses = 0;
+    let mut stamped_term = None;
     loop {
         let is_at_limit = in_flight.len() >= in_flight_max(&proposed);
         // Handle results first: after a loss, the queued batches are useless.
@@ -181,19 +183,36 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
         };
         trace::proposed(&batches);
         runtime::observe(|| Event::EntryStamped { elapsed_ms: time.elapsed.0, utc_ms: time.utc.0 });
-        let entry = batch::encode_entry(time, &batches);
+        let term = Some(replica.clock.local.applied().term);
+        let follows_outage =
+            std::mem::replace(&mut stamped_term, term) != term || has_stalled(&replica, &proposed, time);
+        let entry = batch::encode_entry_with(time, follows_outage, &batches);
         let (responder, result) = OneshotResponder::new_pair();
         if replica.raft.client_write_ff(EntryBody(entry), Some(responder)).await.is_err() {
             // Raft has stopped, which the node detects.
             return;
         }
         let commands = batches.iter().map(|batch| u64::from(batch.header.commands)).sum();
-        proposed.push_back(ProposedEntry { batches: batches.iter().map(id).collect(), bytes, commands });
+        proposed.push_back(ProposedEntry {
+            batches: batches.iter().map(id).collect(),
+            bytes,
+            commands,
+            stamped_at: time.elapsed,
+        });
         in_flight.push_back(async move { matches!(result.await, Ok(Ok(_))) });
         if is_out_of_space {
             discard_queued(&proposer, &registry, &mut losses, &mut queue).await;
         }
     }
+}
+
+/// Whether the cluster was unable to commit, although its leader has not changed. Either an entry has long been in flight,
+/// or leases are running and the entry that should have been written for them is long overdue.
+fn has_stalled(replica: &Replica, in_flight: &VecDeque<ProposedEntry>, now: Stamp) -> bool {
+    let limit_ms = 2 * limits::LEASE_TICK_MS + replica.settings.heartbeat.as_millis() as u64;
+    let is_old = |time: Time| now.elapsed.0.saturating_sub(time.0) > limit_ms;
+    in_flight.front().is_some_and(|entry| is_old(entry.stamped_at))
+        || (is_old(replica.clock.local.applied().stamp.elapsed) && replica.store.state_machine.lock().has_leases())
 }
 
 /// Whether this leader has had no quorum contact for so long that Raft rejects writes.

@@ -84,11 +84,15 @@ impl Client {
     ///
     /// # Errors
     /// The same as [`Client::start`].
-    pub fn connect_with(settings: ClientSettings) -> BoxFuture<'static, Result<Client, Error>> {
+    pub fn connect_with(mut settings: ClientSettings) -> BoxFuture<'static, Result<Client, Error>> {
+        let label = &mut settings.consumer_label;
+        label.host = label.host.take().or_else(|| RealNetwork::host_name().filter(|host| Name::check(host).is_ok()));
+        label.pid.get_or_insert_with(std::process::id);
         Box::pin(Self::start(settings, Host { network: Arc::new(RealNetwork), disk: None }))
     }
 
-    /// Connects through the network of `host`, which may be simulated.
+    /// Connects through the network of `host`, which may be simulated. So it adds nothing about this process to
+    /// [`ClientSettings::consumer_label`].
     ///
     /// # Errors
     /// [`Error::NoServers`], [`Error::NoSuchServer`], [`Error::WrongCluster`], [`Error::Unauthenticated`],

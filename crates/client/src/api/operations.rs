@@ -37,8 +37,8 @@ impl Client {
 
     /// Like [`Client::query`], and also returns the answer's messages. [`Answer::Peek`] has one state per message.
     ///
-    /// A [`Query::Read`] at the end of its topic waits up to `wait` for a message, and at most 30 s. The wait is added
-    /// to the request timeout.
+    /// A [`Query::Read`] at the end of its topic waits up to `wait` for a message, and a [`Query::Job`] for the end of
+    /// the job. The wait is at most 30 s, and is added to the request timeout.
     ///
     /// # Errors
     /// [`Error::Rejected`], or a timeout.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::error::Error;
 use crate::message::millis_rounded_up as millis;
-use restante_proto::queue::{QueueSetting, RetrySetting};
+use restante_proto::queue::{QueueSetting, RateLimit, RetrySetting};
 use restante_proto::retention::Retention;
 use restante_proto::sharing::Overflow;
 use restante_proto::{BadName, Name};
@@ -14,9 +14,10 @@ use restante_proto::{BadName, Name};
 ///
 /// ```
 /// # use std::time::Duration;
-/// use restante_client::QueueOptions;
+/// use restante_client::{QueueOptions, RateLimit};
 ///
 /// let options = QueueOptions::new().lease(Duration::from_secs(60)).max_attempts(3).max_messages(1_000_000);
+/// let five_per_second = QueueOptions::new().rate_limit(RateLimit::new(5, 1000));
 /// let without_ttl = QueueOptions::new().ttl(None);
 /// ```
 #[derive(Debug, Clone, Default)]
@@ -62,6 +63,11 @@ impl QueueOptions {
         Self { retry: self.retry.max_backoff(longest), ..self }
     }
 
+    /// See [`RetryOptions::jitter_percent`].
+    pub fn jitter_percent(self, percent: u8) -> Self {
+        Self { retry: self.retry.jitter_percent(percent), ..self }
+    }
+
     /// See [`RetryOptions::dead_letter_queue`]. Default: the queue's name followed by `.dlq`.
     pub fn dead_letter_queue<'a>(self, queue: impl Into<Option<&'a str>>) -> Self {
         Self { retry: self.retry.dead_letter_queue(queue), ..self }
@@ -91,6 +97,28 @@ impl QueueOptions {
     /// A paused queue accepts messages but leases none. Default: `false`.
     pub fn paused(self, paused: bool) -> Self {
         self.with(QueueSetting::Paused(paused))
+    }
+
+    /// Limits how fast jobs are leased, across all consumers. Redeliveries count too. Default: `None`.
+    pub fn rate_limit(self, limit: impl Into<Option<RateLimit>>) -> Self {
+        self.with(QueueSetting::RateLimit(limit.into()))
+    }
+
+    /// Maximum number of jobs that are leased at once, across all consumers. Default: `None`.
+    pub fn concurrency_limit(self, jobs: impl Into<Option<u64>>) -> Self {
+        self.with(QueueSetting::ConcurrencyLimit(jobs.into()))
+    }
+
+    /// How long the queue keeps how each job ended, and its [result](crate::Job::complete). Default: `None`, which keeps
+    /// nothing and deletes what is kept.
+    pub fn result_ttl(self, duration: impl Into<Option<Duration>>) -> Self {
+        self.with(QueueSetting::ResultTtlMs(duration.into().map(millis)))
+    }
+
+    /// The queue leases nothing while its results have this many bytes. Each job counts 64 bytes more than its result and
+    /// its error. Default: `None`, the cluster's quota.
+    pub fn max_result_bytes(self, bytes: impl Into<Option<u64>>) -> Self {
+        self.with(QueueSetting::MaxResultBytes(bytes.into()))
     }
 
     pub(super) fn into_changes(mut self) -> Result<Vec<QueueSetting>, Error> {
@@ -139,6 +167,12 @@ impl RetryOptions {
     /// The longest delay that the backoff reaches. It does not limit a `retry_after`. Default: 5 minutes.
     pub fn max_backoff(self, longest: Duration) -> Self {
         self.with(Ok(RetrySetting::MaxBackoffMs(millis(longest))))
+    }
+
+    /// Shortens each backoff by a pseudo-random part of up to this many percent, so that messages that fail together do not
+    /// return together: 0 to 100. Default: 25.
+    pub fn jitter_percent(self, percent: u8) -> Self {
+        self.with(Ok(RetrySetting::JitterPercent(percent)))
     }
 
     /// An existing queue that takes the messages that have used up their attempts. `None` chooses the default, which is created

@@ -2,14 +2,17 @@
 
 use std::fmt::Display;
 
+use futures::TryFutureExt as _;
+
 use super::ack_and_send::Outgoing;
 use super::client::Client;
+use super::job::{JobContext, Verdict};
 use super::queue_consumer::QueueConsumer;
 use crate::error::Error;
 use crate::message::{Delivery, Message, PublishAck};
-use crate::settings::ConsumeOptions;
+use crate::settings::{ConsumeOptions, WorkerOptions};
 use restante_proto::sharing::Recipients;
-use restante_proto::{BadName, Name, limits};
+use restante_proto::{BadName, Name};
 
 /// A work queue, by name. Creating the handle does not contact the cluster.
 #[derive(Debug, Clone)]
@@ -60,7 +63,11 @@ impl Queue {
         QueueConsumer::start(&self.client, self.name()?, options).await
     }
 
-    /// Starts a consumer with a prefetch of twice `concurrency`, and runs [`QueueConsumer::work`] on it.
+    /// Runs `handler` on each message, on up to `concurrency` at a time, until the client is closed.
+    ///
+    /// If the handler returns `Ok`, the message is acked and the results, if any, are sent
+    /// [atomically](crate::Job::ack_and_send). Otherwise it is [retried](crate::Job::retry). This is a shorthand for
+    /// [`Worker::run`](crate::Worker::run), which also serves several queues, stores results and stops gracefully.
     ///
     /// ```no_run
     /// # use restante_client::{Client, Error, Outgoing};
@@ -76,13 +83,15 @@ impl Queue {
     /// ```
     ///
     /// # Errors
-    /// Those of [`Queue::consume`] and [`QueueConsumer::work`].
-    pub async fn work<F, R, E>(&self, concurrency: u32, handler: impl FnMut(Delivery) -> F) -> Result<(), Error>
+    /// Those of [`Client::worker`] and [`Worker::run`](crate::Worker::run).
+    pub async fn work<F, R, E>(&self, concurrency: u32, mut handler: impl FnMut(Delivery) -> F) -> Result<(), Error>
     where
         F: Future<Output = Result<R, E>>,
         R: IntoIterator<Item = Outgoing>,
         E: Display,
     {
-        self.consume(concurrency.saturating_mul(2).min(limits::PREFETCH_MAX)).await?.work(concurrency, handler).await
+        let worker = self.client.worker([self.name()?.as_str()], WorkerOptions::new(concurrency)).await?;
+        let send = |results: R| Verdict::Send(results.into_iter().collect());
+        worker.run(|job: JobContext| handler(job.into_delivery()).map_ok(send)).await
     }
 }

@@ -1,29 +1,26 @@
 //! The [`QueueConsumer`] handle.
 
-use std::fmt::{self, Display};
+use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt as _, StreamExt as _};
-
-use super::ack_and_send::{Outgoing, sender_name};
+use super::ack_and_send::sender_name;
 use super::client::{Client, unexpected};
-use super::job::{AckAndSendError, Job, Source};
+use super::job::{Job, Source};
 use crate::error::Error;
-use crate::message::Delivery;
 use crate::session::{NextJob, Response};
 use crate::settings::ConsumeOptions;
 use restante_proto::{ConsumerId, Name, limits};
 
-type Sending = Pin<Box<dyn Future<Output = Result<(), AckAndSendError>> + Send>>;
-
 /// One of the competing consumers of a queue: a [`Stream`](futures::Stream) of [`Job`]s.
 ///
-/// The client extends the leases of prefetched messages and of unsettled jobs, and keeps them across failovers. If an
-/// outage outlasts the queue's grace period, those leases end and the consumer continues with new ones.
+/// The client extends the leases of prefetched messages and of unsettled jobs, and keeps them across failovers and
+/// outages of the cluster. If it cannot reach a working cluster within the queue's grace period, those leases end, their
+/// jobs are [interrupted](Job::interrupted), and the consumer continues with new ones.
+///
+/// A [`Worker`](crate::Worker) adds a limit on concurrency, job timeouts and a prefetch that adapts.
 ///
 /// Dropping the consumer [closes](QueueConsumer::close) it in the background, so keep it until its jobs are settled.
 ///
@@ -44,15 +41,14 @@ type Sending = Pin<Box<dyn Future<Output = Result<(), AckAndSendError>> + Send>>
 /// ```
 pub struct QueueConsumer {
     client: Client,
-    queue: Name,
-    source: Arc<Source>,
-    key: usize,
+    pub(super) source: Arc<Source>,
+    pub(super) key: usize,
     open: bool,
 }
 
 impl fmt::Debug for QueueConsumer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("QueueConsumer").field("queue", &self.queue).finish_non_exhaustive()
+        f.debug_struct("QueueConsumer").field("queue", self.queue()).finish_non_exhaustive()
     }
 }
 
@@ -62,20 +58,20 @@ impl QueueConsumer {
             return Err(Error::InvalidPrefetch { requested: options.prefetch });
         }
         let sender = sender_name(options.sender.as_deref())?;
-        let source = Arc::new(Source { shared: Arc::clone(&client.handle.0), sender });
+        let source = Arc::new(Source { shared: Arc::clone(&client.handle.0), queue: queue.clone(), sender });
         match client.request(|session, now, token| session.consume_queue(now, &queue, &options, token)).await? {
-            Response::ConsumerAttached(key) => Ok(Self { client: client.clone(), queue, source, key, open: true }),
+            Response::ConsumerAttached(key) => Ok(Self { client: client.clone(), source, key, open: true }),
             other => unexpected(&other),
         }
     }
 
     /// The queue's name.
     pub fn queue(&self) -> &Name {
-        &self.queue
+        &self.source.queue
     }
 
-    /// The id under which the cluster lists this consumer, or `None` while it has none. It changes after an outage that
-    /// outlasts the grace period.
+    /// The id under which the cluster lists this consumer, or `None` while it has none. It changes after the client
+    /// was cut off for longer than the grace period.
     pub fn id(&self) -> Option<ConsumerId> {
         self.source.shared.with_lazy_time(|state, _| state.session.consumer_id(self.key))
     }
@@ -107,45 +103,15 @@ impl QueueConsumer {
         }
     }
 
-    /// Runs `handler` on each message, on up to `concurrency` at a time (at least 1), until the consumer ends.
-    ///
-    /// If the handler returns `Ok`, the message is acked and the results, if any, are sent
-    /// [atomically](Job::ack_and_send). While a destination is full, the message
-    /// [waits](Job::ack_and_send_when_ready) and takes up one place of the prefetch. If the handler returns `Err` or a
-    /// result is rejected for another reason, the message is [retried](Job::retry) with that error.
-    ///
-    /// The handlers run on the calling task, so spawn work that needs a core of its own. Dropping the future cancels
-    /// them, which counts an attempt for each.
-    ///
-    /// # Errors
-    /// The error that ended the consumer. It returns `Ok` if the client was closed.
-    pub async fn work<F, R, E>(&mut self, concurrency: u32, mut handler: impl FnMut(Delivery) -> F) -> Result<(), Error>
-    where
-        F: Future<Output = Result<R, E>>,
-        R: IntoIterator<Item = Outgoing>,
-        E: Display,
-    {
-        let (mut handling, mut sending) = (FuturesUnordered::new(), FuturesUnordered::new());
-        let mut is_open = true;
-        poll_fn(|context| {
-            loop {
-                while is_open && handling.len() < concurrency.max(1) as usize {
-                    let Poll::Ready(next) = self.poll_job(context) else { break };
-                    match next.transpose()? {
-                        Some(job) => handling.push(handler(Delivery::clone(&job)).map(|result| settle(job, result))),
-                        None => is_open = false,
-                    }
-                }
-                // Dropping an error retries its job.
-                while let Poll::Ready(Some(_)) = sending.poll_next_unpin(context) {}
-                match handling.poll_next_unpin(context) {
-                    Poll::Ready(Some(results)) => sending.extend(results),
-                    Poll::Ready(None) if !is_open => return Poll::Ready(Ok(())),
-                    _ => return Poll::Pending,
-                }
-            }
-        })
-        .await
+    /// Changes the maximum number of leases, up to 65,536. With 0, the consumer gets no new ones. Running leases continue.
+    pub fn set_prefetch(&self, prefetch: u32) {
+        self.source.shared.with_and_notify(|state, _| state.session.set_prefetch(self.key, prefetch));
+    }
+
+    /// Gives back the messages that [`QueueConsumer::next`] has not returned yet, as if they had never been delivered.
+    /// [Lower the prefetch](QueueConsumer::set_prefetch) first, or they may come back at once.
+    pub fn return_prefetched(&self) {
+        self.source.shared.with_and_notify(|state, _| state.session.return_prefetched(self.key));
     }
 
     /// Waits for the outcomes of all acks, nacks and ack-and-sends so far, then ends the consumer.
@@ -160,16 +126,6 @@ impl QueueConsumer {
         let closed = self.client.request(|session, _, token| session.detach(self.key, Some(token)));
         self.client.with_timeout(closed, "closing a queue consumer").await
     }
-}
-
-/// Settles a job with its handler's result. Returns a future if there are messages, which may have to be sent again.
-fn settle<R: IntoIterator<Item = Outgoing>, E: Display>(job: Job, result: Result<R, E>) -> Option<Sending> {
-    match result.map(Vec::from_iter) {
-        Ok(results) if !results.is_empty() => return Some(Box::pin(job.ack_and_send_when_ready(results))),
-        Ok(_) => drop(job.ack()),
-        Err(error) => drop(job.retry(error)),
-    }
-    None
 }
 
 impl futures::Stream for QueueConsumer {

@@ -63,11 +63,13 @@ impl Client {
 /// Each of these methods can fail with a timeout or [`Error::InvalidName`]. Except for [`Queue::create`], they are
 /// rejected with [`ErrorCode::NoSuchQueue`] if the queue does not exist.
 impl Queue {
-    /// Creates the queue, and returns whether it is new. Call this at program start: it also succeeds if the queue exists
-    /// and agrees with the settings that `options` mentions.
+    /// Declares the queue, and returns whether it is new. It is safe to call this at every start of a program.
+    ///
+    /// If the queue exists, only those settings in `options` are applied that differ from their last declaration. So an
+    /// operator's [update](Queue::update) lasts until the program declares another value.
     ///
     /// # Errors
-    /// [`Error::Rejected`] with `QueueExists` if it disagrees, or as for [`Queue::update`].
+    /// The same as [`Queue::update`].
     pub async fn create(&self, options: impl Into<QueueOptions>) -> Result<bool, Error> {
         let (queue, settings) = (self.name()?, options.into().into_changes()?);
         Ok(self.client.operate(Operation::CreateQueue { queue, settings }).await? == Outcome::Created)
@@ -96,7 +98,7 @@ impl Queue {
         self.client.remove_all(Operation::DeleteQueue { queue: self.name()? }).await
     }
 
-    /// Removes all messages that are neither leased nor [scheduled](Client::cancel_scheduled), and returns their number.
+    /// Removes all messages that are neither leased nor [delayed](Client::cancel_scheduled), and returns their number.
     pub async fn purge(&self) -> Result<u64, Error> {
         self.client.remove_all(Operation::Purge(Address::Queue(self.name()?))).await
     }
@@ -133,6 +135,18 @@ impl Queue {
         });
         let messages: Vec<_> = messages.collect();
         Ok(QueuePage { next: messages.last().filter(|_| states.more).map(|last| last.bookmark), messages })
+    }
+
+    /// Returns the queue that takes this one's dead letters. Until the first of them, the default one can only be described
+    /// and peeked at.
+    pub async fn dead_letter_queue(&self) -> Result<Queue, Error> {
+        Ok(self.client.queue(&self.info().await?.dead_letter_queue))
+    }
+
+    /// [Peeks](Queue::peek) at this queue's dead-letter queue, which is empty if no job has failed yet. If several queues
+    /// share it, [`Delivery::dead_letter_info`] tells where each message came from.
+    pub async fn dead_letters(&self, after: Option<Bookmark>, limit: u32) -> Result<QueuePage, Error> {
+        self.dead_letter_queue().await?.peek(after, limit).await
     }
 
     /// Removes one message, given its [`QueuedMessage::bookmark`].

@@ -16,7 +16,7 @@ use restante_proto::{Id, Timestamp};
 /// A delayed message that is not due yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScheduledMessage {
-    /// The id for [`Client::cancel_scheduled`]. It is not valid after a restore.
+    /// The id for [`Client::cancel_scheduled`]. It is the id in the publish ack.
     pub id: Id,
     /// The destination. A message for several clients is listed once for each.
     pub to: Address,

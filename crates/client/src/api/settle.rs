@@ -48,6 +48,12 @@ impl Delivery {
         self.nack(Nack::Retry { delay_ms: Some(millis_rounded_up(delay)), error: Some(error.to_string()) })
     }
 
+    /// Gives an inbox message back without counting the attempt. It returns after `delay`, rounded up to milliseconds. See
+    /// [`Delivery::nack`].
+    pub fn postpone(&self, delay: Duration) -> NackFuture {
+        self.nack(Nack::Postpone { delay_ms: millis_rounded_up(delay) })
+    }
+
     /// Moves an inbox message to the inbox's dead-letter queue now. See [`Delivery::nack`].
     pub fn dead_letter(&self, reason: impl Display) -> NackFuture {
         self.nack(Nack::DeadLetter { reason: reason.to_string() })

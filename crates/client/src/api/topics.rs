@@ -1,14 +1,17 @@
 //! The [`Topic`] handle, and the subscriptions of inboxes.
 
+use std::time::Duration;
+
 use super::client::Client;
 use super::manage::{PAGE_SIZE, mismatch, parse_filter};
 use crate::error::Error;
+use crate::message::Delivery;
 use restante_proto::client::TopicInfo;
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::query::{Answer, CursorInfo, Query, Subscription, TopicDetails};
 use restante_proto::retention::{Bookmark, Retention, Start};
 use restante_proto::sharing::{Address, WhenFull};
-use restante_proto::{BadName, Name};
+use restante_proto::{BadName, ErrorCode, Name};
 
 /// A topic, by name. It need not exist: publishing needs no topic, and subscribing or retaining creates it.
 ///
@@ -23,8 +26,12 @@ pub struct Topic {
 impl Client {
     /// Returns a handle for a topic, without contacting the cluster. The name may have levels separated by dots, such as
     /// `orders.new.eu`.
+    ///
+    /// A filter such as `orders.>` names a **family**. [Retaining](Topic::retain) it keeps the messages of all matching
+    /// topics as one history, which is read like that of a topic. [`Delivery::topic`] tells where each was published.
     pub fn topic(&self, name: &str) -> Topic {
-        Topic { client: self.clone(), name: Name::topic(name) }
+        let parse = if name.contains(['*', '>']) { Name::filter } else { Name::topic };
+        Topic { client: self.clone(), name: parse(name) }
     }
 
     /// Lists all topics, sorted by name.
@@ -90,12 +97,12 @@ impl Topic {
     /// Creates the topic, so that it is listed before it has a subscriber.
     ///
     /// # Errors
-    /// [`Error::Rejected`] with `TopicExists`.
+    /// [`Error::Rejected`] with `TopicExists`, or [`Error::InvalidName`] for a family.
     pub async fn create(&self) -> Result<(), Error> {
-        self.client.operate(Operation::CreateTopic { topic: self.name()? }).await.map(drop)
+        self.client.operate(Operation::CreateTopic { topic: Name::topic(&self.name()?)? }).await.map(drop)
     }
 
-    /// Deletes the topic with its retained and scheduled messages, its cursors, and the subscriptions that name it.
+    /// Deletes the topic with its retained and delayed messages, its cursors, and the subscriptions that name it.
     /// Filters stay, and so do messages that have reached an inbox or a queue.
     ///
     /// # Errors
@@ -133,6 +140,16 @@ impl Topic {
         match self.client.query(Query::Topic(self.name()?)).await? {
             Answer::Topic(details) => Ok(*details),
             other => Err(mismatch(&other)),
+        }
+    }
+
+    /// Returns the last retained message with this [key](crate::Message::key), or `None` if there is none.
+    pub async fn last_with_key(&self, key: &str) -> Result<Option<Delivery>, Error> {
+        let query = Query::LastWithKey { topic: self.name()?, key: key.to_owned() };
+        match self.client.query_messages(query, Duration::ZERO).await {
+            Ok((_, mut messages)) => Ok(messages.pop()),
+            Err(Error::Rejected(ErrorCode::NoSuchKey)) => Ok(None),
+            Err(error) => Err(error),
         }
     }
 

@@ -21,7 +21,6 @@ use crate::error::{Error, ReceiptError, SendError};
 use crate::message::PublishAck;
 use crate::session::{Output, Response, Session, Token};
 use restante_proto::Sequence;
-use restante_proto::queue::Nack;
 use restante_proto::sharing::DeliveryOutcome;
 use restante_runtime::Instant;
 
@@ -183,6 +182,14 @@ impl State {
         self.driver_notified |= self.session.has_settlements();
     }
 
+    /// Runs a step of a worker, and wakes the driver only if that has made a command due or a timer earlier.
+    pub(crate) fn change_worker<R>(&mut self, change: impl FnOnce(&mut Session) -> R) -> R {
+        let due = self.session.next_timer();
+        let result = change(&mut self.session);
+        self.driver_notified |= self.session.has_settlements() || self.session.next_timer() != due;
+        result
+    }
+
     /// Routes the session's outputs to their futures or to the driver.
     fn settle(&mut self, now: LazyNow<'_>, wakers: &mut Vec<Waker>) {
         while let Some(output) = self.session.poll_output() {
@@ -226,17 +233,14 @@ impl State {
         match unwanted {
             Ok(Response::ProducerOpened(key)) => self.session.close_producer(now.into(), key, None),
             Ok(Response::ConsumerAttached(key)) => self.session.detach(key, None),
-            Ok(Response::NotAcked { lease: Some(lease), error }) => {
-                let nack = Nack::Retry { delay_ms: None, error: Some(error.to_string()) };
-                self.session.settle_lease(lease, Some(nack), None);
-            }
+            Ok(Response::NotAcked { lease: Some(lease), error }) => self.session.abandon_lease(lease, &error),
             _ => return,
         }
         self.driver_notified = true;
     }
 
     pub(crate) fn wait_for_arrival(&mut self, consumer: usize, waker: &Waker) {
-        self.arrivals.insert(consumer, waker.clone());
+        self.arrivals.entry(consumer).and_modify(|known| known.clone_from(waker)).or_insert_with(|| waker.clone());
     }
 }
 

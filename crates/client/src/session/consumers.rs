@@ -9,12 +9,13 @@ use rustc_hash::FxHashMap;
 use slab::Slab;
 
 use super::acks::InboxProgress;
+use super::jobs::answer_watches;
 use super::leases::Leases;
 use super::requests::{PendingRequest, RequestKind};
 use super::{Error, Output, Response, Session, Token};
 use crate::settings::ConsumeOptions;
 use restante_proto::command::Command;
-use restante_proto::consumer::{ATTACH_RETRIES_MAX, Attach, Attached, ConsumerSource, Link, Transport};
+use restante_proto::consumer::{ATTACH_RETRIES_MAX, Attach, Attached, ConsumerLabel, ConsumerSource, Link, Transport};
 use restante_proto::retention::Start;
 use restante_proto::{Epoch, ErrorCode, Id, Name, RequestId};
 
@@ -39,7 +40,12 @@ pub(super) enum Phase {
 pub(super) struct Consumer {
     pub(super) name: Name,
     source: ConsumerSource,
+    /// The prefetch in its `Attach`.
     pub(super) prefetch: u32,
+    /// The prefetch that a queue's consumer wants now.
+    pub(super) lease_limit: u32,
+    /// The key of the worker that takes its messages.
+    pub(super) worker: Option<usize>,
     auto_extend: bool,
     pub(super) phase: Phase,
     /// The request id of every copy of its `Attach`, and the `connection` of the last one.
@@ -65,6 +71,8 @@ impl Consumer {
             name: name.clone(),
             source,
             prefetch,
+            lease_limit: prefetch,
+            worker: None,
             auto_extend: false,
             phase: Phase::Attaching,
             request_id: 0,
@@ -145,7 +153,9 @@ impl Session {
 
     /// Attaches to a queue. Completes with [`Response::ConsumerAttached`].
     pub fn consume_queue(&mut self, now: Duration, queue: &Name, options: &ConsumeOptions, token: Token) {
-        let source = ConsumerSource::Queue { lease_ms: options.lease_ms, reports_starts: true };
+        let defaults = self.settings.consumer_label.clone();
+        let label = ConsumerLabel { name: options.name.clone().or(defaults.name), ..defaults };
+        let source = ConsumerSource::Queue { lease_ms: options.lease_ms, reports_starts: true, label };
         let consumer = Consumer { auto_extend: options.auto_extend, ..Consumer::new(queue, source, options.prefetch) };
         self.add_consumer(Some(now), consumer, token);
     }
@@ -205,8 +215,11 @@ impl Session {
         let before = std::mem::replace(&mut consumer.phase, Phase::Attached);
         self.consumers.by_id.insert((id, epoch), key);
         if is_queue {
-            let (prefetch, auto_extend) = (consumer.prefetch, consumer.auto_extend);
-            self.change_leases(id, |leases| leases.attach(key, prefetch, auto_extend, attached.lease_ms));
+            let (prefetch, limit, auto_extend) = (consumer.prefetch, consumer.lease_limit, consumer.auto_extend);
+            self.change_leases(id, |leases| {
+                leases.attach(key, prefetch, auto_extend, attached.lease_ms);
+                leases.set_prefetch(limit);
+            });
             self.wake_owner(id);
         } else {
             if consumer.inbox.attach(attached.acked.0) && known.is_some() {
@@ -231,6 +244,21 @@ impl Session {
                 (consumer.epoch, consumer.retries) = (current, consumer.retries + 1);
                 self.retry_with_new_id(request);
             }
+            ErrorCode::StaleAttach { registration, current }
+                if consumer.id.is_none() && consumer.retries < ATTACH_RETRIES_MAX =>
+            {
+                consumer.source = ConsumerSource::Inbox { registration: Some(registration) };
+                (consumer.epoch, consumer.retries) = (current, consumer.retries + 1);
+                self.retry_with_new_id(request);
+            }
+            // The name was registered again since the last rejection named its inbox.
+            ErrorCode::RegistrationEnded
+                if consumer.id.is_none()
+                    && matches!(consumer.source, ConsumerSource::Inbox { registration: Some(_) }) =>
+            {
+                (consumer.source, consumer.epoch) = (ConsumerSource::Inbox { registration: None }, Epoch(0));
+                self.retry_with_new_id(request);
+            }
             // Its grace period has passed. A new consumer takes its place, and its jobs are settled under the old id.
             ErrorCode::ConsumerEnded if matches!(consumer.source, ConsumerSource::Queue { .. }) => {
                 self.unlink(key);
@@ -250,6 +278,9 @@ impl Session {
             && self.consumers.all[key].connection == link.connection
         {
             self.resume(key);
+            if let Some(id) = self.consumers.all[key].leases() {
+                self.change_leases(id, Leases::on_detached);
+            }
         }
     }
 
@@ -298,7 +329,11 @@ impl Session {
             && consumer.leases().and_then(|id| self.jobs.leases.get(&id)).is_none_or(Leases::is_idle)
         {
             consumer.phase = Phase::Detaching;
-            let leases = consumer.leases().and_then(|id| self.jobs.leases.remove(&id));
+            let mut leases = consumer.leases().and_then(|id| self.jobs.leases.remove(&id));
+            if let Some(leases) = &mut leases {
+                leases.end();
+                answer_watches(leases, &mut self.outputs);
+            }
             let delivered = leases.map_or(consumer.inbox.taken, |leases| leases.started);
             self.request_with(RequestKind::Detach { consumer: key, delivered }, token, None);
         }

@@ -65,7 +65,10 @@ impl Session {
             Err(error) => return self.respond(Some(token), Ok(Response::NotAcked { lease, error })),
         };
         if let Some(lease) = lease {
-            self.change_leases(lease.consumer, |leases| leases.sending += 1);
+            self.change_leases(lease.consumer, |leases| {
+                leases.sending += 1;
+                leases.set_finishing(lease.tag.0, true);
+            });
         }
         let header = |(to, message): &(Address, Message)| ResultHeader {
             to: to.clone(),
@@ -113,6 +116,7 @@ impl Session {
             },
         };
         let has_ended = !matches!(response, Some(Ok(Response::NotAcked { .. })));
+        let waits_for_space = matches!(&response, Some(Ok(Response::NotAcked { error, .. })) if error.is_full());
         match (response, lease) {
             (Some(response), _) => self.respond(Some(token), response),
             (None, Some(lease)) => self.settle_lease(lease, None, Some(token)),
@@ -121,8 +125,9 @@ impl Session {
         if let Some(lease) = lease.filter(|_| self.ended.is_none()) {
             self.change_leases(lease.consumer, |leases| {
                 leases.sending -= 1;
+                leases.set_finishing(lease.tag.0, waits_for_space);
                 if has_ended {
-                    leases.forget(lease.tag.into());
+                    leases.on_handled(lease.tag.0);
                 }
             });
         }

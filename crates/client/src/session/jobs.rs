@@ -8,9 +8,9 @@ use rustc_hash::FxHashMap;
 
 use super::consumers::Phase;
 use super::inbox::unpack;
-use super::leases::{LeaseId, Leases};
+use super::leases::{Entry, FULL_PAUSE_MAX, LeaseId, Leases};
 use super::{Error, Output, RETRY_DELAY, Response, Session, TRANSMIT_BYTES, Token, is_transient, random_request_id};
-use crate::message::Delivery;
+use crate::message::{Delivery, Interruption};
 use restante_proto::client::DeliveryRun;
 use restante_proto::queue::{LeaseStatus, Nack, Settlement, Tags};
 use restante_proto::{ConsumerId, ErrorCode, RequestId, Tag, limits};
@@ -61,17 +61,26 @@ impl Session {
         }
         self.wake_owner(id);
         self.advance_leases(id);
+        if let Some(worker) = self.worker_of(id) {
+            self.review_worker(now, worker);
+        }
         Ok(())
     }
 
-    pub(super) fn on_leases_expired(&mut self, id: ConsumerId, tags: Tags) {
-        self.change_leases(id, |leases| leases.forget(tags));
+    /// The key of the worker that takes the consumer's messages.
+    fn worker_of(&self, id: ConsumerId) -> Option<usize> {
+        self.consumers.all.get(self.jobs.leases.get(&id)?.owner?)?.worker
+    }
+
+    pub(super) fn on_leases_expired(&mut self, id: ConsumerId, tags: Tags, cancelled: bool) {
+        let interruption = if cancelled { Interruption::Cancelled } else { Interruption::LeaseLost };
+        self.change_leases(id, |leases| leases.forget(tags, Some(interruption)));
         self.wake_owner(id);
     }
 
     /// Lets the application poll again, because the first prefetched message may be a different one or free to start.
     pub(super) fn wake_owner(&mut self, id: ConsumerId) {
-        let leases = self.jobs.leases.get(&id).filter(|leases| leases.has_prefetched());
+        let leases = self.jobs.leases.get(&id).filter(|leases| leases.first().is_some());
         self.outputs.extend(leases.and_then(|leases| leases.owner).map(Output::Arrived));
     }
 
@@ -79,7 +88,7 @@ impl Session {
     pub fn next_job(&mut self, now: Duration, key: usize) -> NextJob {
         let Some(consumer) = self.consumers.all.get_mut(key) else { return NextJob::Ended(None) };
         match (consumer.phase, consumer.id) {
-            (Phase::Attached, Some(id)) => match self.change_leases(id, |leases| leases.take(now)) {
+            (Phase::Attached, Some(id)) => match self.change_leases(id, |leases| leases.take(now, |_| true)) {
                 Some((tag, delivery)) => NextJob::Job(LeaseId { consumer: id, tag }, delivery),
                 None => NextJob::Pending,
             },
@@ -94,11 +103,61 @@ impl Session {
         if let Some(error) = self.ended.clone() {
             return self.respond(token, Err(error));
         }
-        if let Some(Nack::Retry { error: Some(text), .. } | Nack::DeadLetter { reason: text }) = &mut nack {
-            text.truncate(text.floor_char_boundary(limits::ERROR_BYTES_MAX));
-        }
+        nack.iter_mut().for_each(|nack| nack.truncate_error(limits::ERROR_BYTES_MAX));
         let settlement = nack.map_or(Settlement::Ack, Settlement::Nack);
         self.change_leases(lease.consumer, |leases| leases.settle(lease.tag.0, settlement, token));
+    }
+
+    /// Gives back a job whose ack-and-send has failed with `error`. A full destination costs a worker's job no attempt.
+    pub fn abandon_lease(&mut self, lease: LeaseId, error: &Error) {
+        let nack = match error.is_full() && self.worker_of(lease.consumer).is_some() {
+            true => Nack::Postpone { delay_ms: FULL_PAUSE_MAX.as_millis() as u64 },
+            false => Nack::Retry { delay_ms: None, error: Some(error.to_string()) },
+        };
+        self.settle_lease(lease, Some(nack), None);
+    }
+
+    /// Acks a lease with a result of at most [`limits::JOB_RESULT_BYTES_MAX`]. Completes with [`Response::Done`] once the
+    /// cluster has had room for it.
+    pub fn complete_lease(&mut self, lease: LeaseId, result: Bytes, token: Token) {
+        if let Some(error) = self.ended.clone() {
+            return self.respond(Some(token), Err(error));
+        }
+        self.change_leases(lease.consumer, |leases| leases.complete(lease.tag.0, result, token));
+    }
+
+    /// Records the progress of a job. Completes with [`Response::Done`], at once if a later report replaces it.
+    pub fn report_progress(&mut self, lease: LeaseId, mut progress: String, token: Token) {
+        if let Some(error) = self.ended.clone() {
+            return self.respond(Some(token), Err(error));
+        }
+        progress.truncate(progress.floor_char_boundary(limits::PROGRESS_BYTES_MAX));
+        let replaced =
+            self.change_leases(lease.consumer, |leases| leases.report_progress(lease.tag.0, progress, token));
+        self.respond(replaced, Ok(Response::Done));
+    }
+
+    /// Completes with [`Response::LeaseEnded`] when the lease of an unsettled job has ended.
+    pub fn watch_lease(&mut self, lease: LeaseId, token: Token) {
+        self.change_leases(lease.consumer, |leases| leases.watch(lease.tag.0, token));
+    }
+
+    /// Changes a queue consumer's limit of leases. It also applies if the consumer continues under another id.
+    pub fn set_prefetch(&mut self, key: usize, prefetch: u32) {
+        let prefetch = prefetch.min(limits::PREFETCH_MAX);
+        let Some(consumer) = self.consumers.all.get_mut(key).filter(|consumer| consumer.is_open()) else { return };
+        if std::mem::replace(&mut consumer.lease_limit, prefetch) != prefetch
+            && let Some(id) = consumer.id
+        {
+            self.change_leases(id, |leases| leases.set_prefetch(prefetch));
+        }
+    }
+
+    /// Gives back the messages that the application has not taken from a queue consumer.
+    pub fn return_prefetched(&mut self, key: usize) {
+        if let Some(id) = self.consumers.all.get(key).filter(|consumer| consumer.is_open()).and_then(|it| it.id) {
+            self.change_leases(id, |leases| leases.give_back(|_, _| Some(Settlement::Return)));
+        }
     }
 
     /// Moves a lease's deadline to `lease_ms` from now. Completes with [`Response::Done`].
@@ -123,8 +182,9 @@ impl Session {
     }
 
     /// Schedules the next transmission and timer, or finishes closing.
-    fn advance_leases(&mut self, id: ConsumerId) {
+    pub(super) fn advance_leases(&mut self, id: ConsumerId) {
         let Some(leases) = self.jobs.leases.get_mut(&id) else { return };
+        answer_watches(leases, &mut self.outputs);
         match leases.owner {
             None if leases.is_idle() => return drop(self.jobs.leases.remove(&id)),
             Some(key) if leases.is_closing && leases.is_idle() => return self.detach_if_settled(key),
@@ -161,6 +221,7 @@ impl Session {
     /// Completes the acks, nacks and extensions of a `Settle`.
     pub(super) fn on_settled(
         &mut self,
+        now: Duration,
         request_id: RequestId,
         lease_ms: u64,
         statuses: &[(Tags, LeaseStatus)],
@@ -175,20 +236,29 @@ impl Session {
         let found: Option<Vec<LeaseStatus>> = entries.iter().map(|entry| status_of(entry.tag)).collect();
         let found = found.ok_or("the reply lacks the status of a lease")?;
         for (tags, status) in statuses {
-            // An extension also names future tags, which may have been granted since.
-            if !matches!(status, LeaseStatus::Leased | LeaseStatus::NotGranted) {
-                leases.forget(*tags);
+            match status {
+                // An extension also names future tags, which may have been granted since.
+                LeaseStatus::Leased | LeaseStatus::NotGranted | LeaseStatus::Backpressure => {}
+                LeaseStatus::Cancelled => leases.forget(*tags, Some(Interruption::Cancelled)),
+                LeaseStatus::Acked | LeaseStatus::Released | LeaseStatus::Retrying | LeaseStatus::DeadLettered => {
+                    leases.forget(*tags, None)
+                }
+                _ => leases.forget(*tags, Some(Interruption::LeaseLost)),
             }
         }
         for (entry, status) in leases.on_settled(request_id, lease_ms).into_iter().zip(found) {
-            let result = match status {
-                status if entry.settlement.leads_to(status) => Ok(Response::Done),
-                LeaseStatus::Forgotten if !matches!(entry.settlement, Settlement::Extend { .. }) => {
-                    Err(Error::Forgotten)
-                }
-                status => Err(Error::LeaseEnded(status)),
+            let entry = match (&entry.settlement, status) {
+                (Settlement::Complete(_), LeaseStatus::Backpressure) => leases.defer(now, entry),
+                _ => Some(entry),
             };
-            self.respond(entry.token, result);
+            let Some(Entry { settlement, token: Some(token), .. }) = entry else { continue };
+            let result = match (&settlement, status) {
+                _ if settlement.leads_to(status) => Ok(Response::Done),
+                (Settlement::Extend { .. } | Settlement::Progress(_), _) => Err(Error::LeaseEnded(status)),
+                (_, LeaseStatus::Forgotten) => Err(Error::Forgotten),
+                _ => Err(Error::LeaseEnded(status)),
+            };
+            self.outputs.push_back(Output::Response { token, result });
         }
         self.wake_owner(id);
         self.advance_leases(id);
@@ -202,10 +272,17 @@ impl Session {
             return self.drop_link(now, error_code.to_string());
         }
         let failed = self.change_leases(id, |leases| {
-            let mut entries = leases.on_rejected(request_id, now + RETRY_DELAY);
+            let first = leases.in_flight(request_id).and_then(|settle| settle.entries.first());
+            if *error_code == ErrorCode::DiskFull && first.is_some_and(Entry::needs_disk) {
+                let results = leases.on_rejected(request_id, None);
+                return results.into_iter().filter_map(|entry| leases.defer(now, entry)).collect();
+            }
+            let mut entries = leases.on_rejected(request_id, Some(now + RETRY_DELAY));
             if is_transient(error_code) || *error_code == ErrorCode::Busy {
                 leases.requeue(std::mem::take(&mut entries));
             }
+            let results = entries.iter().filter(|entry| matches!(entry.settlement, Settlement::Complete(_)));
+            results.for_each(|entry| leases.on_handled(entry.tag));
             entries
         });
         for entry in failed {
@@ -232,9 +309,18 @@ impl Session {
     pub(super) fn end_leases(&mut self, error: &Error) {
         self.jobs.ready.clear();
         for mut leases in std::mem::take(&mut self.jobs.leases).into_values() {
+            leases.end();
+            answer_watches(&mut leases, &mut self.outputs);
             for entry in leases.take_entries() {
                 self.respond(entry.token, Err(entry.failure(error.clone())));
             }
         }
+    }
+}
+
+/// Completes the futures that have waited for leases which have now ended.
+pub(super) fn answer_watches(leases: &mut Leases, outputs: &mut VecDeque<Output>) {
+    while let Some((token, interruption)) = leases.ended_watches.pop() {
+        outputs.push_back(Output::Response { token, result: Ok(Response::LeaseEnded(interruption)) });
     }
 }

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 
 use super::Token;
 use super::ranges::Ranges;
 use crate::error::Error;
-use crate::message::Delivery;
+use crate::message::{Delivery, Interruption, millis_rounded_up};
 use restante_proto::command::Command;
-use restante_proto::queue::{Nack, Settlement, Tags};
+use restante_proto::queue::{Nack, PrefetchChange, Settlement, Tags};
 use restante_proto::{ConsumerId, RequestId, Tag, limits};
 
 /// Identifies one delivery of a message in a queue.
@@ -31,7 +31,7 @@ struct Prefetched {
     delivery: Delivery,
 }
 
-/// An ack, nack or manual extension that has no reply yet.
+/// A settlement by the application that has no reply yet.
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) tag: u64,
@@ -42,6 +42,15 @@ pub(super) struct Entry {
 }
 
 impl Entry {
+    fn new(tag: u64, settlement: Settlement, token: Option<Token>) -> Self {
+        Self { tag, settlement, token, maybe_applied: false }
+    }
+
+    /// Whether a server with a full disk rejects it. Such entries get commands of their own, so that the others pass.
+    pub(super) fn needs_disk(&self) -> bool {
+        matches!(&self.settlement, Settlement::Complete(result) if result.len() as u64 > limits::MESSAGE_OVERHEAD_BYTES)
+    }
+
     /// The error to report if the settlement fails with `error`.
     pub(super) fn failure(&self, error: Error) -> Error {
         error.for_attempt("settling a job", self.maybe_applied)
@@ -53,6 +62,7 @@ impl Entry {
 pub(super) struct Settle {
     pub(super) request_id: RequestId,
     started: u64,
+    revision: u64,
     pub(super) entries: Vec<Entry>,
     /// When it was sent, if it is the last command of an automatic extension.
     extends_from: Option<Duration>,
@@ -60,19 +70,30 @@ pub(super) struct Settle {
 
 /// The highest tag that a settlement may name.
 const TAG_MAX: u64 = u64::MAX - 1;
-/// The space for the settlements of one command, in bytes.
-const SETTLEMENTS_BYTES_MAX: usize = 20 << 10;
+/// The space for the settlements of one command, in bytes. A larger result gets a command of its own.
+const SETTLEMENTS_BYTES_MAX: usize = 64 << 10;
+/// The first pause before results are offered to a full cluster again. It doubles up to [`FULL_PAUSE_MAX`].
+pub(crate) const FULL_PAUSE_MIN: Duration = Duration::from_millis(20);
+pub(crate) const FULL_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+const _: () = assert!(SETTLEMENTS_BYTES_MAX <= limits::SETTLE_BYTES_MAX);
 
 /// The leases of one consumer id. It outlives the cluster's consumer until all acks and nacks are answered.
 ///
-/// Invariant: `started_durable <= started_sent <= started`, and `taken <= started <= received`.
+/// Invariant: `started_durable <= started_sent <= started`, `taken <= started <= received`, and
+/// `revision_durable <= revision_sent <= revision`.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     /// The key of the queue consumer that receives the messages, until it ends or continues under another id.
     pub(super) owner: Option<usize>,
-    prefetch: usize,
+    prefetch: u32,
+    highest_prefetch: u32,
+    /// Counts the changes of `prefetch`.
+    revision: u64,
+    revision_sent: u64,
+    revision_durable: u64,
     auto_extend: bool,
-    /// In tag order, and at most `prefetch`.
+    /// In tag order, and at most `highest_prefetch`.
     prefetched: VecDeque<Prefetched>,
     /// The highest tag received. Deliveries at or below it are duplicates.
     received: u64,
@@ -84,16 +105,30 @@ pub(super) struct Leases {
     started_durable: u64,
     /// The tags to extend: those that are prefetched or being handled, and not known to have ended.
     held: Ranges,
+    /// The held tags whose handler is done, and whose result or ack-and-send waits for its outcome or for space.
+    finishing: Ranges,
+    /// Why leases have ended whose jobs are still unsettled, unless it is [`Interruption::LeaseLost`].
+    interruptions: BTreeMap<u64, Interruption>,
+    /// The futures that wait for the end of a held lease, by tag.
+    watchers: BTreeMap<u64, Token>,
+    /// Watchers whose lease has ended, with `None` if the application has ended it. The session answers them.
+    pub(super) ended_watches: Vec<(Token, Option<Interruption>)>,
     /// The deadlines that the application has chosen, by tag. An automatic extension must not shorten them.
     chosen_deadlines: BTreeMap<u64, Duration>,
     /// The duration of a lease, as last reported by the cluster.
     duration: Duration,
     extend_at: Option<Duration>,
     wants_extension: bool,
+    /// A notice of an expiry may have been lost, so the next extension must reveal the status of every lease.
+    wants_statuses: bool,
     /// All running leases are assumed to last until this time, because an automatic extension was answered.
     extended_until: Duration,
     unsent: Vec<Entry>,
     in_flight: Vec<Settle>,
+    /// Results for which the cluster had no room. They are sent again at `deferred_until`.
+    deferred: Vec<Entry>,
+    deferred_until: Option<Duration>,
+    deferred_pause: Duration,
     /// Number of ack-and-sends without an outcome.
     pub(super) sending: usize,
     /// Nothing is transmitted until this time, because a command was rejected.
@@ -109,20 +144,32 @@ fn reliable_part(duration: Duration) -> Duration {
     duration - duration / 10
 }
 
-/// An upper bound on the encoded size of a range with this settlement, in bytes.
-fn encoded_bytes_max(settlement: &Settlement) -> usize {
+/// Whether consecutive tags with this settlement may share a range. A range would keep only the start of a long error.
+fn spans_tags(settlement: &Settlement) -> bool {
     match settlement {
-        Settlement::Ack | Settlement::Nack(Nack::Release) => 22,
-        Settlement::Nack(Nack::Retry { error: Some(text), .. } | Nack::DeadLetter { reason: text }) => 40 + text.len(),
-        Settlement::Nack(Nack::Retry { error: None, .. }) | Settlement::Extend { .. } => 40,
+        Settlement::Complete(_) | Settlement::Progress(_) => false,
+        Settlement::Nack(Nack::Retry { error: Some(text), .. } | Nack::DeadLetter { reason: text }) => {
+            text.len() <= limits::SHORT_ERROR_BYTES
+        }
+        _ => true,
     }
 }
 
 impl Leases {
     /// Records that the consumer with the key `owner` has attached or resumed.
     pub(super) fn attach(&mut self, owner: usize, prefetch: u32, auto_extend: bool, lease_ms: u64) {
-        (self.owner, self.prefetch, self.auto_extend) = (Some(owner), prefetch as usize, auto_extend);
+        if self.owner.replace(owner).is_none() {
+            (self.prefetch, self.highest_prefetch, self.auto_extend) = (prefetch, prefetch, auto_extend);
+        }
         self.set_duration(lease_ms);
+    }
+
+    /// Changes the limit of leases with the next command.
+    pub(super) fn set_prefetch(&mut self, prefetch: u32) {
+        if prefetch != self.prefetch {
+            (self.prefetch, self.highest_prefetch) = (prefetch, self.highest_prefetch.max(prefetch));
+            self.revision += 1;
+        }
     }
 
     /// Records the duration that the cluster reported. 0 means that the consumer has ended.
@@ -140,8 +187,8 @@ impl Leases {
     /// Stores a message whose tag [is new](Self::is_new).
     pub(super) fn receive(&mut self, now: Duration, tag: u64, delivery: Delivery) {
         // The cluster never exceeds the prefetch, so the notice of an expiry was lost with a connection.
-        if self.prefetched.len() >= self.prefetch {
-            self.release_first();
+        if self.prefetched.len() >= self.highest_prefetch as usize {
+            self.release(0);
         }
         self.received = tag;
         self.held.insert(tag, tag);
@@ -156,42 +203,125 @@ impl Leases {
         }
     }
 
-    /// Takes the next message for the application, releasing those that have outlived their lease or their TTL.
+    /// Takes the first message that `can_start` accepts, releasing those that have outlived their lease or their TTL.
     ///
     /// A redelivered message is held back until the cluster knows that it has started. If it kills the process at once,
-    /// the attempt is then still counted.
-    pub(super) fn take(&mut self, now: Duration) -> Option<(Tag, Delivery)> {
+    /// the attempt is then still counted. A message whose lease may have ended is held back while an extension can tell,
+    /// because the cluster extends leases by the length of an outage.
+    pub(super) fn take(&mut self, now: Duration, can_start: impl Fn(&Delivery) -> bool) -> Option<(Tag, Delivery)> {
         loop {
-            let first = self.prefetched.front()?;
-            let ttl = first.delivery.ttl.map(|ttl| ttl.saturating_sub(now.saturating_sub(first.arrived)));
-            if ttl == Some(Duration::ZERO) || first.valid_until.max(self.extended_until) <= now {
-                self.release_first();
+            let index = self.prefetched.iter().position(|message| can_start(&message.delivery))?;
+            let next = &self.prefetched[index];
+            let ttl = next.delivery.ttl.map(|ttl| ttl.saturating_sub(now.saturating_sub(next.arrived)));
+            let is_doubtful = next.valid_until.max(self.extended_until) <= now;
+            if ttl == Some(Duration::ZERO) || (is_doubtful && !self.auto_extend && !self.is_extending()) {
+                self.release(index);
                 continue;
             }
-            self.started = first.tag;
-            if first.delivery.delivery_count() > 1 && self.started_durable < first.tag {
+            if is_doubtful {
+                self.wants_extension |= !self.is_extending();
                 return None;
             }
-            let Prefetched { tag, mut delivery, .. } = self.prefetched.pop_front()?;
-            (self.taken, delivery.ttl) = (tag, ttl);
+            self.started = self.started.max(next.tag);
+            if next.delivery.delivery_count() > 1 && self.started_durable < next.tag {
+                return None;
+            }
+            let Prefetched { tag, mut delivery, .. } = self.prefetched.remove(index)?;
+            (self.taken, delivery.ttl) = (self.taken.max(tag), ttl);
             return Some((Tag(tag), delivery));
         }
     }
 
-    fn release_first(&mut self) {
-        if let Some(Prefetched { tag, .. }) = self.prefetched.pop_front() {
+    fn release(&mut self, index: usize) {
+        if let Some(Prefetched { tag, .. }) = self.prefetched.remove(index) {
             self.settle(tag, Settlement::Nack(Nack::Release), None);
         }
     }
 
-    pub(super) fn has_prefetched(&self) -> bool {
-        !self.prefetched.is_empty()
+    /// The first prefetched message, and the time of its arrival.
+    pub(super) fn first(&self) -> Option<(Duration, &Delivery)> {
+        self.prefetched.front().map(|first| (first.arrived, &first.delivery))
     }
 
-    /// Queues an ack or a nack.
+    /// Whether a message that the application has asked for waits for the cluster to record its start.
+    pub(super) fn awaits_start(&self) -> bool {
+        self.started > self.taken.max(self.started_durable)
+    }
+
+    /// Gives back prefetched messages from the first on, for as long as `how` returns a settlement for one and the time of
+    /// its arrival.
+    pub(super) fn give_back(&mut self, mut how: impl FnMut(Duration, &Delivery) -> Option<Settlement>) {
+        while let Some(settlement) = self.first().and_then(|(arrived, first)| how(arrived, first))
+            && let Some(Prefetched { tag, .. }) = self.prefetched.pop_front()
+        {
+            self.settle(tag, settlement, None);
+        }
+    }
+
+    pub(super) fn holds(&self, tag: u64) -> bool {
+        self.held.contains(tag)
+    }
+
+    /// Queues an ack, a nack or a return.
     pub(super) fn settle(&mut self, tag: u64, settlement: Settlement, token: Option<Token>) {
-        self.stop_extending(tag, tag);
-        self.unsent.push(Entry { tag, settlement, token, maybe_applied: false });
+        self.on_handled(tag);
+        self.unsent.push(Entry::new(tag, settlement, token));
+    }
+
+    /// Records that the application is done with a lease.
+    pub(super) fn on_handled(&mut self, tag: u64) {
+        self.stop_holding(tag, tag, None);
+        self.interruptions.remove(&tag);
+    }
+
+    /// Queues an ack with a result. The lease is extended until the result is stored.
+    pub(super) fn complete(&mut self, tag: u64, result: Bytes, token: Token) {
+        self.interruptions.remove(&tag);
+        self.set_finishing(tag, true);
+        self.unsent.push(Entry::new(tag, Settlement::Complete(result), Some(token)));
+    }
+
+    /// Records whether a job only waits for its results to be stored, during which it cannot time out.
+    pub(super) fn set_finishing(&mut self, tag: u64, is_finishing: bool) {
+        match is_finishing && self.holds(tag) {
+            true => self.finishing.insert(tag, tag),
+            false => self.finishing.remove(tag, tag),
+        }
+    }
+
+    /// Queues a report of progress. Returns the token of an unsent report that it replaces.
+    pub(super) fn report_progress(&mut self, tag: u64, progress: String, token: Token) -> Option<Token> {
+        let entry = Entry::new(tag, Settlement::Progress(progress), Some(token));
+        let is_earlier = |it: &&mut Entry| it.tag == tag && matches!(it.settlement, Settlement::Progress(_));
+        match self.unsent.iter_mut().rfind(is_earlier) {
+            Some(earlier) => std::mem::replace(earlier, entry).token,
+            None => {
+                self.unsent.push(entry);
+                None
+            }
+        }
+    }
+
+    /// Retries a job whose handler has taken too long, unless its lease has ended or the handler is done.
+    pub(super) fn time_out(&mut self, tag: u64, error: String) {
+        if self.holds(tag) && !self.finishing.contains(tag) {
+            self.forget(Tag(tag).into(), Some(Interruption::TimedOut));
+            self.unsent.push(Entry::new(
+                tag,
+                Settlement::Nack(Nack::Retry { delay_ms: None, error: Some(error) }),
+                None,
+            ));
+        }
+    }
+
+    /// Answers `token` when the lease of an unsettled job has ended. A lease has at most one watcher.
+    pub(super) fn watch(&mut self, tag: u64, token: Token) {
+        if self.holds(tag) {
+            self.ended_watches.extend(self.watchers.insert(tag, token).map(|earlier| (earlier, None)));
+        } else {
+            let interruption = self.interruptions.get(&tag).copied().unwrap_or(Interruption::LeaseLost);
+            self.ended_watches.push((token, Some(interruption)));
+        }
     }
 
     /// Queues a manual extension by at most [`limits::LEASE_MS_MAX`].
@@ -199,63 +329,101 @@ impl Leases {
         let duration = Duration::from_millis(lease_ms);
         self.chosen_deadlines.insert(tag, now + duration);
         self.extend_by(now + duration / 3);
-        self.unsent.push(Entry {
-            tag,
-            settlement: Settlement::Extend { lease_ms: Some(lease_ms) },
-            token: Some(token),
-            maybe_applied: false,
-        });
+        self.unsent.push(Entry::new(tag, Settlement::Extend { lease_ms: Some(lease_ms) }, Some(token)));
     }
 
-    fn stop_extending(&mut self, first: u64, last: u64) {
+    fn stop_holding(&mut self, first: u64, last: u64, interruption: Option<Interruption>) {
         self.held.remove(first, last);
+        self.finishing.remove(first, last);
         while let Some((&tag, _)) = self.chosen_deadlines.range(first..=last).next() {
             self.chosen_deadlines.remove(&tag);
         }
+        while let Some((&tag, &token)) = self.watchers.range(first..=last).next() {
+            self.watchers.remove(&tag);
+            self.ended_watches.push((token, interruption));
+        }
     }
 
-    /// Forgets leases that have ended.
-    pub(super) fn forget(&mut self, tags: Tags) {
+    /// Forgets leases that have ended, with `None` if the application has ended them.
+    pub(super) fn forget(&mut self, tags: Tags, interruption: Option<Interruption>) {
         let (first, last) = (tags.first.0, tags.last.0);
-        if first <= last {
-            self.stop_extending(first, last);
-            let start = self.prefetched.partition_point(|message| message.tag < first);
-            let end = self.prefetched.partition_point(|message| message.tag <= last);
-            self.prefetched.drain(start..end);
+        if first > last {
+            return;
         }
+        let start = self.prefetched.partition_point(|message| message.tag < first);
+        let end = self.prefetched.partition_point(|message| message.tag <= last);
+        self.prefetched.drain(start..end).for_each(|message| self.held.remove(message.tag, message.tag));
+        if let Some(interruption) = interruption.filter(|it| *it != Interruption::LeaseLost) {
+            let running = self.held.iter().flat_map(|(low, high)| low.max(first)..=high.min(last));
+            let unsettled = running.filter(|tag| !self.finishing.contains(*tag));
+            self.interruptions.extend(unsettled.map(|tag| (tag, interruption)));
+        }
+        self.stop_holding(first, last, interruption);
+    }
+
+    /// Keeps a result for which the cluster had no room, to send it again after a pause. Returns it if the consumer is
+    /// closing: its job is then released, which costs no attempt.
+    pub(super) fn defer(&mut self, now: Duration, entry: Entry) -> Option<Entry> {
+        if self.is_closing || self.owner.is_none() {
+            self.settle(entry.tag, Settlement::Nack(Nack::Release), None);
+            return Some(entry);
+        }
+        if self.deferred_until.is_none() {
+            self.deferred_pause = (self.deferred_pause * 2).clamp(FULL_PAUSE_MIN, FULL_PAUSE_MAX);
+            self.deferred_until = Some(now + self.deferred_pause.min(self.duration / 3).max(FULL_PAUSE_MIN));
+        }
+        if !self.auto_extend && self.chosen_deadlines.get(&entry.tag).is_none_or(|at| *at <= now + self.duration) {
+            self.unsent.push(Entry::new(entry.tag, Settlement::Extend { lease_ms: None }, None));
+        }
+        self.deferred.push(entry);
+        None
+    }
+
+    fn resend_deferred(&mut self) {
+        self.deferred_until = None;
+        self.unsent.append(&mut self.deferred);
     }
 
     /// Stops receiving, so that the consumer can be closed once it [is idle](Self::is_idle).
     pub(super) fn close(&mut self) {
         // A message that was reported as started but never taken must not cost an attempt.
-        if self.prefetched.front().is_some_and(|first| first.tag <= self.started) {
-            self.release_first();
+        while self.prefetched.front().is_some_and(|first| first.tag <= self.started) {
+            self.release(0);
         }
-        self.forget(Tags { first: Tag(self.taken + 1), last: Tag(TAG_MAX) });
+        self.forget(Tags { first: Tag(self.taken + 1), last: Tag(TAG_MAX) }, None);
+        self.resend_deferred();
         self.is_closing = true;
     }
 
     /// Forgets all leases, because the cluster's consumer has ended.
     pub(super) fn end(&mut self) {
-        self.forget(Tags { first: Tag(1), last: Tag(TAG_MAX) });
+        self.forget(Tags { first: Tag(1), last: Tag(TAG_MAX) }, Some(Interruption::LeaseLost));
+        self.resend_deferred();
         (self.owner, self.auto_extend, self.wants_extension) = (None, false, false);
     }
 
     /// Whether every ack, nack, extension and ack-and-send has its outcome.
     pub(super) fn is_idle(&self) -> bool {
-        self.unsent.is_empty() && self.in_flight.is_empty() && self.sending == 0
+        self.unsent.is_empty() && self.in_flight.is_empty() && self.deferred.is_empty() && self.sending == 0
     }
 
     /// Runs the timers.
     pub(super) fn tick(&mut self, now: Duration) {
         self.retry_at.take_if(|at| *at <= now);
+        if self.deferred_until.is_some_and(|at| at <= now) {
+            self.resend_deferred();
+        }
         if self.extend_at.take_if(|at| *at <= now).is_some() {
             self.wants_extension |= self.auto_extend && !self.held.is_empty();
         }
     }
 
     pub(super) fn next_tick(&self) -> Option<Duration> {
-        self.retry_at.into_iter().chain(self.extend_at).min()
+        self.retry_at.into_iter().chain(self.extend_at).chain(self.deferred_until).min()
+    }
+
+    fn is_extending(&self) -> bool {
+        self.wants_extension || self.in_flight.iter().any(|settle| settle.extends_from.is_some())
     }
 
     fn is_extension_due(&self) -> bool {
@@ -266,11 +434,12 @@ impl Leases {
     /// unless the application is blocked or the prefetch could run out.
     pub(super) fn has_more(&self) -> bool {
         let settlements = !self.unsent.is_empty()
-            && (self.unsent.len() >= self.prefetch / 4
+            && (self.unsent.len() >= self.prefetch as usize / 4
                 || self.is_closing
                 || self.in_flight.iter().all(|settle| settle.entries.is_empty()));
         let start = self.started > self.started_sent && (self.in_flight.is_empty() || self.started > self.taken);
-        self.retry_at.is_none() && (settlements || start || self.is_extension_due())
+        self.retry_at.is_none()
+            && (settlements || start || self.revision > self.revision_sent || self.is_extension_due())
     }
 
     /// Appends `Settle` commands for everything that is unsent.
@@ -281,16 +450,21 @@ impl Leases {
         next_request_id: &mut impl FnMut() -> RequestId,
         out: &mut BytesMut,
     ) {
-        let started = self.started;
+        if self.is_extension_due() && std::mem::take(&mut self.wants_statuses) {
+            self.repeat_long_extensions(now);
+        }
+        let (started, revision) = (self.started, self.revision);
+        let prefetch =
+            (revision > self.revision_durable).then_some(PrefetchChange { revision, prefetch: self.prefetch });
         let mut put = |settlements, entries, extends_from| {
             let request_id = next_request_id();
-            Command::Settle { request_id, consumer, started: Tag(started), settlements }.put(out, &[]);
-            Settle { request_id, started, entries, extends_from }
+            Command::Settle { request_id, consumer, started: Tag(started), settlements, prefetch }.put(out, &[]);
+            Settle { request_id, started, revision, entries, extends_from }
         };
         let commands_before = self.in_flight.len();
         let mut unsent = std::mem::take(&mut self.unsent);
         // The sort is stable, so an extension stays ahead of the ack of the same lease.
-        unsent.sort_by_key(|entry| entry.tag);
+        unsent.sort_by_key(|entry| (entry.needs_disk(), entry.tag));
         while !unsent.is_empty() {
             let (settlements, count) = coalesce(&unsent);
             let rest = unsent.split_off(count);
@@ -300,8 +474,7 @@ impl Leases {
             self.wants_extension = false;
             let ranges = self.ranges_to_extend(now);
             let extend = Settlement::Extend { lease_ms: None };
-            let per_command = limits::SETTLEMENTS_MAX.min(SETTLEMENTS_BYTES_MAX / encoded_bytes_max(&extend));
-            let mut chunks = ranges.chunks(per_command).peekable();
+            let mut chunks = ranges.chunks(limits::SETTLEMENTS_MAX).peekable();
             while let Some(chunk) = chunks.next() {
                 let settlements = chunk.iter().map(|tags| (*tags, extend.clone())).collect();
                 self.in_flight.push(put(settlements, Vec::new(), chunks.peek().is_none().then_some(now)));
@@ -310,7 +483,15 @@ impl Leases {
         if self.in_flight.len() == commands_before {
             self.in_flight.push(put(Vec::new(), Vec::new(), None));
         }
-        self.started_sent = started;
+        (self.started_sent, self.revision_sent) = (started, revision);
+    }
+
+    /// Repeats the manual extensions that an automatic one leaves out, to learn whether their leases still run.
+    fn repeat_long_extensions(&mut self, now: Duration) {
+        let long = self.chosen_deadlines.iter().filter(|(_, deadline)| **deadline > now + self.duration);
+        self.unsent.extend(long.map(|(&tag, deadline)| {
+            Entry::new(tag, Settlement::Extend { lease_ms: Some(millis_rounded_up(*deadline - now)) }, None)
+        }));
     }
 
     /// The held leases, and all that have not arrived yet: those may be old after a failover or on a slow link.
@@ -337,6 +518,10 @@ impl Leases {
         let Some(settle) = self.take_in_flight(request_id) else { return Vec::new() };
         self.set_duration(lease_ms);
         self.started_durable = self.started_durable.max(settle.started);
+        self.revision_durable = self.revision_durable.max(settle.revision);
+        if self.finishing.is_empty() {
+            self.deferred_pause = Duration::ZERO;
+        }
         if let Some(sent_at) = settle.extends_from {
             self.extended_until = sent_at + reliable_part(self.duration);
             self.extend_by(sent_at + self.duration / 3);
@@ -344,13 +529,14 @@ impl Leases {
         settle.entries
     }
 
-    /// Records that a command was rejected, and returns its entries. Its start and its extension are repeated at
-    /// `retry_at`.
-    pub(super) fn on_rejected(&mut self, request_id: RequestId, retry_at: Duration) -> Vec<Entry> {
+    /// Records that a command was rejected, and returns its entries. Its start, its prefetch and its extension are repeated
+    /// at `retry_at`, or at once if only its results were the reason.
+    pub(super) fn on_rejected(&mut self, request_id: RequestId, retry_at: Option<Duration>) -> Vec<Entry> {
         let Some(settle) = self.take_in_flight(request_id) else { return Vec::new() };
-        self.retry_at = Some(retry_at);
-        self.started_sent = self.started_durable;
-        self.wants_extension |= self.auto_extend && settle.entries.is_empty();
+        self.retry_at = retry_at.or(self.retry_at);
+        (self.started_sent, self.revision_sent) = (self.started_durable, self.revision_durable);
+        self.wants_extension |= settle.extends_from.is_some() || (self.auto_extend && settle.entries.is_empty());
+        self.wants_extension &= self.owner.is_some();
         settle.entries
     }
 
@@ -362,6 +548,7 @@ impl Leases {
 
     /// Takes every entry that has no outcome, oldest first.
     pub(super) fn take_entries(&mut self) -> Vec<Entry> {
+        self.resend_deferred();
         let sent = self.in_flight.drain(..).flat_map(|settle| settle.entries);
         sent.map(|entry| Entry { maybe_applied: true, ..entry }).chain(self.unsent.drain(..)).collect()
     }
@@ -369,22 +556,32 @@ impl Leases {
     /// Prepares to resend everything unanswered. That is safe because a lease ends only once.
     pub(super) fn on_disconnect(&mut self) {
         self.unsent = self.take_entries();
-        self.started_sent = self.started_durable;
+        (self.started_sent, self.revision_sent) = (self.started_durable, self.revision_durable);
         self.retry_at = None;
-        self.wants_extension = self.auto_extend;
+        // Only an extension tells which leases have ended meanwhile, so even a consumer without automatic ones sends one.
+        (self.wants_extension, self.wants_statuses) = (self.auto_extend || !self.held.is_empty(), true);
+    }
+
+    /// Records that the connection stopped serving the consumer for a while, and so may have withheld notices.
+    pub(super) fn on_detached(&mut self) {
+        self.wants_statuses = true;
+        self.wants_extension |= !self.auto_extend && !self.held.is_empty();
     }
 }
 
 /// Merges as many of the sorted `entries` into ranges as fit one command. Returns the ranges and the number of entries.
 fn coalesce(entries: &[Entry]) -> (Vec<(Tags, Settlement)>, usize) {
     let (mut ranges, mut bytes) = (Vec::<(Tags, Settlement)>::new(), 0);
-    for (index, Entry { tag, settlement, .. }) in entries.iter().enumerate() {
+    for (index, entry @ Entry { tag, settlement, .. }) in entries.iter().enumerate() {
         match ranges.last_mut() {
+            Some(_) if entry.needs_disk() != entries[0].needs_disk() => return (ranges, index),
             // A command may name each tag only once.
             Some((tags, _)) if tags.last.0 == *tag => return (ranges, index),
-            Some((tags, last)) if tags.last.0 + 1 == *tag && last == settlement => tags.last = Tag(*tag),
+            Some((tags, last)) if tags.last.0 + 1 == *tag && spans_tags(settlement) && last == settlement => {
+                tags.last = Tag(*tag)
+            }
             _ => {
-                bytes += encoded_bytes_max(settlement);
+                bytes += settlement.bytes();
                 if index > 0 && (ranges.len() == limits::SETTLEMENTS_MAX || bytes > SETTLEMENTS_BYTES_MAX) {
                     return (ranges, index);
                 }

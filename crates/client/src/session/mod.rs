@@ -18,6 +18,7 @@ mod leases;
 mod link;
 mod login;
 mod nacks;
+mod pace;
 mod producer;
 mod producers;
 mod queries;
@@ -29,6 +30,8 @@ mod requests;
 mod servers;
 #[cfg(test)]
 mod tests;
+mod worker;
+mod workers;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -36,12 +39,14 @@ use std::time::Duration;
 use bytes::BytesMut;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use slab::Slab;
 
 use self::consumers::Consumers;
 pub use self::inbox::Next;
 use self::jobs::Jobs;
 pub use self::jobs::NextJob;
 pub use self::leases::LeaseId;
+pub(crate) use self::leases::{FULL_PAUSE_MAX, FULL_PAUSE_MIN};
 use self::link::Link;
 pub use self::nacks::Hold;
 pub use self::producer::DestinationKind;
@@ -49,8 +54,10 @@ use self::producers::Producers;
 pub use self::producers::SendAttempt;
 pub use self::requests::AdminRequest;
 use self::requests::{RequestKind, Requests};
+use self::worker::WorkerState;
+pub use self::workers::{NextWork, Work};
 use crate::error::{AbortReason, Error, ReceiptError, SendError};
-use crate::message::{Delivery, PublishAck, Registration};
+use crate::message::{Delivery, Interruption, PublishAck, Registration};
 use crate::settings::ClientSettings;
 use restante_proto::client::{REPLY_KIND, Reply, Status, StatusDetail};
 use restante_proto::frame::Frame;
@@ -102,6 +109,8 @@ pub enum Response {
         lease: Option<LeaseId>,
         error: Error,
     },
+    /// A watched lease has ended: with `None`, because the application has settled its job.
+    LeaseEnded(Option<Interruption>),
     Operated(Outcome),
     Answer {
         answer: Box<Answer>,
@@ -140,6 +149,7 @@ pub struct Session {
     producers: Producers,
     consumers: Consumers,
     jobs: Jobs,
+    workers: Slab<WorkerState>,
     /// Encoded request frames, which are transmitted ahead of sends.
     control: BytesMut,
     outputs: VecDeque<Output>,
@@ -161,6 +171,7 @@ impl Session {
             producers: Producers::default(),
             consumers: Consumers::default(),
             jobs: Jobs::default(),
+            workers: Slab::new(),
             control: BytesMut::new(),
             outputs: VecDeque::new(),
             due: None,
@@ -277,8 +288,10 @@ impl Session {
             Reply::Leased { consumer, lease_ms, deliveries } => {
                 self.on_leased(now, consumer, lease_ms, &deliveries, contents)?;
             }
-            Reply::Settled { request_id, lease_ms, statuses } => self.on_settled(request_id, lease_ms, &statuses)?,
-            Reply::LeasesExpired { consumer, tags } => self.on_leases_expired(consumer, tags),
+            Reply::Settled { request_id, lease_ms, statuses } => {
+                self.on_settled(now, request_id, lease_ms, &statuses)?
+            }
+            Reply::LeasesExpired { consumer, tags, cancelled } => self.on_leases_expired(consumer, tags, cancelled),
             Reply::ConsumerDetached(link) => self.on_consumer_detached(link),
             Reply::SendDenied { producer, first, count, permission, .. } => {
                 self.on_send_denied(producer, first, count, permission)
@@ -303,6 +316,7 @@ impl Session {
             self.tick_producers(now);
             self.tick_tracking(now);
             self.tick_consumers(now);
+            self.tick_workers(now);
             self.tick_leases(now);
             let thousands = (self.producers.all.len() / 1000) as u32;
             if thousands > 0 {
@@ -321,6 +335,11 @@ impl Session {
             .into_iter()
             .flatten()
             .min()
+    }
+
+    /// Like [`Session::next_tick`], without the timers of the connection and of closing.
+    pub fn next_timer(&self) -> Option<Duration> {
+        self.due
     }
 
     /// Appends frames to `out`, up to about [`TRANSMIT_BYTES`]. Call it again once they are written.

@@ -9,7 +9,7 @@ use super::{Error, Response, Session, Token};
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::queue::Nack;
 use restante_proto::sharing::Delivered;
-use restante_proto::{ErrorCode, Offset};
+use restante_proto::{ErrorCode, Offset, limits};
 
 /// One hold of a message.
 #[derive(Debug, Clone, Copy)]
@@ -81,7 +81,8 @@ impl Session {
     }
 
     /// Nacks a held message and ends the hold. Completes with [`Response::Operated`], and has no timeout.
-    pub fn nack(&mut self, hold: Hold, nack: Nack, token: Token) {
+    pub fn nack(&mut self, hold: Hold, mut nack: Nack, token: Token) {
+        nack.truncate_error(limits::SHORT_ERROR_BYTES);
         self.request_with(RequestKind::Nack { hold, nack }, Some(token), None);
     }
 

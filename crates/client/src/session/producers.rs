@@ -16,7 +16,9 @@ use restante_proto::client::{OutcomeRun, SendFailure};
 use restante_proto::command::Command;
 use restante_proto::sharing::Recipients;
 use restante_proto::sharing::SendOptions;
-use restante_proto::{ErrorCode, Name, Offset, ProducerId, RequestId, SendOutcome, SendRejection, Sequence, limits};
+use restante_proto::{
+    ErrorCode, Name, Offset, ProducerId, RequestId, SendAck, SendOutcome, SendRejection, Sequence, limits,
+};
 
 /// All producers, indexed by the key that their handles hold.
 #[derive(Debug, Default)]
@@ -330,11 +332,11 @@ impl Session {
             // Starting at `base` bounds the work by the sends in flight, whatever count the server claims.
             for sequence in start.max(base)..end {
                 let result = match run.nth((sequence - start) as u32) {
-                    SendOutcome::Rejected(SendRejection::PermissionDenied) => {
+                    SendAck { outcome: SendOutcome::Rejected(SendRejection::PermissionDenied), .. } => {
                         let permission = self.producers.all[key].missing_permission(sequence);
                         Err(SendError::PermissionDenied { permission })
                     }
-                    outcome => result_of(Sequence(sequence), outcome),
+                    ack => result_of(Sequence(sequence), ack),
                 };
                 self.settle(key, sequence, result);
             }
@@ -595,10 +597,18 @@ impl Session {
     }
 }
 
-fn result_of(sequence: Sequence, outcome: SendOutcome) -> Result<PublishAck, SendError> {
-    let empty =
-        PublishAck { sequence, offset: Offset(0), retained: false, inboxes: 0, skipped_full: 0, scheduled: None };
-    match outcome {
+fn result_of(sequence: Sequence, ack: SendAck) -> Result<PublishAck, SendError> {
+    let empty = PublishAck {
+        sequence,
+        id: ack.message,
+        duplicate: ack.duplicate,
+        offset: Offset(0),
+        retained: false,
+        inboxes: 0,
+        skipped_full: 0,
+        scheduled: None,
+    };
+    match ack.outcome {
         SendOutcome::Accepted(offset) => Ok(PublishAck { offset, inboxes: 1, ..empty }),
         SendOutcome::Reached { inboxes, full } => Ok(PublishAck { inboxes, skipped_full: full, ..empty }),
         SendOutcome::Retained { offset, inboxes, full } => {

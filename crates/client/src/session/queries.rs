@@ -81,5 +81,9 @@ fn answers(answer: &Answer, query: &Query) -> bool {
         Query::Access(_) => matches!(answer, Answer::Access(_)),
         Query::Usage(_) => matches!(answer, Answer::Usage(_)),
         Query::NamespaceStatus => matches!(answer, Answer::NamespaceStatus(_)),
+        Query::Job { .. } => matches!(answer, Answer::Job(_)),
+        Query::LastWithKey { .. } => matches!(answer, Answer::LastWithKey),
+        Query::Schedules { .. } => matches!(answer, Answer::Schedules(_)),
+        Query::Schedule(_) => matches!(answer, Answer::Schedule(_)),
     }
 }

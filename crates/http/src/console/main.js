@@ -15,6 +15,7 @@ import { Mqtt } from "./pages/mqtt.js";
 import { Overview, ServersAndEvents } from "./pages/overview.js";
 import { Queue, Queues } from "./pages/queues.js";
 import { Quotas } from "./pages/quotas.js";
+import { Schedule, Schedules } from "./pages/schedules.js";
 import { Servers } from "./pages/servers.js";
 import { Topic, Topics } from "./pages/topics.js";
 import { Usage } from "./pages/usage.js";
@@ -28,6 +29,7 @@ const NAMESPACES_INTERVAL_MS = 30_000;
 const SECTIONS = [
   { id: "", title: "Overview", icon: "layout-dashboard", Page: Overview },
   { id: "queues", title: "Queues", icon: "layers", Page: Queues, Detail: Queue },
+  { id: "schedules", title: "Schedules", icon: "clock", Page: Schedules, Detail: Schedule },
   { id: "topics", title: "Topics", icon: "radio-tower", Page: Topics, Detail: Topic },
   { id: "clients", title: "Clients", icon: "users", Page: Clients, Detail: Client },
   { id: "mqtt", title: "MQTT", icon: "send", Page: Mqtt },

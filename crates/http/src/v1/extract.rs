@@ -5,7 +5,7 @@ use axum::extract::rejection::RawPathParamsRejection;
 use axum::extract::{FromRequestParts as _, RawPathParams, Request};
 use axum::http::request::Parts;
 use restante_proto::auth::TokenId;
-use restante_proto::{Id, Name, NameKind, Offset, ProducerId, Sequence, limits};
+use restante_proto::{Id, MessageId, Name, NameKind, Offset, ProducerId, Sequence, limits};
 use serde::de::DeserializeOwned;
 
 use super::headers::Trace;
@@ -113,6 +113,9 @@ path_extractor!(QueuePath(Name), "queue", parse_name);
 path_extractor!(CursorPath(Name), "cursor", parse_name);
 path_extractor!(LeasePath(Lease), "lease", str::parse::<Lease>);
 path_extractor!(TopicPath(Name), "topic", |text| Name::topic(text).map_err(invalid_name));
+path_extractor!(TopicOrFamilyPath(Name), "topic", |text| NameKind::Filter.parse(text).map_err(invalid_name));
+path_extractor!(SchedulePath(Name), "schedule", parse_name);
+path_extractor!(JobPath(MessageId), "job", |text| parse_integer(text, "job id").map(Id));
 path_extractor!(ServerPath(Name), "server", |text| Name::server(text).map_err(invalid_name));
 path_extractor!(UserPath(Name), "user", parse_name);
 path_extractor!(RolePath(Name), "role", parse_name);

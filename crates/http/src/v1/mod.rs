@@ -25,7 +25,8 @@ pub mod json {
     pub use super::model::cluster::Cluster;
     pub use super::model::usage::{Account, DeletedObjects, NamespaceStatus, StoredObject};
     pub use super::model::{
-        Change, Client, Clients, CreateTopicResponse, Cursor, Cursors, DeliveryOutcome, Message, PublishAck,
-        QueueConsumers, QueuedMessage, Queues, Redriven, Removed, ScheduledMessage, SubscriptionPage, Topic, Topics,
+        Change, Client, Clients, CreateTopicResponse, Cursor, Cursors, DelayedMessage, DeliveryOutcome, Job, Message,
+        PublishAck, QueueConsumers, QueuedMessage, Queues, Readied, Redriven, Removed, Schedule, ScheduleRun,
+        Schedules, SubscriptionPage, Topic, Topics,
     };
 }

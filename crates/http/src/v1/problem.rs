@@ -5,6 +5,7 @@ use std::fmt::Display;
 use axum::http::StatusCode;
 use restante_broker::RequestError;
 use restante_proto::client::SendFailure;
+use restante_proto::job::JobState;
 use restante_proto::queue::LeaseStatus;
 use restante_proto::sharing::Recipients;
 use restante_proto::usage::{LimitScope, Resource, ShareExceeded};
@@ -57,6 +58,9 @@ pub struct Problem {
     /// For `stale_lease`: how the lease ended.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease_status: Option<LeaseStatus>,
+    /// For `wrong_job_state` and `no_result`: the job's state.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub job_state: Option<JobState>,
     /// For `recipients`: the recipients that caused the rejection.
     #[serde(skip_serializing_if = "<[Unreachable]>::is_empty")]
     pub recipients: Box<[Unreachable]>,
@@ -123,6 +127,7 @@ impl Problem {
             expected: None,
             epoch: None,
             lease_status: None,
+            job_state: None,
             recipients: Box::default(),
             permission: None,
             resource: None,
@@ -174,6 +179,13 @@ impl Problem {
     /// 409: the lease had already ended in another way than the request asks for.
     pub fn stale_lease(status: LeaseStatus) -> Self {
         Self { lease_status: Some(status), ..Self::conflict("stale_lease", status) }
+    }
+
+    /// 429: the lease continues, because there is no room for the job's result.
+    pub fn backpressure() -> Self {
+        let detail = "the job is not acked, because the storage quota has no room for its result; its lease continues, so \
+                      extend it and repeat this request, which costs no attempt";
+        Self::new(StatusCode::TOO_MANY_REQUESTS, "backpressure", detail)
     }
 
     /// 500: the broker's answer does not fit the request.
@@ -243,6 +255,7 @@ impl From<ErrorCode> for Problem {
                 return Self { retry_after: auth::retry_after(&error_code), ..Self::new(status, code, detail) };
             }
             ErrorCode::ShareExceeded(share) => return Self::share_exceeded(StatusCode::TOO_MANY_REQUESTS, *share),
+            ErrorCode::NotSent(rejection) => return (*rejection).into(),
             ErrorCode::PayloadTooLarge(error) => return Self::too_large(error).at("payload"),
             ErrorCode::InvalidSetting(_) | ErrorCode::TlsRequired => StatusCode::BAD_REQUEST,
             ErrorCode::PermissionDenied { .. } | ErrorCode::NotOwner => StatusCode::FORBIDDEN,
@@ -255,11 +268,14 @@ impl From<ErrorCode> for Problem {
             | ErrorCode::NoSuchQueue
             | ErrorCode::NoSuchMessage
             | ErrorCode::NoSuchCursor
+            | ErrorCode::NoSuchJob { .. }
+            | ErrorCode::NoSuchSchedule { .. }
+            | ErrorCode::NoSuchKey
             | ErrorCode::NotRetained => StatusCode::NOT_FOUND,
             ErrorCode::RegistrationEnded
             | ErrorCode::AlreadyExists { .. }
             | ErrorCode::InUse { .. }
-            | ErrorCode::QueueExists
+            | ErrorCode::WrongJobState { .. }
             | ErrorCode::NoSuchDeadLetterQueue { .. }
             | ErrorCode::DeadLetterCycle { .. }
             | ErrorCode::ConsumerEnded
@@ -269,6 +285,7 @@ impl From<ErrorCode> for Problem {
             | ErrorCode::CursorTaken
             | ErrorCode::CursorMoved
             | ErrorCode::EpochMismatch { .. }
+            | ErrorCode::StaleAttach { .. }
             | ErrorCode::AttachedBySession
             | ErrorCode::AlreadyRegistered { .. }
             | ErrorCode::ServerMismatch { .. }
@@ -301,7 +318,9 @@ impl From<ErrorCode> for Problem {
         // Some of the protocol's texts name a command of the CLI.
         let detail = match &error_code {
             ErrorCode::NoSuchQueue => NO_SUCH_QUEUE.to_owned(),
-            ErrorCode::QueueExists => "the queue already exists with other settings; change them with PATCH".to_owned(),
+            ErrorCode::NoSuchSchedule { name } => {
+                format!("the schedule {name} does not exist; list them with GET /v1/schedules")
+            }
             ErrorCode::NotRetained => {
                 "the topic is not retained; set its retention with PUT /v1/topics/{topic}/retention".to_owned()
             }
@@ -317,6 +336,7 @@ impl From<ErrorCode> for Problem {
         match error_code {
             ErrorCode::EpochMismatch { current } => problem.epoch = Some(current.0),
             ErrorCode::PermissionDenied { permission, .. } => problem.permission = Some(permission),
+            ErrorCode::WrongJobState { state, .. } => problem.job_state = Some(state),
             _ => {}
         }
         problem
@@ -347,6 +367,9 @@ impl From<SendRejection> for Problem {
             SendRejection::QueueFull => {
                 "the queue is full: consume its messages, or raise its limits with PATCH /v1/queues/{queue}".to_owned()
             }
+            SendRejection::TooManyScheduled { limit } => format!(
+                "the sender has reached its limit of {limit} delayed publishes; cancel some with DELETE /v1/delayed"
+            ),
             other => other.to_string(),
         };
         Self::new(status, &code_of(&error_code), detail).outcome(Outcome::Rejected)
@@ -450,7 +473,7 @@ impl From<QueryError> for Problem {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use restante_proto::{Epoch, Sequence};
+    use restante_proto::{Epoch, Id, Sequence};
 
     #[test]
     fn errors_map_to_codes_statuses_and_outcomes() {
@@ -459,6 +482,9 @@ mod tests {
             (Problem::from(ErrorCode::NotRegistered), 404, "not_registered", Outcome::NothingDone),
             (ErrorCode::EpochMismatch { current: Epoch(7) }.into(), 409, "epoch_mismatch", Outcome::NothingDone),
             (ErrorCode::TooManyProducers { quota: 1 }.into(), 429, "too_many_producers", Outcome::NothingDone),
+            (ErrorCode::NoSuchJob { id: Id(7) }.into(), 404, "no_such_job", Outcome::NothingDone),
+            (ErrorCode::NoSuchKey.into(), 404, "no_such_key", Outcome::NothingDone),
+            (ErrorCode::NotSent(SendRejection::QueueFull).into(), 409, "queue_full", Outcome::Rejected),
             (ErrorCode::NoLeader.into(), 503, "no_leader", Outcome::NothingDone),
             (ErrorCode::DiskFull.into(), 503, "disk_full", Outcome::NothingDone),
             (RequestError::Send(SendRejection::NoSuchClient).into(), 404, "no_such_client", Outcome::Rejected),

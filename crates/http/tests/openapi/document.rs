@@ -7,8 +7,8 @@ use utoipa::openapi::path::{Operation, ParameterBuilder, ParameterIn};
 use utoipa::openapi::{RefOr, Schema};
 
 use super::{
-    access, admin, clients, cursors, deliveries, events, frames, inbox, leases, messages, mqtt, overview, presence,
-    queues, replay, requests, retention, scheduled, topics, usage, websocket,
+    access, admin, clients, cursors, delayed, deliveries, events, frames, inbox, jobs, leases, messages, mqtt,
+    overview, presence, queues, replay, requests, retention, schedules, topics, usage, websocket,
 };
 use crate::v1::model;
 
@@ -28,8 +28,8 @@ use crate::v1::model;
         messages::send,
         messages::send_batch,
         requests::request,
-        scheduled::list,
-        scheduled::cancel,
+        delayed::list,
+        delayed::cancel,
         messages::send_to_client,
         inbox::get,
         events::inbox,
@@ -70,6 +70,10 @@ use crate::v1::model;
         leases::ack_many,
         leases::nack,
         leases::extend,
+        leases::progress,
+        jobs::get, jobs::result, jobs::cancel, jobs::run, jobs::run_retries,
+        schedules::list, schedules::put, schedules::get, schedules::pause, schedules::resume, schedules::run,
+        schedules::delete,
         topics::list,
         topics::create,
         topics::get,
@@ -119,6 +123,8 @@ use crate::v1::model;
         (name = "producers", description = "Sends deduplicated by sequence."),
         (name = "queues", description = "Work queues, which competing consumers share."),
         (name = "leases", description = "Receiving from a queue, acking and nacking."),
+        (name = "jobs", description = "The state and the result of a queue's message, by its id."),
+        (name = "schedules", description = "Messages that the cluster sends by a cron expression or at an interval."),
         (name = "topics", description = "Topics and subscriptions."),
         (name = "replay", description = "Retained topics and their cursors."),
         (name = "mqtt", description = "The sessions and retained messages of MQTT clients."),
@@ -171,12 +177,13 @@ fn remove_null_body(operation: &mut Operation) {
 }
 
 /// Values for path parameters, which fit the examples of the request bodies. The API browser fills them in.
-const PATH_EXAMPLES: [(&str, &str); 8] = [
+const PATH_EXAMPLES: [(&str, &str); 9] = [
     ("name", "alice"),
     ("queue", "jobs"),
     ("topic", "orders.new"),
     ("filter", "orders.*"),
     ("cursor", "billing"),
+    ("schedule", "nightly"),
     ("user", "alice"),
     ("role", "worker"),
     ("namespace", "shop"),
@@ -213,7 +220,10 @@ fn to_text(document: &utoipa::openapi::OpenApi) -> String {
         }
     }
     // The descriptions of the types of `restante_proto` are written for Rust.
-    assert!(!text.contains("[`"), "a description has a rustdoc link");
+    let text = text
+        .replace("[`Schedule::missed_after_ms`]", "`missed_after_ms`")
+        .replace("[`crate::limits::QUEUE_POLLERS_MAX`]", &restante_proto::limits::QUEUE_POLLERS_MAX.to_string());
+    assert_eq!(text.lines().find(|line| line.contains("[`")), None, "a description has a rustdoc link");
     text.replace("`None`", "`null`")
 }
 
@@ -257,7 +267,7 @@ mod tests {
             assert_eq!(routed, documented, "{path}");
             operations += documented.len();
         }
-        assert_eq!(operations, 128, "the number of documented operations changed");
+        assert_eq!(operations, 141, "the number of documented operations changed");
     }
 
     #[test]
@@ -306,6 +316,12 @@ mod tests {
             ("ReceiveRequest/properties/max_messages/maximum", json!(limits::HTTP_INBOX_MESSAGES_MAX)),
             ("ExtendRequest/properties/lease_ms/maximum", json!(limits::LEASE_MS_MAX)),
             ("AckAndSendRequest/properties/send/maxItems", json!(limits::RESULTS_MAX)),
+            ("AckLeaseRequest/properties/send/maxItems", json!(limits::RESULTS_MAX)),
+            ("RateLimitRequest/properties/count/maximum", json!(limits::RATE_COUNT_MAX)),
+            ("RateLimitRequest/properties/per_ms/maximum", json!(limits::RATE_PERIOD_MS_MAX)),
+            ("ScheduleRequest/properties/cron/maxLength", json!(limits::CRON_BYTES_MAX)),
+            ("ScheduleRequest/properties/every_ms/minimum", json!(limits::SCHEDULE_INTERVAL_MS_MIN)),
+            ("ScheduleRequest/properties/every_ms/maximum", json!(limits::SCHEDULE_INTERVAL_MS_MAX)),
             ("CommitRequest/properties/send/maxItems", json!(limits::RESULTS_MAX)),
             ("AckLeasesRequest/properties/leases/maxItems", json!(limits::HTTP_BATCH_MAX)),
             ("Batch/properties/messages/maxItems", json!(limits::HTTP_BATCH_MAX)),

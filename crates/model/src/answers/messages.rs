@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use restante_proto::auth::Actor;
 use restante_proto::client::Delivery;
+use restante_proto::command::message_key;
 use restante_proto::permission::Action;
 use restante_proto::query::{Answer, MessageState, Page, Scheduled};
 use restante_proto::retention::Bookmark;
@@ -35,6 +36,12 @@ impl Destination {
         let last = items.last().filter(|_| more).map_or(self.end, |(delivery, _)| delivery.offset);
         let (next, missed) = (Bookmark { log: self.id, after: last }, self.topic.trimmed.0.saturating_sub(after.0));
         (Answer::Read { next, missed, end: self.end }, items)
+    }
+
+    pub(super) fn last_with_key(&self, key: &str) -> Result<(Answer, Messages), ErrorCode> {
+        let with_key =
+            self.messages_after(Offset(0)).filter(|(_, content)| message_key(content) == Some(key.as_bytes()));
+        Ok((Answer::LastWithKey, vec![with_key.last().ok_or(ErrorCode::NoSuchKey)?]))
     }
 
     pub(crate) fn backlog(&self, after: Offset, limit: u32) -> (Answer, Messages) {
@@ -78,7 +85,7 @@ impl Model {
         }));
         listed.sort_by_key(|delayed| position(delayed));
         let described = listed.iter().map(|Delayed { to, due, stored, .. }| {
-            let item = Scheduled { id: self.id_base.apply(stored.message.id), to: to.clone(), due: due.utc(self.now) };
+            let item = Scheduled { id: stored.message.id, to: to.clone(), due: due.utc(self.now) };
             (item, (stored.delivery(Offset(0)), stored.message.content.clone()))
         });
         let (items, messages): (Vec<_>, _) =

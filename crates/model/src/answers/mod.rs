@@ -4,6 +4,7 @@ mod access;
 mod messages;
 pub(crate) mod normalize;
 mod overview;
+mod schedules;
 mod sessions;
 mod statistics;
 mod usage;
@@ -53,7 +54,7 @@ impl Model {
         self.authorize(actor, &needs::query(query))?;
         let answer = match query {
             Query::Peek { queue, after, limit } => {
-                return Ok(self.queue(namespace, queue)?.peek(*after, *limit, self.now));
+                return Ok(self.shown_queue(namespace, queue)?.peek(*after, *limit, self.now));
             }
             Query::Backlog { client, after, limit } => {
                 return Ok(self.usable_inbox(actor, self.client(namespace, client)?)?.backlog(*after, *limit));
@@ -83,7 +84,13 @@ impl Model {
                 let sessions = self.visible(actor, Role::Client, after.as_ref()).filter_map(|it| self.session_info(it));
                 Answer::Sessions(page(sessions, *limit, limits::QUERY_RESULTS_MAX))
             }
-            Query::Queue(name) => Answer::Queue(self.queue_info(self.queue(namespace, name)?).into()),
+            Query::Queue(name) => Answer::Queue(self.queue_info(&self.shown_queue(namespace, name)?).into()),
+            Query::Job { queue, id } => Answer::Job(self.job(self.queue(namespace, queue)?, *id)?.into()),
+            Query::LastWithKey { topic, key } => return self.topic_log(namespace, topic)?.last_with_key(key),
+            Query::Schedule(name) => Answer::Schedule(self.describe_schedule(actor, name)?.into()),
+            Query::Schedules { after, limit } => {
+                Answer::Schedules(page(self.list_schedules(actor, after.as_ref()), *limit, limits::QUERY_RESULTS_MAX))
+            }
             Query::Inbox(name) => Answer::Inbox(self.inbox_info(self.client(namespace, name)?).into()),
             Query::Topic(name) => Answer::Topic(self.topic_details(namespace, name)?.into()),
             Query::Cursor { topic, name } => Answer::Cursor(
@@ -147,6 +154,17 @@ impl Model {
             Query::Presence { .. } => Answer::Presence(PresenceChanges { up_to: 0, events: None }),
         };
         Ok((answer, Messages::new()))
+    }
+
+    /// A queue, or the default dead-letter queue of one as it will be created, with the id 0.
+    fn shown_queue(&self, namespace: NamespaceId, name: &Name) -> Result<Destination, ErrorCode> {
+        self.queue(namespace, name).cloned().or_else(|missing| {
+            let origin = name.strip_suffix(".dlq").and_then(|origin| self.queue(namespace, origin).ok());
+            let origin = origin.filter(|origin| self.dead_letter_queue(origin) == *name).ok_or(missing)?;
+            let mut queue = Destination::new(Id(0), origin.account.clone(), Role::Queue, name.clone());
+            queue.queue.settings.retry.max_attempts = None;
+            Ok(queue)
+        })
     }
 
     /// The clients or queues that the actor may see, in name order.

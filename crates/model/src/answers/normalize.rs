@@ -11,6 +11,8 @@ use crate::answers::messages::PUBLISHES;
 /// Blanks what the model does not predict, so that a server's answer and the model's can be compared:
 ///
 /// - rates and the points of a history, which servers measure;
+/// - the pollers of a queue, which servers report to each other;
+/// - the next occurrences of a schedule, which a server computes from its zone data;
 /// - ages, stalls and idle times, which grow between entries;
 /// - presence changes, of which a server buffers the latest. Compare those with [`Event::Presence`](crate::Event);
 /// - the order of a user's permissions and of the topics of scheduled publishes, and so the publishes on a page that
@@ -31,7 +33,10 @@ impl Normalizer {
     pub fn answer(self, mut answer: Answer) -> Answer {
         match &mut answer {
             Answer::Queues(page) => page.items.iter_mut().for_each(|queue| self.stats(&mut queue.stats)),
-            Answer::Queue(queue) => self.stats(&mut queue.stats),
+            Answer::Queue(queue) => {
+                queue.pollers.clear();
+                self.stats(&mut queue.stats);
+            }
             Answer::Inbox(inbox) => self.stats(&mut inbox.stats),
             Answer::Topic(topic) => topic.log.iter_mut().for_each(|log| self.stats(&mut log.stats)),
             Answer::Consumers(page) => page.items.iter_mut().for_each(|consumer| self.age(&mut consumer.stalled_ms)),
@@ -39,6 +44,8 @@ impl Normalizer {
             Answer::Sessions(page) => {
                 page.items.iter_mut().flat_map(|it| &mut it.expires_in_ms).for_each(|it| self.age(it))
             }
+            Answer::Schedule(schedule) => schedule.next.clear(),
+            Answer::Schedules(page) => page.items.iter_mut().for_each(|schedule| schedule.next.clear()),
             Answer::Cursor(cursor) => self.cursor(cursor),
             Answer::Overview(overview) => {
                 overview.rates = Rates::default();
@@ -70,6 +77,7 @@ impl Normalizer {
 
     fn stats(self, stats: &mut Stats) {
         stats.rates = Rates::default();
+        stats.consumers = stats.consumers.saturating_sub(std::mem::take(&mut stats.pollers));
         stats.oldest_age_ms.iter_mut().for_each(|millis| self.age(millis));
     }
 

@@ -1,7 +1,9 @@
 //! Descriptions of destinations, consumers and cursors. Ages are as of the last entry, and rates are 0.
 
 use restante_proto::client::TopicInfo;
-use restante_proto::query::{ConsumerInfo, Counters, CursorInfo, InboxInfo, QueueInfo, Stats, TopicDetails, TopicLog};
+use restante_proto::query::{
+    ConsumerInfo, Counters, CursorInfo, InboxInfo, QueueInfo, QueueLimit, Stats, TopicDetails, TopicLog,
+};
 use restante_proto::retention::Bookmark;
 use restante_proto::{ConsumerId, ErrorCode, Name, NamespaceId, Offset};
 
@@ -39,13 +41,26 @@ impl Model {
     }
 
     pub(super) fn queue_info(&self, queue: &Destination) -> QueueInfo {
+        let dead_letter_queue = self.dead_letter_queue(queue);
         QueueInfo {
             name: queue.name.clone(),
             id: queue.id,
             settings: queue.queue.settings.clone(),
-            dead_letter_queue: self.dead_letter_queue(queue),
+            dead_letters: self.queue(queue.namespace, &dead_letter_queue).map_or(0, |it| it.messages.count()),
+            dead_letter_queue,
+            suspects: queue.suspects().len() as u64,
+            results: queue.queue.results().count() as u64,
+            result_bytes: queue.queue.result_bytes(),
+            limited_by: self.limited_by(queue),
             stats: self.stats(queue),
+            pollers: Vec::new(),
         }
+    }
+
+    /// The limit that keeps a queue from leasing its ready messages, if there is one.
+    pub fn limited_by(&self, queue: &Destination) -> Option<QueueLimit> {
+        let (allowed, limit) = self.allowance(queue);
+        (allowed == 0 && !queue.ready().is_empty()).then_some(limit)
     }
 
     pub(super) fn inbox_info(&self, client: &Destination) -> InboxInfo {
@@ -77,9 +92,10 @@ impl Model {
     }
 
     pub(super) fn consumer_info(&self, id: ConsumerId) -> ConsumerInfo {
-        let Consumer { attachment, leases, last_tag, progress_at, .. } = &self.consumers[&id];
+        let Consumer { attachment, label, leases, last_tag, progress_at, .. } = &self.consumers[&id];
         ConsumerInfo {
             id,
+            label: label.clone(),
             server: attachment.server.clone(),
             prefetch: attachment.prefetch,
             in_flight: leases.count(),

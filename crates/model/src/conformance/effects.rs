@@ -1,23 +1,31 @@
 //! Compares the effects of an entry, in the `Debug` form in which servers report them.
 //!
 //! Every effect is compared. A run counts as its single messages, and the wording of errors is ignored. The effects in
-//! [`UNORDERED`] may come anywhere in their entry; all others must come in the model's order.
+//! [`UNORDERED`] may come anywhere in their entry; all others must come in the model's order. `JobsEnded`
+//! may name more jobs than have ended, but must name all of those.
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use restante_proto::auth::{Actor, Claims, Subject, UserKind};
 use restante_proto::batch::BatchHeader;
-use restante_proto::{Id, NamespaceId, Offset, Origin};
+use restante_proto::sharing::Address;
+use restante_proto::{Id, MessageId, NamespaceId, Offset, Origin, SendAck};
 use restante_state::{self as actual, Effect, Principal};
 
 use crate::{
-    BatchOutcome, Cause, Destination, Ending, Event, Message, Model, Owner, Place, Removal, Response, Step, Tracked,
+    BatchOutcome, Cause, Delayed, Destination, Ending, Event, Message, Model, Owner, Place, Removal, Response, Step,
+    Tracked,
 };
 
+/// Stands for one of the jobs that a `JobsEnded` effect must name.
+const JOB_ENDED: &str = "JobEnded";
+
 /// Effects that carry their own position, such as an offset, or whose order no client can observe.
-const UNORDERED: [&str; 6] = ["Appended", "Withdrawn", "DeliveryReceipt", "LeasesExpired", "ProducerClosed", "Changed"];
+const UNORDERED: [&str; 7] =
+    [JOB_ENDED, "Appended", "Withdrawn", "DeliveryReceipt", "LeasesExpired", "ProducerClosed", "Changed"];
 
 /// The first difference between the effects of the state machine and those of the model.
 #[derive(Debug, Clone)]
@@ -65,8 +73,11 @@ pub fn follow(model: &mut Model, index: u64, entry: &Bytes, effects: &[String]) 
     let steps = model.apply(index, entry);
     let predicted = Vec::from_iter(steps.iter().flat_map(predict));
     // That effect only feeds the log. The skips themselves are compared through the counters.
-    let effects = effects.iter().filter(|effect| kind(effect) != "OfflineSkipped");
-    let reported = Vec::from_iter(effects.flat_map(|effect| single_effects(effect)).map(without_wording));
+    let others = effects.iter().filter(|effect| !["OfflineSkipped", "JobsEnded"].contains(&kind(effect)));
+    let mut reported = Vec::from_iter(others.flat_map(|effect| single_effects(effect)).map(without_wording));
+    let ranges = ended_ranges(effects);
+    let ended = steps.iter().flat_map(|step| &step.events).filter_map(ended_job);
+    reported.extend(ended.filter(|id| ranges.iter().any(|range| range.contains(&id.0))).map(describe_end));
     let Some((expected, actual)) = first_difference(&predicted, &reported) else { return Ok(steps) };
     let events = || expected.iter().flat_map(|it| it.event.into_iter().chain(&it.step.events));
     let effect = expected.map(|it| &it.text).or(actual).map_or("", String::as_str);
@@ -85,6 +96,26 @@ pub fn follow(model: &mut Model, index: u64, entry: &Bytes, effects: &[String]) 
         place: named.first().copied().map(Destination::place).or_else(|| events().find_map(Event::place).cloned()),
         steps: steps.clone(),
     }))
+}
+
+/// The job that an event ends.
+fn ended_job(event: &Event) -> Option<MessageId> {
+    match event {
+        Event::Removed { place: Place { address: Address::Queue(_), .. }, stored, .. }
+        | Event::Unscheduled { delayed: Delayed { to: Address::Queue(_), stored, .. }, .. } => Some(stored.message.id),
+        _ => None,
+    }
+}
+
+fn describe_end(job: MessageId) -> String {
+    format!("{JOB_ENDED}({job})")
+}
+
+/// The ids that the `JobsEnded` effect names.
+fn ended_ranges(effects: &[String]) -> Vec<Range<u64>> {
+    let lists = effects.iter().filter_map(|effect| effect.strip_prefix("JobsEnded([")?.strip_suffix("])"));
+    let ranges = lists.flat_map(|list| list.split(", ")).filter_map(|range| range.split_once(".."));
+    ranges.filter_map(|(start, end)| Some(start.parse().ok()?..end.parse().ok()?)).collect()
 }
 
 fn kind(effect: &str) -> &str {
@@ -134,8 +165,10 @@ fn single_effects(effect: &str) -> Vec<String> {
     if let Some((head, outcomes)) = effect.strip_prefix("Accepted").and_then(|rest| rest.split_once("outcomes: ")) {
         let mut before = 0;
         let runs = outcomes.split("OutcomeRun").skip(1).flat_map(|run| {
-            let [offset, count] = ["Offset(", "count: "].map(|label| number(run, label).unwrap_or(0));
-            let sent = format!("Sent{head}count: {count}, result: Ok(Accepted(Offset({offset}))), duplicate: false }}");
+            let count = number(run, "count: ").unwrap_or(0);
+            let ack =
+                run.split_once("first: ").and_then(|(_, rest)| rest.split_once(", count: ")).unwrap_or_default().0;
+            let sent = format!("Sent{head}count: {count}, result: Ok({ack}), duplicate: false }}");
             before += count;
             single_effects(&change_number(sent, "Sequence(", |first| first + before - count))
         });
@@ -151,7 +184,7 @@ fn single_effects(effect: &str) -> Vec<String> {
     let Some(count @ 2..) = count else { return vec![effect.to_owned()] };
     let first = change_number(effect.to_owned(), "count: ", |_| 1);
     let first = change_number(first, "last: Tag(", |last| last + 1 - count);
-    let labels = ["Sequence(", "Offset(", "first: Tag(", "last: Tag("];
+    let labels = ["Sequence(", "Offset(", "message: Id(", "first: Tag(", "last: Tag("];
     let nth = |index| labels.iter().fold(first.clone(), |text, label| change_number(text, label, |it| it + index));
     (0..count).map(nth).collect()
 }
@@ -182,9 +215,9 @@ fn predict(step: &Step) -> impl Iterator<Item = Predicted<'_>> {
         _ => None,
     };
     let effects = step.events.iter().map(move |event| (effect(event, caller), Some(event))).chain([(own, None)]);
-    effects.filter_map(move |(effect, event)| {
-        Some(Predicted { text: without_wording(format!("{:?}", effect?)), step, event })
-    })
+    let texts = effects.filter_map(|(effect, event)| Some((without_wording(format!("{:?}", effect?)), event)));
+    let ends = step.events.iter().filter_map(|event| Some((describe_end(ended_job(event)?), Some(event))));
+    texts.chain(ends).map(move |(text, event)| Predicted { text, step, event })
 }
 
 fn principal(Owner { namespace, user }: Owner) -> Principal {
@@ -199,8 +232,9 @@ fn principal(Owner { namespace, user }: Owner) -> Principal {
 /// The effect by which the state machine reports an event, if it does.
 fn effect(event: &Event, caller: Option<(Origin, Principal)>) -> Option<Effect> {
     Some(match event.clone() {
-        Event::Sent { producer, sequence, result, duplicate } => {
+        Event::Sent { producer, sequence, result, duplicate, message, repeats_key } => {
             let (origin, principal) = caller?;
+            let result = result.map(|outcome| SendAck { outcome, message, duplicate: repeats_key });
             Effect::Sent { origin, principal, producer, sequence, count: 1, result, duplicate }
         }
         Event::Responded { request_id, result } => {
@@ -219,8 +253,8 @@ fn effect(event: &Event, caller: Option<(Origin, Principal)>) -> Option<Effect> 
         Event::Leased { place, consumer, tag, lease, .. } => {
             Effect::Leased { consumer, tags: tag.into(), queue: place.id, offset: lease.offset }
         }
-        Event::LeaseEnded { consumer, tag, cause: Ending::Expired, .. } => {
-            Effect::LeasesExpired { consumer, tags: tag.into() }
+        Event::LeaseEnded { consumer, tag, cause: cause @ (Ending::Expired | Ending::Cancelled), .. } => {
+            Effect::LeasesExpired { consumer, tags: tag.into(), cancelled: cause == Ending::Cancelled }
         }
         Event::Disconnected { link, server, .. } => Effect::ConsumerDetached { link, server },
         Event::Fenced { place, epoch, by } => Effect::Fenced { registration: place.id, epoch, by },

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use restante_proto::command::{Command, MESSAGE_KEY, encode_content};
+use restante_proto::command::{Command, Headers, MESSAGE_GROUP, MESSAGE_KEY, encode_content};
 use restante_proto::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::internal::internal_request_id;
 use restante_proto::operation::Operation;
-use restante_proto::queue::{Settlement, Tags};
+use restante_proto::queue::{PrefetchChange, Settlement, Tags};
 use restante_proto::run::{KeyHash, SendGroup};
 use restante_proto::session::{QOS_HEADER, Replay, SessionChange, SessionSubscription, Source, Will};
 use restante_proto::sharing::{AckAndSend, Address, Delivered, LastValue, ResultHeader, SendOptions, Target};
@@ -21,13 +21,18 @@ use crate::{Producer, Role};
 type DrawCommand = fn(&Draw<'_>) -> Option<Bytes>;
 
 /// The kinds of command, with their usual weights.
-pub(super) const KINDS: [(usize, DrawCommand); 18] = [
+pub(super) const KINDS: [(usize, DrawCommand); 23] = [
     (14, |draw| draw.send_with_options()),
     (6, |draw| draw.send_plain()),
     (3, |draw| draw.ack_and_send()),
     (2, |draw| draw.producer_command()),
     (4, |draw| draw.ack()),
-    (8, |draw| draw.settle()),
+    (12, |draw| draw.settle()),
+    (6, |draw| draw.send_jobs()),
+    (2, |draw| draw.attach_worker()),
+    (4, |draw| draw.operate(draw.job_operation())),
+    (3, |draw| draw.operate(draw.schedule_operation())),
+    (4, |draw| encode(Command::AdvanceSchedule(draw.step()?), &[])),
     (7, |draw| draw.attach()),
     (2, |draw| draw.receive()),
     (4, |draw| draw.change_link()),
@@ -52,11 +57,38 @@ impl Draw<'_> {
         encode(operation.command(if self.dice.one_in(5) { internal_request_id(id) } else { id }), &[])
     }
 
-    fn content(&self) -> Bytes {
+    pub(super) fn headers(&self) -> Headers {
         let header = |name: &str| (name.to_owned(), self.dice.pick(&["x", "y"]).to_owned());
         let qos = self.dice.rarely(|| (QOS_HEADER.to_owned(), self.dice.pick(&["0", "0", "1"]).to_owned()));
-        let headers = [qos, self.dice.rarely(|| header("traceparent")), self.dice.maybe(|| header(MESSAGE_KEY))];
-        encode_content(&headers.into_iter().flatten().collect(), self.dice.pick(&["1", "1", "22"]).as_bytes())
+        let group = self.dice.one_in(3).then(|| (MESSAGE_GROUP.to_owned(), self.dice.below(3).to_string()));
+        let headers = [qos, self.dice.rarely(|| header("traceparent")), self.dice.maybe(|| header(MESSAGE_KEY)), group];
+        headers.into_iter().flatten().collect()
+    }
+
+    fn content(&self) -> Bytes {
+        encode_content(&self.headers(), self.dice.pick(&["1", "1", "22"]).as_bytes())
+    }
+
+    /// A run for a queue. Few of its messages have a key, so that many are ready together.
+    fn send_jobs(&self) -> Option<Bytes> {
+        let ((producer, sequence, confirmed), queue) = (self.numbering()?, self.existing(Role::Queue)?);
+        let (count, is_plain) = (self.dice.pick(&[1, 2, 5]), self.flag());
+        let contents = Vec::from_iter((0..count).map(|_| {
+            let mut headers = self.headers();
+            headers.retain(|(name, _)| !is_plain && (name == MESSAGE_GROUP || self.dice.one_in(4)));
+            encode_content(&headers, b"job")
+        }));
+        let options = self.dice.rarely(|| Box::new(self.options()));
+        let groups = vec![SendGroup { to: Target::Queue(&queue.name), count, options, keys: Vec::new() }];
+        let sizes = contents.iter().map(|content| content.len() as u32).collect();
+        encode(Command::SendBatch { producer, sequence, confirmed, groups, sizes }, &contents)
+    }
+
+    fn attach_worker(&self) -> Option<Bytes> {
+        let (queue, transport) = (self.existing(Role::Queue)?, Transport::Push(self.server()));
+        let attach =
+            Attach::new(self.request_id(), &queue.name, self.queue_source(), transport, self.dice.pick(&[1, 2, 4]));
+        encode(attach.at(Epoch(0)), &[])
     }
 
     /// A producer with a sequence to send and one to confirm.
@@ -176,23 +208,26 @@ impl Draw<'_> {
         let ((consumer, mut first), mut settlements) = (self.lease()?, Vec::new());
         let started = Tag(self.dice.near(first.0));
         for _ in 0..self.dice.pick(&[1, 1, 2]) {
-            let last = Tag(first.0 + self.dice.pick(&[0, 0, 2]));
-            let (extend, nack) =
-                (Settlement::Extend { lease_ms: self.dice.maybe(|| self.millis()) }, Settlement::Nack(self.nack()));
-            settlements.push((Tags { first, last }, self.dice.pick(&[Settlement::Ack, nack.clone(), nack, extend])));
+            let settlement = self.settlement();
+            let is_single = matches!(settlement, Settlement::Complete(_) | Settlement::Progress(_));
+            let last = Tag(if is_single { self.dice.mostly(first.0) } else { first.0 + self.dice.pick(&[0, 0, 2]) });
+            settlements.push((Tags { first, last }, settlement));
             first = Tag(last.0 + 1);
         }
-        encode(Command::Settle { request_id: self.request_id(), consumer, started, settlements }, &[])
+        let revision = self.dice.near(self.model.consumers[&consumer].prefetch_revision.saturating_add(1));
+        let prefetch = self.dice.rarely(|| PrefetchChange { revision, prefetch: self.limit() });
+        encode(Command::Settle { request_id: self.request_id(), consumer, started, settlements, prefetch }, &[])
     }
 
     fn receive(&self) -> Option<Bytes> {
         let (request_id, queue, lease_ms) = (self.request_id(), &self.queue(), self.dice.maybe(|| self.millis()));
         let (max_messages, max_bytes) = (self.limit(), self.dice.pick(&[0, 18, 1000]));
-        encode(Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms }, &[])
+        encode(Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms, label: self.label() }, &[])
     }
 
     fn queue_source(&self) -> ConsumerSource {
-        ConsumerSource::Queue { lease_ms: self.dice.maybe(|| self.millis()), reports_starts: self.flag() }
+        let lease_ms = self.dice.maybe(|| self.millis());
+        ConsumerSource::Queue { lease_ms, reports_starts: self.flag(), label: self.label() }
     }
 
     fn transport(&self) -> Transport<'static> {

@@ -174,6 +174,11 @@ impl Draw<'_> {
         self.dice.one_in(12).then(long).unwrap_or_else(|| self.dice.name(&["a", "a", "a", "a.b", "a.alice", "b.b%2Eb"]))
     }
 
+    /// A topic, or sometimes a family.
+    pub fn log(&self) -> Name {
+        if self.dice.one_in(3) { self.filter() } else { self.topic() }
+    }
+
     pub fn filter(&self) -> Name {
         self.dice.name(&["a", "a.b", "a.>", "a.>", "*.b", "*", ">"])
     }
@@ -303,12 +308,12 @@ impl Draw<'_> {
     }
 
     pub fn nack(&self) -> Nack {
-        match self.dice.below(4) {
+        let error = || "€".repeat(self.dice.pick(&[1, 1, 90, 400, 3000]));
+        match self.dice.below(6) {
             0 => Nack::Release,
-            1 => Nack::DeadLetter { reason: "€".repeat(self.dice.pick(&[1, 90])) },
-            _ => {
-                Nack::Retry { delay_ms: self.dice.maybe(|| self.millis()), error: self.dice.maybe(|| "failed".into()) }
-            }
+            1 => Nack::DeadLetter { reason: error() },
+            2 => Nack::Postpone { delay_ms: self.millis() },
+            _ => Nack::Retry { delay_ms: self.dice.maybe(|| self.millis()), error: self.dice.maybe(error) },
         }
     }
 }

@@ -5,6 +5,7 @@
 
 mod commands;
 mod draw;
+mod jobs;
 mod operations;
 mod queries;
 mod reads;
@@ -14,10 +15,11 @@ use std::fmt;
 
 use bytes::{Bytes, BytesMut};
 use restante_proto::auth::Actor;
-use restante_proto::batch::{Batch, BatchHeader, encode_entry};
+use restante_proto::batch::{Batch, BatchHeader, encode_entry, encode_entry_with};
 use restante_proto::command::Command;
 use restante_proto::operation::Operation;
 use restante_proto::permission::Grants;
+use restante_proto::quota::ClusterQuota;
 use restante_proto::sharing::Address;
 use restante_proto::{FeatureLevel, IdBase, NamespaceId, Origin, ReplicaId, Scope, Stamp, Time, Timestamp, frame};
 
@@ -75,6 +77,12 @@ impl Run {
             let opening = Draw { dice, model: &run.model, actor: &actor }.opening();
             run.operate(dice, &actor, opening);
         }
+        if dice.one_in(3) {
+            // A storage quota that results and long errors reach, but that leaves room for other commands.
+            let stored: u64 = run.model.namespaces.keys().map(|id| run.model.stored_bytes(*id)).sum();
+            let quota = ClusterQuota::StorageBytes(Some(2 * stored + dice.pick(&[4000, 20_000])));
+            run.operate(dice, &Actor::default(), vec![Operation::UpdateQuotas(vec![quota])]);
+        }
         run
     }
 
@@ -128,10 +136,11 @@ impl Run {
 
     fn draw_entry(&mut self, dice: &Dice) -> Bytes {
         let (stamp, mut batches) = (self.draw_stamp(dice), Vec::new());
+        let follows_outage = dice.one_in(if stamp.elapsed.0 > self.model.now.elapsed.0 + 100 { 3 } else { 12 });
         for _ in 0..dice.pick(&[1, 1, 2, 4]) {
             // A batch can refer to what the earlier ones of its entry create.
             let mut preview = self.model.clone();
-            preview.apply(preview.applied + 1, &encode_entry(stamp, &batches));
+            preview.apply(preview.applied + 1, &encode_entry_with(stamp, follows_outage, &batches));
             let commands = Vec::from_iter((0..dice.pick(&[1, 1, 2])).filter_map(|_| self.draw_command(dice, &preview)));
             let mut batch = next_batch(&preview, dice.pick(&[1, 2]), &commands);
             match (dice.below(100), &mut batch.header) {
@@ -145,7 +154,7 @@ impl Run {
             batches.push(batch);
             self.submitted.extend(commands);
         }
-        encode_entry(stamp, &batches)
+        encode_entry_with(stamp, follows_outage, &batches)
     }
 
     /// Most commands suit `model`. The others are retries, use stale or foreign ids, or have an extreme argument.

@@ -8,7 +8,7 @@ use restante_proto::operation::{MembershipChange, Operation};
 use restante_proto::queue::{QueueSetting, RetrySetting};
 use restante_proto::quota::ClusterQuota;
 use restante_proto::retention::Retention;
-use restante_proto::sharing::{InboxSettings, Overflow};
+use restante_proto::sharing::{Address, InboxSettings, Overflow};
 
 use super::draw::Draw;
 use crate::Delayed;
@@ -35,9 +35,21 @@ impl Draw<'_> {
             Register { name: self.client(), server: a.clone() },
             OpenProducer { name: alice },
             OpenProducer { name: valid_name(ANONYMOUS) },
-            CreateQueue { queue: jobs, settings: self.dice.some(|| self.queue_setting()) },
+            CreateQueue { queue: jobs.clone(), settings: self.dice.some(|| self.queue_setting()) },
+            UpdateQueue { queue: jobs, settings: self.brisk_settings() },
             SetRetention { topic: a, retention: Some(self.retention()) },
         ]
+    }
+
+    /// Settings under which suspects return, and results are kept, within the short time that a history takes.
+    fn brisk_settings(&self) -> Vec<QueueSetting> {
+        let settings = [
+            QueueSetting::LeaseMs(40),
+            QueueSetting::GraceMs(10),
+            QueueSetting::Retry(RetrySetting::BackoffMs(self.dice.pick(&[0, 8]))),
+            QueueSetting::ResultTtlMs(Some(self.dice.pick(&[100, 100_000]))),
+        ];
+        settings.into_iter().filter(|_| !self.dice.one_in(3)).collect()
     }
 
     fn overflow(&self) -> Overflow {
@@ -45,7 +57,8 @@ impl Draw<'_> {
     }
 
     fn retry_setting(&self) -> RetrySetting {
-        match self.dice.below(4) {
+        match self.dice.below(5) {
+            4 => RetrySetting::JitterPercent(self.dice.pick(&[0, 50, 100, 101])),
             0 => RetrySetting::MaxAttempts(self.dice.pick(&[None, Some(0), Some(1), Some(2), Some(2)])),
             1 => RetrySetting::BackoffMs(self.millis()),
             2 => RetrySetting::MaxBackoffMs(self.millis()),
@@ -54,7 +67,8 @@ impl Draw<'_> {
     }
 
     fn queue_setting(&self) -> QueueSetting {
-        match self.dice.below(10) {
+        match self.dice.below(15) {
+            10.. => self.job_setting(),
             0 => QueueSetting::LeaseMs(self.millis()),
             1 => QueueSetting::GraceMs(self.millis()),
             2 => QueueSetting::TtlMs(self.dice.maybe(|| self.millis())),
@@ -104,14 +118,19 @@ impl Draw<'_> {
         let (id, offset) =
             self.model.queue(self.actor.namespace, &queue).map(|it| (it.id, self.offset(it))).unwrap_or_default();
         Some(match dice.below(14) {
-            0..3 => CreateQueue { queue, settings: dice.some(|| self.queue_setting()) },
+            0 => {
+                // An application that declares the same settings at each start.
+                let declared = self.model.queue(self.actor.namespace, &queue).map(|it| it.queue.declared.clone());
+                CreateQueue { queue, settings: declared.unwrap_or_default() }
+            }
+            1..3 => CreateQueue { queue, settings: dice.some(|| self.queue_setting()) },
             3..7 => UpdateQueue { queue, settings: dice.some(|| self.queue_setting()) },
             7 => DeleteQueue { queue },
             8 => DeleteMessage { queue, id: dice.maybe(|| id), offset },
-            9 => Purge(self.address()),
+            9 => Purge(dice.rarely(|| Address::Topic(self.log())).unwrap_or_else(|| self.address())),
             10 => {
                 let Delayed { to, stored, .. } = dice.choose(self.model.scheduled.values())?;
-                CancelScheduled { to: to.clone(), id: dice.maybe(|| self.model.id_base.apply(stored.message.id)) }
+                CancelScheduled { to: to.clone(), id: dice.maybe(|| stored.message.id) }
             }
             _ => Redrive {
                 queue,
@@ -123,7 +142,7 @@ impl Draw<'_> {
     }
 
     pub(super) fn topic_operation(&self) -> Option<Operation> {
-        let topic = if self.dice.one_in(20) { self.filter() } else { self.topic() };
+        let topic = self.log();
         Some(match self.dice.below(20) {
             18 => EndSession { client: self.client() },
             19 => DeleteLastValues { filter: self.dice.name(&["a", "a.b", "a.>", ">"]) },

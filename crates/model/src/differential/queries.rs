@@ -4,17 +4,26 @@ use restante_proto::Offset;
 use restante_proto::access::AccessQuery;
 use restante_proto::overview::{Listing, OverviewQuery, Sort};
 use restante_proto::query::Query;
+use restante_proto::sharing::Address;
 use restante_proto::usage::UsageQuery;
 
 use super::draw::Draw;
 
 impl Draw<'_> {
     pub(super) fn query(&self) -> Query {
-        let (dice, limit, after, topic) = (self.dice, self.limit(), Offset(self.dice.below(3)), self.topic());
+        let (dice, limit, after, topic) = (self.dice, self.limit(), Offset(self.dice.below(3)), self.log());
         let client = self.inbox().map(|client| client.id).filter(|_| dice.one_in(3));
-        match dice.below(32) {
+        match dice.below(44) {
+            32 => Query::Schedules { after: dice.rarely(|| self.schedule_name()), limit },
+            33 | 34 => Query::Schedule(self.schedule_name()),
+            35 => Query::LastWithKey { topic, key: dice.pick(&["x", "y", "z"]).to_owned() },
+            36 | 37 => Query::Queue(self.queue()),
+            38.. => {
+                let (queue, id) = self.job();
+                Query::Job { queue, id }
+            }
             28 => Query::Sessions { after: dice.rarely(|| self.client()), limit },
-            29 => Query::LastValue(topic),
+            29 => Query::LastValue(self.topic()),
             30 | 31 => Query::LastValues {
                 branch: dice.name(&[">", ">", "a.>", "a.b.>", "a"]),
                 recursive: self.flag(),
@@ -31,7 +40,7 @@ impl Draw<'_> {
                 ]))
             }
             0 => Query::Queues { after: dice.rarely(|| self.queue()), limit },
-            1 => Query::Queue(self.queue()),
+            1 => Query::Queue(self.dice.name(&["jobs", "jobs.dlq", "jobs.dlq.dlq"])),
             2 => Query::Consumers {
                 queue: self.queue(),
                 after: self.consumer().map(|(id, _)| id).filter(|_| self.flag()),
@@ -40,7 +49,11 @@ impl Draw<'_> {
             3 | 4 => Query::Peek { queue: self.queue(), after, limit },
             5 => Query::Inbox(self.client()),
             6 => Query::Topic(topic),
-            7 => Query::Subscriptions { of: self.address(), after: client.map(|id| (id, self.filter())), limit },
+            7 => Query::Subscriptions {
+                of: dice.rarely(|| Address::Topic(topic)).unwrap_or_else(|| self.address()),
+                after: client.map(|id| (id, self.filter())),
+                limit,
+            },
             8 | 9 => Query::Read {
                 topic,
                 start: self.start(),

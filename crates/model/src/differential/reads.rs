@@ -13,7 +13,7 @@ use restante_state::RequestError;
 use super::draw::Draw;
 use super::replica::Replica;
 use crate::answers::normalize::Normalizer;
-use crate::{Attachment, Messages, Model, Role};
+use crate::{Attachment, Life, Messages, Model, Role};
 
 /// Compares a random sample of reads.
 pub(super) fn compare(replica: &Replica, draw: &Draw<'_>) {
@@ -31,6 +31,7 @@ pub(super) fn compare(replica: &Replica, draw: &Draw<'_>) {
     assert!(state.servers().map(|(name, it)| (name, &it.address, it.replica_id, it.drained)).eq(servers));
     assert_eq!((state.feature_level(), state.request_results()), (model.feature_level, model.requests.count()));
     compare_totals(replica, model);
+    compare_timers(replica, model);
     compare_inbox(replica, draw);
     compare_leases(replica, draw);
     compare_producer(replica, draw);
@@ -87,6 +88,19 @@ fn compare_totals(replica: &Replica, model: &Model) {
     }
 }
 
+/// Compares what makes the leader propose ticks and the steps of schedules.
+fn compare_timers(replica: &Replica, model: &Model) {
+    let has_leases = model.consumers.values().any(|it| !it.leases.is_empty() || matches!(it.life, Life::Lost { .. }));
+    assert_eq!(replica.state.has_leases(), has_leases, "whether a lease or a grace period is running");
+    let mut due = Vec::from_iter(model.schedules.iter().filter(|(_, it)| it.due.is_some_and(|at| at <= model.now.utc)));
+    due.sort_by_key(|(_, stored)| stored.due);
+    assert_eq!(
+        Vec::from_iter(replica.state.due_schedules(model.now.utc).map(|it| (it.id, it.revision, it.handled_up_to))),
+        Vec::from_iter(due.into_iter().map(|(id, it)| (*id, it.revision, it.status.handled_up_to))),
+        "the due schedules: those of the model are on the right"
+    );
+}
+
 /// Compares the figures by which overviews and metrics rank and sum an item.
 fn compare_summary(replica: &Replica, grants: &Grants, listing: Listing, item: &Item) {
     let (lag, stalled_ms, is_dead_letter_queue) = match &item.details {
@@ -138,5 +152,5 @@ fn compare_producer(replica: &Replica, draw: &Draw<'_>) {
     let view = replica.state.producer(id).expect("the producer is open");
     assert_eq!((view.registration, view.last, view.confirmed), (producer.sender, producer.last, producer.confirmed));
     let sequence = Sequence(draw.dice.near(producer.last.0));
-    assert_eq!(replica.state.outcome(id, sequence), producer.sends.get(&sequence).map(|send| send.outcome));
+    assert_eq!(replica.state.outcome(id, sequence), producer.sends.get(&sequence).map(|send| send.ack));
 }

@@ -2,6 +2,7 @@
 
 use restante_proto::auth::Actor;
 use restante_proto::operation::Outcome;
+use restante_proto::queue::RetrySetting;
 use restante_proto::usage::{LimitScope, ObjectKey, Resource, ShareExceeded, StoredObject};
 use restante_proto::{ErrorCode, ExceededQuota, Id, NamespaceId};
 
@@ -107,6 +108,13 @@ impl Model {
         self.budget(from.namespace, None).is_none_or(|budget| budget.admits_move(self, &from.account, to, bytes))
     }
 
+    /// Whether a queue may store `bytes` more for a message that it has, within the reserves of its owner.
+    pub(super) fn admits_more(&self, id: Id, bytes: u64) -> bool {
+        let of = &self.destinations[&id];
+        bytes == 0
+            || self.budget(of.namespace, None).is_none_or(|mut it| it.claim_with_reserve(self, &of.account, bytes))
+    }
+
     /// Removes the idempotency keys of a sender.
     pub(super) fn delete_keys(&mut self, sender: Id) {
         let deleted = Vec::from_iter(self.keys.keys().filter(|key| key.sender == sender).cloned());
@@ -194,7 +202,10 @@ impl Model {
                 let of = &mut self.destinations[&id];
                 (of.routed_by, of.inbox.retry.dead_letter_queue, of.queue.settings.retry.dead_letter_queue) =
                     (None, None, None);
+                // The next declaration sets the route again.
+                of.queue.declared.retain(|it| !matches!(it.as_retry(), Some(RetrySetting::DeadLetterQueue(_))));
             }
+            Resource::Schedules => _ = self.schedules.take(&Id(key.0)),
             Resource::Cursors => self.delete_cursor(id, name).expect("the cursor exists"),
             Resource::Queues => _ = self.delete_queue(id),
             Resource::RetainedTopics => self.delete(id),

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use restante_proto::consumer::{Attach, Attached, ConsumerSource, Link, Transport};
 use restante_proto::{Epoch, ErrorCode, Id, Name, Offset, RequestId, Tag, limits};
 
+use crate::rules::leases::ConsumerOptions;
 use crate::state::{ensure, malformed};
 use crate::{Applied, Attachment, Destination, Event, Model, Owner, Place, RequestKey};
 
@@ -43,8 +44,8 @@ impl Model {
         };
         match attach.source.clone() {
             ConsumerSource::Inbox { registration } => self.attach_inbox(call, attach, new, registration),
-            ConsumerSource::Queue { lease_ms, reports_starts } => {
-                self.attach_queue(call, attach, new, lease_ms, reports_starts)
+            ConsumerSource::Queue { lease_ms, reports_starts, label } => {
+                self.attach_queue(call, attach, new, ConsumerOptions { lease_ms, reports_starts, label })
             }
             ConsumerSource::Cursor { cursor, start } => self.attach_cursor(call, attach, new, &cursor, start),
             ConsumerSource::Session { is_clean, expiry_ms, will } => {

@@ -4,12 +4,11 @@
 use std::sync::Arc;
 
 use restante_proto::operation::Outcome;
-use restante_proto::permission::{Action, Kind};
 use restante_proto::query::Counters;
 use restante_proto::sharing::Address;
 use restante_proto::{ErrorCode, Id, NamespaceId, Sequence, Timestamp, limits};
 
-use crate::needs::Need;
+use crate::needs::to_send;
 use crate::rules::capacity::Load;
 use crate::rules::sends::Route;
 use crate::state::{Deadline, Message, Owner, Stored, ensure, later};
@@ -28,6 +27,9 @@ impl Model {
     pub(super) fn schedule(&mut self, delayed: Delayed) -> u64 {
         let key = self.scheduled.last().map_or(0, |(last, _)| last + 1);
         self.scheduled.put(key, delayed.clone());
+        if let (Some(id), Address::Queue(_)) = (delayed.destination, &delayed.to) {
+            self.destinations[&id].queue.add_job(delayed.stored.message.id);
+        }
         self.emit(Event::Scheduled { delayed });
         key
     }
@@ -52,13 +54,7 @@ impl Model {
 
     /// Whether the sender could send the message now. That its credential has expired does not count.
     fn is_permitted(&self, delayed: &Delayed) -> bool {
-        let need = match &delayed.to {
-            Address::Inbox(name) => Need::On(Action::Send, Kind::Client, name.to_string()),
-            Address::Queue(name) => Need::On(Action::Send, Kind::Queue, name.to_string()),
-            Address::Topic(name) => Need::On(Action::Publish, Kind::Topic, name.to_string()),
-            Address::Broadcast => Need::OnAll(Action::Send, Kind::Client),
-        };
-        delayed.owner.as_ref().is_none_or(|owner| self.meets(&self.accounts[owner], &need))
+        delayed.owner.as_ref().is_none_or(|owner| self.meets(&self.accounts[owner], &to_send(&delayed.to)))
     }
 
     fn is_overdrawn(&self, will: &Delayed) -> bool {
@@ -166,7 +162,10 @@ impl Model {
             cause.count_in(counters);
         };
         match delayed.destination.filter(|id| self.destinations.contains_key(id)) {
-            Some(id) => self.count(id, count),
+            Some(id) => {
+                self.count(id, count);
+                self.record_end(id, &Stored { is_late: true, ..delayed.stored.clone() }, cause);
+            }
             None => count(&mut self.counters),
         }
         self.record_outcome(&delayed.stored, cause);
@@ -183,7 +182,6 @@ impl Model {
         if let Address::Inbox(_) | Address::Queue(_) = to {
             self.resolve(namespace, to)?;
         }
-        let id = id.map(|id| self.id_base.strip(id));
         let messages = self.unschedule(Removal::Cancelled, |it| {
             it.namespace == namespace && it.to == *to && id.is_none_or(|id| id == it.stored.message.id)
         });

@@ -8,6 +8,7 @@ use restante_proto::frame::Frame;
 use restante_proto::sharing::{SendOptions, Target};
 use restante_proto::{Id, frame};
 
+use crate::rules::leases::ConsumerOptions;
 use crate::rules::producers::Numbering;
 use crate::rules::validation::is_well_formed;
 use crate::state::CurrentEntry;
@@ -21,8 +22,12 @@ impl Model {
     pub fn apply(&mut self, index: u64, entry: &Bytes) -> Vec<Step> {
         let (header, batches) = decode_entry(entry).expect("a committed entry can be decoded");
         self.applied = index;
-        if header.time.elapsed >= self.now.elapsed {
+        let previous = self.now.elapsed;
+        if header.time.elapsed >= previous {
             self.now = header.time;
+        }
+        if header.follows_outage {
+            self.extend_after_outage(previous);
         }
         self.fire_timers();
         let (mut steps, mut next_id) = (vec![self.step(Cause::Timers)], Id::at(index, 0).0);
@@ -127,13 +132,17 @@ impl Model {
             Command::Detach { request_id, consumer, epoch, delivered } => self.respond(call, request_id, |model| {
                 model.detach(call, consumer, epoch, delivered).map(|()| Response::Detached)
             }),
-            Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms } => {
+            Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms, label } => {
                 let attachment = Attachment::polling(call, queue, request_id, max_messages);
-                self.respond(call, request_id, |model| model.receive(call, queue, attachment, max_bytes, lease_ms));
+                let options = ConsumerOptions { lease_ms, reports_starts: false, label };
+                self.respond(call, request_id, |model| model.receive(call, queue, attachment, max_bytes, options));
             }
-            Command::Settle { request_id, consumer, started, settlements } => {
-                self.respond(call, request_id, |model| Ok(model.settle(call, consumer, started, &settlements)))
+            Command::Settle { request_id, consumer, started, settlements, prefetch } => {
+                self.respond(call, request_id, |model| {
+                    Ok(model.settle(call, consumer, started, prefetch, &settlements))
+                })
             }
+            Command::AdvanceSchedule(step) => self.advance_schedule(call.id, step),
             Command::UpdateSession { request_id, producer, change } => self.respond(call, request_id, |model| {
                 model.update_session(call, producer, change).map(Response::SessionUpdated)
             }),

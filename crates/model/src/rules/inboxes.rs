@@ -38,7 +38,12 @@ impl Model {
         ensure(call.owner().may_use(&inbox.owner), ErrorCode::NotOwner)?;
         self.usable_inbox(&call.actor, &self.destinations[&id])?;
         ensure(attach.resumes.or(registration).is_none_or(|expected| expected == id), ErrorCode::RegistrationEnded)?;
-        let resumes = new.resumes(attach, inbox.epoch, inbox.consumer.as_ref())?;
+        let resumes = match new.resumes(attach, inbox.epoch, inbox.consumer.as_ref()) {
+            Err(ErrorCode::EpochMismatch { current }) if new.is_pushed && attach.resumes.is_none() => {
+                return Err(ErrorCode::StaleAttach { registration: id, current });
+            }
+            resumes => resumes?,
+        };
         Ok(self.connect_inbox(call, id, new, resumes))
     }
 

@@ -1,7 +1,7 @@
 //! The consumers of queues. A message is leased to one at a time, and each lease ends once.
 
-use restante_proto::consumer::{Attach, Attached};
-use restante_proto::queue::{LeaseStatus, Nack, Settlement, Tags};
+use restante_proto::consumer::{Attach, Attached, ConsumerLabel};
+use restante_proto::queue::{LeaseStatus, Nack, PrefetchChange, Settlement, Tags};
 use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Offset, Tag, Time, limits};
 
 use crate::rules::queues::valid_lease;
@@ -20,7 +20,21 @@ const FORGOTTEN_AT_ONCE: usize = 16;
 /// Ranges of equal endings that a consumer remembers, in addition to two per unit of prefetch while it runs.
 const ENDINGS_MIN: usize = 64;
 
+/// What a new consumer of a queue asks for.
+pub(crate) struct ConsumerOptions {
+    pub lease_ms: Option<u64>,
+    pub reports_starts: bool,
+    pub label: ConsumerLabel,
+}
+
 impl Consumer {
+    fn change_prefetch(&mut self, PrefetchChange { revision, prefetch }: PrefetchChange) {
+        if revision > self.prefetch_revision {
+            (self.prefetch_revision, self.attachment.prefetch) = (revision, prefetch.min(limits::PREFETCH_MAX));
+            self.highest_prefetch = self.highest_prefetch.max(self.attachment.prefetch);
+        }
+    }
+
     pub(super) fn next_check(&self) -> Option<Time> {
         match self.life {
             Life::Lost { until, .. } => Some(self.check_at.unwrap_or(until).min(until)),
@@ -57,7 +71,7 @@ impl Consumer {
     }
 
     fn forget_old_endings(&mut self) {
-        let limit = ENDINGS_MIN + if self.has_ended() { 0 } else { 2 * self.attachment.prefetch as usize };
+        let limit = ENDINGS_MIN + if self.has_ended() { 0 } else { 2 * self.highest_prefetch as usize };
         let endings = Vec::from_iter(self.endings.iter().map(|(tag, status)| (tag.0, *status)));
         let ranges = endings.chunk_by(|(tag, status), next| (tag + 1, *status) == *next);
         for (tag, _) in ranges.rev().skip(limit).flatten() {
@@ -106,14 +120,13 @@ impl Model {
         call: &Applied,
         attach: &Attach<'_>,
         new: Attachment,
-        lease_ms: Option<u64>,
-        reports_starts: bool,
+        options: ConsumerOptions,
     ) -> Result<Attached, ErrorCode> {
         let known = self.consumer_with_request(&new);
         let current = known.filter(|id| attach.resumes.unwrap_or(*id) == *id && !self.consumers[id].has_ended());
         let resumes = new.resumes(attach, Epoch(0), current.map(|id| &self.consumers[&id].attachment))?;
         let id = match known {
-            None => self.add_consumer(call, attach.name, new, lease_ms, reports_starts)?,
+            None => self.add_consumer(call, attach.name, new, options)?,
             Some(id) => {
                 ensure(resumes, ErrorCode::ConsumerEnded)?;
                 self.consumers[&id].life = Life::Running;
@@ -130,16 +143,20 @@ impl Model {
         call: &Applied,
         queue: &str,
         attachment: Attachment,
-        lease_ms: Option<u64>,
-        reports_starts: bool,
+        ConsumerOptions { lease_ms, reports_starts, label }: ConsumerOptions,
     ) -> Result<ConsumerId, ErrorCode> {
         let consumer = Consumer {
             queue: self.queue(call.namespace(), queue)?.place(),
             owner: call.owner(),
+            highest_prefetch: attachment.prefetch,
             attachment,
             life: Life::Running,
             lease_ms: lease_ms.map(valid_lease).transpose()?,
             reports_starts,
+            label: label.check().map(|()| label)?,
+            prefetch_revision: 0,
+            is_isolating: false,
+            has_shared_lapse: false,
             last_tag: Tag(0),
             started: Tag(0),
             leases: Table::default(),
@@ -154,21 +171,26 @@ impl Model {
         Ok(id)
     }
 
-    /// Leases what is ready now to a new consumer that gets nothing more. The first message may exceed `max_bytes`.
+    /// Leases what is ready now to a new consumer that gets nothing more: one suspect, or else other messages. The first
+    /// may exceed `max_bytes`.
     pub(super) fn receive(
         &mut self,
         call: &Applied,
         queue: &str,
         new: Attachment,
         max_bytes: u32,
-        lease_ms: Option<u64>,
+        options: ConsumerOptions,
     ) -> Result<Response, ErrorCode> {
         if let Some(id) = self.consumer_with_request(&new) {
             return Ok(Response::Attached(self.consuming(id)));
         }
-        let (max_messages, id) = (new.prefetch, self.add_consumer(call, queue, new, lease_ms, false)?);
+        let (max_messages, id) = (new.prefetch, self.add_consumer(call, queue, new, options)?);
         let (queue, mut bytes) = (self.consumers[&id].queue.id, 0);
-        for (index, offset) in (0..max_messages).zip(self.leasable(queue)) {
+        let is_isolating = !self.destinations[&queue].is_turn_of_others() && self.isolate_suspect(id);
+        let of = &self.destinations[&queue];
+        let others = if is_isolating { Vec::new() } else { self.leasable_from(of, of.suspects().len()) };
+        self.entry.to_review.insert(queue);
+        for (index, offset) in (0..max_messages).zip(others) {
             bytes += self.destinations[&queue].messages[&offset].message.bytes() as usize;
             if index == 0 || bytes <= max_bytes as usize {
                 self.lease(id, offset);
@@ -178,29 +200,7 @@ impl Model {
         Ok(Response::Attached(self.consuming(id)))
     }
 
-    fn leasable(&self, id: Id) -> Vec<Offset> {
-        let queue = &self.destinations[&id];
-        if queue.queue.settings.paused { Vec::new() } else { queue.ready() }
-    }
-
-    /// Shares the ready messages equally among the consumers that have credit, in turn.
-    pub(super) fn dispatch(&mut self, queue: Id) {
-        let mut ready = self.leasable(queue).into_iter();
-        while ready.len() > 0 {
-            let mut takers = self.consumers.keys_where(|consumer| consumer.queue.id == queue && consumer.credit() > 0);
-            takers.sort_by_key(|id| Some(*id) <= self.destinations[&queue].queue.last_served);
-            takers.truncate(ready.len());
-            let Some(share) = ready.len().checked_div(takers.len()) else {
-                return self.emit(Event::Woken { place: self.place(queue) });
-            };
-            for id in takers {
-                ready.by_ref().take(share.min(self.consumers[&id].credit())).for_each(|offset| self.lease(id, offset));
-                self.destinations[&queue].queue.last_served = Some(id);
-            }
-        }
-    }
-
-    fn lease(&mut self, id: ConsumerId, offset: Offset) {
+    pub(super) fn lease(&mut self, id: ConsumerId, offset: Offset) {
         let lease = Lease { offset, deadline: later(self.now.elapsed, self.lease_ms(id)) };
         let consumer = &mut self.consumers[&id];
         if consumer.leases.is_empty() {
@@ -214,6 +214,11 @@ impl Model {
         }
         self.destinations[&place.id].messages[&offset].status = Status::Leased(id, tag);
         let stored = self.destinations[&place.id].messages[&offset].clone();
+        if !stored.history.is_suspect {
+            self.destinations[&place.id].queue.last_group.insert(stored.message.priority, stored.group);
+            self.destinations[&place.id].queue.has_served_suspect = false;
+        }
+        self.spend(place.id, |limit| limit.per_ms);
         self.emit(Event::Leased { place, consumer: id, tag, lease, stored });
     }
 
@@ -223,6 +228,7 @@ impl Model {
         call: &Applied,
         id: ConsumerId,
         started: Tag,
+        prefetch: Option<PrefetchChange>,
         settlements: &[(Tags, Settlement)],
     ) -> Response {
         if self.own_consumer(&call.owner(), id).is_none() {
@@ -230,12 +236,24 @@ impl Model {
             return Response::Settled(0, settlements.iter().map(|(tags, _)| (*tags, status)).collect());
         }
         self.consumers[&id].report_started(started);
+        prefetch.into_iter().for_each(|change| self.consumers[&id].change_prefetch(change));
         let (lease_ms, mut statuses) = (self.lease_ms(id), Vec::new());
-        for (tags, settlement) in settlements {
-            for (tag, _) in self.consumers[&id].leases.clone().range(tags.first..=tags.last) {
-                self.settle_lease(id, *tag, settlement);
+        for (tags, mut settlement) in settlements.iter().cloned() {
+            let Consumer { queue, leases, .. } = self.consumers[&id].clone();
+            match (&mut settlement, leases.get(&tags.first)) {
+                (Settlement::Complete(result), Some(lease)) if !self.admits_result(queue.id, lease.offset, result) => {
+                    statuses.push((tags, LeaseStatus::Backpressure));
+                    continue;
+                }
+                (Settlement::Nack(nack), _) if tags.first != tags.last => {
+                    nack.truncate_error(limits::SHORT_ERROR_BYTES)
+                }
+                _ => {}
             }
-            statuses.extend(self.consumers[&id].statuses(*tags));
+            for (tag, _) in leases.range(tags.first..=tags.last) {
+                self.settle_lease(id, *tag, &settlement);
+            }
+            statuses.extend(self.consumers[&id].statuses(tags));
         }
         self.consumer_changed(id);
         Response::Settled(lease_ms, statuses)
@@ -246,34 +264,77 @@ impl Model {
         self.consumer_changed(id);
     }
 
+    pub(super) fn cancel_lease(&mut self, id: ConsumerId, tag: Tag) {
+        let (queue, offset) = self.end_lease(id, tag, Ending::Cancelled);
+        self.consumers[&id].endings.put(tag, LeaseStatus::Cancelled);
+        self.withdraw(queue, offset, Removal::Cancelled);
+        self.consumer_changed(id);
+    }
+
     fn settle_lease(&mut self, id: ConsumerId, tag: Tag, settlement: &Settlement) {
+        let (now, default_ms) = (self.now.elapsed, self.lease_ms(id));
         let status = match settlement {
-            Settlement::Extend { lease_ms } => return self.extend(id, tag, lease_ms.unwrap_or(self.lease_ms(id))),
-            Settlement::Ack => {
+            Settlement::Extend { lease_ms } => {
+                return self.extend(id, tag, later(now, lease_ms.unwrap_or(default_ms).min(limits::LEASE_MS_MAX)));
+            }
+            Settlement::Progress(text) => {
+                let (queue, lease) = (self.consumers[&id].queue.id, self.consumers[&id].leases[&tag]);
+                self.destinations[&queue].messages[&lease.offset].progress = Some(text.as_str().into());
+                return self.extend(id, tag, lease.deadline.max(later(now, default_ms)));
+            }
+            Settlement::Ack | Settlement::Complete(_) => {
                 let (queue, offset) = self.end_lease(id, tag, Ending::Acked);
                 self.remove(queue, offset, Removal::Acked);
+                if let Settlement::Complete(result) = settlement {
+                    self.store_result(queue, result);
+                }
                 LeaseStatus::Acked
             }
             Settlement::Nack(nack) => {
                 let (queue, offset) = self.end_lease(id, tag, Ending::Nacked);
                 self.nack(queue, offset, nack)
             }
+            Settlement::Return => {
+                let (queue, offset) = self.end_lease(id, tag, Ending::Returned);
+                self.give_back(queue, offset, 0);
+                LeaseStatus::Released
+            }
         };
         let consumer = &mut self.consumers[&id];
-        consumer.progress_at = self.now.elapsed;
+        if *settlement != Settlement::Return {
+            consumer.progress_at = now;
+        }
         if consumer.status(tag) != status {
             consumer.endings.put(tag, status);
         }
         self.issue_receipts();
     }
 
-    fn extend(&mut self, id: ConsumerId, tag: Tag, lease_ms: u64) {
-        let (consumer, deadline) =
-            (&mut self.consumers[&id], later(self.now.elapsed, lease_ms.min(limits::LEASE_MS_MAX)));
+    fn extend(&mut self, id: ConsumerId, tag: Tag, deadline: Time) {
+        let consumer = &mut self.consumers[&id];
         let (place, lease) = (consumer.queue.clone(), Lease { deadline, ..consumer.leases[&tag] });
         consumer.set_lease(tag, lease);
         let message = self.destinations[&place.id].messages[&lease.offset].message.clone();
         self.emit(Event::LeaseExtended { place, consumer: id, tag, lease, message });
+    }
+
+    /// The time since the `previous` entry does not count against the leases and grace periods that were running then.
+    pub(super) fn extend_after_outage(&mut self, previous: Time) {
+        let outage_ms = self.now.elapsed.0 - previous.0;
+        self.forfeit_tokens(outage_ms);
+        for id in self.consumers.keys_where(|it| !it.leases.is_empty() || matches!(it.life, Life::Lost { .. })) {
+            for (tag, lease) in self.consumers[&id].leases.clone().iter().filter(|(_, it)| it.deadline > previous) {
+                self.extend(id, *tag, later(lease.deadline, outage_ms));
+            }
+            let consumer = &mut self.consumers[&id];
+            consumer.check_at = consumer.leases.values().map(|lease| lease.deadline).min();
+            if let Life::Lost { until, since, .. } = &mut consumer.life
+                && *until > previous
+            {
+                (*until, *since) = (later(*until, outage_ms), later(*since, outage_ms));
+            }
+            self.consumer_changed(id);
+        }
     }
 
     /// Returns the queue and the offset of the message.
@@ -288,16 +349,21 @@ impl Model {
         (queue, lease.offset)
     }
 
-    /// Ends a lease that was not settled. Only a message that was started counts an attempt.
+    /// Ends a lease that was not settled. A message that was started counts an attempt if its consumer has closed. If
+    /// that has died or hung, the message is a suspect, and counts one only if it was held alone.
     fn lapse(&mut self, id: ConsumerId, tag: Tag, cause: Ending) {
+        let consumer = &mut self.consumers[&id];
+        consumer.has_shared_lapse |= consumer.leases.count() > 1;
+        let (is_started, is_alone) = (tag <= consumer.started, !consumer.has_shared_lapse);
         let (queue, offset) = self.end_lease(id, tag, cause);
         self.consumers[&id].endings.put(tag, LeaseStatus::Expired);
         match cause {
             Ending::QueueDeleted => {}
-            _ if tag <= self.consumers[&id].started => {
+            Ending::Closed if is_started => {
                 _ = self.nack(queue, offset, &Nack::Retry { delay_ms: None, error: Some(cause.to_string()) })
             }
             Ending::Closed => self.give_back(queue, offset, 0),
+            _ if is_started => self.suspect(queue, offset, &cause.to_string(), is_alone),
             // The consumer may have started the message without reporting it, so it counts as a delivery.
             _ => _ = self.nack(queue, offset, &Nack::Release),
         }
@@ -325,6 +391,7 @@ impl Model {
         let (since, max_ms) = (self.now.elapsed, if closed_by_client { limits::CLOSED_GRACE_MS } else { u64::MAX });
         self.consumers[&id].life = Life::Lost { until: later(since, grace_ms.min(max_ms)), since, max_ms };
         self.disconnect(id);
+        self.consumer_changed(id);
     }
 
     pub(super) fn close_consumer(&mut self, owner: &Owner, id: ConsumerId, started: Tag) {
@@ -346,16 +413,18 @@ impl Model {
         self.consumer_changed(id);
     }
 
-    /// A consumer that polled ends with its last lease, and one with credit is served at the end of the entry.
+    /// A consumer that polled ends with its last lease. One with credit is served at the end of the entry, and one that
+    /// stops receiving may be the one that was being drained.
     fn consumer_changed(&mut self, id: ConsumerId) {
         let consumer = &mut self.consumers[&id];
         if consumer.leases.is_empty() {
-            consumer.check_at = None;
+            (consumer.check_at, consumer.is_isolating, consumer.has_shared_lapse) = (None, false, false);
             if consumer.life == Life::Running && !consumer.attachment.is_pushed {
                 return self.end_consumer(id, Ending::Finished);
             }
         }
-        self.entry.to_review.extend((consumer.credit() > 0).then_some(consumer.queue.id));
+        let has_stopped = consumer.attachment.is_pushed && !consumer.is_receiving();
+        self.entry.to_review.extend((consumer.credit() > 0 || has_stopped).then_some(consumer.queue.id));
         consumer.forget_old_endings();
         if consumer.has_ended()
             && let Some(cutoff) = self.now.elapsed.0.checked_sub(REMEMBERED_MS)

@@ -7,7 +7,7 @@ use restante_proto::query::Counters;
 use restante_proto::{Id, Name, Offset};
 
 use crate::state::Owner;
-use crate::{Arrival, Destination, Event, Message, Model, Removal, Role, Stored};
+use crate::{Arrival, Destination, Event, Message, Model, Removal, Role, Status, Stored};
 
 impl Removal {
     pub(super) fn count_in(self, counters: &mut Counters) {
@@ -25,28 +25,31 @@ impl Removal {
     }
 }
 
+impl Destination {
+    pub(crate) fn new(id: Id, account: Owner, role: Role, name: Name) -> Self {
+        let (messages, end, counters, subscriptions, age_check, inbox, queue, topic) = Default::default();
+        Self {
+            id,
+            namespace: account.namespace,
+            account,
+            routed_by: None,
+            role,
+            name,
+            messages,
+            end,
+            counters,
+            subscriptions,
+            age_check,
+            inbox,
+            queue,
+            topic,
+        }
+    }
+}
+
 impl Model {
     pub(super) fn create(&mut self, id: Id, account: Owner, role: Role, name: Name) -> &mut Destination {
-        let (messages, end, counters, subscriptions, age_check, inbox, queue, topic) = Default::default();
-        self.destinations.put(
-            id,
-            Destination {
-                id,
-                namespace: account.namespace,
-                account,
-                routed_by: None,
-                role,
-                name,
-                messages,
-                end,
-                counters,
-                subscriptions,
-                age_check,
-                inbox,
-                queue,
-                topic,
-            },
-        );
+        self.destinations.put(id, Destination::new(id, account, role, name));
         self.emit(Event::Created { place: self.place(id) });
         &mut self.destinations[&id]
     }
@@ -83,9 +86,14 @@ impl Model {
 
         let destination = &mut self.destinations[&id];
         if destination.is_inbox() {
-            stored.key = None;
+            (stored.key, stored.group) = (None, 0);
         } else {
             self.entry.to_review.insert(id);
+        }
+        if destination.role == Role::Queue {
+            stored.is_late = stored.message.id <= destination.queue.newest;
+            destination.queue.newest = destination.queue.newest.max(stored.message.id);
+            destination.queue.add_job(stored.message.id);
         }
         destination.end.0 += 1;
         let (place, offset) = (destination.place(), destination.end);
@@ -119,11 +127,14 @@ impl Model {
         let first_of_key =
             stored.key.as_ref().and_then(|_| destination.messages.iter().find(|(_, it)| it.key == stored.key));
         let unblocks = first_of_key.is_some_and(|(next, _)| *next > offset) && cause != Removal::Deleted;
-        if destination.role == Role::Queue && unblocks {
+        // Other messages may have been held back for a ready suspect.
+        let frees_consumer = stored.status == Status::Waiting && stored.history.is_suspect && cause != Removal::Deleted;
+        if destination.role == Role::Queue && (unblocks || frees_consumer) {
             self.entry.to_review.insert(id);
         }
         if destination.role != Role::Topic {
             self.record_outcome(&stored, cause);
+            self.record_end(id, &stored, cause);
         }
         self.emit(Event::Removed { place: self.place(id), offset, stored: stored.clone(), cause });
         stored

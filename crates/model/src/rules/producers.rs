@@ -4,7 +4,7 @@ use bytes::Bytes;
 use restante_proto::client::SendFailure;
 use restante_proto::internal::{ANONYMOUS, is_internal_request_id};
 use restante_proto::operation::Outcome;
-use restante_proto::{ErrorCode, Id, ProducerId, RequestId, SendOutcome, SendRejection, Sequence, Time, limits};
+use restante_proto::{ErrorCode, Id, ProducerId, RequestId, SendAck, SendRejection, Sequence, Time, limits};
 
 use crate::state::{ensure, later, valid_name};
 use crate::{Applied, Event, Model, Owner, Producer, Role, SendRecord};
@@ -18,8 +18,23 @@ pub(crate) struct Numbering {
 }
 
 impl Numbering {
+    /// A command confirms once, before its first send.
     pub fn nth(self, index: u64) -> Self {
-        Self { sequence: Sequence(self.sequence.0.saturating_add(index)), ..self }
+        let confirmed = if index == 0 { self.confirmed } else { Sequence(0) };
+        Self { sequence: Sequence(self.sequence.0.saturating_add(index)), confirmed, ..self }
+    }
+}
+
+impl Event {
+    pub(super) fn sent(
+        producer: ProducerId,
+        sequence: Sequence,
+        result: Result<SendAck, SendFailure>,
+        is_resend: bool,
+    ) -> Self {
+        let (message, repeats_key) = result.as_ref().map_or((Id(0), false), |ack| (ack.message, ack.duplicate));
+        let (result, duplicate) = (result.map(|ack| ack.outcome), is_resend || repeats_key);
+        Self::Sent { producer, sequence, result, duplicate, message, repeats_key }
     }
 }
 
@@ -105,26 +120,26 @@ impl Model {
         Ok(())
     }
 
-    /// Calls `send` if the sequence is the next one. It returns the outcome, and whether that repeats an earlier one.
+    /// Calls `send` if the sequence is the next one.
     pub(super) fn send_once(
         &mut self,
         call: &Applied,
         numbering: Numbering,
         fingerprint: Option<Bytes>,
-        send: impl FnOnce(&mut Self) -> (SendOutcome, bool),
+        send: impl FnOnce(&mut Self) -> SendAck,
     ) {
         let Numbering { producer, sequence, .. } = numbering;
-        let (result, duplicate) = match self.earlier_outcome(call, numbering, fingerprint.as_ref()) {
+        let (result, is_resend) = match self.earlier_outcome(call, numbering, fingerprint.as_ref()) {
             Err(failure) => (Err(failure), false),
-            Ok(Some(outcome)) => (Ok(outcome), true),
+            Ok(Some(ack)) => (Ok(ack), true),
             Ok(None) => {
-                let (outcome, duplicate) = send(self);
+                let ack = send(self);
                 self.producers[&producer].last = sequence;
-                self.producers[&producer].sends.put(sequence, SendRecord { fingerprint, outcome });
-                (Ok(outcome), duplicate)
+                self.producers[&producer].sends.put(sequence, SendRecord { fingerprint, ack });
+                (Ok(ack), false)
             }
         };
-        self.emit(Event::Sent { producer, sequence, result, duplicate });
+        self.emit(Event::sent(producer, sequence, result, is_resend));
         self.issue_receipts();
     }
 
@@ -134,14 +149,14 @@ impl Model {
         call: &Applied,
         numbering: Numbering,
         fingerprint: Option<&Bytes>,
-    ) -> Result<Option<SendOutcome>, SendFailure> {
+    ) -> Result<Option<SendAck>, SendFailure> {
         self.confirm(call, numbering.producer, numbering.confirmed)?;
         let producer = &self.producers[&numbering.producer];
         self.destinations[&producer.sender].inbox.last_seen = self.now.elapsed;
         if numbering.sequence <= producer.last {
             let first = producer.sends.get(&numbering.sequence).ok_or(SendFailure::AlreadyConfirmed)?;
             let is_same = first.fingerprint.as_ref().zip(fingerprint).is_none_or(|(first, again)| first == again);
-            return ensure(is_same, SendFailure::ContentMismatch).map(|()| Some(first.outcome));
+            return ensure(is_same, SendFailure::ContentMismatch).map(|()| Some(first.ack));
         }
         let (expected, max_in_flight) = (Sequence(producer.last.0 + 1), self.quotas.producer_max_in_flight);
         ensure(numbering.sequence == expected, SendFailure::Gap { expected })?;
@@ -151,7 +166,7 @@ impl Model {
 
     pub(super) fn deny_sends(&mut self, call: &Applied, first: Numbering, count: u32, rejection: SendRejection) {
         for index in 0..count.into() {
-            self.send_once(call, first.nth(index), None, |_| (SendOutcome::Rejected(rejection), false));
+            self.send_once(call, first.nth(index), None, |_| rejection.into());
         }
     }
 }

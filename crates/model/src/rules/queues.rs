@@ -1,7 +1,7 @@
 //! Queues and their settings.
 
 use restante_proto::operation::Outcome;
-use restante_proto::queue::{QueueSetting, QueueSettings, RetrySetting, default_dead_letter_queue};
+use restante_proto::queue::{QueueSetting, QueueSettings, RateLimit, RetrySetting, default_dead_letter_queue};
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, limits};
 
 use crate::rules::capacity::positive;
@@ -16,24 +16,42 @@ pub(crate) fn valid_lease(millis: u64) -> Result<u64, ErrorCode> {
     ensure((1..=limits::LEASE_MS_MAX).contains(&millis), invalid("the lease is out of range")).map(|()| millis)
 }
 
+fn valid_rate(limit @ RateLimit { count, per_ms, burst }: RateLimit) -> Result<RateLimit, ErrorCode> {
+    let is_valid = [count, burst].iter().all(|it| (1..=limits::RATE_COUNT_MAX).contains(it))
+        && (1..=limits::RATE_PERIOD_MS_MAX).contains(&per_ms);
+    ensure(is_valid, invalid("the rate limit is out of range")).map(|()| limit)
+}
+
+/// The last value of each field among `settings`, in their order.
+fn last_of_each(settings: &[QueueSetting]) -> Vec<QueueSetting> {
+    let is_last = |at: usize| settings[at + 1..].iter().all(|later| !later.has_field_of(&settings[at]));
+    (0..settings.len()).filter(|at| is_last(*at)).map(|at| settings[at].clone()).collect()
+}
+
 impl Model {
-    /// Also succeeds if the queue exists and the changes would not change it.
+    /// Declares a queue. If it exists, only the settings that differ from their last declaration are applied.
     pub(super) fn create_queue(
         &mut self,
         call: &Applied,
         name: &Name,
         changes: Vec<QueueSetting>,
     ) -> Result<Outcome, ErrorCode> {
-        let namespace = call.namespace();
-        if let Ok(Destination { queue, .. }) = self.queue(namespace, name) {
-            let settings = self.changed_settings(namespace, name, queue.settings.clone(), changes)?;
-            return ensure(settings == queue.settings, ErrorCode::QueueExists).map(|()| Outcome::Done);
+        let (namespace, mut changes) = (call.namespace(), last_of_each(&changes));
+        if let Ok(Destination { id, queue, .. }) = self.queue(namespace, name).cloned() {
+            changes.retain(|change| !queue.declared.contains(change));
+            if !changes.is_empty() {
+                self.update_queue(call, id, changes.clone())?;
+                self.destinations[&id].queue.declared = last_of_each(&[queue.declared, changes].concat());
+            }
+            return Ok(Outcome::Done);
         }
         ensure(!name.ends_with(".inbox"), invalid("a queue's name must not end in .inbox"))?;
         let settings = self.changed_settings(namespace, name, QueueSettings::default(), changes.clone())?;
         self.check_storage(call, limits::DESTINATION_COST_BYTES)?;
         self.create(self.new_id(call), call.owner(), Role::Queue, name.clone()).queue.settings = settings;
         self.record_route(call, self.new_id(call), changes.iter().filter_map(QueueSetting::as_retry));
+        let id = self.new_id(call);
+        self.destinations[&id].queue.declared = changes;
         Ok(Outcome::Created)
     }
 
@@ -79,6 +97,10 @@ impl Model {
                 QueueSetting::MaxBytes(bytes) => settings.max_bytes = positive(bytes)?,
                 QueueSetting::Overflow(overflow) => settings.overflow = overflow,
                 QueueSetting::Paused(paused) => settings.paused = paused,
+                QueueSetting::RateLimit(limit) => settings.rate_limit = limit.map(valid_rate).transpose()?,
+                QueueSetting::ConcurrencyLimit(count) => settings.concurrency_limit = positive(count)?,
+                QueueSetting::ResultTtlMs(millis) => settings.result_ttl_ms = positive(millis)?,
+                QueueSetting::MaxResultBytes(bytes) => settings.max_result_bytes = positive(bytes)?,
             }
         }
         // Dead letters must not come back, even through default queues that do not exist yet.

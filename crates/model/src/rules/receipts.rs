@@ -73,14 +73,7 @@ impl Model {
     pub(super) fn collect_receipts(&mut self, call: &Applied, producer: ProducerId, up_to: u64) {
         let receipts = match self.use_producer(call, producer) {
             Ok(open) => open.receipts.clone(),
-            Err(failure) => {
-                return self.emit(Event::Sent {
-                    producer,
-                    sequence: Sequence(0),
-                    result: Err(failure),
-                    duplicate: false,
-                });
-            }
+            Err(failure) => return self.emit(Event::sent(producer, Sequence(0), Err(failure), false)),
         };
         for (&index, tracked) in receipts.iter() {
             if index <= up_to {

@@ -5,9 +5,9 @@ use restante_proto::command::Command;
 use restante_proto::internal::is_reply_name;
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::sharing::Address;
-use restante_proto::{AccessKind, ErrorCode, RequestId, limits};
+use restante_proto::{AccessKind, ErrorCode, Name, RequestId, limits};
 
-use crate::state::{Owner, later, not_found};
+use crate::state::{Owner, later, malformed, not_found};
 use crate::{Applied, Event, Model, RequestKey, Response};
 
 /// Whether a late copy of the operation could do harm, so that its result must be remembered.
@@ -112,6 +112,9 @@ impl Model {
             DeleteLastValues { filter } => {
                 return Ok(Outcome::Removed { messages: self.delete_last_values(namespace, &filter), more: false });
             }
+            RunNow { queue, job } => return self.run_now(self.queue(namespace, &queue)?.id, job),
+            PutSchedule { name, schedule } => return self.put_schedule(call, name, *schedule),
+            RunSchedule { name } => return self.run_schedule(self.changeable_schedule(&call.actor, &name)?, call.id),
             ReadClock => return Ok(Outcome::Clock(self.now.elapsed)),
 
             Deregister { name, registration } => self.deregister(call, &name, registration)?,
@@ -128,7 +131,12 @@ impl Model {
             UpdateQueue { queue, settings } => self.update_queue(call, self.queue(namespace, &queue)?.id, settings)?,
             DeleteMessage { queue, id, offset } => self.delete_message(namespace, &queue, id, offset)?,
             CreateTopic { topic } if self.topic_id(namespace, &topic).is_ok() => return Err(ErrorCode::TopicExists),
-            CreateTopic { topic } => self.ensure_topic(call, &topic)?,
+            CreateTopic { topic } => self.ensure_topic(call, &Name::topic(&topic).map_err(malformed)?)?,
+            CancelJob { queue, job } => self.cancel_job(self.queue(namespace, &queue)?.id, job)?,
+            PauseSchedule { name, paused } => {
+                self.pause_schedule(self.changeable_schedule(&call.actor, &name)?, paused)
+            }
+            DeleteSchedule { name } => _ = self.schedules.take(&self.changeable_schedule(&call.actor, &name)?),
             DeleteTopic { topic } => self.delete_topic(namespace, &topic)?,
             SetRetention { topic, retention: Some(retention) } => self.retain_topic(call, &topic, retention)?,
             SetRetention { topic, retention: None } => self.stop_retaining(namespace, &topic)?,

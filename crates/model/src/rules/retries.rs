@@ -5,7 +5,7 @@ use restante_proto::queue::{DeadLetter, History, LeaseStatus, Nack, RetryPolicy,
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, RegistrationId, limits};
 
 use crate::rules::capacity::Load;
-use crate::rules::settings::{backoff_ms, is_exhausted};
+use crate::rules::settings::is_exhausted;
 use crate::state::{ensure, invalid, later};
 use crate::{Arrival, Deadline, Delayed, Event, Model, Place, Removal, Role, Status, Stored};
 
@@ -19,6 +19,8 @@ pub(crate) fn change_retry(
         RetrySetting::MaxAttempts(attempts) => policy.max_attempts = attempts,
         RetrySetting::BackoffMs(millis) => policy.backoff_ms = millis,
         RetrySetting::MaxBackoffMs(millis) => policy.max_backoff_ms = millis,
+        RetrySetting::JitterPercent(101..) => return Err(invalid("jitter_percent must be at most 100")),
+        RetrySetting::JitterPercent(percent) => policy.jitter_percent = percent,
         RetrySetting::DeadLetterQueue(Some(queue)) if !is_queue(&queue) => {
             return Err(ErrorCode::NoSuchDeadLetterQueue { queue });
         }
@@ -27,38 +29,80 @@ pub(crate) fn change_retry(
     Ok(())
 }
 
+pub(crate) fn shortened(text: &str, max_bytes: usize) -> &str {
+    &text[..text.floor_char_boundary(max_bytes)]
+}
+
 impl Model {
     /// Applies a nack to a message that is not leased, or no longer is.
     pub(super) fn nack(&mut self, id: Id, offset: Offset, nack: &Nack) -> LeaseStatus {
-        let (is_last, delay_ms) = match nack {
-            Nack::Release => {
-                self.destinations[&id].messages[&offset].history.deliveries += 1;
-                self.give_back(id, offset, 0);
-                return LeaseStatus::Released;
+        match nack {
+            Nack::Release => self.release(id, offset, 0),
+            Nack::Postpone { delay_ms } => {
+                // The consumer has run the message and survived.
+                self.destinations[&id].messages[&offset].history.is_suspect = false;
+                self.release(id, offset, *delay_ms)
             }
-            Nack::Retry { delay_ms, error } => (self.fail_attempt(id, offset, error.as_deref()), *delay_ms),
+            Nack::Retry { delay_ms, error } => {
+                let is_last = self.fail_attempt(id, offset, error.as_deref());
+                self.retry_or_dead_letter(id, offset, is_last, *delay_ms)
+            }
             Nack::DeadLetter { reason } => {
                 self.fail_attempt(id, offset, Some(reason));
-                (true, None)
+                self.retry_or_dead_letter(id, offset, true, None)
             }
-        };
-        let destination = &self.destinations[&id];
-        if is_last && self.can_dead_letter(id, &destination.messages[&offset]) {
+        }
+    }
+
+    /// Counts a delivery, but no attempt.
+    fn release(&mut self, id: Id, offset: Offset, delay_ms: u64) -> LeaseStatus {
+        let stored = &mut self.destinations[&id].messages[&offset];
+        (stored.history.deliveries, stored.backoff_from) = (stored.history.deliveries + 1, None);
+        self.give_back(id, offset, delay_ms);
+        LeaseStatus::Released
+    }
+
+    /// A suspect waits for its backoff. It counts an attempt only if its consumer held it alone.
+    pub(super) fn suspect(&mut self, id: Id, offset: Offset, error: &str, is_alone: bool) {
+        let is_last = is_alone && self.fail_attempt(id, offset, Some(error));
+        if !is_alone {
+            self.fail_delivery(id, offset, Some(error));
+        }
+        self.destinations[&id].messages[&offset].history.is_suspect = true;
+        let stored = self.destinations[&id].messages[&offset].clone();
+        self.emit(Event::Suspected { place: self.place(id), offset, stored });
+        self.retry_or_dead_letter(id, offset, is_last, None);
+    }
+
+    fn retry_or_dead_letter(&mut self, id: Id, offset: Offset, is_last: bool, delay_ms: Option<u64>) -> LeaseStatus {
+        let (destination, stored) = (&self.destinations[&id], &self.destinations[&id].messages[&offset]);
+        if is_last && self.can_dead_letter(id, stored) {
             self.dead_letter(id, offset);
             return LeaseStatus::DeadLettered;
         }
-        let backoff_ms = backoff_ms(destination.retry(), destination.messages[&offset].history.attempts);
+        let backoff_ms = destination.retry().backoff_after(stored.message.id, stored.history.attempts);
         self.destinations[&id].messages[&offset].backoff_from = delay_ms.is_none().then_some(self.now.elapsed);
         self.give_back(id, offset, delay_ms.unwrap_or(backoff_ms));
         LeaseStatus::Retrying
     }
 
-    /// Counts an attempt, and returns whether that was the last one.
+    /// Counts a delivery and stores its error. Only a queue keeps a long one, and only within the limits of its owner.
+    fn fail_delivery(&mut self, id: Id, offset: Offset, error: Option<&str>) {
+        let error = error.map(|text| {
+            let long = shortened(text, limits::ERROR_BYTES_MAX);
+            let excess = long.len().saturating_sub(limits::SHORT_ERROR_BYTES) as u64;
+            let fits = self.destinations[&id].role == Role::Queue && self.admits_more(id, excess);
+            if fits { long } else { shortened(text, limits::SHORT_ERROR_BYTES) }.to_owned()
+        });
+        let history = &mut self.destinations[&id].messages[&offset].history;
+        (history.deliveries, history.last_error, history.is_suspect) = (history.deliveries + 1, error, false);
+    }
+
+    /// Also counts an attempt, and returns whether that was the last one.
     fn fail_attempt(&mut self, id: Id, offset: Offset, error: Option<&str>) -> bool {
+        self.fail_delivery(id, offset, error);
         let stored = &mut self.destinations[&id].messages[&offset];
-        stored.history.deliveries += 1;
         stored.history.attempts += 1;
-        stored.history.last_error = error.map(|text| text[..text.floor_char_boundary(limits::ERROR_BYTES_MAX)].into());
         let (attempts, stored) = (stored.history.attempts, stored.clone());
         self.emit(Event::AttemptFailed { place: self.place(id), offset, stored });
         is_exhausted(self.destinations[&id].retry(), attempts)
@@ -105,7 +149,25 @@ impl Model {
             self.remove(id, offset, Removal::Expired);
         } else if delay_ms > 0 {
             destination.messages[&offset].status = Status::Retrying(at);
+        } else {
+            self.make_ready(id, offset);
         }
+    }
+
+    /// The first suspect to be ready starts the wait for an idle consumer.
+    fn make_ready(&mut self, id: Id, offset: Offset) {
+        let of = &mut self.destinations[&id];
+        of.messages[&offset].status = Status::Waiting;
+        if of.suspects() == [offset] {
+            of.queue.suspects_since = self.now.elapsed;
+        }
+        self.entry.to_review.insert(id);
+    }
+
+    pub(super) fn end_backoff(&mut self, id: Id, offset: Offset) {
+        self.make_ready(id, offset);
+        let message = self.destinations[&id].messages[&offset].message.clone();
+        self.emit(Event::BackoffEnded { place: self.place(id), offset, message });
     }
 
     /// A dead letter must fit the share of the queue's owner, and so must a new queue. Otherwise the message is retried.
@@ -137,7 +199,8 @@ impl Model {
     fn move_to(&mut self, target: Id, stored: Stored, dead_letter: Option<DeadLetter>) {
         let cause = if dead_letter.is_some() { Arrival::DeadLettered } else { Arrival::Redriven };
         let history = History { deliveries: stored.history.deliveries, dead_letter, ..History::default() };
-        let moved = Stored { is_moved: true, entered_at: self.now.elapsed, history, status: Status::Waiting, ..stored };
+        let (entered_at, status) = (self.now.elapsed, Status::Waiting);
+        let moved = Stored { is_moved: true, entered_at, history, status, progress: None, ..stored };
         self.free_capacity(target, Load::of(&moved.message));
         self.append(target, moved, cause);
         self.issue_receipts();

@@ -1,5 +1,6 @@
 //! Sends: idempotency keys, routing, fan-out and ack-and-send. A send is routed before anything is stored.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -9,9 +10,11 @@ use restante_proto::queue::LeaseStatus;
 use restante_proto::run::SendGroup;
 use restante_proto::session::is_hidden;
 use restante_proto::sharing::{AckAndSend, Address, Delivered, LastValue, SendOptions, Target, Unreached, WhenFull};
+use restante_proto::topic::is_topic;
 use restante_proto::usage::LimitScope;
 use restante_proto::{
-    Id, MessageId, NamespaceId, Offset, ProducerId, RegistrationId, SendOutcome, SendRejection, Sequence, frame, limits,
+    Id, MessageId, NamespaceId, Offset, ProducerId, RegistrationId, SendAck, SendOutcome, SendRejection, Sequence,
+    frame, limits,
 };
 
 use crate::rules::capacity::Load;
@@ -52,8 +55,8 @@ pub(crate) struct Route {
     pub recipients: BTreeSet<Id>,
     /// The subscribers that are full or suspended.
     pub skipped: Vec<Id>,
-    /// The log of the topic, if it is retained.
-    pub log: Option<Id>,
+    /// The logs that retain it: those of its families from the newest to the oldest, and then that of its topic.
+    pub logs: Vec<Id>,
     /// Whether a recipient is full and has chosen to reject publishes.
     pub is_overfull: bool,
     /// The subscribers whose policy rejects a publish when they are full.
@@ -90,12 +93,13 @@ impl Model {
             for index in 0..group.count as usize {
                 let (numbering, options) = (first.nth(position), group.options_of(index));
                 let content = contents.split_to(sizes[position as usize] as usize);
+                let id = Id(call.id.0 + position);
                 let message = |model: &Self| {
-                    let alone = model.compose(Id(call.id.0 + position), numbering, content.clone());
+                    let alone = model.compose(id, numbering, content.clone());
                     let is_alone = matches!(group.to, Target::Topic(_)) && options != SendOptions::default();
                     if is_alone { alone } else { Message { run: ids.clone(), ..alone } }
                 };
-                self.deduplicate(call, numbering, (&group.to, options), &content, |model| {
+                self.deduplicate(call, (id, numbering), (&group.to, options), &content, |model| {
                     model.send(message(model), &group.to, options)
                 });
                 position += 1;
@@ -111,7 +115,7 @@ impl Model {
         options: SendOptions,
         content: Bytes,
     ) {
-        self.deduplicate(call, numbering, (to, options), &content, |model| match to {
+        self.deduplicate(call, (call.id, numbering), (to, options), &content, |model| match to {
             Target::AckAndSend(request) => model.ack_and_send(call, numbering, request, options, content.clone()),
             _ => model.send(model.compose(call.id, numbering, content.clone()), to, options),
         });
@@ -121,15 +125,16 @@ impl Model {
     fn deduplicate(
         &mut self,
         call: &Applied,
-        numbering: Numbering,
+        (id, numbering): (MessageId, Numbering),
         (to, options): (&Target<'_>, SendOptions),
         content: &Bytes,
         send: impl FnOnce(&mut Self) -> Result<SendOutcome, SendRejection>,
     ) {
         let fingerprint = Some(fingerprint(to, options, content));
         self.send_once(call, numbering, fingerprint.clone(), |model| {
+            let send = |model: &mut Self| send(model).map(|outcome| SendAck::new(outcome, id));
             let result = model.once_per_key(numbering.producer, to, options.idempotency_key, fingerprint, send);
-            result.unwrap_or_else(|rejection| (SendOutcome::Rejected(rejection), false))
+            result.unwrap_or_else(SendAck::from)
         });
     }
 
@@ -141,9 +146,9 @@ impl Model {
         to: &Target<'_>,
         hash: Option<u128>,
         fingerprint: Option<Bytes>,
-        send: impl FnOnce(&mut Self) -> Result<SendOutcome, SendRejection>,
-    ) -> Result<(SendOutcome, bool), SendRejection> {
-        let Some(hash) = hash else { return Ok((send(self)?, false)) };
+        send: impl FnOnce(&mut Self) -> Result<SendAck, SendRejection>,
+    ) -> Result<SendAck, SendRejection> {
+        let Some(hash) = hash else { return send(self) };
         let clients =
             |names: &[&str]| frame::encode(&Target::Clients(BTreeSet::from_iter(names.to_vec()).into_iter().collect()));
         let scope = match to {
@@ -155,13 +160,14 @@ impl Model {
         let sender = self.producers[&producer].sender;
         let key = IdempotencyKey { sender, scope, hash };
         if let Some((_, first)) = self.keys.get(&key) {
-            return ensure(first.fingerprint == fingerprint, SendRejection::KeyReused).map(|()| (first.outcome, true));
+            ensure(first.fingerprint == fingerprint, SendRejection::KeyReused)?;
+            return Ok(SendAck { duplicate: true, ..first.ack });
         }
         let limit = (self.quotas.inbox_bytes / limits::IDEMPOTENCY_KEY_COST_BYTES).max(1);
         ensure(self.key_count(sender) < limit, SendRejection::TooManyKeys { limit })?;
-        let outcome = send(self)?;
-        self.keys.put(key, (self.now.elapsed, SendRecord { fingerprint, outcome }));
-        Ok((outcome, false))
+        let ack = send(self)?;
+        self.keys.put(key, (self.now.elapsed, SendRecord { fingerprint, ack }));
+        Ok(ack)
     }
 
     fn compose(&self, id: MessageId, Numbering { producer, sequence, .. }: Numbering, content: Bytes) -> Message {
@@ -188,7 +194,23 @@ impl Model {
     }
 
     fn send(&mut self, message: Message, to: &Target<'_>, options: SendOptions) -> Result<SendOutcome, SendRejection> {
-        let outgoing = self.address(message, to.clone(), options);
+        self.send_as(self.sender_of(message.producer), message, to, options)
+    }
+
+    fn sender_of(&self, producer: ProducerId) -> (Owner, RegistrationId) {
+        let Producer { owner, sender, .. } = &self.producers[&producer];
+        (owner.clone(), *sender)
+    }
+
+    /// Sends a message for an account and one of its senders.
+    pub(super) fn send_as(
+        &mut self,
+        from: (Owner, RegistrationId),
+        message: Message,
+        to: &Target<'_>,
+        options: SendOptions,
+    ) -> Result<SendOutcome, SendRejection> {
+        let outgoing = self.address(from, message, to.clone(), options);
         let (route, sender, caller) = (self.route(&outgoing, &[], None)?, outgoing.sender, outgoing.owner.clone());
         let mut routed = [(outgoing, route)];
         self.admit(&caller, options.idempotency_key.map(|_| sender), &mut routed, 0)?;
@@ -213,7 +235,7 @@ impl Model {
                 ((it.is_publish() && it.due.is_some()) || change == Some(LastValue::Set)).then_some((caller, cost)),
             );
             others.extend(it.options.receipt.then(|| (owner(it.sender), Load::receipts(1).bytes)));
-            copies += cost * route.recipients.iter().chain(&route.log).count() as u64;
+            copies += cost * route.recipients.iter().chain(&route.logs).count() as u64;
             let previous = it
                 .stored
                 .message
@@ -240,7 +262,7 @@ impl Model {
             freed += route
                 .recipients
                 .iter()
-                .chain(&route.log)
+                .chain(&route.logs)
                 .map(|id| self.evicted_bytes(*id, Load::of(message)))
                 .sum::<u64>();
         }
@@ -250,7 +272,7 @@ impl Model {
         budget.reached_quota().map_or(Ok(()), |limit| Err(SendRejection::StorageQuota { limit }))?;
         others.into_iter().try_for_each(|(owner, bytes)| budget.claim(self, caller, owner, bytes))?;
         for (it, route) in routed {
-            route.log.into_iter().try_for_each(|id| budget.claim_in(self, caller, id, it.stored.message.cost()))?;
+            route.logs.iter().try_for_each(|id| budget.claim_in(self, caller, *id, it.stored.message.cost()))?;
             for id in route.recipients.clone() {
                 if let Err(exceeded) = budget.claim_in(self, caller, id, it.stored.message.cost()) {
                     let is_of_user = matches!(exceeded.scope, LimitScope::User | LimitScope::Owner);
@@ -263,7 +285,13 @@ impl Model {
     }
 
     /// Applies the options to a message. Its TTL counts from when it is due.
-    fn address<'a>(&self, mut message: Message, to: Target<'a>, options: SendOptions) -> Outgoing<'a> {
+    fn address<'a>(
+        &self,
+        (owner, sender): (Owner, RegistrationId),
+        mut message: Message,
+        to: Target<'a>,
+        options: SendOptions,
+    ) -> Outgoing<'a> {
         let instant = options.deliver_at.filter(|instant| *instant > self.now.utc);
         let due = instant.map_or(Deadline::Elapsed(later(self.now.elapsed, options.delay_ms)), Deadline::Utc);
         let deadlines = options.deadline.map(Deadline::Elapsed).into_iter().chain(due.end_of_ttl(options.ttl_ms));
@@ -272,9 +300,8 @@ impl Model {
         if let Target::Topic(topic) = to {
             message.topic = Some(valid_name(topic));
         }
-        let Producer { sender, ref owner, .. } = self.producers[&message.producer];
         let (due, stored) = (Some(due).filter(|due| !due.is_due(self.now)), Stored::with_key(message));
-        Outgoing { owner: owner.clone(), namespace: owner.namespace, sender, to, options, due, stored }
+        Outgoing { namespace: owner.namespace, owner, sender, to, options, due, stored }
     }
 
     /// Decides where a message goes. The `earlier` results of its ack-and-send take capacity too, but one can
@@ -312,7 +339,7 @@ impl Model {
             }
             Target::Topic(_) | Target::Broadcast => {
                 let route = self.fan_out(namespace, &outgoing.stored.message, is_full);
-                let is_unheard = route.recipients.is_empty() && route.skipped.is_empty() && route.log.is_none();
+                let is_unheard = route.recipients.is_empty() && route.skipped.is_empty() && route.logs.is_empty();
                 ensure(!(options.mandatory && is_unheard), NoSubscribers)?;
                 ensure(!route.is_overfull, SubscriberFull)?;
                 // A delayed publish goes to those who subscribe when it is due.
@@ -324,8 +351,10 @@ impl Model {
 
     /// The route of a publish, or of a broadcast if there is no topic. Each subscriber gets at most one copy.
     pub(super) fn fan_out(&self, namespace: NamespaceId, message: &Message, is_full: impl Fn(Id) -> bool) -> Route {
-        let log = message.topic.as_ref().and_then(|topic| self.find(namespace, Role::Topic, topic)).map(|log| log.id);
-        let mut route = Route { log, ..Route::default() };
+        let retains = |log: &&Destination| message.topic.as_ref().is_some_and(|topic| covers(&log.name, topic));
+        let mut logs = Vec::from_iter(self.all(namespace, Role::Topic).filter(retains));
+        logs.sort_by_key(|log| (is_topic(&log.name), Reverse(log.id)));
+        let mut route = Route { logs: logs.iter().map(|log| log.id).collect(), ..Route::default() };
         for subscriber @ &Destination { id, .. } in self.destinations.values().filter(|it| it.namespace == namespace) {
             let policies = self.policies(subscriber, message);
             // A subscription that no session has made is not subject to the quotas of offline sessions.
@@ -398,16 +427,16 @@ impl Model {
         let (inboxes, full) = (route.recipients.len() as u32, route.skipped.len() as u32);
         match outgoing.to {
             Target::Client(_) | Target::Queue(_) => SendOutcome::Accepted(offset),
-            _ if route.log.is_some() => SendOutcome::Retained { offset, inboxes, full },
+            _ if !route.logs.is_empty() => SendOutcome::Retained { offset, inboxes, full },
             _ => SendOutcome::Reached { inboxes, full },
         }
     }
 
-    /// Appends a message along its route. Returns its offset in the topic, or else in the last recipient.
+    /// Appends a message along its route. Returns its offset in the last log, or else in the last recipient.
     pub(super) fn distribute(&mut self, stored: &Stored, route: &Route, cause: Arrival) -> Offset {
         route.skipped.iter().for_each(|id| self.skip(*id, &stored.message));
         let mut offset = Offset(0);
-        for id in route.recipients.iter().chain(&route.log) {
+        for id in route.recipients.iter().chain(&route.logs) {
             offset = self.append(*id, stored.clone(), cause);
         }
         self.complete_receipt(stored.message.id);
@@ -436,7 +465,8 @@ impl Model {
         let mut results = Vec::new();
         for (id, result) in (call.id.0..).zip(&request.results) {
             let message = self.compose(Id(id), numbering, contents.split_to(result.content_bytes as usize));
-            let outgoing = self.address(message, result.to.target(), result.options);
+            let outgoing =
+                self.address(self.sender_of(numbering.producer), message, result.to.target(), result.options);
             let route = self.route(&outgoing, &results, acked)?;
             results.push((outgoing, route));
         }

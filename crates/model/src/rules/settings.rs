@@ -7,11 +7,6 @@ use super::capacity::Load;
 use crate::state::later;
 use crate::{Deadline, Life, Model, Removal, Role, Status, Stored};
 
-/// The backoff in milliseconds after `attempts` failed attempts.
-pub(super) fn backoff_ms(policy: &RetryPolicy, attempts: u32) -> u64 {
-    (1..attempts).fold(policy.backoff_ms, |millis, _| millis.saturating_mul(2)).min(policy.max_backoff_ms)
-}
-
 pub(super) fn is_exhausted(policy: &RetryPolicy, attempts: u32) -> bool {
     policy.max_attempts.is_some_and(|max| attempts >= max)
 }
@@ -22,7 +17,7 @@ impl Model {
         if new.producer_idle_ms < old.producer_idle_ms {
             self.idle_from = self.now.elapsed;
         }
-        if new.inbox_bytes >= old.inbox_bytes && new.inbox_messages >= old.inbox_messages {
+        if new.inbox_bytes == old.inbox_bytes && new.inbox_messages >= old.inbox_messages {
             return;
         }
         let mut ids = self.destinations.keys_where(|_| true);
@@ -30,6 +25,8 @@ impl Model {
         for id in ids {
             match self.destinations[&id].role {
                 Role::Client => self.shrink_inbox(id),
+                // The quota is also the default limit on results.
+                Role::Queue if !self.destinations[&id].queue.records.is_empty() => _ = self.entry.to_review.insert(id),
                 Role::Queue | Role::Topic if self.has_excess(id) => _ = self.entry.to_review.insert(id),
                 _ => {}
             }
@@ -58,6 +55,8 @@ impl Model {
     }
 
     pub(super) fn apply_queue_settings(&mut self, id: Id, old: &QueueSettings) {
+        self.change_rate_limit(id, old.rate_limit);
+        self.expire_results(id);
         let grace_ms = self.destinations[&id].queue.settings.grace_ms;
         for consumer in self.consumers.keys_where(|it| it.queue.id == id && grace_ms != old.grace_ms) {
             if let Life::Lost { since, max_ms, .. } = self.consumers[&consumer].life {
@@ -71,13 +70,14 @@ impl Model {
     /// Dead-letters the waiting messages that have no attempt left, and moves the ends of backoffs.
     pub(super) fn apply_retry_policy(&mut self, id: Id, old: &RetryPolicy) {
         let before = self.destinations[&id].clone();
-        let limits = |policy: &RetryPolicy| (policy.max_attempts, policy.backoff_ms, policy.max_backoff_ms);
+        let limits = |it: &RetryPolicy| (it.max_attempts, it.backoff_ms, it.max_backoff_ms, it.jitter_percent);
         if limits(before.retry()) == limits(old) {
             return;
         }
         let backoff = |model: &Self, stored: &Stored| {
             let ends = is_exhausted(before.retry(), stored.history.attempts) && model.can_dead_letter(id, stored);
-            ((!ends).then(|| backoff_ms(before.retry(), stored.history.attempts)), stored.backoff_from)
+            let millis = before.retry().backoff_after(stored.message.id, stored.history.attempts);
+            ((!ends).then_some(millis), stored.backoff_from)
         };
         for (offset, stored) in before.messages.iter().filter(|(_, it)| !before.is_inbox() && !it.is_leased()) {
             match backoff(self, stored) {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use restante_proto::{Id, Offset, Time, limits};
 
 use crate::state::later;
-use crate::{Consumer, Destination, Event, Kept, Model, Removal, Status, Stored, Table};
+use crate::{Consumer, Destination, Kept, Model, Removal, Status, Stored, Table};
 
 impl Model {
     /// Sessions expire at the end of an entry instead, and idle producers by a `Tick`.
@@ -18,6 +18,7 @@ impl Model {
             self.expire_last_values();
             self.expire_leases();
             self.end_backoffs();
+            self.wake_queues();
             self.check_ages();
         }
     }
@@ -36,7 +37,7 @@ impl Model {
         deadlines.extend(self.consumers.values().filter_map(Consumer::next_check));
         deadlines.extend(self.kept().filter_map(|kept| kept.until));
         for destination in self.destinations.values() {
-            deadlines.extend(destination.age_check);
+            deadlines.extend(destination.age_check.into_iter().chain(destination.queue.review_at));
             for stored in destination.messages.values().filter(|stored| !stored.is_leased()) {
                 deadlines.extend(stored.expires().map(|deadline| deadline.elapsed(self.now)));
                 if let Status::Retrying(at) = stored.status {
@@ -78,12 +79,15 @@ impl Model {
 
     fn end_backoffs(&mut self) {
         let due = self.pending().filter(|(.., it)| matches!(it.status, Status::Retrying(at) if at <= self.now.elapsed));
-        for (place, offset, message) in
-            Vec::from_iter(due.map(|(queue, offset, it)| (queue.place(), offset, it.message.clone())))
-        {
-            self.destinations[&place.id].messages[&offset].status = Status::Waiting;
-            self.entry.to_review.insert(place.id);
-            self.emit(Event::BackoffEnded { place, offset, message });
+        for (id, offset) in Vec::from_iter(due.map(|(queue, offset, _)| (queue.id, offset))) {
+            self.end_backoff(id, offset);
+        }
+    }
+
+    fn wake_queues(&mut self) {
+        for id in due_in_order(&self.destinations, self.now.elapsed, |it| it.queue.review_at) {
+            self.expire_results(id);
+            self.entry.to_review.insert(id);
         }
     }
 

@@ -20,7 +20,7 @@ impl Destination {
 impl Model {
     pub(super) fn ensure_topic(&mut self, call: &Applied, name: &Name) -> Result<(), ErrorCode> {
         if self.topic_id(call.namespace(), name).is_err() {
-            let (name, id) = (Name::topic(name).map_err(malformed)?, self.new_id(call));
+            let (name, id) = (Name::filter(name).map_err(malformed)?, self.new_id(call));
             self.check_storage(call, limits::OBJECT_COST_BYTES)?;
             self.namespaces[&call.namespace()].topics.put(name.clone(), id);
             self.namespaces[&call.namespace()].topic_owners.put(name, call.owner());
@@ -41,11 +41,14 @@ impl Model {
         Ok(())
     }
 
+    /// The log of a filter is a family, which retains the publishes to all matching topics.
     pub(super) fn retain_topic(&mut self, call: &Applied, name: &Name, retention: Retention) -> Result<(), ErrorCode> {
         for limit in [retention.max_age_ms, retention.max_messages, retention.max_bytes] {
             positive(limit)?;
         }
         if self.topic_log(call.namespace(), name).is_err() {
+            let families = self.all(call.namespace(), Role::Topic).filter(|log| !is_topic(&log.name)).count();
+            ensure(is_topic(name) || families < limits::FAMILIES_MAX, invalid("too many retained filters"))?;
             self.check_storage(call, limits::DESTINATION_COST_BYTES)?;
             self.ensure_topic(call, name)?;
             self.create(self.new_id(call), call.owner(), Role::Topic, name.clone());

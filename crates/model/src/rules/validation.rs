@@ -2,6 +2,7 @@
 
 use restante_proto::command::Command;
 use restante_proto::consumer::{ConsumerSource, Transport};
+use restante_proto::queue::{Settlement, Tags};
 use restante_proto::run::SendGroup;
 use restante_proto::session::{SessionChange, Source};
 use restante_proto::sharing::{ResultHeader, SendOptions, Target};
@@ -38,9 +39,21 @@ pub(crate) fn is_well_formed(command: &Command<'_>, bytes: usize) -> bool {
         }
         Command::Settle { settlements, .. } => {
             let last = last_if_ascending(Tag(0), settlements.iter().map(|(tags, _)| (tags.first, tags.last)));
-            settlements.len() <= limits::SETTLEMENTS_MAX && last.is_some_and(|last| last.0 < u64::MAX)
+            settlements.len() <= limits::SETTLEMENTS_MAX
+                && settlements.iter().all(is_valid_settlement)
+                && settlements.iter().map(|(_, it)| it.bytes()).sum::<usize>() <= limits::SETTLE_BYTES_MAX
+                && last.is_some_and(|last| last.0 < u64::MAX)
         }
+        Command::AdvanceSchedule(step) => step.occurrences.len() <= limits::STEP_OCCURRENCES_MAX,
         Command::UpdateSession { change, .. } => is_valid_change(change),
+        _ => true,
+    }
+}
+
+fn is_valid_settlement((tags, settlement): &(Tags, Settlement)) -> bool {
+    match settlement {
+        Settlement::Complete(result) => tags.first == tags.last && result.len() <= limits::JOB_RESULT_BYTES_MAX,
+        Settlement::Progress(text) => tags.first == tags.last && text.len() <= limits::PROGRESS_BYTES_MAX,
         _ => true,
     }
 }

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use restante_proto::consumer::ConsumerLabel;
 use restante_proto::internal::is_internal_request_id;
 use restante_proto::queue::LeaseStatus;
 use restante_proto::session::{Copies, SessionSubscription, Source, Will};
-use restante_proto::{Name, Offset, ProducerId, RegistrationId, RequestId, SendOutcome, Sequence, Tag, Time};
+use restante_proto::{Name, Offset, ProducerId, RegistrationId, RequestId, SendAck, Sequence, Tag, Time};
 
 use crate::{Message, Owner, Place, RequestKey, Table, Tracked};
 
@@ -46,8 +47,8 @@ impl Producer {
 pub struct SendRecord {
     /// Its recipients, options and content. `None` if it was denied, which matches any retry.
     pub fingerprint: Option<Bytes>,
-    /// Its outcome.
-    pub outcome: SendOutcome,
+    /// Its answer.
+    pub ack: SendAck,
 }
 
 /// Identifies an idempotency key.
@@ -98,6 +99,16 @@ pub struct Consumer {
     pub lease_ms: Option<u64>,
     /// Whether it reports `started`. Otherwise a message is started once it is leased.
     pub reports_starts: bool,
+    /// What it says about itself.
+    pub label: ConsumerLabel,
+    /// The revision of the last change to its prefetch.
+    pub prefetch_revision: u64,
+    /// The highest prefetch that it has had.
+    pub highest_prefetch: u32,
+    /// Whether it was given a suspect alone. It then gets nothing else until that lease ends.
+    pub is_isolating: bool,
+    /// Whether a lease has lapsed while it held others, since it last held none. No lapse counts an attempt then.
+    pub has_shared_lapse: bool,
     /// The tag of its last lease.
     pub last_tag: Tag,
     /// The application has been given the messages up to this tag.
@@ -149,7 +160,13 @@ impl Consumer {
 
     /// Number of further leases that can be pushed to it.
     pub fn credit(&self) -> usize {
-        self.attachment.server.as_ref().map_or(0, |_| self.attachment.prefetch as usize - self.leases.size())
+        let is_open = self.is_receiving() && !self.is_isolating;
+        if is_open { (self.attachment.prefetch as usize).saturating_sub(self.leases.size()) } else { 0 }
+    }
+
+    /// Whether it is connected, and has not set its prefetch to 0.
+    pub fn is_receiving(&self) -> bool {
+        self.attachment.server.is_some() && self.attachment.prefetch > 0
     }
 
     /// Whether a lease is running, or how it ended.

@@ -1,17 +1,18 @@
 //! Inboxes, queues and retained topics.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use restante_proto::client::Delivery;
 use restante_proto::permission::Kind;
 use restante_proto::query::Counters;
-use restante_proto::queue::{QueueSettings, RetryPolicy};
+use restante_proto::queue::{QueueSetting, QueueSettings, RetryPolicy};
 use restante_proto::retention::Retention;
 use restante_proto::sharing::{Address, InboxSettings, WhenFull};
-use restante_proto::{ConsumerId, Epoch, Id, Name, NamespaceId, Offset, Time};
+use restante_proto::{ConsumerId, Epoch, Id, MessageId, Name, NamespaceId, Offset, Time};
 
-use crate::{Attachment, Kept, Owner, Place, Status, Stored, Table};
+use crate::{Attachment, Bucket, JobRecord, Kept, Owner, Place, Status, Stored, Table};
 
 /// The kinds of destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -117,10 +118,40 @@ pub struct Inbox {
 pub struct Queue {
     /// Its settings.
     pub settings: QueueSettings,
+    /// The last value that was declared for each setting.
+    pub declared: Vec<QueueSetting>,
+    /// For each priority, the group whose turn was last.
+    pub last_group: BTreeMap<u8, u64>,
+    /// Since when its ready suspects have found no idle consumer.
+    pub suspects_since: Time,
+    /// Whether a suspect was leased alone since the last other message was leased.
+    pub has_served_suspect: bool,
+    /// The state of its rate limit.
+    pub bucket: Bucket,
+    /// The highest id that has entered it.
+    pub newest: MessageId,
+    /// The lowest and the highest id of the jobs that it has had, including delayed ones.
+    pub job_ids: Option<RangeInclusive<MessageId>>,
+    /// The records of ended jobs, oldest first.
+    pub records: Table<u64, JobRecord>,
+    /// When it is next reviewed, unless it changes before.
+    pub review_at: Option<Time>,
     /// The consumer whose turn was last.
     pub last_served: Option<ConsumerId>,
     /// Whether the first member of a group has created it.
     pub ends_with_group: bool,
+}
+
+impl Queue {
+    /// The records of ended jobs that are not replaced.
+    pub fn results(&self) -> impl Iterator<Item = &JobRecord> {
+        self.records.values().filter(|record| !record.is_replaced)
+    }
+
+    /// What those count against the limits, in bytes.
+    pub fn result_bytes(&self) -> u64 {
+        self.results().map(JobRecord::cost).sum()
+    }
 }
 
 /// What a retained topic has besides its messages.
@@ -212,17 +243,31 @@ impl Destination {
         self.inbox.consumer.as_ref()?.server.as_ref()
     }
 
-    /// The messages of a queue that can be leased, in the order in which they are: by priority, then by offset.
+    /// The messages of a queue that can be leased, in the order in which they are. The suspects come first. The others
+    /// go by priority, and within one the groups take turns, each with its oldest message.
     pub fn ready(&self) -> Vec<Offset> {
-        let (mut keys, mut ready) = (BTreeSet::new(), Vec::new());
-        for (offset, stored) in self.messages.iter() {
+        let (mut keys, mut rounds, mut others) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
+        for (offset, stored @ Stored { message, group, .. }) in self.messages.iter() {
             let is_first_of_key = stored.key.as_ref().is_none_or(|key| keys.insert(key));
-            if is_first_of_key && stored.status == Status::Waiting {
-                ready.push((Reverse(stored.message.priority), *offset));
+            if is_first_of_key && stored.status == Status::Waiting && !stored.history.is_suspect {
+                let round: &mut u64 = rounds.entry((message.priority, group)).or_default();
+                let has_had_turn = group <= self.queue.last_group.get(&message.priority).unwrap_or(&0);
+                others.push((Reverse(message.priority), *round, has_had_turn, group, *offset));
+                *round += 1;
             }
         }
-        ready.sort();
-        ready.into_iter().map(|(_, offset)| offset).collect()
+        others.sort();
+        self.suspects().into_iter().chain(others.into_iter().map(|(.., offset)| offset)).collect()
+    }
+
+    /// Whether messages that are not suspects are ready, and go before the next suspect.
+    pub fn is_turn_of_others(&self) -> bool {
+        self.queue.has_served_suspect && self.ready().len() > self.suspects().len()
+    }
+
+    /// The ready messages of a queue with which a consumer has died, oldest first.
+    pub fn suspects(&self) -> Vec<Offset> {
+        self.messages.keys_where(|stored| stored.status == Status::Waiting && stored.history.is_suspect)
     }
 
     /// What happens after a failed attempt.

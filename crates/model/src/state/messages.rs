@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use restante_proto::client::Delivery;
-use restante_proto::command::message_key;
+use restante_proto::command::{message_group, message_key};
 use restante_proto::queue::History;
 use restante_proto::sharing::{Address, DeliveryOutcome, DeliveryReceipt, LastValue};
 use restante_proto::{
@@ -73,6 +73,12 @@ pub struct Stored {
     pub message: Arc<Message>,
     /// Its ordering key. An inbox discards it.
     pub key: Option<Arc<str>>,
+    /// The number of its group, or 0 for none. An inbox discards it.
+    pub group: u64,
+    /// Whether its id is not above the highest one that had entered its queue before.
+    pub is_late: bool,
+    /// What a consumer of its queue last reported.
+    pub progress: Option<Arc<str>>,
     /// Whether it has no TTL and no part in a receipt any more, because it was moved from another destination.
     pub is_moved: bool,
     /// Whether a session has claimed it, which ends its part in a receipt.
@@ -99,10 +105,10 @@ pub enum Status {
 }
 
 impl Stored {
-    /// A new copy that has the key in the headers of `message`.
+    /// A new copy that has the key and the group in the headers of `message`.
     pub(crate) fn with_key(message: Message) -> Self {
         let key = message_key(&message.content).map(|key| key.escape_ascii().to_string().into());
-        Self { key, ..Self::new(message) }
+        Self { key, group: message_group(&message.content), ..Self::new(message) }
     }
 
     pub(crate) fn new(message: impl Into<Arc<Message>>) -> Self {
@@ -111,6 +117,9 @@ impl Stored {
             entered_at: message.visible_at,
             message,
             key: None,
+            group: 0,
+            is_late: false,
+            progress: None,
             is_moved: false,
             is_claimed: false,
             history,
@@ -122,6 +131,12 @@ impl Stored {
     /// When this copy expires.
     pub fn expires(&self) -> Option<Deadline> {
         self.message.expires.filter(|_| !self.is_moved)
+    }
+
+    /// What a queue is charged for its errors, in bytes. The overhead of a message covers their short part.
+    pub fn error_bytes(&self) -> u64 {
+        let dead = self.history.dead_letter.iter().flat_map(|dead| &dead.error);
+        dead.chain(&self.history.last_error).map(|it| it.len().saturating_sub(limits::SHORT_ERROR_BYTES) as u64).sum()
     }
 
     /// Whether a consumer holds it.

@@ -3,6 +3,7 @@
 mod access;
 mod clients;
 mod destinations;
+mod jobs;
 mod messages;
 
 use std::collections::BTreeSet;
@@ -20,6 +21,7 @@ use restante_proto::{
 pub use self::access::*;
 pub use self::clients::*;
 pub use self::destinations::*;
+pub use self::jobs::*;
 pub use self::messages::*;
 use crate::{Event, Place, Table};
 
@@ -62,6 +64,8 @@ pub struct Model {
     pub sessions: Table<RegistrationId, Session>,
     /// The messages that are not due yet, in the order in which they were scheduled.
     pub scheduled: Table<u64, Delayed>,
+    /// The schedules, by the id of the command that created each. A restore does not change these ids.
+    pub schedules: Table<Id, StoredSchedule>,
     /// The messages whose delivery receipt is outstanding.
     pub tracked: Table<MessageId, Tracked>,
     /// When each idempotency key was first used, and by which send.

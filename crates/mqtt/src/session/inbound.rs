@@ -153,14 +153,14 @@ impl Inbound {
         outcomes: &[OutcomeRun],
         output: &mut Encoder,
     ) -> Result<(), Failure> {
-        for (sequence, outcome) in (first.0..).zip(outcomes.iter().flat_map(|run| run.iter())) {
+        for (sequence, ack) in (first.0..).zip(outcomes.iter().flat_map(|run| run.iter())) {
             // A send that was submitted twice is answered twice.
             if sequence == self.confirmed + 1
                 && let Some((message, id)) = self.messages.pop_front().zip(self.ids.pop_front())
             {
                 self.bytes -= message.content.len() + MESSAGE_OVERHEAD_BYTES;
                 (self.confirmed, self.submitted) = (sequence, self.submitted.saturating_sub(1));
-                self.answer(id, outcome, output)?;
+                self.answer(id, ack.outcome, output)?;
             }
         }
         Ok(())

@@ -307,7 +307,7 @@ impl Session {
                 }
             }
             Reply::Withdrawn { offset, .. } => self.outbound.on_withdrawn(offset),
-            Reply::LeasesExpired { consumer, tags } => self.outbound.on_leases_ended(consumer, tags),
+            Reply::LeasesExpired { consumer, tags, .. } => self.outbound.on_leases_ended(consumer, tags),
             Reply::SessionUpdated { request_id, copied } => self.on_updated(request_id, *copied, now),
             Reply::Attached { request_id, attached } => {
                 self.on_consuming(request_id, attached.link.consumer, attached.lease_ms)
@@ -397,6 +397,11 @@ impl Session {
     /// Returns the last commands, and queues a DISCONNECT if the server ends the connection.
     pub fn close(&mut self) -> Vec<Bytes> {
         let mut commands = self.take_acks();
+        if let Some(Ending::Lost | Ending::Failed(Failure { code: v5::DisconnectReasonCode::KeepAliveTimeout, .. })) =
+            self.ending
+        {
+            self.abandon_consumers();
+        }
         self.outbound.consumers.keys().copied().collect::<Vec<_>>().into_iter().for_each(|it| self.close_consumer(it));
         let publishes_will = self.ending != Some(Ending::Disconnected { publishes_will: false });
         let (expiry_ms, delivered) = (self.expiry_ms, self.outbound.last_sent);

@@ -425,8 +425,9 @@ impl Outbound {
         self.in_flight.remove(&ack.pid.value());
         let is_plain_queue =
             |consumer| self.consumers.get(&consumer).is_some_and(|it| matches!(it.source, Source::Queue(_)));
+        // The nacks of a whole prefetch window must fit one command.
         let reason = || match &ack.properties.reason_string {
-            Some(reason) => reason[..reason.floor_char_boundary(limits::ERROR_BYTES_MAX)].to_owned(),
+            Some(reason) => reason[..reason.floor_char_boundary(limits::SHORT_ERROR_BYTES)].to_owned(),
             None => format!("the MQTT client answered with reason code {:#04x}", ack.reason_code as u8),
         };
         let nack = match place {

@@ -3,7 +3,7 @@
 use mqtt_proto::v5::{self, RetainHandling, SubscribeReasonCode as Subscribed, UnsubscribeReasonCode as Unsubscribed};
 use mqtt_proto::{Pid, QoS, TopicFilter};
 use restante_proto::command::Command;
-use restante_proto::consumer::{Attach, ConsumerSource, Transport};
+use restante_proto::consumer::{Attach, ConsumerLabel, ConsumerSource, Transport};
 use restante_proto::permission::{Action, Grants, Kind};
 use restante_proto::session::{Copied, Replay, SessionChange, SessionSubscription, Source, plain_filters};
 use restante_proto::sharing::WhenFull;
@@ -242,7 +242,8 @@ impl Session {
         let prefetch = self.outbound.window.min(SHARED_PREFETCH_MAX) as u32;
         // MQTT redelivers only after a disconnect. A plain queue keeps its own rules.
         let lease_ms = matches!(source, Source::Group { .. }).then_some(limits::LEASE_MS_MAX);
-        let leases = ConsumerSource::Queue { lease_ms, reports_starts: true };
+        let label = ConsumerLabel { name: Some(self.client.to_string()), ..ConsumerLabel::default() };
+        let leases = ConsumerSource::Queue { lease_ms, reports_starts: true, label };
         let attach = Attach::new(request_id, &queue, leases, Transport::Push(&self.server), prefetch);
         self.commands.push(frame::encode(&Command::Attach(attach)));
         self.requests.insert(request_id, Request::Consume(source));
@@ -284,6 +285,18 @@ impl Session {
         self.commands.push(frame::encode(&detach));
     }
 
+    /// Reports what each consumer has sent to a client that has died or hung. The consumers are then lost with the connection,
+    /// which makes those messages suspects. Closing them would count an attempt for each.
+    pub(super) fn abandon_consumers(&mut self) {
+        let settlements = self.take_settlements();
+        self.commands.extend(settlements);
+        for (consumer, Shared { started, .. }) in std::mem::take(&mut self.outbound.consumers) {
+            let request_id = self.request_id();
+            let report = Command::Settle { request_id, consumer, started, settlements: Vec::new(), prefetch: None };
+            self.commands.push(frame::encode(&report));
+        }
+    }
+
     /// The commands that ack, nack and renew leases. Their replies are of no interest.
     pub(super) fn take_settlements(&mut self) -> Vec<bytes::Bytes> {
         let mut commands = Vec::new();
@@ -296,6 +309,7 @@ impl Session {
                 consumer: *consumer,
                 started: shared.started,
                 settlements: settlements.collect(),
+                prefetch: None,
             }));
         }
         commands

@@ -7,7 +7,7 @@ use restante_proto::client::{Delivery, OutcomeRun};
 use restante_proto::command::{Command, encode_content};
 use restante_proto::session::SessionSubscription;
 use restante_proto::sharing::WhenFull;
-use restante_proto::{Epoch, Id, NamespaceId, Offset, SendOutcome, Sequence, Timestamp};
+use restante_proto::{Epoch, Id, NamespaceId, Offset, SendAck, SendOutcome, Sequence, Timestamp};
 
 use super::*;
 
@@ -148,7 +148,7 @@ fn failed_send_is_resent_under_its_sequence_and_a_duplicate_is_not() {
     session.advance(session.deadline().unwrap());
     assert_eq!((first.len(), session.take_commands()), (1, first));
 
-    let outcomes = vec![OutcomeRun::from(SendOutcome::Reached { inboxes: 1, full: 0 })];
+    let outcomes = vec![OutcomeRun::from(SendAck::new(SendOutcome::Reached { inboxes: 1, full: 0 }, Id(9)))];
     session.reply(Reply::PublishAcks { producer: Id(2), first: Sequence(1), outcomes });
     assert_eq!(session.sent(), [v5::Pubrec::new_success(id).into()]);
     session.receive(v5::Pubrel::new_success(id));

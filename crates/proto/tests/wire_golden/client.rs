@@ -19,7 +19,7 @@ use restante_proto::session::{Copied, Copies, SessionState, SessionSubscription,
 use restante_proto::sharing::{Address, DeliveryOutcome, DeliveryReceipt, Unreached, WhenFull};
 use restante_proto::usage::{LimitScope, Resource, ShareExceeded};
 use restante_proto::{
-    AccessKind, ClusterId, Epoch, ErrorCode, ExceededQuota, FeatureLevel, InboxQuota, Offset, SendOutcome,
+    AccessKind, ClusterId, Epoch, ErrorCode, ExceededQuota, FeatureLevel, InboxQuota, Offset, SendAck, SendOutcome,
     SendRejection, Sequence, Tag, Time, Timestamp, VersionRange, frame, limits,
 };
 
@@ -158,7 +158,7 @@ mod replies {
     fn history(origin: &str, error: &str, count: u32) -> Box<History> {
         let (origin, error, at) = (Address::Queue(name(origin)), Some(error.to_owned()), Timestamp::MAX);
         let dead_letter = Some(DeadLetter { origin, attempts: count - 2, error: error.clone(), at });
-        Box::new(History { deliveries: count, attempts: count - 1, last_error: error, dead_letter })
+        Box::new(History { deliveries: count, attempts: count - 1, last_error: error, dead_letter, is_suspect: true })
     }
 
     fn status() -> Status {
@@ -317,9 +317,9 @@ mod replies {
             Reply::Status { request_id, status: Box::new(Status { disk: Some(disk), servers: vec![], ..status() }) }
         };
         let outcomes = vec![
-            OutcomeRun { first: SendOutcome::Accepted(Offset(1)), count: 300 },
-            OutcomeRun { first: SendOutcome::Rejected(SendRejection::InboxFull), count: 2 },
-            SendOutcome::Reached { inboxes: 300, full: 1 }.into(),
+            OutcomeRun { first: SendAck::new(SendOutcome::Accepted(Offset(1)), ID), count: 300 },
+            OutcomeRun { first: SendRejection::InboxFull.into(), count: 2 },
+            SendAck { outcome: SendOutcome::Reached { inboxes: 300, full: 1 }, message: ID, duplicate: true }.into(),
         ];
         let dropped = DeliveryOutcome { dropped: 300, ..DeliveryOutcome::default() };
         let servers = vec![server("a", 8080), server("b", 8081)];
@@ -418,7 +418,7 @@ mod replies {
             (".queue", Reply::Attached { request_id, attached: Attached::queue(consumer, 0, 300) }, b""),
             ("", Reply::Leased { consumer, lease_ms: 300, deliveries: vec![(Tag(2), leased.into())] }, b"\x00x"),
             ("", Reply::Settled { request_id, lease_ms: 5000, statuses: vec![(tags, LeaseStatus::Acked)] }, b""),
-            ("", Reply::LeasesExpired { consumer, tags }, b""),
+            ("", Reply::LeasesExpired { consumer, tags, cancelled: true }, b""),
             ("", Reply::ConsumerDetached(Link { consumer, epoch: Epoch(0), connection: 300 }), b""),
         ]
     }
@@ -552,11 +552,12 @@ mod error_codes {
         AttachedElsewhere, TooManyBackups, BackupAborted, ServerMismatch, AttachedBySession, ServerIsUp, Drained, NoOtherServer,
         DrainedCannotLead, NoSuchTopic, TopicExists, TooManyTopics, TopicFull, TooManySubscriptions,
         Busy, TooManyRequesters, ReservedName, FeatureLevel,
-        NoSuchQueue, QueueExists, TooManyQueues, InvalidSetting, NoSuchDeadLetterQueue, DeadLetterCycle,
+        NoSuchQueue, NoSuchJob, TooManyQueues, InvalidSetting, NoSuchDeadLetterQueue, DeadLetterCycle,
         TooManyConsumers, ConsumerEnded, NoSuchMessage, MessageLeased, NotRetained, LogReplaced, OffsetOutOfRange,
         NoSuchCursor, CursorTaken, CursorMoved, TooManyCursors, Unauthenticated, PermissionDenied, PermissionsChanged,
         NotOwner, NotFound, AlreadyExists, InUse, TooMany, QuotaExceeded, TlsRequired, ShareExceeded, Unrecognized,
-        PayloadTooLarge, NoSuchSession, NoLastValue,
+        PayloadTooLarge, NoSuchSession, NoLastValue, WrongJobState, NoSuchSchedule, NotSent, NoSuchKey,
+        StaleAttach,
     );
 
     #[test]
@@ -603,7 +604,7 @@ mod error_codes {
             ErrorCode::ReservedName,
             ErrorCode::FeatureLevel { required: FeatureLevel(2), current: FeatureLevel(1) },
             ErrorCode::NoSuchQueue,
-            ErrorCode::QueueExists,
+            ErrorCode::NoSuchJob { id: ID },
             ErrorCode::TooManyQueues { limit: 300 },
             ErrorCode::InvalidSetting("too long".to_owned()),
             ErrorCode::NoSuchDeadLetterQueue { queue: name("failed") },
@@ -634,6 +635,11 @@ mod error_codes {
             ErrorCode::PayloadTooLarge(restante_proto::PayloadTooLarge { limit: 300 }),
             ErrorCode::NoSuchSession,
             ErrorCode::NoLastValue,
+            ErrorCode::WrongJobState { id: ID, state: restante_proto::job::JobState::Acked },
+            ErrorCode::NoSuchSchedule { name: name("nightly") },
+            ErrorCode::NotSent(SendRejection::QueueFull),
+            ErrorCode::NoSuchKey,
+            ErrorCode::StaleAttach { registration: ID, current: Epoch(300) },
         ] {
             golden.value(variant(&value), &value);
         }

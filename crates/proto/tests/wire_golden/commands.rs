@@ -20,7 +20,7 @@ variants!(Command:
         ConsumerLost, ReassignClients,
         SendWithOptions, CollectReceipts, SendBatch,
         DeclareFeatureLevel, RaiseFeatureLevel, Operate, Receive, Settle,
-        ActAs, DenySends, UpdateSession,
+        ActAs, DenySends, UpdateSession, AdvanceSchedule,
 );
 
 fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
@@ -186,15 +186,46 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
                 ..Attach::new(
                     request_id,
                     queue,
-                    ConsumerSource::Queue { lease_ms, reports_starts: true },
+                    ConsumerSource::Queue { lease_ms, reports_starts: true, label: queues::label() },
                     Transport::Push("a"),
                     300,
                 )
             }),
             b"",
         ),
-        ("", Command::Receive { request_id, queue, max_messages: 2, max_bytes: 300, lease_ms }, b""),
-        ("", Command::Settle { request_id, consumer: ID, started: Tag(300), settlements }, b""),
+        (
+            "",
+            Command::Receive { request_id, queue, max_messages: 2, max_bytes: 300, lease_ms, label: queues::label() },
+            b"",
+        ),
+        ("", Command::Settle { request_id, consumer: ID, started: Tag(300), settlements, prefetch: None }, b""),
+        (
+            ".jobs",
+            Command::Settle {
+                request_id,
+                consumer: ID,
+                started: Tag(300),
+                settlements: vec![
+                    (Tag(1).into(), Settlement::Complete("done".into())),
+                    (Tag(2).into(), Settlement::Progress("half".into())),
+                    (Tag(3).into(), Settlement::Return),
+                    (Tag(4).into(), Settlement::Nack(Nack::Postpone { delay_ms: 300 })),
+                ],
+                prefetch: Some(restante_proto::queue::PrefetchChange { revision: 2, prefetch: 300 }),
+            },
+            b"",
+        ),
+        (
+            "",
+            Command::AdvanceSchedule(restante_proto::schedule::ScheduleStep {
+                schedule: ID,
+                revision: 2,
+                missed: Some((3, restante_proto::Timestamp(4))),
+                occurrences: vec![restante_proto::Timestamp(300)],
+                next: Some(restante_proto::Timestamp(301)),
+            }),
+            b"",
+        ),
         ("", Command::ActAs(access::actor()), b""),
         (
             "",

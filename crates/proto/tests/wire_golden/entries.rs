@@ -44,7 +44,7 @@ fn batches_and_entries() {
         let time = Stamp { elapsed: Time(5), utc: Timestamp(1_700_000_123_456), utc_error_ms: 7 };
         let bytes = golden.check(&format!("entry.{label}"), &encode_entry(time, &batches));
         let (header, decoded) = decode_entry(&bytes).expect("the golden decodes");
-        assert_eq!(header, EntryHeader { time, batches: batches.len() as u32 }, "{label}");
+        assert_eq!(header, EntryHeader { time, batches: batches.len() as u32, follows_outage: false }, "{label}");
         assert_eq!(decoded, batches, "{label}");
         let Some(first) = batches.first() else { continue };
         // The same batch as it is forwarded to the leader.

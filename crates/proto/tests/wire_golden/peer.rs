@@ -256,6 +256,7 @@ fn magics_versions_and_kinds() {
         ("read-index-reply", peer::READ_INDEX_REPLY),
         ("status", peer::STATUS),
         ("probe", peer::PROBE),
+        ("pollers", peer::POLLERS),
         ("finish_input", peer::FINISH_INPUT),
         ("finish_input_reply", peer::FINISH_INPUT_REPLY),
     ] {

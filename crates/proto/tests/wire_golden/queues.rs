@@ -3,18 +3,21 @@
 use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery};
 use restante_proto::client::{ClientInfo, PresenceChange, PresenceEvent, Subscriber, TopicInfo};
 use restante_proto::cluster::{Health, NamespaceStatus};
+use restante_proto::consumer::ConsumerLabel;
 use restante_proto::history::{Counts, History, Latency, Point, Subject};
+use restante_proto::job::{JobInfo, JobState};
 use restante_proto::operation::{MembershipChange, Operation, Outcome};
 use restante_proto::overview::{
     self, ClientDetails, DeadLetters, Details, Item, Listing, Overview, OverviewQuery, QueueDetails, Sort,
 };
 use restante_proto::query::{
-    Answer, ConsumerInfo, Counters, CursorInfo, InboxInfo, MessageState, Page, PresenceChanges, Query, QueueInfo,
-    Rates, Scheduled, Stats, Subscription, TopicDetails, TopicLog,
+    Answer, ConsumerInfo, Counters, CursorInfo, InboxInfo, MessageState, Page, Poller, PresenceChanges, Query,
+    QueueInfo, QueueLimit, Rates, Scheduled, Stats, Subscription, TopicDetails, TopicLog,
 };
-use restante_proto::queue::{LeaseStatus, Nack, QueueSetting, QueueSettings, RetryPolicy, RetrySetting};
+use restante_proto::queue::{LeaseStatus, Nack, QueueSetting, QueueSettings, RateLimit, RetryPolicy, RetrySetting};
 use restante_proto::quota::ClusterQuota;
 use restante_proto::retention::{Bookmark, OpenCursor, Retention, Start};
+use restante_proto::schedule::{MissedPolicy, OverlapPolicy, Schedule, ScheduleInfo, ScheduleStatus, Timing};
 use restante_proto::sharing::{Address, InboxSettings, Overflow, WhenFull};
 use restante_proto::usage::{AccountUser, ObjectKey, Resource, ResourceUsage, Usage, UsageAnswer, UsageQuery};
 use restante_proto::{Epoch, Offset, Time, Timestamp};
@@ -29,6 +32,24 @@ const RETENTION: Retention =
 
 pub fn cursor() -> OpenCursor {
     OpenCursor { topic: name("events"), name: name("audit"), epoch: Epoch(300) }
+}
+
+pub fn label() -> ConsumerLabel {
+    ConsumerLabel { name: Some("mailer".into()), host: Some("web-1".into()), pid: Some(300) }
+}
+
+fn schedule() -> Schedule {
+    Schedule {
+        timing: Timing::Cron { expression: "30 2 * * *".into(), zone: "Europe/Paris".into() },
+        to: Address::Queue(name("jobs")),
+        headers: vec![("kind".into(), "report".into())],
+        payload: "payload".into(),
+        priority: 3,
+        ttl_ms: Some(300),
+        missed: MissedPolicy::All,
+        missed_after_ms: 3000,
+        overlap: OverlapPolicy::Skip,
+    }
 }
 
 /// Defines a test that checks examples of every variant of an enum. Later examples of a variant are numbered.
@@ -55,7 +76,8 @@ goldens!(operations, "operations.hex", Operation:
     CreateQueue, UpdateQueue, DeleteQueue, Purge, DeleteMessage, Redrive, Subscribe, Unsubscribe,
     UpdateInboxRetry, NackInbox, SetRetention, MoveCursor, CommitCursor, DeleteCursor, CancelScheduled,
     UpdateQuotas, Access, Register, Deregister, AssignServer, SetInbox, OpenProducer, CloseProducer, CreateTopic,
-    DeleteTopic, ReadClock, Membership, DeleteObjects, EndSession, DeleteLastValues;
+    DeleteTopic, ReadClock, Membership, DeleteObjects, EndSession, DeleteLastValues, CancelJob, RunNow, PutSchedule,
+    PauseSchedule, RunSchedule, DeleteSchedule;
     operation_examples());
 
 fn operation_examples() -> Vec<Operation> {
@@ -116,11 +138,23 @@ fn operation_examples() -> Vec<Operation> {
         Operation::Membership(MembershipChange::SetDrained { server: name("b"), drained: true }),
         Operation::EndSession { client: name("bob") },
         Operation::DeleteLastValues { filter: name("events.>") },
+        Operation::CancelJob { queue: queue(), job: ID },
+        Operation::RunNow { queue: queue(), job: Some(ID) },
+        Operation::PutSchedule { name: name("nightly"), schedule: Box::new(schedule()) },
+        Operation::PutSchedule {
+            name: name("often"),
+            schedule: Box::new(Schedule::new(Timing::Interval { every_ms: 3000 }, Address::Topic(topic()), "")),
+        },
+        Operation::PauseSchedule { name: name("nightly"), paused: true },
+        Operation::RunSchedule { name: name("nightly") },
+        Operation::DeleteSchedule { name: name("nightly") },
     ]
 }
 
 goldens!(outcomes, "operation-outcomes.hex", Outcome: Done, Created, Removed, Redriven, Nacked, Cursor, Registered,
-    ProducerOpened, Clock, TokenCreated; [
+    ProducerOpened, Clock, TokenCreated, Readied, Sent; [
+    Outcome::Readied { jobs: 300 },
+    Outcome::Sent(ID),
     Outcome::Registered { registration: ID },
     Outcome::ProducerOpened { producer: ID, registration: restante_proto::Id(7) },
     Outcome::Clock(restante_proto::Time(300)),
@@ -134,7 +168,8 @@ goldens!(outcomes, "operation-outcomes.hex", Outcome: Done, Created, Removed, Re
 ]);
 
 goldens!(settings, "queue-settings.hex", QueueSetting:
-    LeaseMs, GraceMs, Retry, TtlMs, MaxMessages, MaxBytes, Overflow, Paused; [
+    LeaseMs, GraceMs, Retry, TtlMs, MaxMessages, MaxBytes, Overflow, Paused, RateLimit, ConcurrencyLimit, ResultTtlMs,
+    MaxResultBytes; [
     QueueSetting::LeaseMs(300),
     QueueSetting::GraceMs(300),
     QueueSetting::Retry(RetrySetting::MaxAttempts(Some(300))),
@@ -146,12 +181,23 @@ goldens!(settings, "queue-settings.hex", QueueSetting:
     QueueSetting::MaxBytes(Some(300)),
     QueueSetting::Overflow(Overflow::DropOldest),
     QueueSetting::Paused(true),
+    QueueSetting::Retry(RetrySetting::JitterPercent(30)),
+    QueueSetting::RateLimit(Some(RateLimit { count: 1, per_ms: 300, burst: 2 })),
+    QueueSetting::ConcurrencyLimit(Some(300)),
+    QueueSetting::ResultTtlMs(Some(300)),
+    QueueSetting::MaxResultBytes(Some(300)),
 ]);
 
+goldens!(job_states, "job-states.hex", JobState:
+    Delayed, Ready, Blocked, InFlight, Retrying, Acked, DeadLettered, Cancelled, Expired, Forgotten; {
+    use JobState::{Acked, Blocked, Cancelled, DeadLettered, Delayed, Expired, Forgotten, InFlight, Ready, Retrying};
+    [Delayed, Ready, Blocked, InFlight, Retrying, Acked, DeadLettered, Cancelled, Expired, Forgotten]
+});
+
 goldens!(lease_statuses, "lease-statuses.hex", LeaseStatus:
-    Leased, Acked, Released, Retrying, DeadLettered, Expired, NotGranted, Forgotten; {
-    use LeaseStatus::{Acked, DeadLettered, Expired, Forgotten, Leased, NotGranted, Released, Retrying};
-    [Leased, Acked, Released, Retrying, DeadLettered, Expired, NotGranted, Forgotten]
+    Leased, Acked, Released, Retrying, DeadLettered, Expired, NotGranted, Forgotten, Cancelled, Backpressure; {
+    use LeaseStatus::{Acked, Backpressure, Cancelled, DeadLettered, Expired, Forgotten, Leased, NotGranted, Released, Retrying};
+    [Leased, Acked, Released, Retrying, DeadLettered, Expired, NotGranted, Forgotten, Cancelled, Backpressure]
 });
 
 goldens!(starts, "starts.hex", Start: Earliest, Latest, Offset, Time, Bookmark;
@@ -177,7 +223,7 @@ goldens!(cluster_quotas, "cluster-quotas.hex", ClusterQuota:
 goldens!(queries, "queries.hex", Query:
     Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access,
     Overview, History, Quotas, Clients, Topics, Subscribers, Backlog, Retained, Presence, Usage, NamespaceStatus,
-    Sessions, LastValues, LastValue; [
+    Sessions, LastValues, LastValue, Job, LastWithKey, Schedules, Schedule; [
     Query::Queues { after: Some(name("jobs")), limit: 300 },
     Query::Queue(name("jobs")),
     Query::Consumers { queue: name("jobs"), after: Some(ID), limit: 300 },
@@ -215,12 +261,16 @@ goldens!(queries, "queries.hex", Query:
     Query::Sessions { after: Some(name("bob")), limit: 300 },
     Query::LastValues { branch: name("events.>"), recursive: true, after: Some(name("events.a")), limit: 300 },
     Query::LastValue(name("events")),
+    Query::Job { queue: name("jobs"), id: ID },
+    Query::LastWithKey { topic: name("events"), key: "order-7".into() },
+    Query::Schedules { after: Some(name("nightly")), limit: 300 },
+    Query::Schedule(name("nightly")),
 ]);
 
 goldens!(answers, "answers.hex", Answer:
     Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access,
     Overview, History, Quotas, Clients, Topics, Subscribers, Backlog, Retained, Presence, Usage, NamespaceStatus,
-    Sessions, LastValues, LastValue;
+    Sessions, LastValues, LastValue, Job, LastWithKey, Schedules, Schedule;
     answer_examples());
 
 fn client() -> ClientInfo {
@@ -266,11 +316,13 @@ fn answer_examples() -> Vec<Answer> {
         consumers: 19,
         counters,
         rates,
+        pollers: 35,
     };
     let retry = RetryPolicy {
         max_attempts: Some(20),
         backoff_ms: 21,
         max_backoff_ms: 22,
+        jitter_percent: 28,
         dead_letter_queue: Some(name("failed")),
     };
     let settings = QueueSettings {
@@ -282,10 +334,47 @@ fn answer_examples() -> Vec<Answer> {
         max_bytes: Some(27),
         overflow: Overflow::DropOldest,
         paused: false,
+        rate_limit: Some(RateLimit { count: 29, per_ms: 30, burst: 31 }),
+        concurrency_limit: Some(32),
+        result_ttl_ms: Some(33),
+        max_result_bytes: Some(34),
     };
-    let queue = QueueInfo { name: name("jobs"), id: ID, settings, dead_letter_queue: name("failed"), stats };
-    let consumer =
-        ConsumerInfo { id: ID, server: Some(name("a")), prefetch: 1, in_flight: 2, delivered: 3, stalled_ms: 4 };
+    let schedule = ScheduleInfo {
+        name: name("nightly"),
+        schedule: schedule(),
+        status: ScheduleStatus {
+            paused: true,
+            handled_up_to: Timestamp(2),
+            last: Some((Timestamp(3), ID)),
+            sent: 4,
+            missed: 5,
+            overlapped: 6,
+            blocked: Some(restante_proto::SendRejection::QueueFull),
+        },
+        next: vec![INSTANT],
+    };
+    let queue = QueueInfo {
+        name: name("jobs"),
+        id: ID,
+        settings,
+        dead_letter_queue: name("failed"),
+        stats,
+        dead_letters: 1,
+        suspects: 2,
+        results: 3,
+        result_bytes: 4,
+        limited_by: Some(QueueLimit::Results),
+        pollers: vec![Poller { label: label(), servers: vec![name("a")], polls: 5, in_flight: 6 }],
+    };
+    let consumer = ConsumerInfo {
+        id: ID,
+        label: label(),
+        server: Some(name("a")),
+        prefetch: 1,
+        in_flight: 2,
+        delivered: 3,
+        stalled_ms: 4,
+    };
     let states = vec![
         MessageState::Ready,
         MessageState::InFlight,
@@ -305,6 +394,10 @@ fn answer_examples() -> Vec<Answer> {
             max_messages: 2,
             max_bytes: 3,
             fullness_ppm: 4,
+            suspects: 5,
+            results: 6,
+            result_bytes: 7,
+            limited_by: Some(QueueLimit::Rate),
         }),
         Details::Topic(overview::TopicDetails { subscriptions: 2, retained: true, cursors: 3, slowest_cursor: None }),
         Details::Client(ClientDetails {
@@ -409,5 +502,19 @@ fn answer_examples() -> Vec<Answer> {
         })),
         Answer::LastValues(page(restante_proto::query::LastValueInfo { name: name("events"), bytes: Some(300) })),
         Answer::LastValue,
+        Answer::Job(Box::new(JobInfo {
+            id: ID,
+            state: JobState::Retrying,
+            attempts: 2,
+            error: Some("failed".into()),
+            progress: Some("half".into()),
+            due: Some(INSTANT),
+            consumer: Some(restante_proto::Id(3)),
+            ended_at: Some(Timestamp(300)),
+            result: Some("done".into()),
+        })),
+        Answer::LastWithKey,
+        Answer::Schedules(page(schedule.clone())),
+        Answer::Schedule(Box::new(schedule)),
     ]
 }

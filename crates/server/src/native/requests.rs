@@ -92,6 +92,9 @@ impl<'a> RequestHandler<'a> {
             Request::Query { request_id, query: query @ Query::Read { .. }, wait_ms } => {
                 self.start_read(request_id, query, Duration::from_millis(wait_ms.into()))
             }
+            Request::Query { request_id, query: query @ Query::Job { .. }, wait_ms: wait_ms @ 1.. } => {
+                self.start_read(request_id, query, Duration::from_millis(wait_ms.into()))
+            }
             Request::Query { request_id, query, .. } => {
                 let result = self.pipeline.session().query(&query, Duration::ZERO).await;
                 send_answer(&self.replier, request_id, result);

@@ -5,11 +5,11 @@ use std::ops::Bound;
 
 use restante_proto::auth::Actor;
 use restante_proto::operation::Outcome;
-use restante_proto::queue::RetrySetting;
+use restante_proto::queue::{QueueSetting, RetrySetting};
 use restante_proto::usage::{AccountUser, ObjectKey, Resource};
 use restante_proto::{ErrorCode, Id, Name, NamespaceId};
 
-use super::{attach, deletion, sessions, topics, wills};
+use super::{attach, deletion, schedules, sessions, topics, wills};
 use crate::catalog::changes::DirtyKey;
 use crate::catalog::charges::split_subscription_key;
 use crate::catalog::sessions::Link;
@@ -176,9 +176,13 @@ fn delete_object(
                     .as_mut()
                     .map_or(&mut details.retry, |queue| &mut queue.settings.retry)
                     .dead_letter_queue = None;
+                // The next declaration sets the route again.
+                let route = QueueSetting::Retry(RetrySetting::DeadLetterQueue(None));
+                details.queue.iter_mut().for_each(|queue| queue.declared.retain(|it| !it.has_field_of(&route)));
             });
             logs.catalog.record_route(key, owner, [&RetrySetting::DeadLetterQueue(None)]);
         }
+        (Resource::Schedules, ..) => schedules::remove_schedule(logs, Id(*id)),
         (Resource::Cursors, Some(key), Some(name)) => _ = logs.catalog.delete_cursor(key, name, emit),
         (Resource::Queues, Some(key), _) => {
             logs.end_consumers(key, emit);

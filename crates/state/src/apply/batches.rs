@@ -9,10 +9,10 @@ use restante_proto::command::Command;
 use restante_proto::limits::REQUEST_RESULTS_MAX;
 use restante_proto::run::KeyHash;
 use restante_proto::sharing::{SendOptions, Target};
-use restante_proto::{FeatureLevel, Id};
+use restante_proto::{FeatureLevel, Id, Time};
 
 use super::send::{self, Messages};
-use super::{accounts, attach, clients, producers, remembered, requests, sessions};
+use super::{accounts, attach, clients, producers, remembered, requests, schedules, sessions};
 use crate::entry::actor::Acting;
 use crate::entry::context::{CommandContext, EffectSink};
 use crate::entry::effect::{BatchOutcome, Effect};
@@ -25,15 +25,18 @@ pub(crate) fn apply_batches(
     logs: &mut Logs<'_>,
     entry: &Bytes,
     batches: &[Batch],
+    outage_since: Option<Time>,
     effect: EffectSink<'_>,
 ) -> io::Result<()> {
     let mut acked = logs.index.counts.counters.acked;
+    outage_since.map_or(Ok(()), |since| logs.extend_after_outage(since))?;
     logs.continue_trims(effect)?;
     logs.deliver_due(effect)?;
     logs.expire(effect)?;
     logs.evict_expired_retained()?;
     logs.expire_leases(effect)?;
     logs.retry_due()?;
+    logs.wake_queues()?;
     logs.check_ages(effect)?;
     remembered::forget_requests(logs, REQUEST_RESULTS_MAX)?;
     logs.expire_keys()?;
@@ -56,7 +59,7 @@ pub(crate) fn apply_batches(
     accounts::end_deleted(logs, effect)?;
     logs.review_logs(effect)?;
     accounts::close_empty(logs, effect)?;
-    logs.report_appended(effect);
+    logs.report_changes(effect);
     Ok(())
 }
 
@@ -154,6 +157,7 @@ fn apply_command(
             logs.catalog.servers.declare_level(context.origin.replica_id, supported)
         }
         Command::RaiseFeatureLevel { level } => logs.catalog.raise_level(level)?,
+        Command::AdvanceSchedule(step) => schedules::advance(logs, context, step, emit)?,
         Command::Tick => producers::tick(logs, emit),
         Command::ReassignClients { from, to, until } => clients::reassign_clients(logs, from, &to, until, emit)?,
         command => requests::apply_request(logs, context, command, content, emit)?,

@@ -2,7 +2,9 @@
 
 use std::io;
 
-use restante_proto::limits::{IDEMPOTENCY_KEY_COST_BYTES, MESSAGE_OVERHEAD_BYTES, RESERVED_CLEAR_BYTES};
+use restante_proto::limits::{
+    IDEMPOTENCY_KEY_COST_BYTES, JOB_RECORD_COST_BYTES, MESSAGE_OVERHEAD_BYTES, RESERVED_CLEAR_BYTES,
+};
 use restante_proto::sharing::{LastValue, Target};
 use restante_proto::usage::{LimitScope, Resource, ShareExceeded};
 use restante_proto::{NamespaceId, SendRejection};
@@ -32,7 +34,8 @@ pub(super) fn admit(
         .idempotency_key
         .map(|_| (logs.catalog.destinations.get(command.sender).account, IDEMPOTENCY_KEY_COST_BYTES));
     let others = Vec::from_iter(messages.iter().flat_map(|(message, _)| other_charges(logs, message)).chain(key));
-    let copies = messages.iter().map(|(it, route)| cost(it) * route.recipients.iter().chain(&route.log).count() as u64);
+    let copies =
+        messages.iter().map(|(it, route)| cost(it) * route.recipients.iter().chain(&route.logs).count() as u64);
     let total = copies.chain(others.iter().map(|(_, bytes)| *bytes)).sum();
     if total <= freed || budget.is_ample_for(total) {
         return Ok(());
@@ -50,7 +53,7 @@ pub(super) fn admit(
             }
             return Ok(());
         }
-        for key in route.recipients.iter().chain(&route.log) {
+        for key in route.recipients.iter().chain(&route.logs) {
             freed += evicted_bytes(logs, *key, message.bytes())?;
         }
     }
@@ -70,7 +73,7 @@ fn claim_all(
 ) -> Result<(), ShareExceeded> {
     others.into_iter().try_for_each(|(owner, bytes)| budget.claim(logs.catalog, caller, owner, bytes))?;
     for (message, route) in messages {
-        route.log.into_iter().try_for_each(|key| budget.claim_in(logs.catalog, caller, key, cost(message)))?;
+        route.logs.iter().try_for_each(|key| budget.claim_in(logs.catalog, caller, *key, cost(message)))?;
         for key in std::mem::take(&mut route.recipients) {
             match budget.claim_in(logs.catalog, caller, key, cost(message)) {
                 Ok(()) => route.recipients.push(key),
@@ -117,6 +120,16 @@ pub(super) fn admit_direct(logs: &mut Logs<'_>, caller: Principal, key: u32, cos
     }
     budget.check_quota()?;
     Ok(budget.claim_in(logs.catalog, caller, key, cost).map_err(SendRejection::from)?)
+}
+
+/// Whether the queue at `key` may replace its message at `offset` with a result of `bytes` bytes.
+pub(super) fn admits_result(logs: &mut Logs<'_>, key: u32, offset: u64, bytes: u64) -> io::Result<bool> {
+    let cost = bytes + JOB_RECORD_COST_BYTES;
+    if cost <= MESSAGE_OVERHEAD_BYTES {
+        return Ok(true);
+    }
+    let growth = cost.saturating_sub(counted_bytes(1, logs.index.bytes_of(&logs.message_at(key, offset)?)?));
+    Ok(growth == 0 || logs.catalog.admits_more(key, growth))
 }
 
 fn cost(send: &Outgoing<'_>) -> u64 {

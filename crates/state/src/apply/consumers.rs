@@ -4,12 +4,15 @@ use std::io;
 use std::ops::Range;
 
 use rangemap::RangeMap;
-use restante_proto::consumer::{Attach, Attached};
-use restante_proto::limits::{CLOSED_GRACE_MS, CONSUMERS_MAX, IN_FLIGHT_MAX, LEASE_MS_MAX};
-use restante_proto::queue::{LeaseStatus, Settlement, Tags, check_lease};
+use restante_proto::consumer::{Attach, Attached, ConsumerLabel};
+use restante_proto::limits::{
+    CLOSED_GRACE_MS, CONSUMERS_MAX, IN_FLIGHT_MAX, LEASE_MS_MAX, PREFETCH_MAX, SHORT_ERROR_BYTES,
+};
+use restante_proto::queue::{LeaseStatus, Nack, PrefetchChange, Settlement, Tags, check_lease};
 use restante_proto::usage::Resource;
 use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Tag, Time};
 
+use super::budget;
 use crate::catalog::attachment::{Admission, Attachment};
 use crate::catalog::consumers::{Lease, Life, QueueConsumer, Taken};
 use crate::entry::actor::Principal;
@@ -33,7 +36,7 @@ pub(super) fn attach_queue(
     context: CommandContext<'_>,
     attach: &Attach<'_>,
     new: Attachment,
-    (lease_ms, reports_starts): (Option<u64>, bool),
+    options: (Option<u64>, bool, ConsumerLabel),
     emit: EffectSink<'_>,
 ) -> Result<Attached, RequestError> {
     let known = logs.catalog.consumers.id_of(new.request_id);
@@ -48,34 +51,43 @@ pub(super) fn attach_queue(
         }
         // A queue has no epoch that would tell a delayed first copy from a new consumer.
         (Admission::New, Some(_)) => return Err(ErrorCode::ConsumerEnded.into()),
-        (_, None) => new_consumer(logs, context, attach.name, new, lease_ms, reports_starts)?.1,
+        (_, None) => new_consumer(logs, context, attach.name, new, options)?.1,
     };
     let id = taken.id;
     logs.put_consumer(taken);
     Ok(consuming(logs, id))
 }
 
-/// Leases up to `new.prefetch` messages with up to `max_bytes` of content to a new consumer that polls.
+/// Leases up to `new.prefetch` messages with up to `max_bytes` of content to a new consumer that polls, or
+/// else one suspect.
 pub(super) fn receive(
     logs: &mut Logs<'_>,
     context: CommandContext<'_>,
     queue: &str,
     new: Attachment,
-    (lease_ms, max_bytes): (Option<u64>, u32),
+    (lease_ms, max_bytes, label): (Option<u64>, u32, ConsumerLabel),
     emit: EffectSink<'_>,
 ) -> Result<Attached, RequestError> {
     if let Some(id) = logs.catalog.consumers.id_of(new.request_id) {
         return Ok(consuming(logs, id));
     }
-    let (key, mut taken) = new_consumer(logs, context, queue, new, lease_ms, false)?;
-    let mut bytes = 0;
-    for _ in 0..logs.catalog.leasable(key)?.min(taken.consumer.attachment.prefetch.into()) {
-        let (priority, offsets) = logs.first_ready(key)?;
+    let (key, mut taken) = new_consumer(logs, context, queue, new, (lease_ms, false, label))?;
+    let (mut wanted, mut bytes) = (logs.catalog.leasable(key)?.min(taken.consumer.attachment.prefetch.into()), 0);
+    let suspects = logs.catalog.queue(key)?.suspects;
+    if wanted > 0 && suspects > 0 && !logs.is_turn_of_others(key)? {
+        logs.grant_alone(key, &mut taken, emit)?;
+        wanted = 0;
+    } else {
+        wanted = wanted.min(logs.catalog.destinations.get(key).ready().saturating_sub(suspects));
+    }
+    logs.review_later(key);
+    for _ in 0..wanted {
+        let (lane, offsets) = logs.first_ready(key, false)?;
         bytes += logs.index.bytes_of(&logs.message_at(key, offsets.start)?)?;
         if bytes > max_bytes.into() && taken.consumer.held > 0 {
             break;
         }
-        logs.grant(key, &mut taken, priority, offsets.start..offsets.start + 1, emit)?;
+        logs.grant(key, &mut taken, lane, offsets.start..offsets.start + 1, emit)?;
     }
     logs.put_consumer(taken);
     Ok(consuming(logs, context.id))
@@ -87,11 +99,11 @@ fn new_consumer(
     context: CommandContext<'_>,
     queue: &str,
     attachment: Attachment,
-    lease_ms: Option<u64>,
-    reports_starts: bool,
+    (lease_ms, reports_starts, label): (Option<u64>, bool, ConsumerLabel),
 ) -> Result<(u32, Taken), ErrorCode> {
     let key = logs.catalog.destinations.queue_key(context.namespace(), queue).ok_or(ErrorCode::NoSuchQueue)?;
     lease_ms.map(check_lease).transpose()?;
+    label.check()?;
     if logs.catalog.consumers.live_count() >= CONSUMERS_MAX {
         return Err(ErrorCode::TooManyConsumers { limit: CONSUMERS_MAX });
     }
@@ -99,10 +111,15 @@ fn new_consumer(
     let consumer = QueueConsumer {
         queue: logs.catalog.destinations.get(key).log_id(),
         principal: context.principal(),
+        highest_prefetch: attachment.prefetch,
         attachment,
         life: Life::Running,
         lease_ms,
         reports_starts,
+        label,
+        prefetch_revision: 0,
+        is_isolating: false,
+        has_shared_lapse: false,
         last_tag: 0,
         started: 0,
         leases: RangeMap::new(),
@@ -129,7 +146,7 @@ pub(super) fn settle(
     logs: &mut Logs<'_>,
     principal: Principal,
     consumer: ConsumerId,
-    started: Tag,
+    (started, prefetch): (Tag, Option<PrefetchChange>),
     settlements: &[(Tags, Settlement)],
     emit: EffectSink<'_>,
 ) -> Result<Response, RequestError> {
@@ -142,19 +159,20 @@ pub(super) fn settle(
         return Ok(Response::Settled { lease_ms: 0, statuses: statuses.collect() });
     };
     taken.consumer.started = taken.consumer.started.max(started.0.min(taken.consumer.last_tag));
+    if let Some(PrefetchChange { revision, prefetch }) = prefetch
+        && revision > taken.consumer.prefetch_revision
+    {
+        let consumer = &mut taken.consumer;
+        (consumer.prefetch_revision, consumer.attachment.prefetch) = (revision, prefetch.min(PREFETCH_MAX));
+        consumer.highest_prefetch = consumer.highest_prefetch.max(consumer.attachment.prefetch);
+    }
     let lease_ms = logs.catalog.lease_ms(&taken.consumer);
     let mut statuses = Vec::<(Tags, LeaseStatus)>::with_capacity(settlements.len());
     for (tags, settlement) in settlements {
         let (mut tags, reported) = (range_of(*tags), statuses.len());
-        match settlement {
-            Settlement::Ack => logs.end_leases(&mut taken, tags.clone(), Ending::Ack, emit)?,
-            Settlement::Nack(nack) => logs.end_leases(&mut taken, tags.clone(), Ending::Nack(nack), emit)?,
-            Settlement::Extend { lease_ms: chosen } => {
-                let deadline = Time(logs.catalog.time.0.saturating_add(chosen.unwrap_or(lease_ms).min(LEASE_MS_MAX)));
-                for (tags, lease) in taken.consumer.leases_in(tags.clone()).collect::<Vec<_>>() {
-                    taken.consumer.set_lease(tags, Lease { deadline, ..lease });
-                }
-            }
+        if !apply_settlement(logs, &mut taken, tags.clone(), settlement, emit)? {
+            statuses.push((tags_of(&tags), LeaseStatus::Backpressure));
+            continue;
         }
         while !tags.is_empty() {
             let (status, end) = taken.consumer.status(tags.start);
@@ -172,6 +190,52 @@ pub(super) fn settle(
     Ok(Response::Settled { lease_ms, statuses })
 }
 
+/// Applies one settlement to the leases within `tags` that are running. Returns `false` if a result does not fit.
+fn apply_settlement(
+    logs: &mut Logs<'_>,
+    taken: &mut Taken,
+    tags: Range<u64>,
+    settlement: &Settlement,
+    emit: EffectSink<'_>,
+) -> io::Result<bool> {
+    let first = taken.consumer.leases_in(tags.clone()).next();
+    let (Some((first, lease)), Some(key)) = (first, logs.catalog.owner_of(taken.consumer.queue)) else {
+        return Ok(true);
+    };
+    let (offset, lease_ms) = (lease.offsets(&first).start, logs.catalog.lease_ms(&taken.consumer));
+    let after = |millis: u64| Time(logs.catalog.time.0.saturating_add(millis.min(LEASE_MS_MAX)));
+    match settlement {
+        Settlement::Complete(result) if logs.catalog.queue(key)?.settings.result_ttl_ms.is_some() => {
+            if !budget::admits_result(logs, key, offset, result.len() as u64)? {
+                return Ok(false);
+            }
+            logs.end_leases(taken, tags, Ending::Complete(result), emit)?
+        }
+        Settlement::Ack | Settlement::Complete(_) => logs.end_leases(taken, tags, Ending::Ack, emit)?,
+        Settlement::Nack(nack) if tags.end - tags.start == 1 => {
+            logs.end_leases(taken, tags, Ending::Nack(nack), emit)?
+        }
+        Settlement::Nack(nack) => {
+            // Every message stores a copy of the error.
+            let mut nack = nack.clone();
+            nack.truncate_error(SHORT_ERROR_BYTES);
+            logs.end_leases(taken, tags, Ending::Nack(&nack), emit)?
+        }
+        Settlement::Return => logs.end_leases(taken, tags, Ending::Unseen(LeaseStatus::Released), emit)?,
+        Settlement::Extend { lease_ms: chosen } => {
+            let deadline = after(chosen.unwrap_or(lease_ms));
+            for (tags, lease) in taken.consumer.leases_in(tags).collect::<Vec<_>>() {
+                taken.consumer.set_lease(tags, Lease { deadline, ..lease });
+            }
+        }
+        Settlement::Progress(progress) => {
+            taken.consumer.set_lease(first, Lease { deadline: lease.deadline.max(after(lease_ms)), ..lease });
+            logs.set_progress(key, offset, progress)?;
+        }
+    }
+    Ok(true)
+}
+
 pub(super) fn close_consumer(
     logs: &mut Logs<'_>,
     principal: Principal,
@@ -184,7 +248,9 @@ pub(super) fn close_consumer(
     };
     if !taken.consumer.has_ended() {
         taken.consumer.started = taken.consumer.started.max(started.min(taken.consumer.last_tag));
-        logs.lapse(&mut taken, 1..u64::MAX, "the consumer closed without an ack", Ending::Unseen, emit)?;
+        let failure = Nack::Retry { delay_ms: None, error: Some("the consumer closed without an ack".to_owned()) };
+        let endings = [Ending::Lapse(&failure), Ending::Unseen(LeaseStatus::Expired)];
+        logs.end_unsettled(&mut taken, 1..u64::MAX, endings, emit)?;
         logs.catalog.unlink(&mut taken, Life::Ended { at: logs.catalog.time }, emit);
     }
     logs.put_consumer(taken);

@@ -32,6 +32,12 @@ pub(super) fn remove_destination(logs: &mut Logs<'_>, key: u32, emit: EffectSink
     drop_session(logs, key, emit)?;
     clear_config(logs, key)?;
     logs.set_age_check(key, None)?;
+    if let Some(queue) = logs.catalog.destinations.get(key).queue() {
+        let (ids, rows) = (queue.job_ids.clone(), queue.results.rows.clone());
+        logs.note_ended(ids);
+        logs.set_queue_timer(key, None)?;
+        logs.remove_deleted_results(logs.catalog.destinations.get(key).log_id(), rows, emit)?;
+    }
     logs.catalog.charge_destination(key, Accounted::default());
     let mut destination = logs.catalog.destinations.remove(key);
     logs.catalog.changes.uncharged.push(Charged::DeadLetterRoute(destination.log_id()));

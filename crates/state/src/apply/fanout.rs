@@ -13,11 +13,11 @@ use crate::catalog::destination::{Role, counted_bytes};
 use crate::catalog::subscriptions::Audience;
 use crate::catalog::topics::Policy;
 use crate::entry::context::{CommandContext, EffectSink};
-use crate::index::annotations::{KeyHash, key_hashes};
+use crate::index::annotations::{Labels, labels_of};
 use crate::index::deadline::Deadline;
+use crate::index::delays::{Delayed, DelayedTo};
 use crate::index::log::Span;
 use crate::index::runs::{DueReceipt, Extra, Run, Sizes, Tracked};
-use crate::index::schedule::{Delayed, DelayedTo};
 use crate::logs::Logs;
 use crate::logs::append::{Arrival, Route};
 
@@ -135,11 +135,11 @@ pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, claims: &Claims) -
                 return Err(too_many(subscribers.len() as u32));
             }
             let mut route = Route {
-                log: topic.and_then(|name| logs.catalog.destinations.topic_key(namespace, name)),
+                logs: topic.map_or_else(Vec::new, |name| logs.catalog.destinations.logs_of_topic(namespace, name)),
                 omitted,
                 ..Route::default()
             };
-            if send.options.mandatory && subscribers.is_empty() && route.log.is_none() {
+            if send.options.mandatory && subscribers.is_empty() && route.logs.is_empty() {
                 return Err(SendRejection::NoSubscribers.into());
             }
             for (key, policy) in subscribers {
@@ -181,7 +181,7 @@ pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, claims: &Claims) -
 pub(super) fn fanout_work(logs: &Logs<'_>, route: &Route, keyed: usize) -> usize {
     let is_queue = |key: &&u32| logs.catalog.destinations.get(**key).role == Role::Queue;
     let links = if keyed > 1 { (keyed - 1) * route.recipients.iter().filter(is_queue).count() } else { 0 };
-    route.recipients.len() + links
+    route.recipients.len() + links + route.logs.len().saturating_sub(1) * keyed.max(1)
 }
 
 /// Stores a run and appends it along its route, or schedules it. Returns the outcome of its first message. Call
@@ -197,22 +197,24 @@ pub(super) fn store(
         logs.free_capacity(*key, bytes, send.receipt_slots(*key), emit)?;
     }
     logs.catalog.count_sent(send.sender, send.sizes.len() as u64);
-    if let (Target::Topic(topic), None) = (&send.to, route.log) {
+    if let Target::Topic(topic) = send.to
+        && route.logs.last().is_none_or(|key| *logs.catalog.destinations.get(*key).name != *topic)
+    {
         logs.catalog.count_published(send.context.namespace(), topic, send.sizes.len() as u64);
     }
-    let keys = match send.to {
-        Target::Queue(_) | Target::Topic(_) => key_hashes(send.sizes, send.contents),
+    let labels = match send.to {
+        Target::Queue(_) | Target::Topic(_) => labels_of(send.sizes, send.contents),
         _ => Vec::new(),
     };
     if let Some(due) = due(logs, send.options) {
-        schedule(logs, send, route, keys.first().copied().flatten(), due)?;
+        schedule(logs, send, route, labels.first().copied().unwrap_or_default(), due)?;
         return Ok(SendOutcome::Scheduled(due.to_utc(logs.catalog.stamp())));
     }
-    logs.work.fanout += fanout_work(logs, route, keys.len());
+    logs.work.fanout += fanout_work(logs, route, labels.len());
     let (inboxes, full) = (route.recipients.len() as u32, route.missed());
-    let expires_at = store_run(logs, send, inboxes + u32::from(send.options.last_value.is_some()), route.log.is_some());
+    let expires_at = store_run(logs, send, inboxes + u32::from(send.options.last_value.is_some()), route.logs.len());
     let span = Span { count: send.sizes.len() as u16, ..Span::single(id) };
-    let arrival = Arrival { span, bytes, priority: send.options.priority, keys: &keys };
+    let arrival = Arrival { span, bytes, priority: send.options.priority, labels: &labels };
     let offset = logs.distribute(arrival, route, expires_at, emit)?;
     if let Some(change) = send.options.last_value {
         // One extra copy has kept the run, which may have no recipient.
@@ -221,14 +223,14 @@ pub(super) fn store(
     }
     Ok(match (offset, &send.to) {
         (Some(offset), Target::Client(_) | Target::Queue(_)) => SendOutcome::Accepted(offset),
-        (Some(offset), _) if route.log.is_some() => SendOutcome::Retained { offset, inboxes, full },
+        (Some(offset), _) if !route.logs.is_empty() => SendOutcome::Retained { offset, inboxes, full },
         _ => SendOutcome::Reached { inboxes, full },
     })
 }
 
-/// Stores a run with `copies` copies of each message, plus one if it `is_retained` by a topic. Returns when it
+/// Stores a run with `copies` copies of each message, plus `retained` in the logs of topics. Returns when it
 /// expires.
-pub(super) fn store_run(logs: &mut Logs<'_>, send: &Outgoing<'_>, copies: u32, is_retained: bool) -> Option<Deadline> {
+pub(super) fn store_run(logs: &mut Logs<'_>, send: &Outgoing<'_>, copies: u32, retained: usize) -> Option<Deadline> {
     let Outgoing { context, producer, sequence, options, .. } = *send;
     let mut tracked = options.receipt.then(|| {
         let producer = logs.catalog.id_base.strip(producer);
@@ -244,7 +246,7 @@ pub(super) fn store_run(logs: &mut Logs<'_>, send: &Outgoing<'_>, copies: u32, i
         sequence,
         tracked,
     }));
-    let pending = (copies + u32::from(is_retained)) * send.sizes.len() as u32;
+    let pending = (copies + retained as u32) * send.sizes.len() as u32;
     if pending == 0 {
         return None;
     }
@@ -285,25 +287,19 @@ pub(super) fn due(logs: &Logs<'_>, options: SendOptions) -> Option<Deadline> {
 }
 
 /// Stores a delayed message.
-fn schedule(
-    logs: &mut Logs<'_>,
-    send: &Outgoing<'_>,
-    route: &Route,
-    key: Option<KeyHash>,
-    due: Deadline,
-) -> io::Result<()> {
+fn schedule(logs: &mut Logs<'_>, send: &Outgoing<'_>, route: &Route, labels: Labels, due: Deadline) -> io::Result<()> {
     let (namespace, sender) = (send.context.namespace(), logs.catalog.destinations.get(send.sender).log_id());
     let copies: Vec<DelayedTo> = match send.to {
         Target::Topic(name) => vec![DelayedTo::publish(namespace, sender, Some(name), send.options.last_value)],
         Target::Broadcast => vec![DelayedTo::publish(namespace, sender, None, None)],
         _ => route.recipients.iter().map(|key| DelayedTo::Log(logs.catalog.destinations.get(*key).log_id())).collect(),
     };
-    store_run(logs, send, copies.len() as u32, false);
+    store_run(logs, send, copies.len() as u32, 0);
     for to in copies {
         let delayed = Delayed {
             to,
             span: Span::single(send.context.id),
-            key,
+            labels,
             history: None,
             owner: Some(send.context.principal()),
             was_due: None,

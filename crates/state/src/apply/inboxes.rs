@@ -34,7 +34,13 @@ pub(super) fn attach_inbox(
     if attach.resumes.or(registration).is_some_and(|earlier| earlier != client.id) {
         return Err(ErrorCode::RegistrationEnded.into());
     }
-    let admission = new.admit(attach, client.inbox.epoch(), client.inbox.consumer.as_ref())?;
+    let admission = new.admit(attach, client.inbox.epoch(), client.inbox.consumer.as_ref());
+    let admission = admission.map_err(|error| match error {
+        ErrorCode::EpochMismatch { current } if new.is_pushed && attach.resumes.is_none() => {
+            ErrorCode::StaleAttach { registration: client.id, current }
+        }
+        error => error,
+    })?;
     Ok(link_inbox(logs, context, key, new, admission, emit)?)
 }
 

@@ -5,7 +5,7 @@ use restante_proto::operation::{Admission, Operation, Outcome};
 use restante_proto::sharing::Address;
 use restante_proto::{ErrorCode, RequestId};
 
-use super::{accounts, clients, inboxes, producers, queues, remembered, servers, topics};
+use super::{accounts, clients, inboxes, jobs, producers, queues, remembered, schedules, servers, topics};
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::logs::Logs;
 
@@ -43,7 +43,7 @@ fn apply_operation(
     }
     match operation {
         Operation::Access(change) => apply_access_change(logs, context, change, emit).map(|()| Outcome::Done),
-        Operation::CreateQueue { queue, settings } => logs.catalog.create_queue(context, queue, settings),
+        Operation::CreateQueue { queue, settings } => queues::declare_queue(logs, context, queue, settings, emit),
         Operation::UpdateQueue { queue, settings } => queues::update_queue(logs, context, &queue, settings, emit),
         Operation::DeleteQueue { queue } => queues::delete_queue(logs, namespace, &queue, emit),
         Operation::Purge(address) => logs.purge(namespace, &address, emit),
@@ -120,6 +120,12 @@ fn apply_operation(
             Ok(accounts::delete_session(logs, key, emit).map(|()| Outcome::Done)?)
         }
         Operation::DeleteLastValues { filter } => Ok(logs.delete_last_values(namespace, &filter)?),
+        Operation::CancelJob { queue, job } => jobs::cancel_job(logs, (namespace, &queue), job, emit),
+        Operation::RunNow { queue, job } => jobs::run_now(logs, (namespace, &queue), job, emit),
+        Operation::PutSchedule { name, schedule } => Ok(schedules::put_schedule(logs, context, name, *schedule)?),
+        Operation::PauseSchedule { name, paused } => Ok(schedules::pause_schedule(logs, context, &name, paused)?),
+        Operation::RunSchedule { name } => schedules::run_schedule(logs, context, &name, emit),
+        Operation::DeleteSchedule { name } => Ok(schedules::delete_schedule(logs, context, &name)?),
         Operation::ReadClock => Ok(Outcome::Clock(logs.catalog.time)),
         Operation::Membership(change) => Ok(servers::change_membership(logs.catalog, change).map(|()| Outcome::Done)?),
     }

@@ -1,4 +1,4 @@
-//! Changes and deletes queues, and removes or redrives their messages on request.
+//! Declares, changes and deletes queues, and removes or redrives their messages on request.
 
 use restante_proto::operation::Outcome;
 use restante_proto::queue::{History, QueueSetting};
@@ -12,6 +12,36 @@ use crate::logs::Logs;
 
 /// Maximum number of messages that the redrives of one entry examine. Their callers continue with further steps.
 const REDRIVEN_PER_ENTRY_MAX: usize = 2048;
+
+/// Creates a queue, or applies those of `settings` that differ from their last declaration.
+pub(super) fn declare_queue(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    name: Name,
+    settings: Vec<QueueSetting>,
+    emit: EffectSink<'_>,
+) -> Result<Outcome, RequestError> {
+    let mut changes = merged(Vec::new(), settings);
+    let Some(key) = logs.catalog.destinations.queue_key(context.namespace(), &name) else {
+        return logs.catalog.create_queue(context, name, changes);
+    };
+    let declared = logs.catalog.queue(key)?.declared.clone();
+    changes.retain(|setting| !declared.contains(setting));
+    if !changes.is_empty() {
+        update_queue(logs, context, &name, changes.clone(), emit)?;
+        logs.catalog.queue_mut(key)?.declared = merged(declared, changes);
+    }
+    Ok(Outcome::Done)
+}
+
+/// Adds `changes` to `settings`, keeping only the last value of each field.
+fn merged(mut settings: Vec<QueueSetting>, changes: Vec<QueueSetting>) -> Vec<QueueSetting> {
+    for change in changes {
+        settings.retain(|setting| !setting.has_field_of(&change));
+        settings.push(change);
+    }
+    settings
+}
 
 pub(super) fn update_queue(
     logs: &mut Logs<'_>,

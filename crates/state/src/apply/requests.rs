@@ -58,12 +58,12 @@ fn respond(
         Command::Operate { request_id, operation } => {
             Response::Operated(operations::operate(logs, context, principal.scope(request_id), operation, emit)?)
         }
-        Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms } => {
+        Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms, label } => {
             let new = Attachment::polling(principal.scope_consumer(queue, request_id), max_messages);
-            Response::Attached(consumers::receive(logs, context, queue, new, (lease_ms, max_bytes), emit)?)
+            Response::Attached(consumers::receive(logs, context, queue, new, (lease_ms, max_bytes, label), emit)?)
         }
-        Command::Settle { consumer, started, settlements, .. } => {
-            consumers::settle(logs, principal, consumer, started, &settlements, emit)?
+        Command::Settle { consumer, started, settlements, prefetch, .. } => {
+            consumers::settle(logs, principal, consumer, (started, prefetch), &settlements, emit)?
         }
         Command::UpdateSession { producer, change, .. } => {
             session_changes::update_session(logs, context, producer, change, emit)?
@@ -79,6 +79,7 @@ fn respond(
         | Command::RaiseFeatureLevel { .. }
         | Command::ActAs(_)
         | Command::DenySends { .. }
+        | Command::AdvanceSchedule(_)
         | Command::ReassignClients { .. } => return Ok(None),
     };
     Ok(Some(response))

@@ -12,7 +12,7 @@ use restante_proto::limits::{FANOUT_ENTRY_MAX, IDEMPOTENCY_KEY_COST_BYTES};
 use restante_proto::run::{KeyHash, SendGroup};
 use restante_proto::session::is_at_most_once;
 use restante_proto::sharing::{SendOptions, Target};
-use restante_proto::{ErrorCode, Id, Offset, ProducerId, SendOutcome, SendRejection, Sequence, frame};
+use restante_proto::{ErrorCode, Id, Offset, ProducerId, SendAck, SendOutcome, SendRejection, Sequence, frame};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
 
 use super::fanout::{self, Claims, NotSent, Outgoing};
@@ -21,7 +21,7 @@ use crate::catalog::destination::counted_bytes;
 use crate::catalog::producers::{SequenceCheck, combine_digests};
 use crate::entry::context::{CommandContext, EffectSink};
 use crate::entry::effect::Effect;
-use crate::index::annotations::key_hashes;
+use crate::index::annotations::labels_of;
 use crate::index::inline::{INLINE_BYTES_MAX, Inline, InlineRun};
 use crate::index::log::Span;
 use crate::logs::Logs;
@@ -190,8 +190,8 @@ pub(super) fn deny_sends(
     };
     for _ in 0..count {
         if sending.is_new(logs, None, emit) {
-            logs.catalog.producers.get_mut(sending.producer_key).push(0, SendOutcome::Rejected(rejection));
-            emit(sending.sent(1, Ok(SendOutcome::Rejected(rejection)), false));
+            logs.catalog.producers.get_mut(sending.producer_key).push(0, rejection.into());
+            emit(sending.sent(1, Ok(rejection.into()), false));
         }
         sending.advance(1);
     }
@@ -294,12 +294,13 @@ impl<'a> Sending<'a> {
         }
         let (scope, mut digests) = (messages.key_scope(), Vec::with_capacity(messages.len()));
         let offsets = logs.catalog.destinations.get(recipient).inbox.end() + 1..;
-        for ((key, digest), offset) in messages.keys.iter().zip(messages.digests()).zip(offsets) {
+        let places = offsets.zip(self.context.id.0..);
+        for ((key, digest), (offset, message)) in messages.keys.iter().zip(messages.digests()).zip(places) {
             let id = logs.key_id(self.sender, key.0 ^ scope);
             if logs.index.keys.get(id)?.is_some() {
                 break;
             }
-            logs.store_key(self.sender, id, digest, SendOutcome::Accepted(Offset(offset)))?;
+            logs.store_key(self.sender, id, digest, SendAck::new(SendOutcome::Accepted(Offset(offset)), Id(message)))?;
             digests.push(digest);
         }
         let count = digests.len();
@@ -318,19 +319,21 @@ impl<'a> Sending<'a> {
         digests: impl Iterator<Item = u64>,
     ) -> io::Result<()> {
         let (id, count, bytes) = (self.context.id, messages.len() as u32, messages.contents.len() as u64);
-        let first = SendOutcome::Accepted(Offset(logs.catalog.destinations.get(recipient).inbox.end() + 1));
+        let next_offset = Offset(logs.catalog.destinations.get(recipient).inbox.end() + 1);
+        let first = SendAck::new(SendOutcome::Accepted(next_offset), id);
         let digest = logs.catalog.producers.get_mut(self.producer_key).push_run(digests, first);
-        let keys =
-            if let Target::Queue(_) = messages.to { key_hashes(messages.sizes, messages.contents) } else { Vec::new() };
+        let labels =
+            if let Target::Queue(_) = messages.to { labels_of(messages.sizes, messages.contents) } else { Vec::new() };
         let priority = messages.options.map_or(0, |options| options.priority);
-        let arrival = Arrival { span: Span { count: count as u16, ..Span::single(id) }, bytes, priority, keys: &keys };
+        let arrival =
+            Arrival { span: Span { count: count as u16, ..Span::single(id) }, bytes, priority, labels: &labels };
         logs.count_received(recipient, count.into());
         let (offset, expires_at) = if count == 1 && messages.contents.len() <= INLINE_BYTES_MAX {
             let message = self.inline(logs, messages);
             let expires_at = message.run.expires_at;
             (logs.append_inline(recipient, arrival, message)?, expires_at)
         } else {
-            let expires_at = fanout::store_run(logs, &self.outgoing(messages, digest), 1, false);
+            let expires_at = fanout::store_run(logs, &self.outgoing(messages, digest), 1, 0);
             (logs.append(recipient, arrival)?, expires_at)
         };
         if let Some(deadline) = expires_at {
@@ -385,11 +388,11 @@ impl<'a> Sending<'a> {
         route.is_ok_and(|route| {
             let work = logs.work.fanout + fanout::fanout_work(logs, &route, messages.len());
             let others = cost.saturating_mul(route.offline.len().saturating_sub(1) as u64);
-            let total = cost.saturating_mul((route.recipients.len() + usize::from(route.log.is_some())) as u64);
+            let total = cost.saturating_mul((route.recipients.len() + route.logs.len()) as u64);
             route.recipients.iter().all(|key| !logs.catalog.lacks_capacity(*key, bytes, count - 1))
                 && route.offline.iter().all(|key| logs.catalog.fits_offline(*key, cost, others))
                 && budget::take_headroom(logs, self.context.namespace(), total)
-                && (work <= FANOUT_ENTRY_MAX || key_hashes(messages.sizes, messages.contents).is_empty())
+                && (work <= FANOUT_ENTRY_MAX || labels_of(messages.sizes, messages.contents).is_empty())
         })
     }
 
@@ -401,25 +404,26 @@ impl<'a> Sending<'a> {
             return Ok(());
         }
         let send = self.outgoing(messages, digests.iter().copied().fold(0, combine_digests));
-        let (result, duplicate) = if messages.are_direct() && messages.keys.is_empty() {
+        let result = if messages.are_direct() && messages.keys.is_empty() {
             match self.make_room(logs, messages, emit) {
                 Ok(recipient) => return self.append(logs, recipient, messages, digests.into_iter()),
-                Err(failure) => (Err(failure), false),
+                Err(failure) => Err(failure),
             }
         } else {
             let sent = self.once_per_key(logs, &send, messages.key_scope(), emit);
             logs.work.headroom = None;
-            sent.map_or_else(|failure| (Err(failure), false), |(outcome, duplicate)| (Ok(outcome), duplicate))
+            sent
         };
         let (count, result) = match result {
-            Ok(outcome) => (digests.len(), Ok(outcome)),
-            Err(NotSent::Rejected(rejection)) => (1, Ok(SendOutcome::Rejected(rejection))),
+            Ok(ack) => (digests.len(), Ok(ack)),
+            Err(NotSent::Rejected(rejection)) => (1, Ok(rejection.into())),
             Err(NotSent::Busy) => (1, Err(SendFailure::Unavailable(ErrorCode::Busy))),
             Err(NotSent::Read(error)) => return Err(error),
         };
-        if let Ok(outcome) = result {
-            logs.catalog.producers.get_mut(self.producer_key).push_run(digests.into_iter().take(count), outcome);
+        if let Ok(ack) = result {
+            logs.catalog.producers.get_mut(self.producer_key).push_run(digests.into_iter().take(count), ack);
         }
+        let duplicate = result.as_ref().is_ok_and(|ack| ack.duplicate);
         logs.catalog.producers.duplicates += u64::from(duplicate);
         emit(self.sent(count as u32, result, duplicate));
         logs.issue_due_receipts(emit);
@@ -443,17 +447,19 @@ impl<'a> Sending<'a> {
         Ok(recipient)
     }
 
-    /// Routes and stores `send`, unless its idempotency key is known. Returns its outcome and whether it is a duplicate.
+    /// Routes and stores `send`, unless its idempotency key is known.
     fn once_per_key(
         &self,
         logs: &mut Logs<'_>,
         send: &Outgoing<'_>,
         key_scope: u128,
         emit: EffectSink<'_>,
-    ) -> Result<(SendOutcome, bool), NotSent> {
+    ) -> Result<SendAck, NotSent> {
         let id = send.options.idempotency_key.map(|key| logs.key_id(self.sender, key ^ key_scope));
         match id.map(|id| logs.index.keys.get(id)).transpose()? {
-            Some(Some(first)) if first.digest == send.digest => return Ok((first.outcome, true)),
+            Some(Some(first)) if first.digest == send.digest => {
+                return Ok(SendAck { outcome: first.outcome, message: first.message, duplicate: true });
+            }
             Some(Some(_)) => return Err(SendRejection::KeyReused.into()),
             Some(None) if logs.keys_left(self.sender) == 0 => {
                 return Err(SendRejection::TooManyKeys { limit: logs.key_limit() }.into());
@@ -468,9 +474,10 @@ impl<'a> Sending<'a> {
                 fanout::store(logs, send, &routed[0].1, emit)?
             }
         };
-        id.map_or(Ok(()), |id| logs.store_key(self.sender, id, send.digest, outcome))?;
+        let ack = SendAck::new(outcome, send.context.id);
+        id.map_or(Ok(()), |id| logs.store_key(self.sender, id, send.digest, ack))?;
         send.options.packet_id.into_iter().for_each(|id| logs.catalog.record_packet_id(self.producer_key, id));
-        Ok((outcome, false))
+        Ok(ack)
     }
 
     fn outgoing(&self, messages: Messages<'a>, digest: u64) -> Outgoing<'a> {
@@ -482,7 +489,7 @@ impl<'a> Sending<'a> {
     }
 
     /// The effect that reports the result of the next `count` sends.
-    fn sent(&self, count: u32, result: Result<SendOutcome, SendFailure>, duplicate: bool) -> Effect {
+    fn sent(&self, count: u32, result: Result<SendAck, SendFailure>, duplicate: bool) -> Effect {
         let Self { context, producer, sequence, .. } = *self;
         Effect::Sent {
             origin: context.origin,

@@ -75,6 +75,8 @@ fn change_session(
         }),
         _ => None,
     };
+    // Leaving a group can delete its queue. The receipts that this puts into the inbox are not copies.
+    let may_copy = !matches!(change, SessionChange::Unsubscribe(_));
     let (source, next) = match change {
         SessionChange::Subscribe { source, subscription, replay } => {
             let is_new = !session.subscriptions.contains_key(&source);
@@ -122,7 +124,7 @@ fn change_session(
         }
     };
     let (first, last) = (Offset(end + 1), Offset(logs.catalog.destinations.get(key).inbox.end()));
-    let copies = (first <= last).then_some(Copies { first, last, source });
+    let copies = (may_copy && first <= last).then_some(Copies { first, last, source });
     session.copies.extend(copies.clone());
     let superseded =
         before.filter(|it| it.last > floor && it.subscription.as_ref() != session.subscriptions.get(&it.source));
@@ -285,7 +287,7 @@ fn claim(
     let bytes = logs.index.bytes_of(&leased)?;
     logs.index.add_copy(&leased, span.copy)?;
     logs.count_received(key, 1);
-    let Offset(offset) = logs.append(key, Arrival { span, bytes, priority: 0, keys: &[] })?;
+    let Offset(offset) = logs.append(key, Arrival { span, bytes, priority: 0, labels: &[] })?;
     logs.end_leases(&mut taken, tags, Ending::Ack, emit)?;
     // The ack of an inline message removes its timer, so this comes after it.
     if let Some(deadline) = expires_at {

@@ -1,14 +1,16 @@
 //! Commands that delete topics, set their retention and place their cursors.
 //!
 //! A retained topic has a log that gets a copy of every publish, like one more subscriber. Readers do not change it:
-//! only its limits remove messages.
+//! only its limits remove messages. A **family** is a retained topic whose name is a filter. Its log gets a copy of every
+//! publish that matches.
 
 use std::io;
 
 use restante_proto::consumer::{Attach, Attached};
-use restante_proto::limits::{CURSORS_MAX, DESTINATION_COST_BYTES, OBJECT_COST_BYTES};
+use restante_proto::limits::{CURSORS_MAX, DESTINATION_COST_BYTES, FAMILIES_MAX, OBJECT_COST_BYTES};
 use restante_proto::operation::Outcome;
 use restante_proto::retention::{Retention, Start};
+use restante_proto::topic::is_topic;
 use restante_proto::usage::Resource;
 use restante_proto::{Epoch, ErrorCode, Id, Name, NamespaceId, Offset};
 
@@ -18,7 +20,7 @@ use crate::catalog::changes::DirtyKey;
 use crate::catalog::destination::Role;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::effect::Effect;
-use crate::index::schedule::topic_schedule;
+use crate::index::delays::topic_schedule;
 use crate::logs::Logs;
 
 pub(super) fn set_retention(
@@ -36,6 +38,10 @@ pub(super) fn set_retention(
     };
     retention.check()?;
     if logs.catalog.destinations.topic_key(namespace, name).is_none() {
+        if !is_topic(name) && logs.catalog.destinations.names(namespace).family_count() >= FAMILIES_MAX {
+            let reason = format!("the namespace has reached its limit of {FAMILIES_MAX} retained filters; delete some");
+            return Err(ErrorCode::InvalidSetting(reason).into());
+        }
         logs.catalog.check_storage(context.acting, DESTINATION_COST_BYTES)?;
     }
     logs.catalog.ensure_topic(context, name)?;

@@ -11,10 +11,10 @@ use super::fanout::{self, Outgoing};
 use crate::catalog::sessions::{Link, Session, StoredWill};
 use crate::entry::actor::Principal;
 use crate::entry::context::{CommandContext, EffectSink};
-use crate::index::annotations::key_hashes;
+use crate::index::annotations::labels_of;
 use crate::index::deadline::Deadline;
+use crate::index::delays::{Delayed, DelayedTo, topic_schedule};
 use crate::index::log::Span;
-use crate::index::schedule::{Delayed, DelayedTo, topic_schedule};
 use crate::index::store::inconsistent;
 use crate::logs::Logs;
 
@@ -37,10 +37,10 @@ pub(super) fn store_will(
         sizes: &[contents.len() as u32],
         contents,
     };
-    fanout::store_run(logs, &send, 1, false);
-    let key = key_hashes(send.sizes, contents).pop().flatten();
+    fanout::store_run(logs, &send, 1, 0);
+    let labels = labels_of(send.sizes, contents).pop().unwrap_or_default();
     let (bytes, is_at_most_once) = (send.bytes() as u32, is_at_most_once(contents));
-    Box::new(StoredWill { will, key, message: context.id, bytes, is_at_most_once, due: None })
+    Box::new(StoredWill { will, labels, message: context.id, bytes, is_at_most_once, due: None })
 }
 
 /// The row in the schedule of a will that waits for its delay to end.
@@ -66,9 +66,10 @@ pub(super) fn schedule_will(
     let extra = run.extra.as_mut().map(Arc::make_mut).ok_or_else(|| inconsistent("a will has no topic"))?;
     (extra.due, extra.expires_at) = (Some(due_at), (*ttl_ms > 0).then(|| deadline.plus_ms(*ttl_ms)));
     (run.timestamp, stored.due) = (timestamp, Some(due));
-    let StoredWill { key, is_at_most_once, .. } = *stored;
+    let StoredWill { labels, is_at_most_once, .. } = *stored;
     let owner = Some(owner);
-    let delayed = Delayed { to, span, key, history: None, owner, was_due: None, backoff_from: None, is_at_most_once };
+    let delayed =
+        Delayed { to, span, labels, history: None, owner, was_due: None, backoff_from: None, is_at_most_once };
     logs.reserve_for(&delayed)?;
     logs.index.insert_delayed(deadline, delayed)
 }

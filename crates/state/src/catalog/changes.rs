@@ -34,6 +34,7 @@ pub(crate) enum DirtyKey {
     Session(LogId),
     LastValue(NamespaceId, Name),
     Account(Principal),
+    Schedule(Id),
 }
 
 /// An object other than a destination that may be charged to an account.

@@ -16,6 +16,7 @@ use super::accounts::{Account, AccountRecord, Amount};
 use super::changes::{Charge, Charged, DirtyKey};
 use super::destination::{Accounted, Destination, Role, counted_bytes};
 use super::objects::Catalog;
+use super::schedules::{StoredSchedule, schedule_bytes};
 use crate::entry::actor::{Acting, Principal};
 use crate::index::deadline::Deadline;
 use crate::index::log::LogId;
@@ -119,6 +120,10 @@ impl Catalog {
             Charged::Record(DirtyKey::Cursor(log, name)) => {
                 let owner = self.cursors.get(*log, name)?.account;
                 charge(owner, Resource::Cursors, log.0, Some(name.clone()), OBJECT_COST_BYTES)
+            }
+            Charged::Record(DirtyKey::Schedule(id)) => {
+                let StoredSchedule { owner, name, schedule, .. } = self.schedules.get(*id)?;
+                charge(*owner, Resource::Schedules, id.0, Some(name.clone()), schedule_bytes(schedule))
             }
             Charged::Record(DirtyKey::Session(log)) => {
                 let session = self.sessions.by_log.get(log)?;

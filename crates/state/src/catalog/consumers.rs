@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
 
 use rangemap::RangeMap;
+use restante_proto::consumer::ConsumerLabel;
 use restante_proto::queue::LeaseStatus;
 use restante_proto::{Id, Name, RequestId, Time};
 use rustc_hash::FxHashMap;
@@ -64,6 +65,14 @@ pub(crate) struct QueueConsumer {
     pub life: Life,
     pub lease_ms: Option<u64>,
     pub reports_starts: bool,
+    pub label: ConsumerLabel,
+    /// The revision of the last change to its prefetch, and the highest prefetch that it has had.
+    pub prefetch_revision: u64,
+    pub highest_prefetch: u32,
+    /// Whether its only lease is on a suspect, so that it gets no other.
+    pub is_isolating: bool,
+    /// Whether one of its leases has lapsed while it held others. The last of them to lapse was not alone either.
+    pub has_shared_lapse: bool,
     pub last_tag: u64,
     /// The application has been given the messages up to this tag.
     pub started: u64,
@@ -84,7 +93,13 @@ pub(crate) struct QueueConsumer {
 impl QueueConsumer {
     /// Number of further leases that it may be given.
     pub fn credit(&self) -> u64 {
-        self.server().map_or(0, |_| u64::from(self.attachment.prefetch).saturating_sub(self.held))
+        let is_open = self.is_receiving() && !self.is_isolating;
+        if is_open { u64::from(self.attachment.prefetch).saturating_sub(self.held) } else { 0 }
+    }
+
+    /// Whether it is connected, and has not asked for no more messages.
+    pub fn is_receiving(&self) -> bool {
+        self.server().is_some() && self.attachment.prefetch > 0
     }
 
     pub fn server(&self) -> Option<&Name> {
@@ -131,7 +146,7 @@ impl QueueConsumer {
 
     /// Forgets the oldest endings beyond the limit.
     pub fn limit_endings(&mut self) {
-        let limit = ENDINGS_MIN + if self.has_ended() { 0 } else { 2 * self.attachment.prefetch as usize };
+        let limit = ENDINGS_MIN + if self.has_ended() { 0 } else { 2 * self.highest_prefetch as usize };
         while self.endings.len() > limit
             && let Some((tags, _)) = self.endings.first_range_value()
         {
@@ -248,6 +263,11 @@ impl Consumers {
     pub fn of_queue(&self, queue: LogId, after: Id) -> impl Iterator<Item = Id> {
         let range = (Bound::Excluded((queue, after)), Bound::Included((queue, Id(u64::MAX))));
         self.live.range(range).map(|(_, id)| *id)
+    }
+
+    /// The consumers that have not ended, with their queues.
+    pub fn live(&self) -> impl Iterator<Item = (LogId, Id)> {
+        self.live.iter().copied()
     }
 
     /// The consumers of a queue that have credit, starting after `last_served` and wrapping around.

@@ -4,19 +4,21 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::sync::LazyLock;
 
 use rangemap::RangeSet;
 use restante_proto::client::ClientInfo;
 use restante_proto::internal::INTERNAL_REQUEST_ID_MIN;
 use restante_proto::limits::{DESTINATION_COST_BYTES, MESSAGE_OVERHEAD_BYTES, PRIORITY_MAX};
-use restante_proto::queue::{History, QueueSettings, RetryPolicy};
+use restante_proto::queue::{History, QueueSetting, QueueSettings, RetryPolicy};
 use restante_proto::retention::{Bookmark, Retention, Start};
 use restante_proto::sharing::Address;
-use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, RegistrationId, RequestId, Time, Timestamp};
+use restante_proto::{ErrorCode, Id, MessageId, Name, NamespaceId, Offset, RegistrationId, RequestId, Time, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::inbox::Inbox;
+use super::limiter::TokenBucket;
 use super::meter::{Meter, Observed};
 use super::topics::ClientConfig;
 use crate::entry::actor::Principal;
@@ -24,7 +26,7 @@ use crate::entry::context::RequestError;
 use crate::index::Index;
 use crate::index::annotations::{Annotated, Annotation};
 use crate::index::log::{CopyKind, Located, LogId};
-use crate::index::ready::ReadyTail;
+use crate::index::ready::{ReadyTail, TAILS};
 
 /// The kinds of destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -211,6 +213,7 @@ impl Destination {
         let inbox = &self.inbox;
         let messages = inbox.used_slots().saturating_add(inbox.retained.messages);
         counted_bytes(messages, inbox.used_bytes().saturating_add(inbox.retained.bytes))
+            .saturating_add(self.queue().map_or(0, |queue| queue.results.bytes.saturating_add(queue.error_bytes)))
             .saturating_add(DESTINATION_COST_BYTES)
     }
 
@@ -287,7 +290,28 @@ pub(crate) struct Presence {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Queue {
     pub settings: QueueSettings,
-    pub ready: [ReadyTail; PRIORITY_MAX as usize + 1],
+    /// The last value that was declared for each setting.
+    pub declared: Vec<QueueSetting>,
+    pub ready: [ReadyTail; TAILS],
+    /// The groups of each priority.
+    pub groups: [Groups; PRIORITY_MAX as usize + 1],
+    /// Number of suspects that are ready, and since when none of them has found an idle consumer.
+    pub suspects: u64,
+    pub suspects_since: Time,
+    /// Whether a suspect was leased alone since the last other message was leased.
+    pub has_served_suspect: bool,
+    /// No higher offset has a group or is a suspect.
+    pub last_with_lane: u64,
+    /// The highest id that has entered its log.
+    pub newest: MessageId,
+    /// Includes the id of every job that it has had.
+    pub job_ids: Range<u64>,
+    pub results: Results,
+    /// The sum of [`Annotation::error_bytes`].
+    pub error_bytes: u64,
+    pub bucket: TokenBucket,
+    /// The deadline of its timer.
+    pub review_at: Option<Time>,
     /// Number of messages that wait for an earlier one with their key.
     pub blocked: u64,
     /// The consumer that was last given messages. The next turn is that of its successor.
@@ -302,6 +326,33 @@ pub(crate) struct Queue {
     /// Every message below this offset is leased. It shortens searches and has no influence on their results.
     #[serde(skip)]
     pub unleased_from: u64,
+}
+
+impl Queue {
+    /// Extends [`Self::job_ids`] to these ids.
+    pub fn add_job_ids(&mut self, ids: Range<u64>) {
+        let Range { start, end } = if self.job_ids.is_empty() { &ids } else { &self.job_ids };
+        self.job_ids = ids.start.min(*start)..ids.end.max(*end);
+    }
+}
+
+/// The ready messages of one priority that have a group.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Groups {
+    pub ready: u64,
+    /// The group that was last given a lease, or 0 for the messages without one. The next turn is that of its successor.
+    pub last_served: u64,
+}
+
+/// A queue's records of ended jobs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Results {
+    pub jobs: u64,
+    /// What they count against the limits.
+    pub bytes: u64,
+    /// The numbers of their rows, and when the jobs of the first one ended.
+    pub rows: Range<u64>,
+    pub oldest: Option<Time>,
 }
 
 /// What a retained topic has in addition to its log.

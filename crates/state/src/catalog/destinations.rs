@@ -3,12 +3,14 @@
 //! Reply inboxes and the anonymous sender are stored like clients, but are in none of the listings or counts of clients.
 //! See [`restante_proto::internal`].
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::LazyLock;
 
 use restante_proto::internal::requester_of;
 use restante_proto::sharing::Address;
+use restante_proto::topic::{is_topic, matches_filter};
 use restante_proto::{Id, Name, NamespaceId, RegistrationId};
 use rustc_hash::FxHashMap;
 use slab::Slab;
@@ -24,6 +26,8 @@ pub(crate) struct Names {
     inboxes: FxHashMap<Name, u32>,
     queues: BTreeMap<Name, u32>,
     topics: BTreeMap<Name, u32>,
+    /// Those of `topics` whose name is a filter.
+    families: BTreeMap<Name, u32>,
 
     /// The clients, for listings. Sends use `inboxes`, which is much faster with many clients.
     clients: BTreeMap<Name, u32>,
@@ -43,6 +47,10 @@ impl Names {
 
     pub fn queue_count(&self) -> u64 {
         self.queues.len() as u64
+    }
+
+    pub fn family_count(&self) -> usize {
+        self.families.len()
     }
 
     pub fn reply_inbox_count_of(&self, account: Principal, requester: &str) -> u64 {
@@ -122,6 +130,16 @@ impl Destinations {
     /// Looks up the log of a retained topic.
     pub fn topic_key(&self, namespace: NamespaceId, name: &str) -> Option<u32> {
         self.names(namespace).topics.get(name).copied()
+    }
+
+    /// The logs that retain a publish: those of its families from the newest to the oldest, and then the topic's own.
+    pub fn logs_of_topic(&self, namespace: NamespaceId, topic: &str) -> Vec<u32> {
+        let names = self.names(namespace);
+        let families = names.families.iter().filter(|(filter, _)| matches_filter(topic, filter));
+        let mut logs: Vec<u32> = families.map(|(_, key)| *key).collect();
+        logs.sort_unstable_by_key(|key| Reverse(self.get(*key).log_id()));
+        logs.extend(names.topics.get(topic));
+        logs
     }
 
     pub fn anonymous_key(&self, account: Principal) -> Option<u32> {
@@ -279,7 +297,10 @@ impl Destinations {
             }
             Role::Anonymous => self.anonymous.insert(account, key),
             Role::Queue => names.queues.insert(name, key),
-            Role::Topic => names.topics.insert(name, key),
+            Role::Topic => {
+                names.families.extend((!is_topic(&name)).then(|| (name.clone(), key)));
+                names.topics.insert(name, key)
+            }
         };
         assert!(existing.is_none(), "a name has one destination");
 
@@ -307,7 +328,7 @@ impl Destinations {
             }
             Role::Anonymous => self.anonymous.remove(&removed.account),
             Role::Queue => names.queues.remove(&removed.name),
-            Role::Topic => names.topics.remove(&removed.name),
+            Role::Topic => names.topics.remove(&removed.name).and(names.families.remove(&removed.name)),
         };
         if removed.role.is_inbox() {
             names.inboxes.remove(&removed.name);

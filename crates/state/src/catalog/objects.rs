@@ -17,13 +17,14 @@ use super::inbox::Inbox;
 use super::last_values::LastValues;
 use super::meter::{Meter, Observed};
 use super::producers::Producers;
+use super::schedules::Schedules;
 use super::servers::Servers;
 use super::sessions::Sessions;
 use super::topics::Topics;
 use crate::entry::actor::Principal;
 use crate::entry::unsupported::Unsupported;
+use crate::index::delays::topic_schedule;
 use crate::index::log::{Log, LogCounters, LogId};
-use crate::index::schedule::topic_schedule;
 
 /// The part of the state that is kept in memory.
 #[derive(Debug, Default)]
@@ -52,6 +53,7 @@ pub(crate) struct Catalog {
     pub topics: Topics,
     pub consumers: Consumers,
     pub cursors: Cursors,
+    pub schedules: Schedules,
     pub sessions: Sessions,
     pub last_values: LastValues,
     pub changes: Changes,

@@ -23,8 +23,8 @@ impl Catalog {
         actor.is_some_and(|actor| actor.subject.is_some() && !self.access.is_admin(actor))
     }
 
-    /// What the subscriptions and dead-letter routes of `owner` may do. `None` once its newest JWT has expired.
-    fn standing_grants(&self, owner: Principal) -> Option<Grants> {
+    /// What the subscriptions, dead-letter routes and schedules of `owner` may do. `None` once its newest JWT has expired.
+    pub(crate) fn standing_grants(&self, owner: Principal) -> Option<Grants> {
         let record = &self.accounts.get(owner)?.record;
         let is_valid = record.claims().is_none_or(|claims| self.utc < claims.expires_at);
         is_valid.then(|| self.access.grants_of_actor(&record.actor))

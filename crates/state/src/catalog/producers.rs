@@ -5,7 +5,9 @@ use std::collections::{BTreeSet, VecDeque};
 use restante_proto::client::{OutcomeRun, SendFailure};
 use restante_proto::internal::is_internal_request_id;
 use restante_proto::sharing::DeliveryOutcome;
-use restante_proto::{MessageId, ProducerId, RegistrationId, RequestId, SendOutcome, SendRejection, Sequence, Time};
+use restante_proto::{
+    MessageId, ProducerId, RegistrationId, RequestId, SendAck, SendOutcome, SendRejection, Sequence, Time,
+};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 use slab::Slab;
@@ -18,14 +20,14 @@ use crate::entry::actor::Principal;
 pub(crate) struct StoredOutcome {
     #[serde(with = "postcard::fixint::le")]
     digest: u64,
-    outcome: SendOutcome,
+    ack: SendAck,
 }
 
 impl StoredOutcome {
     fn matches(self, digest: Option<u64>) -> bool {
         digest.is_none_or(|digest| digest == self.digest)
             // The content of a denied send never reaches the log.
-            || matches!(self.outcome, SendOutcome::Rejected(SendRejection::PermissionDenied | SendRejection::PayloadTooLarge(_)))
+            || matches!(self.ack.outcome, SendOutcome::Rejected(SendRejection::PermissionDenied | SendRejection::PayloadTooLarge(_)))
     }
 }
 
@@ -71,7 +73,7 @@ pub(crate) enum SequenceCheck {
     /// The send has the next sequence and should be applied.
     Next,
     /// The send is a duplicate or is not acceptable, and has this result.
-    Resolved(Result<SendOutcome, SendFailure>),
+    Resolved(Result<SendAck, SendFailure>),
 }
 
 impl Producer {
@@ -135,7 +137,7 @@ impl Producer {
         } else {
             match self.stored_outcome(sequence) {
                 None => SendFailure::AlreadyConfirmed,
-                Some(existing) if existing.matches(digest) => return SequenceCheck::Resolved(Ok(existing.outcome)),
+                Some(existing) if existing.matches(digest) => return SequenceCheck::Resolved(Ok(existing.ack)),
                 Some(_) => SendFailure::ContentMismatch,
             }
         };
@@ -143,23 +145,23 @@ impl Producer {
     }
 
     /// Consumes the next sequence and stores its outcome.
-    pub fn push(&mut self, digest: u64, outcome: SendOutcome) {
-        self.outcomes.push_back(StoredOutcome { digest, outcome });
+    pub fn push(&mut self, digest: u64, ack: SendAck) {
+        self.outcomes.push_back(StoredOutcome { digest, ack });
     }
 
     /// Consumes one sequence per digest, for a run whose first message has the outcome `first`. Returns the run's digest.
-    pub fn push_run(&mut self, digests: impl Iterator<Item = u64>, first: SendOutcome) -> u64 {
+    pub fn push_run(&mut self, digests: impl Iterator<Item = u64>, first: SendAck) -> u64 {
         let mut combined = 0;
         self.outcomes.extend(digests.zip(0..).map(|(digest, index)| {
             combined = combine_digests(combined, digest);
-            StoredOutcome { digest, outcome: OutcomeRun::from(first).nth(index) }
+            StoredOutcome { digest, ack: OutcomeRun::from(first).nth(index) }
         }));
         combined
     }
 
     /// The outcome of a sequence that is consumed but not yet confirmed.
-    pub fn outcome(&self, sequence: Sequence) -> Option<SendOutcome> {
-        self.stored_outcome(sequence).map(|existing| existing.outcome)
+    pub fn outcome(&self, sequence: Sequence) -> Option<SendAck> {
+        self.stored_outcome(sequence).map(|existing| existing.ack)
     }
 
     fn stored_outcome(&self, sequence: Sequence) -> Option<StoredOutcome> {
@@ -273,8 +275,8 @@ mod tests {
     use super::*;
     use restante_proto::{Id, Offset, SendRejection};
 
-    fn accepted(offset: u64) -> SendOutcome {
-        SendOutcome::Accepted(Offset(offset))
+    fn accepted(offset: u64) -> SendAck {
+        SendAck::new(SendOutcome::Accepted(Offset(offset)), Id(offset))
     }
 
     fn producer(count: u64) -> Producer {
@@ -303,12 +305,12 @@ mod tests {
     #[test]
     fn resend_repeats_the_outcome_or_reports_a_mismatch() {
         let mut producer = producer(1);
-        producer.push(7, SendOutcome::Rejected(SendRejection::NoSuchClient));
-        producer.push(8, SendOutcome::Rejected(SendRejection::InboxFull));
+        producer.push(7, SendRejection::NoSuchClient.into());
+        producer.push(8, SendRejection::InboxFull.into());
         assert_eq!(producer.check_sequence(Sequence(1), Some(100), 4), SequenceCheck::Resolved(Ok(accepted(1))));
         assert_eq!(failure(&producer, 1, 101), Some(SendFailure::ContentMismatch));
-        assert_eq!(producer.outcome(Sequence(2)), Some(SendOutcome::Rejected(SendRejection::NoSuchClient)));
-        assert_eq!(producer.outcome(Sequence(3)), Some(SendOutcome::Rejected(SendRejection::InboxFull)));
+        assert_eq!(producer.outcome(Sequence(2)), Some(SendRejection::NoSuchClient.into()));
+        assert_eq!(producer.outcome(Sequence(3)), Some(SendRejection::InboxFull.into()));
         assert_eq!(producer.outcome(Sequence(4)), None);
     }
 

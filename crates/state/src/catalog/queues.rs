@@ -4,6 +4,7 @@ use std::io;
 
 use restante_proto::limits::{DESTINATION_COST_BYTES, IN_FLIGHT_MAX, QUEUES_MAX};
 use restante_proto::operation::Outcome;
+use restante_proto::query::QueueLimit;
 use restante_proto::queue::{
     LeaseStatus, QueueSetting, QueueSettings, RetryPolicy, RetrySetting, default_dead_letter_queue,
 };
@@ -12,7 +13,7 @@ use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Name, NamespaceId, Tag};
 
 use super::attachment::disconnect;
 use super::consumers::{Life, QueueConsumer, Taken};
-use super::destination::{Queue, Role};
+use super::destination::{Destination, Queue, Role};
 use super::objects::Catalog;
 use crate::entry::actor::Principal;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
@@ -44,7 +45,31 @@ impl Catalog {
         if queue.settings.paused || destination.details().purge.is_some() {
             return Ok(0);
         }
-        Ok(destination.ready().min(IN_FLIGHT_MAX.saturating_sub(queue.in_flight)))
+        Ok(destination.ready().min(self.allowance(queue).0))
+    }
+
+    /// Whether the results of a queue have reached their limit.
+    pub(crate) fn has_full_results(&self, queue: &Queue) -> bool {
+        queue.results.bytes >= queue.settings.max_result_bytes.unwrap_or(self.quotas.inbox_bytes).max(1)
+    }
+
+    /// How many more leases a queue's limits allow now, and which of them allows the fewest.
+    pub(crate) fn allowance(&self, queue: &Queue) -> (u64, QueueLimit) {
+        let QueueSettings { rate_limit, concurrency_limit, .. } = queue.settings;
+        if self.has_full_results(queue) {
+            return (0, QueueLimit::Results);
+        }
+        let slots = concurrency_limit.unwrap_or(u64::MAX).min(IN_FLIGHT_MAX).saturating_sub(queue.in_flight);
+        match rate_limit.map(|limit| queue.bucket.tokens(limit, self.time)) {
+            Some(tokens) if tokens < slots => (tokens, QueueLimit::Rate),
+            _ => (slots, QueueLimit::Concurrency),
+        }
+    }
+
+    /// The limit that keeps a queue from leasing its ready messages.
+    pub(crate) fn limited_by(&self, destination: &Destination) -> Option<QueueLimit> {
+        let (allowed, limit) = self.allowance(destination.queue()?);
+        (allowed == 0 && destination.ready() > 0).then_some(limit)
     }
 
     /// See [`crate::StateMachine::lease_status`].
@@ -57,6 +82,7 @@ impl Catalog {
         }
     }
 
+    /// Creates a queue whose name is free. `changes` has each setting at most once.
     pub(crate) fn create_queue(
         &mut self,
         context: CommandContext<'_>,
@@ -64,11 +90,6 @@ impl Catalog {
         changes: Vec<QueueSetting>,
     ) -> Result<Outcome, RequestError> {
         let namespace = context.namespace();
-        if let Some(key) = self.destinations.queue_key(namespace, &name) {
-            let current = &self.queue(key)?.settings;
-            let is_same = self.changed_settings(namespace, &name, current.clone(), changes)? == *current;
-            return if is_same { Ok(Outcome::Done) } else { Err(ErrorCode::QueueExists.into()) };
-        }
         if name.ends_with(".inbox") {
             let reason = "a queue's name must not end in .inbox, or it would share its dead-letter queue with a client";
             return Err(ErrorCode::InvalidSetting(reason.into()).into());
@@ -80,6 +101,7 @@ impl Catalog {
         self.check_new(context.acting, Resource::Queues, DESTINATION_COST_BYTES)?;
         let key = self.add_queue(context.id, context.account(), name, settings);
         self.record_route(key, context.principal(), changes.iter().filter_map(QueueSetting::as_retry));
+        self.queue_mut(key)?.declared = changes;
         Ok(Outcome::Created)
     }
 

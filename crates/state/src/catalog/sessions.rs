@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::topics::Feed;
 use crate::entry::actor::Principal;
+use crate::index::annotations::Labels;
 use crate::index::log::LogId;
 
 /// Whether a session has a connection.
@@ -31,8 +32,7 @@ pub(crate) enum Link {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredWill {
     pub will: Will,
-    /// The hash of its message's key.
-    pub key: Option<u128>,
+    pub labels: Labels,
     pub message: MessageId,
     /// The size of its message's content.
     pub bytes: u32,
@@ -106,7 +106,7 @@ impl Session {
     /// What it counts against storage quotas, in bytes. Its subscriptions to topics are objects of their own.
     pub fn stored_bytes(&self) -> u64 {
         let will = self.will.as_ref().filter(|will| will.due.is_none()).map_or(0, |will| will.bytes);
-        (1 + self.shared_count() as u64) * OBJECT_COST_BYTES + u64::from(will) + self.superseded_bytes
+        ((1 + self.shared_count() as u64) * OBJECT_COST_BYTES + u64::from(will)).saturating_add(self.superseded_bytes)
     }
 
     /// Forgets the copies and the earlier subscriptions whose messages are all at or below the ack floor.

@@ -199,6 +199,12 @@ impl Catalog {
         self.check_storage(acting, bytes)
     }
 
+    /// Whether the destination at `key` may store `bytes` more for a message that it has, within its owner's reserves.
+    pub(crate) fn admits_more(&mut self, key: u32, bytes: u64) -> bool {
+        let (namespace, owner) = (self.destinations.get(key).namespace, self.destinations.get(key).account);
+        self.budget(namespace, None).is_none_or(|mut budget| budget.claim_with_reserve(self, owner, bytes))
+    }
+
     /// Whether a message that counts `bytes` may move from the destination at `from` to that at `to`.
     pub(crate) fn admits_move(&mut self, from: u32, to: u32, bytes: u64) -> bool {
         let (namespace, owner) = (self.destinations.get(from).namespace, self.destinations.get(from).account);

@@ -36,16 +36,17 @@ impl Catalog {
         if self.topics.id_of(context.namespace(), name).is_some() {
             return Err(ErrorCode::TopicExists);
         }
+        NameKind::Topic.check(name).map_err(malformed)?;
         self.ensure_topic(context, name).map(|_| Outcome::Done)
     }
 
-    /// The id of a topic, which is created if it is missing.
+    /// The id of a topic or a family, which is created if it is missing.
     pub(crate) fn ensure_topic(&mut self, context: CommandContext<'_>, name: &str) -> Result<TopicId, ErrorCode> {
         let (id, namespace) = (context.id, context.namespace());
         if let Some(existing) = self.topics.id_of(namespace, name) {
             return Ok(existing);
         }
-        let name = Name::topic(name).map_err(malformed)?;
+        let name = Name::filter(name).map_err(malformed)?;
         if self.topics.len() >= TOPICS_MAX {
             return Err(ErrorCode::TooManyTopics { limit: TOPICS_MAX });
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use restante_proto::session::{SessionSubscription, is_hidden};
 use restante_proto::sharing::{InboxSettings, WhenFull};
-use restante_proto::topic::visit_filters;
+use restante_proto::topic::{covers_filter, visit_filters};
 use restante_proto::{Id, Name, NamespaceId, RegistrationId};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
@@ -267,9 +267,15 @@ impl Topics {
         found
     }
 
-    /// Calls `visit` for the topic, if it exists, and for each filter that matches it. Returns the number of prefixes
-    /// visited.
+    /// Calls `visit` for the topic, if it exists, and for each filter that matches it, or all topics of a family. Returns
+    /// the number of prefixes visited.
     fn visit_matches<'a>(&'a self, namespace: NamespaceId, topic: &str, visit: Visitor<'_, 'a>) -> usize {
+        // Only queries name a family. The search below would follow each of its wildcards twice.
+        if topic.contains(['*', '>']) {
+            let filters = self.filters.get(&namespace).into_iter().flatten();
+            filters.filter(|(filter, _)| covers_filter(filter, topic)).for_each(|(filter, all)| visit(filter, all));
+            return 0;
+        }
         if let Some(existing) = self.id_of(namespace, topic).and_then(|id| self.get(id)) {
             visit(&existing.name, &existing.subscribers);
         }

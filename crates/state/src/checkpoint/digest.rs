@@ -75,6 +75,8 @@ enum DigestCursor {
     /// The first last value in this namespace or a later one that follows the topic.
     LastValue(u64, Option<Name>),
     Account(Bound<AccountKey>),
+    /// The first schedule with at least this id.
+    Schedule(restante_proto::Id),
     Done,
 }
 
@@ -206,10 +208,15 @@ fn digest_at(catalog: &Catalog, index: &Index, progress_state: &mut DigestProgre
         }
         DigestCursor::Account(ref from) => {
             let Some((_, account)) = catalog.accounts.range(from.clone()).next() else {
-                return (DigestCursor::Done, 0);
+                return (DigestCursor::Schedule(restante_proto::Id(0)), 0);
             };
             to.put(Kind::Account, Id::Numbers(&[]), account);
             (DigestCursor::Account(Bound::Excluded(account.record.key())), 1)
+        }
+        DigestCursor::Schedule(id) => {
+            let Some((id, stored)) = catalog.schedules.at_or_after(id) else { return (DigestCursor::Done, 0) };
+            to.put(Kind::Schedule, Id::Numbers(&[id.0]), stored);
+            (DigestCursor::Schedule(restante_proto::Id(id.0 + 1)), 1)
         }
         DigestCursor::Done => (DigestCursor::Done, 0),
     }

@@ -22,6 +22,7 @@ use crate::catalog::destination::{Accounted, Destination, Role};
 use crate::catalog::inbox::Inbox;
 use crate::catalog::meter::Observed;
 use crate::catalog::producers::Producer;
+use crate::catalog::schedules::StoredSchedule;
 use crate::catalog::servers::{Progress, ServerEntry, ServerHistory};
 use crate::catalog::topics::{ClientConfig, Filter, Subscribed, Topic};
 use crate::entry::actor::Principal;
@@ -258,13 +259,25 @@ impl Loader {
                 }
                 self.catalog.accounts.insert(owner, record);
             }
+            Kind::Schedule => {
+                let stored: StoredSchedule = records::decode_all(value).map_err(bad("schedule"))?;
+                if stored.schedule.check().is_err()
+                    || self.catalog.schedules.find(stored.namespace, &stored.name).is_some()
+                {
+                    return Err(LoadError::Inconsistent("a schedule is invalid, or has the name of another one"));
+                }
+                self.catalog.schedules.insert(self.checked_id(ids, IdBase(0))?, stored);
+            }
             Kind::Messages => self.messages = Some(records::decode_all(value).map_err(bad("messages"))?),
             Kind::Run | Kind::Span | Kind::Retained | Kind::Timer | Kind::Contents => {}
             Kind::Annotation
             | Kind::Chain
             | Kind::Ready
             | Kind::Rank
-            | Kind::Schedule
+            | Kind::Due
+            | Kind::Late
+            | Kind::Ended
+            | Kind::EndOrder
             | Kind::IdempotencyKey
             | Kind::Request => {}
         }
@@ -474,6 +487,7 @@ fn charged(kind: Kind, ids: &[u8]) -> Option<Charged> {
         Kind::Subscriber => DirtyKey::Subscriber(Id(id), Id(records::id_at(ids, 1))),
         Kind::Subscription => DirtyKey::Subscription(Id(id), name()?.as_str().into()),
         Kind::Consumer => DirtyKey::Consumer(Id(id)),
+        Kind::Schedule => DirtyKey::Schedule(Id(id)),
         Kind::Cursor => DirtyKey::Cursor(LogId(id), name()?),
         Kind::Session => DirtyKey::Session(LogId(id)),
         Kind::LastValue => DirtyKey::LastValue(namespace, name()?),

@@ -84,7 +84,11 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
         | Kind::Chain
         | Kind::Ready
         | Kind::Rank
+        | Kind::Due
         | Kind::Schedule
+        | Kind::Late
+        | Kind::Ended
+        | Kind::EndOrder
         | Kind::IdempotencyKey
         | Kind::Request
         | Kind::Access
@@ -181,7 +185,8 @@ impl IdRenewal {
             | Kind::Chain
             | Kind::Ready
             | Kind::Rank => return Ok(()),
-            Kind::Schedule | Kind::IdempotencyKey | Kind::Request | Kind::Session | Kind::LastValue => return Ok(()),
+            Kind::Due | Kind::IdempotencyKey | Kind::Request | Kind::Session | Kind::LastValue => return Ok(()),
+            Kind::Schedule | Kind::Late | Kind::Ended | Kind::EndOrder => return Ok(()),
             Kind::Access => {
                 self.access = records::decode_all(value)?;
                 return Ok(());

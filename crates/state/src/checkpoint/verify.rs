@@ -11,15 +11,16 @@ use super::load::{LoadError, Loader};
 use crate::catalog::Catalog;
 use crate::catalog::destination::Role;
 use crate::index::Index;
-use crate::index::annotations::{Annotation, ChainEnd};
+use crate::index::annotations::{Annotation, ChainEnd, LateJob};
+use crate::index::delays::Due;
 use crate::index::keys::KeyedSend;
 use crate::index::log::{CopyKind, LogId, SpanRow};
 use crate::index::ranks::{RANK_LEVELS, RankNode};
 use crate::index::ready::ReadyRange;
 use crate::index::records::{self, BadRecord, Kind};
 use crate::index::remembered::RequestResult;
+use crate::index::results::{EndOrder, EndedJobs};
 use crate::index::runs::Run;
-use crate::index::schedule::Due;
 use crate::index::store::SharedStore;
 use crate::index::table::{Row, Summary};
 use crate::index::tables::{IndexRecord, RetainedMessage};
@@ -50,9 +51,13 @@ enum Relation {
     Timers,
     /// The timers of the idempotency keys have their number and their checksum.
     Keys,
+    /// Each late job is listed by its id.
+    Late,
+    /// A queue counts its ended jobs, and the rows that order them.
+    Results,
 }
 
-const MISMATCHES: [&str; 11] = [
+const MISMATCHES: [&str; 13] = [
     "the runs do not match the spans and timers that refer to them",
     "the runs do not match the retained messages",
     "the runs do not match the stored contents",
@@ -64,6 +69,8 @@ const MISMATCHES: [&str; 11] = [
     "the topics do not match their counts by offset",
     "the timers do not match the rows that they act on",
     "the idempotency keys do not match their timers",
+    "the late jobs do not match their annotations",
+    "the queues do not match their results",
 ];
 
 #[derive(Default)]
@@ -144,9 +151,22 @@ impl Verifier {
                     timed(TimerKind::Retry, first, second),
                     annotation.retry_at.is_some().into(),
                 );
+                annotation.late.into_iter().for_each(|late| self.add(Relation::Late, first ^ late.id.0, second));
                 if let Some(link) = annotation.link.filter(|link| link.next == 0) {
                     self.add(Relation::Chains, first ^ link.hash as u64, second);
                 }
+            }
+            Kind::Late => {
+                decode::<LateJob>(&mut self.found.late, key, value)?;
+                self.subtract(Relation::Late, first ^ second, third);
+            }
+            Kind::Ended => {
+                let row: EndedJobs = decode(&mut self.found.ended, key, value)?;
+                self.subtract(Relation::Results, first, if self.is_live(first) { row.counted_bytes() } else { 0 });
+            }
+            Kind::EndOrder => {
+                decode::<EndOrder>(&mut self.found.end_order, key, value)?;
+                self.subtract(Relation::Results, !first, self.is_live(first).into());
             }
             Kind::Chain => {
                 let ChainEnd(last) = decode(&mut self.found.chains, key, value)?;
@@ -161,8 +181,8 @@ impl Verifier {
                 let count = third.wrapping_sub(from).wrapping_add(1);
                 self.subtract(Relation::Ready, first, if self.is_live(first) { count } else { 0 });
             }
-            Kind::Schedule => {
-                decode::<Due>(&mut self.found.schedule, key, value)?;
+            Kind::Due => {
+                decode::<Due>(&mut self.found.due, key, value)?;
                 self.add(Relation::Timers, timed(TimerKind::Delay, first, second), 1);
             }
             Kind::IdempotencyKey => {
@@ -232,6 +252,10 @@ impl Verifier {
             self.add(Relation::Annotations, log, client.details().annotated.count);
             let tails = client.queue().into_iter().flat_map(|queue| &queue.ready);
             self.add(Relation::Ready, log, tails.fold(client.ready(), |rest, tail| rest.wrapping_sub(tail.len())));
+            if let Some(results) = client.queue().map(|queue| &queue.results) {
+                self.add(Relation::Results, log, results.bytes);
+                self.add(Relation::Results, !log, results.rows.end.wrapping_sub(results.rows.start));
+            }
             if client.role == Role::Topic {
                 continue;
             }

@@ -8,7 +8,7 @@ use restante_proto::session::Copied;
 use restante_proto::sharing::DeliveryOutcome;
 use restante_proto::{
     ConsumerId, Epoch, ErrorCode, Id, Name, NamespaceId, Offset, Origin, ProducerId, RegistrationId, ReplicaId,
-    RequestId, SendOutcome, Sequence,
+    RequestId, SendAck, Sequence,
 };
 
 use super::actor::Principal;
@@ -38,7 +38,7 @@ pub enum Effect {
         /// Number of sends. It exceeds 1 only if they were all accepted; see [`OutcomeRun`].
         count: u32,
         /// The first send's outcome, or why it was not applied.
-        result: Result<SendOutcome, SendFailure>,
+        result: Result<SendAck, SendFailure>,
         /// Whether this was a resend or repeated an idempotency key, in which case `result` is the original outcome.
         duplicate: bool,
     },
@@ -136,13 +136,17 @@ pub enum Effect {
         /// The first message's offset.
         offset: Offset,
     },
-    /// Leases have reached their deadline.
+    /// Leases have reached their deadline, or their jobs were cancelled.
     LeasesExpired {
         /// The consumer that held them.
         consumer: ConsumerId,
         /// The leases.
         tags: Tags,
+        /// Whether their jobs were cancelled.
+        cancelled: bool,
     },
+    /// The jobs whose ids are in these ranges may have ended. An entry has at most one of these effects.
+    JobsEnded(Vec<std::ops::Range<u64>>),
     /// A consumer has left a link: it was lost, has ended, or resumed on another one. The server must stop delivering
     /// over it. A fenced consumer gets [`Self::Fenced`] instead.
     ConsumerDetached {

@@ -2,6 +2,7 @@
 
 use restante_proto::command::{self, Command};
 use restante_proto::consumer::{ConsumerSource, Transport};
+use restante_proto::queue::{Settlement, Tags};
 use restante_proto::run::SendGroup;
 use restante_proto::session::{SessionChange, Source};
 use restante_proto::sharing::{AckAndSend, SendOptions, Target, is_filter, is_topic};
@@ -85,6 +86,9 @@ pub fn check_command(kind: u8, payload: &[u8]) -> Result<(Command<'_>, &[u8]), M
             | (ConsumerSource::Cursor { .. }, Transport::Poll) => {}
             _ => return Err(MalformedCommand("the consumer's source does not support its transport")),
         },
+        Command::AdvanceSchedule(step) if step.occurrences.len() > limits::STEP_OCCURRENCES_MAX => {
+            return Err(MalformedCommand("the step of the schedule has too many occurrences"));
+        }
         Command::UpdateSession { change, .. } => check_session_change(change)?,
         Command::DenySends { count, .. } if !(1..=limits::RUN_MESSAGES_MAX).contains(&(*count as usize)) => {
             return Err(MalformedCommand("the run is empty or too large"));
@@ -94,7 +98,11 @@ pub fn check_command(kind: u8, payload: &[u8]) -> Result<(Command<'_>, &[u8]), M
                 return Err(MalformedCommand("the command has too many settlements"));
             }
             let mut below = 0;
-            for (tags, _) in settlements {
+            if settlements.iter().map(|(_, settlement)| settlement.bytes()).sum::<usize>() > limits::SETTLE_BYTES_MAX {
+                return Err(MalformedCommand("the settlements are too large together"));
+            }
+            for (tags, settlement) in settlements {
+                check_settlement(*tags, settlement)?;
                 if tags.first.0 <= below || tags.last < tags.first || tags.last.0 == u64::MAX {
                     return Err(MalformedCommand("the settlements' ranges are not ascending and disjoint"));
                 }
@@ -104,6 +112,18 @@ pub fn check_command(kind: u8, payload: &[u8]) -> Result<(Command<'_>, &[u8]), M
         _ => {}
     }
     if content.is_empty() { Ok((command, content)) } else { Err(MalformedCommand("trailing bytes after the command")) }
+}
+
+fn check_settlement(tags: Tags, settlement: &Settlement) -> Result<(), MalformedCommand> {
+    let reason = match settlement {
+        Settlement::Complete(_) | Settlement::Progress(_) if tags.first != tags.last => {
+            "a result or a progress belongs to one lease"
+        }
+        Settlement::Complete(result) if result.len() > limits::JOB_RESULT_BYTES_MAX => "the result exceeds 256 KiB",
+        Settlement::Progress(text) if text.len() > limits::PROGRESS_BYTES_MAX => "the progress exceeds 256 bytes",
+        _ => return Ok(()),
+    };
+    Err(MalformedCommand(reason))
 }
 
 fn check_group(group: &SendGroup<'_>) -> Result<(), MalformedCommand> {

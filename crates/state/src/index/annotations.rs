@@ -1,8 +1,9 @@
 //! The rows that annotate messages and chain those with the same key.
 
-use restante_proto::Time;
-use restante_proto::command::message_key;
+use restante_proto::command::{message_group, message_key};
+use restante_proto::limits::SHORT_ERROR_BYTES;
 use restante_proto::queue::History;
+use restante_proto::{MessageId, Time};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -24,6 +25,27 @@ pub(crate) struct Annotation {
     pub backoff_from: Option<Time>,
     /// When the message was dead-lettered or redriven into this log.
     pub moved_at: Option<Time>,
+    /// In a queue, its [`Labels::group`].
+    pub group: u64,
+    pub late: Option<Late>,
+    /// What a consumer last reported.
+    pub progress: Option<Box<str>>,
+}
+
+/// Marks a job that has entered its queue after one with a higher id, as a delayed or a redriven job may.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Late {
+    pub id: MessageId,
+    /// The highest id in the queue when it arrived, by which a search passes over it.
+    pub after: MessageId,
+}
+
+/// Lists a [`Late`] job. Its row key is the log, the job's id and its offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LateJob;
+
+impl Row for LateJob {
+    const KIND: Kind = Kind::Late;
 }
 
 impl Row for Annotation {
@@ -35,6 +57,17 @@ impl Annotation {
     /// Whether an earlier message with the same key is still in the log.
     pub fn is_blocked(&self) -> bool {
         self.link.is_some_and(|link| link.previous != 0)
+    }
+
+    /// The size of its errors beyond what the fixed overhead of a message covers, in bytes.
+    pub fn error_bytes(&self) -> u64 {
+        let Some(history) = &self.history else { return 0 };
+        let errors = history.last_error.iter().chain(history.dead_letter.iter().flat_map(|dead| &dead.error));
+        errors.map(|error| error.len().saturating_sub(SHORT_ERROR_BYTES) as u64).sum()
+    }
+
+    pub fn labels(&self) -> Labels {
+        Labels { key: self.link.map(|link| link.hash), group: self.group }
     }
 }
 
@@ -73,16 +106,29 @@ pub(crate) fn chain_key(log: LogId, hash: KeyHash) -> [u64; 3] {
     [log.0, (hash >> 64) as u64, hash as u64]
 }
 
-/// The key of each message in a run. Empty if none has one.
-pub(crate) fn key_hashes(sizes: &[u32], mut contents: &[u8]) -> Vec<Option<KeyHash>> {
-    let mut hashes = Vec::new();
+/// The headers of a message by which a log orders it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Labels {
+    pub key: Option<KeyHash>,
+    /// See [`message_group`].
+    pub group: u64,
+}
+
+/// The labels of each message in a run. Empty if none has any.
+pub(crate) fn labels_of(sizes: &[u32], mut contents: &[u8]) -> Vec<Labels> {
+    let mut all = Vec::new();
     for (index, size) in sizes.iter().enumerate() {
         let content;
         (content, contents) = contents.split_at(*size as usize);
-        if let Some(key) = message_key(content) {
-            hashes.resize(sizes.len(), None);
-            hashes[index] = Some(xxh3_128(key));
+        // Most messages have no headers, which is encoded as one zero byte.
+        if content.first() == Some(&0) {
+            continue;
+        }
+        let labels = Labels { key: message_key(content).map(xxh3_128), group: message_group(content) };
+        if labels != Labels::default() {
+            all.resize(sizes.len(), Labels::default());
+            all[index] = labels;
         }
     }
-    hashes
+    all
 }

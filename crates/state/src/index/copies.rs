@@ -7,10 +7,10 @@ use restante_proto::MessageId;
 
 use super::annotations::{Annotation, ChainEnd, KeyLink, chain_key};
 use super::deadline::Deadline;
+use super::delays::{Delayed, Due};
 use super::log::{CopyKind, Located, LogId, Span};
 use super::reason::ReleaseReason;
 use super::runs::{DueReceipt, Run};
-use super::schedule::{Delayed, Due};
 use super::store::inconsistent;
 use super::tables::Index;
 use super::timers::{Timer, TimerKey, delay_key, expiry_key};
@@ -27,6 +27,9 @@ impl Index {
         if let Some(at) = annotation.retry_at {
             self.timers.remove(TimerKey::retry(at, log, offset))?;
         }
+        if let Some(late) = annotation.late {
+            self.late.remove([log.0, late.id.0, offset])?;
+        }
         let Some(KeyLink { hash, previous, next, .. }) = annotation.link else { return Ok(Some(annotation)) };
         if previous != 0 {
             self.link_mut(log, previous)?.next = next;
@@ -41,7 +44,7 @@ impl Index {
 
     pub(crate) fn insert_delayed(&mut self, due: Deadline, delayed: Delayed) -> io::Result<()> {
         let row = [delayed.to.schedule(), delayed.span.first_message().0];
-        self.schedule.insert(row, Due(due));
+        self.due.insert(row, Due(due));
         self.timers.insert(delay_key(row, Due(due)), Timer::Delay(delayed));
         Ok(())
     }

@@ -9,7 +9,7 @@ use std::io;
 use std::ops::ControlFlow;
 
 use restante_proto::records::{Change, PackedRecords};
-use restante_proto::{SendOutcome, Time};
+use restante_proto::{MessageId, SendOutcome, Time};
 use serde::{Deserialize, Serialize};
 
 use super::records::{self, Kind, RowKey};
@@ -27,6 +27,7 @@ pub(crate) struct KeyedSend {
     #[serde(with = "postcard::fixint::le")]
     pub digest: u64,
     pub outcome: SendOutcome,
+    pub message: MessageId,
 }
 
 impl KeyedSend {

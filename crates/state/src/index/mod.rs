@@ -5,6 +5,7 @@
 pub(crate) mod annotations;
 mod copies;
 pub(crate) mod deadline;
+pub(crate) mod delays;
 mod held;
 pub(crate) mod inline;
 pub(crate) mod keys;
@@ -14,9 +15,9 @@ pub(crate) mod ready;
 pub(crate) mod reason;
 pub(crate) mod records;
 pub(crate) mod remembered;
+pub(crate) mod results;
 mod run_store;
 pub(crate) mod runs;
-pub(crate) mod schedule;
 pub(crate) mod store;
 pub(crate) mod table;
 pub(crate) mod tables;

@@ -1,4 +1,4 @@
-//! The offsets that a queue can lease, for one priority.
+//! The offsets that a queue can lease, for one [`Lane`].
 //!
 //! The set is stored as ranges. Its last range, the **tail**, is kept with the queue. So a queue without keys,
 //! priorities or retries has one range, whose start is a cursor that all consumers share, and no rows at all.
@@ -6,13 +6,42 @@
 use std::io;
 use std::ops::Range;
 
+use restante_proto::limits::PRIORITY_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::records::Kind;
 use super::store::inconsistent;
 use super::table::{Row, Table};
 
-/// The first offset of a range. Its row key is the log, the priority and the range's last offset.
+/// A part of a queue's ready messages that is leased in offset order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lane {
+    /// The messages of one priority that have no group.
+    Plain(u8),
+    /// The messages of one priority and group. A queue can have any number of groups, so they have no tail, and a row for
+    /// each message.
+    Group(u8, u64),
+    /// The messages with which a consumer has died.
+    Suspects,
+}
+
+/// Number of lanes that have a tail.
+pub(crate) const TAILS: usize = PRIORITY_MAX as usize + 2;
+/// The highest [`message_group`](restante_proto::command::message_group).
+pub(crate) const GROUP_MAX: u64 = (1 << 60) - 1;
+
+impl Lane {
+    /// Its part of a row key, which is also the index of its tail.
+    pub fn number(self) -> u64 {
+        match self {
+            Self::Plain(priority) => priority.into(),
+            Self::Suspects => TAILS as u64 - 1,
+            Self::Group(priority, group) => (u64::from(priority) + 1) << 60 | group,
+        }
+    }
+}
+
+/// The first offset of a range. Its row key is the log, the lane and the range's last offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReadyRange(pub u64);
 
@@ -38,7 +67,7 @@ impl ReadyTail {
     }
 }
 
-/// One set: its tail, the table, and the log and priority with which its row keys start.
+/// One set: its tail, the table, and the log and lane with which its row keys start.
 pub(crate) struct ReadySet<'a> {
     pub own: &'a mut ReadyTail,
     pub table: &'a mut ReadyRanges,

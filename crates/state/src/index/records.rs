@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The version of the record format.
-pub const RECORDS_VERSION: u8 = 10;
+pub const RECORDS_VERSION: u8 = 11;
 
 /// The only shard.
 const SHARD: ShardId = Scope::DEFAULT.shard;
@@ -42,6 +42,7 @@ pub(crate) enum Kind {
     Session = 25,
     LastValue = 26,
     Account = 27,
+    Schedule = 28,
     /// Describes the message state. It is the last kind that a start loads.
     Messages = 31,
     Run = SORTED_KINDS_START,
@@ -51,15 +52,18 @@ pub(crate) enum Kind {
     Annotation = 36,
     Chain = 37,
     Ready = 38,
-    Schedule = 39,
+    Due = 39,
     IdempotencyKey = EXPIRING_KIND,
     Request = 41,
     Rank = 42,
+    Late = 43,
+    Ended = 44,
+    EndOrder = 45,
     Contents = CONTENT_KIND,
 }
 
 impl Kind {
-    const ALL: [Self; 35] = [
+    const ALL: [Self; 39] = [
         Self::Meta,
         Self::Progress,
         Self::Disk,
@@ -82,6 +86,7 @@ impl Kind {
         Self::Session,
         Self::LastValue,
         Self::Account,
+        Self::Schedule,
         Self::Messages,
         Self::Run,
         Self::Span,
@@ -90,10 +95,13 @@ impl Kind {
         Self::Annotation,
         Self::Chain,
         Self::Ready,
-        Self::Schedule,
+        Self::Due,
         Self::IdempotencyKey,
         Self::Request,
         Self::Rank,
+        Self::Late,
+        Self::Ended,
+        Self::EndOrder,
         Self::Contents,
     ];
 }
@@ -182,12 +190,12 @@ pub(crate) fn split_key(key: &[u8]) -> Result<(Kind, &[u8]), BadRecord> {
     let kind = Kind::ALL.into_iter().find(|existing| *existing as u8 == *kind).ok_or_else(bad)?;
     let expected = match kind {
         Kind::Meta | Kind::Access | Kind::Messages => 0,
-        Kind::Namespace | Kind::Token | Kind::Session => 8,
+        Kind::Namespace | Kind::Token | Kind::Session | Kind::Schedule => 8,
         Kind::Server => ids.len(),
         Kind::Progress | Kind::Registration | Kind::Inbox | Kind::Producer | Kind::Retired => 8,
         Kind::Topic | Kind::Settings | Kind::Consumer | Kind::Run | Kind::Contents => 8,
-        Kind::Annotation | Kind::Schedule | Kind::Request => 16,
-        Kind::Chain | Kind::Ready | Kind::Rank => 24,
+        Kind::Annotation | Kind::Due | Kind::Request | Kind::EndOrder => 16,
+        Kind::Chain | Kind::Ready | Kind::Rank | Kind::Late | Kind::Ended => 24,
         Kind::Account | Kind::Disk | Kind::Subscriber | Kind::Span | Kind::Retained => 16,
         Kind::Timer | Kind::IdempotencyKey => 32,
         Kind::Subscription | Kind::Cursor | Kind::Role | Kind::User | Kind::LastValue => ids.len().max(9),

@@ -97,10 +97,10 @@ impl RunStore {
             + (self.removed.len() * size_of::<Change>()) as u64
     }
 
-    /// Adds a run. Unless its `contents` are empty, they must be part of `entry`, and `id` must exceed earlier ones.
+    /// Adds a run. If its `contents` are part of `entry`, they are not copied, and `id` must exceed earlier ones.
     pub fn insert(&mut self, id: MessageId, run: Run, entry: &Bytes, contents: &[u8]) {
-        if contents.is_empty() {
-            return self.table.insert([id.0], run);
+        if contents.is_empty() || !entry.as_ptr_range().contains(&contents.as_ptr()) {
+            return self.insert_copied(id, run, contents);
         }
         let held = self.entries.entry(id.index()).or_insert_with(|| HeldEntry {
             bytes: self.held.hold(id.index(), entry),
@@ -126,12 +126,17 @@ impl RunStore {
         }
     }
 
+    /// The run that starts with the message `id`, if there is one.
+    pub fn find(&self, id: MessageId) -> io::Result<Option<Cow<'_, Run>>> {
+        match self.entries.get(&id.index()).and_then(|entry| entry.find(id)?.run.as_ref()) {
+            Some(run) => Ok(Some(Cow::Borrowed(run))),
+            None => self.table.get([id.0]),
+        }
+    }
+
     /// The run that a span or timer refers to.
     pub fn get(&self, id: MessageId) -> io::Result<Cow<'_, Run>> {
-        match self.entries.get(&id.index()).and_then(|entry| entry.find(id)?.run.as_ref()) {
-            Some(run) => Ok(Cow::Borrowed(run)),
-            None => self.table.get([id.0])?.ok_or_else(missing_run),
-        }
+        self.find(id)?.ok_or_else(missing_run)
     }
 
     /// The mutable form of [`Self::get`].

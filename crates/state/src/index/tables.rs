@@ -10,16 +10,17 @@ use restante_proto::query::Counters;
 use restante_proto::records::Change;
 use serde::{Deserialize, Serialize};
 
-use super::annotations::{Annotation, ChainEnd};
+use super::annotations::{Annotation, ChainEnd, LateJob};
+use super::delays::Due;
 use super::keys::{Keys, KeysRecord};
 use super::log::{Located, Log, Span, Spans};
 use super::ranks::Ranks;
 use super::ready::ReadyRange;
 use super::records::Kind;
 use super::remembered::RequestResult;
+use super::results::{EndOrder, EndedJobs};
 use super::run_store::RunStore;
 use super::runs::{DueReceipt, Run, TopicExtras};
-use super::schedule::Due;
 use super::store::SharedStore;
 use super::table::{CHANGED_ROW_BYTES, Row, Summary, Table};
 use super::timers::{TimerCounts, Timers};
@@ -67,13 +68,16 @@ pub(crate) struct IndexRecord {
     pub chains: Summary,
     pub ranks: Summary,
     pub ready: Summary,
-    pub schedule: Summary,
+    pub due: Summary,
     pub requests: Summary,
+    pub late: Summary,
+    pub ended: Summary,
+    pub end_order: Summary,
     pub keys: KeysRecord,
 }
 
 impl IndexRecord {
-    pub fn summaries(&self) -> [Summary; 10] {
+    pub fn summaries(&self) -> [Summary; 13] {
         [
             self.runs,
             self.spans,
@@ -83,8 +87,11 @@ impl IndexRecord {
             self.chains,
             self.ranks,
             self.ready,
-            self.schedule,
+            self.due,
             self.requests,
+            self.late,
+            self.ended,
+            self.end_order,
         ]
     }
 }
@@ -101,10 +108,18 @@ pub(crate) struct Index {
     pub chains: Table<3, ChainEnd>,
     pub ranks: Ranks,
     pub ready: Table<3, ReadyRange>,
-    pub schedule: Table<2, Due>,
+    pub due: Table<2, Due>,
     pub keys: Keys,
     pub requests: Table<2, RequestResult>,
+    /// The log, the id and the offset of each late job.
+    pub late: Table<3, LateJob>,
+    pub ended: Table<3, EndedJobs>,
+    pub end_order: Table<2, EndOrder>,
     pub counts: Counts,
+    /// The size of the errors and results in the rows that have changed since the last flush began, and in those that it
+    /// has taken. The tables count only a fixed size for each row.
+    pub changed_text_bytes: u64,
+    taken_text_bytes: u64,
     /// Number of spans in the tails of logs.
     pub tail_spans: u64,
     /// Receipts that the current command has yet to issue.
@@ -133,17 +148,22 @@ impl Index {
             chains: Table::open(store.clone(), record.chains),
             ranks: Table::open(store.clone(), record.ranks),
             ready: Table::open(store.clone(), record.ready),
-            schedule: Table::open(store.clone(), record.schedule),
+            due: Table::open(store.clone(), record.due),
             keys: Keys::open(store.clone(), record.keys),
             requests: Table::open(store.clone(), record.requests),
+            late: Table::open(store.clone(), record.late),
+            ended: Table::open(store.clone(), record.ended),
+            end_order: Table::open(store.clone(), record.end_order),
             counts: record.counts,
+            changed_text_bytes: 0,
+            taken_text_bytes: 0,
             tail_spans: 0,
             due_receipts: Vec::new(),
             scratch: Vec::new(),
         }
     }
 
-    /// Stores a run. Its `contents` must be part of `entry`, unless they are empty.
+    /// Stores a run. Its `contents` are copied unless they are part of `entry`.
     pub fn insert(&mut self, id: MessageId, run: Run, entry: &Bytes, contents: &[u8]) {
         self.counts.messages += run.live_messages();
         self.counts.content_bytes += contents.len() as u64;
@@ -211,9 +231,12 @@ impl Index {
             self.chains.len(),
             self.ranks.len(),
             self.ready.len(),
-            self.schedule.len(),
+            self.due.len(),
             self.keys.record().count,
             self.requests.len(),
+            self.late.len(),
+            self.ended.len(),
+            self.end_order.len(),
         ]
         .into_iter()
         .sum()
@@ -230,9 +253,14 @@ impl Index {
             + self.chains.changed_bytes()
             + self.ranks.changed_bytes()
             + self.ready.changed_bytes()
-            + self.schedule.changed_bytes()
+            + self.due.changed_bytes()
             + self.keys.changed_bytes()
             + self.requests.changed_bytes()
+            + self.late.changed_bytes()
+            + self.ended.changed_bytes()
+            + self.end_order.changed_bytes()
+            + self.changed_text_bytes
+            + self.taken_text_bytes
     }
 
     /// The record that a flush would write now, except for the tails of logs.
@@ -248,14 +276,18 @@ impl Index {
             chains: self.chains.summary(),
             ranks: self.ranks.summary(),
             ready: self.ready.summary(),
-            schedule: self.schedule.summary(),
+            due: self.due.summary(),
             keys: self.keys.record(),
             requests: self.requests.summary(),
+            late: self.late.summary(),
+            ended: self.ended.summary(),
+            end_order: self.end_order.summary(),
         }
     }
 
     /// Appends the changes since the last durable flush, and returns the record to write with them.
     pub fn take_changes(&mut self, applied: u64, out: &mut Vec<Change>) -> IndexRecord {
+        self.taken_text_bytes += std::mem::take(&mut self.changed_text_bytes);
         IndexRecord {
             counts: self.counts,
             timer_counts: self.timers.counts(),
@@ -267,14 +299,18 @@ impl Index {
             chains: self.chains.take_changes(out),
             ranks: self.ranks.take_changes(out),
             ready: self.ready.take_changes(out),
-            schedule: self.schedule.take_changes(out),
+            due: self.due.take_changes(out),
             keys: self.keys.take_changes(out),
             requests: self.requests.take_changes(out),
+            late: self.late.take_changes(out),
+            ended: self.ended.take_changes(out),
+            end_order: self.end_order.take_changes(out),
         }
     }
 
     /// Drops what was last taken from memory.
     pub fn changes_durable(&mut self) {
+        self.taken_text_bytes = 0;
         self.runs.changes_durable();
         self.spans.changes_durable();
         self.retained.changes_durable();
@@ -283,8 +319,11 @@ impl Index {
         self.chains.changes_durable();
         self.ranks.changes_durable();
         self.ready.changes_durable();
-        self.schedule.changes_durable();
+        self.due.changes_durable();
         self.keys.changes_durable();
         self.requests.changes_durable();
+        self.late.changes_durable();
+        self.ended.changes_durable();
+        self.end_order.changes_durable();
     }
 }

@@ -5,15 +5,16 @@
 
 use std::borrow::Cow;
 use std::io;
+use std::ops::Range;
 
 use restante_proto::{MessageId, Name, NamespaceId, Stamp, Time};
 use serde::{Deserialize, Serialize};
 
 use super::deadline::Deadline;
+use super::delays::{Delayed, Due};
 use super::keys::KeyId;
 use super::log::LogId;
 use super::records::Kind;
-use super::schedule::{Delayed, Due};
 use super::store::inconsistent;
 use super::table::{Row, Table};
 use crate::entry::actor::Principal;
@@ -31,11 +32,12 @@ pub(crate) enum TimerKind {
     /// Filed under the time at which the keys were stored, so that a change of the window applies to all of them.
     IdempotencyKeys,
     Request,
+    Queue,
 }
 
-const KINDS: [TimerKind; 8] = {
-    use TimerKind::{Age, Delay, Expiry, IdempotencyKeys, Request, Retention, Retry, Trim};
-    [Delay, Expiry, Retention, Trim, Retry, Age, IdempotencyKeys, Request]
+const KINDS: [TimerKind; 9] = {
+    use TimerKind::{Age, Delay, Expiry, IdempotencyKeys, Queue, Request, Retention, Retry, Trim};
+    [Delay, Expiry, Retention, Trim, Retry, Age, IdempotencyKeys, Request, Queue]
 };
 
 /// Identifies a timer. Timers of one kind with equal deadlines fire in the order of their ids.
@@ -54,6 +56,10 @@ impl TimerKey {
 
     pub fn age(at: Time, log: LogId) -> Self {
         Self { kind: TimerKind::Age, deadline: Deadline::elapsed(at), ids: [log.0, 0] }
+    }
+
+    pub fn queue(at: Time, log: LogId) -> Self {
+        Self { kind: TimerKind::Queue, deadline: Deadline::elapsed(at), ids: [log.0, 0] }
     }
 
     /// The key of the timer that counts an idempotency key.
@@ -84,6 +90,8 @@ impl TimerKey {
             Sweep::RetentionTime { .. } => 2,
             Sweep::Retries { .. } => 3,
             Sweep::DeletedKeys { .. } => 4,
+            Sweep::RetryNow { .. } => 5,
+            Sweep::DeletedResults { .. } => 6,
         };
         Self::trim(log, u64::MAX / 2 + kind)
     }
@@ -122,6 +130,8 @@ pub(crate) enum Timer {
     },
     /// Forgets the result of an operation.
     Request { owner: Principal },
+    /// Reviews a queue, because its rate limit allows a lease, its suspects stop waiting, or a result expires.
+    Queue,
 }
 
 /// What a changed setting has yet to be applied to.
@@ -137,6 +147,10 @@ pub(crate) enum Sweep {
     Retries { from: u64 },
     /// A sender's deleted idempotency keys, from this generation and hash on.
     DeletedKeys { from: [u64; 3] },
+    /// The messages of a queue within these offsets whose retry was brought forward.
+    RetryNow { offsets: Range<u64> },
+    /// The rows of ended jobs with these numbers, whose queue was deleted.
+    DeletedResults { rows: Range<u64> },
 }
 
 impl Timer {
@@ -150,6 +164,7 @@ impl Timer {
             Self::Age => TimerKind::Age,
             Self::IdempotencyKeys { .. } => TimerKind::IdempotencyKeys,
             Self::Request { .. } => TimerKind::Request,
+            Self::Queue => TimerKind::Queue,
         }
     }
 }

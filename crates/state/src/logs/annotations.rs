@@ -1,6 +1,6 @@
 //! Annotations: what a log records about one of its messages, and the chains of messages with the same key.
 //!
-//! Only a message that has a key or a history is annotated, so other messages cost nothing here.
+//! Only a message that has a key, a group or a history, or is late, is annotated, so other messages cost nothing here.
 //!
 //! The messages of one key form a doubly linked list in offset order. In a queue, only the first of them can be leased.
 //! Every change is a constant number of lookups, so a blocked key costs other keys nothing, however long its chain is.
@@ -21,7 +21,21 @@ impl Logs<'_> {
         if self.catalog.destinations.get(key).annotation(self.index, offset)?.is_none() {
             self.insert_annotation(key, offset, Annotation::default());
         }
-        self.index.annotations.get_mut([log.0, offset])?.ok_or_else(|| inconsistent("an annotation is missing"))
+        let annotation = self.index.annotations.get_mut([log.0, offset])?;
+        let annotation = annotation.ok_or_else(|| inconsistent("an annotation is missing"))?;
+        self.index.changed_text_bytes += annotation.error_bytes();
+        Ok(annotation)
+    }
+
+    /// Changes the errors in a message's history, and charges a queue for them.
+    pub(super) fn change_errors(&mut self, key: u32, offset: u64, change: impl FnOnce(&mut History)) -> io::Result<()> {
+        let before = self.annotate(key, offset)?.error_bytes();
+        change(self.history_mut(key, offset)?);
+        let after = self.annotate(key, offset)?.error_bytes();
+        if let Some(queue) = &mut self.catalog.destination_mut(key).details_mut().queue {
+            queue.error_bytes = queue.error_bytes.saturating_add(after).saturating_sub(before);
+        }
+        Ok(())
     }
 
     /// Returns a message's history, which is added if it has none.
@@ -70,7 +84,9 @@ impl Logs<'_> {
             if details.annotated.count == 0 {
                 details.annotated = Annotated::default();
             }
-            if let (Some(queue), Some(KeyLink { previous, next, .. })) = (&mut details.queue, annotation.link) {
+            let Some(queue) = &mut details.queue else { continue };
+            queue.error_bytes = queue.error_bytes.saturating_sub(annotation.error_bytes());
+            if let Some(KeyLink { previous, next, .. }) = annotation.link {
                 queue.blocked = queue.blocked.saturating_sub((previous != 0 || next != 0).into());
                 if previous == 0 && next != 0 {
                     let priority = self.index.link_mut(log, next)?.priority;

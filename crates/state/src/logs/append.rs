@@ -2,14 +2,14 @@
 
 use std::io;
 
-use restante_proto::Offset;
+use restante_proto::{Id, Offset};
 use rustc_hash::FxHashSet;
 
 use super::work::Logs;
 use crate::catalog::destination::{Destination, Role};
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
-use crate::index::annotations::KeyHash;
+use crate::index::annotations::{Labels, Late, LateJob};
 use crate::index::deadline::Deadline;
 use crate::index::inline::Inline;
 use crate::index::log::{CopyKind, Located, Span};
@@ -28,8 +28,8 @@ pub(crate) struct Route {
     pub skipped: Vec<u32>,
     /// Number of further subscribers that get none because of the fan-out limit.
     pub omitted: usize,
-    /// The log of the topic, if it is retained.
-    pub log: Option<u32>,
+    /// The logs that retain the topic. A publish ack has the offset in the last one.
+    pub logs: Vec<u32>,
 }
 
 impl Route {
@@ -46,12 +46,12 @@ pub(crate) struct Arrival<'a> {
     /// Size of their contents.
     pub bytes: u64,
     pub priority: u8,
-    /// Empty, or the key of each message.
-    pub keys: &'a [Option<KeyHash>],
+    /// Empty, or the labels of each message.
+    pub labels: &'a [Labels],
 }
 
 impl Logs<'_> {
-    /// Appends a stored run along its route. Returns its offset in the topic's log, or else in the last recipient.
+    /// Appends a stored run along its route. Returns its offset in the last retained log, or else in the last recipient.
     pub(crate) fn distribute(
         &mut self,
         arrival: Arrival<'_>,
@@ -77,7 +77,8 @@ impl Logs<'_> {
         totals.received = totals.received.wrapping_add(omitted);
         ReleaseReason::Skipped.add_to(totals, omitted);
         let retained = Arrival { span: Span { copy: CopyKind::Retained, ..arrival.span }, ..arrival };
-        let copies = route.recipients.iter().map(|key| (*key, arrival)).chain(route.log.map(|key| (key, retained)));
+        let copies =
+            route.recipients.iter().map(|key| (*key, arrival)).chain(route.logs.iter().map(|key| (*key, retained)));
         let (mut last, mut slots) = (None, Vec::new());
         for (key, arrival) in copies {
             self.count_received(key, count);
@@ -91,13 +92,18 @@ impl Logs<'_> {
         Ok(last)
     }
 
-    /// Gives messages that were just appended to a queue their first state. `keys` is empty or has one item for each.
-    fn enqueue(&mut self, key: u32, new: &Located, priority: u8, keys: &[Option<KeyHash>]) -> io::Result<()> {
-        if keys.is_empty() {
-            return self.make_ready(key, priority, new.offsets());
+    /// Gives messages that were just appended to a queue their first state. `labels` is empty or has one item for each.
+    fn enqueue(&mut self, key: u32, new: &Located, priority: u8, labels: &[Labels]) -> io::Result<()> {
+        if labels.is_empty() {
+            self.make_ready(key, priority, new.offsets())?;
         }
-        for (offset, hash) in new.offsets().zip(keys) {
-            if hash.map_or(Ok(0), |hash| self.link(key, offset, hash, priority))? == 0 {
+        for (offset, Labels { key: hash, group }) in new.offsets().zip(labels.iter().copied()) {
+            let previous = hash.map_or(Ok(0), |hash| self.link(key, offset, hash, priority))?;
+            if group != 0 {
+                self.annotate(key, offset)?.group = group;
+                self.catalog.queue_mut(key)?.last_with_lane = offset;
+            }
+            if previous == 0 {
                 self.make_ready(key, priority, offset..offset + 1)?;
             } else {
                 let queue = self.catalog.queue_mut(key)?;
@@ -106,6 +112,20 @@ impl Logs<'_> {
         }
         // A blocked message can also exceed the queue's limits.
         self.review_later(key);
+        self.index_jobs(key, new)
+    }
+
+    /// Makes messages that were just appended to a queue findable by their ids.
+    fn index_jobs(&mut self, key: u32, new: &Located) -> io::Result<()> {
+        let (first, log) = (new.span.first_message().0, self.catalog.destinations.get(key).log_id());
+        let queue = self.catalog.queue_mut(key)?;
+        let after = queue.newest;
+        queue.newest = after.max(Id(first + new.count() - 1));
+        queue.add_job_ids(first..first + new.count());
+        for (offset, id) in new.offsets().zip(first..=after.0) {
+            self.annotate(key, offset)?.late = Some(Late { id: Id(id), after });
+            self.index.late.insert([log.0, id, offset], LateJob);
+        }
         Ok(())
     }
 
@@ -127,8 +147,8 @@ impl Logs<'_> {
         let new = self.append_to_log(key, arrival.span, inline, arrival.bytes);
         let role = self.catalog.destinations.get(key).role;
         match role {
-            Role::Queue => self.enqueue(key, &new, arrival.priority, arrival.keys)?,
-            Role::Topic => self.retain_published(key, &new, arrival.keys)?,
+            Role::Queue => self.enqueue(key, &new, arrival.priority, arrival.labels)?,
+            Role::Topic => self.retain_published(key, &new, arrival.labels)?,
             _ => return Ok(Offset(new.first)),
         }
         self.work.appended += new.count();
@@ -137,11 +157,11 @@ impl Logs<'_> {
 
     /// Links messages that were just appended to a topic's log to their keys. They are linked even if the topic keeps
     /// every message, so that it can change to keeping the last of each key.
-    fn retain_published(&mut self, key: u32, new: &Located, keys: &[Option<KeyHash>]) -> io::Result<()> {
+    fn retain_published(&mut self, key: u32, new: &Located, labels: &[Labels]) -> io::Result<()> {
         self.index.ranks.set_present(self.catalog.destinations.get(key).log_id(), new, true)?;
         let replaces = self.catalog.destinations.get(key).topic().is_some_and(|topic| topic.retention.last_per_key);
-        for (offset, hash) in new.offsets().zip(keys) {
-            let previous = hash.map_or(Ok(0), |hash| self.link(key, offset, hash, 0))?;
+        for (offset, labels) in new.offsets().zip(labels) {
+            let previous = labels.key.map_or(Ok(0), |hash| self.link(key, offset, hash, 0))?;
             if replaces && previous != 0 {
                 self.remove_first(key, previous, previous, Some(ReleaseReason::Replaced))?;
             }

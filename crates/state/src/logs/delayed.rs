@@ -27,9 +27,9 @@ use super::work::Logs;
 use crate::catalog::destination::{Role, counted_bytes};
 use crate::entry::context::{EffectSink, RequestError};
 use crate::index::deadline::Deadline;
+use crate::index::delays::{Delayed, DelayedTo};
 use crate::index::log::{CopyKind, Span};
 use crate::index::reason::ReleaseReason;
-use crate::index::schedule::{Delayed, DelayedTo};
 use crate::index::store::inconsistent;
 use crate::index::timers::{Timer, TimerKey, TimerKind, delay_key};
 
@@ -76,6 +76,8 @@ impl Logs<'_> {
             destination.inbox.unreserve(1, bytes)
         }
         let details = destination.details_mut();
+        let id = delayed.span.first_message().0;
+        details.queue.iter_mut().for_each(|queue| queue.add_job_ids(id..id + 1));
         let count = if delayed.history.is_some() { &mut details.retrying } else { &mut details.delayed };
         *count = count.saturating_add_signed(by.into());
         Ok(())
@@ -88,7 +90,7 @@ impl Logs<'_> {
             && let Some((TimerKey { ids: [message, schedule], deadline, .. }, Timer::Delay(delayed))) =
                 self.index.timers.pop_due(TimerKind::Delay, self.catalog.stamp())?
         {
-            self.index.schedule.remove([schedule, message])?;
+            self.index.due.remove([schedule, message])?;
             work += 1;
             // A will has no publish ack, and would be false if it came late.
             let is_will =
@@ -116,6 +118,12 @@ impl Logs<'_> {
     fn reschedule(&mut self, due: Deadline, delayed: Delayed) -> io::Result<()> {
         self.reserve_for(&delayed)?;
         self.index.insert_delayed(due, delayed)
+    }
+
+    /// Has the next entry deliver a delayed copy.
+    pub(crate) fn make_due(&mut self, row: [u64; 2]) -> io::Result<()> {
+        let Some(delayed) = self.unschedule(row)? else { return Ok(()) };
+        self.reschedule(Deadline::elapsed(self.catalog.time), Delayed { was_due: None, ..delayed })
     }
 
     /// Whether the message was deleted with the other objects of its account.
@@ -189,13 +197,13 @@ impl Logs<'_> {
 
     /// Delivers a delayed copy that is neither scheduled nor reserved for. Only a publish or broadcast uses `route`.
     fn deliver_along(&mut self, delayed: Delayed, route: &Route, emit: EffectSink<'_>) -> io::Result<()> {
-        let Delayed { to, span, key, .. } = delayed;
+        let Delayed { to, span, labels, .. } = delayed;
         let run = self.index.runs.get_mut(span.run)?;
         if delayed.history.is_none() {
             run.visible_at = self.catalog.time;
         }
         let expires_at = run.expiry_of(span);
-        let arrival = Arrival { span, bytes: run.bytes_of(span)?, priority: run.priority(), keys: &[key] };
+        let arrival = Arrival { span, bytes: run.bytes_of(span)?, priority: run.priority(), labels: &[labels] };
         let log = match to {
             DelayedTo::Log(log) => log,
             DelayedTo::Subscribers { namespace, .. } | DelayedTo::LastValue { namespace, .. } => {
@@ -203,7 +211,7 @@ impl Logs<'_> {
                     self.free_capacity(*key, arrival.bytes, 0, emit)?;
                 }
                 self.index.add_copies(span, route.recipients.len() as u32)?;
-                self.index.add_copies(Span { copy: CopyKind::Retained, ..span }, route.log.is_some().into())?;
+                self.index.add_copies(Span { copy: CopyKind::Retained, ..span }, route.logs.len() as u32)?;
                 self.distribute(arrival, route, expires_at, emit)?;
                 if let DelayedTo::LastValue { change, .. } = to {
                     self.change_last_value((namespace, delayed.owner.unwrap_or_default()), span, change)?;
@@ -240,7 +248,7 @@ impl Logs<'_> {
         let audience = self.catalog.audience(namespace, topic.as_deref(), sender, delayed.is_at_most_once);
         *work += audience.lookups;
         let mut route = Route {
-            log: topic.and_then(|name| self.catalog.destinations.topic_key(namespace, &name)),
+            logs: topic.map_or_else(Vec::new, |name| self.catalog.destinations.logs_of_topic(namespace, &name)),
             omitted: audience.omitted + audience.subscribers.len().saturating_sub(FANOUT_MAX),
             ..Route::default()
         };
@@ -276,6 +284,9 @@ impl Logs<'_> {
             Some(key) => {
                 self.count_received(key, received);
                 self.count_ended(key, reason, 1);
+                if self.catalog.destinations.get(key).role == Role::Queue {
+                    self.end_delayed_job(key, delayed.span.first_message(), reason)?;
+                }
             }
             None => {
                 let totals = &mut self.index.counts.counters;
@@ -296,7 +307,7 @@ impl Logs<'_> {
         emit: EffectSink<'_>,
     ) -> Result<Outcome, RequestError> {
         let schedule = self.catalog.schedule_of(namespace, to)?;
-        let ids = id.map(|id| self.catalog.id_base.strip(id).0).map_or((0, u64::MAX), |id| (id, id));
+        let ids = id.map_or((0, u64::MAX), |Id(id)| (id, id));
         let mut work_left = CANCELLED_PER_COMMAND_MAX;
         let rest = self.cancel(schedule, ids, ReleaseReason::Cancelled, &mut work_left, emit)?;
         match CANCELLED_PER_COMMAND_MAX - work_left {
@@ -337,7 +348,7 @@ impl Logs<'_> {
         work_left: &mut u64,
         emit: EffectSink<'_>,
     ) -> io::Result<Option<u64>> {
-        while let Some((row @ [_, id], _)) = self.index.schedule.first([schedule, from], [schedule, to])? {
+        while let Some((row @ [_, id], _)) = self.index.due.first([schedule, from], [schedule, to])? {
             if *work_left == 0 {
                 return Ok(Some(id));
             }
@@ -350,7 +361,7 @@ impl Logs<'_> {
 
     /// Takes a delayed copy out of the schedule, if it is there. The caller must release it or schedule it again.
     pub(crate) fn unschedule(&mut self, row: [u64; 2]) -> io::Result<Option<Delayed>> {
-        let Some(due) = self.index.schedule.remove(row)? else { return Ok(None) };
+        let Some(due) = self.index.due.remove(row)? else { return Ok(None) };
         let Some(Timer::Delay(delayed)) = self.index.timers.remove(delay_key(row, due))? else {
             return Err(inconsistent("a scheduled message has no timer"));
         };

@@ -3,7 +3,7 @@
 use std::io;
 
 use restante_proto::limits::IDEMPOTENCY_KEY_COST_BYTES;
-use restante_proto::{SendOutcome, Stamp, Time};
+use restante_proto::{SendAck, Stamp, Time};
 
 use super::work::Logs;
 use crate::index::keys::{KeyId, KeyedSend};
@@ -32,8 +32,8 @@ impl Logs<'_> {
     }
 
     /// Stores a key that is new.
-    pub(crate) fn store_key(&mut self, sender: u32, id: KeyId, digest: u64, outcome: SendOutcome) -> io::Result<()> {
-        let send = KeyedSend { stored_at: self.catalog.time, digest, outcome };
+    pub(crate) fn store_key(&mut self, sender: u32, id: KeyId, digest: u64, ack: SendAck) -> io::Result<()> {
+        let send = KeyedSend { stored_at: self.catalog.time, digest, outcome: ack.outcome, message: ack.message };
         self.index.keys.insert(id, send);
         let details = self.catalog.destination_mut(sender).details_mut();
         details.idempotency_keys = details.idempotency_keys.saturating_add(1);

@@ -143,7 +143,7 @@ impl Logs<'_> {
             return Ok(());
         }
         self.index.add_copies(span, 1)?;
-        let Offset(offset) = self.append(key, Arrival { span, bytes, priority: 0, keys: &[] })?;
+        let Offset(offset) = self.append(key, Arrival { span, bytes, priority: 0, labels: &[] })?;
         let slot = (self.catalog.destinations.get(key).log_id(), offset);
         expires_at.map_or(Ok(()), |deadline| self.index.expire_later(span.run, deadline, vec![slot]))
     }

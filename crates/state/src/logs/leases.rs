@@ -1,12 +1,10 @@
-//! Grants and ends leases.
-//!
-//! A queue hands out its ready messages at the end of each entry, so a delivery needs no Raft round of its own, and
-//! every server knows who holds what.
+//! Grants and ends leases, and extends them after an outage.
 
 use std::io;
 use std::ops::Range;
 
-use restante_proto::limits::PRIORITY_MAX;
+use bytes::Bytes;
+use restante_proto::limits::LEASE_TICK_MS;
 use restante_proto::queue::{LeaseStatus, Nack, Tags};
 use restante_proto::{Id, Offset, Tag, Time};
 
@@ -15,6 +13,7 @@ use crate::catalog::changes::DirtyKey;
 use crate::catalog::consumers::{Lease, Life, Taken};
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
+use crate::index::ready::Lane;
 use crate::index::reason::ReleaseReason;
 use crate::index::store::inconsistent;
 
@@ -30,12 +29,21 @@ const FORGOTTEN_AT_ONCE_MAX: usize = 16;
 #[derive(Clone, Copy)]
 pub(crate) enum Ending<'a> {
     Ack,
+    /// By an ack with a result, in a queue that keeps results.
+    Complete(&'a Bytes),
     /// By the consumer's nack.
     Nack(&'a Nack),
     /// Without the consumer's word, with the effect of this nack.
     Lapse(&'a Nack),
-    /// The consumer has closed without showing the messages to its application.
-    Unseen,
+    /// The consumer has died or hung after it started the messages, which makes them suspects. That counts an attempt only
+    /// for a message that it held alone.
+    Crash {
+        error: &'a str,
+        is_alone: bool,
+    },
+    /// The consumer has not shown the messages to its application. They get this status.
+    Unseen(LeaseStatus),
+    Cancel,
 }
 
 pub(crate) fn tags_of(range: &Range<u64>) -> Tags {
@@ -46,14 +54,15 @@ impl Logs<'_> {
     pub(crate) fn put_consumer(&mut self, mut taken: Taken) {
         let consumer = &mut taken.consumer;
         if consumer.held == 0 {
-            consumer.check_at = None;
+            (consumer.check_at, consumer.is_isolating, consumer.has_shared_lapse) = (None, false, false);
             if consumer.life == Life::Running && !consumer.attachment.is_pushed {
                 consumer.life = Life::Ended { at: self.catalog.time };
             }
         }
         consumer.limit_endings();
         let has_ended = consumer.has_ended();
-        if consumer.credit() > 0 {
+        // A consumer that leaves may be the one that a queue's suspects were waiting for.
+        if consumer.credit() > 0 || (!consumer.is_receiving() && consumer.attachment.is_pushed) {
             self.to_review.insert(consumer.queue);
         }
         self.catalog.changes.touch(DirtyKey::Consumer(taken.id));
@@ -64,57 +73,22 @@ impl Logs<'_> {
         }
     }
 
-    /// The priority and the offsets of the messages to lease next. The queue must have a ready message.
-    pub(crate) fn first_ready(&mut self, key: u32) -> io::Result<(u8, Range<u64>)> {
-        for priority in (0..=PRIORITY_MAX).rev() {
-            if let Some(offsets) = self.ready_set(key, priority)?.first()? {
-                return Ok((priority, offsets));
-            }
-        }
-        Err(inconsistent("a queue has fewer ready messages than it counts"))
-    }
-
-    /// Shares a queue's ready messages equally among its consumers that have credit, in turn.
-    pub(super) fn dispatch(&mut self, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
-        loop {
-            let (destination, available) = (self.catalog.destinations.get(key), self.catalog.leasable(key)?);
-            let in_turn = self.catalog.consumers.in_turn(destination.log_id(), self.catalog.queue(key)?.last_served);
-            let takers: Vec<Id> = in_turn.take(available as usize).collect();
-            let Some(&last) = takers.last() else {
-                if available > 0 {
-                    emit(Effect::Changed { id: destination.id });
-                }
-                return Ok(());
-            };
-            let share = available / takers.len() as u64;
-            for id in takers {
-                let mut taken = self.catalog.consumers.take(id).ok_or_else(|| inconsistent("a consumer is missing"))?;
-                let mut wanted = share.min(taken.consumer.credit());
-                while wanted > 0 {
-                    let (priority, offsets) = self.first_ready(key)?;
-                    let count = wanted.min(offsets.end - offsets.start);
-                    self.grant(key, &mut taken, priority, offsets.start..offsets.start + count, emit)?;
-                    wanted -= count;
-                }
-                self.put_consumer(taken);
-            }
-            self.catalog.queue_mut(key)?.last_served = last;
-        }
-    }
-
     pub(crate) fn grant(
         &mut self,
         key: u32,
         taken: &mut Taken,
-        priority: u8,
+        lane: Lane,
         offsets: Range<u64>,
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
         let (consumer, count) = (&mut taken.consumer, offsets.end - offsets.start);
-        self.ready_set(key, priority)?.remove(offsets.clone())?;
-        let queue = self.catalog.queue_mut(key)?;
+        self.take_ready(key, lane, offsets.clone())?;
+        self.end_turn(key, lane)?;
+        let (now, queue) = (self.catalog.time, self.catalog.queue_mut(key)?);
+        queue.settings.rate_limit.into_iter().for_each(|limit| queue.bucket.take(limit, now, count));
         queue.leased.insert(offsets.clone());
         queue.in_flight += count;
+        queue.has_served_suspect &= lane == Lane::Suspects;
         let lease_ms = consumer.lease_ms.unwrap_or(queue.settings.lease_ms);
         let tags = consumer.last_tag + 1..consumer.last_tag + 1 + count;
         let lease = Lease {
@@ -135,6 +109,11 @@ impl Logs<'_> {
         Ok(())
     }
 
+    /// Records the progress of the message at `offset`, which is leased.
+    pub(crate) fn set_progress(&mut self, key: u32, offset: u64, progress: &str) -> io::Result<()> {
+        self.annotate(key, offset).map(|annotation| annotation.progress = Some(progress.into()))
+    }
+
     /// Ends the running leases within `tags`.
     pub(crate) fn end_leases(
         &mut self,
@@ -151,13 +130,13 @@ impl Logs<'_> {
             tags.start = ended.end;
             consumer.leases.remove(ended.clone());
             consumer.held = consumer.held.saturating_sub(count);
-            if let Ending::Ack | Ending::Nack(_) = ending {
+            if let Ending::Ack | Ending::Complete(_) | Ending::Nack(_) = ending {
                 consumer.progress_at = self.catalog.time;
             }
             let queue = self.catalog.queue_mut(key)?;
             queue.leased.remove(offsets.clone());
             queue.in_flight = queue.in_flight.saturating_sub(count);
-            if !matches!(ending, Ending::Ack) {
+            if !matches!(ending, Ending::Ack | Ending::Complete(_)) {
                 queue.unleased_from = queue.unleased_from.min(offsets.start);
             }
             while !offsets.is_empty() {
@@ -186,41 +165,85 @@ impl Logs<'_> {
         let missing = || inconsistent("a leased message is missing");
         let (first, last) = (offsets.start, offsets.end - 1);
         match ending {
-            Ending::Ack => {
-                let removed = self.remove_first(key, first, last, Some(ReleaseReason::Acked))?;
-                Ok((removed.filter(|removed| removed.first == first).ok_or_else(missing)?.count(), LeaseStatus::Acked))
+            Ending::Ack | Ending::Complete(_) | Ending::Cancel => {
+                let (reason, status) = match ending {
+                    Ending::Cancel => (ReleaseReason::Cancelled, LeaseStatus::Cancelled),
+                    _ => (ReleaseReason::Acked, LeaseStatus::Acked),
+                };
+                let removed = self.remove_first(key, first, last, Some(reason))?;
+                if let Ending::Complete(result) = ending {
+                    self.store_result(key, result)?;
+                }
+                Ok((removed.filter(|removed| removed.first == first).ok_or_else(missing)?.count(), status))
+            }
+            Ending::Crash { error, is_alone } => {
+                self.suspect(key, first, error, is_alone, emit).map(|()| (1, LeaseStatus::Expired))
             }
             Ending::Nack(nack) => Ok((1, self.nack(key, first, nack, emit)?)),
             Ending::Lapse(nack) => self.nack(key, first, nack, emit).map(|_| (1, LeaseStatus::Expired)),
-            Ending::Unseen => {
+            Ending::Unseen(status) => {
                 let found = self.catalog.destinations.get(key).inbox.log.first(&self.index.spans, first, last)?;
                 let found = found.filter(|found| found.first == first).ok_or_else(missing)?;
                 let count = found.count();
-                self.return_to_queue(key, found, 0).map(|()| (count, LeaseStatus::Expired))
+                self.return_to_queue(key, found, 0).map(|()| (count, status))
             }
         }
     }
 
-    /// Ends leases that the consumer has not settled. Those that it had started count an attempt with `error`, and the
-    /// others end by `unstarted`.
-    pub(crate) fn lapse(
+    /// Ends leases that the consumer has not settled: by `started` those that it had started, and by `unstarted` the others.
+    pub(crate) fn end_unsettled(
         &mut self,
         taken: &mut Taken,
         tags: Range<u64>,
-        error: &str,
-        unstarted: Ending<'_>,
+        [started, unstarted]: [Ending<'_>; 2],
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
         let split = taken.consumer.started.saturating_add(1).clamp(tags.start, tags.end);
-        let failure = Nack::Retry { delay_ms: None, error: Some(error.to_owned()) };
-        self.end_leases(taken, tags.start..split, Ending::Lapse(&failure), emit)?;
+        self.end_leases(taken, tags.start..split, started, emit)?;
         self.end_leases(taken, split..tags.end, unstarted, emit)
+    }
+
+    /// Ends the leases of a consumer that has died or hung.
+    fn lapse(&mut self, taken: &mut Taken, tags: Range<u64>, error: &str, emit: EffectSink<'_>) -> io::Result<()> {
+        taken.consumer.has_shared_lapse |= taken.consumer.held > 1;
+        let crash = Ending::Crash { error, is_alone: !taken.consumer.has_shared_lapse };
+        // The consumer may have started a message without reporting it, so it counts as a delivery.
+        self.end_unsettled(taken, tags, [crash, Ending::Lapse(&Nack::Release)], emit)
+    }
+
+    /// Extends the leases and grace periods that were running at `since`, by the time that has passed since then.
+    ///
+    /// What a queue leased just before may reach its consumers only now. So a rate limit also forfeits the tokens of up to
+    /// [`LEASE_TICK_MS`], or a full burst would start together with those messages.
+    pub(crate) fn extend_after_outage(&mut self, since: Time) -> io::Result<()> {
+        let (now, mut last_queue) = (self.catalog.time, None);
+        let extend = |time: Time| if time > since { Time(time.0.saturating_add(now.0 - since.0)) } else { time };
+        for (log, id) in Vec::from_iter(self.catalog.consumers.live()) {
+            if last_queue.replace(log) != Some(log)
+                && let Some(key) = self.catalog.owner_of(log)
+                && let Some(limit) = self.catalog.queue(key)?.settings.rate_limit
+            {
+                self.catalog.queue_mut(key)?.bucket.forfeit(limit, now, (now.0 - since.0).min(LEASE_TICK_MS));
+                self.review_later(key);
+            }
+            let is_idle = self.catalog.consumers.get(id).is_none_or(|it| it.held == 0 && it.life == Life::Running);
+            let Some(mut taken) = (!is_idle).then(|| self.catalog.consumers.take(id)).flatten() else { continue };
+            let consumer = &mut taken.consumer;
+            consumer.check_at = None;
+            for (tags, lease) in std::mem::take(&mut consumer.leases) {
+                consumer.set_lease(tags, Lease { deadline: extend(lease.deadline), ..lease });
+            }
+            if let Life::Lost { until, since: lost_at, .. } = &mut consumer.life {
+                let extension = extend(*until).0 - until.0;
+                (*until, *lost_at) = (extend(*until), Time(lost_at.0.saturating_add(extension)));
+            }
+            self.put_consumer(taken);
+        }
+        Ok(())
     }
 
     /// Ends the leases that have reached their deadline, and the consumers whose grace period is over.
     pub(crate) fn expire_leases(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
-        // The consumer may have started a message without reporting it, so it counts as a delivery.
-        let unstarted = Ending::Lapse(&Nack::Release);
         let mut work = 0;
         while work < CHECKED_PER_ENTRY_MAX
             && let Some((_, id)) = self.catalog.consumers.next_due().filter(|(due, _)| *due <= self.catalog.time)
@@ -228,13 +251,14 @@ impl Logs<'_> {
         {
             work += 1 + taken.consumer.held;
             if matches!(taken.consumer.life, Life::Lost { until, .. } if until <= self.catalog.time) {
-                self.lapse(&mut taken, 1..u64::MAX, CONSUMER_DIED, unstarted, emit)?;
+                self.lapse(&mut taken, 1..u64::MAX, CONSUMER_DIED, emit)?;
                 taken.consumer.life = Life::Ended { at: self.catalog.time };
             }
             let expired = taken.consumer.leases.iter().filter(|(_, lease)| lease.deadline <= self.catalog.time);
             for tags in expired.map(|(tags, _)| tags.clone()).collect::<Vec<_>>() {
-                emit(Effect::LeasesExpired { consumer: self.catalog.id_base.apply(id), tags: tags_of(&tags) });
-                self.lapse(&mut taken, tags, "the lease expired", unstarted, emit)?;
+                let consumer = self.catalog.id_base.apply(id);
+                emit(Effect::LeasesExpired { consumer, tags: tags_of(&tags), cancelled: false });
+                self.lapse(&mut taken, tags, "the lease expired", emit)?;
             }
             taken.consumer.check_at = taken.consumer.leases.iter().map(|(_, lease)| lease.deadline).min();
             self.put_consumer(taken);
@@ -245,7 +269,7 @@ impl Logs<'_> {
     /// Ends a running consumer as if it had died.
     pub(crate) fn evict_consumer(&mut self, id: Id, emit: EffectSink<'_>) -> io::Result<()> {
         let Some(mut taken) = self.catalog.consumers.take(id) else { return Ok(()) };
-        self.lapse(&mut taken, 1..u64::MAX, CONSUMER_DIED, Ending::Lapse(&Nack::Release), emit)?;
+        self.lapse(&mut taken, 1..u64::MAX, CONSUMER_DIED, emit)?;
         self.catalog.unlink(&mut taken, Life::Ended { at: self.catalog.time }, emit);
         self.put_consumer(taken);
         Ok(())

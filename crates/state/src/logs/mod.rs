@@ -6,12 +6,14 @@
 mod annotations;
 pub(crate) mod append;
 mod delayed;
+mod dispatch;
 mod keys;
 mod last_values;
 pub(crate) mod leases;
 mod ready;
 mod receipts;
 pub(crate) mod release;
+mod results;
 mod retention;
 mod retries;
 mod review;

@@ -4,7 +4,7 @@
 //!
 //! | state | recorded in |
 //! |---|---|
-//! | ready | the ready set of its priority |
+//! | ready | the ready set of its lane |
 //! | leased | one of the consumers |
 //! | blocked | its annotation, which links it to an earlier message with the same key |
 //! | retrying | its annotation, and a timer |
@@ -15,28 +15,137 @@
 use std::io;
 use std::ops::Range;
 
+use restante_proto::limits::PRIORITY_MAX;
+
 use super::work::Logs;
-use crate::catalog::destination::Destination;
+use crate::catalog::destination::{Destination, Groups};
 use crate::catalog::queues::not_a_queue;
+use crate::index::annotations::Annotation;
 use crate::index::log::Located;
-use crate::index::ready::ReadySet;
+use crate::index::ready::{GROUP_MAX, Lane, ReadyRange, ReadySet};
 use crate::index::store::inconsistent;
 
+fn bad_priority() -> io::Error {
+    inconsistent("a priority is out of range")
+}
+
 impl Logs<'_> {
-    pub(super) fn ready_set(&mut self, key: u32, priority: u8) -> io::Result<ReadySet<'_>> {
+    /// The ready set of a lane that has a tail.
+    fn ready_set(&mut self, key: u32, lane: Lane) -> io::Result<ReadySet<'_>> {
         self.catalog.touch_destination(key);
         let destination = self.catalog.destinations.get_mut(key);
-        let prefix = [destination.log_id().0, priority.into()];
+        let prefix = [destination.log_id().0, lane.number()];
         let queue = destination.details_mut().queue.as_mut().ok_or_else(not_a_queue)?;
-        let own =
-            queue.ready.get_mut(usize::from(priority)).ok_or_else(|| inconsistent("a priority is out of range"))?;
+        let own = queue.ready.get_mut(lane.number() as usize).ok_or_else(bad_priority)?;
         Ok(ReadySet { own, table: &mut self.index.ready, prefix })
     }
 
+    fn groups_mut(&mut self, key: u32, priority: u8) -> io::Result<&mut Groups> {
+        self.catalog.queue_mut(key)?.groups.get_mut(usize::from(priority)).ok_or_else(bad_priority)
+    }
+
+    /// The lane of the first of some messages, and those of them that are known to share it.
+    fn lane_of(&self, key: u32, priority: u8, offsets: Range<u64>) -> io::Result<(Lane, Range<u64>)> {
+        if offsets.start > self.catalog.queue(key)?.last_with_lane {
+            return Ok((Lane::Plain(priority), offsets));
+        }
+        let lane = match self.catalog.destinations.get(key).annotation(self.index, offsets.start)?.as_deref() {
+            Some(Annotation { history: Some(history), .. }) if history.is_suspect => Lane::Suspects,
+            Some(&Annotation { group: group @ 1.., .. }) => Lane::Group(priority, group),
+            _ => Lane::Plain(priority),
+        };
+        Ok((lane, offsets.start..offsets.start + 1))
+    }
+
     /// Lets a queue lease messages that are in no other state.
-    pub(super) fn make_ready(&mut self, key: u32, priority: u8, offsets: Range<u64>) -> io::Result<()> {
-        self.ready_set(key, priority)?.insert(offsets);
+    pub(super) fn make_ready(&mut self, key: u32, priority: u8, mut offsets: Range<u64>) -> io::Result<()> {
+        while !offsets.is_empty() {
+            let (lane, part) = self.lane_of(key, priority, offsets.clone())?;
+            offsets.start = part.end;
+            if let Lane::Group(..) = lane {
+                let log = self.catalog.destinations.get(key).log_id();
+                self.index.ready.insert([log.0, lane.number(), part.start], ReadyRange(part.start));
+                let groups = self.groups_mut(key, priority)?;
+                groups.ready = groups.ready.saturating_add(1);
+                continue;
+            }
+            self.ready_set(key, lane)?.insert(part);
+            if lane == Lane::Suspects {
+                let (now, queue) = (self.catalog.time, self.catalog.queue_mut(key)?);
+                queue.suspects_since = if queue.suspects == 0 { now } else { queue.suspects_since };
+                queue.suspects = queue.suspects.saturating_add(1);
+            }
+        }
         self.review_later(key);
+        Ok(())
+    }
+
+    /// Takes ready messages out of their lane. A group gives up one at a time.
+    pub(super) fn take_ready(&mut self, key: u32, lane: Lane, offsets: Range<u64>) -> io::Result<()> {
+        if let Lane::Group(priority, _) = lane {
+            let row = [self.catalog.destinations.get(key).log_id().0, lane.number(), offsets.start];
+            self.index.ready.remove(row)?.ok_or_else(|| inconsistent("a ready message is missing from its group"))?;
+            let groups = self.groups_mut(key, priority)?;
+            groups.ready = groups.ready.saturating_sub(1);
+            return Ok(());
+        }
+        if lane == Lane::Suspects {
+            let queue = self.catalog.queue_mut(key)?;
+            queue.suspects = queue.suspects.saturating_sub(offsets.end - offsets.start);
+            // The other messages may have been held back for these.
+            self.review_later(key);
+        }
+        self.ready_set(key, lane)?.remove(offsets)
+    }
+
+    /// The lane and the offsets of the messages to lease next: the suspects if they are wanted, or else the highest
+    /// priority's group whose turn it is. The queue must have such a message.
+    pub(crate) fn first_ready(&mut self, key: u32, with_suspects: bool) -> io::Result<(Lane, Range<u64>)> {
+        if with_suspects && let Some(offsets) = self.ready_set(key, Lane::Suspects)?.first()? {
+            return Ok((Lane::Suspects, offsets));
+        }
+        for priority in (0..=PRIORITY_MAX).rev() {
+            let Groups { ready, last_served } = *self.groups_mut(key, priority)?;
+            if ready > 0
+                && let Some(found) = self.first_of_groups(key, priority, last_served.saturating_add(1))?
+            {
+                return Ok(found);
+            }
+            if let Some(offsets) = self.ready_set(key, Lane::Plain(priority))?.first()? {
+                return Ok((
+                    Lane::Plain(priority),
+                    offsets.start..if ready > 0 { offsets.start + 1 } else { offsets.end },
+                ));
+            }
+            if ready > 0
+                && let Some(found) = self.first_of_groups(key, priority, 1)?
+            {
+                return Ok(found);
+            }
+        }
+        Err(inconsistent("a queue has fewer ready messages than it counts"))
+    }
+
+    /// The first ready message of the first group from `group` on that has one.
+    fn first_of_groups(&mut self, key: u32, priority: u8, group: u64) -> io::Result<Option<(Lane, Range<u64>)>> {
+        if group > GROUP_MAX {
+            return Ok(None);
+        }
+        let row = |group, offset| {
+            [self.catalog.destinations.get(key).log_id().0, Lane::Group(priority, group).number(), offset]
+        };
+        let found = self.index.ready.first_in(row(group, 0), row(GROUP_MAX, u64::MAX))?;
+        Ok(found
+            .map(|([_, lane, offset], _)| (Lane::Group(priority, lane & GROUP_MAX), offset..offset.saturating_add(1))))
+    }
+
+    /// Records that a lane has had its turn.
+    pub(super) fn end_turn(&mut self, key: u32, lane: Lane) -> io::Result<()> {
+        match lane {
+            Lane::Plain(priority) => self.groups_mut(key, priority)?.last_served = 0,
+            Lane::Group(priority, group) => self.groups_mut(key, priority)?.last_served = group,
+            Lane::Suspects => {}
+        }
         Ok(())
     }
 
@@ -81,8 +190,12 @@ impl Logs<'_> {
                 return Ok(found);
             }
         }
-        let priority = self.index.run_of(&found)?.priority();
-        self.ready_set(key, priority)?.remove(found.offsets())?;
+        let (priority, mut offsets) = (self.index.run_of(&found)?.priority(), found.offsets());
+        while !offsets.is_empty() {
+            let (lane, part) = self.lane_of(key, priority, offsets.clone())?;
+            offsets.start = part.end;
+            self.take_ready(key, lane, part)?;
+        }
         Ok(found)
     }
 

@@ -122,6 +122,9 @@ impl Logs<'_> {
     ) -> io::Result<Option<Located>> {
         let log = &mut self.catalog.destinations.get_mut(key).inbox.log;
         let Some(removed) = self.index.remove_first(log, from, to)? else { return Ok(None) };
+        if let (Role::Queue, Some(reason)) = (self.catalog.destinations.get(key).role, reason) {
+            self.end_jobs(key, &removed, reason)?;
+        }
         self.remove_annotations(key, &removed)?;
         let bytes = self.index.release_removed(&removed, reason)?;
         self.count_removed(key, removed.count(), bytes, reason);

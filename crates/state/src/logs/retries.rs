@@ -5,7 +5,7 @@
 
 use std::io;
 
-use restante_proto::limits::ERROR_BYTES_MAX;
+use restante_proto::limits::{ERROR_BYTES_MAX, SHORT_ERROR_BYTES};
 use restante_proto::queue::{DeadLetter, History, LeaseStatus, Nack, QueueSettings, RetryPolicy};
 use restante_proto::{Offset, Time};
 
@@ -13,10 +13,12 @@ use super::append::Arrival;
 use super::work::Logs;
 use crate::catalog::destination::{Role, counted_bytes};
 use crate::entry::context::EffectSink;
+use crate::index::annotations::Labels;
 use crate::index::deadline::Deadline;
+use crate::index::delays::{Delayed, DelayedTo};
 use crate::index::log::{CopyKind, Located, LogId, Span};
 use crate::index::reason::ReleaseReason;
-use crate::index::schedule::{Delayed, DelayedTo};
+use crate::index::store::inconsistent;
 use crate::index::timers::{Timer, TimerKey, TimerKind};
 
 /// Maximum number of messages whose backoff one entry ends. The next entry continues with the rest.
@@ -27,23 +29,55 @@ impl Logs<'_> {
     pub(crate) fn nack(&mut self, key: u32, offset: u64, nack: &Nack, emit: EffectSink<'_>) -> io::Result<LeaseStatus> {
         let found = self.message_at(key, offset)?;
         let (attempts, delay_ms, is_last) = match nack {
-            Nack::Release => {
+            Nack::Release | Nack::Postpone { .. } => {
+                let delay_ms = if let Nack::Postpone { delay_ms } = nack { Some(*delay_ms) } else { None };
                 let history = self.history_mut(key, offset)?;
                 history.deliveries = history.deliveries.saturating_add(1);
-                return self.give_back(key, found, 0, emit).map(|()| LeaseStatus::Released);
+                // A released message may not have run.
+                history.is_suspect &= delay_ms.is_none();
+                self.annotate(key, offset)?.backoff_from = None;
+                return self.give_back(key, found, delay_ms.unwrap_or(0), emit).map(|()| LeaseStatus::Released);
             }
             Nack::Retry { delay_ms, error } => {
-                let attempts = self.count_failure(key, offset, error.as_deref())?;
+                let attempts = self.count_failure(key, offset, error.as_deref(), true)?;
                 (attempts, *delay_ms, self.catalog.destinations.get(key).retry_policy().is_exhausted(attempts))
             }
-            Nack::DeadLetter { reason } => (self.count_failure(key, offset, Some(reason))?, None, true),
+            Nack::DeadLetter { reason } => (self.count_failure(key, offset, Some(reason), true)?, None, true),
         };
+        self.retry_or_dead_letter(key, found, (attempts, is_last), delay_ms, emit)
+    }
+
+    /// Makes a message whose lease has just been removed a suspect. It counts an attempt only if it was held alone.
+    pub(super) fn suspect(
+        &mut self,
+        key: u32,
+        offset: u64,
+        error: &str,
+        is_alone: bool,
+        emit: EffectSink<'_>,
+    ) -> io::Result<()> {
+        let attempts = self.count_failure(key, offset, Some(error), is_alone)?;
+        self.history_mut(key, offset)?.is_suspect = true;
+        let queue = self.catalog.queue_mut(key)?;
+        queue.last_with_lane = queue.last_with_lane.max(offset);
+        let is_last = is_alone && queue.settings.retry.is_exhausted(attempts);
+        self.retry_or_dead_letter(key, self.message_at(key, offset)?, (attempts, is_last), None, emit).map(drop)
+    }
+
+    fn retry_or_dead_letter(
+        &mut self,
+        key: u32,
+        found: Located,
+        (attempts, is_last): (u32, bool),
+        delay_ms: Option<u64>,
+        emit: EffectSink<'_>,
+    ) -> io::Result<LeaseStatus> {
         if is_last && self.can_dead_letter(key, self.index.bytes_of(&found)?) {
             return self.dead_letter(key, found, emit).map(|()| LeaseStatus::DeadLettered);
         }
-        let (backoff_ms, now) =
-            (self.catalog.destinations.get(key).retry_policy().backoff_after(attempts), self.catalog.time);
-        self.annotate(key, offset)?.backoff_from = delay_ms.is_none().then_some(now);
+        let policy = self.catalog.destinations.get(key).retry_policy();
+        let (backoff_ms, now) = (policy.backoff_after(found.span.first_message(), attempts), self.catalog.time);
+        self.annotate(key, found.first)?.backoff_from = delay_ms.is_none().then_some(now);
         self.give_back(key, found, delay_ms.unwrap_or(backoff_ms), emit).map(|()| LeaseStatus::Retrying)
     }
 
@@ -54,13 +88,28 @@ impl Logs<'_> {
         }
     }
 
-    /// Records a failed attempt, and returns how many have failed.
-    fn count_failure(&mut self, key: u32, offset: u64, error: Option<&str>) -> io::Result<u32> {
-        let history = self.history_mut(key, offset)?;
-        history.deliveries = history.deliveries.saturating_add(1);
-        history.attempts = history.attempts.saturating_add(1);
-        history.last_error = error.map(|error| error[..error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned());
-        Ok(history.attempts)
+    /// Records a failed delivery, and returns how many attempts have failed.
+    fn count_failure(&mut self, key: u32, offset: u64, error: Option<&str>, is_attempt: bool) -> io::Result<u32> {
+        let error = error.map(|error| self.admitted_part(key, error).to_owned());
+        let mut attempts = 0;
+        self.change_errors(key, offset, |history| {
+            history.deliveries = history.deliveries.saturating_add(1);
+            history.attempts = history.attempts.saturating_add(is_attempt.into());
+            (history.last_error, history.is_suspect, attempts) = (error, false, history.attempts);
+        })?;
+        Ok(attempts)
+    }
+
+    /// The part of an error that the destination at `key` stores. Only a queue keeps a long one, within its owner's limits.
+    fn admitted_part<'e>(&mut self, key: u32, error: &'e str) -> &'e str {
+        let long = &error[..error.floor_char_boundary(ERROR_BYTES_MAX)];
+        let excess = long.len().saturating_sub(SHORT_ERROR_BYTES) as u64;
+        if excess == 0
+            || (self.catalog.destinations.get(key).role == Role::Queue && self.catalog.admits_more(key, excess))
+        {
+            return long;
+        }
+        &error[..error.floor_char_boundary(SHORT_ERROR_BYTES)]
     }
 
     /// Makes messages that were leased available again. `delay_ms` must be 0 unless there is only one.
@@ -99,7 +148,7 @@ impl Logs<'_> {
         let delayed = Delayed {
             to: DelayedTo::Log(log),
             span: found.span,
-            key: None,
+            labels: Labels::default(),
             owner: None,
             was_due: None,
             history,
@@ -151,17 +200,17 @@ impl Logs<'_> {
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
         let annotation = self.catalog.destinations.get(from).annotation(self.index, found.first)?;
-        let keys = [annotation.and_then(|annotation| Some(annotation.link?.hash))];
+        let labels = [annotation.map(|annotation| annotation.labels()).unwrap_or_default()];
         let span = Span { copy: CopyKind::Moved, ..found.span };
         let (bytes, priority) = (self.index.bytes_of(&found)?, self.index.run_of(&found)?.priority());
         self.index.add_copy(&found, span.copy)?;
         self.remove_first(from, found.first, found.first, Some(reason))?;
         self.free_capacity(to, bytes, 0, emit)?;
         self.count_received(to, 1);
-        let Offset(offset) = self.append(to, Arrival { span, bytes, priority, keys: &keys })?;
+        let Offset(offset) = self.append(to, Arrival { span, bytes, priority, labels: &labels })?;
         self.annotate(to, offset)?.moved_at = Some(self.catalog.time);
         if history != History::default() {
-            *self.history_mut(to, offset)? = history;
+            self.change_errors(to, offset, |empty| *empty = history)?;
         }
         self.issue_due_receipts(emit);
         Ok(())
@@ -173,7 +222,7 @@ impl Logs<'_> {
         let destination = self.catalog.destinations.get(key);
         let first = destination.inbox.log.first(&self.index.spans, 0, seen)?;
         let Some(first) = first.filter(|_| destination.role == Role::Client).map(Located::head) else { return Ok(()) };
-        let attempts = self.count_failure(key, first.first, Some("the consumer ended without an ack"))?;
+        let attempts = self.count_failure(key, first.first, Some("the consumer ended without an ack"), true)?;
         if self.catalog.destinations.get(key).retry_policy().is_exhausted(attempts)
             && self.can_dead_letter(key, self.index.bytes_of(&first)?)
         {
@@ -188,11 +237,25 @@ impl Logs<'_> {
             let due = self.index.timers.pop_due(TimerKind::Retry, self.catalog.stamp())?;
             let Some((TimerKey { ids: [log, offset], .. }, Timer::Retry { priority })) = due else { break };
             let Some(key) = self.catalog.owner_of(LogId(log)) else { continue };
-            self.annotate(key, offset)?.retry_at = None;
-            let details = self.catalog.destination_mut(key).details_mut();
-            details.retrying = details.retrying.saturating_sub(1);
-            self.make_ready(key, priority, offset..offset.saturating_add(1))?;
+            self.end_backoff(key, offset, priority)?;
         }
         Ok(())
+    }
+
+    /// Makes the message at `offset` of a queue ready, if it waits for a retry.
+    pub(crate) fn retry_now(&mut self, key: u32, offset: u64) -> io::Result<()> {
+        let queue = self.catalog.destinations.get(key);
+        let Some(at) = queue.annotation(self.index, offset)?.and_then(|it| it.retry_at) else { return Ok(()) };
+        match self.index.timers.remove(TimerKey::retry(at, queue.log_id(), offset))? {
+            Some(Timer::Retry { priority }) => self.end_backoff(key, offset, priority),
+            _ => Err(inconsistent("a retry has no timer")),
+        }
+    }
+
+    fn end_backoff(&mut self, key: u32, offset: u64, priority: u8) -> io::Result<()> {
+        self.annotate(key, offset)?.retry_at = None;
+        let details = self.catalog.destination_mut(key).details_mut();
+        details.retrying = details.retrying.saturating_sub(1);
+        self.make_ready(key, priority, offset..offset.saturating_add(1))
     }
 }

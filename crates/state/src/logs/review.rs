@@ -17,8 +17,6 @@ use crate::index::log::{Located, LogId};
 use crate::index::reason::ReleaseReason;
 use crate::index::timers::{Timer, TimerKey, TimerKind};
 
-/// Spans or annotated messages that one entry removes here, in addition to one per message that it appended.
-const REMOVED_PER_ENTRY_MAX: u64 = 4096;
 /// Work that one entry spends on earlier commands. It is lower, so that other traffic keeps its latency.
 const TRIM_WORK_MAX: u64 = 4096;
 
@@ -33,6 +31,7 @@ impl Logs<'_> {
             let Some(key) = self.catalog.owner_of(log) else { continue };
             self.enforce_limits(key, emit)?;
             if self.catalog.destinations.get(key).role == Role::Queue {
+                self.expire_results(key)?;
                 self.dispatch(key, emit)?;
             }
         }
@@ -73,10 +72,6 @@ impl Logs<'_> {
         self.enforce_limits(key, emit)?;
         self.review_later(key);
         Ok(Outcome::Removed { messages, more: false })
-    }
-
-    fn has_budget(&self) -> bool {
-        self.work.removed < REMOVED_PER_ENTRY_MAX + self.work.appended
     }
 
     fn enforce_limits(&mut self, key: u32, emit: EffectSink<'_>) -> io::Result<()> {

@@ -6,6 +6,7 @@
 //! The age and size limits of queues and topics need no sweep, because each review enforces them.
 
 use std::io;
+use std::ops::Range;
 
 use restante_proto::queue::{QueueSettings, RetryPolicy};
 use restante_proto::{Id, Name, NamespaceId, Quotas, Time};
@@ -35,7 +36,8 @@ impl Logs<'_> {
         if new.offline_session_bytes != old.offline_session_bytes {
             self.catalog.remeasure_offline();
         }
-        if new.inbox_bytes < old.inbox_bytes || new.inbox_messages < old.inbox_messages {
+        // A higher quota can also end the wait of a queue whose results have reached it.
+        if new.inbox_bytes != old.inbox_bytes || new.inbox_messages < old.inbox_messages {
             self.sweep(LogId(0), Sweep::Quotas { role: 0, after: None }, emit)?;
         }
         Ok(())
@@ -64,6 +66,11 @@ impl Logs<'_> {
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
         let (log, grace_ms) = (self.catalog.destinations.get(key).log_id(), self.catalog.queue(key)?.settings.grace_ms);
+        let (now, queue) = (self.catalog.time, self.catalog.queue_mut(key)?);
+        if queue.settings.rate_limit != old.rate_limit {
+            queue.bucket.convert(old.rate_limit, queue.settings.rate_limit, now);
+        }
+        self.expire_results(key)?;
         if grace_ms != old.grace_ms {
             for id in Vec::from_iter(self.catalog.consumers.of_queue(log, Id(0))) {
                 if let Some(&Life::Lost { since, max_ms, .. }) = self.catalog.consumers.get(id).map(|it| &it.life)
@@ -80,7 +87,7 @@ impl Logs<'_> {
     /// Applies the retry policy that has replaced `old` in an inbox or a queue.
     pub(crate) fn apply_retry_policy(&mut self, key: u32, old: &RetryPolicy, emit: EffectSink<'_>) -> io::Result<()> {
         let destination = self.catalog.destinations.get(key);
-        let limits = |policy: &RetryPolicy| (policy.max_attempts, policy.backoff_ms, policy.max_backoff_ms);
+        let limits = |it: &RetryPolicy| (it.max_attempts, it.backoff_ms, it.max_backoff_ms, it.jitter_percent);
         if limits(destination.retry_policy()) == limits(old) {
             return Ok(());
         }
@@ -94,7 +101,9 @@ impl Logs<'_> {
         let rest = match (sweep, self.catalog.owner_of(log)) {
             (Sweep::Quotas { role, after }, _) => self.sweep_destinations(role, after, emit)?,
             (Sweep::DeletedKeys { from }, _) => self.sweep_deleted_keys(log, from)?,
+            (Sweep::DeletedResults { rows }, _) => self.sweep_deleted_results(log, rows)?,
             (_, None) => None,
+            (Sweep::RetryNow { offsets }, Some(key)) => self.sweep_retry_now(key, offsets)?,
             (Sweep::InboxSize, Some(key)) => (!self.shrink_inbox(key, emit)?).then_some(Sweep::InboxSize),
             (Sweep::RetentionTime { from }, Some(key)) => self.sweep_retained(key, from)?,
             (Sweep::Retries { from }, Some(key)) => match self.catalog.destinations.get(key).role {
@@ -137,7 +146,8 @@ impl Logs<'_> {
             if !self.take_sweep_budget() || (current == Role::Client && !self.shrink_inbox(key, emit)?) {
                 return Ok(Some(Sweep::Quotas { role, after }));
             }
-            if current != Role::Client && self.catalog.excess(key) != (0, 0) {
+            let has_results = self.catalog.destinations.get(key).queue().is_some_and(|queue| queue.results.jobs > 0);
+            if has_results || (current != Role::Client && self.catalog.excess(key) != (0, 0)) {
                 self.review_later(key);
             }
             let destination = self.catalog.destinations.get(key);
@@ -183,6 +193,46 @@ impl Logs<'_> {
         Ok(None)
     }
 
+    /// Removes the rows of ended jobs that a deleted queue has left.
+    pub(crate) fn remove_deleted_results(
+        &mut self,
+        log: LogId,
+        rows: Range<u64>,
+        emit: EffectSink<'_>,
+    ) -> io::Result<()> {
+        self.sweep(log, Sweep::DeletedResults { rows }, emit)
+    }
+
+    fn sweep_deleted_results(&mut self, log: LogId, rows: Range<u64>) -> io::Result<Option<Sweep>> {
+        for order in rows.clone() {
+            if !self.take_sweep_budget() {
+                return Ok(Some(Sweep::DeletedResults { rows: order..rows.end }));
+            }
+            self.remove_results(log, order)?;
+        }
+        Ok(None)
+    }
+
+    /// Makes all messages ready that wait for a retry in the queue at `key`.
+    pub(crate) fn retry_all_now(&mut self, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
+        let queue = self.catalog.destinations.get(key);
+        let offsets = 0..queue.details().annotated.last_history.saturating_add(1);
+        self.sweep(queue.log_id(), Sweep::RetryNow { offsets }, emit)
+    }
+
+    fn sweep_retry_now(&mut self, key: u32, mut offsets: Range<u64>) -> io::Result<Option<Sweep>> {
+        while self.catalog.destinations.get(key).details().retrying > 0
+            && let Some(found) = self.first_unleased(key, offsets.start, offsets.end.saturating_sub(1))?
+        {
+            if !self.take_sweep_budget() {
+                return Ok(Some(Sweep::RetryNow { offsets }));
+            }
+            self.retry_now(key, found.first)?;
+            offsets.start = found.first + 1;
+        }
+        Ok(None)
+    }
+
     fn sweep_retained(&mut self, key: u32, mut from: u64) -> io::Result<Option<Sweep>> {
         let LogId(log) = self.catalog.destinations.get(key).log_id();
         while let Some([_, offset]) = self.index.retained.first([log, from], [log, u64::MAX])?.map(|(row, _)| row) {
@@ -211,7 +261,7 @@ impl Logs<'_> {
                 self.unready(key, found.clone())?;
                 self.dead_letter(key, found, emit)?;
             } else if let (Some(old), Some(since)) = (annotation.retry_at, annotation.backoff_from) {
-                let at = self.end_of(since, policy.backoff_after(attempts));
+                let at = self.end_of(since, policy.backoff_after(found.span.first_message(), attempts));
                 let timer = self.index.timers.remove(TimerKey::retry(old, log, found.first))?;
                 let timer = timer.ok_or_else(|| inconsistent("a retry has no timer"))?;
                 self.index.timers.insert(TimerKey::retry(at, log, found.first), timer);
@@ -226,7 +276,7 @@ impl Logs<'_> {
         let client = self.catalog.destinations.get(key);
         let (LogId(log), policy) = (client.log_id(), client.retry_policy().clone());
         while self.catalog.destinations.get(key).details().retrying > 0
-            && let Some((row, due)) = self.index.schedule.first([log, from], [log, u64::MAX])?.map(|it| (it.0, *it.1))
+            && let Some((row, due)) = self.index.due.first([log, from], [log, u64::MAX])?.map(|it| (it.0, *it.1))
         {
             if !self.take_sweep_budget() {
                 return Ok(Some(Sweep::Retries { from }));
@@ -243,10 +293,10 @@ impl Logs<'_> {
                 {
                     None
                 }
-                Some(since) => Some(self.end_of(since, policy.backoff_after(attempts))),
+                Some(since) => Some(self.end_of(since, policy.backoff_after(Id(row[1]), attempts))),
                 None => continue,
             };
-            self.index.schedule.remove(row)?;
+            self.index.due.remove(row)?;
             self.index.timers.remove(timer)?;
             if let Some(at) = retry_at {
                 self.index.insert_delayed(Deadline::elapsed(at), delayed)?;

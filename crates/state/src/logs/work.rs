@@ -1,9 +1,11 @@
 //! The [`Logs`] type, the work budget of an entry, and the counters that follow every message.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use restante_proto::internal::ANONYMOUS;
-use restante_proto::{Id, Name, NamespaceId, Offset};
+use restante_proto::job::JobState;
+use restante_proto::{Id, MessageId, Name, NamespaceId, Offset};
 
 use crate::catalog::Catalog;
 use crate::catalog::activity::Event;
@@ -21,6 +23,9 @@ pub(crate) const ENTRY_IDS_MAX: u32 = 1 << 15;
 
 /// Approximate limit on the objects that one entry deletes, counting 16 of their messages as one.
 pub(crate) const DELETED_PER_ENTRY_MAX: u64 = 4096;
+
+/// Spans or annotated messages that one entry removes by limits and purges, in addition to one per message that it appended.
+const REMOVED_PER_ENTRY_MAX: u64 = 4096;
 
 /// The work that the current entry has done, by kind. Each kind has a limit.
 #[derive(Debug, Default)]
@@ -62,12 +67,25 @@ pub(crate) struct Logs<'a> {
     pub(super) to_review: BTreeSet<LogId>,
     /// The id of each destination that the entry has appended to, with the first offset and the number of messages.
     appended: Vec<(Id, Offset, u32)>,
+    /// The ids of the jobs that the entry has ended.
+    ended: Vec<Range<u64>>,
+    pub(super) open_row: Option<OpenRow>,
+}
+
+/// The row of ended jobs that the entry has written last.
+pub(super) struct OpenRow {
+    pub key: [u64; 3],
+    /// The log, the state and the id of the job that could continue it.
+    pub next: Option<(LogId, JobState, MessageId)>,
+    /// What its jobs count against the limits.
+    pub bytes: u64,
 }
 
 impl<'a> Logs<'a> {
     /// Starts an entry with its full budget.
     pub(crate) fn new(catalog: &'a mut Catalog, index: &'a mut Index) -> Self {
-        Self { catalog, index, work: EntryWork::default(), to_review: BTreeSet::new(), appended: Vec::new() }
+        let (work, to_review) = (EntryWork::default(), BTreeSet::new());
+        Self { catalog, index, work, to_review, appended: Vec::new(), ended: Vec::new(), open_row: None }
     }
 
     /// An id for a destination that is created on demand, by a timer or in the course of another command. No command has
@@ -107,6 +125,11 @@ impl<'a> Logs<'a> {
         })
     }
 
+    /// Whether the entry may remove more by limits and purges.
+    pub(super) fn has_budget(&self) -> bool {
+        self.work.removed < REMOVED_PER_ENTRY_MAX + self.work.appended
+    }
+
     /// Has a log reviewed at the end of the entry.
     pub(crate) fn review_later(&mut self, key: u32) {
         self.to_review.insert(self.catalog.destinations.get(key).log_id());
@@ -137,8 +160,19 @@ impl<'a> Logs<'a> {
         Located::new(first, span)
     }
 
-    /// Reports what the entry has appended, with one effect for each destination.
-    pub(crate) fn report_appended(&mut self, emit: EffectSink<'_>) {
+    /// Has those who wait for the jobs with these ids woken at the end of the entry.
+    pub(crate) fn note_ended(&mut self, ids: Range<u64>) {
+        match self.ended.last_mut() {
+            Some(last) if last.end == ids.start => last.end = ids.end,
+            _ => self.ended.push(ids),
+        }
+    }
+
+    /// Reports the jobs that the entry has ended, and what it has appended with one effect for each destination.
+    pub(crate) fn report_changes(&mut self, emit: EffectSink<'_>) {
+        if !self.ended.is_empty() {
+            emit(Effect::JobsEnded(std::mem::take(&mut self.ended)));
+        }
         for (registration, offset, count) in std::mem::take(&mut self.appended) {
             emit(Effect::Appended { registration, offset, count });
         }

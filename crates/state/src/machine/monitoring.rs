@@ -3,10 +3,11 @@
 use std::io;
 use std::ops::Bound;
 
+use restante_proto::consumer::ConsumerLabel;
 use restante_proto::history::{Interval, Sample, Subject};
 use restante_proto::overview::{Item, Listing};
 use restante_proto::permission::Grants;
-use restante_proto::{ErrorCode, Name, NamespaceId, Origin, Time};
+use restante_proto::{ErrorCode, Id, Name, NamespaceId, Origin, SendRejection, Time};
 
 use super::state::StateMachine;
 use crate::catalog::access::Token;
@@ -16,6 +17,7 @@ use crate::catalog::cursors::Cursor;
 use crate::catalog::destination::{Destination, Role};
 use crate::catalog::producers::Producer;
 use crate::catalog::topics::Topic;
+use crate::entry::actor::Principal;
 use crate::index::timers::TimerKind;
 use crate::read::overview::Summary;
 use crate::read::views::Totals;
@@ -84,6 +86,25 @@ impl StateMachine {
     pub fn overview_item(&self, grants: &Grants, listing: Listing, name: &Name, now: Time) -> io::Result<Option<Item>> {
         self.check_usable()?;
         self.reader().overview_item(grants, listing, name, now)
+    }
+
+    /// The label and the number of leases of each consumer of a queue that has received them without a connection.
+    pub fn receivers(&self, namespace: NamespaceId, queue: &str) -> impl Iterator<Item = (&ConsumerLabel, u64)> {
+        let (destinations, consumers) = (&self.catalog.destinations, &self.catalog.consumers);
+        let log = destinations.queue_key(namespace, queue).map(|key| destinations.get(key).log_id());
+        let all = log.into_iter().flat_map(|log| consumers.of_queue(log, Id(0))).filter_map(|id| consumers.get(id));
+        all.filter(|it| !it.attachment.is_pushed && it.held > 0).map(|it| (&it.label, it.held))
+    }
+
+    /// Number of schedules in a namespace.
+    pub fn schedule_count(&self, namespace: NamespaceId) -> u64 {
+        self.catalog.schedules.count_in(namespace)
+    }
+
+    /// The schedules that `grants` may see and that could not send their due occurrence, with the reason.
+    pub fn blocked_schedules<'a>(&'a self, grants: &'a Grants) -> impl Iterator<Item = (&'a Name, SendRejection)> {
+        let (caller, blocked) = (Principal::of(grants.actor()), self.catalog.schedules.blocked(grants.namespace()));
+        blocked.filter(move |it| it.is_visible(caller, grants)).filter_map(|it| Some((&it.name, it.status.blocked?)))
     }
 
     /// Number of duplicate sends since this instance was created or loaded.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use crate::read::views::DueSchedule;
 use restante_proto::client::{ClientInfo, Subscriber, TopicInfo};
 use restante_proto::consumer::Link;
 use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
@@ -12,7 +13,7 @@ use restante_proto::queue::LeaseStatus;
 use restante_proto::sharing::{AckAndSend, Address, Delivered, DeliveryOutcome, InboxSettings};
 use restante_proto::{
     ConsumerId, FeatureLevel, Id, Name, NamespaceId, Offset, Origin, ProducerId, Quotas, RegistrationId, ReplicaId,
-    RequestId, SendOutcome, Sequence, Stamp, Tag, Time,
+    RequestId, SendAck, Sequence, Stamp, Tag, Time, Timestamp,
 };
 
 use super::state::StateMachine;
@@ -65,6 +66,24 @@ impl StateMachine {
     /// Whether an entry stamped `now` would fire a timer.
     pub fn is_timer_due(&self, now: Stamp) -> bool {
         self.next_due_at(now).is_some_and(|due| due <= now.elapsed)
+    }
+
+    /// Whether a lease or a grace period is running, which an outage would extend.
+    pub fn has_leases(&self) -> bool {
+        self.catalog.consumers.next_due().is_some()
+    }
+
+    /// The schedules whose next step is due at `now`, the most overdue first.
+    pub fn due_schedules(&self, now: Timestamp) -> impl Iterator<Item = DueSchedule> {
+        self.catalog.schedules.due(now).map(|(id, stored)| DueSchedule {
+            id,
+            revision: stored.revision,
+            name: stored.name.clone(),
+            timing: stored.schedule.timing.clone(),
+            missed: stored.schedule.missed,
+            missed_after_ms: stored.schedule.missed_after_ms,
+            handled_up_to: stored.status.handled_up_to,
+        })
     }
 
     /// Whether an ack, purge, deletion or trim is unfinished. Every further entry continues it.
@@ -123,7 +142,7 @@ impl StateMachine {
     }
 
     /// The outcome of a send, while its producer is open and its publish ack is unconfirmed.
-    pub fn outcome(&self, producer: ProducerId, sequence: Sequence) -> Option<SendOutcome> {
+    pub fn outcome(&self, producer: ProducerId, sequence: Sequence) -> Option<SendAck> {
         self.catalog.producers.find(producer)?.outcome(sequence)
     }
 

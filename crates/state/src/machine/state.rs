@@ -87,12 +87,13 @@ impl StateMachine {
         self.check_usable()?;
         let (header, batches) = batch::decode_entry(entry)?;
         let previous = std::mem::replace(&mut self.catalog.applied, index);
+        let outage_since = header.follows_outage.then_some(self.catalog.time);
         if header.time.elapsed >= self.catalog.time {
             self.catalog.set_stamp(header.time);
         }
         self.catalog.activity.advance(self.catalog.time);
-        let applied =
-            batches::apply_batches(&mut Logs::new(&mut self.catalog, &mut self.index), entry, &batches, effect);
+        let logs = &mut Logs::new(&mut self.catalog, &mut self.index);
+        let applied = batches::apply_batches(logs, entry, &batches, outage_since, effect);
         if applied.is_err() {
             (self.catalog.applied, self.failed) = (previous, true);
         }

@@ -11,21 +11,27 @@ use restante_proto::query::{
     Answer, ConsumerInfo, CursorInfo, InboxInfo, MessageState, Page, Query, QueueInfo, Scheduled, Stats, Subscription,
     TopicDetails, TopicLog,
 };
+use restante_proto::queue::{QueueSettings, RetryPolicy, default_dead_letter_queue};
 use restante_proto::retention::{Bookmark, Start};
+use restante_proto::schedule::ScheduleInfo;
 use restante_proto::sharing::{Address, InboxSettings};
 use restante_proto::usage::Resource;
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, RegistrationId, Time};
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::pages::{MessagePage, Reader, capped, is_visible, page_of};
 use super::views::PendingRun;
 use crate::catalog::cursors::Cursor;
 use crate::catalog::destination::{Destination, Role};
+use crate::catalog::queues::not_a_queue;
+use crate::catalog::schedules::StoredSchedule;
 use crate::catalog::topics::{Subscribed, Topic};
-use crate::entry::actor::Acting;
+use crate::entry::actor::{Acting, Principal};
 use crate::entry::context::RequestError;
+use crate::index::annotations::{ChainEnd, chain_key};
 use crate::index::deadline::Deadline;
+use crate::index::delays::DelayedTo;
 use crate::index::log::Located;
-use crate::index::schedule::DelayedTo;
 use crate::index::store::inconsistent;
 use crate::index::timers::{Timer, delay_key};
 
@@ -66,9 +72,51 @@ impl Reader<'_> {
                     .filter(|queue| is_visible(grants, queue));
                 Answer::Queues(page_of(queues.map(|queue| self.queue_info(queue, now)), *limit)?)
             }
+            Query::Queue(name) if self.is_unused_dead_letter_queue(namespace, name) => {
+                let dead_letter_queue = default_dead_letter_queue(name, false);
+                Answer::Queue(Box::new(QueueInfo {
+                    name: name.clone(),
+                    id: Id(0),
+                    settings: QueueSettings { retry: RetryPolicy::UNLIMITED, ..QueueSettings::default() },
+                    dead_letters: self.backlog_of_queue(namespace, &dead_letter_queue),
+                    dead_letter_queue,
+                    stats: Stats::default(),
+                    suspects: 0,
+                    results: 0,
+                    result_bytes: 0,
+                    limited_by: None,
+                    pollers: Vec::new(),
+                }))
+            }
+            Query::Peek { queue, .. } if self.is_unused_dead_letter_queue(namespace, queue) => {
+                Answer::Peek { id: Id(0), states: Page { items: Vec::new(), more: false } }
+            }
             Query::Queue(name) => Answer::Queue(Box::new(
                 self.queue_info(self.catalog.destinations.get(self.catalog.queue_key(namespace, name)?), now)?,
             )),
+            Query::Job { queue, id } => {
+                Answer::Job(Box::new(self.catalog.job(self.index, self.catalog.queue_key(namespace, queue)?, *id)?.0))
+            }
+            Query::LastWithKey { topic, key } => {
+                let topic = self.catalog.destinations.get(self.catalog.topic_log(namespace, topic)?);
+                let last = self.index.chains.get(chain_key(topic.log_id(), xxh3_128(key.as_bytes())))?;
+                let (ChainEnd(offset), mut page) =
+                    (*last.ok_or(ErrorCode::NoSuchKey)?, MessagePage::answer(1, max_bytes));
+                self.add_range(&mut page, topic, offset, offset)?;
+                return Ok((Answer::LastWithKey, page.runs));
+            }
+            Query::Schedules { after, limit } => {
+                let (caller, all) =
+                    (Principal::of(grants.actor()), self.catalog.schedules.after(namespace, after.as_ref()));
+                let visible = all.filter(|stored| stored.is_visible(caller, grants));
+                Answer::Schedules(page_of(visible.map(|stored| Ok(schedule_info(stored, false))), *limit)?)
+            }
+            Query::Schedule(name) => {
+                let (caller, found) = (Principal::of(grants.actor()), self.catalog.schedules.find(namespace, name));
+                let found = found.filter(|(_, stored)| stored.is_visible(caller, grants));
+                let (_, stored) = found.ok_or_else(|| ErrorCode::NoSuchSchedule { name: name.clone() })?;
+                Answer::Schedule(Box::new(schedule_info(stored, stored.may_change(caller, grants))))
+            }
             Query::Consumers { queue, after, limit } => {
                 let queue = self.catalog.destinations.get(self.catalog.queue_key(namespace, queue)?).log_id();
                 let ids =
@@ -224,20 +272,44 @@ impl Reader<'_> {
         first.map(|first| Ok(now.0.saturating_sub(destination.entered_at(self.index, &first)?.0))).transpose()
     }
 
-    fn queue_info(&self, queue: &Destination, now: Time) -> io::Result<QueueInfo> {
+    fn queue_info(&self, destination: &Destination, now: Time) -> io::Result<QueueInfo> {
+        let (queue, dead_letter_queue) =
+            (destination.queue().ok_or_else(not_a_queue)?, self.catalog.dead_letter_queue(destination));
+        let dead_letters = self.backlog_of_queue(destination.namespace, &dead_letter_queue);
         Ok(QueueInfo {
-            name: queue.name.clone(),
-            id: queue.id,
-            settings: queue.queue().map(|queue| queue.settings.clone()).unwrap_or_default(),
-            dead_letter_queue: self.catalog.dead_letter_queue(queue),
-            stats: self.stats(queue, now)?,
+            name: destination.name.clone(),
+            id: destination.id,
+            settings: queue.settings.clone(),
+            dead_letter_queue,
+            stats: self.stats(destination, now)?,
+            dead_letters,
+            suspects: queue.suspects,
+            results: queue.results.jobs,
+            result_bytes: queue.results.bytes,
+            limited_by: self.catalog.limited_by(destination),
+            pollers: Vec::new(),
         })
+    }
+
+    /// Number of messages in a queue, or 0 if it does not exist.
+    fn backlog_of_queue(&self, namespace: NamespaceId, name: &str) -> u64 {
+        let destinations = &self.catalog.destinations;
+        destinations.queue_key(namespace, name).map_or(0, |key| destinations.get(key).inbox.backlog())
+    }
+
+    /// Whether `name` is that of the default dead-letter queue of a queue, which will be created by the first dead letter.
+    fn is_unused_dead_letter_queue(&self, namespace: NamespaceId, name: &str) -> bool {
+        let destinations = &self.catalog.destinations;
+        let origin = name.strip_suffix(".dlq").and_then(|origin| destinations.queue_key(namespace, origin));
+        destinations.queue_key(namespace, name).is_none()
+            && origin.is_some_and(|origin| *self.catalog.dead_letter_queue(destinations.get(origin)) == *name)
     }
 
     pub(super) fn consumer_info(&self, id: Id, now: Time) -> Option<ConsumerInfo> {
         let consumer = self.catalog.consumers.get(id)?;
         Some(ConsumerInfo {
             id: self.catalog.id_base.apply(id),
+            label: consumer.label.clone(),
             server: consumer.server().cloned(),
             prefetch: consumer.attachment.prefetch,
             in_flight: consumer.held,
@@ -375,7 +447,7 @@ impl Reader<'_> {
         from = from.max(start.map_or(from, <[u64; 2]>::from));
         let (mut items, mut skipped) = (Vec::new(), 0);
         let next = loop {
-            let Some((row @ [schedule, id], due)) = self.index.schedule.first(from, last)? else { break None };
+            let Some((row @ [schedule, id], due)) = self.index.due.first(from, last)? else { break None };
             let timer = self.index.timers.get(delay_key(row, *due))?;
             let Some(Timer::Delay(delayed)) = timer.as_deref() else {
                 return Err(inconsistent("a scheduled message has no timer").into());
@@ -404,11 +476,7 @@ impl Reader<'_> {
             if !self.add_to_page(&mut page, &Located::new(0, delayed.span), history.is_some(), history)? {
                 break Some((schedule, id));
             }
-            items.push(Scheduled {
-                id: self.catalog.id_base.apply(Id(id)),
-                to,
-                due: due.0.to_utc(self.catalog.stamp()),
-            });
+            items.push(Scheduled { id: Id(id), to, due: due.0.to_utc(self.catalog.stamp()) });
             from = [schedule, id.saturating_add(1)];
         };
         Ok((Answer::Scheduled { items, next }, page.runs))
@@ -474,4 +542,13 @@ impl Reader<'_> {
 /// Number of offsets after `position` that a topic's limits have removed.
 fn missed(topic: &Destination, position: u64) -> u64 {
     topic.topic().map_or(0, |topic| topic.trimmed.saturating_sub(position))
+}
+
+/// Describes a schedule, without the next occurrences, which only the broker can compute.
+fn schedule_info(stored: &StoredSchedule, with_content: bool) -> ScheduleInfo {
+    let mut schedule = stored.schedule.clone();
+    if !with_content {
+        (schedule.headers, schedule.payload) = Default::default();
+    }
+    ScheduleInfo { name: stored.name.clone(), schedule, status: stored.status.clone(), next: Vec::new() }
 }

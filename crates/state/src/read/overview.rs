@@ -9,7 +9,7 @@ use std::ops::Bound;
 
 use restante_proto::overview::{ClientDetails, DeadLetters, Details, Item, Listing, QueueDetails, TopicDetails};
 use restante_proto::permission::{Action, Grants, Kind};
-use restante_proto::query::{Rates, Stats};
+use restante_proto::query::{QueueLimit, Rates, Stats};
 use restante_proto::{Id, Name, NamespaceId, Time};
 
 use super::pages::{Reader, is_visible};
@@ -53,6 +53,12 @@ pub struct Summary<'a> {
     pub is_dead_letter_queue: bool,
     /// The longest stall of a queue's consumers, in milliseconds.
     pub stalled_ms: u64,
+    /// The limit that keeps a queue from leasing its ready messages.
+    pub limited_by: Option<QueueLimit>,
+    /// Number of a queue's suspects.
+    pub suspects: u64,
+    /// What a queue's results count against its limit, in bytes.
+    pub result_bytes: u64,
     /// A topic's cursors, in name order.
     pub cursors: Vec<CursorSummary<'a>>,
 }
@@ -129,6 +135,9 @@ impl Reader<'_> {
                             oldest: Oldest::None,
                             is_dead_letter_queue: false,
                             stalled_ms: 0,
+                            limited_by: None,
+                            suspects: 0,
+                            result_bytes: 0,
                             cursors: Vec::new(),
                         },
                     });
@@ -183,6 +192,9 @@ impl Reader<'_> {
             oldest: destination.oldest(),
             is_dead_letter_queue: self.catalog.destinations.is_dead_letter_queue(destination),
             stalled_ms,
+            limited_by: self.catalog.limited_by(destination),
+            suspects: destination.queue().map_or(0, |queue| queue.suspects),
+            result_bytes: destination.queue().map_or(0, |queue| queue.results.bytes),
             cursors,
         })
     }
@@ -239,6 +251,10 @@ impl Reader<'_> {
                     max_messages: limits.max_messages,
                     max_bytes: limits.max_bytes,
                     fullness_ppm: ppm(inbox.used_slots(), limits.max_messages).max(ppm(bytes, limits.max_bytes)),
+                    suspects: queue.suspects,
+                    results: queue.results.jobs,
+                    result_bytes: queue.results.bytes,
+                    limited_by: self.catalog.limited_by(destination),
                 })
             }
             None => {

@@ -99,7 +99,12 @@ impl Reader<'_> {
     fn describe(&self, kind: Resource, key: &ObjectKey, bytes: u64) -> Option<StoredObject> {
         let (catalog, ObjectKey(id, detail)) = (self.catalog, key.clone());
         let log = match kind {
-            Resource::Topics | Resource::LastValues | Resource::Users | Resource::Roles | Resource::Tokens => {
+            Resource::Topics
+            | Resource::LastValues
+            | Resource::Schedules
+            | Resource::Users
+            | Resource::Roles
+            | Resource::Tokens => {
                 return Some(StoredObject {
                     key: key.clone(),
                     name: detail?,

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use restante_proto::client::DeliveryRun;
+use restante_proto::schedule::{MissedPolicy, Timing};
 use restante_proto::{Epoch, Id, MessageId, Name, NamespaceId, Offset, RegistrationId, Sequence, Tag, Time, Timestamp};
 
 use crate::entry::actor::Principal;
@@ -186,4 +187,23 @@ pub struct Totals {
     pub expiring: u64,
     /// Retained messages with a time limit, counted once per inbox.
     pub retained_with_ttl: u64,
+}
+
+/// What the leader needs to compute the next [step](restante_proto::schedule::ScheduleStep) of a schedule.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DueSchedule {
+    /// The id that the step must name.
+    pub id: Id,
+    /// The revision that the step must name.
+    pub revision: u64,
+    /// The schedule's name.
+    pub name: Name,
+    /// When it is due.
+    pub timing: Timing,
+    /// What happens to missed occurrences.
+    pub missed: MissedPolicy,
+    /// An occurrence that is later than this many milliseconds is missed.
+    pub missed_after_ms: u64,
+    /// The step covers the occurrences after this instant.
+    pub handled_up_to: Timestamp,
 }

@@ -47,7 +47,9 @@ fn hash(number: u8) -> TokenHash {
 fn outcomes(effects: Vec<Effect>) -> Vec<Result<SendOutcome, SendFailure>> {
     effects
         .into_iter()
-        .filter_map(|effect| if let Effect::Sent { result, .. } = effect { Some(result) } else { None })
+        .filter_map(
+            |effect| if let Effect::Sent { result, .. } = effect { Some(result.map(|ack| ack.outcome)) } else { None },
+        )
         .collect()
 }
 
@@ -180,15 +182,29 @@ fn leases_cursors_and_anonymous_keys_belong_to_their_user() {
             SendOutcome::Accepted(Offset(offset))
         );
     }
-    let receive = Command::Receive { request_id: 1, queue: "jobs", max_messages: 1, max_bytes: 100, lease_ms: None };
+    let receive = Command::Receive {
+        request_id: 1,
+        queue: "jobs",
+        max_messages: 1,
+        max_bytes: 100,
+        lease_ms: None,
+        label: Default::default(),
+    };
     let Response::Attached(Attached { link: Link { consumer, .. }, .. }) = fixture.request_as(&alice, receive) else {
         panic!("no consumer")
     };
     let settlements = vec![(Tag(1).into(), Settlement::Ack)];
-    fixture.request_as(&eve, Command::Settle { request_id: 2, consumer, started: Tag(1), settlements });
+    fixture.request_as(&eve, Command::Settle { request_id: 2, consumer, started: Tag(1), settlements, prefetch: None });
     fixture.request_as(&eve, Command::Detach { request_id: 3, consumer, epoch: Epoch(0), delivered: Some(1) });
     assert_eq!(fixture.state.lease_status(Principal::of(&alice), consumer, Tag(1)), LeaseStatus::Leased);
-    let elsewhere = Command::Receive { request_id: 1, queue: "other", max_messages: 1, max_bytes: 1, lease_ms: None };
+    let elsewhere = Command::Receive {
+        request_id: 1,
+        queue: "other",
+        max_messages: 1,
+        max_bytes: 1,
+        lease_ms: None,
+        label: Default::default(),
+    };
     assert_eq!(fixture.request_as(&alice, elsewhere), Response::Rejected(ErrorCode::NoSuchQueue));
 
     let retain = Operation::SetRetention { topic: name("events"), retention: Some(Retention::default()) };

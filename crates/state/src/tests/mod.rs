@@ -168,10 +168,13 @@ fn ack(registration: RegistrationId, epoch: u64, up_to: u64, ranges: &[(u64, u64
     Command::Ack { registration, epoch: Epoch(epoch), up_to: Offset(up_to), ranges, request_id: None, name: None }
 }
 
-/// Removes what these tests do not compare. The `duplicate` flag is covered by the model test.
+/// Removes what these tests do not compare. The `duplicate` flag and the message id are covered by the model test.
 fn simplified(mut effect: Effect) -> Effect {
     match &mut effect {
-        Effect::Sent { duplicate, .. } => *duplicate = false,
+        Effect::Sent { duplicate, result, .. } => {
+            *duplicate = false;
+            result.iter_mut().for_each(|ack| ack.message = Id(0));
+        }
         Effect::Skipped { reason, .. } => *reason = "",
         _ => {}
     }

@@ -5,7 +5,7 @@ use restante_proto::consumer::{Attach, Attached, Link};
 use restante_proto::operation::{MembershipChange, Operation, Outcome};
 use restante_proto::permission::Grants;
 use restante_proto::sharing::{SendOptions, Target, WhenFull};
-use restante_proto::{ErrorCode, Name, NamespaceId, SendOutcome, SendRejection, Time, samples};
+use restante_proto::{ErrorCode, Name, NamespaceId, SendAck, SendOutcome, SendRejection, Time, samples};
 
 fn sent(producer: ProducerId, sequence: u64, result: Result<SendOutcome, SendFailure>) -> Effect {
     Effect::Sent {
@@ -14,7 +14,7 @@ fn sent(producer: ProducerId, sequence: u64, result: Result<SendOutcome, SendFai
         producer,
         sequence: Sequence(sequence),
         count: 1,
-        result,
+        result: result.map(|outcome| SendAck::new(outcome, Id(0))),
         duplicate: false,
     }
 }
@@ -278,7 +278,7 @@ fn attach_checks_the_epoch_and_fences_the_previous_consumer() {
     let attached = |epoch| Response::Attached(Attached::exclusive(b, Epoch(epoch), 0, Offset(0)));
     assert_eq!(
         fixture.request(attach(1, "b", 1, 9)),
-        Response::Rejected(ErrorCode::EpochMismatch { current: Epoch(0) })
+        Response::Rejected(ErrorCode::StaleAttach { registration: b, current: Epoch(0) })
     );
     assert_eq!(fixture.request(attach(1, "b", 0, 9)), attached(1));
     let elsewhere = Attach::inbox(1, "b", "other", 9).at(Epoch(0));
@@ -289,13 +289,13 @@ fn attach_checks_the_epoch_and_fences_the_previous_consumer() {
     );
     assert_eq!(
         fixture.request(attach(2, "b", 0, 9)),
-        Response::Rejected(ErrorCode::EpochMismatch { current: Epoch(1) })
+        Response::Rejected(ErrorCode::StaleAttach { registration: b, current: Epoch(1) })
     );
     let effects = fixture.run(&[(attach(2, "b", 1, 9), b"")]);
     assert_eq!(effects[0], Effect::Fenced { registration: b, epoch: Epoch(1), by: Some(Epoch(2)) });
     assert_eq!(
         fixture.request(attach(1, "b", 0, 9)),
-        Response::Rejected(ErrorCode::EpochMismatch { current: Epoch(2) })
+        Response::Rejected(ErrorCode::StaleAttach { registration: b, current: Epoch(2) })
     );
     assert_eq!(fixture.request(attach(1, "unknown", 0, 9)), Response::Rejected(ErrorCode::NotRegistered));
 }

@@ -5,7 +5,7 @@ use restante_proto::limits::{PREFETCH_MAX, RUN_MESSAGES_MAX};
 use restante_proto::run::RunBuilder;
 use restante_proto::samples;
 use restante_proto::sharing::{SendOptions, Target};
-use restante_proto::{SendOutcome, SendRejection};
+use restante_proto::{SendAck, SendOutcome, SendRejection};
 
 use super::*;
 
@@ -49,7 +49,7 @@ fn run_is_one_effect_one_index_entry_and_one_slice() {
     let contents = [7; 3 * RUN_MESSAGES_MAX];
     let effects = fixture.run(&[(send_batch(producer, 1, &[3; RUN_MESSAGES_MAX]), &contents)]);
     let (count, offset) = (RUN_MESSAGES_MAX as u32, Offset(1));
-    let result = Ok(SendOutcome::Accepted(offset));
+    let result = Ok(SendAck::new(SendOutcome::Accepted(offset), Id(0)));
     let sent = Effect::Sent {
         principal: Principal::default(),
         origin: ORIGIN,
@@ -88,7 +88,12 @@ fn run_for_several_inboxes_is_one_effect_and_one_record_per_message() {
     else {
         panic!("{effects:?}")
     };
-    assert!(outcomes.iter().map(|run| run.first).eq([1, 1, 2, 2].map(|offset| SendOutcome::Accepted(Offset(offset)))));
+    assert!(
+        outcomes
+            .iter()
+            .map(|run| run.first.outcome)
+            .eq([1, 1, 2, 2].map(|offset| SendOutcome::Accepted(Offset(offset))))
+    );
     let changes = fixture.flush();
     let message_state = changes.iter().flat_map(Change::records).filter(|(key, _)| *key > &last_catalog_key()[..]);
     assert_eq!(message_state.count(), 9, "four spans, four keys and their timer");
@@ -115,7 +120,7 @@ fn idempotency_key_is_scoped_to_its_recipients_in_any_order() {
     for ((to, expected), sequence) in sends.into_iter().zip((1..).map(Sequence)) {
         let send = Command::SendWithOptions { producer, sequence, confirmed: Sequence(0), to, options: keyed(7) };
         let effects = fixture.run(&[(send, b"x")]);
-        assert!(matches!(effects[0], Effect::Sent { result: Ok(outcome), .. } if outcome == expected), "{effects:?}");
+        assert!(matches!(effects[0], Effect::Sent { result: Ok(ack), .. } if ack.outcome == expected), "{effects:?}");
         fixture.restart();
     }
     assert_eq!(fixture.state.totals().backlog, 4);
@@ -128,7 +133,9 @@ fn overlapping_resend_stores_only_its_new_suffix() {
     fixture.restart();
     let effects = fixture.run(&[(send_batch(producer, 2, &[2, 1, 1, 3]), b"bbcdeee")]);
     let results = effects.iter().filter_map(|effect| match effect {
-        Effect::Sent { result: Ok(SendOutcome::Accepted(offset)), count, .. } => Some((offset.0, *count)),
+        Effect::Sent { result: Ok(SendAck { outcome: SendOutcome::Accepted(offset), .. }), count, .. } => {
+            Some((offset.0, *count))
+        }
         _ => None,
     });
     assert_eq!(results.collect::<Vec<_>>(), [(2, 1), (3, 1), (4, 2)]);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Bytes, BytesMut};
-use restante_proto::batch::{Batch, BatchHeader, encode_entry};
+use restante_proto::batch::{Batch, BatchHeader, encode_entry_with};
 use restante_proto::client::Delivery;
 use restante_proto::command::Command;
 use restante_proto::permission::Grants;
@@ -52,6 +52,8 @@ pub struct Cluster {
     log: Vec<(u64, Bytes)>,
     /// The time of the next entry, on both clocks.
     pub time: u64,
+    /// Whether the next entry follows an outage.
+    follows_outage: bool,
 }
 
 impl Cluster {
@@ -67,12 +69,13 @@ impl Cluster {
         let backup = Arc::new(backup);
         let state = StateMachine::load(disk.clone()).expect("a consistent backup");
         let unflushed = StateMachine::load(backup.clone()).expect("a consistent backup");
-        Self { state, disk, unflushed, backup, log: Vec::new(), time }
+        Self { state, disk, unflushed, backup, log: Vec::new(), time, follows_outage: false }
     }
 
     /// Applies commands with their contents as one entry.
     pub fn apply(&mut self, commands: &[(Command<'_>, Bytes)]) -> Effects {
-        let (index, entry) = (self.state.applied() + 1, entry(&self.state, self.time, commands));
+        let follows_outage = std::mem::take(&mut self.follows_outage);
+        let (index, entry) = (self.state.applied() + 1, entry(&self.state, self.time, follows_outage, commands));
         let [effects, others] = [&mut self.state, &mut self.unflushed].map(|state| {
             let mut effects = Effects::new();
             state.apply_entry(index, &entry, &mut |effect| effects.extend(relevant(effect))).expect("a good entry");
@@ -87,6 +90,12 @@ impl Cluster {
     pub fn advance(&mut self, millis: u64) -> Effects {
         self.time += millis;
         self.apply(&[])
+    }
+
+    /// Like [`Self::advance`], for a time without a quorum.
+    pub fn outage(&mut self, millis: u64) -> Effects {
+        self.follows_outage = true;
+        self.advance(millis)
     }
 
     pub fn assert_agreement(&self) {
@@ -171,7 +180,7 @@ impl Cluster {
 }
 
 /// Encodes commands with their contents as the next entry for `state`.
-fn entry(state: &StateMachine, time: u64, commands: &[(Command<'_>, Bytes)]) -> Bytes {
+fn entry(state: &StateMachine, time: u64, follows_outage: bool, commands: &[(Command<'_>, Bytes)]) -> Bytes {
     let mut frames = BytesMut::new();
     commands.iter().for_each(|(command, content)| command.put(&mut frames, content));
     let origin = Origin { replica_id: 1, boot: 1 };
@@ -183,7 +192,7 @@ fn entry(state: &StateMachine, time: u64, commands: &[(Command<'_>, Bytes)]) -> 
         commands: commands.iter().map(|(command, _)| command.id_count()).sum(),
         formed_at: Some(Time(u64::MAX)),
     };
-    encode_entry(Time(time), &[Batch { header, frames: frames.freeze() }])
+    encode_entry_with(Time(time).into(), follows_outage, &[Batch { header, frames: frames.freeze() }])
 }
 
 fn messages(runs: &[PendingRun], store: &MemoryStore) -> Messages {
@@ -209,6 +218,7 @@ fn relevant(effect: Effect) -> Option<Effect> {
         | Effect::ProducerClosed { .. }
         | Effect::Presence(..)
         | Effect::AccessChanged
+        | Effect::JobsEnded(_)
         | Effect::OfflineSkipped { .. } => None,
         effect => Some(effect),
     }

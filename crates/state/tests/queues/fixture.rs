@@ -10,12 +10,12 @@ use restante_proto::consumer::{Attach, Attached, ConsumerSource, Link, Transport
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::limits::RUN_MESSAGES_MAX;
 use restante_proto::operation::{Operation, Outcome};
-use restante_proto::query::{Answer, Query, Stats};
-use restante_proto::queue::{LeaseStatus, QueueSetting, Settlement, Tags};
+use restante_proto::query::{Answer, Query, QueueInfo, Stats};
+use restante_proto::queue::{LeaseStatus, QueueSetting, RetrySetting, Settlement, Tags};
 use restante_proto::retention::{Bookmark, Retention, Start};
 use restante_proto::sharing::{AckAndSend, Address, Delivered, ResultHeader, SendOptions, Target};
 use restante_proto::{
-    ConsumerId, ErrorCode, Id, IdBase, Name, Offset, Quotas, RequestId, SendOutcome, Sequence, Tag, samples,
+    ConsumerId, ErrorCode, Id, IdBase, Name, Offset, Quotas, RequestId, SendAck, SendOutcome, Sequence, Tag, samples,
 };
 use restante_state::{Effect, Response};
 
@@ -62,10 +62,10 @@ impl Fixture {
         fixture
     }
 
-    /// With the queue `jobs`.
+    /// With the queue `jobs`, whose backoff has no jitter unless `settings` say so.
     pub fn with_queue(settings: &[QueueSetting]) -> Self {
         let mut fixture = Self::new();
-        fixture.create("jobs", settings);
+        fixture.create("jobs", &[&[QueueSetting::Retry(RetrySetting::JitterPercent(0))], settings].concat());
         fixture
     }
 
@@ -125,7 +125,11 @@ impl Fixture {
     }
 
     pub fn send(&mut self, to: Target<'_>, options: SendOptions, key: &str) -> SendOutcome {
-        let send = self.send_command(to, options, key);
+        self.send_content(to, options, keyed(key)).outcome
+    }
+
+    pub fn send_content(&mut self, to: Target<'_>, options: SendOptions, content: Bytes) -> SendAck {
+        let send = (self.send_command(to, options, "").0, content);
         let outcome = |effect| if let Effect::Sent { result, .. } = effect { result.ok() } else { None };
         self.apply(&[send]).into_iter().find_map(outcome).expect("an outcome")
     }
@@ -157,7 +161,11 @@ impl Fixture {
         let to = Target::AckAndSend(Arc::new(AckAndSend { ack, results: queues.iter().map(result).collect() }));
         let (send, content) = self.send_command(to, SendOptions::default(), "");
         let outcome = |effect| if let Effect::Sent { result, .. } = effect { result.ok() } else { None };
-        self.apply(&[(send, content.repeat(queues.len()).into())]).into_iter().find_map(outcome).expect("an outcome")
+        self.apply(&[(send, content.repeat(queues.len()).into())])
+            .into_iter()
+            .find_map(outcome)
+            .expect("an outcome")
+            .outcome
     }
 
     /// Adds a consumer to `jobs` that reports which messages it has started.
@@ -182,6 +190,7 @@ impl Fixture {
             consumer,
             started: tags.last,
             settlements: vec![(tags, settlement)],
+            prefetch: None,
         }) {
             Response::Settled { statuses, .. } => statuses.into_iter().map(|(_, status)| status).collect(),
             other => panic!("{other:?}"),
@@ -202,10 +211,14 @@ impl Fixture {
         self.query(&Query::Peek { queue: name(queue), after: Offset(0), limit: 100 }).expect("a queue").1
     }
 
-    pub fn stats(&self, queue: &str) -> Stats {
+    pub fn info(&self, queue: &str) -> QueueInfo {
         let Ok((Answer::Queue(info), _)) = self.query(&Query::Queue(name(queue))) else { panic!("no queue {queue}") };
         assert_eq!(info.stats.counters.received, info.stats.counters.ended() + info.stats.held());
-        info.stats
+        *info
+    }
+
+    pub fn stats(&self, queue: &str) -> Stats {
+        self.info(queue).stats
     }
 
     /// Reads `events`, and returns the offsets, how many were missed, and where to continue.
@@ -246,7 +259,7 @@ pub fn consume(request_id: RequestId, connection: u32, resumes: Option<ConsumerI
         ..Attach::new(
             request_id,
             queue,
-            ConsumerSource::Queue { lease_ms: None, reports_starts: true },
+            ConsumerSource::Queue { lease_ms: None, reports_starts: true, label: Default::default() },
             Transport::Push(server),
             prefetch,
         )

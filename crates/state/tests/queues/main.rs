@@ -1,8 +1,11 @@
 //! Checks queues, retained topics and the limits of work by example. `crates/model` has the generated histories.
 
 mod cluster;
+mod dispatch;
 mod fixture;
+mod jobs;
 mod monitoring;
 mod rules;
+mod schedules;
 mod settings;
 mod work;

@@ -44,7 +44,7 @@ fn stale_settlement_is_rejected_and_a_repeated_one_finds_its_first_outcome() {
     let consumer = fixture.consume(3);
     fixture.advance(LEASE_MS_DEFAULT - 1);
     assert_eq!(fixture.settle(consumer, 1..=2, Extend { lease_ms: None }), [Leased]);
-    assert!(fixture.advance(1).contains(&Effect::LeasesExpired { consumer, tags: Tag(3).into() }));
+    assert!(fixture.advance(1).contains(&Effect::LeasesExpired { consumer, tags: Tag(3).into(), cancelled: false }));
     for _ in 0..2 {
         assert_eq!(fixture.settle(consumer, 1..=1, Ack), [Acked]);
         assert_eq!(fixture.settle(consumer, 2..=2, retry(None)), [Retrying]);
@@ -65,7 +65,7 @@ fn long_held_lease_is_acked_after_later_endings_are_forgotten() {
 }
 
 #[test]
-fn dead_worker_costs_an_attempt_only_for_what_it_started() {
+fn dead_worker_makes_suspects_only_of_what_it_started() {
     let mut fixture = Fixture::with_queue(&[QueueSetting::Retry(RetrySetting::BackoffMs(0))]);
     fixture.send_runs(JOBS, &[""; 2]);
     let [dead, next] = [2; 2].map(|prefetch| fixture.consume(prefetch));
@@ -78,7 +78,12 @@ fn dead_worker_costs_an_attempt_only_for_what_it_started() {
     fixture.advance(CLOSED_GRACE_MS - 1);
     assert_eq!(fixture.attempts(next), []);
     fixture.advance(1);
-    assert_eq!(fixture.attempts(next), [(2, 2), (1, 2)]);
+    let suspects = |fixture: &Fixture| {
+        Vec::from_iter(fixture.leased(next).into_iter().map(|(_, it)| it.history.is_some_and(|it| it.is_suspect)))
+    };
+    assert_eq!((fixture.attempts(next), suspects(&fixture)), (vec![(1, 2)], vec![true]));
+    fixture.settle(next, 1..=1, Ack);
+    assert_eq!((fixture.attempts(next), suspects(&fixture)), (vec![(1, 2)], vec![false]));
 }
 
 #[test]
@@ -138,6 +143,7 @@ fn lease_expiry_dead_letters_with_no_consumer_attached() {
         max_messages: 9,
         max_bytes: 0,
         lease_ms: Some(50),
+        label: Default::default(),
     });
     assert_eq!(fixture.state.next_due(), Some(Time(50)));
     fixture.advance(50);

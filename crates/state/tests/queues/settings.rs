@@ -140,6 +140,7 @@ fn changed_duration_counts_from_the_original_start() {
         for (store, count) in subjects {
             for (old_ms, new_ms) in [(LONG_MS, SHORT_MS), (SHORT_MS, LONG_MS)] {
                 let mut it = fixture();
+                set_retry(&mut it, RetrySetting::JitterPercent(0));
                 set(&mut it, old_ms);
                 store(&mut it, 5);
                 it.advance(500);

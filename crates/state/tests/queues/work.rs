@@ -165,6 +165,7 @@ fn many_leases_expire_over_several_entries() {
             max_messages,
             max_bytes: u32::MAX,
             lease_ms: None,
+            label: Default::default(),
         });
     }
     fixture.advance(10);
@@ -191,7 +192,7 @@ fn wide_settlements_have_short_answers_and_a_budget_per_entry() {
     let (consumer, extend) = (fixture.consume(MANY as u32), Settlement::Extend { lease_ms: None });
     let settle = |last| {
         let settlements = vec![(Tags { first: Tag(1), last: Tag(last) }, extend.clone())];
-        Command::Settle { request_id: 0, consumer, started: Tag(0), settlements }
+        Command::Settle { request_id: 0, consumer, started: Tag(0), settlements, prefetch: None }
     };
     let responses = responses(&mut fixture, [MANY as u64; 20].into_iter().chain([1]).map(settle));
     assert!(matches!(&responses[0], Response::Settled { statuses, .. } if statuses.len() == 1));

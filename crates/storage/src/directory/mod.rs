@@ -40,7 +40,7 @@ use restante_runtime::Disk;
 /// server removes it afterwards.
 pub const ADMIN_TOKEN_FILE: &str = "admin-token";
 const MANIFEST: &str = "manifest";
-const MANIFEST_KIND: FileKind = FileKind { magic: *b"RSTDATA\n", format: 9 };
+const MANIFEST_KIND: FileKind = FileKind { magic: *b"RSTDATA\n", format: 10 };
 const IDENTITY: &str = "identity";
 const IDENTITY_KIND: FileKind = FileKind { magic: *b"RSTIDEN\n", format: 1 };
 /// The top-level entries of a data directory. Any other entry means that the directory is not one.

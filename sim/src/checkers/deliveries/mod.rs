@@ -17,7 +17,7 @@ use restante_proto::command::{Headers, decode_content};
 use super::audit::{Audit, Checked, Moment, Record, ensure};
 use super::authorized::{REVOCATION_TIME, check_permitted, is_logged_out, is_throttled, may_be_revoked, needs_of};
 use super::available::Wait;
-use super::{failures, receipts, results};
+use super::{failures, queries, receipts, results, schedules};
 use crate::guarantee::{Guarantee, Subject, Violation};
 use crate::history::{Delivery, Known, Label, Received, Source};
 use crate::plan::Protocol;
@@ -144,7 +144,7 @@ fn all_owed<'b, 'a>(audit: &'b Audit<'a>) -> Vec<Owed<'b, 'a>> {
     let mut owed = receipts::owed(audit);
     for record in audit.judged() {
         owed.extend(match record.source() {
-            None => results::owed(audit, record),
+            None => results::owed(audit, record).into_iter().chain(queries::owed(audit, record)).collect(),
             Some(Source::Inbox { .. }) => inboxes::owed(audit, record),
             Some(Source::Queue { .. }) => queues::owed(audit, record),
             Some(Source::Topic { .. }) => topics::owed(audit, record),
@@ -162,6 +162,8 @@ fn all_owed<'b, 'a>(audit: &'b Audit<'a>) -> Vec<Owed<'b, 'a>> {
     owed.extend(audit.judged().flat_map(|record| owed_revocations(audit, record)));
     owed.retain(|it| !is_throttled(audit, it.record, audit.moment(it.during.start), audit.moment(it.during.end)));
     owed.extend(owed_timers(audit));
+    let step = |during| Some(Owed { record: audit.calls().next()?, what: "an occurrence of a schedule", during });
+    owed.extend(schedules::overdue(audit).into_iter().filter_map(step));
     owed
 }
 

@@ -1,10 +1,10 @@
 //! The consumer of a queue gets each of its leases once and in order, and the client library looks after them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use restante_model::{Ending, Event, Role};
-use restante_proto::command::Command;
+use restante_proto::command::{Command, MESSAGE_KEY};
 use restante_proto::queue::Settlement;
 use restante_proto::{Id, Tag};
 
@@ -14,11 +14,11 @@ use crate::checkers::failures::may_be_interrupted;
 use crate::checkers::links::{Link, at_tag, highest_received};
 use crate::checkers::log::Grant;
 use crate::guarantee::Guarantee;
-use crate::history::{Action, DeliveryId, Source};
+use crate::history::{Action, Delivery, DeliveryId, Reply, Settle, Source};
 use crate::plan::Protocol;
 
 pub(super) fn check(audit: &Audit<'_>, record: &Record<'_>) -> Checked {
-    let mut latest = BTreeMap::new();
+    let (mut latest, mut all) = (BTreeMap::new(), BTreeSet::new());
     for (at, id, seen) in record.deliveries() {
         let arrival = Arrival { audit, record, at, seen };
         let DeliveryId::Lease(id, tag) = id else { continue };
@@ -30,20 +30,55 @@ pub(super) fn check(audit: &Audit<'_>, record: &Record<'_>) -> Checked {
         let grant = grant
             .ok_or_else(|| arrival.violation(Guarantee::Exclusive, "a consumer got a lease that it was not granted"))?;
         let last = latest.insert(id, tag).unwrap_or_default();
-        arrival.require(last < tag, Guarantee::Deduplicated, "a consumer got a lease twice or out of order")?;
+        // A worker passes over the jobs that cannot start yet.
+        arrival.require(
+            all.insert((id, tag)) && (last < tag || record.is_worker()),
+            Guarantee::Deduplicated,
+            "a consumer got a lease twice or out of order",
+        )?;
         arrival.check_copy(grant.stored, grant.stored.delivery(grant.offset), grant.state)?;
         let skips = (last.0 + 1..tag.0)
             .any(|skipped| is_deliverable(audit, id, Tag(skipped), at.known) && !is_settled(audit, id, Tag(skipped)));
         // The release of a lease that the client library has skipped may be lost with its consumer.
         let may_be_lost = record.protocol() == Protocol::Library
             && (record.ended().at < at.at + audit.round_trip || may_be_interrupted(audit, record, at, audit.end));
-        arrival.require(!skips || may_be_lost, Guarantee::Ordered, "a consumer skipped a running lease")?;
+        arrival.require(
+            !skips || may_be_lost || record.is_worker(),
+            Guarantee::Ordered,
+            "a consumer skipped a running lease",
+        )?;
         if record.protocol() == Protocol::Library {
             check_start(arrival, id, tag, grant)?;
             check_expiry(arrival, id, tag, grant)?;
         }
+        if record.is_worker() {
+            check_running(arrival)?;
+        }
     }
     Ok(())
+}
+
+/// A worker stays within its concurrency, and never runs one job or one key twice at once, even after a lease has ended.
+fn check_running(arrival: Arrival<'_, '_>) -> Checked {
+    let Arrival { audit, record, at, seen } = arrival;
+    let Some(Source::Queue { prefetch: concurrency, .. }) = record.source() else { return Ok(()) };
+    let has_finished = |job: DeliveryId| {
+        audit.settlements_of(record).any(|it| match it.action {
+            Action::Settle { delivery, .. } if *delivery != job => false,
+            Action::Settle { settle: Settle::Extend(_) | Settle::Progress(_), .. } => {
+                it.end < at && matches!(it.outcome, Some(Ok(Reply::DeliveryEnded(_))))
+            }
+            _ => it.start < at,
+        })
+    };
+    let running = Vec::from_iter(record.deliveries().filter(|(since, job, _)| *since < at && !has_finished(*job)));
+    arrival.require(running.len() < *concurrency as usize, Guarantee::Bounded, "a worker exceeds its concurrency")?;
+    let key = |job: &Delivery| job.headers.iter().flatten().find(|(name, _)| name == MESSAGE_KEY).cloned();
+    let conflicts = running.iter().any(|(.., other)| {
+        other.metadata.pattern()["message"] == seen.metadata.pattern()["message"]
+            || (key(seen).is_some() && key(other) == key(seen))
+    });
+    arrival.require(!conflicts, Guarantee::Exclusive, "a worker runs one job or one key twice at once")
 }
 
 /// Whether a lease is running in a state, on a message that no server may withhold for its TTL.
@@ -61,7 +96,7 @@ fn settlements<'b>(audit: &'b Audit<'_>, id: Id, tag: Tag, since: usize) -> impl
 }
 
 fn is_settled(audit: &Audit<'_>, id: Id, tag: Tag) -> bool {
-    settlements(audit, id, tag, 0).any(|it| !matches!(it, Settlement::Extend { .. }))
+    settlements(audit, id, tag, 0).any(|it| !matches!(it, Settlement::Extend { .. } | Settlement::Progress(_)))
 }
 
 /// The cluster learns of a start within a round trip, and of that of a redelivered message in advance.
@@ -125,7 +160,7 @@ pub(super) fn owed<'b, 'a>(audit: &Audit<'_>, record: &'b Record<'a>) -> Vec<Owe
             return true;
         };
         if record.is_http() {
-            return !queue.queue.settings.paused && !queue.ready().is_empty();
+            return !state.leasable(queue).is_empty();
         }
         let has_news = |link: &Link| {
             let last = highest_received(record.receptions[..index].iter().filter_map(|it| it.received), link);

@@ -189,7 +189,10 @@ impl<'a> Pair<'a> {
                     let disposition = match settlement {
                         Settlement::Ack => Disposition::Acked,
                         Settlement::Nack(nack) => Disposition::Nacked(nack),
-                        Settlement::Extend { .. } => continue,
+                        Settlement::Extend { .. }
+                        | Settlement::Complete(_)
+                        | Settlement::Progress(_)
+                        | Settlement::Return => continue,
                     };
                     dispositions.extend((tags.first.0..=tags.last.0).map(|tag| ((*consumer, tag), disposition)));
                 }

@@ -144,7 +144,7 @@ impl<'a> Stay<'a> {
             let is_for = |source: &Source| {
                 let lease_ms = source.filter().map(|_| restante_proto::limits::LEASE_MS_MAX);
                 source.queue().is_ok_and(|queue| queue.as_deref() == Some(attach.name))
-                    && attach.source == ConsumerSource::Queue { lease_ms, reports_starts: true }
+                    && matches!(attach.source, ConsumerSource::Queue { lease_ms: asked, reports_starts: true, .. } if asked == lease_ms)
             };
             let source = self.changes().find_map(|(earlier, change)| match change {
                 SessionChange::Subscribe { source, .. } if earlier.error().is_none() && is_for(source) => {

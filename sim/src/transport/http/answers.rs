@@ -10,12 +10,13 @@ use serde_json::{Value, json};
 use super::decode::{
     self, Decoded, address, bookmark, each, hexadecimal, instant, items, optional, parse, pick, require, text, variant,
 };
+use super::jobs;
 use super::request::merge;
 use crate::history::Known;
 
 pub(super) fn answer(query: &Query, json: &Value) -> Decoded<Known<Answer>> {
     let mut pattern = translate(query, json)?;
-    if !matches!(query, Query::Presence { .. }) {
+    if !matches!(query, Query::Presence { .. } | Query::Schedule(_) | Query::Schedules { .. }) {
         pattern = json!(restante_model::normalize(parse(&pattern)?));
     }
     // The response lacks these fields, for which `translate` has filled in placeholders.
@@ -60,6 +61,10 @@ fn translate(query: &Query, json: &Value) -> Decoded<Value> {
         Query::Queue(_) => json!({ "Queue": json }),
         Query::Consumers { .. } => json!({ "Consumers": page(json, "consumers", same)? }),
         Query::Peek { .. } => json!({ "Peek": { "id": json["queue_id"], "states": page(json, "messages", state)? } }),
+        Query::Job { .. } => json!({ "Job": jobs::job(json)? }),
+        Query::Schedules { .. } => json!({ "Schedules": page(json, "schedules", jobs::schedule)? }),
+        Query::Schedule(_) => json!({ "Schedule": jobs::schedule(json)? }),
+        Query::LastWithKey { .. } => json!("LastWithKey"),
         Query::Inbox(_) => json!({ "Inbox": json }),
         Query::Topic(_) => json!({ "Topic": json }),
         Query::Subscriptions { of: Address::Inbox(name), .. } => {
@@ -194,7 +199,7 @@ fn scheduled(json: &Value) -> Decoded<Value> {
         let (high, low) = text(next).split_at_checked(16).unwrap_or_default();
         Ok([hexadecimal(high)?, hexadecimal(low)?])
     })?;
-    Ok(json!({ "items": each(&json["scheduled"], item)?, "next": next }))
+    Ok(json!({ "items": each(&json["delayed"], item)?, "next": next }))
 }
 
 fn overview_item(listing: Listing, row: &Value) -> Decoded<Value> {

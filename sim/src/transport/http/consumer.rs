@@ -16,6 +16,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use super::api::Api;
 use super::decode::{parse, pick, require};
 use super::frames::Frames;
+use super::jobs::bytes_field;
 use super::operations::{self, nack_body};
 use super::problem::Error;
 use super::request::{Request, Retry, merge, route};
@@ -93,10 +94,10 @@ impl Consumer {
         match (&self.target, delivery) {
             (Target::Queue, DeliveryId::Lease(_, tag)) => *settle != Settle::AckUpTo && tag.0 > 0,
             (Target::Inbox { registration, epoch, .. }, DeliveryId::Offset { log, epoch: of, .. }) => {
-                (log, of) == (Some(*registration), Some(*epoch)) && !matches!(settle, Settle::Extend(_))
+                (log, of) == (Some(*registration), Some(*epoch)) && !settle.needs_lease()
             }
             (Target::Cursor(cursor), DeliveryId::Offset { epoch, .. }) => {
-                epoch == Some(cursor.epoch) && !matches!(settle, Settle::Extend(_) | Settle::Nack(_))
+                epoch == Some(cursor.epoch) && !settle.needs_lease() && !matches!(settle, Settle::Nack(_))
             }
             _ => false,
         }
@@ -187,6 +188,22 @@ impl Consumer {
             Settle::AckAndSend { .. } => return self.ack_and_send(ack.body(json!({})), ANONYMOUS, settle).await,
             Settle::Ack | Settle::AckUpTo if self.api.chance(0.7) => return self.ack_in_list(lease).await,
             Settle::Ack | Settle::AckUpTo => (ack, Settlement::Ack),
+            Settle::Complete(result) => {
+                let mut body = bytes_field("result", &result, self.api.chance(0.7));
+                if let Ok(Value::Number(number)) = serde_json::from_slice(&result) {
+                    body = json!({ "result_json": number });
+                }
+                if self.api.chance(0.3) {
+                    let results = json!({ "results": [merge(body, json!({ "lease": lease }))] });
+                    return self.ack_all(results, 1).await?.remove(0);
+                }
+                (ack.body(body), Settlement::Complete(result))
+            }
+            Settle::Progress(progress) => {
+                let request = route!("POST /v1/leases/{lease}/progress", lease).body(json!({ "progress": progress }));
+                (request, Settlement::Progress(progress))
+            }
+            Settle::Return { .. } => unreachable!("the settlement was restricted"),
             Settle::Nack(nack) => {
                 let body = nack_body(&nack, self.api.chance(0.5));
                 (route!("POST /v1/leases/{lease}/nack", lease).body(body), Settlement::Nack(nack))
@@ -204,21 +221,25 @@ impl Consumer {
         let (waiter, outcome) = oneshot::channel();
         self.listed.lock().push((lease, waiter));
         runtime::sleep(ACK_LINGER).await;
-        let (leases, waiters): (Vec<_>, Vec<_>) = std::mem::take(&mut *self.listed.lock()).into_iter().unzip();
+        let (mut leases, waiters): (Vec<_>, Vec<_>) = std::mem::take(&mut *self.listed.lock()).into_iter().unzip();
         if !leases.is_empty() {
-            let outcomes = self.ack_all(leases).await.unwrap_or_else(|failure| vec![Err(failure); waiters.len()]);
+            leases.extend(self.api.maybe(leases[0].clone()));
+            let outcomes = self
+                .ack_all(json!({ "leases": leases }), leases.len())
+                .await
+                .unwrap_or_else(|failure| vec![Err(failure); waiters.len()]);
             waiters.into_iter().zip(outcomes).for_each(|(waiter, outcome)| drop(waiter.send(outcome)));
         }
         outcome.await.expect("calls are not cancelled")
     }
 
-    async fn ack_all(&self, mut leases: Vec<String>) -> Result<Vec<Outcome>, Failure> {
-        leases.extend(self.api.maybe(leases[0].clone()));
-        let request = route!("POST /v1/leases/ack").body(json!({ "leases": leases }));
+    /// Acks the `count` leases that `body` lists.
+    async fn ack_all(&self, body: Value, count: usize) -> Result<Vec<Outcome>, Failure> {
+        let request = route!("POST /v1/leases/ack").body(body);
         let success = self.api.send(request.retry(Retry::Idempotent)).await?;
         let statuses: Vec<LeaseStatus> = parse(&success.json["statuses"])?;
         let acked = statuses.iter().filter(|status| **status == LeaseStatus::Acked).count();
-        let is_complete = statuses.len() == leases.len() && success.json["acked"] == acked;
+        let is_complete = statuses.len() == count && success.json["acked"] == acked;
         require(is_complete, "each listed lease has its status", &success.json)?;
         let outcome = |status| match status {
             LeaseStatus::Acked => Ok(Reply::Done),
@@ -236,7 +257,8 @@ impl Consumer {
             merge(request.json.clone(), json!({ "from": self.api.unless(default, from.as_str()), "send": send }));
         match self.api.send(request.body(body).retry(Retry::Idempotent)).await {
             Ok(first) if first.json["duplicate"] == false => {
-                Ok(Reply::Sent(vec![Ok(Known::partly(json!({ "Reached": pick(&first.json, "inboxes full") })))]))
+                let outcome = json!({ "outcome": { "Reached": pick(&first.json, "inboxes full") } });
+                Ok(Reply::Sent(vec![Ok(Known::partly(merge(outcome, pick(&first.json, "message=message_id"))))]))
             }
             Ok(retry) if retry.follows_unknown => Err(Failure::Unknown("a retry found the delivery acked".to_owned())),
             Ok(duplicate) => Ok(Reply::DeliveryEnded(Known::partly(duplicate.json["status"].clone()))),
@@ -265,6 +287,7 @@ fn settled(json: &Value, settlement: &Settlement) -> Outcome {
 fn unsettled(error: Error) -> Outcome {
     let status = match (error.code(), &error) {
         ("stale_lease", Error::Problem(problem)) => problem.json["lease_status"].clone(),
+        ("backpressure", _) => json!(LeaseStatus::Backpressure),
         ("offset_out_of_range", _) => json!(LeaseStatus::NotGranted),
         ("no_such_message", _) => json!(LeaseStatus::Forgotten),
         ("fenced", _) => json!(LeaseStatus::Expired),

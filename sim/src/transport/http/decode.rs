@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use restante_proto::retention::Bookmark;
 use restante_proto::sharing::DeliveryOutcome;
-use restante_proto::{Id, Offset, SendOutcome, Timestamp};
+use restante_proto::{Id, Offset, SendAck, Timestamp};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -95,7 +95,7 @@ pub(super) fn presence(event: &Value) -> Decoded<Value> {
     Ok(json!({ "index": parse::<u64>(&event["index"])?, "change": change, "client": client(&event["client"]) }))
 }
 
-pub(super) fn publish_ack(ack: &Value) -> Decoded<Known<SendOutcome>> {
+pub(super) fn publish_ack(ack: &Value) -> Decoded<Known<SendAck>> {
     let inboxes: u64 = parse(&ack["inboxes"])?;
     let (outcome, adds_up) = match (optional(&ack["deliver_at"], instant)?, ack.get("offset"), ack["full"].as_u64()) {
         (Some(at), offset, _) => (json!({ "Scheduled": at }), inboxes == 0 && offset.is_none()),
@@ -105,7 +105,8 @@ pub(super) fn publish_ack(ack: &Value) -> Decoded<Known<SendOutcome>> {
             (json!({ "Retained": pick(ack, "offset inboxes full") }), ack["matched"] == inboxes + full)
         }
     };
-    require(adds_up, "the counts of a publish ack add up", ack).map(|()| Known::partly(outcome))
+    require(adds_up, "the counts of a publish ack add up", ack)?;
+    Ok(Known::partly(merge(json!({ "outcome": outcome }), pick(ack, "message=message_id duplicate"))))
 }
 
 pub(super) fn delivery_outcome(json: &Value) -> Decoded<DeliveryOutcome> {
@@ -125,6 +126,7 @@ pub(super) fn payload(message: &Value, field: &str) -> Decoded<Bytes> {
 pub(super) fn message(message: &Value) -> Decoded<Delivery> {
     let (headers, payload) = (&message["headers"], payload(message, "payload")?);
     require(message["key"] == headers["message-key"], "`key` is the header `message-key`", message)?;
+    require(message["group"] == headers["message-group"], "`group` is the header `message-group`", message)?;
     let is_json = text(&headers["content-type"]).contains("json");
     let embedded: Value = is_json.then(|| serde_json::from_slice(&payload).ok()).flatten().unwrap_or_default();
     require(message["payload_json"] == embedded, "`payload_json` repeats a JSON payload", message)?;
@@ -149,13 +151,17 @@ fn history(message: &Value) -> Decoded<Value> {
     // The redelivery mark counts as one earlier delivery, even if the history has none.
     let marked = u32::from(message["redelivered"] == true);
     require(deliveries >= marked, "a redelivery is counted", message)?;
-    let may_be_empty =
-        deliveries == marked && attempts == 0 && message["last_error"].is_null() && dead_letter.is_none();
+    let may_be_empty = deliveries == marked
+        && attempts == 0
+        && message["last_error"].is_null()
+        && dead_letter.is_none()
+        && message["suspect"] == false;
     let history = json!({
         "deliveries": if deliveries == marked { json!({ "$any": [0, marked] }) } else { json!(deliveries) },
         "attempts": attempts,
         "last_error": message["last_error"],
         "dead_letter": dead_letter,
+        "is_suspect": message["suspect"],
     });
     Ok(if may_be_empty { json!({ "$any": [null, history] }) } else { history })
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use restante_proto::command::{MESSAGE_KEY, TRACE_HEADERS};
+use restante_proto::command::{MESSAGE_GROUP, MESSAGE_KEY, TRACE_HEADERS};
 use restante_proto::sharing::{Address, Recipients, SendOptions};
 use serde_json::{Value, json};
 
@@ -46,13 +46,19 @@ pub(super) fn remove_key(message: &mut Message) {
 struct Headers<'a> {
     content_type: Option<&'a str>,
     key: Option<&'a str>,
+    group: Option<&'a str>,
     others: BTreeMap<&'a str, &'a str>,
 }
 
 impl<'a> Headers<'a> {
     fn of(message: &'a Message) -> Self {
         let mut others: BTreeMap<_, _> = message.headers.iter().map(|(name, value)| (&**name, &**value)).collect();
-        Self { content_type: others.remove(CONTENT_TYPE), key: others.remove(MESSAGE_KEY), others }
+        Self {
+            content_type: others.remove(CONTENT_TYPE),
+            key: others.remove(MESSAGE_KEY),
+            group: others.remove(MESSAGE_GROUP),
+            others,
+        }
     }
 
     /// Whether there is a trace context, which a server copies from the request by itself.
@@ -66,6 +72,7 @@ fn options(api: &Api, message: &Message) -> Value {
     let SendOptions { ttl_ms, delay_ms, deliver_at, priority, mandatory, .. } = message.options;
     json!({
         "key": Headers::of(message).key,
+        "group": Headers::of(message).group,
         "priority": api.unless(0, priority),
         "mandatory": api.unless(false, mandatory),
         "ttl_ms": (ttl_ms > 0).then_some(ttl_ms),
@@ -127,7 +134,9 @@ pub(super) fn raw(api: &Api, mut request: Request, message: &Message) -> Request
     let headers = Headers::of(message);
     let is_implied = |name: &str| name.starts_with("ce-") || (TRACE_HEADERS.contains(&name) && headers.has_trace());
     let kept: Vec<_> = headers.others.keys().filter(|name| !is_implied(name)).map(|it| it.to_uppercase()).collect();
-    request.headers.extend(message.headers.iter().filter(|(name, _)| name != MESSAGE_KEY).cloned());
+    request
+        .headers
+        .extend(message.headers.iter().filter(|(name, _)| name != MESSAGE_KEY && name != MESSAGE_GROUP).cloned());
     request.raw = message.payload.clone();
     request.query(options(api, message)).query(json!({ "keep_headers": (!kept.is_empty()).then(|| kept.join(",")) }))
 }

@@ -10,6 +10,7 @@ mod decode;
 mod document;
 mod events;
 mod frames;
+mod jobs;
 mod legacy;
 mod messages;
 mod operations;
@@ -84,8 +85,9 @@ pub(super) fn restrict(protocol: Protocol, mut action: Action) -> Option<Action>
             messages::remove_key(message);
             messages::restrict(message)?;
         }
-        Action::Consume(Source::Queue { prefetch, auto_extend, .. }) => {
-            (*prefetch, *auto_extend) = ((*prefetch).clamp(1, limits::HTTP_INBOX_MESSAGES_MAX as u32), false);
+        Action::Consume(Source::Queue { prefetch, auto_extend, is_worker, .. }) => {
+            *prefetch = (*prefetch).clamp(1, limits::HTTP_INBOX_MESSAGES_MAX as u32);
+            (*auto_extend, *is_worker) = (false, false);
         }
         Action::Settle { settle, .. } => restrict_settlement(settle)?,
         Action::SetPassword { .. } | Action::CreateToken { .. } | Action::Status | Action::Backup => {}
@@ -116,7 +118,13 @@ fn restrict_settlement(settle: &mut Settle) -> Option<()> {
                 messages::restrict(message)?;
             }
         }
-        Settle::Ack | Settle::AckUpTo | Settle::Nack(_) | Settle::Extend(_) => {}
+        Settle::Return { .. } => return None,
+        Settle::Ack
+        | Settle::AckUpTo
+        | Settle::Nack(_)
+        | Settle::Extend(_)
+        | Settle::Complete(_)
+        | Settle::Progress(_) => {}
     }
     Some(())
 }
@@ -205,7 +213,8 @@ impl Client {
             Action::Send { from: Sender::Name(from), to, messages } => match &to {
                 Recipients::Client(name) if is_legacy => {
                     let shared = legacy::share(api, &from, name, &messages[0].payload).await;
-                    Ok(Reply::Sent(vec![sending::sent(shared, &to)]))
+                    // The legacy route does not show the message's id.
+                    Ok(Reply::Sent(vec![sending::sent(shared, &to).map(|ack| ack.outcome().into())]))
                 }
                 _ => sending::send(api, self.sockets().remove(&from), &from, &to, &messages).await,
             },

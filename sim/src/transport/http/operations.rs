@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::api::Api;
 use super::decode::{pick, require, text};
+use super::jobs;
 use super::problem::Error;
 use super::request::{Request, Retry, compact, destination, merge, place, route};
 use crate::history::{Failure, Known, Outcome, Reply};
@@ -30,16 +31,21 @@ fn queue_field(setting: &QueueSetting) -> Field {
         QueueSetting::MaxBytes(value) => (4, "max_bytes", json!(value)),
         QueueSetting::Overflow(value) => (5, "overflow", json!(value)),
         QueueSetting::Paused(value) => (6, "paused", json!(value)),
+        QueueSetting::RateLimit(value) => (7, "rate_limit", json!(value)),
+        QueueSetting::ConcurrencyLimit(value) => (8, "concurrency_limit", json!(value)),
+        QueueSetting::ResultTtlMs(value) => (9, "result_ttl_ms", json!(value)),
+        QueueSetting::MaxResultBytes(value) => (10, "max_result_bytes", json!(value)),
         QueueSetting::Retry(setting) => retry_field(setting),
     }
 }
 
 fn retry_field(setting: &RetrySetting) -> Field {
     match setting {
-        RetrySetting::MaxAttempts(value) => (7, "max_attempts", json!(value)),
-        RetrySetting::BackoffMs(value) => (8, "backoff_ms", json!(value)),
-        RetrySetting::MaxBackoffMs(value) => (9, "max_backoff_ms", json!(value)),
-        RetrySetting::DeadLetterQueue(value) => (10, "dead_letter_queue", json!(value)),
+        RetrySetting::MaxAttempts(value) => (11, "max_attempts", json!(value)),
+        RetrySetting::BackoffMs(value) => (12, "backoff_ms", json!(value)),
+        RetrySetting::MaxBackoffMs(value) => (13, "max_backoff_ms", json!(value)),
+        RetrySetting::JitterPercent(value) => (14, "jitter_percent", json!(value)),
+        RetrySetting::DeadLetterQueue(value) => (15, "dead_letter_queue", json!(value)),
     }
 }
 
@@ -83,6 +89,7 @@ pub(super) fn restrict(operation: &mut Operation) -> Option<()> {
             sort(settings, queue_field)
         }
         Operation::UpdateInboxRetry { settings, .. } => sort(settings, retry_field),
+        Operation::PutSchedule { schedule, .. } => jobs::restrict(schedule),
         Operation::UpdateQuotas(quotas) => sort(quotas, cluster_field),
         Operation::Access(
             AccessChange::CreateNamespace { quotas, .. } | AccessChange::UpdateNamespace { quotas, .. },
@@ -115,6 +122,16 @@ pub(super) fn request(operation: &Operation, is_terse: bool) -> Option<Request> 
         }
         Redrive { queue, to, from, up_to } => route!("POST /v1/queues/{queue}/redrive", queue)
             .body(json!({ "to": to, "from": (from.0 > 0 || !is_terse).then_some(from), "up_to": up_to })),
+        CancelJob { queue, job } => route!("POST /v1/queues/{queue}/jobs/{job}/cancel", queue, job.0),
+        RunNow { queue, job: Some(job) } => route!("POST /v1/queues/{queue}/jobs/{job}/run", queue, job.0),
+        RunNow { queue, job: None } => route!("POST /v1/queues/{queue}/retries/run", queue),
+        PutSchedule { name, schedule } => {
+            route!("PUT /v1/schedules/{schedule}", name).body(jobs::schedule_body(schedule, is_terse)?)
+        }
+        PauseSchedule { name, paused: true } => route!("POST /v1/schedules/{schedule}/pause", name),
+        PauseSchedule { name, paused: false } => route!("POST /v1/schedules/{schedule}/resume", name),
+        RunSchedule { name } => route!("POST /v1/schedules/{schedule}/run", name),
+        DeleteSchedule { name } => route!("DELETE /v1/schedules/{schedule}", name),
         Subscribe { subscriber, filter, when_full } => match subscriber {
             Address::Inbox(name) if is_terse && topic::is_topic(filter) => {
                 route!("PUT /v1/topics/{topic}/subscribers/{name}", filter, name)
@@ -151,7 +168,7 @@ pub(super) fn request(operation: &Operation, is_terse: bool) -> Option<Request> 
                 .body(json!({ "epoch": cursor.epoch, "up_to": up_to, "close": (*close || !is_terse).then_some(close) }))
         }
         DeleteCursor { topic, name } => route!("DELETE /v1/topics/{topic}/cursors/{cursor}", topic, name),
-        CancelScheduled { to, id } => route!("DELETE /v1/scheduled").query(destination(to)).query(json!({ "id": id })),
+        CancelScheduled { to, id } => route!("DELETE /v1/delayed").query(destination(to)).query(json!({ "id": id })),
         UpdateQuotas(quotas) => route!("PATCH /v1/quotas").exact_body(object(quotas, cluster_field)),
         DeleteObjects { user, resource, key } => super::usage::deletion(user, *resource, key.as_ref()),
         Access(change) => access_request(change, is_terse)?,
@@ -226,6 +243,7 @@ fn access_request(change: &AccessChange, is_terse: bool) -> Option<Request> {
 pub(super) fn nack_body(nack: &Nack, is_terse: bool) -> Value {
     compact(match nack {
         Nack::Release => json!({ "action": "release" }),
+        Nack::Postpone { delay_ms } => json!({ "action": "postpone", "delay_ms": delay_ms }),
         Nack::Retry { delay_ms, error } => {
             json!({ "action": (!is_terse).then_some("retry"), "delay_ms": delay_ms, "reason": error })
         }
@@ -235,8 +253,15 @@ pub(super) fn nack_body(nack: &Nack, is_terse: bool) -> Value {
 
 pub(super) async fn operate(api: &Api, operation: &Operation) -> Outcome {
     use Operation::*;
-    let request = request(operation, api.chance(0.5)).expect("the operation was restricted");
+    let mut request = request(operation, api.chance(0.5)).expect("the operation was restricted");
+    if matches!(operation, RunSchedule { .. }) && api.chance(0.5) {
+        request = request.header("Idempotency-Key", api.below(usize::MAX).to_string()).retry(Retry::Idempotent);
+    }
     let success = match api.send(request).await {
+        Err(Error::Problem(it)) if matches!(operation, RunSchedule { .. }) && it.outcome() == "rejected" => {
+            let rejection = it.rejection(None)?.outcome();
+            return Err(Failure::Rejected(Known::partly(json!({ "NotSent": rejection.pattern()["Rejected"] }))));
+        }
         // In both cases the operation was applied, and the read after it failed.
         Err(Error::Problem(it)) if it.outcome() == "unknown" && it.status() < 500 => return Ok(Reply::Done),
         Err(error) if matches!(operation, Unsubscribe { .. }) && error.code() == "no_such_topic" => {
@@ -248,7 +273,9 @@ pub(super) async fn operate(api: &Api, operation: &Operation) -> Outcome {
     let rejected = |code| Err(Failure::Rejected(Known::partly(code)));
     require(json.get("created").is_none_or(|it| *it == is_created), "`created` agrees with the status", json)?;
     Ok(Reply::Operated(Known::partly(match operation {
-        CreateQueue { .. } => json!(if is_created { "Created" } else { "Done" }),
+        RunNow { .. } => json!({ "Readied": pick(json, "jobs=readied") }),
+        RunSchedule { .. } => json!({ "Sent": json["message_id"] }),
+        CreateQueue { .. } | PutSchedule { .. } => json!(if is_created { "Created" } else { "Done" }),
         CreateTopic { .. } if !is_created => return rejected(json!("TopicExists")),
         Register { .. } if !is_created => return rejected(json!("AlreadyRegistered")),
         Register { .. } => json!("Registered"),

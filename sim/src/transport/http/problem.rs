@@ -1,6 +1,6 @@
 //! Error responses, as `docs/reference/http-api.md` describes them.
 
-use restante_proto::SendOutcome;
+use restante_proto::SendAck;
 use restante_proto::sharing::Recipients;
 use serde_json::{Value, json};
 
@@ -8,18 +8,19 @@ use super::decode::{items, require, text, variant};
 use crate::history::{Failure, Known};
 
 /// The status of each code. All others are 429 if they start with `too_many`, and else 409.
-const STATUSES: [(u64, &str); 13] = [
+const STATUSES: [(u64, &str); 14] = [
     (400, "invalid invalid_setting"),
     (401, "unauthenticated"),
     (403, "permission_denied not_owner other_namespace"),
     (404, "invalid not_found not_registered not_retained no_such_client no_such_queue no_such_topic"),
     (404, "no_such_cursor no_such_server no_such_message no_such_session no_last_value"),
+    (404, "no_such_job no_such_schedule no_such_key"),
     (408, "slow_body ping_timeout"),
     (409, "too_many_inboxes too_many_scheduled too_many_servers share_exceeded"),
     (410, "producer_closed"),
     (413, "too_large"),
     (422, "key_reused"),
-    (429, "throttled quota_exceeded share_exceeded"),
+    (429, "throttled quota_exceeded share_exceeded backpressure"),
     (
         503,
         "no_leader permissions_changed stopping drained disk_full busy too_many_connections too_many_push_connections \
@@ -123,6 +124,7 @@ impl Problem {
             "epoch_mismatch" => json!({ "EpochMismatch": { "current": self.json["epoch"] } }),
             code @ ("throttled" | "other_namespace") => json!({ "Unauthenticated": variant(code) }),
             "share_exceeded" => self.share_exceeded(),
+            "wrong_job_state" => json!({ "WrongJobState": { "state": self.json["job_state"] } }),
             "not_granted" => json!("InvalidSetting"),
             code => json!(variant(code)),
         }))
@@ -136,7 +138,7 @@ impl Problem {
     }
 
     /// The outcome of a send that got this error.
-    pub fn rejection(&self, to: Option<&Recipients>) -> Result<Known<SendOutcome>, Failure> {
+    pub fn rejection(&self, to: Option<&Recipients>) -> Result<Known<SendAck>, Failure> {
         if self.outcome() != "rejected" || self.follows_unknown {
             return Err(self.failure());
         }
@@ -152,7 +154,7 @@ impl Problem {
             ("share_exceeded", _) => self.share_exceeded(),
             (code, _) => json!(variant(code)),
         };
-        Ok(Known::partly(json!({ "Rejected": rejection })))
+        Ok(Known::partly(json!({ "outcome": { "Rejected": rejection } })))
     }
 }
 

@@ -118,7 +118,7 @@ impl Task {
             .query(sending::receipt_parameter(&self.api, message))
             .retry(Retry::Idempotent);
         let request = messages::either(&self.api, request, None, to, message);
-        let sent = self.put(sequence, to, request.clone()).await;
+        let sent = self.put(sequence, to, request.clone(), false).await;
         match &sent {
             Ok(_) => *next = Some(sequence + 1),
             Err(Failure::Unknown(_)) => *next = None,
@@ -127,7 +127,7 @@ impl Task {
         if let Ok(first) = &sent
             && self.api.chance(0.1)
         {
-            match self.put(sequence, to, request).await {
+            match self.put(sequence, to, request, true).await {
                 Ok(again) => require(again == *first, "a retry gets the first outcome", again.pattern())?,
                 Err(defect @ Failure::Malformed(_)) => return Err(defect),
                 Err(_) => {}
@@ -136,12 +136,16 @@ impl Task {
         sent
     }
 
-    async fn put(&self, sequence: u64, to: &Recipients, request: Request) -> Sent {
+    async fn put(&self, sequence: u64, to: &Recipients, request: Request, may_repeat: bool) -> Sent {
         match self.api.send(request).await {
             Ok(ack) => {
                 let is_own = ack.json["producer"] == self.id && ack.json["sequence"] == sequence;
                 require(is_own, "a publish ack names its message", &ack.json)?;
-                decode::publish_ack(&ack.json)
+                // Here `duplicate` is about the sequence, which a retry repeats. These messages have no idempotency key.
+                let (is_repeat, mut json) = (ack.json["duplicate"] == true, ack.json);
+                require(!is_repeat || may_repeat || ack.follows_unknown, "only a retry is a duplicate", &json)?;
+                json["duplicate"] = false.into();
+                decode::publish_ack(&json)
             }
             Err(Error::Failure(failure)) => Err(failure),
             Err(Error::Problem(problem)) => match (problem.code(), problem.outcome()) {

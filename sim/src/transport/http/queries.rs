@@ -33,6 +33,7 @@ pub(super) fn restrict(query: &mut Query) -> Option<()> {
         | Read { limit, .. }
         | Cursors { limit, .. }
         | Scheduled { limit, .. }
+        | Schedules { limit, .. }
         | Sessions { limit, .. }
         | LastValues { limit, .. }
         | Clients { limit, .. }
@@ -64,6 +65,10 @@ pub(super) fn request(query: &Query, is_terse: bool) -> Option<Request> {
         Peek { queue, after, limit } => {
             route!("GET /v1/queues/{queue}/messages", queue).query(page(json!(after), limit))
         }
+        Job { queue, id } => route!("GET /v1/queues/{queue}/jobs/{job}", queue, id.0),
+        Schedules { after, limit } => route!("GET /v1/schedules").query(page(json!(after), limit)),
+        Schedule(name) => route!("GET /v1/schedules/{schedule}", name),
+        LastWithKey { topic, key } => route!("GET /v1/topics/{topic}/messages", topic).query(json!({ "key": key })),
         Inbox(name) => route!("GET /v1/clients/{name}/inbox/stats", name),
         Topic(topic) => route!("GET /v1/topics/{topic}", topic),
         Subscriptions { of, after, limit } => {
@@ -89,7 +94,7 @@ pub(super) fn request(query: &Query, is_terse: bool) -> Option<Request> {
             route!("GET /v1/topics/{topic}/cursors", topic).query(page(json!(after), limit))
         }
         Cursor { topic, name } => route!("GET /v1/topics/{topic}/cursors/{cursor}", topic, name),
-        Scheduled { to, after, limit } => route!("GET /v1/scheduled")
+        Scheduled { to, after, limit } => route!("GET /v1/delayed")
             .query(to.as_ref().map(destination).unwrap_or_default())
             .query(page(json!(after.map(|(high, low)| format!("{high:016x}{low:016x}"))), limit)),
         Sessions { after, limit } => route!("GET /v1/mqtt/sessions").query(page(json!(after), limit)),
@@ -166,7 +171,9 @@ fn overview_request(query: &OverviewQuery, is_terse: bool) -> Option<Request> {
 pub(super) async fn query(api: &Api, protocol: Protocol, query: &Query, wait: Duration) -> Outcome {
     let mut request = request(query, api.chance(0.5)).expect("the query was restricted");
     match query {
-        Query::Read { .. } | Query::Presence { .. } if !wait.is_zero() => request = request.wait(wait),
+        Query::Read { .. } | Query::Presence { .. } | Query::Job { .. } if !wait.is_zero() => {
+            request = request.wait(wait)
+        }
         Query::Backlog { client, .. } if protocol == Protocol::LegacyHttp => {
             request = route!("GET /inbox/{name}", client).query(request.query.into());
         }
@@ -188,7 +195,7 @@ pub(super) async fn query(api: &Api, protocol: Protocol, query: &Query, wait: Du
     };
     let json = &success.json;
     let messages = match query {
-        Query::Scheduled { .. } => each(&json["scheduled"], |it| decode::message(&it["message"]))?,
+        Query::Scheduled { .. } => each(&json["delayed"], |it| decode::message(&it["message"]))?,
         Query::LastValue(_) => vec![decode::message(json)?],
         _ if request.is_legacy() => each(&json["messages"], legacy::message)?,
         _ => decode::items(&json["messages"]).iter().map(decode::message).collect::<Result<_, _>>()?,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use restante_proto::idempotency::key_hash;
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::sharing::{Address, Recipients};
-use restante_proto::{Name, SendOutcome};
+use restante_proto::{Name, SendAck};
 use serde_json::{Value, json};
 
 use super::api::Api;
@@ -17,7 +17,7 @@ use super::request::{Request, Retry, merge, route};
 use crate::history::{Failure, Known, Message, Outcome, Reply};
 
 /// The outcome of one message.
-pub(super) type Sent = Result<Known<SendOutcome>, Failure>;
+pub(super) type Sent = Result<Known<SendAck>, Failure>;
 
 /// The `Idempotency-Key` of a request with these messages. In a batch, each key is that and the message's position.
 fn request_key(messages: &[Message]) -> Option<&str> {

@@ -40,9 +40,9 @@ pub(super) async fn open(api: &Arc<Api>, protocol: Protocol, call: CallId, sourc
             return open_socket(api, client, prefetch).await;
         }
         Source::Inbox { client, prefetch } => return open_inbox(api, protocol, call, client, prefetch).await,
-        Source::Queue { queue, prefetch, lease_ms, auto_extend: _ } => {
+        Source::Queue { queue, prefetch, lease_ms, label, .. } => {
             let body = json!({ "max_messages": api.unless(1, prefetch), "lease_ms": lease_ms });
-            let request = route!("POST /v1/queues/{queue}/receive", queue).body(body);
+            let request = route!("POST /v1/queues/{queue}/receive", queue).body(merge(body, json!(label)));
             return Ok((Target::Queue, Reader::QueuePoll(request), Vec::new()));
         }
         Source::Topic { topic, cursor: Some(name), start } => return open_cursor(api, topic, name, &start).await,

@@ -3,6 +3,7 @@
 //! The checkers compare that answer with the model. The other view must agree with it if the log has not grown meanwhile.
 
 use std::io;
+use std::time::Duration;
 
 use restante_proto::query::Query;
 use restante_proto::retention::Start;
@@ -65,6 +66,14 @@ async fn read(
             }
             None => (json.clone(), get(request.query(json!({ "local": true }))).await?.json),
         },
+        (Query::Job { queue, id }, _) => {
+            let request = route!("GET /v1/queues/{queue}/jobs/{job}/result", queue, id.0);
+            let result = match get(if api.chance(0.5) { request.wait(Duration::ZERO) } else { request }).await {
+                Err(Error::Problem(it)) if it.code() == "no_result" => json!([it.json["job_state"], []]),
+                other => json!(["acked", other?.response.body]),
+            };
+            (json!([json["state"], decode::payload(json, "result")?]), result)
+        }
         (Query::Inbox(name), _) => {
             let other = get(route!("GET /v1/clients/{name}/inbox/settings", name)).await?;
             (merge(json["settings"].clone(), pick(json, "retained")), other.json)

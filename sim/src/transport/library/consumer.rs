@@ -8,15 +8,17 @@ use std::time::Duration;
 
 use futures::future::ready as done;
 use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
+use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::seq::IteratorRandom as _;
 use restante_client::{
-    self as client, Client, ConsumeOptions, Delivered, Delivery, DeliveryBatch, Error, Job, Nack, Outgoing, TopicEvent,
+    self as client, Client, ConsumeOptions, Delivered, Delivery, DeliveryBatch, Error, Job, Nack, Outgoing, Slot,
+    TopicEvent, Worker, WorkerOptions,
 };
 use restante_model::Role;
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::sharing::Address;
-use restante_proto::{Name, Offset};
+use restante_proto::{ConsumerId, Name, Offset, Tag};
 use restante_runtime::BoxFuture;
 
 use super::translate::{self, failure};
@@ -31,6 +33,7 @@ type Settling = BoxFuture<'static, Outcome>;
 enum Handle {
     Inbox(client::Consumer),
     Queue(client::QueueConsumer),
+    Worker(Worker),
     Topic(Box<client::TopicReader>),
     Presence(client::Presence),
     Closed,
@@ -48,6 +51,10 @@ pub(super) struct Consumer {
     batch: (Option<DeliveryBatch>, VecDeque<Delivery>),
     deliveries: BTreeMap<DeliveryId, Delivery>,
     jobs: BTreeMap<DeliveryId, Job>,
+    /// The slots of a worker's running jobs.
+    slots: Arc<Mutex<BTreeMap<DeliveryId, Slot>>>,
+    /// Whether it sometimes changes its prefetch, and returns what it has prefetched.
+    adapts: bool,
     /// The nacks and ack-and-sends of `deliveries`. Each is alive until it has an outcome.
     holds: BTreeMap<DeliveryId, Weak<()>>,
     waker: Waker,
@@ -61,12 +68,18 @@ impl Consumer {
                 sender = name;
                 Handle::Inbox(client.consume(&sender, prefetch).await?)
             }
-            Source::Queue { queue, prefetch, lease_ms, auto_extend } => {
+            Source::Queue { queue, prefetch, lease_ms, label, is_worker: true, .. } => {
+                let options = label.name.into_iter().fold(WorkerOptions::new(prefetch), WorkerOptions::name);
+                let options = lease_ms.map(Duration::from_millis).into_iter().fold(options, WorkerOptions::lease);
+                Handle::Worker(client.worker([queue.as_str()], options).await?)
+            }
+            Source::Queue { queue, prefetch, lease_ms, auto_extend, label, .. } => {
                 let mut options = ConsumeOptions::default().prefetch(prefetch).auto_extend(auto_extend);
                 if let Some(name) = any_client(ctx, &mut rng).filter(|_| rng.random()) {
                     (options, sender) = (options.sender(name.as_str()), name);
                 }
                 let options = lease_ms.map(Duration::from_millis).into_iter().fold(options, ConsumeOptions::lease);
+                let options = label.name.into_iter().fold(options, ConsumeOptions::name);
                 Handle::Queue(client.queue(&queue).consume_with(options).await?)
             }
             Source::Topic { topic, cursor: Some(name), start } => {
@@ -78,8 +91,8 @@ impl Consumer {
             Source::Presence => Handle::Presence(client.presence()),
         };
         let (takes_batches, waker) = (!ctx.plan.has(Feature::SlowConsumers) && rng.random(), Waker::noop().clone());
-        let (batch, deliveries, jobs, holds) = Default::default();
-        Ok(Self { handle, source, sender, rng, takes_batches, batch, deliveries, jobs, holds, waker })
+        let ((batch, deliveries, jobs, slots, holds), adapts) = (Default::default(), ctx.plan.has(Feature::Workers));
+        Ok(Self { handle, source, sender, rng, takes_batches, batch, deliveries, jobs, slots, adapts, holds, waker })
     }
 
     /// Wakes the task that waits in [`Self::poll`].
@@ -108,9 +121,16 @@ impl Consumer {
             Handle::Inbox(inbox) => (inbox.registration(), ready!(inbox.poll_next_unpin(task)).ok_or(Error::Closed)??),
             Handle::Queue(queue) => {
                 let job = ready!(queue.poll_next_unpin(task)).ok_or(Error::Closed)??;
-                let (id, delivery) = (DeliveryId::Lease(job.consumer(), job.tag()), translate::delivery(&job));
-                self.jobs.insert(id, job);
-                return Poll::Ready(Ok(Received::Message(id, delivery)));
+                if self.adapts && self.rng.random_bool(0.15) {
+                    queue.set_prefetch(self.rng.random_range(1..=8));
+                    queue.return_prefetched();
+                }
+                return Poll::Ready(Ok(self.start(job)));
+            }
+            Handle::Worker(worker) => {
+                let (job, slot) = ready!(worker.poll_next(task)).ok_or(Error::Closed)??;
+                self.slots.lock().insert(DeliveryId::Lease(job.consumer(), job.tag()), slot);
+                return Poll::Ready(Ok(self.start(job)));
             }
             Handle::Topic(reader) => {
                 let passed = reader.bookmark().after;
@@ -146,11 +166,19 @@ impl Consumer {
         Poll::Ready(Ok(received))
     }
 
+    fn start(&mut self, job: Job) -> Received {
+        let received = Received::Message(DeliveryId::Lease(job.consumer(), job.tag()), translate::delivery(&job));
+        self.keep(job);
+        received
+    }
+
     pub fn close(&mut self, closing: Closing) -> Settling {
         self.wake();
+        self.slots.lock().clear();
         match (std::mem::replace(&mut self.handle, Handle::Closed), closing) {
             (Handle::Inbox(inbox), Closing::Graceful) => confirmed(inbox.close()),
             (Handle::Queue(queue), Closing::Graceful) => confirmed(queue.close()),
+            (Handle::Worker(worker), Closing::Graceful) => confirmed(async move { worker.close().await }),
             (Handle::Topic(reader), Closing::Graceful) => confirmed(reader.close()),
             _ => unconfirmed(()),
         }
@@ -187,10 +215,30 @@ impl Consumer {
         give_back: impl FnOnce(Job) + Send + 'static,
     ) -> Settling {
         let DeliveryId::Lease(consumer, tag) = id else { return self.settle_delivery(id, settle) };
-        if let Settle::Extend(Some(ms)) = settle {
-            return confirmed(self.jobs[&id].extend(Duration::from_millis(ms)));
-        }
-        let settling = match (self.jobs.remove(&id), settle) {
+        let slots = Arc::downgrade(&self.slots);
+        let finish = move || drop(slots.upgrade().and_then(|slots| slots.lock().remove(&id)));
+        let renewal = match settle {
+            Settle::Extend(Some(ms)) => self.jobs[&id].extend(Duration::from_millis(ms)),
+            Settle::Progress(progress) => self.jobs[&id].progress(progress),
+            settle => {
+                let settling = self.end_lease(client, (consumer, tag), settle, give_back);
+                finish();
+                return settling;
+            }
+        };
+        let has_ended = |outcome: &Outcome| matches!(outcome, Ok(Reply::DeliveryEnded(_)));
+        confirmed(renewal).inspect(move |outcome| _ = has_ended(outcome).then(finish)).boxed()
+    }
+
+    fn end_lease(
+        &mut self,
+        client: &Client,
+        (consumer, tag): (ConsumerId, Tag),
+        settle: Settle,
+        give_back: impl FnOnce(Job) + Send + 'static,
+    ) -> Settling {
+        let settling = match (self.jobs.remove(&DeliveryId::Lease(consumer, tag)), settle) {
+            (Some(job), Settle::Complete(result)) => return confirmed(job.complete(result).map_err(|it| it.error)),
             (None, Settle::AckAndSend { from, results }) => {
                 return confirmed(client.ack_and_send(
                     Some(&from),
@@ -216,6 +264,7 @@ impl Consumer {
                 }
                 Nack::DeadLetter { reason } => job.dead_letter(reason),
                 Nack::Release => job.release(),
+                Nack::Postpone { delay_ms } => job.postpone(Duration::from_millis(delay_ms)),
                 nack => job.nack(nack),
             },
             (job, _) => job.expect("the settlement was restricted").ack(),
@@ -223,7 +272,7 @@ impl Consumer {
         if self.rng.random_bool(0.2) { unconfirmed(settling) } else { confirmed(settling) }
     }
 
-    /// Keeps the job of a rejected ack-and-send.
+    /// Keeps a job that is new, or whose ack-and-send was rejected.
     pub fn keep(&mut self, job: Job) {
         self.jobs.insert(DeliveryId::Lease(job.consumer(), job.tag()), job);
     }
@@ -239,6 +288,7 @@ impl Consumer {
                 }
                 Nack::DeadLetter { reason } => delivery.dead_letter(reason),
                 Nack::Release => delivery.release(),
+                Nack::Postpone { delay_ms } => delivery.postpone(Duration::from_millis(delay_ms)),
                 nack => delivery.nack(nack),
             }),
             ack => return self.ack(&delivery, ack == Settle::AckUpTo),

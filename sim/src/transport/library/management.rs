@@ -12,7 +12,7 @@ use restante_proto::queue::{QueueSetting, RetrySetting};
 use restante_proto::retention::{Bookmark, Retention};
 use restante_proto::sharing::{Address, WhenFull};
 use restante_proto::usage::{UsageAnswer, UsageQuery};
-use restante_proto::{Name, Offset, limits};
+use restante_proto::{ErrorCode, Name, Offset, limits};
 use serde_json::json;
 
 use crate::history::Known;
@@ -45,6 +45,15 @@ pub(super) async fn operate(client: &Client, operation: Operation) -> Result<Kno
             return Ok(Known::partly(json!({ "Cursor": { "bookmark": bookmark } })));
         }
         Register { name, .. } => Outcome::Registered { registration: client.register(&name).await?.id },
+        RunNow { queue, job: None } => Outcome::Readied { jobs: client.queue(&queue).run_retries_now().await? },
+        RunNow { queue, job: Some(id) } => {
+            Outcome::Readied { jobs: client.queue(&queue).job(id).run_now().await?.into() }
+        }
+        PutSchedule { name, schedule } => match client.schedule(&name).put(*schedule).await? {
+            true => Outcome::Created,
+            false => Outcome::Done,
+        },
+        RunSchedule { name } => Outcome::Sent(client.schedule(&name).run_now().await?),
         ReadClock => Outcome::Clock(client.elapsed_time().await?),
         DeleteMessage { queue, id: Some(log), offset } => {
             client.queue(&queue).delete_message(Bookmark { log, after: offset }).await?;
@@ -80,6 +89,10 @@ async fn change(client: &Client, operation: Operation) -> Result<Outcome, Error>
         SetRetention { topic, retention: Some(limits) } => client.topic(&topic).retain(retention_options(limits)).await,
         SetRetention { topic, retention: None } => client.topic(&topic).stop_retaining().await,
         DeleteCursor { topic, name } => client.topic(&topic).delete_cursor(&name).await,
+        CancelJob { queue, job } => client.queue(&queue).job(job).cancel().await,
+        PauseSchedule { name, paused: true } => client.schedule(&name).pause().await,
+        PauseSchedule { name, paused: false } => client.schedule(&name).resume().await,
+        DeleteSchedule { name } => client.schedule(&name).delete().await,
         UpdateQuotas(changes) => client.admin().update_quotas(&changes).await,
         Access(change) => change_access(client, change).await,
         Deregister { name, registration: None } => client.deregister(&name).await,
@@ -142,11 +155,17 @@ fn queue_options(settings: Vec<QueueSetting>) -> QueueOptions {
         QueueSetting::MaxBytes(bytes) => options.max_bytes(bytes),
         QueueSetting::Overflow(overflow) => options.overflow(overflow),
         QueueSetting::Paused(paused) => options.paused(paused),
+        QueueSetting::Retry(RetrySetting::JitterPercent(percent)) => options.jitter_percent(percent),
+        QueueSetting::RateLimit(limit) => options.rate_limit(limit),
+        QueueSetting::ConcurrencyLimit(limit) => options.concurrency_limit(limit),
+        QueueSetting::ResultTtlMs(ms) => options.result_ttl(ms.map(Duration::from_millis)),
+        QueueSetting::MaxResultBytes(bytes) => options.max_result_bytes(bytes),
     })
 }
 
 fn retry_options(settings: Vec<RetrySetting>) -> RetryOptions {
     settings.into_iter().fold(RetryOptions::new(), |options, setting| match setting {
+        RetrySetting::JitterPercent(percent) => options.jitter_percent(percent),
         RetrySetting::MaxAttempts(attempts) => options.max_attempts(attempts),
         RetrySetting::BackoffMs(ms) => options.backoff(Duration::from_millis(ms)),
         RetrySetting::MaxBackoffMs(ms) => options.max_backoff(Duration::from_millis(ms)),
@@ -174,6 +193,14 @@ pub(super) async fn query(client: &Client, query: Query, wait: Duration) -> Resu
         Queue(name) => Answer::Queue(client.queue(&name).info().await?.into()),
         Consumers { queue, after: None, limit: ALL } => {
             Answer::Consumers(page(client.queue(&queue).consumers().await?))
+        }
+        Job { queue, id } if wait.is_zero() => Answer::Job(client.queue(&queue).job(id).info().await?.into()),
+        Job { queue, id } => Answer::Job(client.queue(&queue).job(id).wait_for(wait).await?.into()),
+        Schedules { after: None, limit: ALL } => Answer::Schedules(page(client.schedules().await?)),
+        Schedule(name) => Answer::Schedule(client.schedule(&name).info().await?.into()),
+        LastWithKey { topic, key } => {
+            let last = client.topic(&topic).last_with_key(&key).await?.ok_or(Error::Rejected(ErrorCode::NoSuchKey))?;
+            return Ok((Answer::LastWithKey, vec![last]));
         }
         Inbox(name) => Answer::Inbox(client.inbox_info(&name).await?.into()),
         Topic(name) => Answer::Topic(client.topic(&name).info().await?.into()),

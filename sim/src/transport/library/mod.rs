@@ -27,7 +27,7 @@ use self::translate::failure;
 use super::turns::{self, Turn, Turns};
 use super::{Connected, Transport, closed};
 use crate::history::{
-    Action, Backup, CallId, Closing, Connect, Failure, Known, Message, Outcome, Received, Reply, Sender, Settle,
+    Action, Backup, CallId, Closing, Connect, Failure, Known, Message, Outcome, Received, Reply, Sender, Settle, Source,
 };
 use crate::plan::Feature;
 use crate::rng::SeededRng;
@@ -55,6 +55,13 @@ pub(super) fn restrict(mut action: Action) -> Option<Action> {
         Action::Settle { settle: Settle::AckAndSend { results, .. }, .. } => {
             results.iter_mut().for_each(|it| strip(&mut it.1))
         }
+        // The host and the pid belong to the client's settings.
+        Action::Consume(Source::Queue { label, auto_extend, is_worker, .. }) => {
+            (label.host, label.pid) = (None, None);
+            *auto_extend |= *is_worker;
+        }
+        // A consumer returns only what the application has not taken.
+        Action::Settle { settle: Settle::Return { .. }, .. } => return None,
         Action::Subscribe(..) | Action::Unsubscribe(_) | Action::Forge(_) => return None,
         _ => {}
     }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use restante_client::{self as client, AbortReason, Error, PresenceChange, PublishAck, SendError, SendFailure};
 use restante_proto::client::{self as wire, PresenceEvent};
-use restante_proto::command::{MESSAGE_KEY, encode_content};
+use restante_proto::command::{MESSAGE_GROUP, MESSAGE_KEY, encode_content};
 use restante_proto::sharing::SendOptions;
-use restante_proto::{ErrorCode, Offset, SendOutcome, SendRejection};
+use restante_proto::{ErrorCode, Offset, SendAck, SendOutcome, SendRejection};
 use serde_json::json;
 
 use crate::history::{Delivery, Failure, Known, Message};
@@ -18,7 +18,11 @@ pub(super) fn message(message: &Message) -> client::Message {
     let mut built =
         client::Message::new(message.payload.clone()).priority(priority).delay(Duration::from_millis(delay_ms));
     for (name, value) in &message.headers {
-        built = if name == MESSAGE_KEY { built.key(value) } else { built.header(name, value) };
+        built = match name.as_str() {
+            MESSAGE_KEY => built.key(value),
+            MESSAGE_GROUP => built.group(value),
+            _ => built.header(name, value),
+        };
     }
     if ttl_ms > 0 {
         built = built.ttl(Duration::from_millis(ttl_ms));
@@ -71,8 +75,9 @@ pub(super) fn presence(change: PresenceChange) -> Known<PresenceEvent> {
 }
 
 /// The outcome of one message.
-pub(super) fn sent(result: Result<PublishAck, Error>) -> Result<Known<SendOutcome>, Failure> {
-    Ok(Known::exactly(&match result {
+pub(super) fn sent(result: Result<PublishAck, Error>) -> Result<Known<SendAck>, Failure> {
+    let identity = result.as_ref().ok().map(|ack| (ack.id, ack.duplicate));
+    let outcome = match result {
         Ok(PublishAck { scheduled: Some(due), .. }) => SendOutcome::Scheduled(due.into()),
         Ok(PublishAck { retained: true, offset, inboxes, skipped_full: full, .. }) => {
             SendOutcome::Retained { offset, inboxes, full }
@@ -82,7 +87,11 @@ pub(super) fn sent(result: Result<PublishAck, Error>) -> Result<Known<SendOutcom
         Err(Error::Send(SendError::Rejected(rejection))) => SendOutcome::Rejected(rejection),
         Err(Error::Send(SendError::PermissionDenied { .. })) => SendOutcome::Rejected(SendRejection::PermissionDenied),
         Err(error) => return Err(failure(error)),
-    }))
+    };
+    Ok(match identity {
+        Some((message, duplicate)) => Known::exactly(&SendAck { outcome, message, duplicate }),
+        None => Known::exactly(&outcome).into(),
+    })
 }
 
 /// Classifies an error by what its documentation promises.
@@ -101,7 +110,9 @@ pub(super) fn failure(error: Error) -> Failure {
         | Error::ProducerLost { .. } => Failure::Closed(text),
         Error::TimedOut { .. } | Error::Unreachable { .. } | Error::Unknown { .. } => Failure::Unknown(text),
         Error::Forgotten | Error::Closed | Error::Send(SendError::Unknown(_)) => Failure::Unknown(text),
-        Error::InvalidName(_) | Error::InvalidOptions(_) | Error::InvalidFilter { .. } => Failure::Invalid(text),
+        Error::InvalidName(_) | Error::InvalidWorker(_) | Error::InvalidOptions(_) | Error::InvalidFilter { .. } => {
+            Failure::Invalid(text)
+        }
         Error::InvalidPrefetch { .. } | Error::InvalidRecipients { .. } | Error::DelayAndDeliverAt => {
             Failure::Invalid(text)
         }

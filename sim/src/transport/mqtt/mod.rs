@@ -16,6 +16,7 @@ use futures::future::{FutureExt, TryFutureExt, join_all, ready};
 use mqtt_proto::Pid;
 use mqtt_proto::v5::{self, Packet};
 use parking_lot::Mutex;
+use restante_proto::SendOutcome;
 use restante_runtime::{self as runtime, BoxFuture};
 use serde_json::json;
 use tokio::sync::mpsc;
@@ -137,5 +138,5 @@ fn sent(codes: Vec<Result<Option<u8>, Failure>>) -> Outcome {
         Some(0x90) => Ok(Known::partly(json!({ "Rejected": { "$any": ["NoSuchClient", "NoSuchQueue"] } }))),
         Some(_) => Ok(Known::partly(json!("Rejected"))),
     });
-    Ok(Reply::Sent(outcomes.collect()))
+    Ok(Reply::Sent(outcomes.map(|outcome: Result<Known<SendOutcome>, _>| outcome.map(Known::from)).collect()))
 }

@@ -11,10 +11,10 @@ use restante_proto::command::Command;
 use restante_proto::consumer::{ATTACH_RETRIES_MAX, Attach, Attached, ConsumerSource, Link, Transport};
 use restante_proto::operation::Operation;
 use restante_proto::query::{Answer, Query};
-use restante_proto::queue::Settlement;
+use restante_proto::queue::{PrefetchChange, Settlement};
 use restante_proto::retention::{OpenCursor, Start};
 use restante_proto::sharing::Delivered;
-use restante_proto::{Epoch, ErrorCode, Name, Offset, RequestId, Tag};
+use restante_proto::{ConsumerId, Epoch, ErrorCode, Name, Offset, RequestId, Tag};
 use restante_runtime::{self as runtime, JoinHandle};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
@@ -34,6 +34,8 @@ pub(super) struct Consumer {
     received: tokio::sync::Mutex<UnboundedReceiver<Received>>,
     /// The last offset or tag that the application was given.
     delivered: AtomicU64,
+    /// Number of changes to its prefetch.
+    revisions: AtomicU64,
     is_stopped: AtomicBool,
     task: Mutex<JoinHandle<()>>,
 }
@@ -78,16 +80,20 @@ struct Attachment {
 }
 
 impl Attachment {
-    fn frame(&mut self, socket: &Socket, expected: Epoch) -> bytes::BytesMut {
+    fn frame(
+        &mut self,
+        socket: &Socket,
+        (inbox, expected): (Option<restante_proto::RegistrationId>, Epoch),
+    ) -> bytes::BytesMut {
         let (id, resumes, push) = (self.request_id, self.link.map(|it| it.consumer), Transport::Push(&socket.server));
         let attach = match &self.source {
             Source::Inbox { client, prefetch } => {
-                Attach::new(id, client, ConsumerSource::Inbox { registration: resumes }, push, *prefetch)
+                Attach::new(id, client, ConsumerSource::Inbox { registration: resumes.or(inbox) }, push, *prefetch)
             }
-            Source::Queue { queue, prefetch, lease_ms, .. } => Attach::new(
+            Source::Queue { queue, prefetch, lease_ms, label, .. } => Attach::new(
                 id,
                 queue,
-                ConsumerSource::Queue { lease_ms: *lease_ms, reports_starts: false },
+                ConsumerSource::Queue { lease_ms: *lease_ms, reports_starts: false, label: label.clone() },
                 push,
                 *prefetch,
             ),
@@ -101,7 +107,7 @@ impl Attachment {
     /// Attaches or resumes. A new consumer follows a mismatch to the current epoch.
     async fn attach(&mut self) -> Result<(Attached, Replies), Failure> {
         let (native, id) = (self.native.clone(), self.request_id);
-        let (mut attempts, mut expected) = (native.attempts(), self.link.unwrap_or_default().epoch);
+        let (mut attempts, mut expected) = (native.attempts(), (None, self.link.unwrap_or_default().epoch));
         loop {
             match attempts.exchange(&mut |socket| self.frame(socket, expected), &mut |it| answers(it, id)).await? {
                 (wire::Reply::Attached { attached, .. }, _, replies) => {
@@ -110,7 +116,11 @@ impl Attachment {
                 }
                 (wire::Reply::Rejected { error_code, .. }, ..) => match error_code {
                     _ if self.link.is_some() => return Err(rejected(&error_code)),
-                    ErrorCode::EpochMismatch { current } if self.copies < ATTACH_RETRIES_MAX => expected = current,
+                    ErrorCode::EpochMismatch { current } if self.copies < ATTACH_RETRIES_MAX => expected.1 = current,
+                    ErrorCode::StaleAttach { registration, current } if self.copies < ATTACH_RETRIES_MAX => {
+                        expected = (Some(registration), current)
+                    }
+                    ErrorCode::RegistrationEnded if expected.0.is_some() => expected = (None, Epoch(0)),
                     _ => return Err(attempts.doubt(rejected(&error_code))),
                 },
                 (other, ..) => return Err(unexpected(&other)),
@@ -217,6 +227,7 @@ impl Native {
             link,
             received: received.into(),
             delivered: 0.into(),
+            revisions: 0.into(),
             is_stopped: false.into(),
             task: task.into(),
         };
@@ -249,7 +260,9 @@ impl Native {
         };
         let operation = match (delivered, settle) {
             (ack, Settle::AckAndSend { from, results }) => return self.ack_and_send(ack, from, results).await,
-            (Delivered::Lease { consumer, tag }, settle) => return self.settle_lease(consumer, tag, settle).await,
+            (Delivered::Lease { consumer: holder, tag }, settle) => {
+                return self.settle_lease(consumer, (holder, tag), settle).await;
+            }
             (Delivered::Cursor { cursor, offset }, _) => {
                 Operation::CommitCursor { cursor, up_to: offset, close: false }
             }
@@ -283,14 +296,20 @@ impl Native {
         }
     }
 
-    async fn settle_lease(&self, consumer: restante_proto::ConsumerId, tag: Tag, settle: Settle) -> Outcome {
+    async fn settle_lease(&self, through: &Consumer, (consumer, tag): (ConsumerId, Tag), settle: Settle) -> Outcome {
+        let prefetch = if let Settle::Return { prefetch } = settle { prefetch } else { None };
+        let prefetch =
+            prefetch.map(|prefetch| PrefetchChange { revision: through.revisions.fetch_add(1, Relaxed) + 1, prefetch });
         let settlement = match settle {
+            Settle::Complete(result) => Settlement::Complete(result),
+            Settle::Progress(progress) => Settlement::Progress(progress),
+            Settle::Return { .. } => Settlement::Return,
             Settle::Nack(nack) => Settlement::Nack(nack),
             Settle::Extend(lease_ms) => Settlement::Extend { lease_ms },
             _ => Settlement::Ack,
         };
         let (request_id, settlements) = (self.request_id(), vec![(tag.into(), settlement.clone())]);
-        let frame = command_frame(&Command::Settle { request_id, consumer, started: tag, settlements }, &[]);
+        let frame = command_frame(&Command::Settle { request_id, consumer, started: tag, settlements, prefetch }, &[]);
         match self.attempts().request(request_id, frame, false).await?.0 {
             wire::Reply::Settled { statuses, .. } if statuses.len() == 1 => Ok(match statuses[0].1 {
                 status if settlement.leads_to(status) => Reply::Done,

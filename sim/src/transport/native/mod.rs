@@ -33,6 +33,7 @@ use self::socket::Socket;
 pub(crate) use self::socket::{Frames, command_frame, request_frame};
 use super::turns::{self, Turn, Turns};
 use super::{Connected, Transport, actor_of, closed, rejected};
+use crate::checkers::schedules::Occurrences;
 use crate::history::{
     Action, ActionKind, CallId, Closing, Connect, Delivery, Failure, Known, Outcome, Received, Reply, Sender, Settle,
     Source, Stage,
@@ -63,6 +64,7 @@ const _: fn(&Request) -> Option<ActionKind> = |request| match request {
 pub(super) fn is_refused(operation: &Operation) -> bool {
     matches!(operation, Operation::AssignServer { .. })
         || operation.validate().is_err()
+        || matches!(operation, Operation::PutSchedule { schedule, .. } if Occurrences::of(&schedule.timing).is_none())
         || needs::operation(operation).contains(&Need::Server)
 }
 
@@ -78,7 +80,7 @@ pub(super) fn restrict(mut action: Action) -> Option<Action> {
         Action::Settle { settle: Settle::AckAndSend { results, .. }, .. } => {
             results.iter_mut().for_each(|(_, message)| producer::restrict(message));
         }
-        Action::Consume(Source::Queue { auto_extend, .. }) => *auto_extend = false,
+        Action::Consume(Source::Queue { auto_extend, is_worker, .. }) => (*auto_extend, *is_worker) = (false, false),
         Action::Send { .. } | Action::Request { .. } | Action::Consume(Source::Presence) | Action::Backup => {
             return None;
         }

@@ -12,7 +12,7 @@ use restante_proto::command::{Command, encode_content};
 use restante_proto::operation::{self, Operation};
 use restante_proto::run::RunBuilder;
 use restante_proto::sharing::{AckAndSend, Address, Delivered, Recipients, ResultHeader, SendOptions, Target};
-use restante_proto::{Name, ProducerId, SendOutcome, SendRejection, Sequence, limits};
+use restante_proto::{Name, ProducerId, SendAck, SendOutcome, SendRejection, Sequence, limits};
 use restante_runtime as runtime;
 
 use super::socket::command_frame;
@@ -64,7 +64,7 @@ impl Sends<'_> {
     }
 
     /// Records the outcomes in `reply`. Returns whether it is about the last of these sends, or is a failure.
-    fn record(&self, reply: &wire::Reply, outcomes: &mut BTreeMap<u64, SendOutcome>) -> bool {
+    fn record(&self, reply: &wire::Reply, outcomes: &mut BTreeMap<u64, SendAck>) -> bool {
         match reply {
             wire::Reply::PublishAcks { producer, first, outcomes: runs } if *producer == self.producer => {
                 outcomes.extend((first.0..).zip(runs.iter().flat_map(|run| run.iter())));
@@ -101,7 +101,7 @@ impl Native {
         producer: &mut Producer,
         to: &Recipients,
         messages: &[Message],
-    ) -> Vec<Result<Known<SendOutcome>, Failure>> {
+    ) -> Vec<Result<Known<SendAck>, Failure>> {
         let (first, contents) =
             (producer.last + 1, messages.iter().map(|it| (it.options, encode_content(&it.headers, &it.payload))));
         // A receipt can arrive before the last of these messages has its outcome.
@@ -110,7 +110,7 @@ impl Native {
         producer.receipts.lock().awaited.extend(labels);
         let outcomes = self.send_all(producer, to, contents.collect()).await;
         for (sequence, outcome) in (first..).zip(&outcomes) {
-            if matches!(outcome, Err(_) | Ok(SendOutcome::Rejected(_))) {
+            if matches!(outcome, Err(_) | Ok(SendAck { outcome: SendOutcome::Rejected(_), .. })) {
                 producer.receipts.lock().awaited.remove(&sequence);
             }
         }
@@ -133,11 +133,11 @@ impl Native {
         let outcome =
             self.send_all(&mut producer, &to, vec![(SendOptions::default(), contents.freeze())]).await.remove(0);
         let _ = self.operate_with(Operation::CloseProducer { producer: producer.id }, Copies::UntilAnswered).await;
-        Ok(match outcome? {
+        Ok(match outcome?.outcome {
             SendOutcome::Rejected(SendRejection::DeliveryEnded(status)) => {
                 Reply::DeliveryEnded(Known::exactly(&status))
             }
-            rejection @ SendOutcome::Rejected(_) => Reply::Sent(vec![Ok(Known::exactly(&rejection))]),
+            rejection @ SendOutcome::Rejected(_) => Reply::Sent(vec![Ok(Known::exactly(&rejection).into())]),
             _ => Reply::Done,
         })
     }
@@ -147,7 +147,7 @@ impl Native {
         producer: &mut Producer,
         to: &Recipients,
         messages: Vec<(SendOptions, Bytes)>,
-    ) -> Vec<Result<SendOutcome, Failure>> {
+    ) -> Vec<Result<SendAck, Failure>> {
         let sends = Sends { producer: producer.id, first: producer.last + 1, to: to.target(), messages };
         let mut outcomes = BTreeMap::new();
         let mut result = if producer.is_broken { Err(closed()) } else { Ok(()) };
@@ -170,7 +170,7 @@ impl Native {
         &self,
         producer: &mut Producer,
         sends: &Sends<'_>,
-        outcomes: &mut BTreeMap<u64, SendOutcome>,
+        outcomes: &mut BTreeMap<u64, SendAck>,
     ) -> Result<(), Failure> {
         let mut attempts = self.attempts();
         if self.chance(0.5) {

@@ -10,7 +10,8 @@ use restante_proto::{Name, limits};
 use super::Draw;
 use crate::history::{Action, Closing, DeliveryId, Message, Sender, Settle, Source};
 use crate::plan::Feature::{
-    AccessChanges, AckAndSend, Backups, Churn, Queries, Requests, Retention, Retries, StaleHandles, Users,
+    AccessChanges, AckAndSend, Backups, Churn, Jobs, Queries, Requests, Retention, Retries, StaleHandles, Users,
+    Workers,
 };
 use crate::workload::connection::Connection;
 use crate::workload::consumer::Consumer;
@@ -64,7 +65,7 @@ impl Draw<'_> {
         let consumer = self.any(consumers.iter().filter(|it| it.is_open() || self.plan.has(StaleHandles)));
         let handles = [Some(connection.id), producer.as_ref().map(|it| it.0), consumer.map(|it| it.id)];
         let (to, responder, query) = (self.recipients(is_mqtt(protocol)), self.responder(), self.query());
-        let can_wait = matches!(query, Query::Read { .. } | Query::Presence { .. });
+        let can_wait = matches!(query, Query::Read { .. } | Query::Presence { .. } | Query::Job { .. });
         Some(variant!(self, Action {
             1 + 2 * self.on(Churn) + 2 * self.on(Users) + 3 * mqtt => Connect(self.connect(protocol)),
             16 * other => Operate(self.operation()),
@@ -96,7 +97,11 @@ impl Draw<'_> {
             5 * other * self.on(StaleHandles) => Settle {
                 consumer: consumer?.id,
                 delivery: self.stale_delivery(connection, consumer?)?,
-                settle: self.settle(),
+                // Only the task that reads a consumer restores a prefetch of 0.
+                settle: match self.settle() {
+                    Settle::Return { .. } => Settle::Return { prefetch: None },
+                    settle => settle,
+                },
             },
             10 * mqtt => Subscribe(self.subscribed_source(connection.id, 0.3), self.subscribe_options()),
             4 * mqtt => Unsubscribe(self.subscribed_source(connection.id, 0.8)),
@@ -132,23 +137,25 @@ impl Draw<'_> {
         let is_unread = |inbox: &Destination| inbox.connected_to().is_none();
         let topic = self.name_where(Role::Topic, |_| true);
         variant!(self, Source {
-            if self.all(Role::Client).any(is_unread) { 8 } else { 2 } => Inbox {
-                client: self.name_where(Role::Client, is_unread),
-                prefetch,
-            },
-            7 * self.on_queues() => Queue {
-                queue: self.queue(),
-                prefetch,
-                lease_ms: self.maybe(0.4, Self::lease_ms),
-                auto_extend: self.chance(0.5),
-            },
-            5 * self.on(Retention) => Topic {
-                cursor: self.maybe(0.7, Self::cursor_name),
-                start: self.start(&topic),
-                topic,
-            },
-            self.on(Queries) => Presence,
-        })
+                   if self.all(Role::Client).any(is_unread) { 8 } else { 2 } => Inbox {
+                       client: self.name_where(Role::Client, is_unread),
+                       prefetch,
+                   },
+                   7 * self.on_queues() => Queue {
+                       queue: self.queue(),
+                       prefetch,
+                       lease_ms: self.maybe(0.4, Self::lease_ms),
+                       auto_extend: self.chance(0.5),
+                       label: self.consumer_label(),
+        is_worker: self.uses(Workers, 0.6),
+                   },
+                   5 * self.on(Retention) => Topic {
+                       cursor: self.maybe(0.7, Self::cursor_name),
+                       start: self.start(&topic),
+                       topic,
+                   },
+                   self.on(Queries) => Presence,
+               })
     }
 
     pub(in crate::workload) fn settle(&mut self) -> Settle {
@@ -157,6 +164,9 @@ impl Draw<'_> {
             2 => AckUpTo,
             5 * self.on(Retries) => Nack(self.nack()),
             2 => Extend(self.maybe(0.7, |it| it.lease_ms().max(1))),
+            5 * self.on(Jobs) => Complete(self.job_result()),
+            2 * self.on(Jobs) => Progress(self.progress()),
+            3 * self.on(Workers) => Return { prefetch: self.maybe(0.7, |it| it.usually(&[0, 1, 2, 16], &[u32::MAX])) },
             4 * self.on(AckAndSend) => AckAndSend { from: self.sender(), results: self.results() },
         })
     }

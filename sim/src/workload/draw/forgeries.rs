@@ -6,8 +6,9 @@ use restante_proto::auth::Actor;
 use restante_proto::command::{Command, encode_content};
 use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
 use restante_proto::operation::Operation;
-use restante_proto::queue::Settlement;
+use restante_proto::queue::{PrefetchChange, Settlement};
 use restante_proto::run::SendGroup;
+use restante_proto::schedule::ScheduleStep;
 use restante_proto::session::SessionChange;
 use restante_proto::sharing::{SendOptions, Target};
 use restante_proto::{FeatureLevel, Id, Offset, Sequence, Tag, Time, frame};
@@ -64,7 +65,7 @@ impl Draw<'_> {
             4 => Attach(Attach {
                 request_id: leasing?.1.attachment.request.as_ref()?.id,
                 name: leasing?.1.queue.address.name()?,
-                source: ConsumerSource::Queue { lease_ms: None, reports_starts: false },
+                source: ConsumerSource::Queue { lease_ms: None, reports_starts: false, label: Default::default() },
                 transport: Transport::Push(&server),
                 prefetch: 1,
                 expected: restante_proto::Epoch(0),
@@ -77,10 +78,16 @@ impl Draw<'_> {
                 consumer: *leasing?.0,
                 started: leasing?.1.last_tag,
                 settlements: vec![(leasing?.1.last_tag.max(Tag(1)).into(), Settlement::Ack)],
+                prefetch: Some(PrefetchChange { revision: u64::MAX, prefetch: 0 }),
             },
-            1 => Receive { request_id, queue: "nowhere", max_messages: 1, max_bytes: 1, lease_ms: None },
+            1 => Receive { request_id, queue: "nowhere", max_messages: 1, max_bytes: 1, lease_ms: None, label: Default::default() },
             1 => Join { server: &server, address: "nowhere:1", disk: request_id },
             1 => Tick,
+            1 => AdvanceSchedule({
+                let (id, stored) = self.any(model.schedules.iter())?;
+                let (schedule, revision) = (*id, stored.revision);
+                ScheduleStep { schedule, revision, missed: None, occurrences: Vec::new(), next: None }
+            }),
             1 => ConsumerLost { link, server: &server, closed_by_client: true },
             1 => ReassignClients { from: &server, to: vec!["nowhere"], until: Time(u64::MAX) },
             1 => DeclareFeatureLevel { supported: FeatureLevel::INITIAL },

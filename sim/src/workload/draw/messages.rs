@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use restante_model::Role;
-use restante_proto::command::{CORRELATION_ID, Headers, MESSAGE_KEY, REPLY_TO};
+use restante_proto::command::{CORRELATION_ID, Headers, MESSAGE_GROUP, MESSAGE_KEY, REPLY_TO};
 use restante_proto::idempotency::key_hash;
 use restante_proto::sharing::{Address, LastValue, Recipients, SendOptions};
 use restante_proto::{Name, Time, limits};
@@ -11,7 +11,7 @@ use restante_proto::{Name, Time, limits};
 use super::Draw;
 use crate::history::{Action, Delivery, Label, Message, Sender};
 use crate::plan::Feature::{
-    Batches, Delays, Expiry, IdempotencyKeys, LastValues, Multicast, Ordering, Receipts, Requests,
+    Batches, Delays, Expiry, IdempotencyKeys, LastValues, MessageGroups, Multicast, Ordering, Receipts, Requests,
 };
 use crate::workload::elapsed;
 
@@ -127,9 +127,14 @@ impl Draw<'_> {
         Time(self.history.ledger.last().map_or(0, |applied| stamp(applied)) + self.millis())
     }
 
+    pub(super) fn key(&mut self) -> &'static str {
+        self.pick(&["k1", "k1", "k2", "k/3 é"])
+    }
+
     fn headers(&mut self) -> Headers {
         let mut headers = self.maybe(0.3, |it| it.several(1..=3, |it| it.pick(&HEADERS))).unwrap_or_default();
-        headers.extend(self.option(Ordering, 0.5, |it| (MESSAGE_KEY, it.pick(&["k1", "k1", "k2", "k/3 é"]))));
+        headers.extend(self.option(Ordering, 0.5, |it| (MESSAGE_KEY, it.key())));
+        headers.extend(self.option(MessageGroups, 0.7, |it| (MESSAGE_GROUP, it.pick(&["g1", "g1", "g2", "g/3 é"]))));
         let reply_to = self.option(Requests, 0.08, |it| (it.usually(&[REPLY_TO], &["Reply-To"]), it.client()));
         let reply_to = reply_to.iter().map(|(header, client)| (*header, client.as_str()));
         reply_to.chain(headers).map(|(name, value)| (name.to_owned(), value.to_owned())).collect()

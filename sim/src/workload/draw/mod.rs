@@ -24,6 +24,7 @@ macro_rules! variant {
 mod access;
 mod actions;
 mod forgeries;
+mod jobs;
 mod messages;
 mod mqtt;
 mod names;

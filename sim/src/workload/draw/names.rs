@@ -9,7 +9,7 @@ use restante_proto::usage::{AccountUser, ObjectKey, Resource};
 use restante_proto::{Epoch, Id, Name, Offset};
 
 use super::Draw;
-use crate::plan::Feature::{Multicast, Queues, Retention, Retries, StaleHandles, Topics};
+use crate::plan::Feature::{Families, Multicast, Queues, Retention, Retries, StaleHandles, Topics};
 use crate::workload::name;
 
 impl<'a> Draw<'a> {
@@ -94,6 +94,12 @@ impl<'a> Draw<'a> {
             levels.push(">");
         }
         name(&levels.join("."))
+    }
+
+    /// A topic or a family of topics to retain, often one that is retained already.
+    pub(in crate::workload) fn log_name(&mut self) -> Name {
+        let retained = self.any(self.all(Role::Topic)).filter(|_| self.chance(0.3)).map(|it| it.name.clone());
+        retained.unwrap_or_else(|| if self.uses(Families, 0.5) { self.filter() } else { self.topic() })
     }
 
     /// Like [`Self::on`], for queues. Dead letters and shared subscriptions make some without that feature.

@@ -11,8 +11,8 @@ use restante_proto::{Epoch, Id, Name, limits};
 use super::Draw;
 use crate::history::DROPPED;
 use crate::plan::Feature::{
-    self, AccessChanges, Delays, Deletion, Expiry, IdempotencyKeys, Namespaces, Ordering, Queries, Queues, Quotas,
-    Retries, StaleHandles, Topics, Users,
+    self, AccessChanges, Delays, Deletion, Expiry, IdempotencyKeys, Jobs, Namespaces, Ordering, Queries, QueueLimits,
+    Queues, Quotas, Retries, Schedules, StaleHandles, Topics, Users,
 };
 use crate::workload::name;
 
@@ -32,9 +32,11 @@ impl Draw<'_> {
         let updated = self.name_where(Role::Queue, is_paused);
         let ((subscriber, filter), (delayed_to, delayed)) = (self.subscription(), self.scheduled());
         let (user, resource, key) = self.object();
+        let ((job_queue, job), jobs) = (self.job(), queues * self.on(Jobs));
+        let (schedule, new_schedule, schedules) = (self.schedule_name(), self.new_schedule_name(), self.on(Schedules));
         let access = 24 * self.on(AccessChanges) + 4 * self.on(Namespaces) + 2 * self.on(Quotas);
         variant!(self, Operation {
-            self.on(Queues) * self.demand(Role::Queue) => CreateQueue {
+            self.on(Queues) * (4 + self.demand(Role::Queue)) => CreateQueue {
                 queue: self.new_name(Role::Queue),
                 settings: self.queue_settings(),
             },
@@ -52,6 +54,12 @@ impl Draw<'_> {
                 up_to: self.maybe(0.3, |it| it.offset(it.find(Role::Queue, &dead_letters))),
                 queue: dead_letters,
             },
+            10 * jobs => CancelJob { queue: job_queue, job },
+            10 * jobs => RunNow { queue: job_queue, job: self.maybe(0.7, |_| job) },
+            12 * schedules => PutSchedule { schedule: self.schedule(&new_schedule), name: new_schedule },
+            7 * schedules => PauseSchedule { name: schedule, paused: self.chance(0.4) },
+            5 * schedules => RunSchedule { name: schedule },
+            3 * schedules => DeleteSchedule { name: schedule },
             12 * self.on(Topics) => Subscribe {
                 subscriber: self.subscriber(),
                 filter: self.filter(),
@@ -67,7 +75,7 @@ impl Draw<'_> {
                 nack: self.nack(),
             },
             logs * if self.all(Role::Topic).next().is_some() { 6 } else { 24 } => SetRetention {
-                topic: self.topic(),
+                topic: self.log_name(),
                 retention: (!self.uses(Deletion, 0.2)).then(|| self.retention()),
             },
             7 * logs => MoveCursor { to: self.start(&cursor.topic), topic: cursor.topic, name: cursor.name },
@@ -90,7 +98,7 @@ impl Draw<'_> {
                 producer: self.any(self.model.producers.keys_where(|it| it.request_id.is_some())).unwrap_or(Id(1)),
             },
             2 * self.on(Topics) => CreateTopic { topic: self.topic() },
-            2 * self.on_topics() * deletion => DeleteTopic { topic: self.topic() },
+            2 * self.on_topics() * deletion => DeleteTopic { topic: self.log_name() },
             8 * deletion => DeleteObjects { user, resource, key: self.maybe(0.6, |_| key) },
             3 * deletion * self.on(crate::plan::Feature::LastValues) => EndSession {
                 client: self.name_where(Role::Client, |it| it.inbox.consumer.is_some()),
@@ -122,7 +130,7 @@ impl Draw<'_> {
     pub(super) fn scheduled(&mut self) -> (Address, Id) {
         let Some(delayed) = self.any(self.model.scheduled.values()) else { return (self.address(), Id(1)) };
         let to = if self.chance(0.85) { delayed.to.clone() } else { self.address() };
-        (to, self.model.id_base.apply(delayed.stored.message.id))
+        (to, delayed.stored.message.id)
     }
 
     pub(in crate::workload) fn when_full(&mut self) -> WhenFull {
@@ -159,6 +167,9 @@ impl Draw<'_> {
     pub(in crate::workload) fn queue_settings(&mut self) -> Vec<QueueSetting> {
         let mut settings = self.several(0..=2, Self::queue_setting);
         settings.extend(self.maybe(0.6, |it| QueueSetting::LeaseMs(it.lease_ms())));
+        settings.extend(self.option(Jobs, 0.7, |it| QueueSetting::ResultTtlMs(Some(it.millis()))));
+        settings.extend(self.option(QueueLimits, 0.4, |it| QueueSetting::RateLimit(Some(it.rate_limit()))));
+        settings.extend(self.option(QueueLimits, 0.4, |it| QueueSetting::ConcurrencyLimit(Some(it.message_limit()))));
         settings.extend(self.short_retries().into_iter().map(QueueSetting::Retry));
         settings
     }
@@ -185,6 +196,10 @@ impl Draw<'_> {
             2 * self.on(Quotas) => MaxBytes(self.maybe(0.8, Self::byte_limit)),
             3 * self.on(Quotas) => Overflow(self.overflow()),
             1 => Paused(self.chance(0.7)),
+            4 * self.on(QueueLimits) => RateLimit(self.maybe(0.7, Self::rate_limit)),
+            4 * self.on(QueueLimits) => ConcurrencyLimit(self.maybe(0.7, Self::message_limit)),
+            3 * self.on(Jobs) => ResultTtlMs(self.maybe(0.8, Self::millis)),
+            2 * self.on(Jobs) => MaxResultBytes(self.maybe(0.7, Self::byte_limit)),
         })
     }
 
@@ -193,18 +208,21 @@ impl Draw<'_> {
             2 => MaxAttempts(self.maybe(0.8, |it| it.usually(&[1, 2, 3], &[0, u32::MAX]))),
             1 => BackoffMs(self.millis()),
             1 => MaxBackoffMs(self.millis()),
+            1 => JitterPercent(self.usually(&[0, 50, 100], &[101])),
             3 * self.on_queues() => DeadLetterQueue(self.maybe(0.8, Self::queue)),
         })
     }
 
     pub(super) fn nack(&mut self) -> Nack {
-        // The long text is truncated within a character.
-        let long = format!("x{}", "é".repeat(limits::ERROR_BYTES_MAX / 2));
-        let text = self.usually(&["failed", "no \"disk\" & no luck", DROPPED], &[&long]).to_owned();
+        // The long texts are truncated within a character.
+        let [long, longest] =
+            [limits::SHORT_ERROR_BYTES + 100, limits::ERROR_BYTES_MAX].map(|it| format!("x{}", "é".repeat(it / 2)));
+        let text = self.usually(&["failed", "no \"disk\" & no luck", DROPPED, &long], &[&longest]).to_owned();
         variant!(self, Nack {
             2 => Release,
             5 => Retry { delay_ms: self.maybe(0.4, Self::millis), error: self.maybe(0.8, |_| text) },
             2 => DeadLetter { reason: text },
+            2 => Postpone { delay_ms: self.millis() },
         })
     }
 

@@ -10,7 +10,7 @@ use restante_proto::usage::UsageQuery;
 use restante_proto::{Name, limits};
 
 use super::Draw;
-use crate::plan::Feature::{self, AccessChanges, Delays, Namespaces, Retention, Users};
+use crate::plan::Feature::{self, AccessChanges, Delays, Jobs, Namespaces, Ordering, Retention, Schedules, Users};
 use crate::workload::name;
 
 impl Draw<'_> {
@@ -20,18 +20,23 @@ impl Draw<'_> {
         let retaining = self.name_where(Role::Client, |it| !it.inbox.retained.is_empty());
         let (subscriber, filter) = self.subscription();
         let subscriber_id = self.id(self.model.resolve(self.namespace, &subscriber).ok());
+        let (job_queue, job) = self.job();
         let limit = self.usually(&[1, 2, 3, 100, limits::QUERY_RESULTS_MAX as u32, 500], &[0, u32::MAX]);
         variant!(self, Query {
             2 * queues => Queues { after: self.after(Self::queue), limit },
-            3 * queues => Queue(queue),
+            3 * queues => Queue(if self.chance(0.15) { self.dead_letter_queue() } else { queue }),
             2 * queues => Consumers {
                 queue,
                 after: self.after(|it| it.any(it.model.consumers.keys().copied())).flatten(),
                 limit,
             },
             4 * queues => Peek { after: self.page_start(self.find(Role::Queue, &queue)), queue, limit },
+            8 * queues * self.on(Jobs) => Job { queue: job_queue, id: job },
+            2 * self.on(Schedules) => Schedules { after: self.after(Self::schedule_name), limit },
+            4 * self.on(Schedules) => Schedule(self.schedule_name()),
+            logs * (1 + 4 * self.on(Ordering)) => LastWithKey { topic: cursor.topic, key: self.key().to_owned() },
             3 => Inbox(client),
-            2 * topics => Topic(self.topic()),
+            2 * topics => Topic(self.log_name()),
             3 * topics => Subscriptions {
                 of: if self.chance(0.4) { subscriber } else { self.address() },
                 after: self.after(|_| (subscriber_id, filter)),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import suppress
 from types import TracebackType
 from typing import Any, ClassVar, Generic, Literal, Protocol, Self, TypeVar, Unpack
@@ -60,7 +60,7 @@ class Named(Handle):
         return PublishAck(*await self._request("send", _arguments.destination(self), encode(payload, options)))
 
     async def purge(self) -> int:
-        """Removes all messages that are neither leased nor scheduled, and returns their number."""
+        """Removes all messages that are neither leased nor delayed, and returns their number."""
         return int(await self._call("purge"))
 
     async def subscriptions(self) -> list[Subscription]:
@@ -189,4 +189,8 @@ class Ackable(Delivery):
             LeaseEndedError: The message is no longer this consumer's. Nothing was sent.
             RejectedError: A result was rejected. Nothing was sent, and the message is still unacked.
         """
-        await wait(self._inner.ack_and_send([(_arguments.destination(to), encode(sent, {})) for to, sent in results]))
+        await self._ack_and_send(results, wait_if_full=False)
+
+    async def _ack_and_send(self, results: Iterable[tuple[Destination, Payload | Message]], wait_if_full: bool) -> None:
+        encoded = [(_arguments.destination(to), encode(sent, {})) for to, sent in results]
+        await wait(self._inner.ack_and_send(encoded, wait_if_full))

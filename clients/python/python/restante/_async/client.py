@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import suppress
 from types import TracebackType
 from typing import Self, Unpack
@@ -12,7 +12,7 @@ from .._arguments import Destination, Recipients
 from .._background import Connection, token_source
 from .._decode import decode
 from .._errors import ForkError
-from .._message import Message, MessageOptions, Payload, ScheduledMessage, encode
+from .._message import DelayedMessage, Message, MessageOptions, Payload, encode
 from .._types import (
     ClientInfo,
     ConnectOptions,
@@ -22,10 +22,12 @@ from .._types import (
     PublishAck,
     QueueInfo,
     Registration,
+    ScheduleInfo,
     ServerAddress,
     Tls,
     TopicInfo,
     Totals,
+    WorkerOptions,
 )
 from .access import Access
 from .admin import Admin
@@ -33,8 +35,11 @@ from .base import Handle, Source
 from .inbox import Inbox
 from .producer import Producer, Requester
 from .queue import Queue
+from .running import Handler
+from .schedule import Schedule
 from .topic import Topic
 from .waiting import opening, wait
+from .worker import Worker, open_worker
 
 
 @opening
@@ -121,8 +126,30 @@ class Client(Handle):
         return Queue(self._connection, name)
 
     def topic(self, name: str) -> Topic:
-        """Returns a handle for a topic."""
+        """Returns a handle for a topic, or for the family of topics that match a filter such as `orders.>`."""
         return Topic(self._connection, name)
+
+    def schedule(self, name: str) -> Schedule:
+        """Returns a handle for a schedule."""
+        return Schedule(self._connection, name)
+
+    @opening
+    async def worker(
+        self, handlers: Mapping[str, Handler], concurrency: int = 1, **options: Unpack[WorkerOptions]
+    ) -> Worker:
+        """Opens a worker for one or more queues. Call `Worker.run` next.
+
+            async with client.worker({"emails": send_email, "images": resize}, 8, job_timeout=60) as worker:
+                await worker.run()
+
+        Args:
+            handlers: The name of each queue, and the function to call with each of its jobs.
+            concurrency: The most jobs that run at once, over all of the queues.
+
+        Raises:
+            NotFoundError: One of the queues is missing.
+        """
+        return await open_worker(self._connection, handlers, concurrency, options)
 
     async def register(self, name: str) -> Registration:
         """Registers a name and creates its inbox. Both last until `deregister`, also while no program is connected.
@@ -182,20 +209,24 @@ class Client(Handle):
         """Lists the topics, sorted by name."""
         return decode(list[TopicInfo], await self._request("topics"))
 
-    async def scheduled(self, to: Destination | None = None) -> AsyncIterator[ScheduledMessage]:
-        """Iterates over the delayed messages that are not due yet, for one destination or for all."""
-        messages = self._connection.native.scheduled(None if to is None else _arguments.destination(to))
-        while fields := await wait(messages.next()):
-            yield ScheduledMessage(*fields)
+    async def schedules(self) -> list[ScheduleInfo]:
+        """Lists the schedules that the user owns or whose destination it may monitor, sorted by name."""
+        return decode(list[ScheduleInfo], await self._request("schedules"))
 
-    async def cancel_scheduled(self, what: ScheduledMessage | Destination) -> int:
+    async def delayed(self, to: Destination | None = None) -> AsyncIterator[DelayedMessage]:
+        """Iterates over the delayed messages that are not due yet, for one destination or for all."""
+        messages = self._connection.native.delayed(None if to is None else _arguments.destination(to))
+        while fields := await wait(messages.next()):
+            yield DelayedMessage(*fields)
+
+    async def cancel_delayed(self, what: DelayedMessage | Destination) -> int:
         """Cancels one delayed message, or all for a destination, and returns their number.
 
         Raises:
-            NotFoundError: The message is no longer scheduled.
+            NotFoundError: The message is no longer delayed.
         """
-        to, only = (what.to, what.schedule_id) if isinstance(what, ScheduledMessage) else (what, None)
-        return int(await self._request("cancel_scheduled", _arguments.destination(to), only))
+        to, only = (what.to, what.delay_id) if isinstance(what, DelayedMessage) else (what, None)
+        return int(await self._request("cancel_delayed", _arguments.destination(to), only))
 
     async def totals(self) -> Totals:
         """Returns how many messages the cluster has received and how they ended."""

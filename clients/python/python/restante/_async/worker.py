@@ -1,50 +1,114 @@
-"""Runs a queue's handlers as tasks."""
+"""Workers. The Rust worker decides which jobs to hold and when to start them, and this module calls their handlers."""
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, TypeAlias
+from collections.abc import Mapping
 
-from .. import _handling
-from .._background import log
+from .. import _arguments, _native
+from .._background import Connection, log
+from .._errors import invalid
+from .._message import encode_result
+from .._types import WorkerOptions
+from . import running
+from .base import Resource
+from .job import Job
+from .waiting import wait
 
-if TYPE_CHECKING:
-    from .queue import Job, QueueConsumer
 
-Handler: TypeAlias = "Callable[[Job], Awaitable[object]]"
+async def open_worker(
+    connection: Connection, handlers: Mapping[str, running.Handler], concurrency: int, options: WorkerOptions
+) -> Worker:
+    if concurrency < 1:
+        raise invalid(f"concurrency must be at least 1, not {concurrency}")
+    for queue, handler in handlers.items():
+        if not callable(handler):
+            raise TypeError(f"the handler of queue {queue} must be a function, not {type(handler).__name__}")
+        running.check(handler)
+    native = await wait(connection.native.worker(list(handlers), concurrency, _arguments.without_none(options)))
+    return Worker(connection, native, dict(handlers), concurrency)
 
 
-async def work(consumer: QueueConsumer, handler: Handler, concurrency: int) -> None:
-    receiving = asyncio.Lock()
+class Worker(Resource):
+    """Runs the jobs of one or more queues, each on a thread, or as a task in `restante.aio`.
 
-    async def run() -> None:
+    It extends their leases without the GIL, and holds no more jobs than it can start soon. It never runs one job or key
+    twice at once, and runs a job alone if an earlier worker has died with it.
+
+    | The handler             | The job                                                                            |
+    |-------------------------|------------------------------------------------------------------------------------|
+    | returns `None`          | is acked.                                                                          |
+    | returns another value   | gets it as its result; see `Job.complete`. A request gets it as its reply instead. |
+    | raises `Postpone`       | runs again later, without spending an attempt.                                     |
+    | raises an exception     | is retried or dead-lettered. The exception is logged, and stored with the job.     |
+    | settles the job itself  | stays as the handler has settled it.                                               |
+
+    A return value that cannot be stored dead-letters the job at once, since a retry would only repeat the work.
+
+    If a job is cancelled, loses its lease or exceeds `job_timeout`, a task is cancelled. A thread cannot be, so it
+    should watch `Job.interruption`. Either counts against the concurrency until it has ended.
+    """
+
+    _inner: _native.Worker
+
+    def __init__(
+        self, connection: Connection, native: _native.Worker, handlers: dict[str, running.Handler], concurrency: int
+    ) -> None:
+        super().__init__(connection)
+        self._inner = native
+        self._handlers = handlers
+        self._concurrency = concurrency
+
+    def __repr__(self) -> str:
+        return f"<Worker of {list(self._handlers)}>"
+
+    @property
+    def running(self) -> int:
+        """The number of handlers that have started and not ended."""
+        return self._inner.running()
+
+    def stop(self) -> None:
+        """Starts no more jobs, and gives back the unstarted ones at once. Threads and signal handlers may call it."""
+        self._inner.stop()
+
+    async def run(self) -> None:
+        """Runs jobs until the worker is stopped, then waits for the running ones and closes the worker.
+
+        It is stopped by `stop`, by `max_jobs`, and:
+
+        * when blocking the main thread, by the first SIGINT or SIGTERM, unless the program has its own handler for it.
+          This then returns normally. A second signal has its usual effect.
+        * in `restante.aio`, when its task is cancelled, as `asyncio.run` does on Ctrl-C. A second cancellation cancels
+          the handlers and releases their jobs.
+
+        Raises:
+            NotFoundError: One of the queues was deleted.
+        """
+        async with self:
+            await running.run(self._inner, self._handle, self._concurrency)
+
+    async def _handle(self, job: Job) -> None:
         try:
-            while True:
-                # One task waits for the consumer, so that a job does not wake all of them.
-                async with receiving:
-                    job = await anext(consumer, None)
-                if job is None:
-                    return
-                await _handle(consumer.queue, handler, job)
-        finally:
-            consumer.stop()
+            with job:
+                try:
+                    value = await running.call(self._handlers[job.queue], job)
+                finally:
+                    if interruption := job.interruption:
+                        log.warning("job %d of queue %s was interrupted: %s", job.id, job.queue, interruption)
+                if value is not None and not job.settled and not interruption:
+                    await _deliver(job, value)
+        except Exception:
+            log.exception("job %d of queue %s failed in attempt %d", job.id, job.queue, job.attempt)
 
-    tasks = [asyncio.create_task(run(), name=f"restante-worker-{index}") for index in range(concurrency)]
+
+async def _deliver(job: Job, value: object) -> None:
+    """Settles a job with the value that its handler has returned."""
     try:
-        await asyncio.wait(tasks)
-    except asyncio.CancelledError:
-        log.info("cancelled; finishing the running jobs of queue %s", consumer.queue)
-        consumer.stop()
-        # A second cancellation passes through `gather` to the handlers.
-        await asyncio.gather(*tasks, return_exceptions=True)
+        if job.reply_to is None:
+            job.complete(value)
+        else:
+            await wait(job._inner.reply(encode_result(value)))
+    except (TypeError, ValueError) as error:
+        job.dead_letter(
+            f"the handler has finished, but the {type(value).__name__} that it returned is no result: {error}"
+        )
         raise
-    await asyncio.gather(*tasks)
-
-
-async def _handle(queue: str, handler: Handler, job: Job) -> None:
-    try:
-        with job:
-            await handler(job)
-    except Exception as error:
-        _handling.log_failure(queue, job._inner, error)

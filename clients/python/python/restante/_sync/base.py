@@ -4,7 +4,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Callable
+from collections.abc import Iterator, Callable, Iterable
 from contextlib import suppress
 from types import TracebackType
 from typing import Any, ClassVar, Generic, Literal, Protocol, Self, TypeVar, Unpack
@@ -62,7 +62,7 @@ class Named(Handle):
         return PublishAck(*self._request("send", _arguments.destination(self), encode(payload, options)))
 
     def purge(self) -> int:
-        """Removes all messages that are neither leased nor scheduled, and returns their number."""
+        """Removes all messages that are neither leased nor delayed, and returns their number."""
         return int(self._call("purge"))
 
     def subscriptions(self) -> list[Subscription]:
@@ -191,4 +191,8 @@ class Ackable(Delivery):
             LeaseEndedError: The message is no longer this consumer's. Nothing was sent.
             RejectedError: A result was rejected. Nothing was sent, and the message is still unacked.
         """
-        wait(self._inner.ack_and_send([(_arguments.destination(to), encode(sent, {})) for to, sent in results]))
+        self._ack_and_send(results, wait_if_full=False)
+
+    def _ack_and_send(self, results: Iterable[tuple[Destination, Payload | Message]], wait_if_full: bool) -> None:
+        encoded = [(_arguments.destination(to), encode(sent, {})) for to, sent in results]
+        wait(self._inner.ack_and_send(encoded, wait_if_full))

@@ -24,7 +24,8 @@ class Nackable(Ackable):
         """Counts a failed attempt. The message returns after the backoff, or is dead-lettered after its last attempt.
 
         Args:
-            error: An exception or a text, of which 256 bytes are stored as the message's `last_error`.
+            error: A text, or an exception with its traceback. A queue stores 8 KiB of it as the message's `last_error`,
+                and an inbox 256 bytes.
             delay: Replaces the backoff.
         """
         return Pending(self._inner.retry(None if error is None else describe(error), delay), nothing)
@@ -33,8 +34,12 @@ class Nackable(Ackable):
         """Makes the message available again at once, without counting the attempt."""
         return Pending(self._inner.release(), nothing)
 
+    def postpone(self, delay: Duration) -> Pending[None]:
+        """Makes the message available again after `delay`, without counting the attempt. A job still blocks its key."""
+        return Pending(self._inner.postpone(delay), nothing)
+
     def dead_letter(self, reason: object) -> Pending[None]:
-        """Moves the message to the dead-letter queue now, with 256 bytes of `reason`."""
+        """Moves the message to the dead-letter queue now. `reason` is stored like the `error` of `retry`."""
         return Pending(self._inner.dead_letter(describe(reason)), nothing)
 
     def reply(self, payload: Payload | Message, **options: Unpack[MessageOptions]) -> None:

@@ -1,24 +1,22 @@
 # Generated from _async/queue.py by generate_sync.py. Do not edit.
 # fmt: off
-"""Work queues, their consumers and their jobs."""
+"""Work queues and their consumers."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from types import TracebackType
-from typing import Self, Unpack
+from typing import Unpack
 
-from .. import _handling, _native
+from .. import _native
 from .._background import Connection
 from .._decode import decode
 from .._message import QueuedMessage
-from .._types import Bookmark, ConsumerInfo, Duration, QueueInfo, QueueOptions, Redriven
-from . import worker
-from .base import Source, Subscriber, nothing
-from .nacking import Nackable
-from .waiting import Pending, wait
-
-_PREFETCH_MAX = 65_536
+from .._types import Bookmark, ConsumerInfo, Duration, QueueInfo, QueueOptions, Redriven, WorkerOptions
+from .base import Source, Subscriber
+from .job import Job, JobHandle
+from .running import Handler
+from .waiting import wait
+from .worker import open_worker
 
 
 class Queue(Subscriber):
@@ -27,10 +25,10 @@ class Queue(Subscriber):
     _kind = "queue"
 
     def create(self, **options: Unpack[QueueOptions]) -> bool:
-        """Creates the queue, and returns whether it is new. Every program can call this at its start.
+        """Declares the queue, and returns whether it is new. Every program can call this at its start.
 
-        Raises:
-            AlreadyExistsError: The queue exists and disagrees with `options`.
+        If the queue exists, only the settings that differ from their last declaration are applied. So a change by
+        `update` or by an operator lasts until the program declares another value for that setting.
         """
         return bool(self._call("create", options))
 
@@ -62,6 +60,18 @@ class Queue(Subscriber):
         """Iterates over the messages in offset order, without leasing them."""
         return self._pages("peek", after, QueuedMessage)
 
+    def dead_letters(self, after: Bookmark | None = None) -> Iterator[QueuedMessage]:
+        """Like `peek`, for its dead-letter queue. It yields nothing before the first failure."""
+        return self._pages("dead_letters", after, QueuedMessage)
+
+    def job(self, id: int) -> JobHandle:
+        """Returns a handle for the job with the `id` from a publish ack. It does not contact the cluster."""
+        return JobHandle(self._connection, self.name, id)
+
+    def run_retries_now(self) -> int:
+        """Ends the wait of all jobs that have failed or were postponed, and returns their number."""
+        return int(self._call("run_retries_now"))
+
     def delete_message(self, message: QueuedMessage | Bookmark) -> None:
         """Removes a message that `peek` has found.
 
@@ -78,9 +88,15 @@ class Queue(Subscriber):
         return Redriven(*self._call("redrive", to.name if isinstance(to, Queue) else to))
 
     def consume(
-        self, prefetch: int = 16, *, lease: Duration | None = None, auto_extend: bool = True, sender: str | None = None
+        self,
+        prefetch: int = 16,
+        *,
+        lease: Duration | None = None,
+        auto_extend: bool = True,
+        sender: str | None = None,
+        name: str | None = None,
     ) -> QueueConsumer:
-        """Starts a consumer, which competes with the queue's other consumers.
+        """Starts a consumer, which competes with the queue's other consumers. To run a handler, prefer `work`.
 
             with queue.consume() as jobs:
                 for job in jobs:
@@ -94,49 +110,15 @@ class Queue(Subscriber):
             auto_extend: Whether to extend the leases in the background, which does not need the GIL. Without that, a
                 job that hangs loses its lease, and one that takes long must call `Job.extend`.
             sender: The registered client that results and replies come from. Default: `anonymous`.
+            name: The name under which `consumers` and the console list it, beside its host and pid.
         """
-        native = wait(self._connection.native.consume_queue(self.name, prefetch, lease, auto_extend, sender))
-        return QueueConsumer(self._connection, native, self.name)
+        opened = self._connection.native.consume_queue(self.name, prefetch, lease, auto_extend, sender, name)
+        return QueueConsumer(self._connection, wait(opened), self.name)
 
-    def work(self, handler: worker.Handler, concurrency: int = 1, *, sender: str | None = None) -> None:
-        """Runs `QueueConsumer.work` on a new consumer with a prefetch of twice `concurrency`, and then closes that."""
-        _handling.check_concurrency(concurrency)
-        with self.consume(min(2 * concurrency, _PREFETCH_MAX), sender=sender) as consumer:
-            consumer.work(handler, concurrency)
-
-
-class Job(Nackable):
-    """A queue's message that is leased to this consumer. It can be settled once, from any thread or task.
-
-    As a context manager, it is acked at the end of the block, retried after an exception, and released after a
-    cancellation or an exit. A job that is garbage collected unsettled is retried.
-    """
-
-    __slots__ = ()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        _handling.settle(self._inner, error)
-
-    @property
-    def settled(self) -> bool:
-        """Whether this process has acked or nacked the job."""
-        return self._inner.settled
-
-    def ack(self) -> Pending[None]:
-        """Removes the message from the queue. The ack is queued at once, and is resent across failovers.
-
-        Waiting for the result is optional. It raises `LeaseEndedError` if the lease had expired.
-        """
-        return Pending(self._inner.ack(), nothing)
-
-    def extend(self, duration: Duration) -> Pending[None]:
-        """Moves the lease's deadline to `duration` from now. Only a consumer without `auto_extend` needs this."""
-        return Pending(self._inner.extend(duration), nothing)
+    def work(self, handler: Handler, concurrency: int = 1, **options: Unpack[WorkerOptions]) -> None:
+        """Runs a `Worker` that calls `handler` with each job of this queue, until it is stopped; see `Worker.run`."""
+        worker = open_worker(self._connection, {self.name: handler}, concurrency, options)
+        worker.run()
 
 
 class QueueConsumer(Source[Job]):
@@ -165,18 +147,10 @@ class QueueConsumer(Source[Job]):
         """The id under which `Queue.consumers` lists it. That changes after an outage beyond the grace period."""
         return self._inner.id()
 
-    def work(self, handler: worker.Handler, concurrency: int = 1) -> None:
-        """Calls `handler` with each job, on up to `concurrency` threads, or tasks in `restante.aio`.
+    def set_prefetch(self, prefetch: int) -> None:
+        """Changes the most leases that it may hold. With 0 it gets no more, and keeps those that it has."""
+        self._inner.set_prefetch(prefetch)
 
-        A job is acked when the handler returns, unless the handler has settled it. An exception is logged and retries
-        the job, which is dead-lettered after the queue's last attempt.
-
-        To shut down, this takes no more jobs and waits for the running ones. It does so after `stop`, and:
-
-        * when blocking the main thread, after the first SIGINT or SIGTERM, unless the program has its own handler for
-          it. It then returns normally. A second signal has its usual effect.
-        * in `restante.aio`, when its task is cancelled, as `asyncio.run` does on Ctrl-C. A second cancellation cancels
-          the handlers and releases their jobs.
-        """
-        _handling.check_concurrency(concurrency)
-        worker.work(self, handler, concurrency)
+    def return_prefetched(self) -> None:
+        """Gives back the jobs that it holds but has not yielded, as if they had never been delivered."""
+        self._inner.return_prefetched()

@@ -11,7 +11,7 @@ from .. import _arguments, _native
 from .._background import Connection, log
 from .._decode import decode
 from .._errors import RejectedError
-from .._message import Message, MessageOptions, Payload
+from .._message import Delivery, Message, MessageOptions, Payload
 from .._types import Bookmark, CursorInfo, Duration, Missed, Moved, PublishAck, Start, TopicDetails
 from .base import Ackable, Named, Source, ended
 from .waiting import wait
@@ -21,6 +21,9 @@ class Topic(Named):
     """A topic, such as `orders.new.eu`. Publishing needs no topic, and subscribing or retaining creates it.
 
     The methods that concern stored messages or cursors raise `RejectedError` unless `retain` was called.
+
+    A handle for a filter, such as `orders.>`, is a family. Retaining it keeps the messages of all matching topics as
+    one history, which has the same reads, cursors and limits. `create` and `publish` need a name without wildcards.
     """
 
     _kind = "topic"
@@ -64,6 +67,11 @@ class Topic(Named):
         `last_per_key`, a message replaces the previous one with its key.
         """
         self._call("retain", max_age, max_messages, max_bytes, last_per_key)
+
+    def last_with_key(self, key: str) -> Delivery | None:
+        """Returns the last retained message that has `key`, or `None` if there is none."""
+        message = self._call("last_with_key", key)
+        return None if message is None else Delivery(message)
 
     def stop_retaining(self) -> None:
         """Deletes the stored messages and the cursors, and keeps no more. Subscriptions stay."""

@@ -1,101 +1,116 @@
-"""Runs a queue's handlers on threads."""
+# Generated from _async/worker.py by generate_sync.py. Do not edit.
+# fmt: off
+"""Workers. The Rust worker decides which jobs to hold and when to start them, and this module calls their handlers."""
 
 from __future__ import annotations
 
-import inspect
-import signal
-import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, TypeAlias
+from collections.abc import Mapping
 
-from .. import _handling
-from .._background import log
-
-if TYPE_CHECKING:
-    from .queue import Job, QueueConsumer
-
-Handler: TypeAlias = "Callable[[Job], object]"
+from .. import _arguments, _native
+from .._background import Connection, log
+from .._errors import invalid
+from .._message import encode_result
+from .._types import WorkerOptions
+from . import running
+from .base import Resource
+from .job import Job
+from .waiting import wait
 
 
-def work(consumer: QueueConsumer, handler: Handler, concurrency: int) -> None:
-    if inspect.iscoroutinefunction(handler):
-        raise TypeError("the handler is an async function; use restante.aio, or a plain function")
-    errors: list[BaseException] = []
-    receiving = threading.Lock()
+def open_worker(
+    connection: Connection, handlers: Mapping[str, running.Handler], concurrency: int, options: WorkerOptions
+) -> Worker:
+    if concurrency < 1:
+        raise invalid(f"concurrency must be at least 1, not {concurrency}")
+    for queue, handler in handlers.items():
+        if not callable(handler):
+            raise TypeError(f"the handler of queue {queue} must be a function, not {type(handler).__name__}")
+        running.check(handler)
+    native = wait(connection.native.worker(list(handlers), concurrency, _arguments.without_none(options)))
+    return Worker(connection, native, dict(handlers), concurrency)
 
-    def run(ended: threading.Event) -> None:
+
+class Worker(Resource):
+    """Runs the jobs of one or more queues, each on a thread, or as a task in `restante.aio`.
+
+    It extends their leases without the GIL, and holds no more jobs than it can start soon. It never runs one job or key
+    twice at once, and runs a job alone if an earlier worker has died with it.
+
+    | The handler             | The job                                                                            |
+    |-------------------------|------------------------------------------------------------------------------------|
+    | returns `None`          | is acked.                                                                          |
+    | returns another value   | gets it as its result; see `Job.complete`. A request gets it as its reply instead. |
+    | raises `Postpone`       | runs again later, without spending an attempt.                                     |
+    | raises an exception     | is retried or dead-lettered. The exception is logged, and stored with the job.     |
+    | settles the job itself  | stays as the handler has settled it.                                               |
+
+    A return value that cannot be stored dead-letters the job at once, since a retry would only repeat the work.
+
+    If a job is cancelled, loses its lease or exceeds `job_timeout`, a task is cancelled. A thread cannot be, so it
+    should watch `Job.interruption`. Either counts against the concurrency until it has ended.
+    """
+
+    _inner: _native.Worker
+
+    def __init__(
+        self, connection: Connection, native: _native.Worker, handlers: dict[str, running.Handler], concurrency: int
+    ) -> None:
+        super().__init__(connection)
+        self._inner = native
+        self._handlers = handlers
+        self._concurrency = concurrency
+
+    def __repr__(self) -> str:
+        return f"<Worker of {list(self._handlers)}>"
+
+    @property
+    def running(self) -> int:
+        """The number of handlers that have started and not ended."""
+        return self._inner.running()
+
+    def stop(self) -> None:
+        """Starts no more jobs, and gives back the unstarted ones at once. Threads and signal handlers may call it."""
+        self._inner.stop()
+
+    def run(self) -> None:
+        """Runs jobs until the worker is stopped, then waits for the running ones and closes the worker.
+
+        It is stopped by `stop`, by `max_jobs`, and:
+
+        * when blocking the main thread, by the first SIGINT or SIGTERM, unless the program has its own handler for it.
+          This then returns normally. A second signal has its usual effect.
+        * in `restante.aio`, when its task is cancelled, as `asyncio.run` does on Ctrl-C. A second cancellation cancels
+          the handlers and releases their jobs.
+
+        Raises:
+            NotFoundError: One of the queues was deleted.
+        """
+        with self:
+            running.run(self._inner, self._handle, self._concurrency)
+
+    def _handle(self, job: Job) -> None:
         try:
-            while True:
-                # One thread waits for the consumer, so that a job does not wake all of them.
-                with receiving:
-                    job = next(consumer, None)
-                if job is None:
-                    return
-                _handle(consumer.queue, handler, job)
-        except BaseException as error:
-            errors.append(error)
-            consumer.stop()
-        finally:
-            ended.set()
-
-    # An interrupted `Thread.join` can mark its thread as ended, so each thread has an event instead.
-    threads: list[threading.Event] = []
-    with _stopping_on_signals(consumer) as signalled:
-        try:
-            for index in range(concurrency):
-                ended = threading.Event()
-                threading.Thread(target=run, args=[ended], name=f"restante-worker-{index}", daemon=True).start()
-                threads.append(ended)
-            _join(threads)
-        except BaseException:
-            if not signalled:
-                consumer.stop()
-                _join(threads)
-            raise
-    if errors:
-        raise errors[0]
+            with job:
+                try:
+                    value = running.call(self._handlers[job.queue], job)
+                finally:
+                    if interruption := job.interruption:
+                        log.warning("job %d of queue %s was interrupted: %s", job.id, job.queue, interruption)
+                if value is not None and not job.settled and not interruption:
+                    _deliver(job, value)
+        except Exception:
+            log.exception("job %d of queue %s failed in attempt %d", job.id, job.queue, job.attempt)
 
 
-def _join(threads: list[threading.Event]) -> None:
-    for ended in threads:
-        # A signal that the system delivers to another thread does not interrupt the wait.
-        while not ended.wait(0.1):
-            pass
-
-
-def _handle(queue: str, handler: Handler, job: Job) -> None:
+def _deliver(job: Job, value: object) -> None:
+    """Settles a job with the value that its handler has returned."""
     try:
-        with job:
-            result = handler(job)
-            if inspect.iscoroutine(result):
-                result.close()
-                raise TypeError("the handler returned a coroutine; use restante.aio, or a plain function")
-    except Exception as error:
-        _handling.log_failure(queue, job._inner, error)
-
-
-@contextmanager
-def _stopping_on_signals(consumer: QueueConsumer) -> Iterator[list[int]]:
-    """Makes the first SIGINT or SIGTERM stop the consumer, unless the program handles that signal itself."""
-    received: list[int] = []
-    defaults: dict[int, Any] = {signal.SIGINT: signal.default_int_handler, signal.SIGTERM: signal.SIG_DFL}
-    is_main = threading.current_thread() is threading.main_thread()
-    taken = [number for number, default in defaults.items() if is_main and signal.getsignal(number) == default]
-
-    def restore() -> None:
-        for number in taken:
-            signal.signal(number, defaults[number])
-
-    def stop(number: int, frame: object) -> None:
-        received.append(number)
-        restore()
-        consumer.stop()
-        log.info("got %s; finishing the running jobs of queue %s", signal.Signals(number).name, consumer.queue)
-
-    for number in taken:
-        signal.signal(number, stop)
-    try:
-        yield received
-    finally:
-        restore()
+        if job.reply_to is None:
+            job.complete(value)
+        else:
+            wait(job._inner.reply(encode_result(value)))
+    except (TypeError, ValueError) as error:
+        job.dead_letter(
+            f"the handler has finished, but the {type(value).__name__} that it returned is no result: {error}"
+        )
+        raise

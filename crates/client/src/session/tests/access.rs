@@ -195,7 +195,7 @@ fn denied_send_names_the_permission_unless_an_earlier_copy_was_stored() {
     harness.reply(&Reply::SendDenied { producer: Id(5), first: Sequence(1), count: 2, user, permission });
     assert_eq!(harness.results(), []);
     harness.publish_acks(5, 1..=1);
-    let outcomes = vec![OutcomeRun { first: SendOutcome::Rejected(SendRejection::PermissionDenied), count: 2 }];
+    let outcomes = vec![OutcomeRun { first: SendRejection::PermissionDenied.into(), count: 2 }];
     harness.reply(&Reply::PublishAcks { producer: Id(5), first: Sequence(2), outcomes });
     let lacks = |permission: Option<&str>| Err(SendError::PermissionDenied { permission: permission.map(Into::into) });
     assert_eq!(harness.results(), [(1, Ok(101)), (2, lacks(Some("send client:bob"))), (3, lacks(None))]);

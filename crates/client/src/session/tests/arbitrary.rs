@@ -205,7 +205,7 @@ impl Checker {
                     }
                 }
                 let mut runs = Vec::new();
-                outcomes.into_iter().for_each(|outcome| client::OutcomeRun::from(outcome).append_to(&mut runs));
+                outcomes.into_iter().for_each(|outcome| client::OutcomeRun::from(ack_of(outcome)).append_to(&mut runs));
                 Reply::PublishAcks { producer: Id(producer), first: Sequence(first), outcomes: runs }
             }
             ArbitraryReply::Failed(producer, sequence, reason) => {

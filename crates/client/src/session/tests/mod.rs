@@ -9,6 +9,7 @@ mod nacks;
 mod queues;
 mod rules;
 mod runs;
+mod workers;
 
 use std::time::Duration;
 
@@ -37,17 +38,61 @@ struct Harness {
 /// A decoded frame that the session sent.
 #[derive(Debug, Clone, PartialEq)]
 enum Sent {
-    Send { producer: u64, sequence: u64, confirmed: u64, to: String, content: Bytes },
-    Ack { epoch: u64, up_to: u64, ranges: usize },
-    Confirm { producer: u64, confirmed: u64 },
-    SendWithOptions { producer: u64, sequence: u64, receipt: bool },
-    Collect { producer: u64, up_to: u64 },
-    Attach { request_id: RequestId, expected: u64, resumes: Option<RegistrationId> },
-    Detach { request_id: RequestId, epoch: u64, delivered: Option<u64> },
-    Consume { request_id: RequestId, connection: u32, resumes: Option<ConsumerId> },
-    Settle { request_id: RequestId, consumer: ConsumerId, started: u64, ranges: Vec<(u64, u64, queue::Settlement)> },
-    Query { request_id: RequestId, wait_ms: u32 },
-    Other { request_id: RequestId, what: &'static str },
+    Send {
+        producer: u64,
+        sequence: u64,
+        confirmed: u64,
+        to: String,
+        content: Bytes,
+    },
+    Ack {
+        epoch: u64,
+        up_to: u64,
+        ranges: usize,
+    },
+    Confirm {
+        producer: u64,
+        confirmed: u64,
+    },
+    SendWithOptions {
+        producer: u64,
+        sequence: u64,
+        receipt: bool,
+    },
+    Collect {
+        producer: u64,
+        up_to: u64,
+    },
+    Attach {
+        request_id: RequestId,
+        expected: u64,
+        resumes: Option<RegistrationId>,
+    },
+    Detach {
+        request_id: RequestId,
+        epoch: u64,
+        delivered: Option<u64>,
+    },
+    Consume {
+        request_id: RequestId,
+        connection: u32,
+        resumes: Option<ConsumerId>,
+    },
+    Settle {
+        request_id: RequestId,
+        consumer: ConsumerId,
+        started: u64,
+        ranges: Vec<(u64, u64, queue::Settlement)>,
+        prefetch: Option<u32>,
+    },
+    Query {
+        request_id: RequestId,
+        wait_ms: u32,
+    },
+    Other {
+        request_id: RequestId,
+        what: &'static str,
+    },
     Hello(Option<ClusterId>),
     Ping,
     Flush,
@@ -64,6 +109,11 @@ fn name(text: &str) -> Name {
 
 fn address(text: &str) -> ServerAddress {
     ServerAddress { name: name(text), address: format!("{text}:1") }
+}
+
+/// The ack of a send whose message id is its offset.
+fn ack_of(outcome: SendOutcome) -> SendAck {
+    SendAck::new(outcome, if let SendOutcome::Accepted(offset) = outcome { Id(offset.0) } else { Id(1) })
 }
 
 fn settings() -> ClientSettings {
@@ -225,7 +275,7 @@ impl Harness {
     }
 
     fn publish_acks(&mut self, producer: u64, sequences: std::ops::RangeInclusive<u64>) {
-        let first = SendOutcome::Accepted(Offset(100 + sequences.start()));
+        let first = ack_of(SendOutcome::Accepted(Offset(100 + sequences.start())));
         let outcomes = vec![client::OutcomeRun { first, count: sequences.clone().count() as u32 }];
         self.reply(&Reply::PublishAcks { producer: Id(producer), first: Sequence(*sequences.start()), outcomes });
     }
@@ -363,9 +413,15 @@ fn read(frame: &Frame) -> Sent {
                     Sent::Other { request_id, what: "CloseProducer" }
                 }
                 Command::Operate { request_id, .. } => Sent::Other { request_id, what: "Operate" },
-                Command::Settle { request_id, consumer, started, settlements } => {
+                Command::Settle { request_id, consumer, started, settlements, prefetch } => {
                     let ranges = settlements.into_iter().map(|(tags, how)| (tags.first.0, tags.last.0, how)).collect();
-                    Sent::Settle { request_id, consumer, started: started.0, ranges }
+                    Sent::Settle {
+                        request_id,
+                        consumer,
+                        started: started.0,
+                        ranges,
+                        prefetch: prefetch.map(|change| change.prefetch),
+                    }
                 }
                 Command::SendBatch { .. } => unreachable!("`read_all` decodes runs"),
                 Command::Join { .. }
@@ -373,6 +429,7 @@ fn read(frame: &Frame) -> Sent {
                 | Command::DeclareFeatureLevel { .. }
                 | Command::RaiseFeatureLevel { .. }
                 | Command::Tick
+                | Command::AdvanceSchedule(_)
                 | Command::ActAs(_)
                 | Command::DenySends { .. }
                 | Command::Receive { .. }

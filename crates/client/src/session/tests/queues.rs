@@ -7,7 +7,7 @@ use restante_proto::queue::{History, LeaseStatus, Nack, Settlement, Tags};
 use restante_proto::sharing::{Address, Delivered};
 
 use super::*;
-use crate::ConsumeOptions;
+use crate::{ConsumeOptions, Interruption};
 
 const CONSUMER: ConsumerId = Id(9);
 const LEASE_MS: u64 = 900;
@@ -101,6 +101,13 @@ impl Harness {
         self.responses().into_iter().map(Result::err).collect()
     }
 
+    /// The outcomes of the watches that have ended.
+    fn interruptions(&mut self) -> Vec<Option<Interruption>> {
+        let ended =
+            |response| if let Ok(Response::LeaseEnded(interruption)) = response { Some(interruption) } else { None };
+        self.responses().into_iter().filter_map(ended).collect()
+    }
+
     fn reject(&mut self, request_id: RequestId, error_code: ErrorCode) {
         self.reply(&Reply::Rejected { request_id: Some(request_id), error_code });
     }
@@ -132,7 +139,7 @@ impl Harness {
     }
 
     fn reject_send(&mut self, producer: u64, rejection: SendRejection) {
-        let outcomes = vec![SendOutcome::Rejected(rejection).into()];
+        let outcomes = vec![SendAck::from(rejection).into()];
         self.reply(&Reply::PublishAcks { producer: Id(producer), first: Sequence(1), outcomes });
     }
 }
@@ -227,7 +234,7 @@ fn expired_messages_are_never_handed_out() {
     harness.advance(ms(LEASE_MS));
     assert_eq!(harness.commands(), [], "nothing is extended");
     harness.lease_as([client::Delivery { ttl_ms: Some(0), ..delivery(2, 2) }, delivery(3, 2), delivery(4, 2)]);
-    harness.reply(&Reply::LeasesExpired { consumer: CONSUMER, tags: tags(3, 3) });
+    harness.reply(&Reply::LeasesExpired { consumer: CONSUMER, tags: tags(3, 3), cancelled: false });
     assert_eq!(harness.jobs(), [4]);
     assert_eq!(harness.answer_settles(LeaseStatus::Released), [(4, vec![(1, 2, RELEASE)])]);
 
@@ -419,4 +426,154 @@ fn long_poll_outlasts_the_request_timeout_and_keeps_its_id() {
     let messages = vec![DeliveryRun { first: delivery(1, 2), rest: vec![2] }];
     harness.reply_with(&Reply::Answer { request_id, answer, messages }, b"\0a\0b");
     assert!(matches!(&harness.responses()[..], [Ok(Response::Answer { messages, .. })] if messages[1].payload == "b"));
+}
+
+fn complete(bytes: usize) -> Settlement {
+    Settlement::Complete(vec![7; bytes].into())
+}
+
+#[test]
+fn results_and_long_errors_name_one_lease_each_and_are_packed_by_size() {
+    let mut harness = working_on(200);
+    for tag in 1..=100 {
+        let bytes = if tag % 10 == 0 { limits::JOB_RESULT_BYTES_MAX } else { 1 };
+        harness.session.complete_lease(lease(tag), vec![7; bytes].into(), 0);
+        harness.session.settle_lease(lease(100 + tag), Some(Nack::DeadLetter { reason: "€".repeat(5000) }), None);
+    }
+    // The harness checks each command as a server does.
+    let commands = harness.answer_settles(LeaseStatus::Acked);
+    let ranges = Vec::from_iter(commands.iter().flat_map(|(_, ranges)| ranges));
+    assert!(ranges.len() == 200 && ranges.iter().all(|(first, last, _)| first == last));
+    let kept = Settlement::Nack(Nack::DeadLetter { reason: "€".repeat(limits::ERROR_BYTES_MAX / 3) });
+    assert_eq!(ranges.iter().filter(|range| range.2 == kept).count(), 100);
+    assert_eq!(harness.errors(), vec![None; 100]);
+}
+
+#[test]
+fn result_waits_for_room_and_keeps_its_lease() {
+    for auto_extend in [true, false] {
+        let mut harness = consuming(ConsumeOptions::default().auto_extend(auto_extend));
+        harness.lease([1]);
+        harness.jobs();
+        harness.session.complete_lease(lease(1), vec![7].into(), 0);
+        let mut sent = Vec::new();
+        for _ in 0..10 {
+            for command in harness.commands() {
+                let is_result = matches!(&command, Sent::Settle { ranges, .. } if ranges[0].2 == complete(1));
+                sent.push(is_result);
+                harness.answer(vec![command], if is_result { LeaseStatus::Backpressure } else { LeaseStatus::Leased });
+            }
+            harness.advance(ms(LEASE_MS / 3));
+        }
+        assert_eq!(sent.iter().filter(|is_result| **is_result).count(), 10);
+        assert!(sent.len() >= 19, "each round extends the lease: {sent:?}");
+        assert_eq!(harness.errors(), []);
+        harness.answer_settles(LeaseStatus::Acked);
+        assert_eq!(harness.errors(), [None]);
+    }
+}
+
+#[test]
+fn full_disk_holds_up_only_large_results() {
+    let mut harness = working_on(3);
+    harness.session.complete_lease(lease(1), vec![7; 1000].into(), 1);
+    harness.ack_job(2);
+    let mut sent = harness.commands();
+    let Some(Sent::Settle { request_id, ranges, .. }) = sent.pop() else { panic!("no Settle") };
+    assert_eq!(ranges, [(1, 1, complete(1000))]);
+    harness.reject(request_id, ErrorCode::DiskFull);
+    assert_eq!(harness.answer(sent, LeaseStatus::Acked), [(3, vec![(2, 2, Settlement::Ack)])]);
+    harness.ack_job(3);
+    assert_eq!(harness.answer_settles(LeaseStatus::Acked), [(3, vec![(3, 3, Settlement::Ack)])]);
+    harness.advance(RETRY_DELAY);
+    assert_eq!(harness.answer_settles(LeaseStatus::Acked), [(3, vec![(1, 1, complete(1000))])]);
+    assert_eq!(harness.errors(), [None, None, None]);
+}
+
+#[test]
+fn closing_releases_a_job_whose_result_has_no_room() {
+    let mut harness = working_on(1);
+    harness.session.complete_lease(lease(1), vec![7].into(), 1);
+    harness.answer_settles(LeaseStatus::Backpressure);
+    harness.session.detach(0, None);
+    assert_eq!(harness.answer_settles(LeaseStatus::Backpressure), [(1, vec![(1, 1, complete(1))])]);
+    assert_eq!(harness.errors(), [Some(Error::LeaseEnded(LeaseStatus::Backpressure))]);
+    assert_eq!(harness.answer_settles(LeaseStatus::Released), [(1, vec![(1, 1, RELEASE)])]);
+    assert!(matches!(harness.commands()[..], [Sent::Detach { .. }]));
+}
+
+#[test]
+fn only_the_last_unsent_progress_is_sent() {
+    let mut harness = working_on(2);
+    for (tag, progress) in [(1, "a"), (1, "b"), (2, "b")] {
+        harness.session.report_progress(lease(tag), progress.repeat(300), 0);
+    }
+    let progress = Settlement::Progress("b".repeat(limits::PROGRESS_BYTES_MAX));
+    assert_eq!(harness.answer_settles(LeaseStatus::Leased), [(2, vec![(1, 1, progress.clone()), (2, 2, progress)])]);
+    assert_eq!(harness.errors(), [None, None, None]);
+}
+
+#[test]
+fn watch_tells_how_a_lease_has_ended() {
+    use Interruption::{Cancelled, LeaseLost};
+    let mut harness = working_on(5);
+    [1, 2, 4, 5].into_iter().for_each(|tag| harness.session.watch_lease(lease(tag), 0));
+    assert_eq!(harness.interruptions(), []);
+    harness.reply(&Reply::LeasesExpired { consumer: CONSUMER, tags: tags(1, 1), cancelled: false });
+    harness.reply(&Reply::LeasesExpired { consumer: CONSUMER, tags: tags(2, 3), cancelled: true });
+    harness.session.watch_lease(lease(3), 0);
+    harness.ack_job(4);
+    harness.session.abandon();
+    assert_eq!(harness.interruptions(), [Some(LeaseLost), Some(Cancelled), Some(Cancelled), None, Some(LeaseLost)]);
+}
+
+#[test]
+fn lease_that_ends_while_disconnected_is_noticed_on_reconnecting() {
+    for (auto_extend, chosen_ms) in [(true, None), (false, None), (true, Some(60_000)), (false, Some(60_000))] {
+        let mut harness = consuming(ConsumeOptions::default().auto_extend(auto_extend));
+        harness.lease([1]);
+        harness.jobs();
+        chosen_ms.into_iter().for_each(|millis| harness.session.extend_lease(harness.now, lease(1), millis, 0));
+        harness.answer_settles(LeaseStatus::Leased);
+        harness.session.watch_lease(lease(1), 0);
+        let settles = harness.fail_over().split_off(1);
+        harness.answer(settles, LeaseStatus::Cancelled);
+        assert_eq!(harness.interruptions(), [Some(Interruption::Cancelled)]);
+    }
+    let mut harness = working_on(1);
+    harness.session.watch_lease(lease(1), 0);
+    let Sent::Consume { request_id, .. } = harness.fail_over().remove(0) else { panic!("no resume") };
+    harness.reject(request_id, ErrorCode::ConsumerEnded);
+    assert_eq!(harness.interruptions(), [Some(Interruption::LeaseLost)]);
+}
+
+#[test]
+fn long_outage_gives_up_neither_the_consumer_nor_a_lease() {
+    let mut harness = working_on(1);
+    harness.lease([2]);
+    harness.session.watch_lease(lease(1), 0);
+    harness.session.disconnected(harness.now, "gone");
+    harness.advance(ms(3_600_000));
+    harness.connect();
+    let mut sent = harness.commands();
+    let Sent::Consume { request_id, resumes: Some(CONSUMER), .. } = sent.remove(0) else { panic!("{sent:?}") };
+    harness.reply(&Reply::Attached { request_id, attached: Attached::queue(CONSUMER, 0, LEASE_MS) });
+    assert!(harness.jobs().is_empty(), "the lease may have ended");
+    assert_eq!(harness.answer(sent, LeaseStatus::Leased), [(1, vec![(1, LAST, EXTEND)])]);
+    assert_eq!((harness.jobs(), harness.interruptions()), (vec![2], vec![]));
+}
+
+#[test]
+fn prefetch_change_is_repeated_until_it_is_answered() {
+    let mut harness = consuming(ConsumeOptions::default());
+    harness.lease(1..=2);
+    harness.session.set_prefetch(0, 0);
+    harness.session.return_prefetched(0);
+    let is_return = |sent: &Sent| matches!(sent, Sent::Settle { ranges, prefetch: Some(0), .. } if ranges[..] == [(1, 2, Settlement::Return)]);
+    assert!(matches!(&harness.commands()[..], [sent] if is_return(sent)));
+    let settles = harness.fail_over().split_off(1);
+    assert!(is_return(&settles[0]));
+    harness.answer(settles, LeaseStatus::Released);
+    harness.ack_job(1);
+    assert!(matches!(harness.commands()[..], [Sent::Settle { prefetch: None, .. }]));
 }

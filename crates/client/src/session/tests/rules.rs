@@ -465,7 +465,11 @@ fn receipt_future_fails_if_send_is_rejected_or_producer_closes() {
     harness.commands();
     let acks =
         [SendOutcome::Rejected(SendRejection::NoCapacityForReceipt), SendOutcome::Reached { inboxes: 2, full: 0 }];
-    harness.reply(&Reply::PublishAcks { producer: Id(1), first: Sequence(1), outcomes: acks.map(Into::into).into() });
+    harness.reply(&Reply::PublishAcks {
+        producer: Id(1),
+        first: Sequence(1),
+        outcomes: acks.map(|it| ack_of(it).into()).into(),
+    });
     assert_eq!(outcomes(&mut harness), [(rejected, None)]);
     // Receipts are polled periodically, which reveals that the producer was closed.
     harness.advance(Duration::from_secs(5));

@@ -90,8 +90,8 @@ fn batch_reports_the_outcome_of_each_message() {
     let producer = harness.producer(5);
     send_batch(&mut harness, producer, &vec![Message::from("x"); 4]).unwrap();
     harness.sent();
-    let stored = OutcomeRun { first: SendOutcome::Accepted(Offset(8)), count: 2 };
-    let outcomes = vec![stored, SendOutcome::Rejected(SendRejection::InboxFull).into()];
+    let stored = OutcomeRun { first: ack_of(SendOutcome::Accepted(Offset(8))), count: 2 };
+    let outcomes = vec![stored, SendAck::from(SendRejection::InboxFull).into()];
     harness.reply(&Reply::PublishAcks { producer: Id(5), first: Sequence(1), outcomes });
     assert_eq!(batch_outcomes(&mut harness), []);
     harness.advance(ms(100));
@@ -117,7 +117,7 @@ fn run_that_is_turned_away_is_retried_even_if_its_first_send_was_answered() {
 #[test]
 fn hostile_counts_are_protocol_violations() {
     let acks = |first, count| {
-        let outcomes = vec![OutcomeRun { first: SendOutcome::Accepted(Offset(1)), count }; 2];
+        let outcomes = vec![OutcomeRun { first: ack_of(SendOutcome::Accepted(Offset(1))), count }; 2];
         Reply::PublishAcks { producer: Id(5), first: Sequence(first), outcomes }
     };
     let deliver = |offset, rest| {

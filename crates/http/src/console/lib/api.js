@@ -101,3 +101,13 @@ export async function change(method, url, body, { idempotent = false, ...options
 
 /** Like `change`, for a request that has the same effect however often it arrives. */
 export const ensure = (method, url, body, options) => change(method, url, body, { idempotent: true, ...options });
+
+/** A new value for the header `Idempotency-Key`. */
+export const randomKey = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
+
+/** Throws if the `what` at `url` exists. A `PUT` that is meant to create it would change it. */
+export async function requireNew(url, what) {
+  const found = await ensure("GET", url).catch((error) => (error.status === 404 ? null : Promise.reject(error)));
+  // A dead-letter queue that is not created yet has the id 0.
+  if (found && found.id !== 0) throw new Error(`the ${what} exists already`);
+}

@@ -9,7 +9,7 @@ import { BacklogFigures, columns, depthOf } from "../parts/backlog.js";
 import { Counters, DetailPage, Link, OVERFLOW_FIELD, RETRY_FIELDS, Settings, purge } from "../parts/detail.js";
 import { History } from "../parts/history.js";
 import { Listing, useRow } from "../parts/listing.js";
-import { MESSAGES_PER_PAGE, MessageBrowser, Scheduled } from "../parts/messages.js";
+import { MESSAGES_PER_PAGE, MessageBrowser, Delayed } from "../parts/messages.js";
 import { compose } from "../parts/send.js";
 import { Subscriptions } from "../parts/subscriptions.js";
 import { Badge, Button, Empty, Loaded, PageHeader, Value } from "../ui/basics.js";
@@ -157,7 +157,7 @@ export function Client({ name, tab, cluster }) {
   function content({ stats, retry }) {
     const count = depthOf(stats);
     const purgeInbox = () =>
-      purge({ name, url: path`clients/${name}/messages`, count, remark: "Scheduled messages stay." });
+      purge({ name, url: path`clients/${name}/messages`, count, remark: "Delayed messages stay." });
     const figures = [
       { label: "Sent", value: rate(client.sent_per_minute), note: plural(client.producers, "producer") },
       client.dead_letters > 0 && {
@@ -188,10 +188,10 @@ export function Client({ name, tab, cluster }) {
           content: html`<${History} scope=${{ client: name }} /><${Counters} counters=${stats.counters} />`,
         },
         mayConsume && {
-          id: "scheduled",
-          title: "Scheduled",
+          id: "delayed",
+          title: "Delayed",
           count: stats.delayed,
-          content: html`<${Scheduled} query=${{ to: name }} count=${stats.delayed} mayCancel=${mayManage} />`,
+          content: html`<${Delayed} query=${{ to: name }} count=${stats.delayed} mayCancel=${mayManage} />`,
         },
         {
           id: "subscriptions",

@@ -5,7 +5,7 @@ import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
 import { href } from "../lib/router.js";
 import { identity, useMay } from "../lib/session.js";
-import { QueueName, QueueStatus, columns, diagnose, hasTraffic } from "../parts/backlog.js";
+import { LARGE_BACKLOG, QueueName, QueueStatus, columns, diagnose, hasTraffic } from "../parts/backlog.js";
 import { Events, ServerState, Verdict } from "../parts/cluster.js";
 import { Link } from "../parts/detail.js";
 import { History } from "../parts/history.js";
@@ -14,6 +14,8 @@ import { Table } from "../ui/table.js";
 import { Permissions } from "./account.js";
 
 const ROWS = 5;
+/** Number of queues that are examined in each order. */
+const CANDIDATES = 20;
 const FINDINGS_MAX = 3;
 const INTERVAL_MS = 3000;
 
@@ -30,6 +32,12 @@ const BUSY_COLUMNS = [
   { ...columns.acked, kind: "number" },
   { ...columns.depth, kind: "number wide" },
 ];
+const INBOX_COLUMNS = [
+  { title: "Client", kind: "name", cell: ({ name }) => html`<${Link} kind="client" name=${name} />` },
+  { title: "State", kind: "wide", cell: ({ state }) => html`<span class="muted">${label(state)}</span>` },
+  columns.depth,
+  columns.oldest,
+];
 const SERVER_COLUMNS = [
   { title: "Server", kind: "name", cell: ({ name }) => name },
   { title: "State", cell: (server) => html`<${ServerState} server=${server} />` },
@@ -38,11 +46,32 @@ const SERVER_COLUMNS = [
   { title: "Uptime", kind: "number wide", cell: ({ uptime_ms }) => html`<${Value} of=${uptime_ms} format=${age} />` },
 ];
 
-const useQueues = (query) => useResource(`overview/queues?limit=${ROWS}&${query}`, { intervalMs: INTERVAL_MS });
+const useListing = (kind, query) => useResource(`overview/${kind}?${query}`, { intervalMs: INTERVAL_MS });
 
-function QueueCard({ title, more, resource, rows, columns, empty }) {
+const URGENCY = { bad: 3, warning: 2, info: 1 };
+
+/** Orders queues by how urgent their finding is, and then by their backlog. Those without a finding keep their order. */
+function byUrgency(one, other) {
+  const [first, second] = [one, other].map((queue) => URGENCY[diagnose(queue)?.tone] ?? 0);
+  return second - first || (first > 0 ? other.depth - one.depth : 0);
+}
+
+function queueFinding(queue) {
+  const { message, action } = diagnose(queue);
+  return { tone: "warning", message: html`Queue <${Link} kind="queue" name=${queue.name} /> ${message}`, action };
+}
+
+function inboxFinding({ name, depth }) {
+  return {
+    tone: "warning",
+    message: html`Nobody reads the inbox of <${Link} kind="client" name=${name} />, which holds ${plural(depth, "message")}`,
+    action: "Start its consumer. If it is no longer needed, deregister the client.",
+  };
+}
+
+function ListCard({ title, kind = "queues", sort, resource, rows, columns, empty }) {
   return html`
-    <${Card} title=${title} actions=${html`<a href=${more}>All queues</a>`}>
+    <${Card} title=${title} actions=${html`<a href="${href(kind)}?sort=${sort}">All ${kind}</a>`}>
       <${Loaded} resource=${resource}>
         ${() => (rows.length > 0
           ? html`<${Table} label=${title} columns=${columns} rows=${rows} rowKey=${(row) => row.name} />`
@@ -73,27 +102,24 @@ export function Overview({ cluster }) {
   const { monitors_cluster, namespace } = identity();
   const status = useResource(monitors_cluster ? null : "status/namespace", { intervalMs: INTERVAL_MS });
   const seesNamespace = [useMay("monitor", "queue", "*"), useMay("monitor", "client", "*")].every(Boolean);
-  const [oldest, stalled, busiest] = [
-    useQueues("sort=age&backlog=true"),
-    useQueues("sort=stall&backlog=true"),
-    useQueues("sort=rate"),
-  ];
+  const [oldest, stalled, deepest] = ["age", "stall", "depth"].map((sort) =>
+    useListing("queues", `sort=${sort}&backlog=true&limit=${CANDIDATES}`),
+  );
+  const busiest = useListing("queues", `sort=rate&limit=${ROWS}`);
+  const inboxes = useListing("clients", `sort=depth&backlog=true&limit=${ROWS}`);
 
-  // A stuck consumer or a full queue is more urgent than an old message.
-  const isUrgent = (queue) => diagnose(queue)?.tone === "bad";
-  const candidates = [...(stalled.data?.items ?? []).filter(isUrgent), ...(oldest.data?.items ?? [])];
-  const stuck = [...new Map(candidates.map((queue) => [queue.name, queue])).values()].slice(0, ROWS);
-  const findings = stuck
-    .filter(isUrgent)
-    .slice(0, FINDINGS_MAX)
-    .map((queue) => {
-      const finding = diagnose(queue);
-      return {
-        ...finding,
-        tone: "warning",
-        message: html`Queue <${Link} kind="queue" name=${queue.name} /> ${finding.message}`,
-      };
-    });
+  const candidates = [oldest, stalled, deepest].flatMap(({ data }) => data?.items ?? []);
+  const stuck = [...new Map(candidates.map((queue) => [queue.name, queue])).values()].sort(byUrgency).slice(0, ROWS);
+  // The verdict itself lists the queues that their results have stopped.
+  const urgent = stuck.filter((queue) => diagnose(queue)?.tone === "bad" && queue.limited_by !== "results");
+  const fullest = inboxes.data?.items ?? [];
+  const unread = fullest.filter(
+    ({ depth, state, stats }) => depth >= LARGE_BACKLOG && state !== "online" && stats.acked_per_minute === 0,
+  );
+  const findings = [
+    ...urgent.slice(0, FINDINGS_MAX).map(queueFinding),
+    ...unread.slice(0, FINDINGS_MAX).map(inboxFinding),
+  ];
   const busy = busiest.data?.items.filter(({ stats }) => hasTraffic(stats));
 
   const totals = useResource(seesNamespace ? path`namespaces/${namespace}` : null, { intervalMs: INTERVAL_MS }).data;
@@ -104,12 +130,14 @@ export function Overview({ cluster }) {
     ${seesNamespace && html`<${History} scope=${{}} />`}
     ${!seesNamespace && monitors_cluster && html`<${History} scope=${{ scope: "cluster" }} />`}
     <div class="pair">
-      <${QueueCard} title="Most stuck queues" more="${href("queues")}?sort=age"
+      <${ListCard} title="Most stuck queues" sort="age"
         resource=${oldest} rows=${stuck} columns=${STUCK_COLUMNS}
         empty=${html`<${Empty} icon="circle-check" title="No queue has a backlog" />`} />
-      <${QueueCard} title="Busiest queues" more="${href("queues")}?sort=rate"
+      <${ListCard} title="Busiest queues" sort="rate"
         resource=${busiest} rows=${busy} columns=${BUSY_COLUMNS}
         empty=${html`<${Empty} icon="layers" title="No queue has traffic" />`} />
     </div>
+    ${fullest.length > 0 && html`
+      <${ListCard} title="Fullest inboxes" kind="clients" sort="depth" resource=${inboxes} rows=${fullest} columns=${INBOX_COLUMNS} />`}
     ${monitors_cluster ? html`<${ServersAndEvents} cluster=${cluster} links />` : html`<${Permissions} />`}`;
 }

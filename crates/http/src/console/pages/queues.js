@@ -1,15 +1,25 @@
 // The list of queues, and the page of one queue.
-import { change, ensure, path, withQuery } from "../lib/api.js";
+import { change, ensure, path, requireNew, withQuery } from "../lib/api.js";
 import { NONE, age, number, plural, rate } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
 import { go, href } from "../lib/router.js";
 import { maySome, useMay } from "../lib/session.js";
-import { BacklogFigures, QueueName, QueueStatus, STUCK_MS, columns, depthOf, diagnose } from "../parts/backlog.js";
+import {
+  BacklogFigures,
+  QueueName,
+  QueueStatus,
+  STUCK_MS,
+  columns,
+  depthOf,
+  diagnose,
+  workerName,
+} from "../parts/backlog.js";
 import { Counters, DetailPage, OVERFLOW_FIELD, RETRY_FIELDS, Settings, purge } from "../parts/detail.js";
 import { History } from "../parts/history.js";
+import { JobLookup, RunNow, jobHref, runRetries } from "../parts/jobs.js";
 import { Listing, useRow } from "../parts/listing.js";
-import { MESSAGES_PER_PAGE, MessageBrowser, Scheduled } from "../parts/messages.js";
+import { MESSAGES_PER_PAGE, MessageBrowser, Delayed } from "../parts/messages.js";
 import { compose } from "../parts/send.js";
 import { Subscriptions } from "../parts/subscriptions.js";
 import { Badge, Button, Card, Empty, Notice, PageHeader, Value } from "../ui/basics.js";
@@ -27,7 +37,26 @@ const FIELDS = [
   { name: "max_bytes", label: "Maximum size", type: "size", unset: "Cluster quota", half: true },
   OVERFLOW_FIELD,
   { name: "ttl_ms", label: "Time to live", type: "duration", unset: "No limit", half: true },
+  { name: "concurrency_limit", label: "Maximum jobs in flight", type: "number", unset: "No limit", half: true },
+  { name: "rate_count", label: "Rate limit in jobs", type: "number", unset: "No limit", half: true },
+  { name: "rate_per_ms", label: "Rate period", type: "duration", unset: "1s", half: true },
+  { name: "rate_burst", label: "Rate burst", type: "number", unset: "Automatic", half: true },
+  { name: "result_ttl_ms", label: "Keep results for", type: "duration", unset: "Not kept", half: true },
+  { name: "max_result_bytes", label: "Maximum size of results", type: "size", unset: "Cluster quota", half: true },
 ];
+
+/** The values of `FIELDS`, which have the rate limit in three parts. */
+function toFields({ rate_limit: limit, ...others }) {
+  return { ...others, rate_count: limit?.count, rate_per_ms: limit?.per_ms, rate_burst: limit?.burst };
+}
+
+/** The settings for some `changes` to the values of `FIELDS`. */
+function toSettings(changes, before = {}) {
+  const { rate_count, rate_per_ms, rate_burst, ...settings } = changes;
+  if ([rate_count, rate_per_ms, rate_burst].every((value) => value === undefined)) return settings;
+  const { rate_count: count, rate_per_ms: per_ms, rate_burst: burst } = { ...before, ...changes };
+  return { ...settings, rate_limit: count == null ? null : { count, per_ms: per_ms ?? 1000, burst } };
+}
 
 /** Links to the messages in a dead-letter queue, if there are any. */
 export function DeadLetters({ of: { dead_letters, dead_letter_queue } }) {
@@ -64,7 +93,8 @@ function create() {
     initial: { overflow: "reject" },
     confirm: "Create queue",
     async action(_, { name, ...settings }) {
-      await ensure("PUT", path`queues/${name}`, settings);
+      await requireNew(path`queues/${name}`, `queue ${name}`);
+      await ensure("PUT", path`queues/${name}`, toSettings(settings));
       go("queues", name);
     },
   });
@@ -87,32 +117,43 @@ const isStuck = (consumer) => consumer.stalled_ms >= STUCK_MS;
 
 function consumerStatus(consumer) {
   if (isStuck(consumer)) return html`<${Badge} tone="bad">Stuck for ${age(consumer.stalled_ms)}<//>`;
-  return html`<span class="muted">${consumer.in_flight > 0 ? "Working" : "Waiting"}</span>`;
+  return html`<span class="muted">${consumer.in_flight > 0 ? "Working" : consumer.servers ? "Polling" : "Waiting"}</span>`;
 }
 
+/** The columns for a consumer, and for a poller, which has `servers` and no `id`. */
 const CONSUMER_COLUMNS = [
-  { title: "Consumer", kind: "name", cell: ({ id }) => String(id) },
+  {
+    title: "Consumer",
+    kind: "name",
+    cell: ({ id, label }) => html`${label.name ?? html`<span class="muted">Unnamed</span>`} <span class="faint">${id}</span>`,
+  },
+  { title: "Process", kind: "name", cell: ({ label: { host, pid } }) => workerName({ host, pid }) || NONE },
   { title: "Status", cell: consumerStatus },
   {
     title: "Server",
     kind: "wide",
-    cell: ({ server }) => server ?? html`<span class="muted">HTTP or disconnected</span>`,
+    cell: ({ server, servers }) => server ?? servers?.join(", ") ?? html`<span class="muted">HTTP or disconnected</span>`,
   },
   {
     title: "In flight",
-    kind: "number",
-    cell: ({ in_flight, prefetch }) => html`${number(in_flight)} <span class="muted">of ${number(prefetch)}</span>`,
+    kind: "number wide",
+    cell: ({ in_flight, prefetch }) =>
+      html`${number(in_flight)} ${prefetch != null && html`<span class="muted">of ${number(prefetch)}</span>`}`,
   },
   { title: "Delivered", kind: "number wide", cell: ({ delivered }) => number(delivered) },
 ];
 
 function Consumers({ name }) {
+  // A poller that holds leases is among the consumers already.
+  const arrange = (consumers, { pollers, more }) => [
+    ...consumers.toSorted((one, other) => isStuck(other) - isStuck(one)),
+    ...(more ? [] : pollers.filter(({ in_flight }) => in_flight === 0)),
+  ];
   return html`
     <${Card} title="Consumers">
       <${PagedTable} label="Consumers" url=${path`queues/${name}/consumers`} field="consumers" columns=${CONSUMER_COLUMNS}
-        rowKey=${({ id }) => id} rowTone=${(consumer) => (isStuck(consumer) ? "bad" : undefined)}
-        arrange=${(consumers) => consumers.toSorted((one, other) => isStuck(other) - isStuck(one))}
-        empty=${html`<${Empty} title="No consumers">A consumer over HTTP is listed only while it holds leases.<//>`} />
+        rowKey=${({ id, label }) => id ?? JSON.stringify(label)} rowTone=${(consumer) => (isStuck(consumer) ? "bad" : undefined)}
+        arrange=${arrange} empty=${html`<${Empty} title="No consumers">No worker is connected, or has polled in the last seconds.<//>`} />
     <//>`;
 }
 
@@ -150,13 +191,13 @@ function Messages({ queue: { name, id }, mayManage }) {
       },
     });
   }
-  const actions = ({ offset, state, dead_letter }) =>
-    mayManage &&
-    state !== "in_flight" &&
-    html`
-    ${dead_letter && html`
-      <${Button} kind="small" icon="undo-2" onClick=${() => redrive(name, 1, { from: offset, up_to: offset })}>Redrive message<//>`}
-    <${Button} kind="small danger" icon="trash" onClick=${() => remove({ offset })}>Delete message<//>`;
+  const actions = ({ offset, message_id, state, dead_letter }) => html`
+    ${!dead_letter && html`<a class="button small" href=${jobHref(name, message_id)}>Show job</a>`}
+    ${mayManage && state !== "in_flight" && html`
+      ${state === "retrying" && html`<${RunNow} queue=${name} job=${message_id} />`}
+      ${dead_letter && html`
+        <${Button} kind="small" icon="undo-2" onClick=${() => redrive(name, 1, { from: offset, up_to: offset })}>Redrive message<//>`}
+      <${Button} kind="small danger" icon="trash" onClick=${() => remove({ offset })}>Delete message<//>`}`;
   return html`
     <${MessageBrowser} key=${id}
       url=${(after) => withQuery(path`queues/${name}/messages`, { after, queue_id: id, limit: MESSAGES_PER_PAGE })}
@@ -167,9 +208,11 @@ function Messages({ queue: { name, id }, mayManage }) {
 }
 
 function QueueSettings({ queue: { name, settings }, mayManage }) {
+  const values = toFields(settings);
+  const save = (changes) => ensure("PATCH", path`queues/${name}`, toSettings(changes, values));
   return html`
-    <${Settings} title="Settings" description="A change also applies to the messages that are waiting, so a lower limit can drop some."
-      fields=${FIELDS} values=${settings} save=${mayManage && ((changes) => ensure("PATCH", path`queues/${name}`, changes))} />`;
+    <${Settings} title="Settings" fields=${FIELDS} values=${values} save=${mayManage && save}
+      description="A change also applies to what the queue holds, so a lower limit can drop messages or results." />`;
 }
 
 function remove({ name, stats }) {
@@ -189,6 +232,18 @@ function remove({ name, stats }) {
   });
 }
 
+/** The content of a default dead-letter queue before its first message. */
+const UNUSED_DEAD_LETTER_QUEUE = {
+  badges: html`<${Badge}>Dead-letter queue<//>`,
+  tabs: [
+    {
+      id: "messages",
+      content: html`
+        <${Card}><${Empty} icon="circle-check" title="No dead letters">This queue is created with its first message.<//><//>`,
+    },
+  ],
+};
+
 export function Queue({ name, tab }) {
   const url = path`queues/${name}`;
   const resource = useResource(url);
@@ -201,7 +256,9 @@ export function Queue({ name, tab }) {
 
   function content(queue) {
     const { stats, settings } = queue;
-    const finding = row && diagnose(row);
+    if (queue.id === 0) return UNUSED_DEAD_LETTER_QUEUE;
+    const finding = row && diagnose(row, settings);
+    const holdsDeadLetters = row?.dead_letter ?? name.endsWith(".dlq");
     const removable = depthOf(stats) - stats.in_flight;
     const togglePause = () =>
       perform(async () => {
@@ -209,34 +266,53 @@ export function Queue({ name, tab }) {
         return `${settings.paused ? "Resumed" : "Paused"} ${name}.`;
       });
     const purgeQueue = () =>
-      purge({ name, url: `${url}/messages`, count: removable, remark: "Leased and scheduled messages stay." });
+      purge({ name, url: `${url}/messages`, count: removable, remark: "Leased and delayed messages stay." });
     const figures = [
-      { label: "Connected consumers", value: number(stats.consumers), note: `${number(stats.in_flight)} in flight` },
-      !row?.dead_letter && {
+      {
+        label: "Consumers",
+        value: number(stats.consumers),
+        note: [
+          `${number(stats.in_flight)} in flight`,
+          stats.pollers > 0 && `${number(stats.pollers)} polling`,
+          queue.suspects > 0 && `${plural(queue.suspects, "suspect")} to run alone`,
+        ]
+          .filter(Boolean)
+          .join(", "),
+      },
+      !holdsDeadLetters && {
         label: "Dead letters",
         value: row ? html`<${DeadLetters} of=${row} />` : NONE,
         note: `in ${queue.dead_letter_queue}`,
       },
     ];
+    const messages = mayConsume && {
+      id: "messages",
+      title: "Messages",
+      count: depthOf(stats),
+      content: html`<${Messages} queue=${queue} mayManage=${mayManage} />`,
+    };
     return {
       badges: html`
-        ${row?.dead_letter && html`<${Badge}>Dead-letter queue<//>`}
+        ${holdsDeadLetters && html`<${Badge}>Dead-letter queue<//>`}
         ${settings.paused && html`<${Badge} tone="info">Paused<//>`}`,
       actions: html`
         ${mayManage && html`
           <${Button} icon=${settings.paused ? "play" : "pause"} onClick=${togglePause}>${settings.paused ? "Resume" : "Pause"}<//>
+          ${stats.retrying > 0 && html`<${Button} onClick=${() => runRetries(name, stats.retrying)}>Retry now<//>`}
           <${Button} disabled=${removable === 0} onClick=${purgeQueue}>Purge<//>
           <${Button} icon="trash" label="Delete queue" onClick=${() => remove(queue)} />`}
-        ${row?.dead_letter && mayManage && html`
+        ${holdsDeadLetters && mayManage && html`
           <${Button} kind="primary" icon="undo-2" disabled=${removable === 0} onClick=${() => redrive(name, removable)}>
             Redrive
           <//>`}
-        ${!row?.dead_letter && maySend && html`
+        ${!holdsDeadLetters && maySend && html`
           <${Button} kind="primary" icon="send" onClick=${() => compose({ to: { queue: name } })}>Send message<//>`}`,
       summary: html`
         ${finding && html`<${Notice} tone=${finding.tone} title="This queue ${finding.message}.">${finding.action}<//>`}
         <${BacklogFigures} stats=${stats} more=${figures} />`,
       tabs: [
+        // Whoever opens a dead-letter queue wants to see the errors.
+        holdsDeadLetters && messages,
         {
           id: "activity",
           title: "Activity",
@@ -245,17 +321,19 @@ export function Queue({ name, tab }) {
             <${History} scope=${{ queue: name }} />
             <${Counters} counters=${stats.counters} />`,
         },
-        mayConsume && {
-          id: "messages",
-          title: "Messages",
-          count: depthOf(stats),
-          content: html`<${Messages} queue=${queue} mayManage=${mayManage} />`,
+        !holdsDeadLetters && messages,
+        (maySend || mayConsume) && {
+          id: "jobs",
+          title: "Jobs",
+          content: html`<${JobLookup} queue=${queue} mayManage=${mayManage} />`,
         },
         mayConsume && {
-          id: "scheduled",
-          title: "Scheduled",
+          id: "delayed",
+          title: "Delayed",
           count: stats.delayed,
-          content: html`<${Scheduled} query=${{ queue: name }} count=${stats.delayed} mayCancel=${mayManage} />`,
+          content: html`
+            <${Delayed} query=${{ queue: name }} count=${stats.delayed} mayCancel=${mayManage}
+              actions=${({ message_id }) => html`<${RunNow} queue=${name} job=${message_id} />`} />`,
         },
         {
           id: "subscriptions",

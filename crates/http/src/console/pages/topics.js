@@ -1,5 +1,5 @@
 // The list of topics, and the page of one topic.
-import { change, ensure, path, withQuery } from "../lib/api.js";
+import { change, ensure, path, requireNew, withQuery } from "../lib/api.js";
 import { NONE, age, number, plural, rate, size } from "../lib/format.js";
 import { html, useState } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
@@ -9,7 +9,7 @@ import { Depth, ageTone, columns } from "../parts/backlog.js";
 import { DetailPage, Link, Settings, purge } from "../parts/detail.js";
 import { History } from "../parts/history.js";
 import { Listing, useRow } from "../parts/listing.js";
-import { MESSAGES_PER_PAGE, MessageBrowser, Scheduled } from "../parts/messages.js";
+import { MESSAGES_PER_PAGE, MessageBrowser, Delayed } from "../parts/messages.js";
 import { compose } from "../parts/send.js";
 import { Subscriptions } from "../parts/subscriptions.js";
 import { Badge, Button, Card, Empty, Figures, PageHeader, Segments, Value } from "../ui/basics.js";
@@ -35,13 +35,21 @@ const PLACE_FIELDS = [
   },
 ];
 
+/** A family retains all topics that match its name, which is a filter. */
+const isFamily = (name) => /[*>]/.test(name);
+
 const lagOf = ({ slowest_cursor: cursor }) =>
   cursor
     ? html`<${Depth} count=${cursor.lag} tone=${ageTone(cursor.stats)} />`
     : html`<span class="faint">${NONE}</span>`;
 
 const COLUMNS = [
-  { title: "Name", kind: "name", sort: "name", cell: ({ name }) => html`<${Link} kind="topic" name=${name} />` },
+  {
+    title: "Name",
+    kind: "name",
+    sort: "name",
+    cell: ({ name }) => html`<${Link} kind="topic" name=${name} /> ${isFamily(name) && html`<${Badge}>Family<//>`}`,
+  },
   { ...columns.received, title: "Published", kind: "number" },
   {
     title: "Subscriptions",
@@ -74,21 +82,28 @@ function create() {
   ask({
     title: "Create a topic",
     fields: [
-      { name: "name", label: "Name", required: true, placeholder: "orders.created" },
+      {
+        name: "name",
+        label: "Name",
+        required: true,
+        placeholder: "orders.created",
+        hint: "A filter such as orders.> creates a family: one retained history of all matching topics.",
+      },
       {
         name: "retained",
         label: "Retain its messages",
         type: "checkbox",
         hint: "A retained topic can be browsed and replayed.",
+        when: ({ name }) => !isFamily(name),
       },
-      ...RETENTION_FIELDS.map((field) => ({ ...field, when: ({ retained }) => retained })),
+      ...RETENTION_FIELDS.map((field) => ({ ...field, when: ({ name, retained }) => retained || isFamily(name) })),
     ],
     confirm: "Create topic",
     async action({ name, retained, ...retention }) {
-      const { created } = await change("POST", "topics", { name });
       // Replacing the retention of an existing topic could delete its messages.
-      if (!created) throw new Error(`the topic ${name} exists already`);
-      if (retained) await ensure("PUT", path`topics/${name}/retention`, retention);
+      if (isFamily(name)) await requireNew(path`topics/${name}`, `family ${name}`);
+      else if (!(await change("POST", "topics", { name })).created) throw new Error(`the topic ${name} exists already`);
+      if (retained || isFamily(name)) await ensure("PUT", path`topics/${name}/retention`, retention);
       go("topics", name);
     },
   });
@@ -195,14 +210,14 @@ function Messages({ name, log }) {
   const url = path`topics/${name}/messages`;
   function choose(place) {
     if (place === "newest" || place === "oldest") return setStart({ place });
-    const fields = PLACE_FIELDS.filter((field) => field.name === place).map((field) => ({ ...field, when: undefined }));
+    const field = PLACE_FIELDS.find((field) => field.name === place) ?? { name: "key", label: "Key", required: true };
     async function action(values) {
       await ensure("GET", withQuery(url, { ...values, limit: 1 }));
       setStart({ place, ...values });
     }
     return ask({
-      title: `Show messages from ${place === "time" ? "a time" : "an offset"}`,
-      fields,
+      title: `Show ${{ time: "messages from a time", offset: "messages from an offset", key: "the last message of a key" }[place]}`,
+      fields: [{ ...field, when: undefined }],
       initial: { time: Date.now(), ...start },
       confirm: "Show",
       action,
@@ -232,9 +247,10 @@ function Messages({ name, log }) {
     next: ({ up_to, end, bookmark }) => up_to < end && bookmark,
     messages: ({ messages }) => messages,
   };
-  const places = { newest: "Newest", oldest: "Oldest", offset: "Offset…", time: "Time…" };
+  const places = { newest: "Newest", oldest: "Oldest", offset: "Offset…", time: "Time…", key: "Key…" };
   return html`
     <${MessageBrowser} key=${JSON.stringify([place, start])} ...${place === "newest" ? backwards : forwards}
+      showsTopics=${isFamily(name)}
       toolbar=${() => html`<${Segments} label="Start at" options=${places} value=${place} onChange=${choose} />`}
       empty=${html`<${Empty} title="No messages here">Messages appear as they are published.<//>`} />`;
 }
@@ -332,12 +348,12 @@ export function Topic({ name, tab }) {
     ];
     const cursors = log && html`<${Cursors} topic=${name} mayChange=${mayManage || mayRead} />`;
     return {
-      badges: log && html`<${Badge}>Retained<//>`,
+      badges: log && html`<${Badge}>${isFamily(name) ? "Retained family" : "Retained"}<//>`,
       actions: html`
         ${mayManage && html`
           ${log && html`<${Button} disabled=${count === 0} onClick=${() => purge({ name, url: `${url}/messages`, count })}>Purge<//>`}
           <${Button} icon="trash" label="Delete topic" onClick=${() => remove(topic)} />`}
-        ${mayPublish && html`
+        ${mayPublish && !isFamily(name) && html`
           <${Button} kind="primary" icon="send" onClick=${() => compose({ to: { topic: name } })}>Publish message<//>`}`,
       summary: html`<${Figures} figures=${figures} />`,
       tabs: [
@@ -350,10 +366,10 @@ export function Topic({ name, tab }) {
             ? html`<${Messages} name=${name} log=${log} />`
             : html`<${Retention} name=${name} mayManage=${mayManage} />`,
         },
-        mayRead && {
-          id: "scheduled",
-          title: "Scheduled",
-          content: html`<${Scheduled} query=${{ topic: name }} mayCancel=${mayManage} />`,
+        mayRead && !isFamily(name) && {
+          id: "delayed",
+          title: "Delayed",
+          content: html`<${Delayed} query=${{ topic: name }} mayCancel=${mayManage} />`,
         },
         {
           id: "subscriptions",

@@ -5,7 +5,7 @@ import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
 import { href, route } from "../lib/router.js";
 import { identity, isAdmin } from "../lib/session.js";
-import { Scheduled } from "../parts/messages.js";
+import { Delayed } from "../parts/messages.js";
 import { Badge, Button, Card, Empty, Loaded, PageHeader } from "../ui/basics.js";
 import { ask } from "../ui/dialog.js";
 import { PagedTable, Table } from "../ui/table.js";
@@ -113,7 +113,7 @@ function Holding({ account, kind }) {
       ${isAdmin() && !ACCESS_KINDS.includes(kind) && html`
         <${Button} kind="danger" icon="trash" onClick=${() => remove(`all ${what}`, url)}>Delete all<//>`}
     <//>
-    ${isDelayed ? html`<${Scheduled} query=${{}} />` : html`<${Objects} key=${url} url=${url} kind=${kind} />`}`;
+    ${isDelayed ? html`<${Delayed} query=${{}} />` : html`<${Objects} key=${url} url=${url} kind=${kind} />`}`;
 }
 
 function Totals() {

@@ -1,5 +1,5 @@
 // What a backlog means: when it deserves attention, and how it is shown.
-import { age, number, plural, rate, size } from "../lib/format.js";
+import { age, duration, number, plural, rate, size } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { Badge, Figures, Value } from "../ui/basics.js";
 import { Link } from "./detail.js";
@@ -8,6 +8,8 @@ import { Link } from "./detail.js";
 export const STUCK_MS = 30_000;
 /** A backlog stands out once its oldest message is this old. */
 const OLD_MS = 60_000;
+/** A backlog of this many messages stands out at once if nobody consumes it. */
+export const LARGE_BACKLOG = 1000;
 const NEARLY_FULL = 0.9;
 
 export const depthOf = (stats) => stats.ready + stats.in_flight + stats.blocked + stats.retrying;
@@ -16,8 +18,35 @@ export const hasTraffic = (stats) => stats.received_per_minute + stats.acked_per
 
 export const ageTone = (stats) => (stats.oldest_age_ms >= OLD_MS ? "warning" : undefined);
 
+/** How a consumer or a poller calls itself, as in "resizer on web-1, pid 4711". Empty if it says nothing. */
+export const workerName = ({ name, host, pid }) =>
+  [[name, host].filter(Boolean).join(" on "), pid != null && `pid ${pid}`].filter(Boolean).join(", ");
+
+/** The finding for each value of `limited_by`. `settings` adds the limit's value, if they are known. */
+const LIMITS = {
+  rate: ({ rate_limit: limit }) => [
+    "info",
+    "Rate limited",
+    `has reached its rate limit${limit ? ` of ${number(limit.count)} in ${duration(limit.per_ms)}` : ""}`,
+    "More consumers would not help. Raise the limit if the work allows it.",
+  ],
+  concurrency: ({ concurrency_limit: limit }) => [
+    "info",
+    "Concurrency limited",
+    `has reached its limit${limit ? ` of ${plural(limit, "job")}` : " of jobs"} in flight`,
+    "More consumers would not help. Raise the limit if the work allows it.",
+  ],
+  results: () => [
+    "bad",
+    "Results full",
+    "delivers nothing, because its results have reached their size limit",
+    "It continues when results expire. Raise the limit, or keep results for a shorter time.",
+  ],
+};
+
 /** Returns what is wrong with a row of `/v1/overview/queues` as `{ tone, label, message, action }`, or nothing. */
-export function diagnose({ depth, stats, paused, dead_letter, fullness, stalled_ms, stalled_consumer }) {
+export function diagnose(queue, settings = {}) {
+  const { depth, stats, paused, dead_letter, fullness, stalled_ms, stalled_consumer, limited_by } = queue;
   const finding = (tone, label, message, action) => ({ tone, label, message, action });
   const waiting = `${plural(depth, "message")} waiting, the oldest for ${age(stats.oldest_age_ms)}`;
   if (fullness >= NEARLY_FULL) {
@@ -30,8 +59,9 @@ export function diagnose({ depth, stats, paused, dead_letter, fullness, stalled_
     );
   }
   if (stalled_ms >= STUCK_MS && stalled_consumer) {
-    const { server, in_flight } = stalled_consumer;
-    const holder = `It holds ${plural(in_flight, "message")}${server ? ` and is connected to ${server}` : ""}.`;
+    const { label, server, in_flight } = stalled_consumer;
+    const who = workerName(label) ? `The consumer ${workerName(label)}` : "It";
+    const holder = `${who} holds ${plural(in_flight, "message")}${server ? ` and is connected to ${server}` : ""}.`;
     const action = `${holder} Restart it if its work should not take this long.`;
     return finding("bad", "Stuck consumer", `has a consumer that has acked nothing for ${age(stalled_ms)}`, action);
   }
@@ -45,10 +75,11 @@ export function diagnose({ depth, stats, paused, dead_letter, fullness, stalled_
       "Read why they failed, fix the cause, and redrive them.",
     );
   }
+  const isUnattended = stats.ready > 0 && stats.consumers === 0 && stats.acked_per_minute === 0;
+  if (isUnattended && (ageTone(stats) || depth >= LARGE_BACKLOG))
+    return finding("bad", "No consumers", `has no consumers and ${waiting}`, "Start a consumer.");
+  if (limited_by) return finding(...LIMITS[limited_by](settings));
   if (!ageTone(stats)) return undefined;
-  // A consumer over HTTP is attached only while it holds leases.
-  if (stats.consumers === 0 && stats.acked_per_minute === 0)
-    return finding("warning", "No consumers", `has no consumers and ${waiting}`, "Start a consumer.");
   const surplus = stats.acked_per_minute - stats.received_per_minute;
   const action =
     surplus > 0
@@ -60,7 +91,9 @@ export function diagnose({ depth, stats, paused, dead_letter, fullness, stalled_
 export function QueueStatus({ queue }) {
   const finding = diagnose(queue);
   if (finding) return html`<${Badge} tone=${finding.tone}>${finding.label}<//>`;
-  return html`<span class="muted">${hasTraffic(queue.stats) ? "Flowing" : "Idle"}</span>`;
+  const { depth, stats } = queue;
+  const calm = hasTraffic(stats) ? "Flowing" : depth + stats.delayed > 0 ? "Waiting" : "Idle";
+  return html`<span class="muted">${calm}</span>`;
 }
 
 /** A link to a queue. A narrow window has no column for the status, and shows a problem below the name. */
@@ -70,9 +103,12 @@ export function QueueName({ queue }) {
     ${diagnose(queue) && html`<div class="narrow"><${QueueStatus} queue=${queue} /></div>`}`;
 }
 
-/** A count with a bar. The scale is logarithmic and fixed, so that bars compare across pages: a million fills it. */
-export function Depth({ count, tone = "" }) {
-  const width = `${Math.min(Math.log10(count + 1) / 6, 1) * 100}%`;
+/**
+ * A count with a bar. The scale is logarithmic and fixed, so that bars compare across pages: a million fills it. The bar
+ * is never shorter than `fullness`, the used part of a limit.
+ */
+export function Depth({ count, fullness = 0, tone = "" }) {
+  const width = `${Math.min(Math.max(Math.log10(count + 1) / 6, fullness), 1) * 100}%`;
   return html`
     <span class="depth ${tone}">
       <${Value} of=${count} format=${number} />
@@ -86,7 +122,9 @@ export const columns = {
     title: "Backlog",
     kind: "number",
     sort: "depth",
-    cell: ({ depth, stats }) => html`<${Depth} count=${depth} tone=${ageTone(stats)} />`,
+    cell: ({ depth, fullness, stats }) => html`
+      <${Depth} count=${depth} fullness=${fullness} tone=${fullness >= NEARLY_FULL ? "bad" : ageTone(stats)} />
+      ${stats.delayed > 0 && html`<div class="muted">+${number(stats.delayed)} delayed</div>`}`,
   },
   oldest: {
     title: "Oldest",
@@ -109,7 +147,8 @@ export const columns = {
 
 /** The key figures of a queue or an inbox, followed by `more`. */
 export function BacklogFigures({ stats, more }) {
-  const parts = { ready: stats.ready, "in flight": stats.in_flight, blocked: stats.blocked, retrying: stats.retrying };
+  const { ready, in_flight, blocked, retrying, delayed } = stats;
+  const parts = { ready, "in flight": in_flight, blocked, retrying, "more delayed": delayed };
   const breakdown = Object.entries(parts)
     .filter(([, count]) => count > 0)
     .map(([state, count]) => `${number(count)} ${state}`.replaceAll(" ", "\u00a0"));

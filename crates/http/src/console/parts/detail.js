@@ -1,4 +1,4 @@
-// What the pages of a queue, a topic and a client have in common.
+// What the pages of a queue, a schedule, a topic and a client have in common.
 import { change } from "../lib/api.js";
 import { label, number, plural } from "../lib/format.js";
 import { html } from "../lib/preact.js";
@@ -36,7 +36,7 @@ export function DetailPage({ kind, name, tab, resource, content }) {
     ${current
       ? html`
         ${summary}
-        <${Tabs} tabs=${links} current=${current.id} />
+        ${links.length > 1 && html`<${Tabs} tabs=${links} current=${current.id} />`}
         <div key=${current.id} class="stack">${current.content}</div>`
       : html`<${Card}>${resource.error?.status === 404 ? missing : html`<${Loaded} resource=${resource} />`}<//>`}`;
 }
@@ -105,4 +105,5 @@ export const RETRY_FIELDS = [
   { name: "dead_letter_queue", label: "Dead-letter queue", unset: "Default", half: true },
   { name: "backoff_ms", label: "First retry after", type: "duration", required: true, half: true },
   { name: "max_backoff_ms", label: "Longest retry delay", type: "duration", required: true, half: true },
+  { name: "jitter_percent", label: "Retry jitter in percent", type: "number", required: true, half: true },
 ];

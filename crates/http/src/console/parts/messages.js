@@ -11,6 +11,7 @@ import { Destination, Link } from "./detail.js";
 
 export const MESSAGES_PER_PAGE = 25;
 const PREVIEW_CHARACTERS = 200;
+const GIST_CHARACTERS = 100;
 /** Limits that keep a large payload from freezing the page. The download is always complete. */
 const HIGHLIGHTED_TOKENS_MAX = 20_000;
 const DUMPED_BYTES_MAX = 16_384;
@@ -27,7 +28,22 @@ function highlight(json) {
   return pieces.map(({ text, kind }) => (kind ? html`<span class=${kind}>${text}</span>` : text));
 }
 
-function Payload({ message }) {
+/** The last line of a traceback says what went wrong. A stack trace says so in its first. */
+function gist(error) {
+  const lines = error.trim().split("\n");
+  const line = lines[0].startsWith("Traceback") ? lines.at(-1) : lines[0];
+  return line.length > GIST_CHARACTERS ? `${line.slice(0, GIST_CHARACTERS)}…` : line;
+}
+
+/** An error in one line, followed by the `children`, and by its whole text if that is longer. */
+export function Failure({ error, children }) {
+  return html`
+    <${Notice} tone="warning" title=${gist(error)}>${children}<//>
+    ${gist(error) !== error.trim() && html`<pre class="failure" tabindex="0" role="group" aria-label="Error">${error}</pre>`}`;
+}
+
+/** Shows the payload of `message`. `what` is its name for the reader, and `file` the name of its download. */
+export function Payload({ message, what = "Payload", file = `message-${message.message_id}` }) {
   const bytes = bytesOf(message);
   const text = message.payload_base64 == null ? (message.payload ?? "") : null;
   const views =
@@ -42,16 +58,16 @@ function Payload({ message }) {
   return html`
     <div class="payload">
       <div class="actions">
-        <${Segments} label="Payload format" options=${views} value=${view} onChange=${setView} />
+        <${Segments} label="${what} format" options=${views} value=${view} onChange=${setView} />
         <span class="muted">
           ${size(bytes.length)}
           ${view === "hex" && bytes.length > DUMPED_BYTES_MAX && `, the first ${size(DUMPED_BYTES_MAX)} shown`}
         </span>
         <${CopyButton} text=${raw} />
-        <${Button} kind="small" icon="download" label="Download the payload"
-          onClick=${() => download(bytes, `message-${message.message_id}`)} />
+        <${Button} kind="small" icon="download" label="Download the ${what.toLowerCase()}"
+          onClick=${() => download(bytes, file)} />
       </div>
-      <pre class=${view} tabindex="0" role="group" aria-label="Payload">${content}</pre>
+      <pre class=${view} tabindex="0" role="group" aria-label=${what}>${content}</pre>
     </div>`;
 }
 
@@ -63,10 +79,11 @@ export function Details({ message, actions }) {
     ["From", message.from],
     ["Topic", message.topic != null && html`<${Link} kind="topic" name=${message.topic} />`],
     ["Key", message.key],
+    ["Group", message.group],
     ["Message id", String(message.message_id)],
     ["Priority", message.priority > 0 && message.priority],
     ["Attempt", message.attempt > 1 && message.attempt],
-    ["Last error", !dead && message.last_error],
+    ["Suspect", message.suspect && "A consumer died with it, so it is leased alone"],
     ["Next attempt", message.retry_at != null && dateTime(message.retry_at)],
     ["Due", message.suspended ? "When its sender has the permission again" : message.deliver_at != null && dateTime(message.deliver_at)],
     ["Expires in", message.ttl_ms != null && duration(message.ttl_ms)],
@@ -79,9 +96,10 @@ export function Details({ message, actions }) {
   return html`
     <div class="details">
       ${dead && html`
-        <${Notice} tone="warning" title=${dead.error ?? "No reason was given."}>
+        <${Failure} error=${dead.error ?? "No reason was given."}>
           <br />Dead-lettered from <${Destination} to=${dead.origin} /> after ${plural(dead.attempts, "attempt")}, at ${dateTime(dead.at)}.
         <//>`}
+      ${!dead && message.last_error && html`<${Failure} error=${message.last_error}><br />The last delivery failed.<//>`}
       <${Payload} message=${message} />
       <div class="properties">
         <${Facts} facts=${facts} />
@@ -103,15 +121,15 @@ function status({ state, dead_letter, deliver_at, suspended }) {
   if (deliver_at) return html`<${Badge}>Due ${relative(deliver_at)}<//>`;
   if (state && state !== "ready")
     return html`<${Badge} tone=${state === "in_flight" ? "info" : "warning"}>${label(state)}<//>`;
-  return dead_letter && html`<${Badge} tone="warning">${dead_letter.error ?? "Dead letter"}<//>`;
+  return dead_letter && html`<${Badge} tone="warning">${gist(dead_letter.error ?? "Dead letter")}<//>`;
 }
 
 /**
  * Pages through messages. `url` and `next` are those of `usePages`, and `messages(data, position)` returns a page's messages.
- * `actions(message)` and `toolbar(data)` render buttons, and `note(data, position)` a remark above the list. The list stands
- * still while a message is open.
+ * `actions(message)` and `toolbar(data)` render buttons, and `note(data, position)` a remark above the list. `showsTopics`
+ * names the topic of each message. The list stands still while a message is open.
  */
-export function MessageBrowser({ title = "Messages", url, next, messages, actions, toolbar, note, empty }) {
+export function MessageBrowser({ title = "Messages", url, next, messages, actions, toolbar, note, showsTopics, empty }) {
   const [opened, setOpened] = useState(null);
   const pages = usePages(url, next, { paused: opened !== null });
   const rows = pages.data ? messages(pages.data, pages.position) : [];
@@ -126,7 +144,7 @@ export function MessageBrowser({ title = "Messages", url, next, messages, action
           <${Icon} name="chevron-right" />
           ${message.offset > 0 && html`<span class="offset">#${message.offset}</span>`}
           <time datetime=${message.timestamp}>${dateTime(message.timestamp)}</time>
-          <span class="sender">${message.from}</span>
+          <span class="sender">${showsTopics ? message.topic : message.from}</span>
           ${message.key != null && html`
             <span class="sender"><${Icon} name="key-round" /><span class="visually-hidden">key</span> ${message.key}</span>`}
           <code>${preview(message)}</code>
@@ -149,9 +167,12 @@ export function MessageBrowser({ title = "Messages", url, next, messages, action
     <//>`;
 }
 
-/** The delayed messages of a destination. `query` names it, as in `{ queue: "jobs" }`. `count` is their number, if known. */
-export function Scheduled({ query, count, mayCancel }) {
-  const url = withQuery("scheduled", query);
+/**
+ * The delayed messages of a destination. `query` names it, as in `{ queue: "jobs" }`. `count` is their number, if known.
+ * `actions(message)` renders further buttons.
+ */
+export function Delayed({ query, count, mayCancel, actions }) {
+  const url = withQuery("delayed", query);
   function cancel(what, id) {
     ask({
       title: `Cancel ${what}?`,
@@ -161,19 +182,20 @@ export function Scheduled({ query, count, mayCancel }) {
       action: async () => `Cancelled ${plural((await change("DELETE", withQuery(url, { id }))).removed, "message")}.`,
     });
   }
-  const all = ({ scheduled, next }) =>
-    `${count == null && next ? "more than " : ""}${plural(count || scheduled.length, "scheduled message")}`;
+  const all = ({ delayed, next }) =>
+    `${count == null && next ? "more than " : ""}${plural(count || delayed.length, "delayed message")}`;
   return html`
-    <${MessageBrowser} title="Scheduled messages"
+    <${MessageBrowser} title="Delayed messages"
       url=${(after) => withQuery(url, { after, limit: MESSAGES_PER_PAGE })}
       next=${(data) => data.next}
-      messages=${(data) => data.scheduled.map(({ id, deliver_at, suspended, message }) => ({ ...message, id, deliver_at, suspended }))}
-      actions=${({ id }) => mayCancel && html`
-        <${Button} kind="small danger" icon="x" onClick=${() => cancel("1 scheduled message", id)}>Cancel message<//>`}
-      toolbar=${(data) => mayCancel && data.scheduled.length > 0 && html`
+      messages=${(data) => data.delayed.map(({ id, deliver_at, suspended, message }) => ({ ...message, id, deliver_at, suspended }))}
+      actions=${(message) => mayCancel && html`
+        ${actions?.(message)}
+        <${Button} kind="small danger" icon="x" onClick=${() => cancel("1 delayed message", message.id)}>Cancel message<//>`}
+      toolbar=${(data) => mayCancel && data.delayed.length > 0 && html`
         <${Button} kind="small danger" onClick=${() => cancel(all(data))}>Cancel all<//>`}
       empty=${html`
-        <${Empty} title="Nothing is scheduled">
+        <${Empty} title="Nothing is delayed">
           A message that is sent with a delay waits here until it is due.
         <//>`} />`;
 }

@@ -1,5 +1,5 @@
 // The dialog that sends or publishes a message.
-import { ensure } from "../lib/api.js";
+import { ensure, randomKey } from "../lib/api.js";
 import { dateTime, plural } from "../lib/format.js";
 import { isJson } from "../lib/payload.js";
 import { ask } from "../ui/dialog.js";
@@ -16,7 +16,8 @@ const DESTINATION_FIELDS = [
   { name: "name", label: "Name", required: true, half: true, when: ({ kind }) => kind !== "all" },
 ];
 
-const MESSAGE_FIELDS = [
+/** The fields of a message that a schedule has too. */
+export const MESSAGE_FIELDS = [
   { name: "payload", label: "Payload", type: "code", rows: 7, placeholder: '{"order": 17}' },
   {
     name: "format",
@@ -34,7 +35,7 @@ const MESSAGE_FIELDS = [
     hint: "One per line.",
     advanced: true,
   },
-  { name: "from", label: "From client", unset: "anonymous", half: true, advanced: true },
+  { name: "group", label: "Group", unset: "None", half: true, advanced: true },
   {
     name: "priority",
     label: "Priority",
@@ -43,8 +44,12 @@ const MESSAGE_FIELDS = [
     advanced: true,
     options: { 0: "0 (default)", 1: "1", 2: "2", 3: "3 (highest)" },
   },
-  { name: "delay_ms", label: "Delay", type: "duration", unset: "None", half: true, advanced: true },
   { name: "ttl_ms", label: "Time to live", type: "duration", unset: "No limit", half: true, advanced: true },
+];
+
+const SEND_FIELDS = [
+  { name: "from", label: "From client", unset: "anonymous", half: true, advanced: true },
+  { name: "delay_ms", label: "Delay", type: "duration", unset: "None", half: true, advanced: true },
 ];
 
 function parseHeader(line) {
@@ -54,7 +59,7 @@ function parseHeader(line) {
 }
 
 /** The payload is sent as text even if it is JSON, so that it is stored exactly as it was written. */
-function toMessage(to, { payload, format, key, headers, from, priority, delay_ms, ttl_ms }) {
+export function toMessage(to, { payload, format, key, group, headers, from, priority, delay_ms, ttl_ms }) {
   const text = payload ?? "";
   if (format === "json" && !isJson(text)) throw new Error("the payload is not valid JSON");
   const named = Object.fromEntries((headers ?? []).map(parseHeader));
@@ -64,6 +69,7 @@ function toMessage(to, { payload, format, key, headers, from, priority, delay_ms
     to,
     from,
     key,
+    group,
     delay_ms,
     ttl_ms,
     headers: named,
@@ -71,12 +77,12 @@ function toMessage(to, { payload, format, key, headers, from, priority, delay_ms
     content_type: isTypedAsJson ? "application/json" : null,
     ...(format === "base64" ? { payload_base64: text.replace(/\s/g, "") } : { payload: text }),
   };
-  return Object.fromEntries(Object.entries(message).filter(([, value]) => value !== null));
+  return Object.fromEntries(Object.entries(message).filter(([, value]) => value != null));
 }
 
-function describeAck({ offset, inboxes, matched, full, deliver_at }) {
-  if (deliver_at) return `Scheduled for ${dateTime(deliver_at)}.`;
-  if (matched == null && offset != null) return `Sent, at offset ${offset}.`;
+function describeAck({ message_id, offset, inboxes, matched, full, deliver_at }) {
+  if (deliver_at) return `Delayed until ${dateTime(deliver_at)}, with id ${message_id}.`;
+  if (matched == null && offset != null) return `Sent, at offset ${offset} with id ${message_id}.`;
   const retained = offset == null ? "" : `, and retained at offset ${offset}`;
   const skipped = full ? ` ${plural(full, "full subscriber was", "full subscribers were")} skipped.` : "";
   return `Published to ${plural(inboxes, "subscriber")}${retained}.${skipped}`;
@@ -90,14 +96,14 @@ export function compose({ to, from, name }) {
   const keys = new Map();
   ask({
     title: to ? `${verb} to ${target}` : `Send as ${from}`,
-    fields: [...(to ? [] : DESTINATION_FIELDS), ...MESSAGE_FIELDS],
+    fields: [...(to ? [] : DESTINATION_FIELDS), ...MESSAGE_FIELDS, ...SEND_FIELDS],
     initial: { kind: "client", name, from, format: "auto", priority: "0" },
     confirm: verb,
     async action(values) {
       const chosen = values.kind === "client" ? values.name : { [values.kind]: values.name ?? "clients" };
       const message = toMessage(to ?? chosen, values);
       const text = JSON.stringify(message);
-      if (!keys.has(text)) keys.set(text, crypto.getRandomValues(new Uint32Array(4)).join("-"));
+      if (!keys.has(text)) keys.set(text, randomKey());
       return describeAck(await ensure("POST", "messages", message, { headers: { "Idempotency-Key": keys.get(text) } }));
     },
   });

@@ -68,16 +68,20 @@ export function Pager({ back, forward, children }) {
     </footer>`;
 }
 
-/** A `Table` of the array `field` at `url`. The next page starts after the response's `next`, or else the last row's key. */
+/**
+ * A `Table` of the array `field` at `url`, or of what `arrange(rows, data)` makes of it. The next page starts after the
+ * response's `next`, or else the last row's key.
+ */
 export function PagedTable({ url, field, empty, arrange = (rows) => rows, ...table }) {
   const pages = usePages(
     (after) => withQuery(url, { after, limit: PAGE_SIZE }),
     (data) => data.next ?? (data.more && table.rowKey(data[field].at(-1))),
   );
-  return html`
-    <${Loaded} resource=${pages}>
-      ${(data) => html`
-        ${data[field].length > 0 ? html`<${Table} rows=${arrange(data[field])} ...${table} />` : empty}
-        ${(pages.back || pages.forward) && html`<${Pager} ...${pages}>Page ${pages.number}<//>`}`}
-    <//>`;
+  function content(data) {
+    const rows = arrange(data[field], data);
+    return html`
+      ${rows.length > 0 ? html`<${Table} rows=${rows} ...${table} />` : empty}
+      ${(pages.back || pages.forward) && html`<${Pager} ...${pages}>Page ${pages.number}<//>`}`;
+  }
+  return html`<${Loaded} resource=${pages}>${content}<//>`;
 }

@@ -2,18 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use restante_broker::InboxPage;
 use restante_proto::client::{ClientInfo, Delivery};
-use restante_proto::command::{Headers, MESSAGE_KEY, decode_content};
+use restante_proto::command::{Headers, MESSAGE_GROUP, MESSAGE_KEY, decode_content};
 use restante_proto::{Name, Offset, Stamp};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::payload::{embeddable, is_json};
-use super::{CONTENT_TYPE, DeadLetter, DeliveryReceipt, instant};
+use super::payload::Shown;
+use super::{DeadLetter, DeliveryReceipt, instant};
 
 /// A request to register a client.
 #[derive(Debug, Deserialize)]
@@ -108,7 +106,7 @@ pub enum ConsumerKind {
 pub struct Message {
     /// Its offset there.
     pub offset: u64,
-    /// The cluster-wide message id.
+    /// The cluster-wide message id. In a queue it is the id of the job.
     pub message_id: u64,
     /// The sender's name.
     pub from: String,
@@ -128,6 +126,9 @@ pub struct Message {
     /// Its key, which is the value of its `message-key` header.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
+    /// Its group, which is the value of its `message-group` header.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
     /// Its priority.
     pub priority: u8,
     /// When the cluster accepted it, in RFC 3339.
@@ -146,6 +147,9 @@ pub struct Message {
     /// Why the previous attempt failed, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
+    /// Whether a consumer died, or let the lease expire, while it worked on the message. A queue leases such a suspect
+    /// alone, and a worker should run nothing else beside it.
+    pub suspect: bool,
     /// Set while the message is in a dead-letter queue.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letter: Option<DeadLetter>,
@@ -170,11 +174,8 @@ impl Message {
 
     /// Converts a delivery whose content is already decoded.
     pub fn decoded(delivery: &Delivery, headers: Headers, body: &[u8]) -> Self {
-        let is_message = delivery.receipt.is_none();
-        let text = std::str::from_utf8(body).ok().filter(|_| is_message).map(str::to_owned);
-        let base64 = (is_message && text.is_none()).then(|| STANDARD.encode(body));
-        let content_type = headers.iter().find(|(name, _)| name.eq_ignore_ascii_case(CONTENT_TYPE));
-        let json = text.as_deref().filter(|_| content_type.is_some_and(|(_, kind)| is_json(kind))).and_then(embeddable);
+        let Shown { text, json, base64 } =
+            if delivery.receipt.is_none() { Shown::payload(&headers, body) } else { Shown::default() };
         let history = delivery.history.as_deref();
         Self {
             offset: delivery.offset.0,
@@ -183,7 +184,8 @@ impl Message {
             payload: text,
             payload_json: json,
             payload_base64: base64,
-            key: headers.iter().find(|(name, _)| name == MESSAGE_KEY).map(|(_, key)| key.clone()),
+            key: first_header(&headers, MESSAGE_KEY),
+            group: first_header(&headers, MESSAGE_GROUP),
             headers: by_name(headers),
             priority: delivery.priority,
             timestamp: delivery.timestamp.to_string(),
@@ -193,6 +195,7 @@ impl Message {
             delivery_count: delivery.delivery_count(),
             attempt: delivery.attempt(),
             last_error: history.and_then(|history| history.last_error.clone()),
+            suspect: history.is_some_and(|history| history.is_suspect),
             dead_letter: history.and_then(|history| history.dead_letter.as_ref()).map(DeadLetter::from),
             ttl_ms: delivery.ttl_ms,
             topic: delivery.topic.as_ref().map(Name::to_string),
@@ -208,8 +211,13 @@ impl Message {
 #[allow(dead_code, reason = "only describes the schema")]
 pub struct Binary(Vec<u8>);
 
+/// The value of the first header called `wanted`.
+pub(super) fn first_header(headers: &Headers, wanted: &str) -> Option<String> {
+    headers.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone())
+}
+
 /// Combines the values of repeated headers, as HTTP does.
-fn by_name(headers: Headers) -> BTreeMap<String, String> {
+pub(super) fn by_name(headers: Headers) -> BTreeMap<String, String> {
     let mut combined = BTreeMap::<String, String>::new();
     for (name, value) in headers {
         combined.entry(name).and_modify(|earlier| earlier.extend([", ", &value])).or_insert(value);

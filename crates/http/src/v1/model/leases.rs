@@ -3,13 +3,17 @@
 use std::fmt;
 use std::str::FromStr;
 
-use restante_proto::queue::{LeaseStatus, Nack};
+use bytes::Bytes;
+use restante_proto::consumer::ConsumerLabel;
+use restante_proto::queue::{LeaseStatus, Nack, Settlement};
 use restante_proto::{ConsumerId, Id, Tag, limits};
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 
 #[cfg(test)]
 use super::PartSchema;
-use super::{Message, SendRequest, within};
+use super::payload::given_bytes;
+use super::{Message, SendRequest, name, present, within};
 use crate::v1::problem::Problem;
 
 /// One lease. Its token is a string because its two numbers do not fit one JSON number.
@@ -58,14 +62,43 @@ pub struct ReceiveRequest {
     /// The duration of the leases in milliseconds. Defaults to the queue's.
     #[cfg_attr(test, schema(minimum = 1, maximum = 43_200_000))]
     pub lease_ms: Option<u64>,
+    /// The worker's name in listings. Requests with the same `name`, `host` and `pid` count as one worker.
+    #[cfg_attr(test, schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255))]
+    pub name: Option<String>,
+    /// The host name of the worker's machine. Defaults to the address that the request comes from.
+    #[cfg_attr(test, schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255))]
+    pub host: Option<String>,
+    /// The id of the worker's process.
+    #[cfg_attr(test, schema(minimum = 0, maximum = 2_147_483_647))]
+    pub pid: Option<u64>,
 }
 
 impl ReceiveRequest {
+    /// Validates what the worker says about itself. `remote` is its address, with or without a port.
+    pub fn label(&self, remote: &str) -> Result<ConsumerLabel, Problem> {
+        let text =
+            |field, text: &Option<String>| text.as_deref().map(|it| name(field, it).map(|_| it.to_owned())).transpose();
+        Ok(ConsumerLabel {
+            name: text("name", &self.name)?,
+            host: text("host", &self.host)?.or_else(|| host_of(remote)),
+            pid: within("pid", self.pid, 0..=i32::MAX as u64)?.map(|pid| pid as u32),
+        })
+    }
+
     /// Validates the request. Returns the number of messages and the duration of the leases.
     pub fn limits(&self) -> Result<(usize, Option<u64>), Problem> {
         let max_messages = within("max_messages", self.max_messages, 1..=limits::HTTP_INBOX_MESSAGES_MAX as u64)?;
         Ok((max_messages.unwrap_or(1) as usize, within("lease_ms", self.lease_ms, 1..=limits::LEASE_MS_MAX)?))
     }
+}
+
+/// An address without its port, which changes with every connection.
+fn host_of(remote: &str) -> Option<String> {
+    let host = match remote.parse::<std::net::IpAddr>() {
+        Ok(_) => remote,
+        Err(_) => remote.rsplit_once(':').map_or(remote, |(host, _)| host).trim_matches(['[', ']']),
+    };
+    name("host", host).is_ok().then(|| host.to_owned())
 }
 
 /// A leased message.
@@ -93,7 +126,7 @@ pub struct LeasedMessages {
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"send": []}))))]
 #[serde(deny_unknown_fields)]
 pub struct AckAndSendRequest {
-    /// The sender of the results: a registered client. Defaults to the owner of an inbox, or else to `anonymous`.
+    /// The sender of the results: a registered client. Defaults to the owner of the inbox.
     #[cfg_attr(test, schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255))]
     pub from: Option<String>,
     /// Messages to send atomically with the ack. Together they may be as large as one message.
@@ -102,12 +135,107 @@ pub struct AckAndSendRequest {
     pub(crate) send: Vec<SendRequest>,
 }
 
+/// What to store or to send with the ack of a lease. A result and `send` exclude each other.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"result_json": {"width": 640}}))))]
+#[serde(deny_unknown_fields)]
+pub struct AckLeaseRequest {
+    /// The job's result as text, up to 256 KiB. A queue without `result_ttl_ms` discards it.
+    pub result: Option<String>,
+    /// The result as a JSON value, stored as it is written here.
+    #[serde(default, deserialize_with = "present")]
+    #[cfg_attr(test, schema(value_type = Value, required = false))]
+    pub result_json: Option<Box<RawValue>>,
+    /// A binary result, in base64.
+    #[cfg_attr(test, schema(format = Byte))]
+    pub result_base64: Option<String>,
+    /// The sender of the messages in `send`: a registered client. Defaults to `anonymous`.
+    #[cfg_attr(test, schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255))]
+    pub from: Option<String>,
+    /// Messages to send atomically with the ack. Together they may be as large as one message.
+    #[serde(default)]
+    #[cfg_attr(test, schema(value_type = Vec<PartSchema>, max_items = 32))]
+    pub(crate) send: Vec<SendRequest>,
+}
+
+impl AckLeaseRequest {
+    /// Validates the result.
+    pub fn settlement(&self) -> Result<Settlement, Problem> {
+        ack_with(&self.result, &self.result_json, &self.result_base64)
+    }
+}
+
+/// A lease to ack, and the result of its job.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct LeaseResult {
+    /// The `lease` of the message.
+    pub lease: LeaseToken,
+    /// The job's result as text, up to 256 KiB. A queue without `result_ttl_ms` discards it.
+    pub result: Option<String>,
+    /// The result as a JSON value, stored as it is written here.
+    #[serde(default, deserialize_with = "present")]
+    #[cfg_attr(test, schema(value_type = Value, required = false))]
+    pub result_json: Option<Box<RawValue>>,
+    /// A binary result, in base64.
+    #[cfg_attr(test, schema(format = Byte))]
+    pub result_base64: Option<String>,
+}
+
+impl LeaseResult {
+    /// Validates the lease and the result.
+    pub fn settlement(&self) -> Result<(Lease, Settlement), Problem> {
+        let lease = self.lease.0.parse().map_err(|problem: Problem| problem.at("lease"))?;
+        Ok((lease, ack_with(&self.result, &self.result_json, &self.result_base64)?))
+    }
+}
+
+/// The ack that stores the result in one of these fields, if there is one.
+fn ack_with(
+    text: &Option<String>,
+    json: &Option<Box<RawValue>>,
+    base64: &Option<String>,
+) -> Result<Settlement, Problem> {
+    let Some(result) = given_bytes("result", text, json, base64)? else { return Ok(Settlement::Ack) };
+    check_size("result", result.len(), limits::JOB_RESULT_BYTES_MAX)?;
+    Ok(Settlement::Complete(Bytes::from(result.into_owned())))
+}
+
+fn check_size(field: &str, bytes: usize, max: usize) -> Result<(), Problem> {
+    if bytes > max {
+        return Err(Problem::too_large(format!("the {field} has {bytes} bytes; the limit is {max}")).at(field));
+    }
+    Ok(())
+}
+
+/// A job's progress.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"progress": "17 of 40 pages"}))))]
+#[serde(deny_unknown_fields)]
+pub struct ProgressRequest {
+    /// Any text, up to 256 bytes.
+    pub progress: String,
+}
+
+impl ProgressRequest {
+    /// Validates the progress.
+    pub fn settlement(self) -> Result<Settlement, Problem> {
+        check_size("progress", self.progress.len(), limits::PROGRESS_BYTES_MAX)?;
+        Ok(Settlement::Progress(self.progress))
+    }
+}
+
 /// The result of an ack, a nack, an extension or a commit.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Settled {
     /// What became of the delivery.
     pub status: LeaseStatus,
+    /// With `send`: the id of the first message. The others have the following ids, one for each destination. Missing if
+    /// the delivery was acked before.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub message_id: Option<u64>,
     /// With `send`: the number of copies that inboxes and queues received. Missing if the delivery was acked before.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inboxes: Option<u32>,
@@ -121,18 +249,23 @@ pub struct Settled {
 
 impl From<LeaseStatus> for Settled {
     fn from(status: LeaseStatus) -> Self {
-        Self { status, inboxes: None, full: None, duplicate: None }
+        Self { status, message_id: None, inboxes: None, full: None, duplicate: None }
     }
 }
 
-/// Leases to ack.
+/// Leases to ack: 1 to 1000 in both lists together.
 #[derive(Debug, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"leases": ["9c41e07b0000-1"]}))))]
 #[serde(deny_unknown_fields)]
 pub struct AckLeasesRequest {
-    /// The `lease` of each message.
-    #[cfg_attr(test, schema(min_items = 1, max_items = 1000))]
+    /// The `lease` of each message that has no result.
+    #[serde(default)]
+    #[cfg_attr(test, schema(max_items = 1000))]
     pub leases: Vec<LeaseToken>,
+    /// The leases that have a result.
+    #[serde(default)]
+    #[cfg_attr(test, schema(max_items = 1000))]
+    pub results: Vec<LeaseResult>,
 }
 
 /// The result of acking several leases.
@@ -141,7 +274,9 @@ pub struct AckLeasesRequest {
 pub struct AckedLeases {
     /// Number of the given leases that are acked, by this request or an earlier one.
     pub acked: usize,
-    /// The status of each lease, in request order. Any other than `acked` means that the lease was stale.
+    /// The status of each lease, first those of `leases` and then those of `results`. `backpressure` means that the
+    /// lease continues because there is no room for its result, so ack it again later. Any other than that and `acked`
+    /// means that the lease was stale.
     pub statuses: Vec<LeaseStatus>,
 }
 
@@ -152,6 +287,8 @@ pub struct AckedLeases {
 pub enum NackAction {
     /// Make it available again at once, without counting the attempt.
     Release,
+    /// Make it available again after `delay_ms`, without counting the attempt.
+    Postpone,
     /// Count the attempt. The message is delivered again, or dead-lettered if that was its last attempt.
     Retry,
     /// Count the attempt, and dead-letter the message now.
@@ -165,9 +302,10 @@ pub enum NackAction {
 pub struct NackRequest {
     /// What to do with the message. Defaults to `retry`.
     pub action: Option<NackAction>,
-    /// Only for `retry`: the delay in milliseconds, which replaces the backoff.
+    /// The delay in milliseconds. Required for `postpone`. For `retry` it replaces the backoff.
     pub delay_ms: Option<u64>,
-    /// Why the attempt failed. The first 256 bytes are stored with the message, unless it is released.
+    /// Why the attempt failed. A queue stores the first 8 KiB with the message, and an inbox the first 256 bytes. A
+    /// release or a postponement stores none.
     pub reason: Option<String>,
 }
 
@@ -178,10 +316,12 @@ impl NackRequest {
         match (self.action.unwrap_or(NackAction::Retry), self.delay_ms) {
             (NackAction::Retry, delay_ms) => Ok(Nack::Retry { delay_ms, error: reason }),
             (NackAction::Release, None) => Ok(Nack::Release),
+            (NackAction::Postpone, Some(delay_ms)) => Ok(Nack::Postpone { delay_ms }),
+            (NackAction::Postpone, None) => Err(Problem::invalid_field("delay_ms", "is required to postpone")),
             (NackAction::DeadLetter, None) => {
                 Ok(Nack::DeadLetter { reason: reason.unwrap_or_else(|| "the consumer gave no reason".to_owned()) })
             }
-            (_, Some(_)) => Err(Problem::invalid_field("delay_ms", "is only allowed with the action `retry`")),
+            (_, Some(_)) => Err(Problem::invalid_field("delay_ms", "is only allowed with `retry` and `postpone`")),
         }
     }
 }
@@ -206,6 +346,14 @@ impl ExtendRequest {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn default_host_has_no_port() {
+        for (remote, host) in [("10.0.0.1:80", "10.0.0.1"), ("[::1]:80", "::1"), ("::1", "::1"), ("web:80", "web")] {
+            assert_eq!(host_of(remote).as_deref(), Some(host));
+        }
+        assert_eq!(host_of(""), None);
+    }
 
     #[test]
     fn lease_token_round_trips() {

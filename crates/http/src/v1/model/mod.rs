@@ -3,6 +3,7 @@
 pub(super) mod access;
 pub(super) mod cluster;
 mod inbox;
+mod jobs;
 mod leases;
 mod overview;
 mod payload;
@@ -22,6 +23,7 @@ use restante_proto::{Name, NameKind, Stamp, Time, Timestamp};
 use serde::{Deserialize, Deserializer};
 
 pub use self::inbox::*;
+pub use self::jobs::*;
 pub use self::leases::*;
 pub use self::overview::*;
 pub(super) use self::payload::media_type;

@@ -3,7 +3,7 @@
 use restante_proto::Stamp;
 use restante_proto::history::{self, Counts, Point};
 use restante_proto::overview::{self, Details, Item};
-use restante_proto::query::{ConsumerInfo, Stats};
+use restante_proto::query::{ConsumerInfo, QueueLimit, Stats};
 use serde::Serialize;
 
 use super::{Cursor, instant};
@@ -83,6 +83,14 @@ pub struct QueueRow {
     pub max_bytes: Option<u64>,
     /// How much of the tighter limit is used, where 1 is full.
     pub fullness: f64,
+    /// Number of ready messages that wait to be leased alone, because a consumer died with them.
+    pub suspects: u64,
+    /// Number of ended jobs whose record it keeps.
+    pub results: u64,
+    /// What those count against the limit on results, in bytes.
+    pub result_bytes: u64,
+    /// The limit that keeps it from leasing its ready messages, if there is one.
+    pub limited_by: Option<QueueLimit>,
     /// Its messages.
     pub stats: Stats,
 }
@@ -103,6 +111,10 @@ impl QueueRow {
             max_messages: limit(queue.max_messages),
             max_bytes: limit(queue.max_bytes),
             fullness: queue.fullness(),
+            suspects: queue.suspects,
+            results: queue.results,
+            result_bytes: queue.result_bytes,
+            limited_by: queue.limited_by,
             stalled_consumer: queue.stalled_consumer,
             stats,
         })

@@ -1,13 +1,19 @@
 //! JSON payloads, which are stored as the bytes that the sender wrote and never printed again from parsed values.
 
+use std::borrow::Cow;
 use std::fmt;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use restante_proto::command::Headers;
 use restante_proto::limits;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use super::CONTENT_TYPE;
 use crate::v1::extract::has_few_values;
+use crate::v1::problem::Problem;
 
 /// Maximum nesting of a payload that is embedded in a response. Common parsers give up at 100 or 128 levels.
 const DEPTH_MAX: usize = 64;
@@ -18,20 +24,69 @@ pub(in crate::v1) fn media_type(content_type: &str) -> String {
 }
 
 /// Whether a content type is `application/json` or a type that builds on it.
-pub(super) fn is_json(content_type: &str) -> bool {
+fn is_json(content_type: &str) -> bool {
     let kind = media_type(content_type);
     kind.ends_with("/json") || kind.ends_with("+json")
 }
 
+/// Returns the bytes that a request gives in the field `field`, `{field}_json` or `{field}_base64`, if it has one of them.
+pub(super) fn given_bytes<'a>(
+    field: &str,
+    text: &'a Option<String>,
+    json: &'a Option<Box<RawValue>>,
+    base64: &Option<String>,
+) -> Result<Option<Cow<'a, [u8]>>, Problem> {
+    let invalid = |suffix, rule| Problem::invalid_field(&format!("{field}_{suffix}"), rule);
+    match (text, json, base64) {
+        (Some(text), Some(json), None) if !is_same_json(text, json.get()) => {
+            Err(invalid("json", format!("differs from `{field}`; remove the one that is outdated")))
+        }
+        (Some(text), _, None) => Ok(Some(text.as_bytes().into())),
+        (None, json, None) => Ok(json.as_ref().map(|json| json.get().as_bytes().into())),
+        (None, None, Some(base64)) => match STANDARD.decode(base64) {
+            Ok(bytes) => Ok(Some(bytes.into())),
+            Err(error) => Err(invalid("base64", format!("must be padded base64: {error}"))),
+        },
+        (_, _, Some(_)) => Err(invalid("base64", format!("excludes `{field}` and `{field}_json`; use one"))),
+    }
+}
+
+/// Bytes as a response shows them: as text, and then perhaps as a JSON value too, or else in base64.
+#[derive(Debug, Default)]
+pub(super) struct Shown {
+    pub text: Option<String>,
+    pub json: Option<Box<RawValue>>,
+    pub base64: Option<String>,
+}
+
+impl Shown {
+    pub fn new(bytes: &[u8], may_be_json: bool) -> Self {
+        match std::str::from_utf8(bytes) {
+            Ok(text) => Self {
+                text: Some(text.to_owned()),
+                json: may_be_json.then(|| embeddable(text)).flatten(),
+                base64: None,
+            },
+            Err(_) => Self { base64: Some(STANDARD.encode(bytes)), ..Self::default() },
+        }
+    }
+
+    /// Shows a payload, which may be JSON only if its headers say so.
+    pub fn payload(headers: &Headers, payload: &[u8]) -> Self {
+        let content_type = headers.iter().find(|(name, _)| name.eq_ignore_ascii_case(CONTENT_TYPE));
+        Self::new(payload, content_type.is_some_and(|(_, kind)| is_json(kind)))
+    }
+}
+
 /// Returns `text` as a value to embed in a response, unless a client's parser could reject it. One such payload would
 /// make the whole response unreadable.
-pub(super) fn embeddable(text: &str) -> Option<Box<RawValue>> {
+fn embeddable(text: &str) -> Option<Box<RawValue>> {
     Portable { depth: DEPTH_MAX }.deserialize(&mut serde_json::Deserializer::from_str(text)).ok()?;
     serde_json::from_str(text).ok()
 }
 
 /// Whether two JSON texts have the same value for a parser that reads every number as a double, as JavaScript does.
-pub(super) fn is_same_json(one: &str, other: &str) -> bool {
+fn is_same_json(one: &str, other: &str) -> bool {
     let parse = |text: &str| {
         has_few_values(text.as_bytes(), limits::JSON_VALUES_MAX).then(|| serde_json::from_str::<Value>(text).ok())?
     };

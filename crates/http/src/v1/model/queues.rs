@@ -1,8 +1,8 @@
 //! Queues, their settings and retry policies.
 
 use restante_proto::limits;
-use restante_proto::query::{self, ConsumerInfo, QueueInfo};
-use restante_proto::queue::{self, QueueSetting, RetrySetting};
+use restante_proto::query::{self, ConsumerInfo, Poller, QueueInfo};
+use restante_proto::queue::{self, QueueSetting, RateLimit, RetrySetting};
 use restante_proto::sharing::Overflow;
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +31,9 @@ pub struct QueueSettingsRequest {
     /// The longest delay that the backoff reaches, in milliseconds.
     #[cfg_attr(test, schema(minimum = 0))]
     pub max_backoff_ms: Option<u64>,
+    /// Each delay of the backoff is shortened by a pseudo-random part of up to this many percent.
+    #[cfg_attr(test, schema(minimum = 0, maximum = 100))]
+    pub jitter_percent: Option<u64>,
     /// An existing queue that takes the dead-lettered messages. Null for a default one, created when first needed.
     #[serde(default, deserialize_with = "present")]
     #[cfg_attr(test, schema(value_type = Option<String>, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255))]
@@ -51,13 +54,56 @@ pub struct QueueSettingsRequest {
     pub overflow: Option<Overflow>,
     /// A paused queue accepts messages but leases none.
     pub paused: Option<bool>,
+    /// Limits how fast messages are leased, across all consumers. Null for no limit.
+    #[serde(default, deserialize_with = "present")]
+    #[cfg_attr(test, schema(value_type = Option<RateLimitRequest>))]
+    pub rate_limit: Option<Option<RateLimitRequest>>,
+    /// Maximum number of messages that are leased at once, across all consumers. Null for no limit.
+    #[serde(default, deserialize_with = "present")]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
+    pub concurrency_limit: Option<Option<u64>>,
+    /// How long the queue keeps how a job ended, and its result, in milliseconds. Null deletes them and keeps none.
+    #[serde(default, deserialize_with = "present")]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
+    pub result_ttl_ms: Option<Option<u64>>,
+    /// The queue leases nothing while its results have this many bytes. Null for the cluster's quota.
+    #[serde(default, deserialize_with = "present")]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
+    pub max_result_bytes: Option<Option<u64>>,
+}
+
+/// A token bucket: in any period, the queue grants at most `burst` leases more than `count` per `per_ms` allow.
+#[derive(Debug, Clone, Copy, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"count": 50, "per_ms": 1000}))))]
+#[serde(deny_unknown_fields)]
+pub struct RateLimitRequest {
+    /// Number of leases in each period.
+    #[cfg_attr(test, schema(minimum = 1, maximum = 1_000_000))]
+    pub count: u64,
+    /// The period in milliseconds.
+    #[cfg_attr(test, schema(minimum = 1, maximum = 2_678_400_000_u64))]
+    pub per_ms: u64,
+    /// Number of leases that an idle queue may grant at once. Defaults to what the limit allows in 200 ms, and at least 1.
+    #[cfg_attr(test, schema(minimum = 1, maximum = 1_000_000))]
+    pub burst: Option<u64>,
+}
+
+impl RateLimitRequest {
+    fn limit(self) -> Result<RateLimit, Problem> {
+        within("rate_limit.count", Some(self.count), 1..=limits::RATE_COUNT_MAX.into())?;
+        within("rate_limit.per_ms", Some(self.per_ms), 1..=limits::RATE_PERIOD_MS_MAX)?;
+        let burst = within("rate_limit.burst", self.burst, 1..=limits::RATE_COUNT_MAX.into())?;
+        let limit = RateLimit::new(self.count as u32, self.per_ms);
+        Ok(RateLimit { burst: burst.map_or(limit.burst, |burst| burst as u32), ..limit })
+    }
 }
 
 impl QueueSettingsRequest {
     /// Validates the settings.
     pub fn changes(self) -> Result<Vec<QueueSetting>, Problem> {
-        let Self { max_attempts, backoff_ms, max_backoff_ms, dead_letter_queue, .. } = self;
-        let retry = RetryPolicyRequest { max_attempts, backoff_ms, max_backoff_ms, dead_letter_queue }.changes()?;
+        let Self { max_attempts, backoff_ms, max_backoff_ms, jitter_percent, dead_letter_queue, .. } = self;
+        let retry = RetryPolicyRequest { max_attempts, backoff_ms, max_backoff_ms, jitter_percent, dead_letter_queue }
+            .changes()?;
         let limit = |field, value: Option<_>| value.map(|value| within(field, value, 1..=INTEGER_MAX)).transpose();
         let own = [
             within("lease_ms", self.lease_ms, 1..=limits::LEASE_MS_MAX)?.map(QueueSetting::LeaseMs),
@@ -67,6 +113,13 @@ impl QueueSettingsRequest {
             limit("max_bytes", self.max_bytes)?.map(QueueSetting::MaxBytes),
             self.overflow.map(QueueSetting::Overflow),
             self.paused.map(QueueSetting::Paused),
+            self.rate_limit
+                .map(|it| it.map(RateLimitRequest::limit).transpose())
+                .transpose()?
+                .map(QueueSetting::RateLimit),
+            limit("concurrency_limit", self.concurrency_limit)?.map(QueueSetting::ConcurrencyLimit),
+            limit("result_ttl_ms", self.result_ttl_ms)?.map(QueueSetting::ResultTtlMs),
+            limit("max_result_bytes", self.max_result_bytes)?.map(QueueSetting::MaxResultBytes),
         ];
         Ok(own.into_iter().flatten().chain(retry.into_iter().map(QueueSetting::Retry)).collect())
     }
@@ -87,6 +140,9 @@ pub struct RetryPolicyRequest {
     /// The longest delay that the backoff reaches, in milliseconds.
     #[cfg_attr(test, schema(minimum = 0))]
     pub max_backoff_ms: Option<u64>,
+    /// Each delay of the backoff is shortened by a pseudo-random part of up to this many percent.
+    #[cfg_attr(test, schema(minimum = 0, maximum = 100))]
+    pub jitter_percent: Option<u64>,
     /// An existing queue that takes the dead-lettered messages. Null for a default one, created when first needed.
     #[serde(default, deserialize_with = "present")]
     #[cfg_attr(test, schema(value_type = Option<String>, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255))]
@@ -102,6 +158,7 @@ impl RetryPolicyRequest {
             attempts.map(|max| RetrySetting::MaxAttempts(max.map(|max| max as u32))),
             self.backoff_ms.map(RetrySetting::BackoffMs),
             self.max_backoff_ms.map(RetrySetting::MaxBackoffMs),
+            within("jitter_percent", self.jitter_percent, 0..=100)?.map(|it| RetrySetting::JitterPercent(it as u8)),
             self.dead_letter_queue.map(queue).transpose()?.map(RetrySetting::DeadLetterQueue),
         ];
         Ok(changes.into_iter().flatten().collect())
@@ -124,6 +181,9 @@ pub struct Queues {
 pub struct QueueConsumers {
     /// The consumers, oldest first.
     pub consumers: Vec<ConsumerInfo>,
+    /// The workers that poll the queue at any server, at most 256. Each of their receives is also in `consumers` while it
+    /// holds leases. Every page has the same list.
+    pub pollers: Vec<Poller>,
     /// Whether another page follows.
     pub more: bool,
 }

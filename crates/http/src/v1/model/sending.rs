@@ -4,11 +4,9 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use restante_broker::{OutgoingMessage, Placement};
-use restante_proto::command::{Headers, MESSAGE_KEY, TRACE_HEADERS, encode_content};
+use restante_broker::{OutgoingMessage, Placement, Sent};
+use restante_proto::command::{Headers, MESSAGE_GROUP, MESSAGE_KEY, TRACE_HEADERS, encode_content};
 use restante_proto::sharing::{Recipients, SendOptions};
 use restante_proto::{Name, Timestamp, limits};
 use serde::de::value::MapAccessDeserializer;
@@ -16,14 +14,14 @@ use serde::de::{DeserializeSeed, IgnoredAny, IntoDeserializer as _, MapAccess, V
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
-use super::payload::is_same_json;
+use super::payload::given_bytes;
 use super::{CONTENT_TYPE, Destination, present, sender, within};
 use crate::v1::headers::Trace;
 use crate::v1::problem::Problem;
 use crate::v1::query::{INTEGER_MAX, Query};
 
 /// The fields of a received message that describe its delivery. A send ignores them, so that a message can be forwarded.
-const DELIVERY_FIELDS: [&str; 15] = [
+const DELIVERY_FIELDS: [&str; 16] = [
     "offset",
     "message_id",
     "timestamp",
@@ -33,6 +31,7 @@ const DELIVERY_FIELDS: [&str; 15] = [
     "delivery_count",
     "attempt",
     "last_error",
+    "suspect",
     "dead_letter",
     "topic",
     "lease",
@@ -71,6 +70,9 @@ macro_rules! message_schema {
             /// The message's key. A queue leases the messages of one key one at a time and in order, and a retained
             /// topic can keep only the last one. Stored as the `message-key` header.
             key: Option<String>,
+            /// The message's group, such as a customer. Within a priority, a queue serves the groups in turn. Stored as
+            /// the `message-group` header.
+            group: Option<String>,
             /// A queue leases higher priorities first, except among messages with the same key. Defaults to 0.
             #[schema(minimum = 0, maximum = 3)]
             priority: Option<u64>,
@@ -138,6 +140,7 @@ pub(crate) struct SendRequest {
     pub content_type: Option<String>,
     pub headers: Option<BTreeMap<String, String>>,
     pub key: Option<String>,
+    pub group: Option<String>,
     pub priority: Option<u64>,
     pub mandatory: Option<bool>,
     pub ttl_ms: Option<u64>,
@@ -193,6 +196,7 @@ impl SendRequest {
         Ok(Self {
             from: query.exact_text("from")?.map(str::to_owned),
             key: query.exact_text("key")?.map(str::to_owned),
+            group: query.exact_text("group")?.map(str::to_owned),
             priority: query.integer("priority")?,
             mandatory: Some(query.flag("mandatory")?),
             ttl_ms: query.integer("ttl_ms")?,
@@ -240,6 +244,7 @@ impl SendRequest {
             more.extend(trace.0.clone());
         }
         more.extend(self.key.clone().map(|key| (MESSAGE_KEY.to_owned(), key)));
+        more.extend(self.group.clone().map(|group| (MESSAGE_GROUP.to_owned(), group)));
         let own = self.headers.iter().flatten().filter(|(name, _)| more.iter().all(|(known, _)| known != *name));
         let mut headers: Headers = own.map(|(name, value)| (name.clone(), value.clone())).collect();
         headers.extend(more);
@@ -267,23 +272,8 @@ impl SendRequest {
 
     /// Returns the payload.
     pub fn payload(&self) -> Result<Cow<'_, [u8]>, Problem> {
-        match (&self.payload, &self.payload_json, &self.payload_base64) {
-            (Some(text), Some(json), None) if !is_same_json(text, json.get()) => {
-                Err(Problem::invalid_field("payload_json", "differs from `payload`; remove the one that is outdated"))
-            }
-            (Some(text), _, None) => Ok(text.as_bytes().into()),
-            (None, Some(json), None) => Ok(json.get().as_bytes().into()),
-            (None, None, Some(base64)) => STANDARD
-                .decode(base64)
-                .map(Cow::from)
-                .map_err(|error| Problem::invalid_field("payload_base64", format!("must be padded base64: {error}"))),
-            (None, None, None) => {
-                Err(Problem::invalid_field("payload", "is required, or `payload_json` or `payload_base64`"))
-            }
-            (_, _, Some(_)) => {
-                Err(Problem::invalid_field("payload_base64", "excludes `payload` and `payload_json`; use one"))
-            }
-        }
+        let given = given_bytes("payload", &self.payload, &self.payload_json, &self.payload_base64)?;
+        given.ok_or_else(|| Problem::invalid_field("payload", "is required, or `payload_json` or `payload_base64`"))
     }
 }
 
@@ -311,6 +301,11 @@ fn content(content_type: Option<&str>, mut headers: Headers, payload: &[u8]) -> 
 #[derive(Debug, Default, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct PublishAck {
+    /// The message's id. In a queue it is the id of the job.
+    pub message_id: u64,
+    /// Whether an earlier request had the same idempotency key. Nothing was stored then, and the other fields are those of
+    /// its publish ack.
+    pub duplicate: bool,
     /// Its offset in the inbox, the queue or the retained topic, if it was sent to one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offset: Option<u64>,
@@ -334,16 +329,15 @@ pub struct PublishAck {
     pub sequence: Option<u64>,
 }
 
-impl From<Placement> for PublishAck {
-    fn from(placement: Placement) -> Self {
-        let empty = Self::default();
-        let reached =
-            |inboxes: u32, full| Self { inboxes, matched: Some(inboxes + full), full: Some(full), ..Self::default() };
+impl From<Sent> for PublishAck {
+    fn from(Sent { placement, message, duplicate }: Sent) -> Self {
+        let known = || Self { message_id: message.0, duplicate, ..Self::default() };
+        let reached = |inboxes: u32, full| Self { inboxes, matched: Some(inboxes + full), full: Some(full), ..known() };
         match placement {
-            Placement::At(offset) => Self { offset: Some(offset.0), inboxes: 1, ..empty },
+            Placement::At(offset) => Self { offset: Some(offset.0), inboxes: 1, ..known() },
             Placement::In { inboxes, full } => reached(inboxes, full),
             Placement::Retained { offset, inboxes, full } => Self { offset: Some(offset.0), ..reached(inboxes, full) },
-            Placement::Delayed(time) => Self { deliver_at: Some(time.to_string()), ..empty },
+            Placement::Delayed(time) => Self { deliver_at: Some(time.to_string()), ..known() },
         }
     }
 }
@@ -379,6 +373,12 @@ pub struct BatchOutcome {
 #[derive(Debug, Default, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct PartOutcome {
+    /// The message's id. In a queue it is the id of the job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub message_id: Option<u64>,
+    /// Whether an earlier request with the same idempotency key had stored it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub duplicate: Option<bool>,
     /// Its offset in the inbox, the queue or the retained topic, if it was sent to one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offset: Option<u64>,
@@ -438,6 +438,11 @@ pub struct ProducerAck {
     pub producer: u64,
     /// The message's sequence.
     pub sequence: u64,
+    /// The message's id. In a queue it is the id of the job.
+    pub message_id: u64,
+    /// Whether an earlier request had the same sequence. Nothing was stored then, and the other fields are those of
+    /// its publish ack.
+    pub duplicate: bool,
     /// Its offset in the inbox, the queue or the retained topic, if it was sent to one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offset: Option<u64>,

@@ -1,4 +1,4 @@
-//! Destinations, topics, subscriptions, scheduled messages and delivery receipts.
+//! Destinations, topics, subscriptions, delayed messages and delivery receipts.
 
 use std::collections::BTreeMap;
 
@@ -255,7 +255,7 @@ impl From<query::Page<query::Subscription>> for SubscriptionPage {
 /// A delayed message that is not due yet.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct ScheduledMessage {
+pub struct DelayedMessage {
     /// The id by which to cancel it.
     pub id: u64,
     /// Its destination. A message for several clients is listed once for each.
@@ -272,9 +272,9 @@ pub struct ScheduledMessage {
 /// A page of delayed messages.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct ScheduledMessages {
+pub struct DelayedMessages {
     /// The messages, by destination and then in the order in which they were accepted.
-    pub scheduled: Vec<ScheduledMessage>,
+    pub delayed: Vec<DelayedMessage>,
     /// The `after` of the next page, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,

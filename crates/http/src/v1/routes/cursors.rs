@@ -13,7 +13,7 @@ use restante_proto::{Epoch, Name, Offset};
 use super::answers::ask;
 use super::deliveries::ack_and_send;
 use super::replay::read_page;
-use crate::v1::extract::{CursorPath, Json, OptionalJson, TopicPath};
+use crate::v1::extract::{CursorPath, Json, OptionalJson, TopicOrFamilyPath};
 use crate::v1::headers::Trace;
 #[cfg(test)]
 use crate::v1::model::TopicMessages;
@@ -28,7 +28,7 @@ use crate::v1::reply::Reply;
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}/cursors", tag = "replay", operation_id = "listCursors",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
+        ("topic" = String, Path, description = "The topic's name, or the filter of a retained family.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096),
         ("after" = Option<String>, Query, description = "Return only names after this one.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 500),
     ),
@@ -41,7 +41,7 @@ use crate::v1::reply::Reply;
 ))]
 pub(super) async fn list(
     Extension(caller): Extension<Caller>,
-    TopicPath(topic): TopicPath,
+    TopicOrFamilyPath(topic): TopicOrFamilyPath,
     query: Query,
 ) -> Result<Reply, Problem> {
     let (session, after, limit) = (caller.connect()?, query.name("after")?, query.listing_limit()?);
@@ -54,7 +54,7 @@ pub(super) async fn list(
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}/cursors/{cursor}", tag = "replay", operation_id = "getCursor",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
+        ("topic" = String, Path, description = "The topic's name, or the filter of a retained family.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096),
         ("cursor" = String, Path, description = "The cursor's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
     ),
     responses(
@@ -64,7 +64,7 @@ pub(super) async fn list(
 ))]
 pub(super) async fn get(
     Extension(caller): Extension<Caller>,
-    TopicPath(topic): TopicPath,
+    TopicOrFamilyPath(topic): TopicOrFamilyPath,
     CursorPath(name): CursorPath,
 ) -> Result<Reply, Problem> {
     Ok(Reply::json(StatusCode::OK, &Cursor::from(describe(&caller.connect()?, topic, name).await?)))
@@ -78,7 +78,7 @@ async fn describe(session: &Session, topic: Name, name: Name) -> Result<CursorIn
 #[cfg_attr(test, utoipa::path(
     put, path = "/v1/topics/{topic}/cursors/{cursor}", tag = "replay", operation_id = "moveCursor",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
+        ("topic" = String, Path, description = "The topic's name, or the filter of a retained family.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096),
         ("cursor" = String, Path, description = "The cursor's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
     ),
     request_body(content = StartRequest, content_type = "application/json"),
@@ -94,7 +94,7 @@ async fn describe(session: &Session, topic: Name, name: Name) -> Result<CursorIn
 ))]
 pub(super) async fn move_to(
     Extension(caller): Extension<Caller>,
-    TopicPath(topic): TopicPath,
+    TopicOrFamilyPath(topic): TopicOrFamilyPath,
     CursorPath(name): CursorPath,
     Json(body, _permit): Json<StartRequest>,
 ) -> Result<Reply, Problem> {
@@ -108,7 +108,7 @@ pub(super) async fn move_to(
 #[cfg_attr(test, utoipa::path(
     delete, path = "/v1/topics/{topic}/cursors/{cursor}", tag = "replay", operation_id = "deleteCursor",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
+        ("topic" = String, Path, description = "The topic's name, or the filter of a retained family.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096),
         ("cursor" = String, Path, description = "The cursor's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
     ),
     responses(
@@ -120,7 +120,7 @@ pub(super) async fn move_to(
 ))]
 pub(super) async fn delete(
     Extension(caller): Extension<Caller>,
-    TopicPath(topic): TopicPath,
+    TopicOrFamilyPath(topic): TopicOrFamilyPath,
     CursorPath(name): CursorPath,
 ) -> Result<Reply, Problem> {
     caller.connect()?.operate(Operation::DeleteCursor { topic, name }).await?;
@@ -133,7 +133,7 @@ pub(super) async fn delete(
 #[cfg_attr(test, utoipa::path(
     post, path = "/v1/topics/{topic}/cursors/{cursor}/open", tag = "replay", operation_id = "openCursor",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
+        ("topic" = String, Path, description = "The topic's name, or the filter of a retained family.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096),
         ("cursor" = String, Path, description = "The cursor's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
     ),
     request_body(content = Option<StartRequest>, content_type = "application/json"),
@@ -149,7 +149,7 @@ pub(super) async fn delete(
 ))]
 pub(super) async fn open(
     Extension(caller): Extension<Caller>,
-    TopicPath(topic): TopicPath,
+    TopicOrFamilyPath(topic): TopicOrFamilyPath,
     CursorPath(name): CursorPath,
     OptionalJson(body, _permit): OptionalJson<StartRequest>,
 ) -> Result<Reply, Problem> {
@@ -163,7 +163,7 @@ pub(super) async fn open(
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}/cursors/{cursor}/messages", tag = "replay", operation_id = "readCursor",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
+        ("topic" = String, Path, description = "The topic's name, or the filter of a retained family.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096),
         ("cursor" = String, Path, description = "The cursor's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         ("epoch" = u64, Query, description = "The epoch under which the cursor was opened.", minimum = 0),
         ("bookmark" = Option<String>, Query, description = "Read ahead from here, instead of from the committed position.", pattern = "^[0-9]{1,19}:[0-9]{1,19}$"),
@@ -179,7 +179,7 @@ pub(super) async fn open(
 ))]
 pub(super) async fn read(
     Extension(caller): Extension<Caller>,
-    TopicPath(topic): TopicPath,
+    TopicOrFamilyPath(topic): TopicOrFamilyPath,
     CursorPath(name): CursorPath,
     query: Query,
 ) -> Result<Reply, Problem> {
@@ -200,7 +200,7 @@ pub(super) async fn read(
 #[cfg_attr(test, utoipa::path(
     post, path = "/v1/topics/{topic}/cursors/{cursor}/commit", tag = "replay", operation_id = "commitCursor",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
+        ("topic" = String, Path, description = "The topic's name, or the filter of a retained family.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096),
         ("cursor" = String, Path, description = "The cursor's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
     ),
     request_body(content = CommitRequest, content_type = "application/json"),
@@ -218,7 +218,7 @@ pub(super) async fn read(
 ))]
 pub(super) async fn commit(
     Extension(caller): Extension<Caller>,
-    TopicPath(topic): TopicPath,
+    TopicOrFamilyPath(topic): TopicOrFamilyPath,
     CursorPath(name): CursorPath,
     trace: Trace,
     Json(body, _permit): Json<CommitRequest>,

@@ -186,9 +186,13 @@ fn addresses(to: Recipients) -> BTreeSet<Address> {
 async fn submit(session: &Session, from: &Name, message: &OutgoingMessage) -> Result<Settled, Problem> {
     let acked = Settled::from(LeaseStatus::Acked);
     match (session.send_pooled(from, message).await, &message.to) {
-        (Ok(Sent { placement: Placement::In { inboxes, full }, duplicate: false }), _) => {
-            Ok(Settled { inboxes: Some(inboxes), full: Some(full), duplicate: Some(false), ..acked })
-        }
+        (Ok(Sent { placement: Placement::In { inboxes, full }, message, duplicate: false }), _) => Ok(Settled {
+            message_id: Some(message.0),
+            inboxes: Some(inboxes),
+            full: Some(full),
+            duplicate: Some(false),
+            ..acked
+        }),
         // `KeyReused` means that an ack-and-send with other results came first.
         (
             Ok(_)

@@ -172,7 +172,7 @@ pub(super) struct NackFrame {
     offset: u64,
     /// What to do with the message. Defaults to `retry`.
     action: Option<NackAction>,
-    /// Only for `retry`: the delay in milliseconds, which replaces the backoff.
+    /// The delay in milliseconds. Required for `postpone`. For `retry` it replaces the backoff.
     delay_ms: Option<u64>,
     /// Why the attempt failed.
     reason: Option<String>,

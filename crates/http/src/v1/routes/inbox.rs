@@ -206,7 +206,7 @@ pub(super) async fn ack(
     Ok(Reply::json(StatusCode::OK, &AckResponse { acked: acked.0 }))
 }
 
-/// Removes an inbox's unacked messages, which count as purged. Delayed messages stay; see `DELETE /v1/scheduled`.
+/// Removes an inbox's unacked messages, which count as purged. Delayed messages stay; see `DELETE /v1/delayed`.
 #[cfg_attr(test, utoipa::path(
     delete, path = "/v1/clients/{name}/messages", tag = "inbox", operation_id = "purgeInbox",
     params(("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),

@@ -69,6 +69,8 @@ pub(super) struct SenderParams {
 pub(super) struct OrderParams {
     /// The key of a raw payload.
     key: Option<String>,
+    /// The group of a raw payload, such as a customer. A queue serves the groups in turn.
+    group: Option<String>,
     /// The priority of a raw payload.
     #[param(minimum = 0, maximum = 3)]
     priority: Option<u32>,
@@ -122,7 +124,7 @@ struct ReceiptParams {
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Header)]
 #[allow(dead_code, reason = "only describes the header; it is parsed by `headers::idempotency_key`")]
-struct IdempotencyParams {
+pub(super) struct IdempotencyParams {
     /// Makes a retry safe: 1 to 255 printable ASCII characters, such as a UUID, with or without double quotes.
     #[param(
         rename = "Idempotency-Key",
@@ -353,7 +355,7 @@ pub(super) async fn send_one(
         }
         let sent = session.send_with_receipt(from, &outgoing).await;
         let (producer, sent) = sent.map_err(|failure| Problem::of_send(failure, &outgoing.to))?;
-        return Ok(PublishAck { producer: Some(producer.0), sequence: Some(1), ..PublishAck::from(sent.placement) });
+        return Ok(PublishAck { producer: Some(producer.0), sequence: Some(1), ..PublishAck::from(sent) });
     }
     outgoing.options.idempotency_key = key.map(|key| key_hash(key.as_bytes()));
     publish_ack(session.send_pooled(from, &outgoing).await, &outgoing.to)
@@ -362,7 +364,7 @@ pub(super) async fn send_one(
 /// Converts the result of a send that may be a retry.
 fn publish_ack(sent: Result<Sent, RequestError>, to: &Recipients) -> Result<PublishAck, Problem> {
     match sent {
-        Ok(sent) => Ok(sent.placement.into()),
+        Ok(sent) => Ok(sent.into()),
         // This attempt was not stored, but the outcome of any earlier attempt was lost with the producer.
         Err(RequestError::Producer(closed @ SendFailure::ProducerClosed)) => {
             Err(Problem { outcome: Outcome::Unknown, ..Problem::from(closed) })
@@ -413,9 +415,16 @@ pub(super) async fn send_batch(
     let outcomes = session.send_batch(&from, &sends).await?;
     let accepted = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
     let outcome = |(sent, outgoing): (_, &OutgoingMessage)| match publish_ack(sent, &outgoing.to) {
-        Ok(PublishAck { offset, inboxes, matched, full, deliver_at, .. }) => {
-            PartOutcome { offset, inboxes: Some(inboxes), matched, full, deliver_at, problem: None }
-        }
+        Ok(PublishAck { message_id, duplicate, offset, inboxes, matched, full, deliver_at, .. }) => PartOutcome {
+            message_id: Some(message_id),
+            duplicate: Some(duplicate),
+            offset,
+            inboxes: Some(inboxes),
+            matched,
+            full,
+            deliver_at,
+            problem: None,
+        },
         Err(problem) => PartOutcome { problem: Some(problem), ..PartOutcome::default() },
     };
     let outcomes = outcomes.into_iter().zip(&sends).map(outcome).collect();
@@ -537,8 +546,19 @@ pub(super) async fn put(
         confirmed = needed;
         sent = session.send((producer, sequence, confirmed), &outgoing).await;
     }
-    let PublishAck { offset, inboxes, matched, full, deliver_at, .. } = publish_ack(sent, &outgoing.to)?;
-    let ack = ProducerAck { producer: producer.0, sequence: sequence.0, offset, inboxes, matched, full, deliver_at };
+    let PublishAck { message_id, duplicate, offset, inboxes, matched, full, deliver_at, .. } =
+        publish_ack(sent, &outgoing.to)?;
+    let ack = ProducerAck {
+        producer: producer.0,
+        sequence: sequence.0,
+        message_id,
+        duplicate,
+        offset,
+        inboxes,
+        matched,
+        full,
+        deliver_at,
+    };
     Ok(Reply::json(StatusCode::OK, &ack))
 }
 

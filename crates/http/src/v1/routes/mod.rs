@@ -5,6 +5,7 @@ mod admin;
 mod answers;
 mod clients;
 mod cursors;
+mod delayed;
 mod deliveries;
 #[cfg(test)]
 #[path = "../../../tests/openapi/document.rs"]
@@ -12,6 +13,7 @@ mod document;
 pub(super) mod events;
 mod frames;
 mod inbox;
+mod jobs;
 mod leases;
 mod messages;
 mod mqtt;
@@ -22,7 +24,7 @@ mod queues;
 mod replay;
 mod requests;
 mod retention;
-mod scheduled;
+mod schedules;
 mod topics;
 mod usage;
 mod websocket;
@@ -79,7 +81,7 @@ pub(crate) fn routes() -> Router {
         .route("/v1/messages", post(messages::send))
         .route("/v1/messages/batch", post(messages::send_batch))
         .route("/v1/requests", post(requests::request))
-        .route("/v1/scheduled", get(scheduled::list).delete(scheduled::cancel))
+        .route("/v1/delayed", get(delayed::list).delete(delayed::cancel))
         .route("/v1/mqtt/sessions", get(mqtt::sessions))
         .route("/v1/mqtt/sessions/{name}", delete(mqtt::end_session))
         .route("/v1/mqtt/retained", get(mqtt::list_retained).delete(mqtt::delete_retained))
@@ -93,6 +95,11 @@ pub(crate) fn routes() -> Router {
         .route("/v1/queues/{queue}/messages", post(messages::send_to_queue).get(queues::peek).delete(queues::purge))
         .route("/v1/queues/{queue}/messages/{offset}", delete(queues::delete_message))
         .route("/v1/queues/{queue}/receive", post(leases::receive))
+        .route("/v1/queues/{queue}/jobs/{job}", get(jobs::get))
+        .route("/v1/queues/{queue}/jobs/{job}/result", get(jobs::result))
+        .route("/v1/queues/{queue}/jobs/{job}/cancel", post(jobs::cancel))
+        .route("/v1/queues/{queue}/jobs/{job}/run", post(jobs::run))
+        .route("/v1/queues/{queue}/retries/run", post(jobs::run_retries))
         .route("/v1/queues/{queue}/redrive", post(queues::redrive))
         .route("/v1/queues/{queue}/consumers", get(queues::consumers))
         .route("/v1/queues/{queue}/subscriptions", get(topics::queue_subscriptions))
@@ -104,6 +111,12 @@ pub(crate) fn routes() -> Router {
         .route("/v1/leases/{lease}/ack", post(leases::ack))
         .route("/v1/leases/{lease}/nack", post(leases::nack))
         .route("/v1/leases/{lease}/extend", post(leases::extend))
+        .route("/v1/leases/{lease}/progress", post(leases::progress))
+        .route("/v1/schedules", get(schedules::list))
+        .route("/v1/schedules/{schedule}", put(schedules::put).get(schedules::get).delete(schedules::delete))
+        .route("/v1/schedules/{schedule}/pause", post(schedules::pause))
+        .route("/v1/schedules/{schedule}/resume", post(schedules::resume))
+        .route("/v1/schedules/{schedule}/run", post(schedules::run))
         .route("/v1/topics", get(topics::list).post(topics::create))
         .route("/v1/topics/{topic}", get(topics::get).delete(topics::delete))
         .route("/v1/topics/{topic}/retention", put(replay::retain).delete(replay::stop_retaining))

@@ -46,7 +46,7 @@ fn parse(query: &Query, listing: Listing, own_sort: Option<(&'static str, Sort)>
         return Err(Problem::invalid_field("offset", why));
     }
     Ok(OverviewQuery {
-        name: query.name_of(if listing == Listing::Topics { NameKind::Topic } else { NameKind::Client }, "name")?,
+        name: query.name_of(if listing == Listing::Topics { NameKind::Filter } else { NameKind::Client }, "name")?,
         search: query.text("search")?.unwrap_or_default().to_owned(),
         has_backlog: query.flag("backlog")?,
         descending: query.choice("order", &["asc", "desc"])?.map_or(defaults.descending, |order| order == "desc"),
@@ -92,7 +92,7 @@ pub(super) async fn queues(Extension(caller): Extension<Caller>, query: Query) -
     get, path = "/v1/overview/topics", tag = "topics", operation_id = "getTopicOverview",
     params(
         ("sort" = Option<String>, Query, description = "What to sort by. Defaults to `name`.", pattern = "^(name|depth|age|rate|lag)$"),
-        ("name" = Option<String>, Query, description = "Only this topic.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
+        ("name" = Option<String>, Query, description = "Only this topic.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096),
         OverviewParams,
     ),
     responses(
@@ -136,7 +136,7 @@ pub(super) async fn clients(Extension(caller): Extension<Caller>, query: Query) 
     params(
         ("scope" = Option<String>, Query, description = "`cluster` covers all namespaces, and needs `monitor cluster`.", pattern = "^(namespace|cluster)$"),
         ("queue" = Option<String>, Query, description = "Only this queue.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
-        ("topic" = Option<String>, Query, description = "Only this topic.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
+        ("topic" = Option<String>, Query, description = "Only this topic.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096),
         ("client" = Option<String>, Query, description = "Only this client and its inbox.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         ("points" = Option<u32>, Query, description = "Number of intervals. Defaults to 360.", minimum = 1, maximum = 360),
     ),
@@ -152,7 +152,7 @@ pub(super) async fn history(Extension(caller): Extension<Caller>, query: Query) 
     let subjects = [
         query.choice("scope", &["namespace", "cluster"])?.map(scope),
         query.name("queue")?.map(Subject::Queue),
-        query.name_of(NameKind::Topic, "topic")?.map(Subject::Topic),
+        query.name_of(NameKind::Filter, "topic")?.map(Subject::Topic),
         query.name("client")?.map(Subject::Client),
     ];
     let mut subjects = subjects.into_iter().flatten();

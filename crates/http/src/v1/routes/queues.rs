@@ -41,7 +41,10 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
     Ok(Reply::json(StatusCode::OK, &Queues { queues: page.items, more: page.more }))
 }
 
-/// Creates a queue. Idempotent: it also succeeds if the queue exists and already has the given settings.
+/// Declares a queue. An application can do this at every start.
+///
+/// If the queue exists, only the settings that differ from their last declaration are applied. So an operator's `PATCH`
+/// lasts until the application declares another value.
 #[cfg_attr(test, utoipa::path(
     put, path = "/v1/queues/{queue}", tag = "queues", operation_id = "createQueue",
     params(("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
@@ -51,7 +54,7 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
         (status = 201, description = "The queue was created.", body = QueueInfo),
         (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`invalid`: the queue's name is invalid; `no_such_queue`: it was deleted at once.", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "`queue_exists`: it has other settings; `no_such_dead_letter_queue`; `dead_letter_cycle`.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`no_such_dead_letter_queue`, `dead_letter_cycle`.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body, or a name in it, is too large.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_queues`", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
@@ -68,7 +71,7 @@ pub(super) async fn create(
     Ok(Reply::json(status, &describe(&session, queue).await.map_err(Problem::after_partial_success)?))
 }
 
-/// Returns a queue's settings and statistics.
+/// Returns a queue's settings and statistics. A default dead-letter queue that is not created yet is shown as empty.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/queues/{queue}", tag = "queues", operation_id = "getQueue",
     params(("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
@@ -248,7 +251,7 @@ pub(super) async fn redrive(
     }
 }
 
-/// Lists a queue's consumers, oldest first. A hung consumer stands out by its `stalled_ms`.
+/// Lists a queue's consumers and the workers that poll it. A hung consumer stands out by its `stalled_ms`.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/queues/{queue}/consumers", tag = "queues", operation_id = "listConsumers",
     params(
@@ -268,6 +271,7 @@ pub(super) async fn consumers(
     query: Query,
 ) -> Result<Reply, Problem> {
     let (session, after, limit) = (caller.connect()?, query.integer("after")?.map(Id), query.listing_limit()?);
-    let page = ask!(session, Consumers, query::Query::Consumers { queue, after, limit })?;
-    Ok(Reply::json(StatusCode::OK, &QueueConsumers { consumers: page.items, more: page.more }))
+    let page = ask!(session, Consumers, query::Query::Consumers { queue: queue.clone(), after, limit })?;
+    let pollers = describe(&session, queue).await?.pollers;
+    Ok(Reply::json(StatusCode::OK, &QueueConsumers { consumers: page.items, pollers, more: page.more }))
 }

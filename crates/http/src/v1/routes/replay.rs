@@ -18,7 +18,7 @@ use serde_json::json;
 use super::answers::{ask, remove};
 use super::events::{POLL_INTERVAL, push_permit, write_event};
 use crate::transport::budget::BufferPermit;
-use crate::v1::extract::{OptionalJson, TopicPath};
+use crate::v1::extract::{OptionalJson, TopicOrFamilyPath};
 #[cfg(test)]
 use crate::v1::model::Removed;
 use crate::v1::model::{Message, StartRequest, TopicMessages, bookmark_text, check_retention, parse_bookmark};
@@ -49,9 +49,12 @@ struct StartParams {
 
 /// Makes a topic retained, or replaces its retention. The topic is created if it is missing. The limits apply to the
 /// messages that it already holds. Idempotent.
+///
+/// With a filter such as `orders.>` as its name, it is a family: one history of all matching topics. Read, describe, purge
+/// and delete it under that filter.
 #[cfg_attr(test, utoipa::path(
     put, path = "/v1/topics/{topic}/retention", tag = "replay", operation_id = "setRetention",
-    params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096)),
+    params(("topic" = String, Path, description = "The topic's name, or the filter of a retained family.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096)),
     request_body(content = Option<Retention>, content_type = "application/json"),
     responses(
         (status = 200, description = "The retained topic.", body = query::TopicDetails),
@@ -64,7 +67,7 @@ struct StartParams {
 ))]
 pub(super) async fn retain(
     Extension(caller): Extension<Caller>,
-    TopicPath(topic): TopicPath,
+    TopicOrFamilyPath(topic): TopicOrFamilyPath,
     OptionalJson(body, _permit): OptionalJson<Retention>,
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
@@ -76,7 +79,7 @@ pub(super) async fn retain(
 /// Ends a topic's retention, and deletes its retained messages and its cursors. Idempotent.
 #[cfg_attr(test, utoipa::path(
     delete, path = "/v1/topics/{topic}/retention", tag = "replay", operation_id = "deleteRetention",
-    params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096)),
+    params(("topic" = String, Path, description = "The topic's name, or the filter of a retained family.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096)),
     responses(
         (status = 204, description = "The topic is not retained."),
         (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
@@ -86,7 +89,7 @@ pub(super) async fn retain(
 ))]
 pub(super) async fn stop_retaining(
     Extension(caller): Extension<Caller>,
-    TopicPath(topic): TopicPath,
+    TopicOrFamilyPath(topic): TopicOrFamilyPath,
 ) -> Result<Reply, Problem> {
     caller.connect()?.operate(Operation::SetRetention { topic, retention: None }).await?;
     Ok(Reply::no_content())
@@ -95,7 +98,7 @@ pub(super) async fn stop_retaining(
 /// Removes a topic's retained messages. Its offsets continue, and readers are told how many messages they missed.
 #[cfg_attr(test, utoipa::path(
     delete, path = "/v1/topics/{topic}/messages", tag = "replay", operation_id = "purgeTopic",
-    params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096)),
+    params(("topic" = String, Path, description = "The topic's name, or the filter of a retained family.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096)),
     responses(
         (status = 200, description = "The messages were removed.", body = Removed),
         (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
@@ -103,7 +106,10 @@ pub(super) async fn stop_retaining(
         (status = 504, description = "Outcome unknown.", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
-pub(super) async fn purge(Extension(caller): Extension<Caller>, TopicPath(topic): TopicPath) -> Result<Reply, Problem> {
+pub(super) async fn purge(
+    Extension(caller): Extension<Caller>,
+    TopicOrFamilyPath(topic): TopicOrFamilyPath,
+) -> Result<Reply, Problem> {
     Ok(Reply::json(StatusCode::OK, &remove(&caller.connect()?, Operation::Purge(Address::Topic(topic))).await?))
 }
 
@@ -111,11 +117,14 @@ pub(super) async fn purge(Extension(caller): Extension<Caller>, TopicPath(topic)
 ///
 /// To continue with no gap and no duplicate, pass the response's `bookmark` to the next request, at any server. With
 /// `wait` this is a long poll.
+///
+/// With `key`, the page has only the last message with that key, and its `bookmark` is the end of the topic.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}/messages", tag = "replay", operation_id = "readTopic",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
+        ("topic" = String, Path, description = "The topic's name, or the filter of a retained family.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096),
         StartParams,
+        ("key" = Option<String>, Query, description = "Return only the last message with this key, in place of any start."),
         ("last" = Option<u32>, Query, description = "Start this many offsets before the end, in place of any other start.", minimum = 1, maximum = 1000),
         ("limit" = Option<u32>, Query, description = "Maximum number of messages. Defaults to 100. Large messages shorten the page.", minimum = 1, maximum = 1000),
         ("wait" = Option<f64>, Query, description = "Seconds to wait for a message at the end of the topic. The wait ends after 30 at the latest.", minimum = 0, maximum = 60),
@@ -123,21 +132,35 @@ pub(super) async fn purge(Extension(caller): Extension<Caller>, TopicPath(topic)
     responses(
         (status = 200, description = "A page of messages.", body = TopicMessages),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "`not_retained`", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`not_retained`, `no_such_key`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`offset_out_of_range`; `log_replaced`: the bookmark is from before a deletion or a restore.", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
 pub(super) async fn read(
     Extension(caller): Extension<Caller>,
-    TopicPath(topic): TopicPath,
+    TopicOrFamilyPath(topic): TopicOrFamilyPath,
     query: Query,
 ) -> Result<Reply, Problem> {
     let mut start = StartRequest::from_query(&query)?.start()?;
+    if let Some(key) = query.exact_text("key")? {
+        return Ok(read_key(&caller, topic, key).await?.into_reply());
+    }
     if let Some(last) = query.count("last", limits::HTTP_INBOX_MESSAGES_MAX)? {
         let end = read_page(&caller, &topic, Start::Latest, None, 1, Duration::ZERO).await?.next;
         start = Start::Bookmark(Bookmark { after: Offset(end.after.0.saturating_sub(last as u64)), ..end });
     }
     Ok(read_page(&caller, &topic, start, None, query.limit()?, query.wait()?).await?.into_reply())
+}
+
+/// Reads the last message with a key. The end of the topic is read first, so that continuing from the page's bookmark
+/// misses no later message.
+async fn read_key(caller: &Caller, topic: Name, key: &str) -> Result<Page, Problem> {
+    let Page { next, end, .. } = read_page(caller, &topic, Start::Latest, None, 1, Duration::ZERO).await?;
+    let last = query::Query::LastWithKey { topic, key: key.to_owned() };
+    let mut result = caller.connect()?.query(&last, Duration::ZERO).await?;
+    let (delivery, content) = result.take_messages().pop().ok_or(ErrorCode::NoSuchKey)?;
+    let (messages, end) = (vec![Message::new(&delivery, &content)], end.max(delivery.offset));
+    Ok(Page { messages, next, missed: 0, end, permit: result.permit })
 }
 
 /// A page of a retained topic.
@@ -181,7 +204,7 @@ pub(super) async fn read_page(
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}/events", tag = "replay", operation_id = "watchTopic",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
+        ("topic" = String, Path, description = "The topic's name, or the filter of a retained family.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096),
         StartParams,
         ("Last-Event-ID" = Option<String>, Header, description = "Resume after this event. Takes precedence over the query."),
     ),
@@ -194,7 +217,7 @@ pub(super) async fn read_page(
 ))]
 pub(super) async fn events(
     Extension(caller): Extension<Caller>,
-    TopicPath(topic): TopicPath,
+    TopicOrFamilyPath(topic): TopicOrFamilyPath,
     head: Parts,
     query: Query,
 ) -> Result<Reply, Problem> {

@@ -10,7 +10,7 @@ use restante_proto::sharing::Address;
 use restante_proto::{ErrorCode, Id, Name, NameKind, limits, query};
 
 use super::answers::ask;
-use crate::v1::extract::{ClientPath, FilterPath, Json, QueuePath, TopicPath};
+use crate::v1::extract::{ClientPath, FilterPath, Json, QueuePath, TopicOrFamilyPath, TopicPath};
 use crate::v1::model::{
     CreateTopicRequest, CreateTopicResponse, Subscriber, Subscribers, SubscriptionPage, Subscriptions, Topic, Topics,
     name_of,
@@ -23,7 +23,7 @@ use crate::v1::reply::Reply;
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics", tag = "topics", operation_id = "listTopics",
     params(
-        ("after" = Option<String>, Query, description = "Return only names after this one.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
+        ("after" = Option<String>, Query, description = "Return only names after this one.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096),
         ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 1000),
     ),
     responses(
@@ -34,7 +34,7 @@ use crate::v1::reply::Reply;
 ))]
 pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let session = caller.connect()?;
-    let after = query.name_of(NameKind::Topic, "after")?;
+    let after = query.name_of(NameKind::Filter, "after")?;
     let limit = query.limit()? as u32;
     let query::Page { items: rows, more } = ask!(session, Topics, query::Query::Topics { after, limit })?;
     let topics = rows.into_iter().map(Topic::from).collect();
@@ -71,13 +71,16 @@ pub(super) async fn create(
 /// Returns a topic, with its retention and statistics if it is retained.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}", tag = "topics", operation_id = "getTopic",
-    params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096)),
+    params(("topic" = String, Path, description = "The topic's name, or the filter of a retained family.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096)),
     responses(
         (status = 200, description = "The topic.", body = query::TopicDetails),
         (status = 404, description = "`no_such_topic`", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
-pub(super) async fn get(Extension(caller): Extension<Caller>, TopicPath(topic): TopicPath) -> Result<Reply, Problem> {
+pub(super) async fn get(
+    Extension(caller): Extension<Caller>,
+    TopicOrFamilyPath(topic): TopicOrFamilyPath,
+) -> Result<Reply, Problem> {
     let session = caller.connect()?;
     Ok(Reply::json(StatusCode::OK, &ask!(session, Topic, query::Query::Topic(topic))?))
 }
@@ -85,7 +88,7 @@ pub(super) async fn get(Extension(caller): Extension<Caller>, TopicPath(topic): 
 /// Deletes a topic with its retained messages and cursors. Copies in the subscribers' inboxes and queues stay.
 #[cfg_attr(test, utoipa::path(
     delete, path = "/v1/topics/{topic}", tag = "topics", operation_id = "deleteTopic",
-    params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096)),
+    params(("topic" = String, Path, description = "The topic's name, or the filter of a retained family.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096)),
     responses(
         (status = 204, description = "The topic was deleted."),
         (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
@@ -95,7 +98,7 @@ pub(super) async fn get(Extension(caller): Extension<Caller>, TopicPath(topic): 
 ))]
 pub(super) async fn delete(
     Extension(caller): Extension<Caller>,
-    TopicPath(topic): TopicPath,
+    TopicOrFamilyPath(topic): TopicOrFamilyPath,
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
     session.operate(Operation::DeleteTopic { topic }).await?;
@@ -107,7 +110,7 @@ pub(super) async fn delete(
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}/subscribers", tag = "topics", operation_id = "listSubscribers",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
+        ("topic" = String, Path, description = "The topic's name, or the filter of a retained family.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096),
         ("after" = Option<u64>, Query, description = "Continue after this registration, the last one of the previous page.", minimum = 0),
         ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 1000),
     ),
@@ -120,7 +123,7 @@ pub(super) async fn delete(
 ))]
 pub(super) async fn subscribers(
     Extension(caller): Extension<Caller>,
-    TopicPath(topic): TopicPath,
+    TopicOrFamilyPath(topic): TopicOrFamilyPath,
     query: Query,
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
@@ -283,7 +286,7 @@ pub(super) async fn unsubscribe(
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}/subscriptions", tag = "topics", operation_id = "listTopicSubscriptions",
     params(
-        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
+        ("topic" = String, Path, description = "The topic's name, or the filter of a retained family.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096),
         ("after" = Option<String>, Query, description = "The `next` of the previous page.", pattern = "^[0-9]{1,19}:[^\\x00-\\x1f\\x7f-\\x9f]{1,255}$"),
         ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 500),
     ),
@@ -296,7 +299,7 @@ pub(super) async fn unsubscribe(
 ))]
 pub(super) async fn topic_subscriptions(
     Extension(caller): Extension<Caller>,
-    TopicPath(topic): TopicPath,
+    TopicOrFamilyPath(topic): TopicOrFamilyPath,
     query: Query,
 ) -> Result<Reply, Problem> {
     list_subscriptions(&caller, Address::Topic(topic), &query).await

@@ -46,7 +46,7 @@ pub(super) async fn accounts(Extension(caller): Extension<Caller>, query: Query)
     Ok(Reply::json(StatusCode::OK, &Accounts { accounts, more: page.more }))
 }
 
-/// Lists the objects of one kind and account. `/v1/scheduled` lists delayed messages instead, and the results of
+/// Lists the objects of one kind and account. `/v1/delayed` lists delayed messages instead, and the results of
 /// operations are not listed.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/usage/objects", tag = "usage", operation_id = "listObjects",

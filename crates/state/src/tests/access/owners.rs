@@ -62,7 +62,14 @@ impl Fixture {
     /// Dead-letters the messages of a queue, and returns the outcome for the last one, if it has any.
     fn dead_letter_all(&mut self, actor: &Actor, queue: &str) -> Option<LeaseStatus> {
         let (request_id, max_bytes) = (self.new_id(), u32::MAX);
-        let receive = Command::Receive { request_id, queue, max_messages: 1000, max_bytes, lease_ms: None };
+        let receive = Command::Receive {
+            request_id,
+            queue,
+            max_messages: 1000,
+            max_bytes,
+            lease_ms: None,
+            label: Default::default(),
+        };
         let Response::Attached(Attached { link: Link { consumer, .. }, .. }) = self.request_as(actor, receive) else {
             return None;
         };
@@ -71,7 +78,7 @@ impl Fixture {
         let settlements = vec![(tags, Settlement::Nack(Nack::DeadLetter { reason: "poison".into() }))];
         self.request_as(
             actor,
-            Command::Settle { request_id: self.new_id(), consumer, started: tags.last, settlements },
+            Command::Settle { request_id: self.new_id(), consumer, started: tags.last, settlements, prefetch: None },
         );
         Some(self.state.catalog.lease_status(Principal::of(actor), consumer, tags.last))
     }

@@ -1,4 +1,4 @@
-//! `restante scheduled`: lists and cancels delayed messages.
+//! `restante delayed`: lists and cancels delayed messages.
 
 use clap::{Args, Subcommand};
 use futures::TryStreamExt as _;
@@ -14,22 +14,23 @@ use crate::common::output::{self, Output};
 
 /// List or cancel messages that were sent with --delay or --deliver-at and are not due yet.
 ///
-/// Deleting an inbox, a queue or a topic also cancels the messages that are scheduled for it.
+/// Deleting an inbox, a queue or a topic also cancels its delayed messages. For recurring messages, see
+/// `restante schedule`.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
-  restante scheduled list
-  restante scheduled list --queue jobs
-  restante scheduled cancel --queue jobs 1245184      one message, by its id in the list
-  restante scheduled cancel --to bob --all")]
-pub struct Scheduled {
+  restante delayed list
+  restante delayed list --queue jobs
+  restante delayed cancel --queue jobs 1245184        one message, by its id in the list
+  restante delayed cancel --to bob --all")]
+pub struct Delayed {
     #[command(subcommand)]
     command: Command,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// List scheduled messages with their id, due time and destination
+    /// List delayed messages with their id, due time and destination
     List {
         #[command(flatten)]
         destination: Destination,
@@ -39,15 +40,15 @@ enum Command {
         #[command(flatten)]
         output: Output,
     },
-    /// Cancel one or all of the messages that are scheduled for a destination
+    /// Cancel one or all of a destination's delayed messages
     #[command(mut_group("Destination", |group| group.required(true)))]
     Cancel {
         #[command(flatten)]
         destination: Destination,
-        /// The message's id, from `restante scheduled list`
+        /// The message's id, from `restante delayed list`
         #[arg(required_unless_present = "all")]
         id: Option<u64>,
-        /// Cancel all of the destination's scheduled messages
+        /// Cancel all of the destination's delayed messages
         #[arg(long, conflicts_with = "id")]
         all: bool,
         #[command(flatten)]
@@ -83,7 +84,7 @@ impl Destination {
     }
 }
 
-impl Scheduled {
+impl Delayed {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         connection.with_client(async |client| self.command.execute(client).await).await
     }
@@ -98,11 +99,11 @@ impl Command {
                 if *all {
                     let cannot = format!("cannot cancel messages for {to}");
                     let loss = async { count(client, &to).await.map(Loss::exactly).context(&cannot) };
-                    confirm.dropping(format!("cancelling all that is scheduled for {to}"), loss).await?;
+                    confirm.dropping(format!("cancelling all delayed messages for {to}"), loss).await?;
                 }
                 let cancelled = client.cancel_scheduled(to.clone(), id.map(Id)).await.map_err(|error| match error {
                     Error::Rejected(ErrorCode::NoSuchMessage) => Failure::from(error)
-                        .hint("The id may belong to another destination; see `restante scheduled list`."),
+                        .hint("The id may belong to another destination; see `restante delayed list`."),
                     error => error.into(),
                 });
                 let cancelled = cancelled.context(format_args!("cannot cancel messages for {to}"))?;
@@ -112,7 +113,7 @@ impl Command {
     }
 }
 
-/// The number of messages that are scheduled for `to`.
+/// The number of delayed messages for `to`.
 pub async fn count(client: &Client, to: &Address) -> Result<u64, Error> {
     match to {
         Address::Inbox(name) => Ok(client.inbox_info(name).await?.stats.delayed),
@@ -123,27 +124,27 @@ pub async fn count(client: &Client, to: &Address) -> Result<u64, Error> {
     }
 }
 
-/// Prints the first `count` messages that are scheduled for `to`, or for any destination.
+/// Prints the first `count` delayed messages for `to`, or for any destination.
 pub async fn list(client: &Client, to: Option<Address>, count: u64, output: Output) -> Result<(), Failure> {
     let (mut all, mut printed) = (client.scheduled(to), 0);
-    while let Some(found) = all.try_next().await.context("cannot list the scheduled messages")? {
+    while let Some(found) = all.try_next().await.context("cannot list the delayed messages")? {
         if printed == count {
             output::print_stderr("more messages follow; raise --count to see them");
             break;
         }
         let message = MessageView::new(&found.message);
-        let shown = json::ScheduledMessage {
+        let shown = json::DelayedMessage {
             id: found.id.0,
             to: (&found.to).into(),
             deliver_at: Timestamp::from(found.due).to_string(),
             suspended: found.is_suspended(),
             message: message.json(),
         };
-        output.print(&shown, |json::ScheduledMessage { id, deliver_at, suspended, .. }| {
+        output.print(&shown, |json::DelayedMessage { id, deliver_at, suspended, .. }| {
             let due = if *suspended { "suspended" } else { deliver_at };
             format!("{id}  {due}  {}  {}", found.to, message.summary())
         })?;
         printed += 1;
     }
-    if printed == 0 && !output.json { output::print("no scheduled messages\n") } else { Ok(()) }
+    if printed == 0 && !output.json { output::print("no delayed messages\n") } else { Ok(()) }
 }

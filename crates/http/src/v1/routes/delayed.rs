@@ -14,21 +14,21 @@ use super::answers::remove_all;
 use super::messages::DestinationParams;
 #[cfg(test)]
 use crate::v1::model::Removed;
-use crate::v1::model::{Message, ScheduledMessage, ScheduledMessages};
+use crate::v1::model::{DelayedMessage, DelayedMessages, Message};
 use crate::v1::problem::Problem;
 use crate::v1::query::{Query, QueryError};
 use crate::v1::reply::Reply;
 
 /// Lists the delayed messages that are not due yet, for one destination or for all.
 #[cfg_attr(test, utoipa::path(
-    get, path = "/v1/scheduled", tag = "messages", operation_id = "listScheduled",
+    get, path = "/v1/delayed", tag = "messages", operation_id = "listDelayed",
     params(
         DestinationParams,
         ("after" = Option<String>, Query, description = "The `next` of the previous page.", pattern = "^[0-9a-f]{32}$"),
         ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 500),
     ),
     responses(
-        (status = 200, description = "A page of delayed messages.", body = ScheduledMessages),
+        (status = 200, description = "A page of delayed messages.", body = DelayedMessages),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`, `no_such_queue`", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "`too_large`: a name has too many bytes.", body = Problem, content_type = "application/problem+json"),
@@ -40,7 +40,7 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
     let mut result = caller.connect()?.query(&list, Duration::ZERO).await?;
     let messages = result.take_messages();
     let Answer::Scheduled { items, next } = result.answer else { return Err(Problem::unexpected_answer()) };
-    let scheduled = items.iter().zip(messages).map(|(item, (delivery, content))| ScheduledMessage {
+    let delayed = items.iter().zip(messages).map(|(item, (delivery, content))| DelayedMessage {
         id: item.id.0,
         to: (&item.to).into(),
         deliver_at: item.due.to_string(),
@@ -48,7 +48,7 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
         message: Message::new(&delivery, &content),
     });
     let next = next.map(|(high, low)| format!("{high:016x}{low:016x}"));
-    let page = ScheduledMessages { scheduled: scheduled.collect(), next };
+    let page = DelayedMessages { delayed: delayed.collect(), next };
     Ok(Reply::json(StatusCode::OK, &page).with_permit(result.permit))
 }
 
@@ -62,7 +62,7 @@ fn parse_page_token(text: &str) -> Result<(u64, u64), Problem> {
 /// Cancels one or all of a destination's delayed messages. The destination is required. Other recipients of the same
 /// message keep their copies.
 #[cfg_attr(test, utoipa::path(
-    delete, path = "/v1/scheduled", tag = "messages", operation_id = "cancelScheduled",
+    delete, path = "/v1/delayed", tag = "messages", operation_id = "cancelDelayed",
     params(
         DestinationParams,
         ("id" = Option<u64>, Query, description = "Cancel only the message with this id.", minimum = 0),

@@ -5,7 +5,7 @@ use restante_proto::queue::History;
 use restante_proto::sharing::LastValue;
 use serde::{Deserialize, Serialize};
 
-use super::annotations::KeyHash;
+use super::annotations::Labels;
 use super::deadline::Deadline;
 use super::log::{LogId, Span};
 use super::records::Kind;
@@ -17,7 +17,7 @@ use crate::entry::actor::{Principal, secure_hash};
 pub(crate) struct Delayed {
     pub to: DelayedTo,
     pub span: Span,
-    pub key: Option<KeyHash>,
+    pub labels: Labels,
     /// Set if an inbox's consumer has nacked the message.
     pub history: Option<Box<History>>,
     /// The account of its sender. `None` for a nacked message, which has already arrived once.
@@ -80,5 +80,5 @@ pub(crate) fn topic_schedule(namespace: NamespaceId, topic: Option<&str>) -> u64
 pub(crate) struct Due(pub Deadline);
 
 impl Row for Due {
-    const KIND: Kind = Kind::Schedule;
+    const KIND: Kind = Kind::Due;
 }

@@ -1,0 +1,184 @@
+# Generated from _async/job.py by generate_sync.py. Do not edit.
+# fmt: off
+"""Jobs, as their handlers and their senders see them."""
+
+from __future__ import annotations
+
+from types import TracebackType
+from typing import Any, Self
+
+from .. import _arguments, _handling
+from .._arguments import Destination
+from .._background import Connection
+from .._decode import decode
+from .._errors import Postpone, job_error
+from .._message import Message, Payload, encode_result
+from .._types import Duration, Interruption, JobInfo, JobResult
+from .base import Handle, nothing
+from .nacking import Nackable
+from .waiting import Pending, wait
+
+
+class Job(Nackable):
+    """A queue's message that is leased to this consumer. It can be settled once, from any thread or task.
+
+    As a context manager, it is acked at the end of the block, retried after an exception, and released after a
+    cancellation or an exit. `Postpone` postpones it, and is not raised further. A job that is garbage collected
+    unsettled is retried.
+    """
+
+    __slots__ = ()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> bool:
+        _handling.settle(self._inner, error)
+        return isinstance(error, Postpone)
+
+    @property
+    def queue(self) -> str:
+        """The name of its queue."""
+        return self._inner.queue
+
+    @property
+    def suspect(self) -> bool:
+        """Whether a worker died, or lost its lease, while it ran this job. A worker runs such a job alone."""
+        return self._inner.suspect
+
+    @property
+    def settled(self) -> bool:
+        """Whether this process has acked or nacked the job."""
+        return self._inner.settled
+
+    @property
+    def interruption(self) -> Interruption | None:
+        """Why the job is no longer this handler's, or `None` while it is. A long handler should check it and return."""
+        return self._inner.interruption
+
+    def wait_for_interruption(self, timeout: Duration | None = None) -> Interruption | None:
+        """Waits until there is an `interruption` and returns it, or returns `None` after `timeout`.
+
+        A handler can use this in place of a sleep. A job that is settled first is never interrupted.
+        """
+        try:
+            return wait(self._inner.interrupted(), timeout)
+        except TimeoutError:
+            return None
+
+    def ack(self) -> Pending[None]:
+        """Removes the message from the queue. The ack is queued at once, and is resent across failovers.
+
+        Waiting for the result is optional. It raises `LeaseEndedError` if the lease had expired.
+        """
+        return Pending(self._inner.ack(), nothing)
+
+    def complete(self, result: object) -> Pending[None]:
+        """Like `ack`, and atomically stores `result` for `JobHandle.result` if the queue has a `result_ttl`.
+
+        Bytes are stored as they are, a `str` as UTF-8, and anything else as JSON. If the cluster has no room for the
+        result, the job stays leased until it has, which costs no attempt.
+
+        Raises:
+            InvalidArgumentError: The result exceeds 256 KiB. The job is still unsettled.
+            TypeError: It cannot be written as JSON. The job is still unsettled.
+        """
+        return Pending(self._inner.complete(encode_result(result)), nothing)
+
+    def ack_and_send(self, *results: tuple[Destination, Payload | Message], wait_if_full: bool = True) -> None:
+        """Acks this job and sends `results` atomically, so that they appear exactly once, and waits for that.
+
+        Each result is a destination and a message. There may be 32 without idempotency keys, which together must fit
+        the payload limit. They come from the `sender` of the worker or the consumer.
+
+            job.ack_and_send((totals, {"sum": 7}), (progress, "done"))
+
+        Args:
+            wait_if_full: Whether to wait while a destination or a quota is full, which costs no attempt, instead of
+                raising `LimitExceededError`. If that wait is interrupted, the job returns to its queue.
+
+        Raises:
+            LeaseEndedError: The job is no longer this consumer's. Nothing was sent.
+            RejectedError: A result was rejected. Nothing was sent, and the job is still unsettled.
+        """
+        self._ack_and_send(results, wait_if_full)
+
+    def progress(self, progress: object) -> Pending[None]:
+        """Stores the first 256 bytes of `str(progress)` as `JobInfo.progress`. A handler may call this often."""
+        return Pending(self._inner.progress(str(progress)), nothing)
+
+    def extend(self, duration: Duration) -> Pending[None]:
+        """Moves the lease's deadline to `duration` from now. Only a consumer without `auto_extend` needs this."""
+        return Pending(self._inner.extend(duration), nothing)
+
+
+class JobHandle(Handle):
+    """Follows a job by its id, from any process. Only a queue with a `result_ttl` remembers how a job ended.
+
+    Reading needs the permission to send to the queue or to consume it. `cancel` and `run_now` need `manage`. The
+    methods raise `NotFoundError` if the queue is missing, or has never had the id.
+
+    Attributes:
+        queue: The queue's name.
+        id: The job's id.
+    """
+
+    def __init__(self, connection: Connection, queue: str, id: int) -> None:
+        super().__init__(connection)
+        self.queue = queue
+        self.id = id
+
+    def __repr__(self) -> str:
+        return f"<JobHandle {self.id} of {self.queue!r}>"
+
+    def _call(self, request: str, *arguments: object) -> Any:
+        return self._request(f"job_{request}", self.queue, self.id, *arguments)
+
+    def info(self) -> JobInfo:
+        """Returns the job's state, attempts, progress, last error and result."""
+        return decode(JobInfo, self._call("info"))
+
+    def wait(self, timeout: Duration | None = None) -> JobInfo:
+        """Waits through retries and failovers until the job has ended in any way, and returns its `info`.
+
+        Raises:
+            TimeoutError: It has not ended within `timeout`. The job is not affected.
+        """
+        job = decode(JobInfo, self._call("wait", timeout))
+        if not job.ended:
+            seconds = _arguments.seconds(timeout)
+            raise TimeoutError(f"job {self.id} of queue {self.queue} is still {job.state} after {seconds} s")
+        return job
+
+    def result(self, timeout: Duration | None = None) -> JobResult:
+        """Like `wait`, and returns what the job's handler has returned.
+
+        Raises:
+            JobFailedError: The job was dead-lettered. The text has the start of its last error.
+            JobCancelledError: It was cancelled.
+            JobExpiredError: Its TTL has ended.
+            JobForgottenError: The queue has no record of its end.
+            TimeoutError: It has not ended within `timeout`.
+        """
+        job = self.wait(timeout)
+        if job.state != "acked":
+            raise job_error(self.queue, job)
+        return job.result or JobResult(b"")
+
+    def cancel(self) -> None:
+        """Removes the job from its queue. If it is running, its handler is interrupted, and cannot complete it.
+
+        Raises:
+            RejectedError: It has already ended, and is not recorded as cancelled. The code is `"wrong_job_state"`.
+        """
+        self._call("cancel")
+
+    def run_now(self) -> bool:
+        """Makes a delayed, postponed or retrying job ready, and returns whether it was waiting for its time.
+
+        Raises:
+            RejectedError: It has already ended. The code is `"wrong_job_state"`.
+        """
+        return bool(self._call("run_now"))

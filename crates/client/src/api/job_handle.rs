@@ -1,0 +1,133 @@
+//! Following and changing a job by its id.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::cursor::{RETRY_DELAY, is_temporary};
+use super::manage::mismatch;
+use super::queue::Queue;
+use crate::error::Error;
+use restante_proto::job::{JobInfo, JobState};
+use restante_proto::operation::{Operation, Outcome};
+use restante_proto::query::{Answer, Query};
+use restante_proto::{MessageId, limits};
+use restante_runtime as runtime;
+
+/// A job, by its queue and id. Any process can create the handle, which does not contact the cluster.
+///
+/// Every method can fail with [`Error::InvalidName`], or be rejected with `NoSuchQueue` or `NoSuchJob`. Reading needs the
+/// permission `send` or `consume` on the queue, and changing needs `manage`.
+///
+/// ```no_run
+/// # use restante_client::{Client, Error};
+/// # async fn example(client: Client) -> Result<(), Error> {
+/// let queue = client.queue("reports");
+/// let job = queue.job(queue.send("2026-Q4").await?.id);
+/// let report = job.result().await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Clone)]
+pub struct JobHandle {
+    queue: Queue,
+    id: MessageId,
+}
+
+impl Queue {
+    /// Returns a handle for the job with the [`id`](crate::PublishAck::id) of a publish ack.
+    pub fn job(&self, id: MessageId) -> JobHandle {
+        JobHandle { queue: self.clone(), id }
+    }
+
+    /// Ends the wait of all jobs that have failed or were postponed, and returns their number.
+    ///
+    /// # Errors
+    /// [`Error::InvalidName`], [`Error::Rejected`] with `NoSuchQueue`, or a timeout.
+    pub async fn run_retries_now(&self) -> Result<u64, Error> {
+        self.run_now(None).await
+    }
+
+    async fn run_now(&self, job: Option<MessageId>) -> Result<u64, Error> {
+        match self.client.operate(Operation::RunNow { queue: self.name()?, job }).await? {
+            Outcome::Readied { jobs } => Ok(jobs),
+            other => Err(mismatch(&other)),
+        }
+    }
+}
+
+impl JobHandle {
+    /// The job's id.
+    pub fn id(&self) -> MessageId {
+        self.id
+    }
+
+    /// Returns the job's state, attempts, progress, last error and result. Once the job has ended, a queue without a
+    /// [result TTL](crate::QueueOptions::result_ttl) reports it as [`JobState::Forgotten`].
+    ///
+    /// # Errors
+    /// A timeout.
+    pub async fn info(&self) -> Result<JobInfo, Error> {
+        self.poll(Duration::ZERO).await
+    }
+
+    async fn poll(&self, wait: Duration) -> Result<JobInfo, Error> {
+        match self.queue.client.query_messages(Query::Job { queue: self.queue.name()?, id: self.id }, wait).await? {
+            (Answer::Job(info), _) => Ok(*info),
+            (other, _) => Err(mismatch(&other)),
+        }
+    }
+
+    /// Waits until the job has ended, and returns how. It has no time limit, and continues through failovers and outages.
+    ///
+    /// # Errors
+    /// The error that shut the client down.
+    pub async fn wait(&self) -> Result<JobInfo, Error> {
+        self.wait_for(Duration::MAX).await
+    }
+
+    /// Like [`JobHandle::wait`], but returns the job's current state once `limit` has passed.
+    ///
+    /// # Errors
+    /// A timeout, if the cluster does not answer after `limit`.
+    pub async fn wait_for(&self, limit: Duration) -> Result<JobInfo, Error> {
+        let started = runtime::now();
+        let left = || limit.saturating_sub(runtime::now().saturating_duration_since(started));
+        loop {
+            let polled = self.poll(left().min(limits::READ_WAIT_MAX)).await;
+            if left().is_zero() || !polled.as_ref().map_or_else(is_temporary, |info| !info.state.has_ended()) {
+                return polled;
+            }
+            // A server that is stopping or busy answers a long poll early.
+            runtime::sleep(RETRY_DELAY.min(left())).await;
+        }
+    }
+
+    /// [Waits](JobHandle::wait) until the job is acked, and returns its [result](crate::Job::complete). That is empty after a
+    /// plain ack.
+    ///
+    /// # Errors
+    /// [`Error::JobFailed`] if the job has ended in another way, or if the queue keeps no record of it.
+    pub async fn result(&self) -> Result<Bytes, Error> {
+        match self.wait().await? {
+            JobInfo { state: JobState::Acked, result, .. } => Ok(result.unwrap_or_default()),
+            info => Err(Error::JobFailed(Box::new(info))),
+        }
+    }
+
+    /// Removes the job. If it is running, its handler is [interrupted](crate::Job::interrupted) and can no longer ack it.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with `WrongJobState` if the job has ended and is not recorded as cancelled, or a timeout.
+    pub async fn cancel(&self) -> Result<(), Error> {
+        self.queue.client.operate(Operation::CancelJob { queue: self.queue.name()?, job: self.id }).await.map(drop)
+    }
+
+    /// Makes the job ready if it is delayed or waits for a retry, and returns whether it was.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with `WrongJobState` if the job has ended, or a timeout.
+    pub async fn run_now(&self) -> Result<bool, Error> {
+        Ok(self.queue.run_now(Some(self.id)).await? > 0)
+    }
+}

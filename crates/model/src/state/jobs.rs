@@ -1,0 +1,78 @@
+//! What a queue knows of its jobs, its rate limit, and schedules.
+
+use restante_proto::job::JobInfo;
+use restante_proto::queue::RateLimit;
+use restante_proto::schedule::{Schedule, ScheduleStatus};
+use restante_proto::{Name, Time, Timestamp, limits};
+
+use crate::Owner;
+
+/// How a job ended, in a queue that keeps results.
+#[derive(Debug, Clone)]
+pub struct JobRecord {
+    /// What a query returns.
+    pub job: JobInfo,
+    /// Whether the job was [late](crate::Stored::is_late), or never entered the queue. Only such a job can have ended in
+    /// the queue before.
+    pub is_late: bool,
+    /// Whether a later record of a late job has the same id. A replaced record is not shown and not charged.
+    pub is_replaced: bool,
+    /// When the job ended.
+    pub since: Time,
+}
+
+impl JobRecord {
+    /// What it counts against the limit on results and the storage quotas, in bytes.
+    pub fn cost(&self) -> u64 {
+        let JobInfo { error, result, .. } = &self.job;
+        let bytes = error.as_ref().map_or(0, String::len) + result.as_ref().map_or(0, |result| result.len());
+        limits::JOB_RECORD_COST_BYTES + bytes as u64
+    }
+}
+
+/// The token bucket of a rate limit. A token is `per_ms` units, and each millisecond adds `count` units.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Bucket {
+    /// The units that it lacked to be full at the time `at`.
+    pub lacking: u64,
+    /// When units were last taken.
+    pub at: Time,
+}
+
+impl Bucket {
+    /// The units that it lacks to be full.
+    pub(crate) fn lacking_at(self, limit: RateLimit, now: Time) -> u64 {
+        self.lacking.saturating_sub((now.0 - self.at.0).saturating_mul(limit.count.into()))
+    }
+
+    /// The units that it holds.
+    pub(crate) fn units(self, limit: RateLimit, now: Time) -> u64 {
+        u64::from(limit.burst) * limit.per_ms - self.lacking_at(limit, now)
+    }
+
+    /// Takes `units`, or all that it holds.
+    pub(crate) fn take(&mut self, limit: RateLimit, now: Time, units: u64) {
+        *self = Self { lacking: self.lacking_at(limit, now) + units.min(self.units(limit, now)), at: now };
+    }
+}
+
+/// A schedule.
+#[derive(Debug, Clone)]
+pub struct StoredSchedule {
+    /// Its name in the namespace of its owner.
+    pub name: Name,
+    /// Who last defined it. It sends with the permissions that this user has at the time.
+    pub owner: Owner,
+    /// Who created it, and the definition that this user last declared.
+    pub creator: (Owner, Schedule),
+    /// The message of the last occurrence, not counting runs on request.
+    pub last_occurrence: Option<restante_proto::MessageId>,
+    /// Its definition.
+    pub schedule: Schedule,
+    /// What it has done so far.
+    pub status: ScheduleStatus,
+    /// Number of commands that have changed it. A step applies only at the revision that it names.
+    pub revision: u64,
+    /// When the leader must propose a step. `None` if it is paused or has no further occurrence.
+    pub due: Option<Timestamp>,
+}

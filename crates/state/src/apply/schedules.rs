@@ -1,0 +1,255 @@
+//! Changes schedules, and sends the occurrences that the leader has found due.
+
+use std::io;
+
+use restante_proto::limits::{POSTPONE_MS, SCHEDULES_MAX};
+use restante_proto::operation::Outcome;
+use restante_proto::permission::Action;
+use restante_proto::schedule::{OverlapPolicy, Schedule, ScheduleStatus, ScheduleStep};
+use restante_proto::sharing::{Address, SendOptions};
+use restante_proto::usage::Resource;
+use restante_proto::{ErrorCode, Id, Name, SendRejection, Sequence, Timestamp};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+
+use super::budget;
+use super::fanout::{self, Claims, NotSent, Outgoing};
+use crate::catalog::changes::DirtyKey;
+use crate::catalog::schedules::{StoredSchedule, schedule_bytes};
+use crate::entry::actor::Acting;
+use crate::entry::context::{CommandContext, EffectSink, RequestError};
+use crate::index::store::inconsistent;
+use crate::logs::Logs;
+
+/// The `due` of a schedule whose next occurrence the leader has yet to compute.
+const AT_ONCE: Option<Timestamp> = Some(Timestamp(0));
+
+/// Changes a schedule and raises its revision. A command does this once.
+fn revise(logs: &mut Logs<'_>, id: Id, change: impl FnOnce(&mut StoredSchedule)) {
+    update(logs, id, |stored| {
+        stored.revision = stored.revision.wrapping_add(1);
+        change(stored);
+    });
+}
+
+fn update(logs: &mut Logs<'_>, id: Id, change: impl FnOnce(&mut StoredSchedule)) {
+    logs.catalog.schedules.update(id, change);
+    logs.catalog.changes.touch(DirtyKey::Schedule(id));
+}
+
+/// Makes the next occurrence the first one after `now`.
+fn restart(stored: &mut StoredSchedule, now: Timestamp) {
+    stored.status.handled_up_to = stored.status.handled_up_to.max(now);
+    stored.status.blocked = None;
+}
+
+/// The id of a schedule that the actor may change.
+fn changeable(logs: &Logs<'_>, context: CommandContext<'_>, name: &Name) -> Result<Id, ErrorCode> {
+    let (caller, grants) = (context.principal(), logs.catalog.access.grants_of_actor(&context.acting.actor));
+    match logs.catalog.schedules.find(context.namespace(), name) {
+        Some((id, stored)) if stored.may_change(caller, &grants) => Ok(id),
+        Some((_, stored)) if stored.is_visible(caller, &grants) => Err(ErrorCode::NotOwner),
+        _ => Err(ErrorCode::NoSuchSchedule { name: name.clone() }),
+    }
+}
+
+pub(super) fn put_schedule(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    name: Name,
+    schedule: Schedule,
+) -> Result<Outcome, ErrorCode> {
+    let ((namespace, owner), now, bytes) = (context.account(), logs.catalog.utc, schedule_bytes(&schedule));
+    schedule.check()?;
+    let declared = (owner, xxh3_128(&restante_proto::frame::encode(&schedule)));
+    if let Address::Queue(queue) = &schedule.to {
+        logs.catalog.queue_key(namespace, queue)?;
+    }
+    let Some((id, stored)) = logs.catalog.schedules.find(namespace, &name) else {
+        if logs.catalog.schedules.len() >= SCHEDULES_MAX {
+            return Err(ErrorCode::InvalidSetting(format!(
+                "the cluster has reached its limit of {SCHEDULES_MAX} schedules; delete some"
+            )));
+        }
+        logs.catalog.check_new(context.acting, Resource::Schedules, bytes)?;
+        let status = ScheduleStatus { handled_up_to: now, ..ScheduleStatus::default() };
+        let stored = StoredSchedule {
+            namespace,
+            name,
+            owner,
+            creator: declared,
+            last_occurrence: None,
+            schedule,
+            status,
+            revision: 0,
+            due: AT_ONCE,
+        };
+        logs.catalog.schedules.insert(context.id, stored);
+        logs.catalog.changes.touch(DirtyKey::Schedule(context.id));
+        return Ok(Outcome::Created);
+    };
+    // An application declares its schedules at every start, also after an operator has replaced them.
+    let is_creator = stored.creator.0 == owner;
+    if stored.creator == declared || (stored.owner == owner && stored.schedule == schedule) {
+        return Ok(Outcome::Done);
+    }
+    if !is_creator {
+        changeable(logs, context, &name).map_err(|_| ErrorCode::NotOwner)?;
+    }
+    let charged = if stored.owner == owner { schedule_bytes(&stored.schedule) } else { 0 };
+    if bytes > charged {
+        logs.catalog.check_storage(context.acting, bytes - charged)?;
+    }
+    revise(logs, id, |stored| {
+        if is_creator {
+            stored.creator = declared;
+        }
+        if stored.schedule.timing != schedule.timing {
+            restart(stored, now);
+        }
+        (stored.owner, stored.schedule, stored.due) = (owner, schedule, AT_ONCE.filter(|_| !stored.status.paused));
+    });
+    Ok(Outcome::Done)
+}
+
+pub(super) fn pause_schedule(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    name: &Name,
+    paused: bool,
+) -> Result<Outcome, ErrorCode> {
+    let (id, now) = (changeable(logs, context, name)?, logs.catalog.utc);
+    if logs.catalog.schedules.get(id).is_some_and(|stored| stored.status.paused != paused) {
+        revise(logs, id, |stored| {
+            restart(stored, now);
+            (stored.status.paused, stored.due) = (paused, AT_ONCE.filter(|_| !paused));
+        });
+    }
+    Ok(Outcome::Done)
+}
+
+pub(super) fn delete_schedule(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    name: &Name,
+) -> Result<Outcome, ErrorCode> {
+    remove_schedule(logs, changeable(logs, context, name)?);
+    Ok(Outcome::Done)
+}
+
+pub(super) fn remove_schedule(logs: &mut Logs<'_>, id: Id) {
+    logs.catalog.schedules.remove(id);
+    logs.catalog.changes.touch(DirtyKey::Schedule(id));
+}
+
+pub(super) fn run_schedule(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    name: &Name,
+    emit: EffectSink<'_>,
+) -> Result<Outcome, RequestError> {
+    let id = changeable(logs, context, name)?;
+    match send_occurrence(logs, context, id, logs.catalog.utc, emit) {
+        Ok(()) => {
+            revise(logs, id, |_| {});
+            Ok(Outcome::Sent(context.id))
+        }
+        Err(NotSent::Rejected(rejection)) => Err(ErrorCode::NotSent(rejection).into()),
+        Err(NotSent::Busy) => Err(ErrorCode::Busy.into()),
+        Err(NotSent::Read(error)) => Err(error.into()),
+    }
+}
+
+/// Applies a step, unless the schedule has changed since it was computed, or UTC was stepped back before it. An occurrence
+/// that is rejected stays due, with those after it.
+pub(super) fn advance(
+    logs: &mut Logs<'_>,
+    mut context: CommandContext<'_>,
+    step: ScheduleStep,
+    emit: EffectSink<'_>,
+) -> io::Result<()> {
+    let (id, now) = (step.schedule, logs.catalog.utc);
+    let Some(stored) = logs.catalog.schedules.get(id).filter(|it| it.revision == step.revision && it.due.is_some())
+    else {
+        return Ok(());
+    };
+    let instants = || step.missed.iter().map(|(_, last)| last).chain(&step.occurrences);
+    if !std::iter::once(&stored.status.handled_up_to).chain(instants()).is_sorted_by(|a, b| a < b)
+        || instants().any(|instant| *instant > now)
+    {
+        return Ok(());
+    }
+    revise(logs, id, |stored| {
+        (stored.due, stored.status.blocked) = (step.next, None);
+        if let Some((count, last)) = step.missed {
+            (stored.status.missed, stored.status.handled_up_to) = (stored.status.missed.saturating_add(count), last);
+        }
+    });
+    for at in step.occurrences {
+        let overlaps = is_overlapping(logs, id)?;
+        let (blocked, wait_ms) = match if overlaps { Ok(()) } else { send_occurrence(logs, context, id, at, emit) } {
+            Ok(()) => {
+                update(logs, id, |stored| {
+                    stored.status.handled_up_to = at;
+                    stored.last_occurrence = if overlaps { stored.last_occurrence } else { Some(context.id) };
+                    stored.status.overlapped = stored.status.overlapped.saturating_add(overlaps.into());
+                });
+                context.id = Id(context.id.0 + 1);
+                continue;
+            }
+            Err(NotSent::Rejected(rejection)) => (Some(rejection), (now.0 - at.0).clamp(POSTPONE_MS.0, POSTPONE_MS.1)),
+            Err(NotSent::Busy) => (None, 0),
+            Err(NotSent::Read(error)) => return Err(error),
+        };
+        update(logs, id, |stored| (stored.due, stored.status.blocked) = (Some(now.plus_ms(wait_ms)), blocked));
+        break;
+    }
+    Ok(())
+}
+
+/// Whether the schedule leaves an occurrence out, because its previous job, or that of a later run on request, has not ended.
+fn is_overlapping(logs: &Logs<'_>, id: Id) -> io::Result<bool> {
+    if let Some(stored) = logs.catalog.schedules.get(id).filter(|it| it.schedule.overlap == OverlapPolicy::Skip)
+        && let (Address::Queue(queue), Some((_, job))) = (&stored.schedule.to, stored.status.last)
+        && let Some(key) = logs.catalog.destinations.queue_key(stored.namespace, queue)
+    {
+        let has_job = |job| logs.catalog.has_job(logs.index, key, job);
+        return Ok(has_job(job)? || stored.last_occurrence.map_or(Ok(false), has_job)?);
+    }
+    Ok(false)
+}
+
+/// Sends the schedule's message for the instant `at` as its owner, under the id of `context`.
+fn send_occurrence(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    id: Id,
+    at: Timestamp,
+    emit: EffectSink<'_>,
+) -> Result<(), NotSent> {
+    let stored = logs.catalog.schedules.get(id).ok_or_else(|| inconsistent("a schedule is missing"))?;
+    let account = logs.catalog.accounts.get(stored.owner).ok_or_else(|| inconsistent("a schedule has no account"))?;
+    let acting = Acting::new(account.record.actor.clone());
+    if !logs.catalog.standing_grants(stored.owner).is_some_and(|it| stored.allows(&it, Action::Send, Action::Publish)) {
+        return Err(SendRejection::PermissionDenied.into());
+    }
+    let Schedule { to, priority, ttl_ms, .. } = &stored.schedule;
+    let (to, contents) = (to.clone(), stored.schedule.content_at(&stored.name, at));
+    let context = CommandContext { acting: &acting, ..context };
+    let send = Outgoing {
+        context,
+        producer: logs.catalog.id_base.apply(id),
+        sequence: Sequence(stored.status.sent.saturating_add(1)),
+        digest: xxh3_64(&contents),
+        to: to.target(),
+        options: SendOptions { priority: *priority, ttl_ms: ttl_ms.unwrap_or(0), ..SendOptions::default() },
+        sizes: &[contents.len() as u32],
+        contents: &contents,
+        sender: logs.ensure_anonymous(context.account()),
+    };
+    let mut routed = [(send.clone(), fanout::route(logs, &send, &Claims::default())?)];
+    budget::admit(logs, &send, &mut routed, 0)?;
+    fanout::store(logs, &send, &routed[0].1, emit)?;
+    logs.issue_due_receipts(emit);
+    update(logs, id, |stored| (stored.status.sent, stored.status.last) = (send.sequence.0, Some((at, context.id))));
+    Ok(())
+}

@@ -1,0 +1,153 @@
+//! Records how jobs end, stores their results, and removes both when their time is over.
+
+use std::io;
+
+use bytes::Bytes;
+use restante_proto::job::JobState;
+use restante_proto::limits::SHORT_ERROR_BYTES;
+use restante_proto::{Id, MessageId, Time};
+
+use super::work::{Logs, OpenRow};
+use crate::index::log::{Located, LogId};
+use crate::index::reason::ReleaseReason;
+use crate::index::results::{EndOrder, EndedJob, EndedJobs, ended_key};
+use crate::index::store::inconsistent;
+
+/// A row takes no further job once it counts this many bytes, because a lookup reads all of it.
+const ROW_BYTES: u64 = 16 << 10;
+
+impl Logs<'_> {
+    /// Notes the end of jobs that have left the log of the queue at `key`, and still have their annotations.
+    pub(super) fn end_jobs(&mut self, key: u32, removed: &Located, reason: ReleaseReason) -> io::Result<()> {
+        let first = removed.span.first_message();
+        self.note_ended(first.0..first.0 + removed.count());
+        let Some(state) = self.recorded_state(key, reason) else { return Ok(()) };
+        for (offset, id) in removed.offsets().zip(first.0..) {
+            // Jobs expire while the queue is stopped at its limit. Their records would exceed it and keep the queue stopped.
+            if state == JobState::Expired && self.catalog.has_full_results(self.catalog.queue(key)?) {
+                break;
+            }
+            let annotation = self.catalog.destinations.get(key).annotation(self.index, offset)?;
+            let history = annotation.as_ref().and_then(|annotation| annotation.history.as_deref());
+            let error = history.and_then(|history| history.last_error.as_deref());
+            let job = EndedJob {
+                attempts: history.map_or(0, |history| history.attempts),
+                error: error.map(|error| error[..error.floor_char_boundary(SHORT_ERROR_BYTES)].into()),
+                result: None,
+            };
+            self.record(key, (annotation.is_some_and(|it| it.late.is_some()), Id(id)), state, job)?;
+        }
+        Ok(())
+    }
+
+    /// Notes the end of a delayed job that never entered the log of the queue at `key`.
+    pub(super) fn end_delayed_job(&mut self, key: u32, id: MessageId, reason: ReleaseReason) -> io::Result<()> {
+        self.note_ended(id.0..id.0 + 1);
+        let state = self.recorded_state(key, reason);
+        state.map_or(Ok(()), |state| self.record(key, (true, id), state, EndedJob::default()))
+    }
+
+    /// The state that the queue at `key` records for this reason, if any. What makes room in a queue leaves no record.
+    fn recorded_state(&self, key: u32, reason: ReleaseReason) -> Option<JobState> {
+        self.catalog.destinations.get(key).queue()?.settings.result_ttl_ms?;
+        match reason {
+            ReleaseReason::Acked => Some(JobState::Acked),
+            ReleaseReason::DeadLettered => Some(JobState::DeadLettered),
+            ReleaseReason::Cancelled => Some(JobState::Cancelled),
+            ReleaseReason::Expired => Some(JobState::Expired),
+            _ => None,
+        }
+    }
+
+    fn record(&mut self, key: u32, (is_late, id): (bool, MessageId), state: JobState, job: EndedJob) -> io::Result<()> {
+        let (log, bytes, now) = (self.catalog.destinations.get(key).log_id(), job.counted_bytes(), self.catalog.time);
+        self.count_results(key, 1, bytes)?;
+        if let Some(open) = &mut self.open_row
+            && !is_late
+            && open.next == Some((log, state, id))
+            && open.bytes < ROW_BYTES
+            && let Some(row) = self.index.ended.get_mut(open.key)?
+        {
+            row.jobs.push(job);
+            (open.next, open.bytes) = (Some((log, state, Id(id.0 + 1))), open.bytes + bytes);
+            return Ok(());
+        }
+        let row = ended_key(log, is_late, id);
+        if is_late && let Some(earlier) = self.index.ended.remove(row)? {
+            self.uncount_results(key, &earlier)?;
+        }
+        let results = &mut self.catalog.queue_mut(key)?.results;
+        let order = results.rows.end;
+        (results.rows.end, results.oldest) = (order.saturating_add(1), results.oldest.or(Some(now)));
+        self.index.ended.insert(row, EndedJobs { order, state, at: self.catalog.utc, jobs: vec![job] });
+        self.index.end_order.insert([log.0, order], EndOrder { is_late, first: id, ended_at: now });
+        self.open_row = Some(OpenRow { key: row, next: (!is_late).then_some((log, state, Id(id.0 + 1))), bytes });
+        self.review_later(key);
+        Ok(())
+    }
+
+    /// Gives its result to the job that was acked last. The queue at `key` must keep results.
+    pub(super) fn store_result(&mut self, key: u32, result: &Bytes) -> io::Result<()> {
+        let missing = || inconsistent("an acked job has no record");
+        let open = self.open_row.as_mut().ok_or_else(missing)?;
+        let job = self.index.ended.get_mut(open.key)?.and_then(|row| row.jobs.last_mut()).ok_or_else(missing)?;
+        job.result = Some(result.clone());
+        open.bytes += result.len() as u64;
+        self.count_results(key, 0, result.len() as u64)
+    }
+
+    fn count_results(&mut self, key: u32, jobs: u64, bytes: u64) -> io::Result<()> {
+        let results = &mut self.catalog.queue_mut(key)?.results;
+        (results.jobs, results.bytes) = (results.jobs.saturating_add(jobs), results.bytes.saturating_add(bytes));
+        self.index.changed_text_bytes += bytes;
+        Ok(())
+    }
+
+    fn uncount_results(&mut self, key: u32, row: &EndedJobs) -> io::Result<()> {
+        let results = &mut self.catalog.queue_mut(key)?.results;
+        results.jobs = results.jobs.saturating_sub(row.jobs.len() as u64);
+        results.bytes = results.bytes.saturating_sub(row.counted_bytes());
+        Ok(())
+    }
+
+    /// When the oldest record of the queue at `key` expires.
+    pub(super) fn results_expiry(&self, key: u32) -> io::Result<Option<Time>> {
+        let queue = self.catalog.queue(key)?;
+        Ok(queue.results.oldest.map(|at| Time(at.0.saturating_add(queue.settings.result_ttl_ms.unwrap_or(0)))))
+    }
+
+    /// Removes the records of ended jobs that the queue at `key` no longer keeps. Its timer continues with the rest.
+    pub(super) fn expire_results(&mut self, key: u32) -> io::Result<()> {
+        while self.has_budget() && self.results_expiry(key)?.is_some_and(|at| at <= self.catalog.time) {
+            self.work.removed += 1;
+            self.remove_oldest_results(key)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the oldest row of the queue at `key`.
+    fn remove_oldest_results(&mut self, key: u32) -> io::Result<()> {
+        let (log, order) = (self.catalog.destinations.get(key).log_id(), self.catalog.queue(key)?.results.rows.start);
+        if let Some(row) = self.remove_results(log, order)? {
+            self.uncount_results(key, &row)?;
+        }
+        let results = &mut self.catalog.queue_mut(key)?.results;
+        let next = order.saturating_add(1);
+        results.rows.start = next;
+        results.oldest = match results.rows.is_empty() {
+            true => None,
+            false => self.index.end_order.get([log.0, next])?.map(|row| row.ended_at),
+        };
+        Ok(())
+    }
+
+    /// Removes a row by its number and returns it, unless a later one has replaced it.
+    pub(super) fn remove_results(&mut self, log: LogId, order: u64) -> io::Result<Option<EndedJobs>> {
+        let entry = self.index.end_order.remove([log.0, order])?.ok_or_else(|| inconsistent("a result is missing"))?;
+        let row = ended_key(log, entry.is_late, entry.first);
+        if entry.is_late && self.index.ended.get(row)?.is_none_or(|row| row.order != order) {
+            return Ok(None);
+        }
+        self.index.ended.remove(row)
+    }
+}

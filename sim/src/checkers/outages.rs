@@ -1,0 +1,68 @@
+//! P9 (on time) for outages: the time in which the cluster cannot commit is added to leases and grace periods.
+//!
+//! The model extends them by the time before each entry with the flag `follows_outage`. This checks the flag itself.
+
+use std::time::Duration;
+
+use restante_model::{Life, Model};
+use restante_proto::limits::LEASE_TICK_MS;
+
+use super::audit::{Audit, Checked, ensure};
+use crate::guarantee::{Guarantee, Subject, Violation};
+use crate::history::Applied;
+
+/// The longest part of an outage that may count against a lease, in milliseconds: the interval of the leader's ticks, as
+/// much again until one is overdue, and a heartbeat.
+const UNNOTICED_MS_MAX: u64 = 2 * LEASE_TICK_MS + 500;
+
+/// Whether a lease or a grace period is running.
+pub(super) fn has_leases(state: &Model) -> bool {
+    state.consumers.values().any(|it| !it.leases.is_empty() || matches!(it.life, Life::Lost { .. }))
+}
+
+pub(super) fn check(audit: &Audit<'_>) -> Checked {
+    let stamped = Vec::from_iter(audit.history.ledger.iter().filter(|it| it.follows_outage.is_some()).map(|it| &**it));
+    (1..stamped.len()).try_for_each(|next| {
+        let (last, entry) = (stamped[next - 1], stamped[next]);
+        let is_first_of_term = audit.history.terms.values().any(|first| (last.index + 1..=entry.index).contains(first));
+        if entry.follows_outage == Some(true) {
+            ensure(is_first_of_term || may_have_stalled(audit, last.at, entry.at), || {
+                violation(entry, "leases were extended without an outage")
+            })?;
+        } else {
+            ensure(!is_first_of_term || !has_leases(&last.state), || {
+                violation(entry, "leases were not extended after an election")
+            })?;
+        }
+        check_stall(audit, last, &stamped[next..])
+    })
+}
+
+/// Whether a fault or a slow link may have kept the cluster from committing between two times.
+fn may_have_stalled(audit: &Audit<'_>, from: Duration, to: Duration) -> bool {
+    audit.round_trip > Duration::from_millis(2 * LEASE_TICK_MS)
+        || audit.plan.client_names().iter().all(|client| audit.history.health.is_disturbed(client, from..to))
+}
+
+/// Checks the entries that the leader stamped while `last` was the newest committed one. It has several in flight, so the
+/// time between two stamps may be short even in a long outage.
+fn check_stall(audit: &Audit<'_>, last: &Applied, later: &[&Applied]) -> Checked {
+    let quiet_ms = |entry: &Applied| entry.state.now.elapsed.0.saturating_sub(last.state.now.elapsed.0);
+    let outage_ms = (later[0].at.saturating_sub(last.at).as_millis() as u64).saturating_sub(audit.clock_error_ms);
+    let mut previous = last;
+    for entry in later[..1].iter().chain(later[1..].iter().take_while(|it| quiet_ms(it) < outage_ms)) {
+        let is_overdue = quiet_ms(entry) > UNNOTICED_MS_MAX && has_leases(&last.state) && has_leases(&previous.state);
+        ensure(!is_overdue || entry.follows_outage == Some(true), || {
+            violation(entry, "leases were not extended after a stall")
+                .answers("follows_outage", format!("no flag, {} ms after entry {}", quiet_ms(entry), last.index))
+        })?;
+        previous = entry;
+    }
+    Ok(())
+}
+
+fn violation(entry: &Applied, rule: &str) -> Violation {
+    Violation::new(Guarantee::OnTime, format!("{rule}: entry {}", entry.index))
+        .at(entry.at)
+        .about(Subject::Entry(entry.index))
+}
