@@ -195,7 +195,7 @@ test("the overview names a backlog without consumers and an unread inbox", async
   for (const to of [{ queue: "forsaken" }, "absent"]) await send(to, numbered(1, 1000));
   await admin.go("", "Overview");
   await admin.see(/forsaken has no consumers and 1,000 messages waiting/, verdict());
-  await admin.see(/Nobody reads the inbox of absent/, verdict());
+  await admin.see(/No consumer reads the inbox of absent/, verdict());
   await admin.see("absent", page.getByRole("table", { name: "Fullest inboxes" }));
   await call("DELETE", "queues/forsaken");
   await call("DELETE", "clients/absent");

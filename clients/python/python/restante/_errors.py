@@ -115,7 +115,7 @@ class JobError(RestanteError):
 
 
 class JobFailedError(JobError):
-    """The job has failed for good, and is in the dead-letter queue."""
+    """The job has failed permanently, and is in the dead-letter queue."""
 
 
 class JobCancelledError(JobError):

@@ -64,7 +64,7 @@ function queueFinding(queue) {
 function inboxFinding({ name, depth }) {
   return {
     tone: "warning",
-    message: html`Nobody reads the inbox of <${Link} kind="client" name=${name} />, which holds ${plural(depth, "message")}`,
+    message: html`No consumer reads the inbox of <${Link} kind="client" name=${name} />, which holds ${plural(depth, "message")}`,
     action: "Start its consumer. If it is no longer needed, deregister the client.",
   };
 }

@@ -311,7 +311,7 @@ export function Queue({ name, tab }) {
         ${finding && html`<${Notice} tone=${finding.tone} title="This queue ${finding.message}.">${finding.action}<//>`}
         <${BacklogFigures} stats=${stats} more=${figures} />`,
       tabs: [
-        // Whoever opens a dead-letter queue wants to see the errors.
+        // A user who opens a dead-letter queue wants to see the errors.
         holdsDeadLetters && messages,
         {
           id: "activity",
