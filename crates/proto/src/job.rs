@@ -29,7 +29,7 @@ pub enum JobState {
     Retrying,
     /// A consumer has completed it.
     Acked,
-    /// It has failed for good, and was moved to the dead-letter queue.
+    /// It has failed permanently, and was moved to the dead-letter queue.
     DeadLettered,
     /// It was cancelled.
     Cancelled,

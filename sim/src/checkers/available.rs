@@ -118,10 +118,10 @@ fn backpressured_until(audit: &Audit<'_>, record: &Record<'_>) -> Duration {
     let Action::Settle { delivery: DeliveryId::Lease(_, tag), settle: Settle::Complete(_), .. } = record.action else {
         return Duration::ZERO;
     };
-    let refusals = commands_of(audit, record).filter(|logged| {
+    let rejections = commands_of(audit, record).filter(|logged| {
         matches!(logged.result(), Some(Ok(Response::Settled(_, statuses))) if at_tag(statuses, *tag) == Some(&LeaseStatus::Backpressure))
     });
-    refusals.last().map_or(Duration::ZERO, |logged| logged.at)
+    rejections.last().map_or(Duration::ZERO, |logged| logged.at)
 }
 
 /// The last time during a call at which a quota of its namespace may have held it back. A rate quota pauses the reads of

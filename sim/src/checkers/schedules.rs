@@ -147,7 +147,7 @@ fn check_step(audit: &Audit<'_>, logged: &Logged<'_>, step: &ScheduleStep) -> Ch
     };
     require(late <= late_max, Guarantee::OnTime, "a step sends a missed occurrence against the policy")?;
     let is_finished = step.occurrences.len() == STEP_OCCURRENCES_MAX || step.next.is_some_and(|it| it.0 > earliest);
-    require(is_finished, Guarantee::OnTime, "a step leaves an occurrence that is due for later")
+    require(is_finished, Guarantee::OnTime, "a step omits an occurrence that is due")
 }
 
 /// The periods of more than a round trip in which a schedule was due for its next step.

@@ -87,7 +87,7 @@ impl Task {
 
     /// Whether a storage quota has recently had no room for the result of a job, and is still set.
     fn is_result_waiting(&self, model: &Model) -> bool {
-        let is_refusal = |event: &Event| {
+        let is_rejection = |event: &Event| {
             matches!(event, Event::Responded { result: Ok(Response::Settled(_, statuses)), .. }
                 if statuses.iter().any(|(_, status)| *status == LeaseStatus::Backpressure))
         };
@@ -95,7 +95,7 @@ impl Task {
             model.namespaces.values().any(|it| it.quotas.storage_bytes.is_some()) || model.quotas != Quotas::default();
         has_quota
             && self.client.ctx.journal.read(|history| {
-                history.ledger.iter().rev().take(8).flat_map(|it| &it.steps).flat_map(|it| &it.events).any(is_refusal)
+                history.ledger.iter().rev().take(8).flat_map(|it| &it.steps).flat_map(|it| &it.events).any(is_rejection)
             })
     }
 

@@ -8,7 +8,7 @@ import { Link } from "./detail.js";
 export const STUCK_MS = 30_000;
 /** A backlog stands out once its oldest message is this old. */
 const OLD_MS = 60_000;
-/** A backlog of this many messages stands out at once if nobody consumes it. */
+/** A backlog of this many messages stands out at once if it has no consumer. */
 export const LARGE_BACKLOG = 1000;
 const NEARLY_FULL = 0.9;
 
