@@ -144,11 +144,12 @@ pub struct ConsumeOptions {
     pub(crate) auto_extend: bool,
     pub(crate) sender: Option<String>,
     pub(crate) name: Option<String>,
+    pub(crate) shares_process: bool,
 }
 
 impl Default for ConsumeOptions {
     fn default() -> Self {
-        Self { prefetch: 16, lease_ms: None, auto_extend: true, sender: None, name: None }
+        Self { prefetch: 16, lease_ms: None, auto_extend: true, sender: None, name: None, shares_process: false }
     }
 }
 
@@ -251,8 +252,8 @@ impl WorkerOptions {
         self.max_prefetch.unwrap_or(default).max(self.concurrency).min(limits::PREFETCH_MAX)
     }
 
-    /// Checks the options, and returns those with which each queue's consumer starts.
-    pub(crate) fn consumer(&self) -> Result<ConsumeOptions, Error> {
+    /// Checks the options, and returns those with which the consumer of each of its `queues` starts.
+    pub(crate) fn consumer(&self, queues: usize) -> Result<ConsumeOptions, Error> {
         let (concurrency, max) = (self.concurrency, limits::PREFETCH_MAX);
         if !(1..=max).contains(&concurrency) {
             return Err(Error::InvalidWorker(format!("concurrency must be between 1 and {max}, not {concurrency}")));
@@ -261,7 +262,7 @@ impl WorkerOptions {
             return Err(Error::InvalidWorker("job_timeout must be longer than 0, or unset".to_owned()));
         }
         let prefetch = self.max_jobs.map_or(concurrency, |jobs| jobs.clamp(1, concurrency.into()) as u32);
-        Ok(self.consumer.clone().prefetch(prefetch))
+        Ok(ConsumeOptions { shares_process: queues > 1, ..self.consumer.clone() }.prefetch(prefetch))
     }
 }
 

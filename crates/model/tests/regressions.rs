@@ -216,7 +216,12 @@ fn record_of_a_late_job_replaces_the_earlier_late_one() {
 #[test]
 fn changed_grace_period_still_excludes_an_outage() {
     let grace = |millis| Operation::CreateQueue { queue: name("jobs"), settings: vec![QueueSetting::GraceMs(millis)] };
-    let source = ConsumerSource::Queue { lease_ms: None, reports_starts: false, label: ConsumerLabel::default() };
+    let source = ConsumerSource::Queue {
+        lease_ms: None,
+        reports_starts: false,
+        shares_process: false,
+        label: ConsumerLabel::default(),
+    };
     let attach = Attach::new(2, "jobs", source, Transport::Push("a"), 1);
     let link = Link { consumer: Id::at(1, 1), epoch: Epoch(0), connection: attach.connection };
     let lost = Command::ConsumerLost { link, server: "a", closed_by_client: false };

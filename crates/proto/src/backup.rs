@@ -23,7 +23,7 @@ use crate::{ClusterId, Name, Time, limits};
 /// The magic number at the start of every backup.
 pub const MAGIC: [u8; 8] = *b"RSTBKUP\n";
 /// The format version written, and the only one supported.
-pub const FORMAT: u32 = 6;
+pub const FORMAT: u32 = 7;
 /// Size of the magic number, format, header length and checksum.
 const FILE_PREFIX_BYTES: usize = 20;
 /// Size of a block's kind, length and checksum.

@@ -87,6 +87,9 @@ pub enum ConsumerSource {
         /// Whether the consumer reports which messages it has started; see [`Command::Settle`]. Otherwise every message
         /// counts as started once it is leased.
         reports_starts: bool,
+        /// Whether its process also runs the jobs of other queues. One of those may be the cause of a crash, so a crash
+        /// counts an attempt only for a suspect.
+        shares_process: bool,
         /// How listings show the consumer.
         label: ConsumerLabel,
     },

@@ -118,6 +118,10 @@ fn is_same_operation(record: &Record<'_>, asked: &Operation, applied: &Operation
     use Operation::{AssignServer, Deregister, Redrive, Register};
     match (asked, applied) {
         _ if asked == applied => true,
+        // No offset is 0. This must hold for every protocol, or a command could be given to the wrong one of two calls.
+        (Redrive { queue, to, from, up_to }, Redrive { queue: other, to: target, from: first, up_to: last }) => {
+            (queue, to, from.0.max(1), up_to) == (other, target, first.0.max(1), last)
+        }
         _ if record.protocol() == Protocol::Native => false,
         // The server is the one that takes the request, and the registration is looked up first.
         (Register { name, .. }, Register { name: other, .. })
@@ -139,10 +143,6 @@ fn is_same_operation(record: &Record<'_>, asked: &Operation, applied: &Operation
             let mut sorted = applied.clone();
             sorted.headers.sort();
             record.is_http() && (name, schedule) == (other, &sorted)
-        }
-        // No offset is 0.
-        (Redrive { queue, to, from, up_to }, Redrive { queue: other, to: target, from: first, up_to: last }) => {
-            (queue, to, from.0.max(1), up_to) == (other, target, first.0.max(1), last)
         }
         _ => false,
     }
@@ -199,7 +199,13 @@ fn is_attach_of(audit: &Audit<'_>, record: &Record<'_>, source: &Source, logged:
             let reports_starts = record.protocol() == Protocol::Library;
             !record.is_http()
                 && is_for(queue, *prefetch)
-                && *asked == ConsumerSource::Queue { lease_ms: *lease_ms, reports_starts, label: label.clone() }
+                && *asked
+                    == ConsumerSource::Queue {
+                        lease_ms: *lease_ms,
+                        reports_starts,
+                        shares_process: false,
+                        label: label.clone(),
+                    }
         }
         (Source::Topic { topic, cursor: Some(name), start }, ConsumerSource::Cursor { cursor, start: asked }) => {
             *attach.name == **topic && name == cursor && (start == asked || follows_move(audit, record, logged))

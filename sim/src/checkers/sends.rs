@@ -355,8 +355,12 @@ fn check_reply(audit: &Audit<'_>, asked: &Asked<'_, '_>, request: &Sent<'_>, rep
             || asked.violation(Guarantee::Honest, "a requester got something else than a reply to its request"),
         );
     }
-    let is_early =
-        record.end.at - record.start.at < Duration::from_millis(timeout_ms.saturating_sub(audit.clock_error_ms));
+    // No reply can arrive once an administrator has deleted the reply inbox.
+    let is_deleted = audit.log.deletions_between(record.start.applied, record.end.known).any(
+        |event| matches!(event, Event::Deleted { place } if place.address.name().map(Name::as_str) == inbox.as_deref()),
+    );
+    let timeout = Duration::from_millis(timeout_ms.saturating_sub(audit.clock_error_ms));
+    let is_early = record.end.at - record.start.at < timeout && !is_deleted;
     let has_missed = replies.any(|(at, _, stored)| at + audit.round_trip < record.end.at && stored.expires().is_none());
     ensure(!(is_early || has_missed) || may_be_interrupted(audit, record, record.start, record.end), || {
         asked.violation(Guarantee::Available, "a requester gave up early or missed its reply")

@@ -218,6 +218,20 @@ fn rejections_takeovers_and_forced_closes_are_logged_and_counted() {
     assert!(metrics.contains("restante_mqtt_publishes_total{direction=\"received\"} 1\n"), "{metrics}");
 }
 
+#[test]
+fn jobs_of_a_worker_whose_connection_dies_become_suspects() {
+    let cluster = ready_cluster(1, &[], &[]);
+    let (address, api) = (cluster.address(0), Api(cluster.address(0)));
+    api.put("/queues/jobs", json!({ "max_attempts": 1, "backoff_ms": 0 }), 201);
+    let mut worker = Client::connect(&address, &clean("worker"), false);
+    ["1", "2"].into_iter().for_each(|payload| worker.publish("$queue/jobs", payload));
+    worker.subscribe("$queue/jobs", QoS::Level1);
+    let _started = [worker.receive(), worker.receive()];
+    drop(worker);
+    wait_for("the leases to end", || (api.get("/queues/jobs")["stats"]["in_flight"] == 0).then_some(()));
+    assert_eq!(api.get("/queues/jobs")["stats"]["counters"]["dead_lettered"], 0);
+}
+
 /// An MQTT 3.1.1 worker has no Receive Maximum, so its jobs wait in its socket while it works on the first.
 #[test]
 fn leases_of_a_connected_worker_are_renewed_up_to_the_maximum() {

@@ -139,7 +139,7 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         (samples::create_topic(request_id, &names.new), needs("manage topic:{new}")),
         (samples::delete_topic(request_id, topic), needs("manage topic:{topic}")),
         (Operation::ReadClock.command(request_id), needs("")),
-        (Command::Attach(Attach::new(request_id, queue, ConsumerSource::Queue { lease_ms: None, reports_starts: false, label: ConsumerLabel::default() }, Transport::Push(server), 1)), needs("consume queue:{queue}")),
+        (Command::Attach(Attach::new(request_id, queue, ConsumerSource::Queue { lease_ms: None, reports_starts: false, shares_process: false, label: ConsumerLabel::default() }, Transport::Push(server), 1)), needs("consume queue:{queue}")),
         (Command::Settle { request_id, consumer, started, settlements: vec![(Tag(1).into(), Settlement::Ack)], prefetch: None }, needs("consume queue:{queue}").owned()),
         (Command::Detach { request_id, consumer, epoch: Epoch(0), delivered: Some(started.0) }, needs("").owned()),
         (Attach::new(request_id, &names.new, ConsumerSource::Session { is_clean: true, expiry_ms: None, will: None }, Transport::Push(server), 1).at(Epoch(0)), needs("manage client:{new}, consume client:{new}")),

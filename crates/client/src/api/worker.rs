@@ -125,7 +125,7 @@ impl Client {
 
 impl Worker {
     async fn start(client: &Client, names: Vec<Name>, options: WorkerOptions) -> Result<Self, Error> {
-        let (consumer, mut queues) = (options.consumer()?, Vec::new());
+        let mut queues = Vec::new();
         for name in names {
             if !queues.contains(&name) {
                 queues.push(name);
@@ -134,6 +134,7 @@ impl Worker {
         if queues.is_empty() {
             return Err(Error::InvalidWorker("name at least one queue".to_owned()));
         }
+        let consumer = options.consumer(queues.len())?;
         let starts = queues.iter().map(|queue| QueueConsumer::start(client, queue.clone(), consumer.clone()));
         let consumers = try_join_all(Vec::from_iter(starts)).await?;
         let keys = Vec::from_iter(consumers.iter().map(|consumer| consumer.key));

@@ -155,7 +155,8 @@ impl Session {
     pub fn consume_queue(&mut self, now: Duration, queue: &Name, options: &ConsumeOptions, token: Token) {
         let defaults = self.settings.consumer_label.clone();
         let label = ConsumerLabel { name: options.name.clone().or(defaults.name), ..defaults };
-        let source = ConsumerSource::Queue { lease_ms: options.lease_ms, reports_starts: true, label };
+        let ConsumeOptions { lease_ms, shares_process, .. } = *options;
+        let source = ConsumerSource::Queue { lease_ms, reports_starts: true, shares_process, label };
         let consumer = Consumer { auto_extend: options.auto_extend, ..Consumer::new(queue, source, options.prefetch) };
         self.add_consumer(Some(now), consumer, token);
     }

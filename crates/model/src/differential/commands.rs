@@ -227,7 +227,12 @@ impl Draw<'_> {
 
     fn queue_source(&self) -> ConsumerSource {
         let lease_ms = self.dice.maybe(|| self.millis());
-        ConsumerSource::Queue { lease_ms, reports_starts: self.flag(), label: self.label() }
+        ConsumerSource::Queue {
+            lease_ms,
+            reports_starts: self.flag(),
+            shares_process: self.flag(),
+            label: self.label(),
+        }
     }
 
     fn transport(&self) -> Transport<'static> {

@@ -110,12 +110,24 @@ impl Model {
         [token, self.isolation_deadline(of), expiry].into_iter().flatten().min()
     }
 
-    /// Takes units from the bucket of a queue that has a rate limit.
-    pub(super) fn spend(&mut self, id: Id, units: impl Fn(RateLimit) -> u64) {
+    /// Takes units from the bucket of a queue that has a rate limit, to lease the message at `leased` or for another reason.
+    pub(super) fn spend(&mut self, id: Id, leased: Option<Offset>, units: impl Fn(RateLimit) -> u64) {
         let queue = &mut self.destinations[&id].queue;
         if let Some(limit) = queue.settings.rate_limit {
             queue.bucket.take(limit, self.now.elapsed, units(limit));
+            queue.bucket.last_leased = leased;
         }
+    }
+
+    /// Gives back a message that its consumer has not started. If it took the latest token, that is refunded.
+    pub(super) fn return_unstarted(&mut self, id: Id, offset: Offset) {
+        let queue = &mut self.destinations[&id].queue;
+        if let Some(limit) = queue.settings.rate_limit
+            && queue.bucket.last_leased.take_if(|last| *last == offset).is_some()
+        {
+            queue.bucket.lacking = queue.bucket.lacking.saturating_sub(limit.per_ms);
+        }
+        self.give_back(id, offset, 0);
     }
 
     /// The tokens that were in use under the `old` limit stay in use, so a change grants no second burst.
@@ -124,7 +136,7 @@ impl Model {
         if queue.settings.rate_limit != old {
             let used = old.map_or(0, |old| queue.bucket.lacking_at(old, self.now.elapsed).div_ceil(old.per_ms));
             queue.bucket = Bucket::default();
-            self.spend(id, |new| used * new.per_ms);
+            self.spend(id, None, |new| used * new.per_ms);
         }
     }
 
@@ -133,7 +145,7 @@ impl Model {
     pub(super) fn forfeit_tokens(&mut self, outage_ms: u64) {
         for id in self.destinations.keys_where(|it| it.queue.settings.rate_limit.is_some()) {
             if !self.consumers_of(id).is_empty() {
-                self.spend(id, |limit| outage_ms.min(limits::LEASE_TICK_MS) * u64::from(limit.count));
+                self.spend(id, None, |limit| outage_ms.min(limits::LEASE_TICK_MS) * u64::from(limit.count));
                 self.entry.to_review.insert(id);
             }
         }

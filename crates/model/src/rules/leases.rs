@@ -24,6 +24,7 @@ const ENDINGS_MIN: usize = 64;
 pub(crate) struct ConsumerOptions {
     pub lease_ms: Option<u64>,
     pub reports_starts: bool,
+    pub shares_process: bool,
     pub label: ConsumerLabel,
 }
 
@@ -143,7 +144,7 @@ impl Model {
         call: &Applied,
         queue: &str,
         attachment: Attachment,
-        ConsumerOptions { lease_ms, reports_starts, label }: ConsumerOptions,
+        ConsumerOptions { lease_ms, reports_starts, shares_process, label }: ConsumerOptions,
     ) -> Result<ConsumerId, ErrorCode> {
         let consumer = Consumer {
             queue: self.queue(call.namespace(), queue)?.place(),
@@ -153,6 +154,7 @@ impl Model {
             life: Life::Running,
             lease_ms: lease_ms.map(valid_lease).transpose()?,
             reports_starts,
+            shares_process,
             label: label.check().map(|()| label)?,
             prefetch_revision: 0,
             is_isolating: false,
@@ -218,7 +220,7 @@ impl Model {
             self.destinations[&place.id].queue.last_group.insert(stored.message.priority, stored.group);
             self.destinations[&place.id].queue.has_served_suspect = false;
         }
-        self.spend(place.id, |limit| limit.per_ms);
+        self.spend(place.id, Some(offset), |limit| limit.per_ms);
         self.emit(Event::Leased { place, consumer: id, tag, lease, stored });
     }
 
@@ -296,7 +298,7 @@ impl Model {
             }
             Settlement::Return => {
                 let (queue, offset) = self.end_lease(id, tag, Ending::Returned);
-                self.give_back(queue, offset, 0);
+                self.return_unstarted(queue, offset);
                 LeaseStatus::Released
             }
         };
@@ -353,7 +355,7 @@ impl Model {
     /// that has died or hung, the message is a suspect, and counts one only if it was held alone.
     fn lapse(&mut self, id: ConsumerId, tag: Tag, cause: Ending) {
         let consumer = &mut self.consumers[&id];
-        consumer.has_shared_lapse |= consumer.leases.count() > 1;
+        consumer.has_shared_lapse |= consumer.leases.count() > 1 || (consumer.shares_process && !consumer.is_isolating);
         let (is_started, is_alone) = (tag <= consumer.started, !consumer.has_shared_lapse);
         let (queue, offset) = self.end_lease(id, tag, cause);
         self.consumers[&id].endings.put(tag, LeaseStatus::Expired);
@@ -362,7 +364,7 @@ impl Model {
             Ending::Closed if is_started => {
                 _ = self.nack(queue, offset, &Nack::Retry { delay_ms: None, error: Some(cause.to_string()) })
             }
-            Ending::Closed => self.give_back(queue, offset, 0),
+            Ending::Closed => self.return_unstarted(queue, offset),
             _ if is_started => self.suspect(queue, offset, &cause.to_string(), is_alone),
             // The consumer may have started the message without reporting it, so it counts as a delivery.
             _ => _ = self.nack(queue, offset, &Nack::Release),

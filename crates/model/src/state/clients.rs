@@ -99,6 +99,8 @@ pub struct Consumer {
     pub lease_ms: Option<u64>,
     /// Whether it reports `started`. Otherwise a message is started once it is leased.
     pub reports_starts: bool,
+    /// Whether its process runs other jobs too. Then only a suspect is held alone.
+    pub shares_process: bool,
     /// What it says about itself.
     pub label: ConsumerLabel,
     /// The revision of the last change to its prefetch.

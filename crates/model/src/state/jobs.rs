@@ -37,6 +37,8 @@ pub struct Bucket {
     pub lacking: u64,
     /// When units were last taken.
     pub at: Time,
+    /// The message that they were taken for.
+    pub last_leased: Option<restante_proto::Offset>,
 }
 
 impl Bucket {
@@ -52,7 +54,7 @@ impl Bucket {
 
     /// Takes `units`, or all that it holds.
     pub(crate) fn take(&mut self, limit: RateLimit, now: Time, units: u64) {
-        *self = Self { lacking: self.lacking_at(limit, now) + units.min(self.units(limit, now)), at: now };
+        (self.lacking, self.at) = (self.lacking_at(limit, now) + units.min(self.units(limit, now)), now);
     }
 }
 

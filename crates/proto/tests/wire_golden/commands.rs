@@ -186,7 +186,12 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
                 ..Attach::new(
                     request_id,
                     queue,
-                    ConsumerSource::Queue { lease_ms, reports_starts: true, label: queues::label() },
+                    ConsumerSource::Queue {
+                        lease_ms,
+                        reports_starts: true,
+                        shares_process: true,
+                        label: queues::label(),
+                    },
                     Transport::Push("a"),
                     300,
                 )

@@ -30,13 +30,21 @@ fn range_of(tags: Tags) -> Range<u64> {
     tags.first.0..tags.last.0.saturating_add(1)
 }
 
+/// The fields of [`ConsumerSource::Queue`](restante_proto::consumer::ConsumerSource::Queue).
+pub(super) struct ConsumerOptions {
+    pub lease_ms: Option<u64>,
+    pub reports_starts: bool,
+    pub shares_process: bool,
+    pub label: ConsumerLabel,
+}
+
 /// Adds a consumer to a queue, or resumes it.
 pub(super) fn attach_queue(
     logs: &mut Logs<'_>,
     context: CommandContext<'_>,
     attach: &Attach<'_>,
     new: Attachment,
-    options: (Option<u64>, bool, ConsumerLabel),
+    options: ConsumerOptions,
     emit: EffectSink<'_>,
 ) -> Result<Attached, RequestError> {
     let known = logs.catalog.consumers.id_of(new.request_id);
@@ -71,7 +79,8 @@ pub(super) fn receive(
     if let Some(id) = logs.catalog.consumers.id_of(new.request_id) {
         return Ok(consuming(logs, id));
     }
-    let (key, mut taken) = new_consumer(logs, context, queue, new, (lease_ms, false, label))?;
+    let options = ConsumerOptions { lease_ms, reports_starts: false, shares_process: false, label };
+    let (key, mut taken) = new_consumer(logs, context, queue, new, options)?;
     let (mut wanted, mut bytes) = (logs.catalog.leasable(key)?.min(taken.consumer.attachment.prefetch.into()), 0);
     let suspects = logs.catalog.queue(key)?.suspects;
     if wanted > 0 && suspects > 0 && !logs.is_turn_of_others(key)? {
@@ -99,7 +108,7 @@ fn new_consumer(
     context: CommandContext<'_>,
     queue: &str,
     attachment: Attachment,
-    (lease_ms, reports_starts, label): (Option<u64>, bool, ConsumerLabel),
+    ConsumerOptions { lease_ms, reports_starts, shares_process, label }: ConsumerOptions,
 ) -> Result<(u32, Taken), ErrorCode> {
     let key = logs.catalog.destinations.queue_key(context.namespace(), queue).ok_or(ErrorCode::NoSuchQueue)?;
     lease_ms.map(check_lease).transpose()?;
@@ -116,6 +125,7 @@ fn new_consumer(
         life: Life::Running,
         lease_ms,
         reports_starts,
+        shares_process,
         label,
         prefetch_revision: 0,
         is_isolating: false,

@@ -387,7 +387,10 @@ impl<'a> Sending<'a> {
         logs.work.lookups = lookups;
         route.is_ok_and(|route| {
             let work = logs.work.fanout + fanout::fanout_work(logs, &route, messages.len());
-            let others = cost.saturating_mul(route.offline.len().saturating_sub(1) as u64);
+            // An offline recipient uses the common quota even if its own subscription is not limited by it.
+            let is_offline = |key: &&u32| !route.offline.is_empty() && logs.catalog.is_offline(**key);
+            let offline = route.recipients.iter().filter(is_offline).count();
+            let others = cost.saturating_mul(offline.saturating_sub(1) as u64);
             let total = cost.saturating_mul((route.recipients.len() + route.logs.len()) as u64);
             route.recipients.iter().all(|key| !logs.catalog.lacks_capacity(*key, bytes, count - 1))
                 && route.offline.iter().all(|key| logs.catalog.fits_offline(*key, cost, others))

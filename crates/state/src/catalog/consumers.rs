@@ -65,6 +65,7 @@ pub(crate) struct QueueConsumer {
     pub life: Life,
     pub lease_ms: Option<u64>,
     pub reports_starts: bool,
+    pub shares_process: bool,
     pub label: ConsumerLabel,
     /// The revision of the last change to its prefetch, and the highest prefetch that it has had.
     pub prefetch_revision: u64,

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The version of the record format.
-pub const RECORDS_VERSION: u8 = 11;
+pub const RECORDS_VERSION: u8 = 12;
 
 /// The only shard.
 const SHARD: ShardId = Scope::DEFAULT.shard;

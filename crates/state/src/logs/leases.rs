@@ -85,7 +85,7 @@ impl Logs<'_> {
         self.take_ready(key, lane, offsets.clone())?;
         self.end_turn(key, lane)?;
         let (now, queue) = (self.catalog.time, self.catalog.queue_mut(key)?);
-        queue.settings.rate_limit.into_iter().for_each(|limit| queue.bucket.take(limit, now, count));
+        queue.settings.rate_limit.into_iter().for_each(|limit| queue.bucket.take(limit, now, offsets.clone()));
         queue.leased.insert(offsets.clone());
         queue.in_flight += count;
         queue.has_served_suspect &= lane == Lane::Suspects;
@@ -184,7 +184,12 @@ impl Logs<'_> {
             Ending::Unseen(status) => {
                 let found = self.catalog.destinations.get(key).inbox.log.first(&self.index.spans, first, last)?;
                 let found = found.filter(|found| found.first == first).ok_or_else(missing)?;
-                let count = found.count();
+                let (count, queue) = (found.count(), self.catalog.queue_mut(key)?);
+                queue
+                    .settings
+                    .rate_limit
+                    .into_iter()
+                    .for_each(|limit| queue.bucket.refund(limit, first..first + count));
                 self.return_to_queue(key, found, 0).map(|()| (count, status))
             }
         }
@@ -205,8 +210,9 @@ impl Logs<'_> {
 
     /// Ends the leases of a consumer that has died or hung.
     fn lapse(&mut self, taken: &mut Taken, tags: Range<u64>, error: &str, emit: EffectSink<'_>) -> io::Result<()> {
-        taken.consumer.has_shared_lapse |= taken.consumer.held > 1;
-        let crash = Ending::Crash { error, is_alone: !taken.consumer.has_shared_lapse };
+        let consumer = &mut taken.consumer;
+        consumer.has_shared_lapse |= consumer.held > 1 || (consumer.shares_process && !consumer.is_isolating);
+        let crash = Ending::Crash { error, is_alone: !consumer.has_shared_lapse };
         // The consumer may have started a message without reporting it, so it counts as a delivery.
         self.end_unsettled(taken, tags, [crash, Ending::Lapse(&Nack::Release)], emit)
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use restante_proto::command::{Command, MESSAGE_GROUP, encode_content};
-use restante_proto::consumer::Link;
+use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
 use restante_proto::limits::{CLOSED_GRACE_MS, GRACE_MS_DEFAULT, LEASE_MS_DEFAULT};
 use restante_proto::query::QueueLimit;
 use restante_proto::queue::{Nack, PrefetchChange, QueueSetting, RateLimit, RetrySetting, Settlement};
@@ -56,6 +56,20 @@ fn only_the_job_that_kills_its_consumer_is_dead_lettered() {
     }
     assert_eq!(seen, [vec![1, 2, 3], vec![1], vec![4, 5], vec![2], vec![3]]);
     assert_eq!((fixture.stats("jobs").counters.acked, fixture.info("jobs").dead_letters), (4, 1));
+}
+
+#[test]
+fn crash_of_a_worker_of_several_queues_counts_only_for_a_suspect() {
+    let mut fixture = Fixture::with_queue(&[ONE_ATTEMPT, NO_BACKOFF]);
+    fixture.send_runs(JOBS, &[""]);
+    for dead_letters in [0, 1] {
+        let label = Default::default();
+        let source = ConsumerSource::Queue { lease_ms: None, reports_starts: true, shares_process: true, label };
+        let attach = Attach::new(fixture.request_id(), "jobs", source, Transport::Push("server"), 1);
+        let consumer = fixture.attach(Command::Attach(Attach { connection: 1, ..attach }));
+        fixture.crash(consumer);
+        assert_eq!(fixture.info("jobs").dead_letters, dead_letters);
+    }
 }
 
 #[test]
@@ -139,6 +153,20 @@ fn rate_limit_holds_across_consumers_restarts_and_changes() {
     assert_eq!(fixture.stats("jobs").in_flight, 14, "neither grants a burst");
     fixture.advance(5000);
     assert_eq!(fixture.stats("jobs").in_flight, 18);
+}
+
+#[test]
+fn returned_job_refunds_only_the_latest_token() {
+    let mut fixture =
+        Fixture::with_queue(&[QueueSetting::RateLimit(Some(RateLimit { count: 1, per_ms: 1000, burst: 2 }))]);
+    fixture.send_runs(JOBS, &[""; 9]);
+    let consumer = fixture.consume(9);
+    fixture.settle(consumer, 1..=1, Settlement::Return);
+    assert_eq!(fixture.offsets(consumer), [2]);
+    fixture.settle(consumer, 2..=2, Settlement::Return);
+    assert_eq!(fixture.offsets(consumer), [1]);
+    fixture.settle(consumer, 3..=3, Settlement::Nack(Nack::Release));
+    assert!(fixture.offsets(consumer).is_empty(), "a job that has started keeps its token");
 }
 
 #[test]

@@ -171,7 +171,11 @@ impl Fixture {
     /// Adds a consumer to `jobs` that reports which messages it has started.
     pub fn consume(&mut self, prefetch: u32) -> ConsumerId {
         let request_id = self.request_id();
-        match self.request(consume(request_id, 1, None, prefetch)) {
+        self.attach(consume(request_id, 1, None, prefetch))
+    }
+
+    pub fn attach(&mut self, command: Command<'_>) -> ConsumerId {
+        match self.request(command) {
             Response::Attached(Attached { link: Link { consumer, .. }, .. }) => consumer,
             other => panic!("{other:?}"),
         }
@@ -259,7 +263,12 @@ pub fn consume(request_id: RequestId, connection: u32, resumes: Option<ConsumerI
         ..Attach::new(
             request_id,
             queue,
-            ConsumerSource::Queue { lease_ms: None, reports_starts: true, label: Default::default() },
+            ConsumerSource::Queue {
+                lease_ms: None,
+                reports_starts: true,
+                shares_process: false,
+                label: Default::default(),
+            },
             Transport::Push(server),
             prefetch,
         )

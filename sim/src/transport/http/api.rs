@@ -133,8 +133,9 @@ impl Api {
     }
 
     /// Sends `request` until it is answered, a retry is unsafe, or the liveness bound has passed.
-    pub fn send(&self, request: Request) -> BoxFuture<'_, Result<Success, Error>> {
+    pub fn send(&self, mut request: Request) -> BoxFuture<'_, Result<Success, Error>> {
         Box::pin(async move {
+            let until = runtime::now() + request.wait;
             let deadline = runtime::now() + self.ctx.plan.liveness_bound() * 5 / 4 + request.wait;
             let (mut follows_unknown, mut pause) = (false, RETRY_DELAY / 16);
             let (mut server, mut has_timed_out) = (self.choose_server(), false);
@@ -159,6 +160,10 @@ impl Api {
                 pause = RETRY_DELAY.min(pause * 2);
                 has_timed_out |= runtime::now() >= started + self.ctx.plan.connect_time();
                 server = if has_timed_out { self.find_server().await } else { self.choose_server() };
+                // A long poll waits only for what is left, as the client libraries do.
+                if request.query.contains_key("wait") {
+                    request = request.wait(until.saturating_duration_since(runtime::now()));
+                }
             }
         })
     }

@@ -152,10 +152,10 @@ impl Attempts<'_> {
     pub async fn request(
         &mut self,
         id: RequestId,
-        frame: BytesMut,
+        mut frame: impl FnMut() -> BytesMut + Send,
         is_remembered: bool,
     ) -> Result<(Reply, Bytes, Replies), Failure> {
-        match self.exchange(&mut |_| frame.clone(), &mut |reply| answers(reply, id)).await? {
+        match self.exchange(&mut |_| frame(), &mut |reply| answers(reply, id)).await? {
             (Reply::Rejected { error_code, .. }, ..) => Err(match error_code {
                 ErrorCode::PermissionDenied { .. } | ErrorCode::Unauthenticated(_) => self.doubt(rejected(&error_code)),
                 _ if is_remembered => rejected(&error_code),

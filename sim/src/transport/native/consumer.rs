@@ -93,7 +93,12 @@ impl Attachment {
             Source::Queue { queue, prefetch, lease_ms, label, .. } => Attach::new(
                 id,
                 queue,
-                ConsumerSource::Queue { lease_ms: *lease_ms, reports_starts: false, label: label.clone() },
+                ConsumerSource::Queue {
+                    lease_ms: *lease_ms,
+                    reports_starts: false,
+                    shares_process: false,
+                    label: label.clone(),
+                },
                 push,
                 *prefetch,
             ),
@@ -243,7 +248,7 @@ impl Native {
         } else if !matches!(consumer.source, Source::Topic { .. }) {
             let (request_id, delivered) = (self.request_id(), Some(consumer.delivered.load(Relaxed)));
             let frame = command_frame(&Command::Detach { request_id, consumer: id, epoch, delivered }, &[]);
-            self.attempts().request(request_id, frame, false).await?;
+            self.attempts().request(request_id, || frame.clone(), false).await?;
         }
         Ok(Reply::Done)
     }
@@ -310,7 +315,7 @@ impl Native {
         };
         let (request_id, settlements) = (self.request_id(), vec![(tag.into(), settlement.clone())]);
         let frame = command_frame(&Command::Settle { request_id, consumer, started: tag, settlements, prefetch }, &[]);
-        match self.attempts().request(request_id, frame, false).await?.0 {
+        match self.attempts().request(request_id, || frame.clone(), false).await?.0 {
             wire::Reply::Settled { statuses, .. } if statuses.len() == 1 => Ok(match statuses[0].1 {
                 status if settlement.leads_to(status) => Reply::Done,
                 status => Reply::DeliveryEnded(Known::exactly(&status)),

@@ -185,16 +185,20 @@ impl Native {
                 Ok(super::answer(answer, messages.into_iter().map(|(_, message)| message).collect()))
             }
             Action::SetPassword { user, password } => self
-                .request(|request_id| Request::SetPassword { request_id, user, password })
+                .request(|request_id| Request::SetPassword {
+                    request_id,
+                    user: user.clone(),
+                    password: password.clone(),
+                })
                 .await
                 .map(|_| Reply::Done),
             Action::CreateToken { user, description, expires_at } => {
                 let secret = Secret::token(self.rng.lock().random());
                 let create = |request_id| Request::CreateToken {
                     request_id,
-                    user,
+                    user: user.clone(),
                     token: secret.clone(),
-                    description,
+                    description: description.clone(),
                     expires_at,
                 };
                 self.request(create).await.map(|_| Reply::Token(secret))
@@ -246,10 +250,13 @@ impl Native {
         Reply::Unconfirmed
     }
 
-    async fn request(&self, request: impl FnOnce(RequestId) -> Request) -> Result<(wire::Reply, Bytes), Failure> {
+    async fn request(
+        &self,
+        mut request: impl FnMut(RequestId) -> Request + Send,
+    ) -> Result<(wire::Reply, Bytes), Failure> {
         let id = self.request_id();
         self.attempts()
-            .request(id, request_frame(&request(id)), true)
+            .request(id, || request_frame(&request(id)), true)
             .await
             .map(|(reply, contents, _)| (reply, contents))
     }
@@ -264,7 +271,7 @@ impl Native {
             Operation::Membership(change) => request_frame(&Request::ChangeMembership { request_id, change }),
             operation => command_frame(&operation.command(request_id), &[]),
         };
-        let (reply, _, replies) = self.attempts().request(request_id, frame.clone(), is_remembered).await?;
+        let (reply, _, replies) = self.attempts().request(request_id, || frame.clone(), is_remembered).await?;
         let wire::Reply::Operated { outcome, .. } = reply else { return Err(unexpected(&reply)) };
         if is_remembered
             && copies == Copies::Any
@@ -278,7 +285,11 @@ impl Native {
     }
 
     async fn query(&self, query: Query, wait_ms: u32) -> Result<(Answer, Messages), Failure> {
-        let (reply, mut contents) = self.request(|request_id| Request::Query { request_id, query, wait_ms }).await?;
+        // A retry waits only for what is left, as the client library does.
+        let until = runtime::now() + Duration::from_millis(wait_ms.into());
+        let left_ms = || until.saturating_duration_since(runtime::now()).as_micros().div_ceil(1000) as u32;
+        let request = |request_id| Request::Query { request_id, query: query.clone(), wait_ms: left_ms() };
+        let (reply, mut contents) = self.request(request).await?;
         let wire::Reply::Answer { mut answer, messages, .. } = reply else { return Err(unexpected(&reply)) };
         if let Answer::Peek { states, .. } = &mut *answer {
             states.items =

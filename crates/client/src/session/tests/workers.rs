@@ -23,7 +23,7 @@ struct Fixture {
 impl Fixture {
     fn new(queues: usize, options: WorkerOptions) -> Self {
         let mut harness = Harness::up(ClientSettings { heartbeat_timeout: ms(LEASE_MS), ..settings() });
-        let consumer = options.consumer().unwrap();
+        let consumer = options.consumer(1).unwrap();
         for queue in 0..queues {
             harness.session.consume_queue(harness.now, &name(&format!("q{queue}")), &consumer, 0);
             let [Sent::Consume { request_id, .. }] = harness.commands()[..] else { panic!("no Consume") };

@@ -3,6 +3,7 @@
 use restante_proto::consumer::ConsumerSource;
 use restante_proto::limits::{ANONYMOUS_PRODUCERS_MAX, FANOUT_MAX, FANOUT_PER_USER_MAX, RESERVED_SESSIONS, TOPICS_MAX};
 use restante_proto::queue::{Nack, QueueSetting, RetrySetting, Tags};
+use restante_proto::schedule::{Schedule, Timing};
 use restante_proto::session::Will;
 use restante_proto::sharing::{Address, LastValue, Overflow};
 use restante_proto::usage::{AccountUsage, AccountUser, Resource, UsageAnswer, UsageQuery, share};
@@ -428,4 +429,19 @@ fn deleted_idempotency_keys_leave_the_disk() {
         .operate_as(&admin, Operation::DeleteObjects { user: None, resource: Resource::IdempotencyKeys, key: None })
         .unwrap();
     assert_eq!(fixture.state.index.keys.record().count, 0);
+}
+
+#[test]
+fn repeated_declaration_keeps_an_operators_replacement_of_a_schedule() {
+    let mut fixture = Fixture::default();
+    let (application, operator) = (fixture.stored_user("web", &["publish topic:>"]), server(DEFAULT));
+    for (actor, declared_ms, kept_ms) in
+        [(&application, 1000, 1000), (&operator, 2000, 2000), (&application, 1000, 2000), (&application, 3000, 3000)]
+    {
+        let schedule = Schedule::new(Timing::Interval { every_ms: declared_ms }, Address::Topic(name("ticks")), "");
+        fixture.operate_as(actor, Operation::PutSchedule { name: name("tick"), schedule: Box::new(schedule) }).unwrap();
+        let answer = fixture.state.answer(&Grants::unrestricted(DEFAULT), &Query::Schedule(name("tick")), Time(0), 0);
+        let Ok((Answer::Schedule(info), _)) = answer else { panic!("{answer:?}") };
+        assert_eq!(info.schedule.timing, Timing::Interval { every_ms: kept_ms });
+    }
 }
