@@ -198,7 +198,7 @@ pub(super) fn next_frame(socket: &mut Socket, wanted: &str) -> Option<Value> {
     }
 }
 
-fn send_frame(socket: &mut Socket, value: &Value) {
+pub(super) fn send_frame(socket: &mut Socket, value: &Value) {
     socket.send(Message::text(value.to_string())).expect("write succeeds");
 }
 

@@ -286,3 +286,22 @@ fn family_is_used_under_its_filter_and_read_by_key() {
     api.bodiless("DELETE", &family(""), 204);
     assert_eq!(api.bodiless("GET", &family("/messages"), 404)["code"], "not_retained");
 }
+
+#[test]
+fn batch_of_a_producer_can_be_retried_in_other_parts() {
+    let (_cluster, api) = with_queue(json!({}));
+    let producer = &api.post("/producers", json!({}), 201)["producer"];
+    let put = |first: u64, messages: &[Value], status| {
+        api.put(&format!("/producers/{producer}/{first}/batch?confirmed=0"), json!({ "messages": messages }), status)
+    };
+    let job = |queue, key: Option<&str>| json!({ "to": { "queue": queue }, "payload": "x", "idempotency_key": key });
+    let messages = [job("jobs", Some("k")), job("missing", None), job("jobs", None), job("jobs", Some("k"))];
+    let first = put(1, &messages[..3], 200)["outcomes"].take();
+    assert_eq!((field(&first, "offset"), &first[1]["problem"]["outcome"]), (json!([1, null, 2]), &json!("rejected")));
+    let again = put(3, &messages[2..], 200)["outcomes"].take();
+    assert_eq!((field(&again, "offset"), field(&again, "duplicate")), (json!([2, 1]), json!([true, true])));
+    assert_eq!(put(9, &messages[..1], 200)["outcomes"][0]["problem"]["expected"], 5);
+    assert_eq!(put(5, &[job("jobs", None), job("jobs", Some(""))], 400)["field"], "messages[1].idempotency_key");
+    assert_eq!(api.post("/messages", job("jobs", Some("k")), 400)["field"], "idempotency_key");
+    assert_eq!(api.get("/queues/jobs")["stats"]["ready"], 2);
+}

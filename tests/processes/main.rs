@@ -34,6 +34,7 @@ mod http_inbox;
 mod http_jobs;
 mod http_legacy;
 mod http_payloads;
+mod http_queue_socket;
 mod http_queues;
 mod http_topics;
 mod incidents;

@@ -88,6 +88,11 @@ impl<'a> Record<'a> {
         !matches!(self.protocol(), Protocol::Library | Protocol::Native | Protocol::Mqtt3 | Protocol::Mqtt5)
     }
 
+    /// Whether its client receives from queues by polling.
+    pub(super) fn polls_queues(&self) -> bool {
+        self.is_http() && self.protocol() != Protocol::WebSocket
+    }
+
     /// Whether it starts the client library's worker.
     pub(super) fn is_worker(&self) -> bool {
         matches!(self.source(), Some(Source::Queue { is_worker: true, .. }))

@@ -200,7 +200,7 @@ pub(super) fn consumer_errors(audit: &Audit<'_>, record: &Record<'_>, number: us
             let cursor = OpenCursor { topic: topic.clone(), name: name.clone(), epoch: link.epoch };
             state.open_cursor(&Owner::of(actor), &cursor).err()
         }
-        _ if record.is_http() => None,
+        _ if record.polls_queues() => None,
         _ => state.consumers.get(&link.id).is_none_or(|it| it.has_ended()).then_some(ErrorCode::ConsumerEnded),
     }));
     errors

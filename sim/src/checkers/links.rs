@@ -182,7 +182,7 @@ fn is_attach_of(audit: &Audit<'_>, record: &Record<'_>, source: &Source, logged:
         ) => {
             // The host defaults to the address of the client.
             let label = ConsumerLabel { host: label.host.clone().or_else(|| named.host.clone()), ..label.clone() };
-            return record.is_http()
+            return record.polls_queues()
                 && **name == **queue
                 && max_messages <= prefetch
                 && (asked, named) == (lease_ms, &label);
@@ -192,20 +192,20 @@ fn is_attach_of(audit: &Audit<'_>, record: &Record<'_>, source: &Source, logged:
     let is_for = |name: &str, prefetch: u32| attach.name == name && attach.prefetch.max(1) == prefetch.max(1);
     match (source, &attach.source) {
         (Source::Inbox { client, prefetch }, ConsumerSource::Inbox { .. }) => is_for(client, *prefetch),
-        (Source::Queue { queue, prefetch, lease_ms, label, is_worker, .. }, asked) => {
+        (
+            Source::Queue { queue, prefetch, lease_ms, label, is_worker, .. },
+            ConsumerSource::Queue { lease_ms: asked, reports_starts, shares_process, label: named },
+        ) => {
             let may_adapt =
                 record.protocol() == Protocol::Library && audit.plan.has(Feature::Workers) && !record.spans(logged);
             let prefetch = if *is_worker || may_adapt { &attach.prefetch } else { prefetch };
-            let reports_starts = record.protocol() == Protocol::Library;
-            !record.is_http()
+            let is_socket = record.protocol() == Protocol::WebSocket;
+            let host = label.host.clone().or_else(|| named.host.clone().filter(|_| is_socket));
+            !record.polls_queues()
                 && is_for(queue, *prefetch)
-                && *asked
-                    == ConsumerSource::Queue {
-                        lease_ms: *lease_ms,
-                        reports_starts,
-                        shares_process: false,
-                        label: label.clone(),
-                    }
+                && (asked, named) == (lease_ms, &ConsumerLabel { host, ..label.clone() })
+                && *reports_starts == (is_socket || record.protocol() == Protocol::Library)
+                && (is_socket || !shares_process)
         }
         (Source::Topic { topic, cursor: Some(name), start }, ConsumerSource::Cursor { cursor, start: asked }) => {
             *attach.name == **topic && name == cursor && (start == asked || follows_move(audit, record, logged))

@@ -77,6 +77,7 @@ fn sends() -> Vec<Case> {
         ("POST /v1/requests?wait=1", to_queue.clone(), needs("send queue:{queue}").may_fail()),
         ("POST /v1/producers", json!({ "client": "{name}" }), needs("manage client:{name}")),
         ("GET /v1/producers/{producer}", NONE, needs("").owned()),
+        ("PUT /v1/producers/{producer}/{sequence}/batch?confirmed=0", json!({ "messages": [to_queue] }), needs("manage client:{name}, send queue:{queue}").owned()),
         ("PUT /v1/producers/{producer}/{sequence}", to_queue, needs("manage client:{name}, send queue:{queue}").owned()),
         ("GET /v1/producers/{producer}/receipts", NONE, needs("").owned()),
         ("DELETE /v1/producers/{producer}", NONE, needs("").owned()),
@@ -235,6 +236,7 @@ fn streams() -> Vec<Case> {
         ("GET /v1/presence/events?since={presence}", NONE, needs("monitor client:{name}").lists("{name}")),
         ("GET /v1/clients/{name}/inbox/events", NONE, consume()),
         ("GET /v1/topics/{topic}/events?start=earliest", NONE, needs("subscribe topic:{topic}")),
+        ("GET /v1/queues/{queue}/socket?request_id=1", json!({ "type": "settle" }), needs("consume queue:{queue}").attaches()),
         ("GET /v1/clients/{name}/inbox/socket?attach=true", NONE, consume().attaches()),
         ("GET /v1/clients/{name}/inbox/socket", json!({ "type": "ack", "up_to": 1 }), consume()),
         ("GET /v1/clients/{name}/inbox/socket", json!({ "type": "nack", "offset": 1 }), consume()),
@@ -334,7 +336,7 @@ fn attempt_socket(server: &Server, who: Who<'_>, line: &str, frame: &str, on_ope
         let text = socket.read().expect("a frame").to_string();
         let received: Value = serde_json::from_str(&text).unwrap_or_default();
         match received["type"].as_str() {
-            Some("acked" | "nacked" | "sent") => return Outcome::Done(text),
+            Some("acked" | "nacked" | "sent" | "settled") => return Outcome::Done(text),
             Some("problem") => {
                 return outcome_of(received["problem"]["status"].as_u64().expect("a status") as u16, text);
             }

@@ -13,7 +13,7 @@ use restante_proto::permission::{Action, Authorizer, Kind, Need, check_subscript
 use restante_proto::query::Query;
 use restante_proto::session::{SessionChange, Source, is_assigned_name, is_private_name, plain_filters};
 use restante_proto::sharing::{Delivered, Recipients, Target, WhenFull};
-use restante_proto::{ErrorCode, Name};
+use restante_proto::{ErrorCode, Name, ProducerId, Sequence};
 
 use crate::api::checker::Checker;
 use crate::message::OutgoingMessage;
@@ -25,6 +25,8 @@ pub(crate) enum Request<'a> {
     Command(&'a Command<'a>, &'a [u8]),
     /// Sends on a producer that the server opens for the sender with this name.
     SendAs(&'a str, &'a [OutgoingMessage]),
+    /// Sends on this producer.
+    SendOn(ProducerId, &'a [OutgoingMessage]),
     Query(&'a Query),
     /// Reads a client's registration or subscriptions.
     DescribeClient(&'a str),
@@ -61,6 +63,9 @@ pub(crate) fn check_request(checker: &mut Checker<'_>, request: Request<'_>) -> 
             }
             messages.iter().try_for_each(|message| check_send(checker, &message.to.target(), &message.content))
         }
+        Request::SendOn(producer, messages) => messages.iter().try_for_each(|message| {
+            check_command(checker, &message.command(producer, Sequence(1), Sequence(0)), &message.content)
+        }),
         Request::Query(query) => check_query(checker, query),
         Request::ReadProducer | Request::DeriveLogin => Ok(()),
         Request::DescribeClient(name) => checker.require(Need::On(Action::Monitor, Kind::Client, name)),

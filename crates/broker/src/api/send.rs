@@ -278,14 +278,43 @@ impl Session {
         let temporary = self.temporary_producer(sender, sends).await?;
         let producer = self.opened(&temporary).await?;
         let registration = || self.state().inbox_of(self.namespace(), sender);
-        let (opened_for, mut outcomes) = (registration(), Vec::with_capacity(sends.len()));
-        let is_registered = || &**sender == ANONYMOUS || (opened_for.is_some() && registration() == opened_for);
+        let opened_for = registration();
+        let mut outcomes = self.send_runs((producer, Sequence(1), Sequence(0)), sends).await?;
+        let is_registered = &**sender == ANONYMOUS || (opened_for.is_some() && registration() == opened_for);
+        // If the sender still exists, the producer has reached its idle timeout while the sends were on their way.
+        let failure =
+            if is_registered { RequestError::Busy } else { RequestError::Rejected(ErrorCode::RegistrationEnded) };
+        let closed = Err(RequestError::Producer(SendFailure::ProducerClosed));
+        outcomes.iter_mut().filter(|outcome| **outcome == closed).for_each(|outcome| *outcome = Err(failure.clone()));
+        Ok(outcomes)
+    }
+
+    /// Sends messages with consecutive sequences of an explicit producer, and returns each outcome. A retry returns the
+    /// original outcomes. If one message is invalid or not permitted, none is sent.
+    pub async fn send_all(
+        &self,
+        (producer, first, confirmed): (ProducerId, Sequence, Sequence),
+        sends: &[OutgoingMessage],
+    ) -> Result<Outcomes, RequestError> {
+        self.check_not_internal(producer)?;
+        self.check_sends(Request::SendOn(producer, sends), sends).await?;
+        self.charge_rate(sends)?;
+        self.send_runs((producer, first, confirmed), sends).await
+    }
+
+    /// Sends messages that have been checked and counted, in as few commands as possible.
+    async fn send_runs(
+        &self,
+        (producer, first, confirmed): (ProducerId, Sequence, Sequence),
+        sends: &[OutgoingMessage],
+    ) -> Result<Outcomes, RequestError> {
+        let mut outcomes = Vec::with_capacity(sends.len());
         // One log entry has a fan-out limit. A send that exceeds it is resent, together with all sends after it.
         while outcomes.len() < sends.len() {
             let (mut pending, mut capacity) = (Vec::new(), Ok(()));
             let mut index = outcomes.len();
             while let Some((run, send)) =
-                leading_run(&sends[index..], (producer, Sequence(index as u64 + 1), Sequence(0)))
+                leading_run(&sends[index..], (producer, Sequence(first.0.saturating_add(index as u64)), confirmed))
             {
                 capacity = self.admit_sends(run).await;
                 match capacity {
@@ -304,11 +333,6 @@ impl Session {
                             runtime::probe(Probe::HttpBatchRemainderResent);
                             capacity = if self.is_expired() { Err(RequestError::Busy) } else { Ok(()) };
                             break 'results;
-                        }
-                        // The producer has reached its idle timeout while the send was on its way.
-                        Some(Err(SendFailure::ProducerClosed)) if is_registered() => Err(RequestError::Busy),
-                        Some(Err(SendFailure::ProducerClosed)) => {
-                            Err(RequestError::Rejected(ErrorCode::RegistrationEnded))
                         }
                         Some(result) => sent_of(result),
                         None => Err(RequestError::Unknown),

@@ -7,8 +7,8 @@ use utoipa::openapi::path::{Operation, ParameterBuilder, ParameterIn};
 use utoipa::openapi::{RefOr, Schema};
 
 use super::{
-    access, admin, clients, cursors, delayed, deliveries, events, frames, inbox, jobs, leases, messages, mqtt,
-    overview, presence, queues, replay, requests, retention, schedules, topics, usage, websocket,
+    access, admin, clients, cursors, delayed, deliveries, events, frames, inbox, inbox_socket, jobs, leases, messages,
+    mqtt, overview, presence, queue_socket, queues, replay, requests, retention, schedules, topics, usage,
 };
 use crate::v1::model;
 
@@ -33,7 +33,7 @@ use crate::v1::model;
         messages::send_to_client,
         inbox::get,
         events::inbox,
-        websocket::upgrade,
+        inbox_socket::upgrade,
         inbox::message,
         inbox::ack,
         deliveries::ack,
@@ -49,6 +49,7 @@ use crate::v1::model;
         messages::open_producer,
         messages::get_producer,
         messages::put,
+        messages::put_batch,
         messages::receipts,
         messages::close_producer,
         queues::list,
@@ -66,6 +67,7 @@ use crate::v1::model;
         topics::subscribe_queue,
         topics::unsubscribe_queue,
         leases::receive,
+        queue_socket::upgrade,
         leases::ack,
         leases::ack_many,
         leases::nack,
@@ -116,7 +118,7 @@ use crate::v1::model;
         admin::quotas, admin::update_quotas, admin::totals, admin::backup,
         usage::get, usage::accounts, usage::objects, usage::delete, usage::status,
     ),
-    components(schemas(model::status::TrafficSample, model::Message, frames::ClientFrameSchema)),
+    components(schemas(model::status::TrafficSample, model::Message, frames::ClientFrameSchema, model::QueueClientFrame)),
     tags(
         (name = "messages", description = "Sending."),
         (name = "inbox", description = "Receiving and acking."),
@@ -267,7 +269,7 @@ mod tests {
             assert_eq!(routed, documented, "{path}");
             operations += documented.len();
         }
-        assert_eq!(operations, 141, "the number of documented operations changed");
+        assert_eq!(operations, 143, "the number of documented operations changed");
     }
 
     #[test]
@@ -325,6 +327,9 @@ mod tests {
             ("CommitRequest/properties/send/maxItems", json!(limits::RESULTS_MAX)),
             ("AckLeasesRequest/properties/leases/maxItems", json!(limits::HTTP_BATCH_MAX)),
             ("Batch/properties/messages/maxItems", json!(limits::HTTP_BATCH_MAX)),
+            ("ProducerBatch/properties/messages/maxItems", json!(limits::HTTP_BATCH_MAX)),
+            ("SettleFrame/properties/settlements/maxItems", json!(limits::SETTLEMENTS_MAX)),
+            ("PrefetchRequest/properties/limit/maximum", json!(limits::PREFETCH_MAX)),
             ("AckRequest/properties/ranges/maxItems", json!(limits::ACK_RANGES_MAX)),
             ("AttachRequest/properties/prefetch/maximum", json!(limits::PREFETCH_MAX)),
             ("InboxSettingsRequest/properties/retain_messages/maximum", json!(limits::RETAINED_MESSAGES_MAX)),

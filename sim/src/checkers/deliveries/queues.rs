@@ -159,7 +159,7 @@ pub(super) fn owed<'b, 'a>(audit: &Audit<'_>, record: &'b Record<'a>) -> Vec<Owe
         let Some(queue) = record.actor(state).and_then(|actor| state.find(actor.namespace, Role::Queue, queue)) else {
             return true;
         };
-        if record.is_http() {
+        if record.polls_queues() {
             return !state.leasable(queue).is_empty();
         }
         let has_news = |link: &Link| {

@@ -191,6 +191,11 @@ impl Api {
         self.choose_server()
     }
 
+    /// Avoids a server whose stream has failed.
+    pub fn suspect(&self, server: &str) {
+        self.suspects.lock().insert(server.to_owned());
+    }
+
     fn choose_server(&self) -> String {
         let mut candidates = self.candidates();
         candidates.swap_remove(self.below(candidates.len()))

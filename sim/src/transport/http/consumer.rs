@@ -1,6 +1,8 @@
 //! A consumer: it reads on demand, settles deliveries and detaches.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -8,7 +10,7 @@ use restante_proto::internal::ANONYMOUS;
 use restante_proto::operation::Operation;
 use restante_proto::queue::{LeaseStatus, Settlement};
 use restante_proto::retention::OpenCursor;
-use restante_proto::{Epoch, Id, Name, Offset};
+use restante_proto::{Epoch, Id, Name, Offset, Tag, limits};
 use restante_runtime as runtime;
 use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -19,7 +21,8 @@ use super::frames::Frames;
 use super::jobs::bytes_field;
 use super::operations::{self, nack_body};
 use super::problem::Error;
-use super::request::{Request, Retry, merge, route};
+use super::queue_socket::{Exchanged, QueueSocket};
+use super::request::{Request, Retry, compact, merge, route};
 use super::sources::{self, Reader};
 use super::{closed, messages};
 use crate::history::{CallId, Closing, DeliveryId, Failure, Known, Outcome, Received, Reply, Settle, Source};
@@ -31,7 +34,7 @@ const ACK_LINGER: Duration = Duration::from_millis(20);
 /// What a consumer settles its deliveries with.
 pub(super) enum Target {
     Inbox { client: Name, registration: Id, epoch: Epoch, socket: Option<Frames> },
-    Queue,
+    Queue(Option<QueueSocket>),
     Cursor(OpenCursor),
     Nothing,
 }
@@ -44,8 +47,10 @@ pub(super) struct Consumer {
     demand: Arc<Notify>,
     /// Dropping this stops the task that reads.
     reading: Mutex<Option<oneshot::Sender<()>>>,
-    /// The last offset that the application has received.
-    delivered: Mutex<Offset>,
+    /// The last offset or tag that the application has received.
+    delivered: AtomicU64,
+    /// Number of changes to its prefetch.
+    revisions: AtomicU64,
     /// The leases that the next list of acks will hold, each with the call that waits for it.
     listed: Mutex<Vec<(String, oneshot::Sender<Outcome>)>>,
 }
@@ -58,8 +63,9 @@ impl Consumer {
         let demand = Arc::new(Notify::new());
         let task = futures::future::select(stopped, Box::pin(read(api.clone(), reader, demand.clone(), output)));
         runtime::spawn(async { drop(task.await) });
-        let (received, reading, delivered) = (received.into(), Some(reading).into(), Offset(0).into());
-        Ok(Self { api, protocol, target, received, demand, reading, delivered, listed: Mutex::default() })
+        let (received, reading) = (received.into(), Some(reading).into());
+        let (delivered, revisions, listed) = Default::default();
+        Ok(Self { api, protocol, target, received, demand, reading, delivered, revisions, listed })
     }
 
     pub async fn receive(&self) -> Received {
@@ -68,8 +74,10 @@ impl Consumer {
             self.demand.notify_one();
         }
         let next = received.recv().await.filter(|_| self.reading.lock().is_some());
-        if let Some(Received::Message(DeliveryId::Offset { offset, .. }, _)) = &next {
-            *self.delivered.lock() = *offset;
+        if let Some(Received::Message(DeliveryId::Offset { offset: Offset(n), .. } | DeliveryId::Lease(_, Tag(n)), _)) =
+            next
+        {
+            self.delivered.store(n, Relaxed);
         }
         next.unwrap_or_else(|| Received::Ended(closed()))
     }
@@ -79,12 +87,19 @@ impl Consumer {
         let request = match &self.target {
             _ if closing == Closing::Abrupt => return Ok(Reply::Unconfirmed),
             Target::Inbox { client, registration, epoch, socket: None } => {
-                let (consumer, delivered) = (format!("{}:{}", registration.0, epoch.0), *self.delivered.lock());
+                let (consumer, delivered) = (format!("{}:{}", registration.0, epoch.0), self.delivered.load(Relaxed));
                 route!("DELETE /v1/clients/{name}/inbox/consumer", client)
                     .query(json!({ "consumer": consumer, "delivered": self.api.maybe(delivered) }))
             }
             Target::Cursor(cursor) => self.commit(cursor, Offset(0), true),
-            Target::Inbox { .. } | Target::Queue | Target::Nothing => return Ok(Reply::Unconfirmed),
+            Target::Queue(Some(socket)) => {
+                return match socket.exchange("detach", json!({ "started": self.delivered.load(Relaxed) })).await {
+                    Exchanged::Answered(answer) => Ok(answer.map(|_| Reply::Done)?),
+                    Exchanged::Unanswered(defect @ Failure::Malformed(_)) => Err(defect),
+                    Exchanged::Unanswered(_) | Exchanged::NotSent => Ok(Reply::Unconfirmed),
+                };
+            }
+            Target::Inbox { .. } | Target::Queue(None) | Target::Nothing => return Ok(Reply::Unconfirmed),
         };
         self.send(request).await?;
         Ok(Reply::Done)
@@ -92,7 +107,10 @@ impl Consumer {
 
     pub fn can_settle(&self, delivery: DeliveryId, settle: &Settle) -> bool {
         match (&self.target, delivery) {
-            (Target::Queue, DeliveryId::Lease(_, tag)) => *settle != Settle::AckUpTo && tag.0 > 0,
+            (Target::Queue(socket), DeliveryId::Lease(consumer, tag)) => match settle {
+                Settle::Return { .. } => socket.as_ref().is_some_and(|it| it.consumer == consumer) && tag.0 > 0,
+                _ => *settle != Settle::AckUpTo && tag.0 > 0,
+            },
             (Target::Inbox { registration, epoch, .. }, DeliveryId::Offset { log, epoch: of, .. }) => {
                 (log, of) == (Some(*registration), Some(*epoch)) && !settle.needs_lease()
             }
@@ -105,7 +123,15 @@ impl Consumer {
 
     pub async fn settle(&self, delivery: DeliveryId, settle: Settle) -> Outcome {
         match (&self.target, delivery) {
-            (_, DeliveryId::Lease(consumer, tag)) => {
+            (target, DeliveryId::Lease(consumer, tag)) => {
+                let is_return = matches!(settle, Settle::Return { .. });
+                if let Target::Queue(Some(socket)) = target
+                    && socket.consumer == consumer
+                    && (is_return || self.api.chance(0.9))
+                    && let Some(outcome) = self.settle_by_frame(socket, tag, &settle).await
+                {
+                    return outcome;
+                }
                 self.settle_lease(format!("{:x}-{:x}", consumer.0, tag.0), settle).await
             }
             (Target::Inbox { client, registration, epoch, .. }, DeliveryId::Offset { offset, .. }) => {
@@ -180,6 +206,39 @@ impl Consumer {
         let json = self.send_either("ack", offsets.clone(), request).await?;
         require(json["acked"].as_u64() >= offsets["up_to"].as_u64(), "an ack raises the ack floor", &json)?;
         Ok(Reply::Done)
+    }
+
+    /// Returns `None` if no frame was sent, and a request should take its place.
+    async fn settle_by_frame(&self, socket: &QueueSocket, tag: Tag, settle: &Settle) -> Option<Outcome> {
+        let mut prefetch = None;
+        let (action, fields, settlement) = match settle.clone() {
+            Settle::AckAndSend { .. } => return None,
+            Settle::Ack | Settle::AckUpTo => ("ack", json!({}), Settlement::Ack),
+            Settle::Complete(result) => {
+                ("ack", bytes_field("result", &result, self.api.chance(0.7)), Settlement::Complete(result))
+            }
+            Settle::Progress(text) => ("progress", json!({ "progress": text }), Settlement::Progress(text)),
+            Settle::Nack(nack) => ("retry", nack_body(&nack, false), Settlement::Nack(nack)),
+            Settle::Extend(lease_ms) => ("extend", json!({ "lease_ms": lease_ms }), Settlement::Extend { lease_ms }),
+            Settle::Return { prefetch: limit } => {
+                let revision = || self.revisions.fetch_add(1, Relaxed) + 1;
+                prefetch = limit.map(|it| json!({ "revision": revision(), "limit": it.min(limits::PREFETCH_MAX) }));
+                ("return", json!({}), Settlement::Return)
+            }
+        };
+        let entry = merge(json!({ "from": tag, "to": self.api.maybe(tag), "action": action }), compact(fields));
+        let frame = json!({ "started": tag, "prefetch": prefetch, "settlements": [compact(entry)] });
+        Some(match socket.exchange("settle", frame).await {
+            Exchanged::Answered(Ok(answer)) => parse(&answer["statuses"][0]["status"]).map(|status| match status {
+                _ if settlement.leads_to(status) => Reply::Done,
+                _ => Reply::DeliveryEnded(Known::exactly(&status)),
+            }),
+            Exchanged::Answered(Err(error)) => Err(error.into()),
+            Exchanged::Unanswered(defect @ Failure::Malformed(_)) => Err(defect),
+            Exchanged::NotSent if settlement != Settlement::Return => return None,
+            // Nothing tells whether the frame was applied, so this only reports that the consumer has ended.
+            Exchanged::Unanswered(_) | Exchanged::NotSent => Ok(Reply::Unconfirmed),
+        })
     }
 
     async fn settle_lease(&self, lease: String, settle: Settle) -> Outcome {

@@ -23,7 +23,8 @@ static DOCUMENT: LazyLock<Value> =
 
 static OPTIONS: LazyLock<BTreeSet<String>> = LazyLock::new(|| {
     let mut options = BTreeSet::new();
-    let mut schemas: Vec<_> = items(&DOCUMENT["components"]["schemas"]["ClientFrame"]["oneOf"]).iter().collect();
+    let frames = ["ClientFrame", "QueueClientFrame"].map(|name| &DOCUMENT["components"]["schemas"][name]["oneOf"]);
+    let mut schemas: Vec<_> = frames.into_iter().flat_map(items).collect();
     for (path, item) in fields(&DOCUMENT["paths"]) {
         for (method, operation) in fields(item) {
             let route = format!("{} {path}", method.to_uppercase());

@@ -17,6 +17,7 @@ mod operations;
 mod problem;
 mod producer;
 mod queries;
+mod queue_socket;
 mod request;
 mod sending;
 mod socket;
@@ -68,8 +69,9 @@ pub(super) fn restrict(protocol: Protocol, mut action: Action) -> Option<Action>
             queries::restrict(query)?;
         }
         Action::Send { from: Sender::Producer(_), messages, .. } => {
-            // Each message is a request that waits for the one before it, and the liveness bound is that of one request.
-            messages.truncate(1);
+            // The liveness bound is that of one request, and a batch has no delivery receipts.
+            let without_receipt = messages.iter().take_while(|message| !message.options.receipt);
+            messages.truncate(fitting(without_receipt.take(producer::BATCH_MAX)));
             messages.iter_mut().for_each(messages::remove_key);
             messages.iter_mut().try_for_each(messages::restrict)?;
         }
@@ -118,8 +120,8 @@ fn restrict_settlement(settle: &mut Settle) -> Option<()> {
                 messages::restrict(message)?;
             }
         }
-        Settle::Return { .. } => return None,
-        Settle::Ack
+        Settle::Return { .. }
+        | Settle::Ack
         | Settle::AckUpTo
         | Settle::Nack(_)
         | Settle::Extend(_)
@@ -228,8 +230,9 @@ impl Client {
                 Ok(Reply::Done)
             }
             Action::Consume(source) => {
-                // A queue's consumer makes no request until it receives.
-                let reply = if matches!(source, Source::Queue { .. }) { Reply::Unconfirmed } else { Reply::Done };
+                // A consumer that polls a queue makes no request until it receives.
+                let is_polled = matches!(source, Source::Queue { .. }) && protocol != Protocol::WebSocket;
+                let reply = if is_polled { Reply::Unconfirmed } else { Reply::Done };
                 let consumer = Consumer::open(api.clone(), protocol, id, source).await?;
                 self.handles.lock().as_mut().map(|handles| handles.consumers.insert(id, consumer.into()));
                 Ok(reply)

@@ -24,7 +24,7 @@ const STATUSES: [(u64, &str); 14] = [
     (
         503,
         "no_leader permissions_changed stopping drained disk_full busy too_many_connections too_many_push_connections \
-         backup_aborted",
+         backup_aborted consumer_detached",
     ),
     (504, "unknown no_reply permissions_changed"),
 ];

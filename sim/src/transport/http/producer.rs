@@ -1,4 +1,4 @@
-//! A producer, which sends one message at a time and collects its delivery receipts.
+//! A producer, which sends one message or batch at a time and collects its delivery receipts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,10 +14,13 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use super::api::{Api, RETRY_DELAY};
 use super::decode::{self, Decoded, items, malformed, parse, require};
 use super::problem::{Error, Problem};
-use super::request::{Request, Retry, route};
+use super::request::{Request, Retry, merge, route};
 use super::sending::{self, Sent};
 use super::{closed, messages};
 use crate::history::{CallId, Closing, Failure, Label, Message, Observation, Outcome, Reply};
+
+/// The most messages in a batch. A low limit of sends in flight makes it take several requests.
+pub(super) const BATCH_MAX: usize = 6;
 
 pub(super) enum Command {
     Send(Recipients, Vec<Message>),
@@ -87,13 +90,17 @@ impl Task {
     /// `next` is the next sequence, or `None` once it is unknown whether the last one was used.
     async fn execute(&self, command: &Command, next: &mut Option<u64>) -> Outcome {
         match command {
-            Command::Send(to, messages) => {
-                let mut outcomes = Vec::new();
-                for message in messages {
-                    outcomes.push(self.send(next, to, message).await);
+            Command::Send(to, messages) => match &messages[..] {
+                [message] if message.options.receipt || self.api.chance(0.8) => {
+                    Ok(Reply::Sent(vec![self.send(next, to, message).await]))
                 }
-                Ok(Reply::Sent(outcomes))
-            }
+                _ => {
+                    let mut outcomes = Vec::new();
+                    let failure = self.send_batch(next, to, messages, &mut outcomes).await.err();
+                    failure.into_iter().for_each(|failure| outcomes.resize(messages.len(), Err(failure)));
+                    Ok(Reply::Sent(outcomes))
+                }
+            },
             Command::Close(Closing::Abrupt) => Ok(Reply::Unconfirmed),
             Command::Close(_) => {
                 if let Some(next) = next.and_then(|next| self.api.maybe(next))
@@ -134,6 +141,74 @@ impl Task {
             }
         }
         sent
+    }
+
+    /// Adds to `outcomes` until each message has consumed its sequence. An error stands for all that are left.
+    async fn send_batch(
+        &self,
+        next: &mut Option<u64>,
+        to: &Recipients,
+        messages: &[Message],
+        outcomes: &mut Vec<Sent>,
+    ) -> Result<(), Failure> {
+        let parts = Vec::from_iter(messages.iter().map(|message| messages::json(&self.api, to, message)));
+        let (deadline, mut follows_unknown) = (runtime::now() + self.api.ctx.plan.liveness_bound() * 5 / 4, false);
+        while outcomes.len() < messages.len() {
+            let (first, rest) = (next.take().ok_or_else(closed)?, &parts[outcomes.len()..]);
+            let request = route!("PUT /v1/producers/{producer}/{sequence}/batch", self.id, first)
+                .query(json!({ "confirmed": first - 1 }))
+                .body(json!({ "messages": rest }));
+            let success = match self.api.send(request.retry(Retry::Idempotent)).await.map_err(Failure::from) {
+                Ok(success) => success,
+                Err(failure @ (Failure::Unknown(_) | Failure::Malformed(_))) => return Err(failure),
+                Err(failure) if follows_unknown => return Err(Failure::Unknown(format!("a retry got {failure}"))),
+                Err(failure) => {
+                    *next = Some(first);
+                    return Err(failure);
+                }
+            };
+            follows_unknown |= success.follows_unknown;
+            let answers = items(&success.json["outcomes"]);
+            require(answers.len() == rest.len(), "a batch has an outcome for each message", &success.json)?;
+            let (mut consumed, mut stop) = (0, None);
+            for answer in answers {
+                outcomes.push(match answer.get("problem").cloned().map(Problem::parse).transpose()? {
+                    Some(problem) if problem.outcome() == "rejected" => problem.rejection(Some(to)),
+                    Some(problem) => {
+                        stop = Some(problem);
+                        break;
+                    }
+                    None => {
+                        require(
+                            answer["duplicate"] == false || follows_unknown,
+                            "only a retry is a duplicate",
+                            answer,
+                        )?;
+                        decode::publish_ack(&merge(answer.clone(), json!({ "duplicate": false })))
+                    }
+                });
+                consumed += 1;
+            }
+            if let Some(problem) = stop {
+                match problem.code() {
+                    "gap" | "content_mismatch" | "already_confirmed" => {
+                        return Err(malformed("a producer accepts its next sequences and its last", &problem.json));
+                    }
+                    // The server cannot know that there was no earlier attempt.
+                    "producer_closed" if !follows_unknown => return Err(problem.cause()),
+                    code if code == "producer_closed" || runtime::now() >= deadline => {
+                        return Err(Failure::Unknown(problem.to_string()));
+                    }
+                    "too_many_in_flight" => {}
+                    _ => {
+                        follows_unknown = true;
+                        self.api.suspect(&success.server);
+                    }
+                }
+            }
+            *next = Some(first + consumed);
+        }
+        Ok(())
     }
 
     async fn put(&self, sequence: u64, to: &Recipients, request: Request, may_repeat: bool) -> Sent {

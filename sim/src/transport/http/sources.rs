@@ -11,6 +11,7 @@ use super::consumer::Target;
 use super::decode::{self, Decoded, bookmark, each, hexadecimal, items, parse, pick, require, text};
 use super::events::EventSource;
 use super::frames::{self, Frames, Pushed};
+use super::queue_socket::QueueSocket;
 use super::request::{Request, Retry, merge, place, route};
 use super::socket::Event;
 use super::websocket::WebSocket;
@@ -24,6 +25,7 @@ pub(super) enum Reader {
     InboxEvents(EventSource, Id, Epoch),
     InboxSocket(Pushed, Id, Epoch),
     QueuePoll(Request),
+    QueueSocket(Pushed, Option<u64>),
     TopicPoll(Request, Option<Epoch>),
     TopicEvents(EventSource),
     PresencePoll(Request),
@@ -40,10 +42,14 @@ pub(super) async fn open(api: &Arc<Api>, protocol: Protocol, call: CallId, sourc
             return open_socket(api, client, prefetch).await;
         }
         Source::Inbox { client, prefetch } => return open_inbox(api, protocol, call, client, prefetch).await,
+        Source::Queue { queue, prefetch, lease_ms, label, .. } if protocol == Protocol::WebSocket => {
+            let (socket, pushed) = QueueSocket::open(api.clone(), &queue, (prefetch, lease_ms, &label)).await?;
+            return Ok((Target::Queue(Some(socket)), Reader::QueueSocket(pushed, lease_ms), Vec::new()));
+        }
         Source::Queue { queue, prefetch, lease_ms, label, .. } => {
             let body = json!({ "max_messages": api.unless(1, prefetch), "lease_ms": lease_ms });
             let request = route!("POST /v1/queues/{queue}/receive", queue).body(merge(body, json!(label)));
-            return Ok((Target::Queue, Reader::QueuePoll(request), Vec::new()));
+            return Ok((Target::Queue(None), Reader::QueuePoll(request), Vec::new()));
         }
         Source::Topic { topic, cursor: Some(name), start } => return open_cursor(api, topic, name, &start).await,
         Source::Topic { topic, start, .. } if streams => {
@@ -149,7 +155,12 @@ impl Reader {
                 frame if frame["type"] == "inbox" => Ok(Vec::new()),
                 frame => Ok(vec![at_offset(*registration, Some(*epoch), decode::message(&frame)?)?]),
             },
-            Self::QueuePoll(request) => each(&poll(api, request, None).await?["messages"], |it| leased(request, it)),
+            Self::QueuePoll(request) => {
+                each(&poll(api, request, None).await?["messages"], |it| leased(request.json["lease_ms"].as_u64(), it))
+            }
+            Self::QueueSocket(pushed, lease_ms) => {
+                Ok(vec![leased(*lease_ms, &pushed.recv().await.ok_or_else(closed)??)?])
+            }
             Self::TopicPoll(request, epoch) => {
                 let page = poll(api, request, limit).await?;
                 topic_page(request, &page, *epoch)
@@ -207,8 +218,8 @@ fn topic_event(event: &Event) -> Decoded<Received> {
     at_offset(id.log, None, decode::message(&event.data)?)
 }
 
-fn leased(request: &Request, message: &Value) -> Decoded<Received> {
-    let is_as_requested = request.json.get("lease_ms").is_none_or(|millis| *millis == message["lease_ms"]);
+fn leased(lease_ms: Option<u64>, message: &Value) -> Decoded<Received> {
+    let is_as_requested = lease_ms.is_none_or(|millis| message["lease_ms"] == millis);
     require(is_as_requested, "a lease has the requested duration", message)?;
     let (consumer, tag) = text(&message["lease"]).split_once('-').unwrap_or_default();
     let lease = DeliveryId::Lease(Id(hexadecimal(consumer)?), Tag(hexadecimal(tag)?));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use restante_proto::client::{Reply, SendFailure};
-use restante_proto::{ErrorCode, RequestId};
+use restante_proto::{AccessKind, ErrorCode, RequestId};
 use restante_runtime::{self as runtime, Instant};
 
 use super::Native;
@@ -157,7 +157,10 @@ impl Attempts<'_> {
     ) -> Result<(Reply, Bytes, Replies), Failure> {
         match self.exchange(&mut |_| frame(), &mut |reply| answers(reply, id)).await? {
             (Reply::Rejected { error_code, .. }, ..) => Err(match error_code {
-                ErrorCode::PermissionDenied { .. } | ErrorCode::Unauthenticated(_) => self.doubt(rejected(&error_code)),
+                // These come before the cluster looks for an earlier copy.
+                ErrorCode::PermissionDenied { .. }
+                | ErrorCode::Unauthenticated(_)
+                | ErrorCode::NotFound { kind: AccessKind::Namespace, .. } => self.doubt(rejected(&error_code)),
                 _ if is_remembered => rejected(&error_code),
                 _ => self.doubt(rejected(&error_code)),
             }),

@@ -192,7 +192,7 @@ impl LeaseResult {
 }
 
 /// The ack that stores the result in one of these fields, if there is one.
-fn ack_with(
+pub(super) fn ack_with(
     text: &Option<String>,
     json: &Option<Box<RawValue>>,
     base64: &Option<String>,

@@ -21,7 +21,7 @@ use crate::v1::problem::Problem;
 use crate::v1::query::{INTEGER_MAX, Query};
 
 /// The fields of a received message that describe its delivery. A send ignores them, so that a message can be forwarded.
-const DELIVERY_FIELDS: [&str; 16] = [
+const DELIVERY_FIELDS: [&str; 17] = [
     "offset",
     "message_id",
     "timestamp",
@@ -34,6 +34,7 @@ const DELIVERY_FIELDS: [&str; 16] = [
     "suspect",
     "dead_letter",
     "topic",
+    "tag",
     "lease",
     "lease_ms",
     "state",
@@ -108,6 +109,16 @@ message_schema! {
 }
 
 message_schema! {
+    /// A message in the batch of a producer.
+    #[schema(as = ProducerPart)]
+    struct ProducerPartSchema {
+        /// Stores the message only once, also across producers, like the header `Idempotency-Key`.
+        #[schema(min_length = 1, max_length = 255, pattern = "^[ -~]+$")]
+        idempotency_key: Option<String>,
+    }
+}
+
+message_schema! {
     /// A WebSocket frame that sends a message as the inbox's client.
     struct SendFrame {
         /// `send`
@@ -146,6 +157,8 @@ pub(crate) struct SendRequest {
     pub ttl_ms: Option<u64>,
     pub delay_ms: Option<u64>,
     pub deliver_at: Option<String>,
+    /// Only the batch of a producer allows it, and takes it out before the message is encoded.
+    pub idempotency_key: Option<String>,
 }
 
 impl<'de> Deserialize<'de> for SendRequest {
@@ -257,6 +270,10 @@ impl SendRequest {
     }
 
     fn options(&self) -> Result<SendOptions, Problem> {
+        if self.idempotency_key.is_some() {
+            let rule = "is not a field of this message; use the request header `Idempotency-Key`";
+            return Err(Problem::invalid_field("idempotency_key", rule));
+        }
         let ttl_ms = within("ttl_ms", self.ttl_ms, 1..=INTEGER_MAX)?.unwrap_or(0);
         let delay_ms = within("delay_ms", self.delay_ms, 1..=INTEGER_MAX)?.unwrap_or(0);
         let priority = within("priority", self.priority, 0..=limits::PRIORITY_MAX.into())?.unwrap_or(0) as u8;
@@ -359,6 +376,17 @@ pub struct Batch {
     pub(crate) messages: Vec<SendRequest>,
 }
 
+/// Messages with consecutive sequences.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(test, schema(examples(json!({"messages": [{"to": {"queue": "jobs"}, "payload": "one"}]}))))]
+pub struct ProducerBatch {
+    /// The messages.
+    #[cfg_attr(test, schema(value_type = Vec<ProducerPartSchema>, min_items = 1, max_items = 1000))]
+    pub(crate) messages: Vec<SendRequest>,
+}
+
 /// The result of a batch.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -376,7 +404,7 @@ pub struct PartOutcome {
     /// The message's id. In a queue it is the id of the job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message_id: Option<u64>,
-    /// Whether an earlier request with the same idempotency key had stored it.
+    /// Whether an earlier request with the same idempotency key or sequence had stored it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub duplicate: Option<bool>,
     /// Its offset in the inbox, the queue or the retained topic, if it was sent to one.

@@ -1,4 +1,4 @@
-//! The JSON frames of a WebSocket.
+//! The JSON frames of an inbox's WebSocket, and the parsing that those of a queue share.
 
 use std::collections::BTreeMap;
 
@@ -63,8 +63,14 @@ pub(super) enum ServerFrame {
     },
 }
 
-/// Parses a client's frame. Its id is read first, so that the client can match any problem with the rest to it.
+/// Parses a frame on an inbox's WebSocket.
 pub(super) fn parse(text: &str) -> (FrameId, Result<ClientFrame, Problem>) {
+    let (id, fields) = parse_fields(text);
+    (id, fields.and_then(inbox_frame))
+}
+
+/// Splits a client's frame into its fields. Its id is read first, so that the client can match any problem with the rest to it.
+pub(super) fn parse_fields(text: &str) -> (FrameId, Result<Fields, Problem>) {
     let id = match parse_object(text.as_bytes()) {
         Ok(Identified { id }) => id,
         Err(problem) => return (None, Err(problem)),
@@ -74,7 +80,7 @@ pub(super) fn parse(text: &str) -> (FrameId, Result<ClientFrame, Problem>) {
         let rule = format!("may have at most {} bytes", limits::WEBSOCKET_ID_BYTES_MAX);
         return (None, Err(Problem::invalid_field("id", rule)));
     }
-    (id, parse_fields(text))
+    (id, without_id(text))
 }
 
 #[derive(Deserialize)]
@@ -90,7 +96,7 @@ enum FrameType {
     Send,
 }
 
-fn parse_fields(text: &str) -> Result<ClientFrame, Problem> {
+fn without_id(text: &str) -> Result<Fields, Problem> {
     let max = limits::WEBSOCKET_VALUES_MAX;
     if !has_few_values(text.as_bytes(), max) {
         return Err(Problem::invalid(format!("the frame has more than {max} JSON values; send the payload as text")));
@@ -98,6 +104,10 @@ fn parse_fields(text: &str) -> Result<ClientFrame, Problem> {
     // serde's tagged enums and flattened fields cannot pass raw JSON on, and lose the name of the field at fault.
     let mut fields = Fields(parse_object(text.as_bytes())?);
     fields.0.remove("id");
+    Ok(fields)
+}
+
+fn inbox_frame(mut fields: Fields) -> Result<ClientFrame, Problem> {
     Ok(match fields.take("type")? {
         FrameType::Ack => ClientFrame::Ack(fields.rest()?),
         FrameType::Nack => ClientFrame::Nack { offset: fields.take("offset")?, nack: fields.rest()? },
@@ -110,11 +120,11 @@ fn parse_fields(text: &str) -> Result<ClientFrame, Problem> {
 }
 
 /// The fields of a frame that are not parsed yet.
-struct Fields(BTreeMap<String, Box<RawValue>>);
+pub(super) struct Fields(BTreeMap<String, Box<RawValue>>);
 
 impl Fields {
     /// Parses one field. A missing one counts as `null`.
-    fn take<T: DeserializeOwned>(&mut self, name: &str) -> Result<T, Problem> {
+    pub fn take<T: DeserializeOwned>(&mut self, name: &str) -> Result<T, Problem> {
         let value = self.0.remove(name);
         serde_json::from_str(value.as_deref().map_or("null", RawValue::get)).map_err(|error| match value {
             Some(_) => Problem::invalid(format!("`{name}`: {error}")).at(name),
@@ -123,7 +133,7 @@ impl Fields {
     }
 
     /// Parses the remaining fields as one object.
-    fn rest<T: DeserializeOwned>(self) -> Result<T, Problem> {
+    pub fn rest<T: DeserializeOwned>(self) -> Result<T, Problem> {
         parse_object(&serde_json::to_vec(&self.0).map_err(Problem::invalid)?)
     }
 }

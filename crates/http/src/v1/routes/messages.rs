@@ -3,27 +3,27 @@
 use axum::Extension;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use restante_broker::{Caller, OutgoingMessage, RequestError, Sent, Session};
+use restante_broker::{Caller, Outcomes, OutgoingMessage, RequestError, Sent, Session};
 use restante_proto::client::SendFailure;
 use restante_proto::command::Headers;
 use restante_proto::idempotency::key_hash;
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::sharing::Recipients;
-use restante_proto::{Name, RequestId, Sequence};
+use restante_proto::{Name, RequestId, Sequence, limits};
 use restante_runtime as runtime;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::transport::guard::{self, HeaderError};
 use crate::v1::extract::{ClientPath, Json, ProducerPath, QueuePath, RawBody, SequencePath, TopicPath, parse_json};
-use crate::v1::headers::{self, Trace, idempotency_key};
+use crate::v1::headers::{self, Trace, check_key, idempotency_key};
 use crate::v1::model::{
     Batch, BatchOutcome, CollectedReceipt, CollectedReceipts, OpenProducerRequest, PartOutcome, Producer, ProducerAck,
-    PublishAck, SendRequest, media_type, sender,
+    ProducerBatch, PublishAck, SendRequest, media_type, sender,
 };
 #[cfg(test)]
 use crate::v1::model::{MessageSchema, PartSchema};
 use crate::v1::problem::{Outcome, Problem};
-use crate::v1::query::Query;
+use crate::v1::query::{Query, QueryError};
 use crate::v1::reply::Reply;
 
 /// The query parameters that name a destination.
@@ -400,11 +400,7 @@ pub(super) async fn send_batch(
     let session = caller.connect()?;
     let (key, trace) = (idempotency_key(&head.headers)?, Trace::of(&head.headers));
     let from = sender("from", batch.from.as_deref())?;
-    let max = session.batch_max();
-    if batch.messages.is_empty() || batch.messages.len() > max {
-        let rule = format!("must have 1 to {max} messages, but has {}", batch.messages.len());
-        return Err(Problem::invalid_field("messages", rule));
-    }
+    check_batch_size(&batch.messages, session.batch_max())?;
     let encode = |(index, message): (usize, &SendRequest)| {
         let mut outgoing = message.part(&trace).map_err(|problem| problem.in_element("messages", index))?;
         // A key has no line break, so this cannot equal the key of a single message.
@@ -412,7 +408,18 @@ pub(super) async fn send_batch(
         Ok(outgoing)
     };
     let sends = batch.messages.iter().enumerate().map(encode).collect::<Result<Vec<_>, Problem>>()?;
-    let outcomes = session.send_batch(&from, &sends).await?;
+    Ok(batch_outcome(session.send_batch(&from, &sends).await?, &sends))
+}
+
+fn check_batch_size(messages: &[SendRequest], max: usize) -> Result<(), Problem> {
+    if messages.is_empty() || messages.len() > max {
+        let rule = format!("must have 1 to {max} messages, but has {}", messages.len());
+        return Err(Problem::invalid_field("messages", rule));
+    }
+    Ok(())
+}
+
+fn batch_outcome(outcomes: Outcomes, sends: &[OutgoingMessage]) -> Reply {
     let accepted = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
     let outcome = |(sent, outgoing): (_, &OutgoingMessage)| match publish_ack(sent, &outgoing.to) {
         Ok(PublishAck { message_id, duplicate, offset, inboxes, matched, full, deliver_at, .. }) => PartOutcome {
@@ -427,8 +434,8 @@ pub(super) async fn send_batch(
         },
         Err(problem) => PartOutcome { problem: Some(problem), ..PartOutcome::default() },
     };
-    let outcomes = outcomes.into_iter().zip(&sends).map(outcome).collect();
-    Ok(Reply::json(StatusCode::OK, &BatchOutcome { accepted, outcomes }))
+    let outcomes = outcomes.into_iter().zip(sends).map(outcome).collect();
+    Reply::json(StatusCode::OK, &BatchOutcome { accepted, outcomes })
 }
 
 /// Opens a producer. Its messages are numbered 1, 2, 3, … and deduplicated without a time window.
@@ -527,10 +534,7 @@ pub(super) async fn put(
     let session = caller.connect()?;
     let given = query.integer("confirmed")?.map(Sequence);
     let mut confirmed = given.unwrap_or(Sequence(0));
-    if confirmed >= sequence {
-        let detail = "`confirmed` must be lower than the sequence being sent";
-        return Err(Problem::conflict("confirmed_too_far", detail).at("confirmed"));
-    }
+    check_confirmed(confirmed, sequence)?;
     let posted = Posted::parse(&head, &query, &body, None)?;
     posted.message.without_sender()?;
     let mut outgoing = posted.encode(Headers::new())?;
@@ -560,6 +564,61 @@ pub(super) async fn put(
         deliver_at,
     };
     Ok(Reply::json(StatusCode::OK, &ack))
+}
+
+fn check_confirmed(confirmed: Sequence, sequence: Sequence) -> Result<(), Problem> {
+    if confirmed >= sequence {
+        let detail = "`confirmed` must be lower than the sequence being sent";
+        return Err(Problem::conflict("confirmed_too_far", detail).at("confirmed"));
+    }
+    Ok(())
+}
+
+/// Sends messages with the sequences from this one on. Each has an outcome of its own.
+///
+/// A retry at any server stores nothing twice, and may divide the messages differently. The first `problem` whose `outcome`
+/// is not `rejected` may not have consumed its sequence, so resend from there. If one message is malformed or not
+/// permitted, none is sent.
+#[cfg_attr(test, utoipa::path(
+    put, path = "/v1/producers/{producer}/{sequence}/batch", tag = "producers", operation_id = "putBatch",
+    params(
+        ("producer" = u64, Path, description = "The producer's id.", minimum = 0),
+        ("sequence" = u64, Path, description = "The sequence of the first message: the next one, or an earlier one to retry it.", minimum = 1),
+        ("confirmed" = u64, Query, description = "Confirms the outcomes up to this sequence, so that the cluster can discard them. \
+             A send beyond 4096 unconfirmed ones, by default, gets `too_many_in_flight`.", minimum = 0),
+    ),
+    request_body(content = ProducerBatch, content_type = "application/json"),
+    responses(
+        (status = 200, description = "The outcome of each message, with the problems of a single send.", body = BatchOutcome),
+        (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`confirmed_too_far`", body = Problem, content_type = "application/problem+json"),
+        (status = 410, description = "`producer_closed`: the producer is closed or never existed.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "The request body or one of its messages is too large.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
+    ),
+))]
+pub(super) async fn put_batch(
+    Extension(caller): Extension<Caller>,
+    ProducerPath(producer): ProducerPath,
+    SequencePath(sequence): SequencePath,
+    trace: Trace,
+    query: Query,
+    Json(batch, _permit): Json<ProducerBatch>,
+) -> Result<Reply, Problem> {
+    let confirmed = Sequence(query.integer("confirmed")?.ok_or(QueryError::Missing("confirmed"))?);
+    check_confirmed(confirmed, sequence)?;
+    check_batch_size(&batch.messages, limits::HTTP_BATCH_MAX)?;
+    let encode = |mut message: SendRequest| {
+        let key = message.idempotency_key.take();
+        key.iter().try_for_each(|key| check_key("idempotency_key", key))?;
+        let mut outgoing = message.part(&trace)?;
+        outgoing.options.idempotency_key = key.map(|key| key_hash(key.as_bytes()));
+        Ok(outgoing)
+    };
+    let sends = batch.messages.into_iter().enumerate();
+    let sends = sends.map(|(index, message)| encode(message).map_err(|it: Problem| it.in_element("messages", index)));
+    let sends = sends.collect::<Result<Vec<_>, Problem>>()?;
+    Ok(batch_outcome(caller.connect()?.send_all((producer, sequence, confirmed), &sends).await?, &sends))
 }
 
 /// Returns a producer's delivery receipts.

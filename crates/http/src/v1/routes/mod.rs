@@ -13,6 +13,7 @@ mod document;
 pub(super) mod events;
 mod frames;
 mod inbox;
+mod inbox_socket;
 mod jobs;
 mod leases;
 mod messages;
@@ -20,14 +21,15 @@ mod mqtt;
 mod openapi;
 mod overview;
 mod presence;
+mod queue_socket;
 mod queues;
 mod replay;
 mod requests;
 mod retention;
 mod schedules;
+mod socket;
 mod topics;
 mod usage;
-mod websocket;
 
 use axum::Router;
 use axum::routing::any;
@@ -90,6 +92,7 @@ pub(crate) fn routes() -> Router {
         .route("/v1/producers/{producer}", get(messages::get_producer).delete(messages::close_producer))
         .route("/v1/producers/{producer}/receipts", get(messages::receipts))
         .route("/v1/producers/{producer}/{sequence}", put(messages::put))
+        .route("/v1/producers/{producer}/{sequence}/batch", put(messages::put_batch))
         .route("/v1/queues", get(queues::list))
         .route("/v1/queues/{queue}", put(queues::create).get(queues::get).patch(queues::update).delete(queues::delete))
         .route("/v1/queues/{queue}/messages", post(messages::send_to_queue).get(queues::peek).delete(queues::purge))
@@ -133,7 +136,8 @@ pub(crate) fn routes() -> Router {
         .into_router()
         .merge(access::routes())
         // An upgrade takes the whole request, and its response is not a `Reply`.
-        .route("/v1/clients/{name}/inbox/socket", axum::routing::get(websocket::upgrade))
+        .route("/v1/clients/{name}/inbox/socket", axum::routing::get(inbox_socket::upgrade))
+        .route("/v1/queues/{queue}/socket", axum::routing::get(queue_socket::upgrade))
         .route("/v1/", no_such_path.clone())
         .route("/v1/{*unknown}", no_such_path)
 }

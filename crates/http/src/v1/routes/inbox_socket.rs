@@ -1,55 +1,31 @@
 //! An inbox over a WebSocket: the server pushes messages, and the client acks and sends.
 
-use std::io::ErrorKind;
-use std::time::Duration;
-
 use axum::Extension;
 use axum::extract::Request;
-use axum::http::StatusCode;
-use axum::http::Version;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::Response;
 use futures::{SinkExt as _, StreamExt as _};
-use hyper::upgrade::Upgraded;
+use hyper_tungstenite::HyperWebsocket;
 use hyper_tungstenite::tungstenite::Error;
-use hyper_tungstenite::tungstenite::error::CapacityError;
-use hyper_tungstenite::tungstenite::error::ProtocolError;
-use hyper_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
-use hyper_tungstenite::tungstenite::protocol::{CloseFrame, Message as Frame, Role, WebSocketConfig};
-use hyper_tungstenite::{HyperWebsocket, WebSocketStream};
-use hyper_util::rt::TokioIo;
+use hyper_tungstenite::tungstenite::protocol::Message as Frame;
 use restante_broker::{Caller, InboxPage, OnlineGuard, PeekOptions, PushPermit, Session};
 use restante_proto::limits;
 use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId};
 use restante_runtime as runtime;
 use restante_runtime::WatchReceiver;
 use restante_state::ConsumerKind;
-use tokio::io::AsyncWriteExt as _;
 
 use super::deliveries::submit_nack;
 use super::events::{peek_again, push_permit};
 use super::frames::{self, Ack, ClientFrame, ServerFrame};
 use super::inbox::submit_ack;
 use super::messages::send_one;
-use crate::transport::budget::{BodyError, MeteredStream};
+use super::socket::{self, CONTROL_FRAME_OVERHEAD_BYTES, Ending, MISSED_PINGS_MAX, PING_INTERVAL, Stream, send_frame};
 use crate::transport::context::Context;
 use crate::v1::extract::{ClientPath, PathParameters};
 use crate::v1::headers::{Trace, check_key};
 use crate::v1::model::{AckRequest, Inbox, Message};
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
-
-/// Interval between pings on an idle connection.
-const PING_INTERVAL: Duration = Duration::from_secs(15);
-/// The connection is closed after this many unanswered pings.
-const MISSED_PINGS_MAX: u32 = 3;
-/// How long to wait for the client to disconnect after the server has sent a close frame.
-const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Size of the read buffer, which lives as long as the connection.
-const READ_BUFFER_BYTES: usize = 8 << 10;
-/// Header and mask bytes of a ping or pong from a client.
-const CONTROL_FRAME_OVERHEAD_BYTES: usize = 6;
-
-type Stream = WebSocketStream<MeteredStream<TokioIo<Upgraded>>>;
 
 /// A WebSocket frame.
 #[cfg(test)]
@@ -100,30 +76,17 @@ pub(super) async fn upgrade(
     mut request: Request,
 ) -> Result<Response, Problem> {
     let (ClientPath(name), query) = (ClientPath::parse(&parameters)?, Query::from_uri(request.uri()));
-    if request.version() == Version::HTTP_10 || !hyper_tungstenite::is_upgrade_request(&request) {
-        return Err(upgrade_required());
-    }
     // Validate the handshake before attaching, so that a rejected request changes nothing.
-    let (response, upgraded) =
-        hyper_tungstenite::upgrade(&mut request, Some(config(&caller))).map_err(Problem::invalid)?;
+    let (response, upgraded) = socket::upgrade(&caller, &mut request)?;
     match prepare(&caller, &name, &query).await {
         Ok(socket) => context.upgrade.set(socket.serve(upgraded)),
         // Browsers hide why a handshake failed, and would retry with the same cursor forever.
         Err(problem) if problem == ErrorCode::RegistrationEnded.into() => {
-            context.upgrade.set(reject(caller, upgraded, problem));
+            context.upgrade.set(socket::reject(caller, upgraded, problem));
         }
         Err(problem) => return Err(problem),
     }
-    Ok(response.into_response())
-}
-
-/// Completes the upgrade only to send `problem`. It reads no frames, which may be acks for other messages.
-async fn reject(caller: Caller, upgraded: HyperWebsocket, problem: Problem) {
-    let Ok(socket) = upgraded.await else { return };
-    let stream = MeteredStream::new(caller.broker().clone(), socket.into_inner());
-    let mut socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config(&caller))).await;
-    Ending::from(problem).send(&mut socket).await;
-    linger(socket).await;
+    Ok(response)
 }
 
 /// Attaches if the query asks for it, and reads the first page of the inbox.
@@ -169,18 +132,6 @@ impl Drop for DetachGuard<'_> {
     }
 }
 
-/// The size limits of a WebSocket.
-fn config(caller: &Caller) -> WebSocketConfig {
-    let limit = Some(caller.broker().settings().max_http_body());
-    WebSocketConfig::default().read_buffer_size(READ_BUFFER_BYTES).max_message_size(limit).max_frame_size(limit)
-}
-
-/// The error for a plain HTTP request to the WebSocket route.
-fn upgrade_required() -> Problem {
-    let detail = "this path requires a WebSocket upgrade over HTTP/1.1, including from any proxy in between";
-    Problem::new(StatusCode::UPGRADE_REQUIRED, "upgrade_required", detail)
-}
-
 /// One WebSocket connection.
 struct Socket {
     caller: Caller,
@@ -200,10 +151,7 @@ struct Socket {
 impl Socket {
     /// Completes the upgrade and serves the connection until it closes.
     pub async fn serve(mut self, upgraded: HyperWebsocket) {
-        let Ok(socket) = upgraded.await else { return self.detach().await };
-        // The WebSocket has read nothing yet, so it can be rebuilt on a metered transport.
-        let stream = MeteredStream::new(self.caller.broker().clone(), socket.into_inner());
-        let mut socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config(&self.caller))).await;
+        let Some(mut socket) = socket::open(&self.caller, upgraded).await else { return self.detach().await };
         let ending = self.run(&mut socket).await.unwrap_or_else(|error| {
             tracing::debug!(client = %self.name, %error, "WebSocket failed");
             Ending::of_error(&error)
@@ -215,7 +163,7 @@ impl Socket {
         // `socket` stays open while detaching, so that the connection still counts towards the limit.
         self.detach().await;
         if is_closing {
-            linger(socket).await;
+            socket::linger(socket).await;
         }
     }
 
@@ -332,83 +280,4 @@ async fn handle_frame(caller: &Caller, name: &Name, consumer: (RegistrationId, E
         })
     };
     response.await.unwrap_or_else(|problem| ServerFrame::Problem { id, problem })
-}
-
-async fn send_frame(socket: &mut Stream, frame: &ServerFrame) -> Result<(), Error> {
-    let text = serde_json::to_string(frame).unwrap_or_default();
-    socket.send(Frame::Text(text.into())).await
-}
-
-/// Why the server closes a connection.
-struct Ending {
-    code: CloseCode,
-    problem: Problem,
-}
-
-impl From<Problem> for Ending {
-    fn from(problem: Problem) -> Self {
-        let code = match problem.status {
-            _ if problem == ErrorCode::Stopping.into() => CloseCode::Restart,
-            401 | 403 => CloseCode::Policy,
-            413 => CloseCode::Size,
-            408 | 429 | 503 | 504 => CloseCode::Again,
-            // RFC 6455 leaves the codes from 4000 on to applications.
-            status @ 400..500 => CloseCode::from(4000 + status),
-            _ => CloseCode::Error,
-        };
-        Self { code, problem }
-    }
-}
-
-impl Ending {
-    fn binary_frame() -> Self {
-        let detail = "binary frames are not supported; send JSON in text frames, and bytes as `payload_base64`";
-        let problem = Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_media_type", detail);
-        Self { code: CloseCode::Unsupported, problem }
-    }
-
-    fn ping_timeout() -> Self {
-        let detail = format!("the client answered none of {MISSED_PINGS_MAX} pings; keep reading from the WebSocket");
-        Self { code: CloseCode::Away, problem: Problem::new(StatusCode::REQUEST_TIMEOUT, "ping_timeout", detail) }
-    }
-
-    /// Explains a failure. Returns `None` if the connection itself has failed.
-    fn of_error(error: &Error) -> Option<Self> {
-        Some(match error {
-            Error::Capacity(CapacityError::MessageTooLong { max_size, .. }) => {
-                Problem::too_large(format!("a frame may have at most {max_size} bytes")).into()
-            }
-            Error::Utf8(_) => {
-                Self { code: CloseCode::Invalid, problem: Problem::invalid("a text frame must be UTF-8") }
-            }
-            Error::Protocol(ProtocolError::ResetWithoutClosingHandshake) => return None,
-            Error::Protocol(_) => Self { code: CloseCode::Protocol, problem: Problem::invalid(error) },
-            Error::Io(error) if error.kind() == ErrorKind::QuotaExceeded => Problem::from(BodyError::NoCapacity).into(),
-            // A frame did not arrive or was not read in time, or the connection was evicted.
-            Error::Io(error) if error.kind() == ErrorKind::TimedOut => {
-                Problem::new(StatusCode::REQUEST_TIMEOUT, "slow_body", error).into()
-            }
-            _ => return None,
-        })
-    }
-
-    /// Sends the problem, whose detail may not fit a close frame, and then the close frame.
-    async fn send(self, socket: &mut Stream) {
-        let close = CloseFrame { code: self.code, reason: self.problem.code.as_ref().into() };
-        // An error means that the client has left.
-        if send_frame(socket, &ServerFrame::Problem { id: None, problem: self.problem }).await.is_ok() {
-            let _ = socket.send(Frame::Close(Some(close))).await;
-        }
-    }
-}
-
-/// Discards what the client sends until it has seen the close frame and disconnects. Closing a socket with unread input
-/// resets the connection, and the client would report that in place of the reason.
-async fn linger(socket: Stream) {
-    let mut stream = socket.into_inner().into_inner();
-    let drain = async {
-        stream.shutdown().await?;
-        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
-    };
-    let _ = runtime::timeout(LINGER_TIMEOUT, drain).await;
 }

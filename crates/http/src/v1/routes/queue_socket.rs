@@ -1,0 +1,321 @@
+//! A queue's consumer over a WebSocket. It translates JSON frames to the commands and replies of a native session, so the
+//! consumer has the same rules for leases, crashes and resumption.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+
+use axum::Extension;
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::Response;
+use bytes::Bytes;
+use futures::future::{BoxFuture, Fuse, FusedFuture as _};
+use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
+use hyper_tungstenite::HyperWebsocket;
+use hyper_tungstenite::tungstenite::Error;
+use hyper_tungstenite::tungstenite::protocol::Message as Frame;
+use rand::RngExt as _;
+use restante_broker::{Caller, Pipeline, PushPermit, SessionEvent, SubmitError};
+use restante_proto::client::{DeliveryRun, Reply};
+use restante_proto::command::Command;
+use restante_proto::consumer::{Attach, ConsumerSource, Transport};
+use restante_proto::queue::LeaseStatus;
+use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Name, RequestId, Tag, frame, limits};
+use restante_runtime as runtime;
+use serde::{Deserialize, Serialize};
+
+use super::events::push_permit;
+use super::frames::{self, Fields, FrameId};
+use super::messages::request_id;
+use super::socket::{self, CONTROL_FRAME_OVERHEAD_BYTES, Ending, MISSED_PINGS_MAX, PING_INTERVAL, Stream, send_frame};
+use crate::transport::context::Context;
+use crate::v1::extract::{PathParameters, QueuePath};
+#[cfg(test)]
+use crate::v1::model::QueueServerFrameSchema;
+use crate::v1::model::{
+    DetachRequest, Lease, Message, PrefetchRequest, ReceiveRequest, SettleRequest, TagStatus, TaggedMessage,
+};
+use crate::v1::problem::Problem;
+use crate::v1::query::{Query, QueryError};
+
+/// No further frame is read while this many await their answers.
+const UNANSWERED_MAX: usize = 64;
+
+/// Consumes a queue over a WebSocket. Every frame is a JSON object with a `type`.
+///
+/// The queue pushes leases in `leased` frames, up to the prefetch. The client acks, nacks and extends them in `settle` frames;
+/// see the schema `QueueClientFrame`. `lost` tells it of a lease that has expired, or whose job was cancelled.
+///
+/// The consumer keeps its leases if it connects again, at any server, with the same `request_id` and a higher `connection`. It has
+/// the queue's grace period for that, or 2 s if it has closed the connection itself.
+///
+/// A failure to attach is reported by a `problem` frame after the upgrade. Reconnect after the close codes 1001, 1012 and 1013.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/v1/queues/{queue}/socket", tag = "leases", operation_id = "openQueueSocket",
+    params(
+        ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        ("request_id" = String, Query, description = "Random hexadecimal digits that identify the consumer.", pattern = "^[0-9A-Fa-f]{1,32}$"),
+        ("connection" = Option<u32>, Query, description = "Increases with every attempt to connect. Defaults to 1.", minimum = 1, maximum = 2_147_483_647),
+        ("consumer" = Option<u64>, Query, description = "The id from the `attached` frame, once it is known. If that consumer has ended, \
+             the socket sends the problem `consumer_ended` and closes.", minimum = 0),
+        ("prefetch" = Option<u32>, Query, description = "The limit of leases of a new consumer. Defaults to 1.", minimum = 1, maximum = 65536),
+        ("lease_ms" = Option<u64>, Query, description = "The duration of the leases in milliseconds. Defaults to the queue's.", minimum = 1, maximum = 43_200_000),
+        ("name" = Option<String>, Query, description = "The worker's name in listings.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        ("host" = Option<String>, Query, description = "The host name of the worker's machine. Defaults to the address that the request comes from.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        ("pid" = Option<u32>, Query, description = "The id of the worker's process.", minimum = 0, maximum = 2_147_483_647),
+        ("shares_process" = Option<bool>, Query, description = "Whether the process also runs the jobs of other queues. A crash then counts \
+             an attempt only for a suspect."),
+    ),
+    responses(
+        (status = 101, description = "A WebSocket.", body = QueueServerFrameSchema),
+        (status = 400, description = "Invalid handshake.", body = Problem, content_type = "application/problem+json"),
+        (status = 426, description = "`upgrade_required`: the request is not a WebSocket handshake.", body = Problem, content_type = "application/problem+json"),
+    ),
+))]
+pub(super) async fn upgrade(
+    Extension(context): Extension<Context>,
+    Extension(caller): Extension<Caller>,
+    parameters: PathParameters,
+    mut request: Request,
+) -> Result<Response, Problem> {
+    let (QueuePath(queue), query) = (QueuePath::parse(&parameters)?, Query::from_uri(request.uri()));
+    let (response, upgraded) = socket::upgrade(&caller, &mut request)?;
+    let prepared = attach_command(&caller, &queue, &query, &context.remote()).map(|it| (it, push_permit(&caller)));
+    match prepared {
+        Ok((attach, Ok(permit))) => context.upgrade.set(serve(caller, upgraded, attach, permit)),
+        Err(problem) | Ok((_, Err(problem))) => context.upgrade.set(socket::reject(caller, upgraded, problem)),
+    }
+    Ok(response)
+}
+
+/// Validates the query, and encodes the command that it stands for.
+fn attach_command(caller: &Caller, queue: &Name, query: &Query, remote: &str) -> Result<Bytes, Problem> {
+    let text = |name| query.exact_text(name).map(|text| text.map(str::to_owned));
+    let (lease_ms, pid) = (query.integer("lease_ms")?, query.integer("pid")?);
+    let worker = ReceiveRequest { max_messages: None, lease_ms, name: text("name")?, host: text("host")?, pid };
+    let source = ConsumerSource::Queue {
+        lease_ms: worker.limits()?.1,
+        reports_starts: true,
+        shares_process: query.flag("shares_process")?,
+        label: worker.label(remote)?,
+    };
+    let given = query.text("request_id")?.ok_or(QueryError::Missing("request_id"))?;
+    let prefetch = query.count("prefetch", limits::PREFETCH_MAX as usize)?.unwrap_or(1);
+    let transport = Transport::Push(&caller.broker().settings().name);
+    Ok(frame::encode(&Command::Attach(Attach {
+        resumes: query.integer("consumer")?.map(Id),
+        connection: query.count("connection", i32::MAX as usize)?.unwrap_or(1) as u32,
+        ..Attach::new(request_id("consumer", queue, Some(given))?, queue, source, transport, prefetch as u32)
+    })))
+}
+
+/// Completes the upgrade and serves the connection until it closes.
+async fn serve(caller: Caller, upgraded: HyperWebsocket, attach: Bytes, _permit: PushPermit) {
+    let Some(mut stream) = socket::open(&caller, upgraded).await else { return };
+    let ending = match caller.open_pipeline(None) {
+        Ok(pipeline) => {
+            let mut connection = Connection { pipeline: &pipeline, consumer: None, unanswered: BTreeMap::new() };
+            let ending = connection.run(&mut stream, attach).await.unwrap_or_else(|error| Ending::of_error(&error));
+            if ending.is_none() {
+                pipeline.closed_by_client();
+            }
+            ending
+        }
+        Err(code) => Some(Problem::from(code).into()),
+    };
+    if let Some(ending) = ending {
+        ending.send(&mut stream).await;
+        socket::linger(stream).await;
+    }
+}
+
+/// A frame from the server.
+#[derive(Debug, Serialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+enum ServerFrame {
+    Attached { consumer: u64, lease_ms: u64 },
+    Leased { lease_ms: u64, messages: Vec<TaggedMessage> },
+    Settled { id: FrameId, lease_ms: u64, statuses: Vec<TagStatus> },
+    Lost(TagStatus),
+    Pong { id: FrameId },
+    Detached { id: FrameId },
+    Problem { id: FrameId, problem: Problem },
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum FrameType {
+    Settle,
+    Ping,
+    Detach,
+}
+
+/// One WebSocket connection.
+struct Connection<'a> {
+    pipeline: &'a Pipeline,
+    /// `None` until it has attached.
+    consumer: Option<ConsumerId>,
+    /// The ids of the frames that have no answer yet.
+    unanswered: BTreeMap<RequestId, FrameId>,
+}
+
+impl<'a> Connection<'a> {
+    /// Exchanges frames. Returns why the server ends the connection, or `None` if the client has ended it.
+    async fn run(&mut self, stream: &mut Stream, attach: Bytes) -> Result<Option<Ending>, Error> {
+        let mut submitting = self.submit(attach);
+        let (mut ping, mut missed_pings) = (pin!(runtime::sleep(PING_INTERVAL)), 0);
+        loop {
+            // The batch holds the memory permits of its events until they are written.
+            let mut batch = self.pipeline.take_events();
+            let may_have_more = !batch.events.is_empty();
+            if batch.closing && !may_have_more {
+                return Ok(Some(must_resume().into()));
+            }
+            for event in std::mem::take(&mut batch.events) {
+                match self.translate(event) {
+                    Ok(None) => {}
+                    Ok(Some(last @ ServerFrame::Detached { .. })) => {
+                        return send_frame(stream, &last).await.map(|()| Some(Ending::Normal));
+                    }
+                    Ok(Some(frame)) => stream.feed(socket::text_frame(&frame)).await?,
+                    Err(problem) => return Ok(Some(problem.into())),
+                }
+            }
+            stream.flush().await?;
+            drop(batch);
+            let reads = self.consumer.is_some() && submitting.is_terminated() && self.unanswered.len() < UNANSWERED_MAX;
+            tokio::select! {
+                biased;
+                submitted = &mut submitting, if !submitting.is_terminated() => {
+                    stream.get_mut().release(usize::MAX);
+                    if let Err(SubmitError::Rejected(code)) = submitted {
+                        return Ok(Some(Problem::from(code).into()));
+                    }
+                }
+                frame = stream.next(), if reads => {
+                    missed_pings = 0;
+                    match frame.transpose()? {
+                        None => return Ok(None),
+                        // tungstenite has queued the close reply; flush it.
+                        Some(Frame::Close(_)) => return stream.flush().await.map(|()| None),
+                        Some(Frame::Text(text)) => {
+                            stream.get_mut().mark_received();
+                            match self.take_frame(text.as_str()) {
+                                Ok(command) => submitting = self.submit(command),
+                                Err(answer) => {
+                                    drop(text);
+                                    stream.get_mut().release(usize::MAX);
+                                    send_frame(stream, &answer).await?;
+                                }
+                            }
+                        }
+                        Some(Frame::Binary(_)) => return Ok(Some(Ending::binary_frame())),
+                        // tungstenite replies to pings itself.
+                        Some(control) => stream.get_mut().release(CONTROL_FRAME_OVERHEAD_BYTES + control.len()),
+                    }
+                }
+                () = ping.as_mut() => {
+                    // A pong is not seen while reading is paused.
+                    missed_pings += u32::from(reads);
+                    if missed_pings > MISSED_PINGS_MAX {
+                        return Ok(Some(Ending::ping_timeout()));
+                    }
+                    ping.set(runtime::sleep(PING_INTERVAL));
+                    stream.send(Frame::Ping(Bytes::new())).await?;
+                }
+                () = self.pipeline.woken() => {}
+                () = tokio::task::coop::consume_budget(), if may_have_more => {}
+            }
+        }
+    }
+
+    /// Submits a command. Events must be taken while it waits, because it may wait for just that.
+    fn submit(&self, command: Bytes) -> Fuse<BoxFuture<'a, Result<(), SubmitError>>> {
+        let pipeline = self.pipeline;
+        async move { pipeline.submit(&[command]).await }.boxed().fuse()
+    }
+
+    /// Returns the command for a client's frame, or else the answer that it gets at once.
+    fn take_frame(&mut self, text: &str) -> Result<Bytes, Box<ServerFrame>> {
+        let (id, fields) = frames::parse_fields(text);
+        let request_id = runtime::rng().random();
+        match fields.and_then(|fields| command_of(fields, request_id, self.consumer.unwrap_or_default())) {
+            Ok(Some(command)) => {
+                self.unanswered.insert(request_id, id);
+                Ok(frame::encode(&command))
+            }
+            Ok(None) => Err(Box::new(ServerFrame::Pong { id })),
+            Err(problem) => Err(Box::new(ServerFrame::Problem { id, problem })),
+        }
+    }
+
+    /// Returns the frame for an event, if it has one. An error ends the connection.
+    fn translate(&mut self, SessionEvent { reply, contents }: SessionEvent) -> Result<Option<ServerFrame>, Problem> {
+        let mut answered = |request_id| self.unanswered.remove(&request_id);
+        Ok(match reply {
+            Reply::Attached { attached, .. } => {
+                self.consumer = Some(attached.link.consumer);
+                Some(ServerFrame::Attached { consumer: attached.link.consumer.0, lease_ms: attached.lease_ms })
+            }
+            Reply::Leased { consumer, lease_ms, deliveries } => {
+                let runs = deliveries.iter().zip(contents);
+                let messages = runs.flat_map(|((first, run), contents)| tagged(consumer, *first, run, contents));
+                Some(ServerFrame::Leased { lease_ms, messages: messages.collect() })
+            }
+            Reply::Settled { request_id, lease_ms, statuses } => {
+                let statuses = statuses.into_iter().map(TagStatus::from).collect();
+                answered(request_id).map(|id| ServerFrame::Settled { id, lease_ms, statuses })
+            }
+            Reply::LeasesExpired { tags, cancelled, .. } => {
+                let status = if cancelled { LeaseStatus::Cancelled } else { LeaseStatus::Expired };
+                Some(ServerFrame::Lost((tags, status).into()))
+            }
+            Reply::Detached { request_id } => answered(request_id).map(|id| ServerFrame::Detached { id }),
+            Reply::ConsumerDetached(_) => return Err(must_resume()),
+            Reply::Rejected { request_id, error_code } => match request_id.and_then(answered) {
+                Some(id) => Some(ServerFrame::Problem { id, problem: error_code.into() }),
+                None if error_code == ErrorCode::AttachedElsewhere => return Err(must_resume()),
+                None => return Err(error_code.into()),
+            },
+            Reply::Redirect { reason } => return Err(reason.into()),
+            _ => None,
+        })
+    }
+}
+
+/// The command for a frame. A ping has none.
+fn command_of(mut fields: Fields, request_id: RequestId, consumer: Id) -> Result<Option<Command<'static>>, Problem> {
+    Ok(Some(match fields.take("type")? {
+        FrameType::Ping => return Ok(None),
+        FrameType::Settle => {
+            let request: SettleRequest = fields.rest()?;
+            let prefetch = request.prefetch.as_ref().map(PrefetchRequest::change).transpose()?;
+            let (started, settlements) = (Tag(request.started), request.settlements()?);
+            Command::Settle { request_id, consumer, started, settlements, prefetch }
+        }
+        FrameType::Detach => {
+            let DetachRequest { started } = fields.rest()?;
+            Command::Detach { request_id, consumer, epoch: Epoch(0), delivered: Some(started) }
+        }
+    }))
+}
+
+/// The messages of a run whose first lease has the tag `first`.
+fn tagged(
+    consumer: ConsumerId,
+    first: Tag,
+    run: &DeliveryRun,
+    mut contents: Bytes,
+) -> impl Iterator<Item = TaggedMessage> {
+    (first.0..).zip(run.iter()).map(move |(tag, delivery)| {
+        let content = contents.split_to((delivery.content_bytes as usize).min(contents.len()));
+        let lease = Lease { consumer, tag: Tag(tag) }.to_string();
+        TaggedMessage { tag, lease, message: Message::new(&delivery, &content) }
+    })
+}
+
+/// The connection no longer serves its consumer, which was lost, has ended or has resumed elsewhere.
+fn must_resume() -> Problem {
+    let detail = "this connection no longer serves the consumer; connect again with a higher `connection` to resume it";
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "consumer_detached", detail)
+}
