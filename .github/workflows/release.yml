@@ -26,6 +26,7 @@ jobs:
           read_version() { sed -n 's/^version = "\(.*\)"$/\1/p' "$1" | head -1; }
           version=$(read_version Cargo.toml)
           test "$(read_version clients/python/Cargo.toml)" = "$version"
+          test "$(jq -r .version clients/typescript/package.json)" = "$version"
           test "$GITHUB_EVENT_NAME" != push || test "$GITHUB_REF_NAME" = "v$version"
           echo "version=$version" >>"$GITHUB_OUTPUT"
 
@@ -132,6 +133,59 @@ jobs:
           name: file-wheel-${{ matrix.target }}
           path: dist/*.whl
 
+  # These wheels hold the binaries from above. The static Linux binary needs no C library.
+  server-wheels:
+    needs: [version, linux, macos]
+    strategy:
+      matrix:
+        include:
+          - { runner: ubuntu-24.04, build: x86_64-linux, tag: manylinux_2_17_x86_64.musllinux_1_1_x86_64, native: true }
+          - runner: ubuntu-24.04-arm
+            build: aarch64-linux
+            tag: manylinux_2_17_aarch64.musllinux_1_1_aarch64
+            native: true
+          - { runner: macos-15, build: aarch64-macos, tag: macosx_11_0_arm64, native: true }
+          - { runner: macos-15, build: x86_64-macos, tag: macosx_10_12_x86_64, native: false }
+    runs-on: ${{ matrix.runner }}
+    env:
+      NAME: restante-${{ needs.version.outputs.version }}-${{ matrix.build }}
+      RESTANTE_WHEEL_PLATFORM: ${{ matrix.tag }}
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - uses: actions/download-artifact@v4
+        with:
+          name: file-${{ env.NAME }}
+      - run: |
+          tar -xzf "$NAME.tar.gz"
+          RESTANTE_WHEEL_PROGRAM=$PWD/$NAME/restante python -m pip wheel --wheel-dir dist ./clients/python/server
+      - if: matrix.native
+        run: python -m pip install --no-index dist/*.whl && restante --version
+      - uses: actions/upload-artifact@v4
+        with:
+          name: file-server-wheel-${{ matrix.build }}
+          path: dist/*.whl
+
+  npm:
+    needs: version
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      # Helm gives the chart the same file name as npm gives the package.
+      - run: npm ci && npm pack && mv "restante-$VERSION.tgz" "restante-$VERSION-npm.tgz"
+        env:
+          VERSION: ${{ needs.version.outputs.version }}
+        working-directory: clients/typescript
+      - uses: actions/upload-artifact@v4
+        with:
+          name: file-npm
+          path: clients/typescript/restante-*-npm.tgz
+
   chart:
     needs: version
     runs-on: ubuntu-24.04
@@ -154,7 +208,7 @@ jobs:
 
   publish:
     if: github.event_name == 'push'
-    needs: [version, linux, macos, wheels, chart]
+    needs: [version, linux, macos, wheels, server-wheels, npm, chart]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

@@ -9,6 +9,8 @@ from pathlib import Path
 PACKAGE = Path(__file__).parent / "python" / "restante"
 WRITTEN_BY_HAND = {"__init__.py", "running.py", "waiting.py"}
 REPLACEMENTS = [
+    (r"    def __await__.*\n.*\n\n", ""),
+    (r"\bGenerator, (.*\n.*\nfrom typing import )Any, ", r"\1"),
     (r"\b(async|await) ", ""),
     (r"__a(enter|exit|iter|next)__", r"__\1__"),
     (r"\bAsyncIterator\b", "Iterator"),

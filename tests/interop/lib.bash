@@ -85,6 +85,48 @@ need_node() {
     export PATH="$cache/node_modules/.bin:$PATH"
 }
 
+# build_python_client: lints and builds the Python client's wheel into `$work/packages`. All topics share one build.
+# Set PYTHON_WHEEL to test that file instead.
+build_python_client() {
+    mkdir -p "$work/packages"
+    if [ -n "${PYTHON_WHEEL:-}" ]; then
+        cp "$PYTHON_WHEEL" "$work/packages"
+        return
+    fi
+    (
+        # PyO3 is compiled again if the interpreter changes, so the build has its own environment. The crate has its own
+        # workspace and an unoptimized profile, so it shares no build with the servers.
+        cache=$(dirname "$cache")/python-wheel
+        need_python "$(grep '^maturin==' clients/python/requirements-dev.txt)"
+        cd clients/python
+        # Clippy's driver lints the crate while it compiles it, which saves a second pass over the dependencies.
+        CARGO_TARGET_DIR=$cache/target RUSTC_WORKSPACE_WRAPPER=$(command -v clippy-driver) \
+            maturin build --quiet --locked --profile dev --compatibility linux --out "$work/packages" -- -D warnings
+    )
+}
+
+# pack_typescript_client: builds the npm tarball into `$work/packages`. All topics share one build.
+pack_typescript_client() {
+    need_program npm nodejs npm
+    local build
+    tar --exclude node_modules --exclude dist --exclude build --exclude 'typescript/LICENSE-*' --mtime @0 --sort name \
+        -cf "$work/typescript.tar" clients/typescript LICENSE-*
+    build=$(dirname "$cache")/npm-tarball/$(sha256sum <"$work/typescript.tar" | cut -c-16)
+    if [ ! -e "$build/complete" ]; then
+        rm -rf "$(dirname "$build")"
+        mkdir -p "$build"
+        tar -C "$build" -xf "$work/typescript.tar"
+        (
+            cd "$build/clients/typescript"
+            npm ci --loglevel error --no-audit --no-fund --ignore-scripts --prefer-offline >/dev/null
+            npm pack --loglevel error --pack-destination "$build" >/dev/null
+        )
+        touch "$build/complete"
+    fi
+    mkdir -p "$work/packages"
+    cp "$build"/*.tgz "$work/packages"
+}
+
 # free_ports COUNT: prints that many unused ports, separated by commas. They are below the ephemeral range, so that no
 # outgoing connection takes one before its server starts.
 free_ports() {

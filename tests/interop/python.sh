@@ -3,19 +3,17 @@
 source "$(dirname "${BASH_SOURCE[0]}")/lib.bash"
 need_python -r clients/python/requirements-dev.txt
 
-# The crate has its own workspace and an unoptimized profile, so it shares no build with the servers.
-export CARGO_TARGET_DIR=$cache/target
 export MYPY_CACHE_DIR=$cache/mypy RUFF_NO_CACHE=true
+build_python_client
 cd clients/python
 
 cargo fmt --check
-ruff check --quiet --config pyproject.toml . ../../examples/python ../../benches/peers/python_sends.py
-ruff format --quiet --check --config pyproject.toml . ../../examples/python ../../benches/peers/python_sends.py
+sources=(. ../../examples/{python,applications} ../../tests/interop/{workers,applications})
+sources+=(../../benches/peers/*.py ../../benches/peers/tasks)
+ruff check --quiet --config pyproject.toml "${sources[@]}"
+ruff format --quiet --check --config pyproject.toml "${sources[@]}"
 
-# Clippy's driver lints the crate while it compiles it, which saves a second pass over the dependencies.
-RUSTC_WORKSPACE_WRAPPER=$(command -v clippy-driver) \
-    maturin build --quiet --locked --profile dev --compatibility linux --out "$work/wheels" -- -D warnings
-pip install --quiet --disable-pip-version-check --force-reinstall --no-index "$work"/wheels/*.whl
+pip install --quiet --disable-pip-version-check --force-reinstall --no-index --no-deps "$work"/packages/*.whl
 
 mypy --strict python tests generate_sync.py
 # The examples see the installed package, as a user's program does.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::channel::{mpsc, oneshot};
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyTuple};
 use restante_client::{
@@ -16,6 +16,7 @@ use restante_proto::backup::{Header, Summary};
 use restante_runtime::RealDisk;
 use serde::Serialize;
 
+use crate::connection::{Connection, ServerWatch};
 use crate::delivery::Delivery;
 use crate::engine::{Engine, Local};
 use crate::failure::Failure;
@@ -26,11 +27,16 @@ use crate::send::{Producer, Requester};
 use crate::values::{Arg, Data, argument, duration, fold_keywords};
 use crate::worker::{self, Worker};
 
+/// Raises if `settings` are not valid. Unlike a client, it starts no thread.
 #[pyfunction]
-pub fn connect(servers: Vec<String>, settings: &Bound<'_, PyAny>) -> PyResult<Operation> {
+pub fn check_settings(settings: &Bound<'_, PyAny>) -> PyResult<()> {
+    client_settings(Vec::new(), settings).map(drop)
+}
+
+fn client_settings(servers: Vec<String>, settings: &Bound<'_, PyAny>) -> PyResult<ClientSettings> {
     let mut defaults = ClientSettings::new(servers);
     defaults.agent = concat!("restante-python/", env!("CARGO_PKG_VERSION")).to_owned();
-    let settings = fold_keywords(settings, defaults, |mut settings, name, value| {
+    fold_keywords(settings, defaults, |mut settings, name, value| {
         let to_name = || -> PyResult<Name> { Ok(Name::server(value.extract()?).map_err(Failure::from)?) };
         match name {
             "credentials" => settings.credentials = Some(value.extract::<Arg<Credentials>>()?.0),
@@ -56,18 +62,7 @@ pub fn connect(servers: Vec<String>, settings: &Bound<'_, PyAny>) -> PyResult<Op
             _ => return Ok(None),
         }
         Ok(Some(settings))
-    })?;
-    let engine = Engine::current()?;
-    Ok(Operation::new(engine, async move {
-        let timeout = settings.connect_timeout;
-        let client = rust::Client::connect_with(settings).await?;
-        // The client's task announces the server just after it has completed the connection.
-        let mut server = client.server();
-        if server.borrow_and_update().is_none() {
-            let _ = restante_runtime::timeout(timeout, server.changed()).await;
-        }
-        Ok(Client(Local::new(engine, client)))
-    }))
+    })
 }
 
 // A `TokenSource`, a token, or a tuple of a user and a password.
@@ -147,17 +142,34 @@ impl TokenRequest {
     }
 }
 
+/// The client of one process. The first operation that needs the cluster connects.
 #[pyclass(frozen, module = "restante._native")]
-pub struct Client(Local<rust::Client>);
+pub struct Client(Local<Arc<Connection>>);
 
 impl Client {
-    fn run<T, F>(&self, start: impl FnOnce(&'static Engine, rust::Client) -> F) -> PyResult<Operation>
+    fn run<T, F>(&self, start: impl FnOnce(&'static Engine, rust::Client) -> F + Send + 'static) -> PyResult<Operation>
     where
         F: Future<Output = Result<T, Failure>> + Send + 'static,
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
-        let engine = self.0.engine();
-        Ok(Operation::new(engine, start(engine, self.0.with(rust::Client::clone)?)))
+        let (engine, connection) = (self.0.engine(), self.0.with(Arc::clone)?);
+        Ok(Operation::new(engine, async move { start(engine, connection.client().await?).await }))
+    }
+
+    /// Returns the items of the stream that `start` makes once the client has connected.
+    fn stream<V, S>(&self, start: impl FnOnce(rust::Client) -> S + Send + 'static) -> PyResult<Stream>
+    where
+        S: futures::Stream<Item = Result<V, Failure>> + Send + 'static,
+        V: for<'py> IntoPyObject<'py> + Send + 'static,
+    {
+        let attempts = stream::unfold(Some((self.0.with(Arc::clone)?, start)), async |state| {
+            let (connection, start) = state?;
+            Some(match Arc::clone(&connection).client().await {
+                Ok(client) => (Ok(start(client)), None),
+                Err(failure) => (Err(failure), Some((connection, start))),
+            })
+        });
+        Ok(Stream::new(self.0.engine(), attempts.try_flatten()))
     }
 }
 
@@ -178,10 +190,19 @@ impl From<Summary> for Data<BackupSummary> {
 
 #[pymethods]
 impl Client {
+    #[new]
+    fn new(servers: Vec<String>, settings: &Bound<'_, PyAny>) -> PyResult<Self> {
+        Ok(Self(Local::new(Engine::current()?, Connection::new(client_settings(servers, settings)?))))
+    }
+
+    fn connect(&self) -> PyResult<Operation> {
+        self.run(async |_, _| Ok(()))
+    }
+
     /// Starts one of the [`requests`].
     #[pyo3(signature = (name, *arguments))]
     fn request(&self, name: &str, arguments: &Bound<'_, PyTuple>) -> PyResult<Operation> {
-        requests::start(self.0.engine(), self.0.with(rust::Client::clone)?, name, arguments)
+        requests::start(self.0.engine(), self.0.with(Arc::clone)?, name, arguments)
     }
 
     fn producer(&self, sender: String) -> PyResult<Operation> {
@@ -189,7 +210,7 @@ impl Client {
     }
 
     fn requester(&self, sender: String) -> PyResult<Operation> {
-        self.run(|engine, client| Requester::open(engine, client, sender))
+        self.run(move |engine, client| Requester::open(engine, client, sender))
     }
 
     fn consume_inbox(&self, name: String, prefetch: u32) -> PyResult<Operation> {
@@ -216,7 +237,7 @@ impl Client {
 
     fn worker(&self, queues: Vec<String>, concurrency: u32, options: &Bound<'_, PyAny>) -> PyResult<Operation> {
         let options = worker::options(concurrency, options)?;
-        self.run(async move |engine, client| Ok(Worker(Local::new(engine, client.worker(queues, options).await?))))
+        self.run(async move |engine, client| Ok(Worker::new(engine, client.worker(queues, options).await?)))
     }
 
     fn read_topic(&self, name: String, cursor: Option<String>, start: Arg<Start>) -> PyResult<Operation> {
@@ -231,44 +252,47 @@ impl Client {
 
     /// The connected server, if there is one.
     fn server(&self) -> PyResult<Data<Option<rust::ServerAddress>>> {
-        Ok(Data(self.0.with(|client| client.server().borrow_watched().clone())?))
+        Ok(Data(self.0.with(|connection| connection.server())?))
     }
 
     /// Yields the server, in a tuple, whenever it changes. The stream ends with the client, and does not keep it open.
     fn server_changes(&self) -> PyResult<Stream> {
-        let changes = stream::unfold(self.0.with(rust::Client::server)?, async |mut watch| {
-            watch.changed().await.ok()?;
-            let server = watch.borrow_and_update().clone();
-            Some((Ok::<_, Failure>((Data(server),)), watch))
-        });
-        Ok(Stream::new(self.0.engine(), changes))
+        let changes = |watch: Option<ServerWatch>| {
+            stream::unfold(watch, async |watch| {
+                let mut watch = watch?;
+                watch.changed().await.ok()?;
+                let server = watch.borrow_and_update().clone();
+                Some((Ok::<_, Failure>((Data(server),)), Some(watch)))
+            })
+        };
+        Ok(Stream::new(self.0.engine(), stream::once(self.0.with(|it| it.server_watch())?).flat_map(changes)))
     }
 
     /// Yields the kind of each change, the client and its previous server.
     fn presence(&self) -> PyResult<Stream> {
-        let changes = stream::unfold(self.0.with(rust::Client::presence)?, async |mut presence| {
-            let change = match presence.next().await {
-                Ok(PresenceChange::Registered(client)) => Ok(("registered", client, None)),
-                Ok(PresenceChange::Online(client)) => Ok(("online", client, None)),
-                Ok(PresenceChange::Offline(client)) => Ok(("offline", client, None)),
-                Ok(PresenceChange::Reassigned { client, from }) => Ok(("reassigned", client, Some(from))),
-                Ok(PresenceChange::Deregistered(client)) => Ok(("deregistered", client, None)),
-                Err(rust::Error::Closed) => return None,
-                Err(error) => Err(error),
-            };
-            Some((change.map(Data), presence))
-        });
-        Ok(Stream::new(self.0.engine(), changes))
+        self.stream(|client| {
+            stream::unfold(client.presence(), async |mut presence| {
+                let change = match presence.next().await {
+                    Ok(PresenceChange::Registered(client)) => Ok(("registered", client, None)),
+                    Ok(PresenceChange::Online(client)) => Ok(("online", client, None)),
+                    Ok(PresenceChange::Offline(client)) => Ok(("offline", client, None)),
+                    Ok(PresenceChange::Reassigned { client, from }) => Ok(("reassigned", client, Some(from))),
+                    Ok(PresenceChange::Deregistered(client)) => Ok(("deregistered", client, None)),
+                    Err(rust::Error::Closed) => return None,
+                    Err(error) => Err(error.into()),
+                };
+                Some((change.map(Data), presence))
+            })
+        })
     }
 
     /// Yields each message with its id, its destination and when it is due.
     fn delayed(&self, to: Option<Arg<Address>>) -> PyResult<Stream> {
         let engine = self.0.engine();
-        let scheduled = self.0.with(|client| client.scheduled(to.map(|to| to.0)))?;
         let convert = move |found: rust::ScheduledMessage| {
             (Delivery::new(engine, found.message), found.id.0, Data(found.to), found.due)
         };
-        Ok(Stream::new(engine, scheduled.map_ok(convert)))
+        self.stream(move |client| client.scheduled(to.map(|to| to.0)).map_ok(convert).err_into())
     }
 
     /// Returns a stream of the chunks, and then the summary.
@@ -287,18 +311,17 @@ impl Client {
 
     /// Returns a stream of the number of bytes written so far, and then the summary. Dropping it removes the file.
     fn save_backup(&self, directory: PathBuf, file: String) -> PyResult<Stream> {
-        let (admin, disk) = (self.0.with(rust::Client::admin)?, Arc::new(RealDisk::new(directory)?));
+        let (connection, disk) = (self.0.with(Arc::clone)?, Arc::new(RealDisk::new(directory)?));
         let (progress, written) = mpsc::unbounded();
-        let saved =
-            async move { admin.save_backup(disk, &file, move |bytes| _ = progress.unbounded_send(bytes)).await };
+        let saved = async move {
+            let admin = connection.client().await?.admin();
+            Ok::<_, Failure>(admin.save_backup(disk, &file, move |bytes| _ = progress.unbounded_send(bytes)).await?)
+        };
         let saved = stream::once(saved).map_ok(|summary| Value::new(Data::<BackupSummary>::from(summary)));
         Ok(Stream::new(self.0.engine(), stream::select(written.map(|bytes| Ok(Value::new(bytes))), saved)))
     }
 
     fn close(&self) -> PyResult<Operation> {
-        self.run(async |_, client| {
-            client.close().await;
-            Ok(())
-        })
+        Ok(Operation::new(self.0.engine(), self.0.with(Arc::clone)?.close().map(Ok)))
     }
 }

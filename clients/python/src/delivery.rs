@@ -1,14 +1,17 @@
 //! Received messages, and the ways to settle them.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use futures::future::select;
 use futures::{FutureExt as _, TryFutureExt as _};
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use restante_client::{
     self as rust, AckAndSendError, Address, DeliveryReceipt, History, Interruption, JobContext, Nack, Outgoing, Verdict,
 };
+use tokio::sync::SetOnce;
 
 use crate::engine::{Engine, Local};
 use crate::failure::Failure;
@@ -22,12 +25,30 @@ pub struct Delivery(Local<Received>);
 
 enum Received {
     Message(rust::Delivery),
-    /// A queue's message. The job is taken when it is settled.
-    Job(JobContext, Arc<Mutex<Option<rust::Job>>>),
+    /// A queue's message.
+    Job(JobContext, Arc<Held>),
+}
+
+/// A job that its handler and its worker can both settle.
+pub struct Held {
+    /// Taken when it is settled.
+    job: Mutex<Option<rust::Job>>,
+    /// Set if the worker has taken the job from its handler.
+    interruption: SetOnce<Interruption>,
+}
+
+impl Held {
+    /// Takes the job from its handler, unless that has settled it.
+    pub fn interrupt(&self, interruption: Interruption) -> Option<rust::Job> {
+        let mut place = self.job.lock();
+        let job = place.take()?;
+        let _ = self.interruption.set(job.interruption().unwrap_or(interruption));
+        Some(job)
+    }
 }
 
 fn already_settled() -> Failure {
-    Failure::new("lease_ended", "Settled", "the job was already acked or nacked")
+    Failure::new("lease_ended", "Settled", "the job was already acked or nacked, or has timed out")
 }
 
 fn interruption_name(interruption: Interruption) -> &'static str {
@@ -44,7 +65,14 @@ impl Delivery {
     }
 
     pub fn of_job(engine: &'static Engine, job: rust::Job) -> Self {
-        Self(Local::new(engine, Received::Job(job.context(), Arc::new(Mutex::new(Some(job))))))
+        Self::holding(engine, job).0
+    }
+
+    /// Like [`Delivery::of_job`], and also returns the worker's handle to the job.
+    pub fn holding(engine: &'static Engine, job: rust::Job) -> (Self, Arc<Held>) {
+        let context = job.context();
+        let held = Arc::new(Held { job: Mutex::new(Some(job)), interruption: SetOnce::new() });
+        (Self(Local::new(engine, Received::Job(context, Arc::clone(&held)))), held)
     }
 
     fn message(&self) -> &rust::Delivery {
@@ -55,9 +83,9 @@ impl Delivery {
     }
 
     /// Calls `work` with the parts of a job.
-    fn with_job<R>(&self, work: impl FnOnce(&JobContext, &Mutex<Option<rust::Job>>) -> R) -> Result<R, Failure> {
+    fn with_job<R>(&self, work: impl FnOnce(&JobContext, &Arc<Held>) -> R) -> Result<R, Failure> {
         self.0.with(|received| match received {
-            Received::Job(context, job) => Ok(work(context, job)),
+            Received::Job(context, held) => Ok(work(context, held)),
             Received::Message(_) => Err(Failure::invalid("the message is not from a queue")),
         })?
     }
@@ -70,7 +98,9 @@ impl Delivery {
         of_message: impl FnOnce(&rust::Delivery, A) -> R,
     ) -> PyResult<R> {
         Ok(self.0.with(|received| match received {
-            Received::Job(_, job) => job.lock().take().map(|job| of_job(job, argument)).ok_or_else(already_settled),
+            Received::Job(_, held) => {
+                held.job.lock().take().map(|job| of_job(job, argument)).ok_or_else(already_settled)
+            }
             Received::Message(message) => Ok(of_message(message, argument)),
         })??)
     }
@@ -78,13 +108,13 @@ impl Delivery {
     /// Waits for a job's ack-and-send, and takes the job back if it is still unsettled then.
     fn await_results(&self, sent: impl Future<Output = Result<(), AckAndSendError>> + Send + 'static) -> Operation {
         let place = match self.0.data() {
-            Received::Job(_, job) => Some(Arc::clone(job)),
+            Received::Job(_, held) => Some(Arc::clone(held)),
             Received::Message(_) => None,
         };
         Operation::new(self.0.engine(), async move {
             let Err(failed) = sent.await else { return Ok(()) };
             if let Some(place) = place {
-                *place.lock() = failed.job.map(|job| *job);
+                *place.job.lock() = failed.job.map(|job| *job);
             }
             Err(failed.error.into())
         })
@@ -107,6 +137,11 @@ impl Delivery {
     #[getter]
     fn headers(&self) -> Vec<(String, String)> {
         self.message().headers.to_vec()
+    }
+
+    /// The first value of a header.
+    fn header(&self, name: &str) -> Option<&str> {
+        self.message().headers.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str())
     }
 
     #[getter]
@@ -214,17 +249,22 @@ impl Delivery {
 
     #[getter]
     fn settled(&self) -> PyResult<bool> {
-        Ok(self.with_job(|_, job| job.lock().is_none())?)
+        Ok(self.with_job(|_, held| held.job.lock().is_none())?)
     }
 
     #[getter]
     fn interruption(&self) -> PyResult<Option<&'static str>> {
-        Ok(self.with_job(|context, _| context.interruption().map(interruption_name))?)
+        Ok(self.with_job(|context, held| {
+            held.interruption.get().copied().or_else(|| context.interruption()).map(interruption_name)
+        })?)
     }
 
     fn interrupted(&self) -> PyResult<Operation> {
-        let interrupted = self.with_job(|context, _| context.interrupted())?;
-        Ok(Operation::new(self.0.engine(), interrupted.map(interruption_name).map(Ok)))
+        let (by_cluster, held) = self.with_job(|context, held| (context.interrupted(), Arc::clone(held)))?;
+        Ok(Operation::new(self.0.engine(), async move {
+            let by_worker = pin!(held.interruption.wait().map(|interruption| *interruption));
+            Ok(interruption_name(select(by_worker, by_cluster).await.factor_first().0))
+        }))
     }
 
     fn progress(&self, text: &str) -> PyResult<Outcome> {
@@ -234,8 +274,8 @@ impl Delivery {
     /// Stores the payload of `result`. If the client rejects that, this raises, and the job stays unsettled.
     fn complete(&self, result: Arg<rust::Message>) -> PyResult<Outcome> {
         let engine = self.0.engine();
-        Ok(self.with_job(|_, place| {
-            let mut place = place.lock();
+        Ok(self.with_job(|_, held| {
+            let mut place = held.job.lock();
             let mut completed = place.take().ok_or_else(already_settled)?.complete(result.0.payload().clone());
             match (&mut completed).now_or_never() {
                 Some(Err(AckAndSendError { error, job: Some(job), .. })) => {
@@ -274,7 +314,7 @@ impl Delivery {
     }
 
     fn extend(&self, duration: Arg<Duration>) -> PyResult<Outcome> {
-        let extended = self.with_job(|_, job| Some(job.lock().as_ref()?.extend(duration.0)))?;
+        let extended = self.with_job(|_, held| Some(held.job.lock().as_ref()?.extend(duration.0)))?;
         Ok(Outcome::new(self.0.engine(), extended.ok_or_else(already_settled)?))
     }
 

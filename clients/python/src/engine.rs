@@ -1,17 +1,25 @@
 //! The tokio runtime that drives the connections, and the guard against its use after a fork.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Once;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
+use pyo3::pyfunction;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::failure::Failure;
 
 /// The number of forks between the process that loaded this library and the current one.
 static FORKS: AtomicU32 = AtomicU32::new(0);
+
+/// Differs between a process that has used a client and each of its descendants.
+#[pyfunction]
+pub fn forks() -> u32 {
+    FORKS.load(Relaxed)
+}
 
 /// The runtime of one process. It is never shut down.
 pub struct Engine {
@@ -35,6 +43,15 @@ impl Engine {
 
     fn is_inherited(&self) -> bool {
         self.forks != FORKS.load(Relaxed)
+    }
+
+    /// A child inherits the random number generator of the thread that has forked. Without a new seed, all children
+    /// would draw the same reply inboxes and tokens.
+    fn reseed_after_fork(&self) {
+        thread_local!(static SEEDED_AFTER: Cell<u32> = const { Cell::new(0) });
+        if SEEDED_AFTER.replace(self.forks) != self.forks {
+            rand::rng().reseed().expect("the operating system provides random numbers");
+        }
     }
 }
 
@@ -73,6 +90,7 @@ impl<T> Local<T> {
         if self.engine.is_inherited() {
             return Err(Failure::forked());
         }
+        self.engine.reseed_after_fork();
         let _context = self.engine.runtime.enter();
         Ok(work(self.data()))
     }

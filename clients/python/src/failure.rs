@@ -4,7 +4,9 @@ use std::fmt::{Debug, Display};
 
 use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
-use restante_client::{AbortReason, BackupError, BatchError, Error, PublishAck, ReceiptError, RequestError, SendError};
+use restante_client::{
+    AbortReason, BackupError, BatchError, Error, PublishAck, ReceiptError, Recipients, RequestError, SendError,
+};
 use restante_proto::BadName;
 use restante_proto::client::SendFailure;
 
@@ -19,7 +21,7 @@ pub struct Failure {
     code: String,
     message: String,
     /// The outcome of each message, if this is the failure of a batch.
-    batch: Vec<Result<PublishAck, SendError>>,
+    batch: Vec<Result<PublishAck, Failure>>,
 }
 
 impl Failure {
@@ -32,6 +34,22 @@ impl Failure {
         Self::new(kind, variant.split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default(), message)
     }
 
+    /// The failure of a send. The cluster's rejections do not name the destination, so this adds it.
+    pub fn of_send(to: &Recipients, error: impl Into<Self>) -> Self {
+        let mut failure: Self = error.into();
+        let destination = match to {
+            Recipients::Client(name) => Some(("inbox", name)),
+            Recipients::Queue(name) => Some(("queue", name)),
+            Recipients::Topic(name) => Some(("topic", name)),
+            _ => None,
+        };
+        if let (Some((kind, name)), "rejected") = (destination, failure.kind) {
+            failure.message = format!("cannot send to {kind} {name}: {}", failure.message);
+        }
+        failure.batch = failure.batch.into_iter().map(|it| it.map_err(|error| Self::of_send(to, error))).collect();
+        failure
+    }
+
     pub fn invalid(message: impl Display) -> Self {
         Self::new("invalid", "InvalidArgument", message)
     }
@@ -41,7 +59,8 @@ impl Failure {
     }
 
     pub fn forked() -> Self {
-        Self::new("forked", "Forked", "this client was created before a fork; connect again in the child process")
+        let message = "this object belongs to the parent process; open consumers and workers after the fork";
+        Self::new("forked", "Forked", message)
     }
 }
 
@@ -51,9 +70,9 @@ impl<'py> IntoPyObject<'py> for Failure {
     type Error = PyErr;
 
     fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
-        let convert = |outcome: Result<_, SendError>| match outcome {
+        let convert = |outcome: Result<_, Self>| match outcome {
             Ok(ack) => Ack(ack).into_bound_py_any(py),
-            Err(error) => Self::from(error).into_pyobject(py),
+            Err(error) => error.into_pyobject(py),
         };
         let batch = self.batch.into_iter().map(convert).collect::<PyResult<Vec<_>>>()?;
         py.import("restante._errors")?.call_method1("build", (self.kind, self.code, self.message, batch))
@@ -121,7 +140,7 @@ impl From<SendError> for Failure {
 impl From<BatchError> for Failure {
     fn from(error: BatchError) -> Self {
         let failure = Self::new("batch", "Batch", &error);
-        Self { batch: error.outcomes, ..failure }
+        Self { batch: error.outcomes.into_iter().map(|outcome| outcome.map_err(Self::from)).collect(), ..failure }
     }
 }
 

@@ -11,12 +11,14 @@
 //! Argument defaults, types and documentation belong to the Python modules.
 
 mod client;
+mod connection;
 mod delivery;
 mod engine;
 mod failure;
 mod operation;
 mod receive;
 mod requests;
+mod runs;
 mod send;
 mod values;
 mod worker;
@@ -24,15 +26,22 @@ mod worker;
 #[pyo3::pymodule(gil_used = true)]
 mod _native {
     #[pymodule_export]
-    use crate::client::{Client, TokenSource, connect};
+    use crate::client::{Client, TokenSource, check_settings};
     #[pymodule_export]
     use crate::delivery::Delivery;
+    #[pymodule_export]
+    use crate::engine::forks;
     #[pymodule_export]
     use crate::operation::{Notifier, Operation, Outcome};
     #[pymodule_export]
     use crate::receive::{Consumer, QueueConsumer, Stream, TopicReader};
     #[pymodule_export]
+    use crate::requests::check_queue;
+    #[pymodule_export]
     use crate::send::{Message, Producer, Requester};
     #[pymodule_export]
     use crate::worker::{Slot, Worker};
+
+    #[pymodule_export]
+    const RESULT_BYTES_MAX: usize = restante_proto::limits::JOB_RESULT_BYTES_MAX;
 }

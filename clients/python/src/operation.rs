@@ -169,6 +169,11 @@ impl Notifier {
         self.0.reader.as_raw_fd()
     }
 
+    /// Reports `token`, for an operation that is written in Python.
+    fn wake(&self, token: u64) {
+        Arc::new(Notify { channel: Arc::clone(&self.0), token }).wake();
+    }
+
     /// Takes the tokens of the operations that were woken.
     fn take(&self) -> Vec<u64> {
         let mut woken = self.0.woken.lock();

@@ -1,32 +1,38 @@
 //! The calls of a client that take plain arguments and return plain data, by name.
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use pyo3::exceptions::PyLookupError;
 use pyo3::prelude::*;
-use pyo3::types::PyTuple;
+use pyo3::types::{PyDict, PyTuple};
 use restante_client::{
-    Address, Bookmark, Client, Cursor, Id, InboxPage, InboxQuota, InboxSettings, Message, MessageState, MissedPolicy,
-    Name, NamespaceQuota, Overflow, OverlapPolicy, QueueOptions, QueuePage, QueueSetting, RateLimit, Recipients,
+    Address, Bookmark, Cursor, Id, InboxPage, InboxQuota, InboxSettings, Message, MessageState, MissedPolicy, Name,
+    NamespaceQuota, Overflow, OverlapPolicy, QueueOptions, QueuePage, QueueSetting, RateLimit, Recipients,
     Registration, Retention, RetrySetting, Schedule, ScheduleInfo, Start, StatusDetail, Timing, WhenFull,
 };
 use serde::Serialize;
 
+use crate::connection::Connection;
 use crate::delivery::Delivery;
 use crate::engine::Engine;
 use crate::failure::Failure;
 use crate::operation::Operation;
-use crate::values::{Ack, Arg, Data, argument, duration, fold_keywords, millis, one_of, optional};
+use crate::values::{Ack, Arg, Data, argument, duration, fold_keywords, in_argument, millis, one_of, optional};
 
 /// Matches on the name of a request. Each arm extracts its arguments, and evaluates its body in an [`Operation`].
 macro_rules! dispatch {
-    ($engine:ident, $name:ident, $arguments:ident; $($request:ident($($argument:ident: $type:ty),*) => $body:expr,)*) => {
+    ($engine:ident, $connection:ident as $client:ident, $name:ident, $arguments:ident;
+     $($request:ident($($argument:ident: $type:ty),*) => $body:expr,)*) => {
         match $name {
             $(stringify!($request) => {
                 #[allow(unused_mut, unused_variables, reason = "some requests have no arguments")]
                 let mut given = $arguments.iter();
                 $(let $argument: $type = extract(given.next(), stringify!($argument))?;)*
-                Ok(Operation::new($engine, async move { Ok($body) }))
+                Ok(Operation::new($engine, async move {
+                    let $client = $connection.client().await?;
+                    Ok($body)
+                }))
             })*
             other => Err(PyLookupError::new_err(format!("there is no request named {other}"))),
         }
@@ -36,12 +42,22 @@ macro_rules! dispatch {
 fn extract<'py, T: FromPyObjectOwned<'py>>(given: Option<Bound<'py, PyAny>>, name: &str) -> PyResult<T> {
     let given = given.ok_or_else(|| PyLookupError::new_err(format!("the argument '{name}' is missing")))?;
     let extracted: PyResult<T> = given.extract().map_err(Into::into);
-    extracted.inspect_err(|error| _ = error.add_note(given.py(), format!("in the argument '{name}'")))
+    extracted.map_err(|error| match given.is_instance_of::<PyDict>() || given.is_instance_of::<PyTuple>() {
+        // It bundles several of the caller's arguments, and the error names the right one.
+        true => error,
+        false => in_argument(error, name, &given),
+    })
 }
 
-pub fn start(engine: &'static Engine, client: Client, name: &str, given: &Bound<'_, PyTuple>) -> PyResult<Operation> {
-    dispatch! { engine, name, given;
-        send(to: Arg<Recipients>, message: Arg<Message>) => Ack(client.send_to(to.0, message.0).await?),
+pub fn start(
+    engine: &'static Engine,
+    connection: Arc<Connection>,
+    name: &str,
+    given: &Bound<'_, PyTuple>,
+) -> PyResult<Operation> {
+    dispatch! { engine, connection as client, name, given;
+        send(to: Arg<Recipients>, message: Arg<Message>) =>
+            Ack(client.send_to(to.0.clone(), message.0).await.map_err(|error| Failure::of_send(&to.0, error))?),
         cancel_delayed(to: Arg<Address>, id: Option<u64>) => client.cancel_scheduled(to.0, id.map(Id)).await?,
         totals() => {
             let totals = client.totals().await?;
@@ -196,6 +212,14 @@ pub fn start(engine: &'static Engine, client: Client, name: &str, given: &Bound<
             false => client.access().delete_namespace(&name).await?,
         },
     }
+}
+
+/// Raises if the name of a queue, or the name or type of one of its options, is not valid.
+#[pyfunction]
+pub fn check_queue(name: &Bound<'_, PyAny>, options: &Bound<'_, PyAny>) -> PyResult<()> {
+    let check = || -> PyResult<Name> { Ok(Name::new(name.extract()?).map_err(Failure::from)?) };
+    check().map_err(|error| in_argument(error, "queue", name))?;
+    changes(options, queue_setting).map(drop)
 }
 
 fn strs(strings: &[String]) -> Vec<&str> {

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyString};
 use restante_client::{self as rust, Recipients};
+use restante_proto::limits::PRIORITY_MAX;
 
 use crate::delivery::Delivery;
 use crate::engine::{Engine, Local};
@@ -30,7 +31,10 @@ impl Message {
                     .fold(message, |message, (name, value)| message.header(name, value)),
                 "key" => message.key(value.extract::<String>()?),
                 "group" => message.group(value.extract::<String>()?),
-                "priority" => message.priority(value.extract()?),
+                "priority" => match value.extract()? {
+                    priority @ ..=PRIORITY_MAX => message.priority(priority),
+                    other => return Err(Failure::invalid(format!("expected 0 to {PRIORITY_MAX}, not {other}")).into()),
+                },
                 "ttl" => message.ttl(duration(value)?),
                 "delay" => message.delay(duration(value)?),
                 "deliver_at" => message.deliver_at(value.extract()?),
@@ -44,6 +48,16 @@ impl Message {
             }))
         });
         message.map(Self)
+    }
+
+    #[getter]
+    fn payload(&self) -> &[u8] {
+        self.0.payload()
+    }
+
+    #[getter]
+    fn headers(&self) -> Vec<(String, String)> {
+        self.0.headers().to_vec()
     }
 }
 
@@ -73,23 +87,30 @@ impl Producer {
     fn send(&self, to: Arg<Recipients>, message: Arg<rust::Message>) -> PyResult<Operation> {
         let (engine, producer) = self.get()?;
         Ok(Operation::new(engine, async move {
-            Ok(Outcome::new(engine, producer.send_to(to.0, message.0).await?.map_ok(Ack)))
+            let ack = producer.send_to(to.0.clone(), message.0).await?;
+            Ok(Outcome::new(engine, ack.map_ok(Ack).map_err(naming(to.0))))
         }))
     }
 
     fn send_with_receipt(&self, to: Arg<Recipients>, message: Arg<rust::Message>) -> PyResult<Operation> {
         let (engine, producer) = self.get()?;
         Ok(Operation::new(engine, async move {
-            let sent = producer.send_with_receipt(to.0, message.0).await?;
-            Ok((Outcome::new(engine, sent.ack.map_ok(Ack)), Outcome::new(engine, sent.receipt.map_ok(Data))))
+            let sent = producer.send_with_receipt(to.0.clone(), message.0).await?;
+            Ok((
+                Outcome::new(engine, sent.ack.map_ok(Ack).map_err(naming(to.0))),
+                Outcome::new(engine, sent.receipt.map_ok(Data)),
+            ))
         }))
     }
 
     fn send_batch(&self, to: Arg<Recipients>, messages: Vec<Arg<rust::Message>>) -> PyResult<Operation> {
         let (engine, producer) = self.get()?;
         Ok(Operation::new(engine, async move {
-            let acks = producer.send_batch_to(to.0, messages.into_iter().map(|message| message.0)).await?;
-            Ok(Outcome::new(engine, acks.map_ok(|acks| acks.into_iter().map(Ack).collect::<Vec<_>>())))
+            let acks = producer.send_batch_to(to.0.clone(), messages.into_iter().map(|message| message.0)).await?;
+            Ok(Outcome::new(
+                engine,
+                acks.map_err(naming(to.0)).map_ok(|acks| acks.into_iter().map(Ack).collect::<Vec<_>>()),
+            ))
         }))
     }
 
@@ -98,6 +119,10 @@ impl Producer {
         let producer = self.0.with(|slot| slot.lock().take().and_then(Arc::into_inner))?;
         Ok(close(self.0.engine(), producer, rust::Producer::close))
     }
+}
+
+fn naming<E: Into<Failure>>(to: Recipients) -> impl FnOnce(E) -> Failure {
+    move |error| Failure::of_send(&to, error)
 }
 
 /// An operation that closes `handle`, unless that has been done before.
@@ -163,7 +188,12 @@ impl Requester {
             };
             let mut loan = Loan { pool, requester: None };
             let timeout = timeout.0.saturating_sub(started.elapsed());
-            let reply = loan.requester.insert(requester).request_to(to.0, message.0, timeout).await?;
+            let reply = loan
+                .requester
+                .insert(requester)
+                .request_to(to.0.clone(), message.0, timeout)
+                .await
+                .map_err(naming(to.0))?;
             Ok(Delivery::new(engine, reply))
         }))
     }

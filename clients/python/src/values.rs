@@ -2,9 +2,9 @@
 
 use std::time::{Duration, SystemTime};
 
-use pyo3::exceptions::PyTypeError;
+use pyo3::exceptions::{PyOverflowError, PyTypeError};
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PyList, PyTuple};
+use pyo3::types::{PyDelta, PyDict, PyList, PyTuple};
 use restante_client::{Address, Bookmark, Id, Name, Offset, Overflow, PublishAck, Recipients, Start, WhenFull};
 use serde::Serialize;
 
@@ -113,6 +113,16 @@ pub fn names(names: &[String]) -> Result<Vec<Name>, Failure> {
     names.iter().map(|name| Ok(Name::new(name)?)).collect()
 }
 
+/// Makes an error that was caused by the argument `name` say so.
+pub fn in_argument(error: PyErr, name: &str, value: &Bound<'_, PyAny>) -> PyErr {
+    let py = value.py();
+    if error.is_instance_of::<PyOverflowError>(py) {
+        return Failure::invalid(format_args!("argument '{name}': {value} is out of range")).into();
+    }
+    let _ = error.value(py).setattr("args", (format!("argument '{name}': {}", error.value(py)),));
+    error
+}
+
 /// Calls `set` with each item of a dictionary of keyword arguments. `set` returns `None` for an unknown name.
 pub fn fold_keywords<T>(
     keywords: &Bound<'_, PyAny>,
@@ -122,7 +132,7 @@ pub fn fold_keywords<T>(
     for (name, value) in keywords.cast::<PyDict>()? {
         let name: &str = name.extract()?;
         target = set(target, name, &value)
-            .inspect_err(|error| _ = error.add_note(keywords.py(), format!("in the argument '{name}'")))?
+            .map_err(|error| in_argument(error, name, &value))?
             .ok_or_else(|| PyTypeError::new_err(format!("unexpected keyword argument '{name}'")))?;
     }
     Ok(target)
@@ -133,7 +143,11 @@ argument!(Duration, |object| match object.extract::<f64>() {
     Ok(seconds) => Duration::try_from_secs_f64(seconds).map_err(|_| {
         Failure::invalid(format_args!("a duration must be finite and not negative, but is {seconds} seconds"))
     })?,
-    Err(_) => object.extract()?,
+    Err(_) if object.is_instance_of::<PyDelta>() => object.extract()?,
+    Err(_) => {
+        let given = object.get_type().name()?;
+        return Err(PyTypeError::new_err(format!("expected a number of seconds or a timedelta, not {given}")));
+    }
 });
 
 pub fn duration(object: &Bound<'_, PyAny>) -> PyResult<Duration> {

@@ -1,13 +1,18 @@
 //! The Rust worker, from which Python's threads or tasks pull their jobs.
 
-use parking_lot::Mutex;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
+
 use pyo3::prelude::*;
 use restante_client::{self as rust, WorkerOptions};
+use tokio::sync::Notify;
 
 use crate::delivery::Delivery;
 use crate::engine::{Engine, Local};
-use crate::operation::Operation;
-use crate::values::{duration, fold_keywords};
+use crate::operation::{Operation, Outcome};
+use crate::runs::Runs;
+use crate::values::{Arg, duration, fold_keywords};
 
 pub fn options(concurrency: u32, keywords: &Bound<'_, PyAny>) -> PyResult<WorkerOptions> {
     fold_keywords(keywords, WorkerOptions::new(concurrency), |options, name, value| {
@@ -24,11 +29,48 @@ pub fn options(concurrency: u32, keywords: &Bound<'_, PyAny>) -> PyResult<Worker
 }
 
 #[pyclass(frozen, module = "restante._native")]
-pub struct Worker(pub Local<rust::Worker>);
+pub struct Worker(Local<Handles>);
+
+#[derive(Clone)]
+struct Handles {
+    worker: rust::Worker,
+    runs: Arc<Runs>,
+    arrived: Arc<WakeOne>,
+}
+
+#[derive(Default)]
+struct WakeOne(Notify);
+
+impl Wake for WakeOne {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
+}
+
+impl Handles {
+    /// Unlike [`rust::Worker::next`], this does not serve its callers in turn. A thread that has just finished a job
+    /// takes the next one itself, which saves a thread switch per job.
+    async fn next(&self) -> Option<Result<(rust::Job, rust::Slot), rust::Error>> {
+        let waker = Waker::from(Arc::clone(&self.arrived));
+        loop {
+            if let Poll::Ready(next) = self.worker.poll_next(&mut Context::from_waker(&waker)) {
+                // There may be a job, or the end, for the next caller too.
+                self.arrived.0.notify_one();
+                return next;
+            }
+            // A notification that has come since the poll is stored as a permit.
+            self.arrived.0.notified().await;
+        }
+    }
+}
 
 impl Worker {
-    fn get(&self) -> PyResult<(&'static Engine, rust::Worker)> {
-        Ok((self.0.engine(), self.0.with(rust::Worker::clone)?))
+    pub fn new(engine: &'static Engine, worker: rust::Worker) -> Self {
+        Self(Local::new(engine, Handles { worker, runs: Arc::default(), arrived: Arc::default() }))
+    }
+
+    fn get(&self) -> PyResult<(&'static Engine, Handles)> {
+        Ok((self.0.engine(), self.0.with(Handles::clone)?))
     }
 }
 
@@ -36,34 +78,78 @@ impl Worker {
 impl Worker {
     /// Yields a job with its slot once one may start, or `None` if the worker is stopped.
     fn next(&self) -> PyResult<Operation> {
-        let (engine, worker) = self.get()?;
+        let (engine, handles) = self.get()?;
         Ok(Operation::new(engine, async move {
-            let next = worker.next().await.transpose()?;
-            Ok(next.map(|(job, slot)| (Delivery::of_job(engine, job), Slot(Local::new(engine, Some(slot).into())))))
+            let Some((job, slot)) = handles.next().await.transpose()? else { return Ok(None) };
+            let (job, held) = Delivery::holding(engine, job);
+            let key = handles.runs.start(held, slot);
+            Ok(Some((job, Slot(Local::new(engine, SlotKey { runs: handles.runs, key })))))
         }))
     }
 
     fn running(&self) -> PyResult<usize> {
-        Ok(self.0.with(rust::Worker::running)?)
+        Ok(self.0.with(|handles| handles.worker.running())?)
     }
 
     fn stop(&self) -> PyResult<()> {
-        Ok(self.0.with(rust::Worker::stop)?)
+        Ok(self.0.with(|handles| handles.worker.stop())?)
+    }
+
+    /// See [`Runs::release`].
+    fn release_running(&self) -> PyResult<()> {
+        Ok(self.0.with(|handles| handles.runs.release())?)
+    }
+
+    /// See [`Runs::guard`].
+    fn guard(&self, supervisor: u32, patience: Arg<Duration>, status: i32) -> PyResult<()> {
+        Ok(self.0.with(|it| Arc::clone(&it.runs).guard(it.worker.clone(), supervisor, patience.0, status))?)
+    }
+
+    /// Tells the guard that the interpreter still runs.
+    fn heartbeat(&self) -> PyResult<()> {
+        Ok(self.0.with(|handles| handles.runs.heartbeat())?)
+    }
+
+    /// Like `close`, for a caller that waits in several steps.
+    fn closing(&self) -> PyResult<Outcome> {
+        let (engine, handles) = self.get()?;
+        Ok(Outcome::new(engine, async move { handles.worker.close().await }))
     }
 
     fn close(&self) -> PyResult<Operation> {
-        let (engine, worker) = self.get()?;
-        Ok(Operation::new(engine, async move { Ok(worker.close().await?) }))
+        let (engine, handles) = self.get()?;
+        Ok(Operation::new(engine, async move { Ok(handles.worker.close().await?) }))
     }
 }
 
 /// A running handler's part of the concurrency. It also keeps the worker from starting the same job or key again.
 #[pyclass(frozen, module = "restante._native")]
-pub struct Slot(Local<Mutex<Option<rust::Slot>>>);
+pub struct Slot(Local<SlotKey>);
+
+struct SlotKey {
+    runs: Arc<Runs>,
+    key: u64,
+}
+
+impl Drop for SlotKey {
+    fn drop(&mut self) {
+        self.runs.finish(self.key);
+    }
+}
 
 #[pymethods]
 impl Slot {
+    /// See [`Runs::set_timeout`].
+    fn set_timeout(&self, timeout: Arg<Duration>) -> PyResult<()> {
+        Ok(self.0.with(|slot| slot.runs.set_timeout(slot.key, timeout.0))?)
+    }
+
+    /// For how many seconds the handler has outlasted its timeout, or 0.
+    fn overdue(&self) -> PyResult<f64> {
+        Ok(self.0.with(|slot| slot.runs.overdue(slot.key).as_secs_f64())?)
+    }
+
     fn free(&self) -> PyResult<()> {
-        Ok(self.0.with(|slot| drop(slot.lock().take()))?)
+        Ok(self.0.with(|slot| slot.runs.finish(slot.key))?)
     }
 }

@@ -3,13 +3,14 @@
 import os
 import random
 import shutil
+import signal
 import socket
 import subprocess
 import sys
 import time
 import tomllib
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Self
 
@@ -116,11 +117,14 @@ class Cluster:
             bufsize=1,
             env=self.environment,
             cwd=self.directory,
+            process_group=0,
         ) as process:
             try:
                 yield Program(process)
             finally:
-                process.kill()
+                # The group includes the program's own children.
+                with suppress(ProcessLookupError):
+                    os.killpg(process.pid, signal.SIGKILL)
 
 
 class Program:
@@ -136,9 +140,17 @@ class Program:
         assert line, f"the program has ended: {self._errors.read()}"
         return line.rstrip("\n")
 
+    def await_error(self, text: str) -> None:
+        """Waits until the program has written `text` to stderr."""
+        while text not in self.errors:
+            line = self._errors.readline()
+            assert line, f"the program has ended: {self.errors}"
+            self.errors += line
+
     def finish(self, status: int = 0) -> list[str]:
         """Ends the input, waits for the exit status, and returns the remaining output."""
         self.input.close()
-        lines, self.errors = self._output.read().splitlines(), self._errors.read()
+        lines = self._output.read().splitlines()
+        self.errors += self._errors.read()
         assert self.process.wait() == status, self.errors
         return lines

@@ -74,9 +74,9 @@ def test_status_and_cluster_settings(cluster: Cluster, client: Client) -> None:
     assert (status.role, status.inbox_quota) == ("leader", restante.InboxQuota(1 << 30, 1_000_000))
     assert status.disk and (status.disk.condition, status.disk.damage) == ("healthy", None)
     assert status.servers[0].server == restante.ServerAddress("a", cluster.servers)
-    cluster.connect(cluster=status.cluster).close()
+    cluster.connect(cluster=status.cluster).connect().close()
     with pytest.raises(restante.ClosedError, match="belongs to cluster"):
-        cluster.connect(cluster="1")
+        cluster.connect(cluster="1").connect()
 
 
 def test_backups(cluster: Cluster, client: Client, queue: Queue, tmp_path: Path) -> None:

@@ -12,21 +12,24 @@ from support import REPOSITORY, Cluster
 
 import restante
 import restante.aio
+import restante.tasks
+import restante.testing
 
 EXAMPLES = REPOSITORY / "examples/python"
 PACKAGE = REPOSITORY / "clients/python"
+GUIDES = ["how-to/use-python", "how-to/run-python-tasks", "how-to/move-from-celery", "reference/tasks"]
+DOCUMENTS = [PACKAGE / "README.md", *(REPOSITORY / f"docs/{guide}.md" for guide in GUIDES)]
 
 
 def programs(document: Path) -> list[object]:
+    """A block that is marked `py` instead of `python` is a fragment."""
     text = document.read_text()
     found = re.findall(r"```python\n([^`]*(?:`[^`]+)*)```\n\n```text\n(.*?)```", text, re.DOTALL)
     assert len(found) == text.count("```python"), f"a program in {document} is not followed by its output"
     return [pytest.param(*program, id=f"{document.stem}-{index}") for index, program in enumerate(found)]
 
 
-@pytest.mark.parametrize(
-    ("code", "output"), programs(PACKAGE / "README.md") + programs(REPOSITORY / "docs/how-to/use-python.md")
-)
+@pytest.mark.parametrize(("code", "output"), [program for document in DOCUMENTS for program in programs(document)])
 def test_documented_program(code: str, output: str, request: pytest.FixtureRequest) -> None:
     cluster: Cluster = request.getfixturevalue("secure_cluster" if "Tls(" in code else "cluster")
     with cluster.python("-c", code) as program:
@@ -99,7 +102,7 @@ def test_blocking_api_is_up_to_date() -> None:
 
 
 def test_public_api_is_documented() -> None:
-    for module in [restante, restante.aio]:
+    for module in [restante, restante.aio, restante.tasks, restante.testing]:
         for name in module.__all__:
             value = getattr(module, name)
             if inspect.isfunction(value) or (inspect.isclass(value) and value.__module__.startswith("restante")):

@@ -17,7 +17,7 @@ from restante import Client, Inbox
         "client.requester().request(name, 'x', timeout=3600)",
         "client.producer(name).send_with_receipt(name, 'x').receipt.result()",
         "(queue := client.queue(name)).create(); queue.job(queue.send('x').id).wait()",
-        "restante.connect('127.0.0.1:1', timeout=3600)",
+        "restante.connect('127.0.0.1:1', timeout=3600).connect()",
     ],
 )
 def test_ctrl_c_interrupts_a_wait(cluster: Cluster, inbox: Inbox, wait: str) -> None:
@@ -59,25 +59,49 @@ def test_closing_the_client_ends_its_waits(client: Client, inbox: Inbox) -> None
         inbox.info()
 
 
-def test_forked_child_gets_an_error_and_can_connect_again(cluster: Cluster, inbox: Inbox) -> None:
+def test_forked_child_sends_through_its_parents_handles_but_cannot_receive(cluster: Cluster, inbox: Inbox) -> None:
     program = """
 import os, sys, restante
 name = sys.argv[1]
 with restante.connect() as client, client.producer() as producer, client.inbox(name).consume() as consumer:
+    inbox, closed = client.inbox(name), client.producer()
+    closed.close()
     pending = producer.send(name, "before")
     message = consumer.receive()
     if (child := os.fork()) == 0:
-        for use in [client.queues, lambda: producer.send(name, "x"), consumer.receive, pending.result, message.ack]:
+        for use in [consumer.receive, pending.result, message.ack, lambda: closed.send(name, "x")]:
             try:
                 use()
-            except restante.ForkError:
-                print("refused")
-        restante.connect().send(name, "child of " + message.text)
+            except restante.RestanteError as error:
+                print(type(error).__name__)
+        inbox.send("handle")
+        producer.send(name, "producer")
     else:
-        print(os.waitpid(child, 0)[1], consumer.receive().text)
+        print(os.waitpid(child, 0)[1])
+        producer.send(name, "parent")
+        print(*(consumer.receive().text for _ in range(3)))
 """
     with cluster.python("-W", "ignore::DeprecationWarning", "-c", program, inbox.name) as parent:
-        assert (parent.finish(), parent.errors) == (["refused"] * 5 + ["0 child of before"], "")
+        assert parent.finish() == [*["ForkError"] * 3, "ClosedError", "0", "handle producer parent"]
+        assert parent.errors == ""
+
+
+def test_forked_children_draw_different_random_numbers(cluster: Cluster, client: Client, queue: restante.Queue) -> None:
+    """The name of a reply inbox is drawn on the calling thread, as the secret of a new token is."""
+    program = """
+import os, sys, restante
+client = restante.connect()
+requester = client.requester()
+for _ in range(2):
+    if (child := os.fork()) == 0:
+        print(requester.request(client.queue(sys.argv[1]), "x", timeout=60).text)
+        os._exit(0)
+    os.waitpid(child, 0)
+"""
+    with cluster.python("-W", "ignore::DeprecationWarning", "-c", program, queue.name) as parent:
+        with ThreadPoolExecutor(1) as pool, client.worker({queue.name: lambda job: job.reply_to}) as worker:
+            pool.submit(worker.run)
+            assert len(set(parent.finish())) == 2, parent.errors
 
 
 @pytest.mark.parametrize("end", ["pass", "del client, producer"])
@@ -111,5 +135,5 @@ def test_worker_leaves_the_programs_signal_handlers_alone(client: Client, queue:
 
 def test_unreachable_cluster_is_a_connection_error() -> None:
     with pytest.raises(ConnectionError, match="of the cluster running") as error:
-        restante.connect(f"127.0.0.1:{free_ports(1)[0]}", timeout=0.1)
+        restante.connect(f"127.0.0.1:{free_ports(1)[0]}", timeout=0.1).connect()
     assert isinstance(error.value, restante.UnreachableError)

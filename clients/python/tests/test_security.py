@@ -19,10 +19,10 @@ def admin(secure_cluster: Cluster) -> Iterator[Client]:
 def test_wrong_tls_or_credentials_are_named(secure_cluster: Cluster) -> None:
     for tls in [False, True, restante.Tls(ca="missing.pem"), restante.Tls(secure_cluster.tls.ca, server_name="other")]:
         with pytest.raises(restante.TlsError):
-            secure_cluster.connect(tls=tls)
+            secure_cluster.connect(tls=tls).connect()
     for token in [None, "rst_" + "0" * 64]:
         with pytest.raises(restante.AuthenticationError):
-            secure_cluster.connect(token=token)
+            secure_cluster.connect(token=token).queues()
     with pytest.raises(ValueError, match="both a user and a password"):
         secure_cluster.connect(token=None, user="alice")
 

@@ -22,6 +22,17 @@ def history(topic: Topic, start: restante.Start) -> str:
         return "".join(message.text for message in reader.history())
 
 
+def test_retain_keeps_the_limits_that_are_not_given(topic: Topic) -> None:
+    def limits() -> restante.Retention | None:
+        log = topic.info().log
+        return log.retention if log else None
+
+    topic.retain(max_messages=5)
+    assert limits() == restante.Retention(timedelta(days=1), 5, None, True)
+    topic.retain(max_age=None)
+    assert limits() == restante.Retention(None, 5, None, True)
+
+
 def test_subscriptions(client: Client, inbox: Inbox, queue: Queue, name: str) -> None:
     topic = client.topic(f"{name}.eu")
     topic.create()

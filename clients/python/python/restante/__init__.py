@@ -8,9 +8,11 @@
         jobs.send({"resize": "cat.png"})
         jobs.work(lambda job: print(job.json()), concurrency=4)  # until Ctrl-C
 
-`restante.aio` has the same handles for asyncio, and shares this module's values and exceptions. The package logs to the
-logger `restante`.
+`restante.tasks` runs decorated functions as jobs. `restante.aio` has the same handles for asyncio, and shares this
+module's values and exceptions. `restante.testing` has jobs for unit tests. The package logs to the logger `restante`.
 """
+
+from typing import TYPE_CHECKING
 
 from ._arguments import Destination, Recipients
 from ._errors import (
@@ -33,6 +35,7 @@ from ._errors import (
     NotFoundError,
     NotSentError,
     OutcomeUnknownError,
+    PermanentFailure,
     PermissionDeniedError,
     Postpone,
     RejectedError,
@@ -98,6 +101,7 @@ from ._types import (
     Redriven,
     Registration,
     Retention,
+    RetentionOptions,
     RetryOptions,
     RetryPolicy,
     RoleInfo,
@@ -119,6 +123,19 @@ from ._types import (
     WhenFull,
     WorkerOptions,
 )
+
+if TYPE_CHECKING:
+    from .tasks import Tasks
+else:
+
+    def __getattr__(name: str) -> object:
+        # Only a program that uses tasks pays for importing pydantic.
+        if name != "Tasks":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from .tasks import Tasks
+
+        return Tasks
+
 
 __all__ = [
     "Access",
@@ -187,6 +204,7 @@ __all__ = [
     "OverlapPolicy",
     "Payload",
     "Pending",
+    "PermanentFailure",
     "PermissionDeniedError",
     "Poller",
     "Postpone",
@@ -211,6 +229,7 @@ __all__ = [
     "Requester",
     "RestanteError",
     "Retention",
+    "RetentionOptions",
     "RetryOptions",
     "RetryPolicy",
     "RoleInfo",
@@ -224,6 +243,7 @@ __all__ = [
     "Status",
     "StoredMessage",
     "Subscription",
+    "Tasks",
     "TimedOutError",
     "Tls",
     "TlsError",

@@ -1,6 +1,7 @@
 """Brings arguments into the forms that the native module takes."""
 
 import os
+import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, Protocol, TypeAlias
@@ -9,6 +10,7 @@ from ._errors import invalid
 from ._types import Address, Bookmark, ConnectOptions, Duration, Start, Tls
 
 DEFAULT_SERVERS = "127.0.0.1:8080,127.0.0.1:8081,127.0.0.1:8082"
+_ADDRESS = re.compile(r"(\[[\w:.%]+\]|[\w.-]+):(?P<port>[0-9]{1,5})")
 
 
 class Addressed(Protocol):
@@ -43,6 +45,12 @@ def recipients(to: Recipients) -> tuple[str, str] | list[str]:
     return list(to)
 
 
+def text(name: str, value: object) -> str:
+    if not isinstance(value, str):
+        raise TypeError(f"argument '{name}': expected a str, not {type(value).__name__}")
+    return value
+
+
 def names(given: str | Iterable[str]) -> list[str]:
     """A string is one name, and not a sequence of one-letter names."""
     return [given] if isinstance(given, str) else list(given)
@@ -52,9 +60,13 @@ def seconds(duration: Duration | None) -> float | None:
     return duration.total_seconds() if isinstance(duration, timedelta) else duration
 
 
-def instant(time: datetime) -> datetime:
+def instant(time: datetime, name: str) -> datetime:
+    if not isinstance(time, datetime):
+        raise TypeError(f"argument '{name}': expected a datetime, not {type(time).__name__}")
     if time.utcoffset() is None:
-        raise invalid(f"{time} has no time zone; use datetime.now(UTC), or .astimezone() for local time")
+        raise invalid(
+            f"argument '{name}': {time} has no time zone; use datetime.now(UTC), or .astimezone() for local time"
+        )
     return time
 
 
@@ -62,7 +74,7 @@ def start(position: Start) -> tuple[str, object]:
     if isinstance(position, str):
         return position, None
     if isinstance(position, datetime):
-        return "time", instant(position)
+        return "time", instant(position, "start")
     return "bookmark" if isinstance(position, Bookmark) else "offset", position
 
 
@@ -71,9 +83,29 @@ def without_none(options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def servers(given: str | Iterable[str] | None) -> list[str]:
+    source = "argument 'servers'"
     if given is None:
-        given = os.environ.get("RESTANTE_SERVERS") or DEFAULT_SERVERS
-    return [address.strip() for address in (given.split(",") if isinstance(given, str) else given)]
+        given, source = os.environ.get("RESTANTE_SERVERS") or DEFAULT_SERVERS, "RESTANTE_SERVERS"
+    if isinstance(given, bytes) or not isinstance(given, Iterable):
+        raise TypeError(f"{source}: expected a str or a list of str, not {type(given).__name__}")
+    addresses = [_address(address, source) for address in (given.split(",") if isinstance(given, str) else given)]
+    if not addresses:
+        raise invalid(f"{source}: name at least one server, as HOST:PORT")
+    return addresses
+
+
+def _address(address: object, source: str) -> str:
+    if not isinstance(address, str):
+        raise TypeError(f"{source}: expected HOST:PORT as a str, not {type(address).__name__}")
+    address = address.strip()
+    if (parts := _ADDRESS.fullmatch(address)) and 0 < int(parts["port"]) < 1 << 16:
+        return address
+    advice = "write HOST:PORT, such as 127.0.0.1:8080 or [::1]:8080"
+    if "://" in address:
+        advice = "write HOST:PORT without a scheme or a path, and pass tls=True for TLS"
+    # A URL that was meant for another broker may have a password.
+    shown = re.sub(r"(?<=://).*@", "***@", address)
+    raise invalid(f"{source}: {shown!r} is not a server's address; {advice}")
 
 
 def settings(
@@ -86,6 +118,11 @@ def settings(
 ) -> dict[str, Any]:
     if (user is None) != (password is None) or (user is not None and token is not None):
         raise invalid("give either a token, or both a user and a password")
+    for name, value in {"user": user, "password": password, "token": None if callable(token) else token}.items():
+        if value is not None and not (text(name, value).strip() if name == "token" else text(name, value)):
+            raise invalid(f"argument '{name}' is empty")
+    if not isinstance(tls, Tls | bool | None):
+        raise TypeError(f"argument 'tls': expected True, False or a restante.Tls, not {type(tls).__name__}")
     security = Tls() if tls is True else tls or None
     if security and (security.cert is None) != (security.key is None):
         raise invalid("a client certificate needs both cert and key")

@@ -1,4 +1,6 @@
-"""The threads that serve a client, and the closing of clients when the interpreter exits."""
+"""Each process's native client, the threads that serve it, and its closing when the interpreter exits."""
+
+from __future__ import annotations
 
 import atexit
 import logging
@@ -6,10 +8,9 @@ import os
 import threading
 import weakref
 from collections.abc import Callable
-from contextlib import suppress
+from typing import Any
 
 from . import _native
-from ._errors import RestanteError
 from ._polling import wait
 
 log = logging.getLogger("restante")
@@ -20,16 +21,71 @@ _EXIT_SECONDS_MAX = 10.0
 
 
 class Connection:
-    """A native client. All handles refer to this, so that it is closed at exit if any of them is left."""
+    """The native client of the current process. All handles refer to this, so they can be used after a fork.
 
-    def __init__(self, native: _native.Client) -> None:
-        self.native = native
-        watcher = threading.Thread(
-            target=_log_servers, args=[native.server_changes()], name="restante-log", daemon=True
-        )
-        watcher.start()
-        _connections.add(self)
-        _watchers.add(watcher)
+    Args:
+        configure: Returns the servers and the settings. It is called once now, so that a mistake raises early, and
+            again at the first use in each process.
+    """
+
+    def __init__(self, configure: Callable[[], tuple[list[str], dict[str, Any]]]) -> None:
+        _, settings = configure()
+        _native.check_settings({name: value for name, value in settings.items() if not _is_token_function(name, value)})
+        self._configure = configure
+        # By `_native.forks()`. A lock would be inherited in any state.
+        self._natives: dict[int, _native.Client] = {}
+        self.closed = False
+        self._declarations: list[set[str]] = []
+
+    @property
+    def native(self) -> _native.Client:
+        """This process's client. Getting it does not contact the cluster."""
+        return self._natives.get(_native.forks()) or self._start()
+
+    def _start(self) -> _native.Client:
+        servers, settings = self._configure()
+        if _is_token_function("credentials", settings.get("credentials")):
+            settings["credentials"] = _token_source(settings["credentials"])
+        new = _native.Client(servers, settings)
+        if self.closed:
+            wait(new.close())
+        native = self._natives.setdefault(_native.forks(), new)
+        if native is new:
+            changes = native.server_changes()
+            watcher = threading.Thread(target=_log_servers, args=[changes], name="restante-log", daemon=True)
+            watcher.start()
+            _connections.add(self)
+            _watchers.add(watcher)
+        return native
+
+    def close(self) -> _native.Operation[object] | None:
+        """Starts to close this process's client, if it has one."""
+        self.closed = True
+        native = self._natives.get(_native.forks())
+        return native and native.close()
+
+    def declarations(self) -> set[str]:
+        """Returns a new set for the names of what was declared in the cluster. `reset` empties it."""
+        self._declarations.append(declared := set[str]())
+        return declared
+
+    def reset(self) -> None:
+        """Closes this process's client without waiting. The next use makes a new one, perhaps for another cluster."""
+        if native := self._natives.pop(_native.forks(), None):
+            native.close().detach()
+        for declared in self._declarations:
+            declared.clear()
+
+
+def reset_clients_of(server: str) -> None:
+    """Resets the clients that would now connect to `server`. The pytest plugin gives each test another cluster."""
+    for connection in list(_connections):
+        if not connection.closed and connection._configure()[0] == [server]:
+            connection.reset()
+
+
+def _is_token_function(name: str, value: object) -> bool:
+    return name == "credentials" and callable(value)
 
 
 _connections: weakref.WeakSet[Connection] = weakref.WeakSet()
@@ -50,7 +106,7 @@ def _log_servers(changes: _native.Stream) -> None:
             log.info("disconnected from server %s", previous)
 
 
-def token_source(fetch: Callable[[], str]) -> _native.TokenSource:
+def _token_source(fetch: Callable[[], str]) -> _native.TokenSource:
     """Starts a thread that calls `fetch` whenever the client needs a token."""
     source = _native.TokenSource()
     threading.Thread(target=_serve_tokens, args=[source.requests, fetch], name="restante-token", daemon=True).start()
@@ -67,11 +123,11 @@ def _serve_tokens(requests: _native.Stream, fetch: Callable[[], str]) -> None:
 
 
 @atexit.register
-def _close_all() -> None:
+def close_all() -> None:
     """Lets queued sends and acks reach the cluster."""
     for connection in list(_connections):
-        with suppress(RestanteError):
-            connection.native.close().detach()
+        if closing := connection.close():
+            closing.detach()
     # This includes the clients that were garbage collected and are still closing.
     for watcher in list(_watchers):
         watcher.join(_EXIT_SECONDS_MAX)

@@ -2,7 +2,8 @@
 
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 from ._decode import snake_case
@@ -101,7 +102,7 @@ class BackupError(RestanteError):
 
 
 class ForkError(RestanteError, RuntimeError):
-    """The object was created before a `fork`. Connect again in the child process."""
+    """The consumer, worker, message or pending result belongs to the parent process. Open one after the `fork`."""
 
 
 class JobError(RestanteError):
@@ -136,6 +137,10 @@ class Postpone(Exception):
     def __init__(self, delay: Duration) -> None:
         super().__init__(delay)
         self.delay = delay
+
+
+class PermanentFailure(Exception):
+    """A handler raises this to have its job dead-lettered at once, because another attempt would fail too."""
 
 
 _BY_KIND: dict[str, type[RestanteError]] = {
@@ -175,13 +180,27 @@ def build(kind: str, variant: str, message: str, batch: list[Any]) -> RestanteEr
         error = _BY_KIND[kind](message)
     error.code = code
     if isinstance(error, BatchError):
-        error.outcomes = [item if isinstance(item, RestanteError) else PublishAck(*item) for item in batch]
+        error.outcomes = [PublishAck(*item) if isinstance(item, tuple) else item for item in batch]
     return error
 
 
 def invalid(message: str) -> RestanteError:
     """Makes the exception for an argument that is rejected in Python."""
     return build("invalid", "InvalidArgument", message, [])
+
+
+_MISSING = {"inbox": ("not_registered", "no_such_client"), "queue": ("no_such_queue",), "topic": ("no_such_topic",)}
+
+
+@contextmanager
+def naming(kind: str, name: str) -> Iterator[None]:
+    """Adds the name to the error for a missing inbox, queue or topic, which the cluster reports without it."""
+    try:
+        yield
+    except NotFoundError as error:
+        if error.code in _MISSING.get(kind, ()):
+            error.args = (f"{kind} {name}: {error}",)
+        raise
 
 
 def job_error(queue: str, job: JobInfo) -> JobError:

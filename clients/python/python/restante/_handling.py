@@ -1,14 +1,18 @@
-"""What both APIs do when a job's handler ends."""
+"""What both APIs do when a job's handler ends, and which job is the current one."""
 
+from contextvars import ContextVar
 from traceback import TracebackException
 
 from . import _native
-from ._errors import Postpone
+from ._errors import PermanentFailure, Postpone
 
 _ERROR_BYTES_MAX = 8 << 10
 # Bounds the text of each exception, so that a long one leaves room for the frames.
 _PART_BYTES_MAX = 2 << 10
 _OMISSION = b"[...]\n"
+
+# The job of the task that runs in this context.
+current: ContextVar[_native.Delivery] = ContextVar("restante_job")
 
 
 def describe(error: object) -> str:
@@ -50,6 +54,8 @@ def settle(job: _native.Delivery, error: BaseException | None) -> None:
         except (TypeError, ValueError) as invalid:
             job.retry(describe(invalid), None)
             raise
+    elif isinstance(error, PermanentFailure):
+        job.dead_letter(describe(error))
     elif isinstance(error, Exception):
         job.retry(describe(error), None)
     else:

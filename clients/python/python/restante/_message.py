@@ -59,12 +59,21 @@ class Message:
         return message
 
 
-def _build(payload: object, options: MessageOptions, as_json: bool = False) -> _native.Message:
+def native_options(options: MessageOptions) -> dict[str, Any]:
+    """The options as `_native.Message` takes them, with the headers as a new list."""
     given = _arguments.without_none(options)
     headers = given.get("headers", ())
-    headers = given["headers"] = list(headers.items() if isinstance(headers, Mapping) else map(tuple, headers))
+    if isinstance(headers, str | bytes) or not isinstance(headers, Iterable):
+        raise TypeError(f"argument 'headers': expected a dict or a list of pairs, not {type(headers).__name__}")
+    given["headers"] = list(headers.items() if isinstance(headers, Mapping) else map(tuple, headers))
     if "deliver_at" in given:
-        _arguments.instant(given["deliver_at"])
+        _arguments.instant(given["deliver_at"], "deliver_at")
+    return given
+
+
+def _build(payload: object, options: MessageOptions, as_json: bool = False) -> _native.Message:
+    given = native_options(options)
+    headers = given["headers"]
     if as_json or isinstance(payload, Mapping | list):
         value = dict(payload) if isinstance(payload, Mapping) else payload
         payload = json.dumps(value, separators=(",", ":"), ensure_ascii=False, allow_nan=False)

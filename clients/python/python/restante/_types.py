@@ -191,6 +191,19 @@ class QueueOptions(RetryOptions, total=False):
     """The queue leases nothing while its results have this size. Default: the cluster's quota."""
 
 
+class RetentionOptions(TypedDict, total=False):
+    """The keyword arguments of `Topic.retain`. What is left out keeps its default or current value."""
+
+    max_age: Duration | None
+    """A message is removed this long after it was published. Default: never."""
+    max_messages: int | None
+    """The most messages. Default: the cluster's quota for inboxes."""
+    max_bytes: int | None
+    """The most bytes. Default: the cluster's quota for inboxes."""
+    last_per_key: bool
+    """Whether a message replaces the previous one with its key. Default: `False`."""
+
+
 class WorkerOptions(TypedDict, total=False):
     """The keyword arguments of `Client.worker` and `Queue.work`."""
 
@@ -638,7 +651,7 @@ class TopicInfo:
 
 @dataclass(frozen=True, slots=True)
 class Retention:
-    """The arguments of `Topic.retain`."""
+    """The limits of a retained topic. See `RetentionOptions`."""
 
     max_age: timedelta | None
     max_messages: int | None

@@ -3,8 +3,9 @@
     async with restante.aio.connect("127.0.0.1:8080") as client:
         await client.queue("jobs").send({"resize": "cat.png"})
 
-A call that opens a handle can be awaited, or used in `async with`. Cancelling a task that waits to receive takes no
-message, and cancelling one that waits for a pending result does not affect the operation.
+A client belongs to no event loop, so it can be created at module level and be shared by several loops. A call that
+opens a handle can be awaited, or used in `async with`. Cancelling a task that waits to receive takes no message, and
+cancelling one that waits for a pending result does not affect the operation.
 """
 
 from ._async.access import Access

@@ -97,7 +97,9 @@ class Access(Handle):
 
     async def create_token(self, user: str, description: str = "", *, expires_at: datetime | None = None) -> NewToken:
         """Creates an API token. A client that logged in with a password or a certificate may create its own."""
-        return NewToken(*await self._request("create_token", user, description, expires_at and instant(expires_at)))
+        return NewToken(
+            *await self._request("create_token", user, description, expires_at and instant(expires_at, "expires_at"))
+        )
 
     async def revoke_token(self, id: str) -> None:
         """Revokes a token and closes its connections. A user may revoke its own."""

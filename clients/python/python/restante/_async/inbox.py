@@ -32,7 +32,8 @@ class Inbox(Subscriber):
         Args:
             prefetch: The most unacked messages, from 1 to 65,536. All of them may be in memory.
         """
-        return Consumer(self._connection, await wait(self._connection.native.consume_inbox(self.name, prefetch)))
+        with self._naming():
+            return Consumer(self._connection, await wait(self._connection.native.consume_inbox(self.name, prefetch)))
 
     async def info(self) -> InboxInfo:
         """Returns the retry policy and the statistics."""

@@ -9,7 +9,7 @@ from .. import _arguments
 from .._arguments import Addressed
 from .._background import Connection
 from .._decode import decode
-from .._errors import invalid
+from .._errors import invalid, naming
 from .._message import MessageOptions, Payload, encode
 from .._types import Duration, ScheduleInfo, ScheduleOptions
 from .base import Handle
@@ -27,7 +27,7 @@ class Schedule(Handle):
 
     def __init__(self, connection: Connection, name: str) -> None:
         super().__init__(connection)
-        self.name = name
+        self.name = _arguments.text("name", name)
 
     def __repr__(self) -> str:
         return f"<Schedule {self.name!r}>"
@@ -72,7 +72,9 @@ class Schedule(Handle):
         content = MessageOptions(
             headers=rest.pop("headers", None), key=rest.pop("key", None), group=rest.pop("group", None)
         )
-        return bool(await self._call("put", (timing, _arguments.destination(to), encode(payload, content), rest)))
+        destination = _arguments.destination(to)
+        with naming(*destination):
+            return bool(await self._call("put", (timing, destination, encode(payload, content), rest)))
 
     async def info(self) -> ScheduleInfo:
         """Returns the definition, the next occurrences and what it has done so far."""

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from .. import _arguments, _native
 from .._background import Connection, log
-from .._errors import invalid
+from .._errors import invalid, naming
 from .._message import encode_result
 from .._types import WorkerOptions
 from . import running
@@ -24,7 +24,8 @@ async def open_worker(
         if not callable(handler):
             raise TypeError(f"the handler of queue {queue} must be a function, not {type(handler).__name__}")
         running.check(handler)
-    native = await wait(connection.native.worker(list(handlers), concurrency, _arguments.without_none(options)))
+    with naming("queue", " or ".join(handlers)):
+        native = await wait(connection.native.worker(list(handlers), concurrency, _arguments.without_none(options)))
     return Worker(connection, native, dict(handlers), concurrency)
 
 
@@ -34,13 +35,14 @@ class Worker(Resource):
     It extends their leases without the GIL, and holds no more jobs than it can start soon. It never runs one job or key
     twice at once, and runs a job alone if an earlier worker has died with it.
 
-    | The handler             | The job                                                                            |
-    |-------------------------|------------------------------------------------------------------------------------|
-    | returns `None`          | is acked.                                                                          |
-    | returns another value   | gets it as its result; see `Job.complete`. A request gets it as its reply instead. |
-    | raises `Postpone`       | runs again later, without spending an attempt.                                     |
-    | raises an exception     | is retried or dead-lettered. The exception is logged, and stored with the job.     |
-    | settles the job itself  | stays as the handler has settled it.                                               |
+    | The handler               | The job                                                                         |
+    |---------------------------|---------------------------------------------------------------------------------|
+    | returns `None`            | is acked.                                                                       |
+    | returns another value     | gets it as its result; see `Job.complete`. A request gets it as its reply.      |
+    | raises `Postpone`         | runs again later, without spending an attempt.                                  |
+    | raises `PermanentFailure` | is dead-lettered at once.                                                       |
+    | raises another exception  | is retried or dead-lettered. The exception is logged, and stored with the job.  |
+    | settles the job itself    | stays as the handler has settled it.                                            |
 
     A return value that cannot be stored dead-letters the job at once, since a retry would only repeat the work.
 
@@ -87,17 +89,22 @@ class Worker(Resource):
             await running.run(self._inner, self._handle, self._concurrency)
 
     async def _handle(self, job: Job) -> None:
-        try:
-            with job:
-                try:
-                    value = await running.call(self._handlers[job.queue], job)
-                finally:
-                    if interruption := job.interruption:
-                        log.warning("job %d of queue %s was interrupted: %s", job.id, job.queue, interruption)
-                if value is not None and not job.settled and not interruption:
-                    await _deliver(job, value)
-        except Exception:
-            log.exception("job %d of queue %s failed in attempt %d", job.id, job.queue, job.attempt)
+        await handle(self._handlers[job.queue], job)
+
+
+async def handle(handler: running.Handler, job: Job) -> None:
+    """Calls the handler, and settles the job by how it has ended."""
+    try:
+        with job:
+            try:
+                value = await running.call(handler, job)
+            finally:
+                if interruption := job.interruption:
+                    log.warning("job %d of queue %s was interrupted: %s", job.id, job.queue, interruption)
+            if value is not None and not job.settled and not interruption:
+                await _deliver(job, value)
+    except Exception:
+        log.exception("job %d of queue %s failed in attempt %d", job.id, job.queue, job.attempt)
 
 
 async def _deliver(job: Job, value: object) -> None:

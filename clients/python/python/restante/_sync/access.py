@@ -99,7 +99,9 @@ class Access(Handle):
 
     def create_token(self, user: str, description: str = "", *, expires_at: datetime | None = None) -> NewToken:
         """Creates an API token. A client that logged in with a password or a certificate may create its own."""
-        return NewToken(*self._request("create_token", user, description, expires_at and instant(expires_at)))
+        return NewToken(
+            *self._request("create_token", user, description, expires_at and instant(expires_at, "expires_at"))
+        )
 
     def revoke_token(self, id: str) -> None:
         """Revokes a token and closes its connections. A user may revoke its own."""

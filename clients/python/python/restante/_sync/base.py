@@ -5,7 +5,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Callable, Iterable
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from types import TracebackType
 from typing import Any, ClassVar, Generic, Literal, Protocol, Self, TypeVar, Unpack
 
@@ -26,6 +26,10 @@ PAGE_SIZE = 500
 
 def nothing(_: object) -> None:
     return None
+
+
+def closed(what: str) -> Exception:
+    return _errors.build("closed", "Closed", f"the {what} is closed", [])
 
 
 def ended() -> Exception:
@@ -49,14 +53,18 @@ class Named(Handle):
 
     def __init__(self, connection: Connection, name: str) -> None:
         super().__init__(connection)
-        self.name = name
+        self.name = _arguments.text("name", name)
         self.address = Address(self._kind, name)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r}>"
 
+    def _naming(self) -> AbstractContextManager[None]:
+        return _errors.naming(self._kind, self.name)
+
     def _call(self, request: str, *arguments: object) -> Any:
-        return self._request(f"{self._kind}_{request}", self.name, *arguments)
+        with self._naming():
+            return self._request(f"{self._kind}_{request}", self.name, *arguments)
 
     def _send(self, payload: Payload | Message, options: MessageOptions) -> PublishAck:
         return PublishAck(*self._request("send", _arguments.destination(self), encode(payload, options)))
@@ -116,6 +124,7 @@ class Resource(Handle):
     """A handle that is closed at the end of a `with` block, or else in the background when it is garbage collected."""
 
     _inner: _Closable
+    _closed = False
 
     def __enter__(self) -> Self:
         return self
@@ -123,19 +132,24 @@ class Resource(Handle):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        # A forked child leaves its parent's handles alone.
+        if error is None:
+            self.close()
+        else:
+            self._close_in_background()
+
+    def _close_in_background(self) -> None:
+        self._closed = True
         with suppress(ForkError):
-            if error is None:
-                self.close()
-            else:
-                self._inner.close().detach()
+            self._inner.close().detach()
 
     def close(self) -> None:
         """Closes the handle once its acks and nacks are durable. Unacked messages go to the next consumer. Idempotent.
 
         A `with` block that ends with an exception closes it in the background instead.
         """
-        with suppress(ClosedError):
+        self._closed = True
+        # A forked child leaves its parent's handles alone.
+        with suppress(ClosedError, ForkError):
             wait(self._inner.close())
 
 

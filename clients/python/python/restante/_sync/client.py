@@ -5,15 +5,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Callable, Iterable, Mapping
-from contextlib import suppress
 from types import TracebackType
 from typing import Self, Unpack
 
 from .. import _arguments, _native
 from .._arguments import Destination, Recipients
-from .._background import Connection, token_source
+from .._background import Connection
 from .._decode import decode
-from .._errors import ForkError
 from .._message import DelayedMessage, Message, MessageOptions, Payload, encode
 from .._types import (
     ClientInfo,
@@ -33,7 +31,7 @@ from .._types import (
 )
 from .access import Access
 from .admin import Admin
-from .base import Handle, Source
+from .base import Handle, Source, closed
 from .inbox import Inbox
 from .producer import Producer, Requester
 from .queue import Queue
@@ -54,10 +52,15 @@ def connect(
     namespace: str | None = None,
     **options: Unpack[ConnectOptions],
 ) -> Client:
-    """Connects to a cluster.
+    """Returns a client that connects when it is first used, and again in each forked process.
+
+    This starts no thread and needs no event loop, so a module can create its client when it is imported. To find out at
+    once whether the cluster is reachable, call `Client.connect` or enter the client, which also closes it at the end:
 
         with restante.connect("10.0.0.1:8080", tls=True, token=token) as client:
             client.queue("jobs").send("hello")
+
+    The environment variables are checked now, and are read again when a process first uses the client.
 
     Args:
         servers: The `host:port` of one or more servers, as a list or separated by commas. The others are discovered.
@@ -69,21 +72,25 @@ def connect(
         namespace: The namespace to act in. Only administrators of the cluster may choose another than their own.
 
     Raises:
-        UnreachableError: No server answered within the timeout.
-        AuthenticationError: The credentials were not accepted.
-        TlsError: A certificate is not valid, or TLS is required.
+        InvalidArgumentError: An address or an option is not valid.
     """
-    settings = _arguments.settings(token, user, password, tls, namespace, options)
-    if callable(token):
-        settings["credentials"] = token_source(token)
-    return Client(Connection(wait(_native.connect(_arguments.servers(servers), settings))))
+    given = None if servers is None else _arguments.servers(servers)
+    return Client(
+        Connection(
+            lambda: (_arguments.servers(given), _arguments.settings(token, user, password, tls, namespace, options))
+        )
+    )
 
 
 class Client(Handle):
     """A connection to a cluster that fails over between its servers. One client can serve all threads or tasks.
 
     Requests raise `TimedOutError` or `UnreachableError` after the client's `timeout`, 10 s by default. Only a
-    producer's sends, acks and nacks, and receiving wait through longer outages. A client does not survive a `fork`.
+    producer's sends, acks and nacks, and receiving wait through longer outages.
+
+    After a `fork`, the child has its own connection. The handles of inboxes, queues, topics, schedules and jobs keep
+    working there, and so do producers and requesters. Consumers, workers, messages and pending results raise
+    `ForkError`.
 
     Attributes:
         admin: Status, membership and backups.
@@ -96,25 +103,39 @@ class Client(Handle):
         self.access = Access(connection)
 
     def __enter__(self) -> Self:
-        return self
+        return self.connect()
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        # A forked child leaves its parent's connection alone.
-        with suppress(ForkError):
-            self.close()
+        self.close()
+
+    def connect(self) -> Self:
+        """Connects now unless this process has, and returns the client.
+
+        Otherwise the first request connects, and raises these errors. After any of them, the next request tries again.
+
+        Raises:
+            UnreachableError: No server answered within the timeout.
+            AuthenticationError: The credentials were not accepted.
+            TlsError: A certificate is not valid, or TLS is required.
+        """
+        if self._connection.closed:
+            raise closed("client")
+        wait(self._connection.native.connect())
+        return self
 
     def close(self) -> None:
         """Closes the client with all its handles. This also happens when the interpreter exits. Idempotent.
 
         It waits up to `close_timeout` for queued sends and acks. To be sure of a producer's sends, close that first.
         """
-        wait(self._connection.native.close())
+        if closing := self._connection.close():
+            wait(closing)
 
     @property
     def server(self) -> ServerAddress | None:
-        """The connected server, or `None` during a failover."""
+        """The connected server, or `None` before the first use and during a failover."""
         server = self._connection.native.server()
         return None if server is None else ServerAddress(**server)
 
@@ -189,7 +210,7 @@ class Client(Handle):
 
     def requester(self, sender: str = "anonymous") -> Requester:
         """Opens a requester that sends as a registered client. If it is not closed, its inboxes last for an hour."""
-        return Requester(self._connection, wait(self._connection.native.requester(sender)))
+        return Requester(self._connection, wait(self._connection.native.requester(sender)), sender)
 
     def presence(self) -> Presence:
         """Watches clients register, connect and leave. The existing clients are reported first."""

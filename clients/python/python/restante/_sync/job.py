@@ -11,7 +11,7 @@ from .. import _arguments, _handling
 from .._arguments import Destination
 from .._background import Connection
 from .._decode import decode
-from .._errors import Postpone, job_error
+from .._errors import Postpone, job_error, naming
 from .._message import Message, Payload, encode_result
 from .._types import Duration, Interruption, JobInfo, JobResult
 from .base import Handle, nothing
@@ -23,8 +23,10 @@ class Job(Nackable):
     """A queue's message that is leased to this consumer. It can be settled once, from any thread or task.
 
     As a context manager, it is acked at the end of the block, retried after an exception, and released after a
-    cancellation or an exit. `Postpone` postpones it, and is not raised further. A job that is garbage collected
-    unsettled is retried.
+    cancellation or an exit. `Postpone` postpones it, and is not raised further. `PermanentFailure` dead-letters it. A
+    job that is garbage collected unsettled is retried.
+
+    For a unit test, construct a `restante.testing.FakeJob`.
     """
 
     __slots__ = ()
@@ -134,7 +136,8 @@ class JobHandle(Handle):
         return f"<JobHandle {self.id} of {self.queue!r}>"
 
     def _call(self, request: str, *arguments: object) -> Any:
-        return self._request(f"job_{request}", self.queue, self.id, *arguments)
+        with naming("queue", self.queue):
+            return self._request(f"job_{request}", self.queue, self.id, *arguments)
 
     def info(self) -> JobInfo:
         """Returns the job's state, attempts, progress, last error and result."""

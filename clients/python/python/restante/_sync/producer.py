@@ -17,7 +17,7 @@ from .._decode import decode
 from .._errors import RestanteError, count_outcomes
 from .._message import Delivery, Message, MessageOptions, Payload, encode
 from .._types import DeliveryOutcome, Duration, PublishAck
-from .base import Resource
+from .base import Resource, closed
 from .waiting import Pending, wait
 
 T = TypeVar("T")
@@ -71,12 +71,23 @@ class Producer(Resource):
         super().__init__(connection)
         self._inner = native
         self.sender = sender
+        self._forks = _native.forks()
         self._in_flight: deque[Pending[Any]] = deque()
         # Each list has its own limit, so that rejections cannot displace an unknown outcome.
         self._unknown: list[Pending[Any]] = []
         self._not_stored: list[Pending[Any]] = []
         self._until_prune = _PRUNE_EVERY
         self._pruning = threading.RLock()
+
+    def _reopen(self) -> None:
+        """Gives a forked child a producer of its own. The parent's sends remain the parent's."""
+        if self._closed:
+            raise closed("producer")
+        native = wait(self._connection.native.producer(self.sender))
+        # Another thread or task may have been faster. One assignment replaces the whole state, so that none sees half.
+        forks, fresh = _native.forks(), Producer(self._connection, native, self.sender)
+        if self._forks != forks:
+            self.__dict__ = fresh.__dict__
 
     def send(
         self, to: Recipients, payload: Payload | Message, **options: Unpack[MessageOptions]
@@ -94,6 +105,8 @@ class Producer(Resource):
             InvalidArgumentError: A name, a size or an option is not valid.
             ClosedError: The producer or the client has ended.
         """
+        if self._forks != _native.forks():
+            self._reopen()
         outcome = wait(self._inner.send(recipients(to), encode(payload, options)))
         return self._track(Pending(outcome, _publish_ack))
 
@@ -105,6 +118,8 @@ class Producer(Resource):
         """
         if isinstance(messages, str | bytes | dict):
             raise TypeError(f"expected a list of messages, not one {type(messages).__name__}")
+        if self._forks != _native.forks():
+            self._reopen()
         outcome = wait(self._inner.send_batch(recipients(to), [encode(message, {}) for message in messages]))
         return self._track(Pending(outcome, lambda acks: [PublishAck(*fields) for fields in acks]))
 
@@ -115,6 +130,8 @@ class Producer(Resource):
 
         If the producer is closed first, the receipt goes to the sender's inbox as a message with `receipt` set.
         """
+        if self._forks != _native.forks():
+            self._reopen()
         ack, receipt = wait(self._inner.send_with_receipt(recipients(to), encode(payload, options)))
         return TrackedSend(self._track(Pending(ack, _publish_ack)), Pending(receipt, self._delivery_outcome))
 
@@ -148,6 +165,8 @@ class Producer(Resource):
                 an unknown outcome, or else the first. Its text counts them all. It does not undo the other sends, whose
                 pending results say which were stored.
         """
+        if self._forks != _native.forks():
+            return
         with self._pruning:
             sends = self._in_flight.copy()
         for pending in sends:
@@ -177,7 +196,7 @@ class Producer(Resource):
         try:
             self.flush()
         except BaseException:
-            self._inner.close().detach()
+            self._close_in_background()
             raise
         super().close()
 
@@ -190,9 +209,11 @@ class Requester(Resource):
 
     _inner: _native.Requester
 
-    def __init__(self, connection: Connection, native: _native.Requester) -> None:
+    def __init__(self, connection: Connection, native: _native.Requester, sender: str) -> None:
         super().__init__(connection)
         self._inner = native
+        self._sender = sender
+        self._forks = _native.forks()
 
     def request(
         self, to: Recipients, payload: Payload | Message, *, timeout: Duration = 10, **options: Unpack[MessageOptions]
@@ -203,4 +224,13 @@ class Requester(Resource):
             NoReplyError: The request was stored, but no reply arrived in time.
             RejectedError: It was not stored.
         """
+        if self._forks != _native.forks():
+            self._reopen()
         return Delivery(wait(self._inner.request(recipients(to), encode(payload, options), timeout)))
+
+    def _reopen(self) -> None:
+        """Gives a forked child reply inboxes of its own."""
+        if self._closed:
+            raise closed("requester")
+        self._inner = wait(self._connection.native.requester(self._sender))
+        self._forks = _native.forks()

@@ -5,14 +5,27 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import asdict
 from typing import Unpack
 
 from .. import _arguments, _native
 from .._background import Connection, log
 from .._decode import decode
-from .._errors import RejectedError
+from .._errors import NotFoundError, RejectedError
 from .._message import Delivery, Message, MessageOptions, Payload
-from .._types import Bookmark, CursorInfo, Duration, Missed, Moved, PublishAck, Start, TopicDetails
+from .._types import (
+    Bookmark,
+    CursorInfo,
+    Duration,
+    Missed,
+    Moved,
+    PublishAck,
+    Retention,
+    RetentionOptions,
+    Start,
+    TopicDetails,
+)
 from .base import Ackable, Named, Source, ended
 from .waiting import wait
 
@@ -53,20 +66,20 @@ class Topic(Named):
         """Returns the retention, the offsets and the statistics, if the topic is retained."""
         return decode(TopicDetails, self._call("info"))
 
-    def retain(
-        self,
-        *,
-        max_age: Duration | None = None,
-        max_messages: int | None = None,
-        max_bytes: int | None = None,
-        last_per_key: bool = False,
-    ) -> None:
-        """Keeps the messages that are published from now on. Calling it again replaces all limits.
+    def retain(self, **limits: Unpack[RetentionOptions]) -> None:
+        """Keeps the messages that are published from now on. The oldest are removed first.
 
-        The oldest messages are removed first. Without a size limit, the cluster's quota for inboxes applies. With
-        `last_per_key`, a message replaces the previous one with its key.
+        If the topic is retained already, the limits that are left out keep their values, and `None` removes a limit.
+        The old values are read first, so of two concurrent calls one may undo the other.
         """
-        self._call("retain", max_age, max_messages, max_bytes, last_per_key)
+        if unknown := limits.keys() - RetentionOptions.__optional_keys__:
+            raise TypeError(f"unexpected keyword argument '{min(unknown)}'")
+        old = Retention(None, None, None, False)
+        if limits.keys() != RetentionOptions.__optional_keys__:
+            with suppress(NotFoundError):
+                stored = (self.info()).log
+                old = stored.retention if stored else old
+        self._call("retain", *{**asdict(old), **limits}.values())
 
     def last_with_key(self, key: str) -> Delivery | None:
         """Returns the last retained message that has `key`, or `None` if there is none."""
@@ -89,7 +102,8 @@ class Topic(Named):
         return self._open(name, start)
 
     def _open(self, cursor: str | None, start: Start) -> TopicReader:
-        native = wait(self._connection.native.read_topic(self.name, cursor, _arguments.start(start)))
+        with self._naming():
+            native = wait(self._connection.native.read_topic(self.name, cursor, _arguments.start(start)))
         return TopicReader(self._connection, native, self.name)
 
     def cursors(self) -> list[CursorInfo]:

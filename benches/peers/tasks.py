@@ -1,0 +1,249 @@
+#!/usr/bin/env python3
+"""Measures no-op jobs from enqueue to completion, with one producer process and one worker process.
+
+Each measurement starts new servers: three of Restante, or one of Redis with `appendfsync always`. The targets take
+turns in each round. Packages are installed into $PEERS_HOME, and $RESTANTE names the server. See README.md.
+"""
+
+import argparse
+import json
+import os
+import resource
+import select
+import shutil
+import signal
+import socket
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.request
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+HERE = Path(__file__).absolute().parent
+REPOSITORY = HERE.parents[1]
+HOME = Path(os.environ.get("PEERS_HOME", Path(tempfile.gettempdir(), "peers"))).absolute()
+RESTANTE = os.path.abspath(os.environ.get("RESTANTE", REPOSITORY / "target/release/restante"))
+PYTHON = HOME / "tasks-venv/bin/python"
+REDIS = HOME / "conda/redis/bin"
+REDIS_VERSION = "8.8.0"
+WAIT_SECONDS_MAX = 300
+
+
+class Target(NamedTuple):
+    script: str
+    # Enough for a few seconds, so that a slow target does not prolong the run.
+    jobs: int
+    # The Redis keys that hold unfinished or failed jobs, or `None` for Restante.
+    leftovers: list[str] | None = None
+
+    @property
+    def is_node(self):
+        return self.script.endswith(".mjs")
+
+
+TARGETS = {
+    "restante-python": Target("python/with_restante.py", 200_000),
+    "celery": Target("python/with_celery.py", 3_000, ["celery", "unacked"]),
+    "celery-gevent": Target("python/with_celery_gevent.py", 3_000, ["celery", "unacked"]),
+    "dramatiq": Target(
+        "python/with_dramatiq.py", 15_000, ["dramatiq:bench", "dramatiq:bench.msgs", "dramatiq:bench.XQ"]
+    ),
+    "restante-node": Target("node/restante.mjs", 200_000),
+    "bullmq": Target(
+        "node/bullmq.mjs", 50_000, [f"bull:bench:{key}" for key in ("wait", "active", "delayed", "failed")]
+    ),
+}
+RATIOS = [("restante-python", peer) for peer in ("celery", "celery-gevent", "dramatiq")] + [("restante-node", "bullmq")]
+
+
+def run(*command, **options):
+    return subprocess.run([*map(str, command)], check=True, stdout=subprocess.PIPE, text=True, **options).stdout
+
+
+def install(names, wheel):
+    targets = [TARGETS[name] for name in names]
+    if any(target.leftovers for target in targets) and not (REDIS / "redis-server").exists():
+        create = ["micromamba", "create", "-y", "-q", "-p", REDIS.parent, "-c", "conda-forge"]
+        run(*create, f"redis-server={REDIS_VERSION}", env={**os.environ, "MAMBA_ROOT_PREFIX": str(HOME / "mamba")})
+    if not all(target.is_node for target in targets):
+        if not PYTHON.exists():
+            run(sys.executable, "-m", "venv", PYTHON.parents[1])
+        pip = [PYTHON, "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
+        run(*pip, "-r", HERE / "tasks/python/requirements.txt")
+        if "restante-python" in names:
+            building = {**os.environ, "CARGO_TARGET_DIR": str(HOME / "target-python")}
+            run(*pip, "--force-reinstall", "--no-deps", wheel or REPOSITORY / "clients/python", env=building)
+    if any(target.is_node for target in targets):
+        npm = ["npm", "--loglevel=error", "--no-audit", "--no-fund"]
+        run(*npm, "ci", cwd=REPOSITORY / "clients/typescript")
+        run(*npm, "run", "build", cwd=REPOSITORY / "clients/typescript")
+        run(*npm, "ci", cwd=HERE / "tasks/node")
+
+
+@contextmanager
+def process(command, log, **options):
+    """Its group is killed at the end."""
+    with open(log, "wb") as file:
+        options = {"stdin": subprocess.DEVNULL, "stdout": file, "stderr": file, "process_group": 0, **options}
+        started = subprocess.Popen([*map(str, command)], **options)
+    with started:
+        try:
+            yield started
+        except Exception as error:
+            error.add_note(f"{log}: {log.read_text()[-1000:]}")
+            raise
+        finally:
+            if started.poll() is None:
+                os.killpg(started.pid, signal.SIGKILL)
+
+
+def free_addresses(count):
+    with ExitStack() as stack:
+        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        return [f"127.0.0.1:{listener.getsockname()[1]}" for listener in sockets]
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + WAIT_SECONDS_MAX
+    while True:
+        try:
+            if condition():
+                return
+        except (OSError, subprocess.CalledProcessError):
+            pass
+        if time.monotonic() > deadline:
+            raise TimeoutError("the servers did not start")
+        time.sleep(0.1)
+
+
+@contextmanager
+def restante_servers(directory, jobs):
+    addresses = free_addresses(3)
+    members = ",".join(f"s{index}={address}" for index, address in enumerate(addresses))
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+    def get(address, path):
+        with opener.open(f"http://{address}{path}", timeout=10) as response:
+            return response.read()
+
+    def has_three_voters():
+        return [server["voter"] for server in json.loads(get(addresses[0], "/v1/status"))["servers"]] == [True] * 3
+
+    with ExitStack() as stack:
+        for index in range(3):
+            options = ["--name", f"s{index}", "--cluster", members, "--data", directory / f"data/{index}"]
+            stack.enter_context(process([RESTANTE, "serve", *options], directory / f"server-{index}.log"))
+        wait_until(lambda: [get(address, "/health/ready") for address in addresses] and has_three_voters())
+        yield ",".join(addresses)
+        stats = json.loads(get(addresses[0], "/v1/queues/bench"))["stats"]
+        if (stats["counters"]["acked"], stats["ready"], stats["in_flight"]) != (jobs, 0, 0):
+            raise RuntimeError(f"expected {jobs} acked jobs and no others: {stats}")
+
+
+@contextmanager
+def redis_server(directory, leftovers):
+    (address,) = free_addresses(1)
+    host, port = address.split(":")
+    settings = ["--bind", host, "--port", port, "--dir", directory / "data", "--save", "", "--appendonly", "yes"]
+    settings += ["--appendfsync", "always", "--auto-aof-rewrite-percentage", "0"]
+    cli = [REDIS / "redis-cli", "-p", port]
+    with process([REDIS / "redis-server", *settings], directory / "server.log"):
+        wait_until(lambda: run(*cli, "ping", stderr=subprocess.DEVNULL).strip() == "PONG")
+        yield address
+        if left := [key for key in leftovers if run(*cli, "exists", key).strip() != "0"]:
+            raise RuntimeError(f"jobs are left in {left}")
+
+
+def expect(child, line, producer=None):
+    deadline = time.monotonic() + WAIT_SECONDS_MAX
+    while not select.select([child.stdout], [], [], 1)[0]:
+        if time.monotonic() > deadline or (producer and producer.poll()):
+            raise RuntimeError(f"{child.args} has not printed {line!r}")
+    if (found := child.stdout.readline().decode().strip()) != line:
+        raise RuntimeError(f"{child.args} printed {found!r} instead of {line!r}")
+
+
+def children_cpu_seconds():
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
+
+
+def measure(name, jobs):
+    """Returns the jobs per second, and the CPU microseconds per job of the clients and servers with their start."""
+    target, directory = TARGETS[name], HOME / "run" / f"tasks-{name}"
+    shutil.rmtree(directory, ignore_errors=True)
+    (directory / "data").mkdir(parents=True)
+    servers = redis_server(directory, target.leftovers) if target.leftovers else restante_servers(directory, jobs)
+    cpu = children_cpu_seconds()
+    with servers as address, ExitStack() as stack:
+
+        def start(role):
+            command = [
+                *(["node"] if target.is_node else [PYTHON, "-B"]),
+                HERE / "tasks" / target.script,
+                role,
+                address,
+                jobs,
+            ]
+            pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
+            child = stack.enter_context(process(command, directory / f"{role}.log", **pipes))
+            expect(child, "ready")
+            return child
+
+        worker, producer = start("worker"), start("producer")
+        started = time.perf_counter()
+        producer.stdin.write(b"go\n")
+        expect(worker, "done", producer)
+        seconds = time.perf_counter() - started
+        for child in (producer, worker):
+            if status := child.wait(WAIT_SECONDS_MAX):
+                raise RuntimeError(f"{child.args} exited with status {status}")
+    shutil.rmtree(directory / "data")
+    return jobs / seconds, 1e6 * (children_cpu_seconds() - cpu) / jobs
+
+
+def summary(values, form):
+    return f"{statistics.median(values):{form}} ({min(values):{form}} to {max(values):{form}})"
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--targets", default=",".join(TARGETS), help="default: %(default)s")
+    parser.add_argument("--rounds", type=int, default=3, help="default: %(default)s")
+    parser.add_argument("--jobs", type=int, help="per measurement; default: enough for a few seconds of each target")
+    parser.add_argument("--wheel", type=Path, help="an optimized wheel of the Python client; default: build one")
+    parser.add_argument("--no-install", action="store_true", help="use the packages of the last run")
+    options = parser.parse_args()
+    # The servers and clients have their own process groups, so only the usual cleanup ends them.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    names = options.targets.split(",")
+    if unknown := set(names) - TARGETS.keys():
+        parser.error(f"unknown target {unknown.pop()}; the targets are {', '.join(TARGETS)}")
+    if not options.no_install:
+        install(names, options.wheel)
+
+    rates, costs = {name: [] for name in names}, {name: [] for name in names}
+    jobs = {name: options.jobs or TARGETS[name].jobs for name in names}
+    for round_number in range(1, options.rounds + 1):
+        for name in names:
+            rate, cost = measure(name, jobs[name])
+            rates[name].append(rate)
+            costs[name].append(cost)
+            print(f"round {round_number}, {name}: {rate:,.0f} jobs/s, {cost:,.0f} µs of CPU per job", file=sys.stderr)
+
+    print("\n| target | jobs | jobs/s: median (range) | CPU µs per job, with start-up |\n|---|---|---|---|")
+    for name in names:
+        print(f"| `{name}` | {jobs[name]:,} | {summary(rates[name], ',.0f')} | {summary(costs[name], ',.0f')} |")
+    print()
+    for ours, peer in RATIOS:
+        if {ours, peer} <= rates.keys():
+            ratios = [our / their for our, their in zip(rates[ours], rates[peer], strict=True)]
+            print(f"{ours} / {peer}, round by round: {summary(ratios, '.2f')}")
+
+
+if __name__ == "__main__":
+    main()

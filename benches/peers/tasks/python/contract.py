@@ -1,0 +1,47 @@
+"""What the Python targets share: the command line `worker|producer ADDRESS JOBS`, and the lines for the driver."""
+
+import os
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import redis
+
+ROLE, ADDRESS, JOBS = sys.argv[1], sys.argv[2], int(sys.argv[3])
+
+_seen = set()
+all_ran = threading.Event()
+
+
+def say(line):
+    # Celery redirects `sys.stdout` to its log.
+    os.write(1, f"{line}\n".encode())
+
+
+def await_start():
+    say("ready")
+    sys.stdin.readline()
+
+
+def record(number):
+    """The body of every task."""
+    _seen.add(number)
+    if len(_seen) == JOBS:
+        all_ran.set()
+
+
+def enqueue_on_threads(enqueue_range, threads):
+    """Redis syncs once for the commands of all connections that are ready, so threads share the cost of a sync."""
+    with ThreadPoolExecutor(threads) as pool:
+        list(pool.map(enqueue_range, [range(first, JOBS, threads) for first in range(threads)]))
+
+
+def exit_when_acked(hash_of_unacked):
+    """Redis answers a read only after it has synced the writes before it."""
+    all_ran.wait()
+    connection = redis.Redis.from_url(f"redis://{ADDRESS}")
+    while connection.hlen(hash_of_unacked):
+        time.sleep(0.002)
+    say("done")
+    os._exit(0)

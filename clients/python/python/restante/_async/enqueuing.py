@@ -1,0 +1,88 @@
+"""The requests that `restante.tasks` makes to enqueue jobs. Like the rest of this package, it imports no pydantic."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+from .. import _errors, _native
+from .._background import Connection, log
+from .._errors import BatchError, NotFoundError, PermissionDeniedError, RestanteError
+from .._types import QueueOptions
+from .base import Handle
+from .waiting import wait
+
+
+class Enqueuer(Handle):
+    """Sends to queues, and declares each before its first use.
+
+    Args:
+        settings: The settings of each queue. A queue that is not listed gets `defaults`.
+        declared: The queues that need no declaration any more. Both APIs share this set.
+    """
+
+    def __init__(
+        self, connection: Connection, settings: Mapping[str, QueueOptions], defaults: QueueOptions, declared: set[str]
+    ) -> None:
+        super().__init__(connection)
+        self._settings, self._defaults, self._declared = settings, defaults, declared
+
+    async def declare(self, queue: str) -> None:
+        settings = self._settings.get(queue, self._defaults)
+        try:
+            if dead_letters := settings.get("dead_letter_queue"):
+                with suppress(PermissionDeniedError):
+                    await self._request("queue_create", dead_letters, {})
+            await self._request("queue_create", queue, settings)
+        except PermissionDeniedError as error:
+            log.info("using queue %s as it is, because it cannot be declared: %s", queue, error)
+        self._declared.add(queue)
+
+    async def send(self, queue: str, message: _native.Message) -> tuple[int, bool]:
+        """Returns the job's id, and whether it is a duplicate."""
+        if queue not in self._declared:
+            await self.declare(queue)
+        try:
+            ack = await self._request("send", ("queue", queue), message)
+        except NotFoundError:
+            # The queue was deleted after its declaration.
+            await self.declare(queue)
+            ack = await self._request("send", ("queue", queue), message)
+        return ack[0], ack[1]
+
+    async def send_many(self, queues: Sequence[str], messages: Sequence[_native.Message]) -> list[tuple[int, bool]]:
+        """Like `send` for each queue and message, with all of them in flight at once. Raises `BatchError`."""
+        positions: dict[str, list[int]] = {}
+        for position, queue in enumerate(queues):
+            positions.setdefault(queue, []).append(position)
+        for queue in positions.keys() - self._declared:
+            await self.declare(queue)
+        producer = await wait(self._connection.native.producer("anonymous"))
+        outcomes: list[Any] = [None] * len(messages)
+        try:
+            batches: list[tuple[str, _native.Outcome]] = []
+            for queue, batch in positions.items():
+                try:
+                    sent = await wait(producer.send_batch(("queue", queue), [messages[index] for index in batch]))
+                    batches.append((queue, sent))
+                except RestanteError as error:
+                    if not batches:
+                        raise
+                    # An error here means that none of the queue's messages was sent.
+                    for index in batch:
+                        outcomes[index] = _errors.build("not_sent", "NotSent", f"not sent: {error}", [])
+            for queue, sent in batches:
+                try:
+                    results = await wait(sent.wait())
+                except BatchError as error:
+                    results = error.outcomes
+                    self._declared.discard(queue)
+                for index, result in zip(positions[queue], results, strict=True):
+                    outcomes[index] = result
+        finally:
+            producer.close().detach()
+        if errors := [outcome for outcome in outcomes if isinstance(outcome, RestanteError)]:
+            text = f"{len(errors)} of {len(outcomes)} jobs got no publish ack; the first error: {errors[0]}"
+            raise _errors.build("batch", "Batch", text, outcomes)
+        return [(ack[0], ack[1]) for ack in outcomes]

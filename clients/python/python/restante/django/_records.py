@@ -1,0 +1,140 @@
+"""What a `TaskResult` needs beyond the state and the result of its job.
+
+A result needs its id inside a transaction, before there is a job, and a queue does not remember the task or the
+arguments of a job. So a retained topic keeps a record for each id.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from datetime import UTC, datetime
+from traceback import format_exception
+from typing import Any
+
+import pydantic
+from django.conf import settings
+from django.utils import timezone
+
+from .. import Client, JobInfo, NotFoundError, PermissionDeniedError, RejectedError, RestanteError
+from . import _options
+from ._api import Task, TaskError, TaskResult, TaskResultStatus
+
+log = logging.getLogger("restante.django")
+
+_ERRORS_MAX = 20
+_TRACEBACK_CHARACTERS_MAX = 16 << 10
+_UNKNOWN_WORKER = "unknown"
+_STATUSES = {
+    "in_flight": TaskResultStatus.RUNNING,
+    "acked": TaskResultStatus.SUCCESSFUL,
+    "dead_lettered": TaskResultStatus.FAILED,
+    "cancelled": TaskResultStatus.FAILED,
+    "expired": TaskResultStatus.FAILED,
+}
+
+
+class Record(pydantic.BaseModel):
+    id: str
+    task: str
+    queue: str
+    priority: int
+    run_after: datetime | None
+    args: list[Any]
+    kwargs: dict[str, Any]
+    job: int = 0
+    enqueued_at: datetime | None = None
+    started_at: datetime | None = None
+    last_attempted_at: datetime | None = None
+    worker_ids: list[str] = []
+    errors: dict[int, tuple[str, str]] = {}
+    """The exception's class and its traceback, by attempt."""
+
+    def start_attempt(self, attempt: int, worker_id: str) -> None:
+        """A postponed run has the number of the next one, and a redrive starts again at 1."""
+        self.worker_ids = [*self._workers(attempt - 1), worker_id]
+        self.errors = {number: it for number, it in self.errors.items() if attempt - _ERRORS_MAX < number < attempt}
+        self.last_attempted_at = datetime.now(UTC)
+        self.started_at = self.started_at or self.last_attempted_at
+
+    def fail_attempt(self, attempt: int, error: BaseException) -> None:
+        # An error can hold lone surrogates, which JSON cannot.
+        traceback = "".join(format_exception(error)).encode(errors="backslashreplace").decode()
+        path = f"{type(error).__module__}.{type(error).__qualname__}"
+        self.errors[attempt] = path, traceback[-_TRACEBACK_CHARACTERS_MAX:]
+
+    def _workers(self, attempts: int) -> list[str]:
+        return (self.worker_ids + [_UNKNOWN_WORKER] * attempts)[:attempts]
+
+    def result(
+        self,
+        task: Task[..., Any],
+        backend: str,
+        status: TaskResultStatus,
+        finished_at: datetime | None = None,
+        value: object = None,
+    ) -> TaskResult[Any]:
+        run_after = _local(self.run_after)
+        result: TaskResult[Any] = TaskResult(
+            task=task.using(backend=backend, queue_name=self.queue, priority=self.priority, run_after=run_after),
+            id=self.id,
+            status=status,
+            enqueued_at=_local(self.enqueued_at),
+            started_at=_local(self.started_at),
+            last_attempted_at=_local(self.last_attempted_at),
+            finished_at=_local(finished_at),
+            args=self.args,
+            kwargs=self.kwargs,
+            backend=backend,
+            errors=[TaskError(exception_class_path=path, traceback=text) for path, text in self.errors.values()],
+            worker_ids=list(self.worker_ids),
+        )
+        object.__setattr__(result, "_return_value", value)
+        return result
+
+    def result_of_job(self, task: Task[..., Any], backend: str, job: JobInfo) -> TaskResult[Any]:
+        """Adds what no Django worker has recorded: a crash, a timeout, a cancellation or another program's attempts."""
+        has_started = job.state in ("in_flight", "acked") or (job.ended and len(self.worker_ids) > job.attempts)
+        self.worker_ids = self._workers(job.attempts + has_started)
+        if job.error is not None and job.attempts > 0:
+            self.errors.setdefault(job.attempts, ("restante.JobFailedError", job.error))
+        if kind := {"cancelled": "JobCancelledError", "expired": "JobExpiredError"}.get(job.state):
+            self.errors[job.attempts + 1] = f"restante.{kind}", f"job {job.id} of queue {self.queue} is {job.state}"
+        value = job.result.json() if job.result is not None and job.result.payload else None
+        return self.result(task, backend, _STATUSES.get(job.state, TaskResultStatus.READY), job.ended_at, value)
+
+
+def _local(instant: datetime | None) -> datetime | None:
+    return instant if instant is None or settings.USE_TZ else timezone.make_naive(instant)
+
+
+class Records:
+    """The topic of the records. A producer and a worker write under different keys, because either may be first."""
+
+    def __init__(self, client: Client, options: _options.Records) -> None:
+        self._topic, self._options = client.topic(options.topic), options
+        self._declared = client._connection.declarations()
+
+    def write(self, record: Record) -> None:
+        """Logs a failure, because the job exists and runs without its record."""
+        options = self._options
+        try:
+            if options.topic not in self._declared:
+                with suppress(PermissionDeniedError):
+                    self._topic.retain(max_age=options.max_age, max_bytes=options.max_bytes, last_per_key=True)
+                self._declared.add(options.topic)
+            key = f"{'started' if record.started_at else 'enqueued'}:{record.id}"
+            if not self._topic.publish(record.model_dump_json(), key=key).retained:
+                self._declared.discard(options.topic)
+                log.warning("cannot record task result %s: topic %s is not retained", record.id, options.topic)
+        except RestanteError as error:
+            log.warning("cannot record task result %s in topic %s: %s", record.id, options.topic, error)
+
+    def read(self, id: str) -> Record | None:
+        try:
+            found = self._topic.last_with_key(f"started:{id}") or self._topic.last_with_key(f"enqueued:{id}")
+        except RejectedError as error:
+            if isinstance(error, NotFoundError) or error.code == "not_retained":
+                return None
+            raise
+        return None if found is None else Record.model_validate_json(found.payload)

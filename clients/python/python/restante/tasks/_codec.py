@@ -1,0 +1,190 @@
+"""Converts a task's arguments and results to and from JSON, by the annotations of its function."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import sys
+import typing
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, NotRequired, cast
+
+import pydantic
+import typing_extensions
+from pydantic_core import PydanticSerializationError, SchemaSerializer, SchemaValidator
+
+_CONFIG = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", ser_json_inf_nan="strings")
+_PROBLEMS_MAX = 5
+
+
+if sys.version_info >= (3, 14):
+    import annotationlib
+
+    # By default this evaluates the annotations, which may name something that is not defined yet.
+    _signature = functools.partial(inspect.signature, annotation_format=annotationlib.Format.FORWARDREF)
+else:
+    _signature = inspect.signature
+
+
+def _anything(**arguments: Any) -> Any:
+    """The signature of a task that was declared without one."""
+
+
+def _problems(error: pydantic.ValidationError, subject: str) -> str:
+    """Leaves out the values, which may be large or secret."""
+    found = []
+    for problem in error.errors(include_url=False)[:_PROBLEMS_MAX]:
+        place = f"{subject} '{'.'.join(map(str, problem['loc']))}'"
+        if not problem["loc"]:
+            found.append(problem["msg"])
+        elif problem["type"] == "missing":
+            found.append(f"{place} is missing")
+        elif problem["type"] == "extra_forbidden":
+            found.append(f"unexpected {place}")
+        elif problem["type"] == "invalid-json-value":
+            found.append(
+                f"{place}: a {type(problem['input']).__name__} is not JSON; annotate the parameter with its type"
+            )
+        else:
+            found.append(f"{place}: {problem['msg']} (got {type(problem['input']).__name__})")
+    return "; ".join(found)
+
+
+class _Schema:
+    """The parts of a `TypeAdapter` for a type or `None`. Calling them directly saves its overhead per job."""
+
+    def __init__(self, annotation: Any) -> None:
+        # A task that settles its job itself has no result. Also, a bare model or `TypedDict` takes no configuration.
+        adapter: pydantic.TypeAdapter[Any] = pydantic.TypeAdapter(typing.Optional[annotation], config=_CONFIG)  # noqa: UP045
+        adapter.rebuild(raise_errors=True)
+        self.validator = cast(SchemaValidator, adapter.validator)
+        self.serializer: SchemaSerializer = adapter.serializer
+
+
+class Codec:
+    """The format of one task.
+
+    Raises:
+        TypeError: The function has a parameter without a name, or an annotation that JSON cannot represent.
+    """
+
+    def __init__(self, task: str, function: Callable[..., Any] | None) -> None:
+        self._task = task
+        self._function = function or _anything
+        self._parameters = _signature(self._function).parameters.values()
+        for parameter in self._parameters:
+            if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.VAR_POSITIONAL):
+                advice = "use a list" if parameter.kind == parameter.VAR_POSITIONAL else "remove the /"
+                raise TypeError(f"task {task}: parameter '{parameter}' cannot be passed by name; {advice}")
+        self._positional = [it.name for it in self._parameters if it.kind == it.POSITIONAL_OR_KEYWORD]
+        # An annotation may name a class that its module defines further down.
+        with suppress(_Undefined):
+            self.check()
+
+    def check(self) -> None:
+        """Raises if an annotation cannot be used."""
+        _ = self._arguments, self._result
+
+    def _schema(self, subject: str, annotation: Callable[[dict[str, Any]], Any]) -> _Schema:
+        try:
+            return _Schema(annotation(self._annotations()))
+        except NameError as error:
+            advice = "define or import it at the top level of the module, and not only under TYPE_CHECKING"
+            raise _Undefined(f"task {self._task}: an annotation names '{error.name}'; {advice}") from error
+        except pydantic.PydanticUserError as error:
+            advice = "use a type that pydantic supports, such as an id, a dataclass or a model"
+            raise TypeError(f"task {self._task}: {subject} cannot be written as JSON; {advice}") from error
+
+    def _annotations(self) -> dict[str, Any]:
+        function = inspect.unwrap(self._function)
+        while isinstance(function, functools.partial):
+            function = inspect.unwrap(function.func)
+        return typing.get_type_hints(
+            function if inspect.isroutine(function) else type(function).__call__, include_extras=True
+        )
+
+    def _typed_dict(self, parameters: list[inspect.Parameter], annotations: dict[str, Any]) -> Any:
+        fields: dict[str, Any] = {}
+        others: dict[str, Any] = {"closed": True}
+        for parameter in parameters:
+            # Without an annotation, any other value would arrive as a different type.
+            annotation = annotations.get(parameter.name, pydantic.JsonValue)
+            if parameter.kind == parameter.VAR_KEYWORD:
+                others = {"extra_items": annotation}
+            else:
+                fields[parameter.name] = annotation if parameter.default is parameter.empty else NotRequired[annotation]
+        return cast(Any, typing_extensions.TypedDict)("Arguments", fields, **others)
+
+    @functools.cached_property
+    def _arguments(self) -> _Schema:
+        try:
+            return self._schema("its arguments", functools.partial(self._typed_dict, list(self._parameters)))
+        except TypeError:
+            for parameter in self._parameters:
+                self._schema(f"parameter '{parameter.name}'", functools.partial(self._typed_dict, [parameter]))
+            raise
+
+    @functools.cached_property
+    def _result(self) -> _Schema:
+        return self._schema("its result", lambda annotations: annotations.get("return", Any))
+
+    def encode_arguments(self, positional: tuple[Any, ...], named: dict[str, Any]) -> bytes:
+        """Raises `TypeError` unless the arguments have exactly the annotated types."""
+        arguments = named
+        if positional:
+            arguments = dict(zip(self._positional, positional, strict=False), **named)
+            if len(arguments) != len(positional) + len(named):
+                raise TypeError(f"task {self._task}: {self._misplaced(positional, named)}")
+        schema = self._arguments
+        try:
+            schema.validator.validate_python(arguments, strict=True)
+        except pydantic.ValidationError as error:
+            raise TypeError(f"task {self._task}: {_problems(error, 'argument')}") from None
+        try:
+            # The worker validates again, so a validator that changes a value must not have changed it here.
+            return schema.serializer.to_json(arguments, round_trip=True, warnings="error")
+        except PydanticSerializationError as error:
+            name = next((name for name, value in arguments.items() if not self._can_encode(name, value)), "")
+            raise TypeError(f"task {self._task}: argument '{name}' cannot be written as JSON: {error}") from None
+
+    def _can_encode(self, name: str, value: object) -> bool:
+        with suppress(PydanticSerializationError):
+            return bool(self._arguments.serializer.to_json({name: value}, round_trip=True, warnings="error"))
+        return False
+
+    def _misplaced(self, positional: tuple[Any, ...], named: dict[str, Any]) -> str:
+        if self._function is _anything:
+            return "it was declared without a signature, so pass its arguments by name"
+        if len(positional) > len(self._positional):
+            return f"it takes {len(self._positional)} positional arguments, but {len(positional)} were given"
+        return f"argument '{next(name for name in self._positional if name in named)}' was given twice"
+
+    def decode_arguments(self, payload: bytes) -> dict[str, Any]:
+        """Raises `ValueError` with the cause."""
+        try:
+            arguments: dict[str, Any] | None = self._arguments.validator.validate_json(payload or b"{}", by_name=True)
+        except pydantic.ValidationError as error:
+            if error.errors()[0]["loc"]:
+                raise ValueError(f"the payload does not fit the parameters: {_problems(error, 'argument')}") from None
+            raise ValueError(f"the payload is not a JSON object: {_problems(error, '')}") from None
+        if arguments is None:
+            raise ValueError("the payload is not a JSON object: it is null")
+        return arguments
+
+    def encode_result(self, value: object) -> bytes:
+        """Raises `ValueError` unless the value has the annotated type."""
+        return self._result.serializer.to_json(value, round_trip=True, warnings="error")
+
+    def decode_result(self, payload: bytes) -> Any:
+        try:
+            return self._result.validator.validate_json(payload or b"null", by_name=True)
+        except pydantic.ValidationError as error:
+            problems = _problems(error, "field")
+            raise ValueError(
+                f"task {self._task} has succeeded, but its result does not fit its type: {problems}"
+            ) from None
+
+
+class _Undefined(TypeError):
+    """An annotation names something that does not exist, or not yet."""

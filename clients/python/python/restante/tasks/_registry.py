@@ -1,0 +1,298 @@
+"""An application's tasks, queues and schedules."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Callable, Coroutine, Iterable, Iterator
+from contextlib import contextmanager
+from datetime import timedelta, tzinfo
+from pathlib import Path
+from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
+
+from .. import _arguments, _native
+from .._async import client as async_client
+from .._async import enqueuing as async_enqueuing
+from .._background import log
+from .._errors import PermissionDeniedError, RestanteError, invalid
+from .._sync import enqueuing
+from .._sync.client import Client, connect
+from .._sync.queue import Queue
+from .._types import Duration, MissedPolicy, OverlapPolicy, QueueOptions
+from . import _options, _process, _spans, _supervisor
+from ._handle import TaskHandle
+from ._options import TaskWorkerOptions
+from ._task import AsyncTask, Call, Implemented, SyncTask, Task
+from ._worker import Plan
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+DEFAULT_QUEUE = "default"
+_QUEUE_DEFAULTS: QueueOptions = {"result_ttl": timedelta(hours=1)}
+
+
+class _Decorator(Protocol):
+    @overload
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...  # type: ignore[overload-overlap]
+    @overload
+    def __call__(self, function: Callable[P, R], /) -> SyncTask[P, R]: ...
+
+
+def _default_name(function: Callable[..., Any]) -> str:
+    if not hasattr(function, "__qualname__"):
+        raise TypeError(f"{function!r} has no name; pass one as name=")
+    module = function.__module__
+    if module == "__main__":
+        # A script's tasks get the names that they have when a worker imports the script.
+        main = sys.modules[module]
+        module = main.__spec__.name if main.__spec__ else Path(getattr(main, "__file__", module)).stem
+    return f"{module}.{function.__qualname__}"
+
+
+def _checked_name(name: str) -> str:
+    if not _arguments.text("name", name):
+        raise invalid("argument 'name' is empty")
+    return name
+
+
+class Tasks:
+    """An application's tasks, with the settings of their queues and their schedules.
+
+    Creating it and declaring things on it does not contact the cluster, so do that at module level. It serves threads
+    and event loops alike, also after a `fork`.
+
+    Args:
+        client: A client of either API. Default: `restante.connect()`.
+
+    Attributes:
+        client: The client, in the blocking API.
+    """
+
+    def __init__(self, client: Client | async_client.Client | None = None) -> None:
+        if not isinstance(client, Client | async_client.Client | None):
+            raise TypeError(f"argument 'client': expected the result of restante.connect, not {type(client).__name__}")
+        self._connection = (client or connect())._connection
+        self.client = client if isinstance(client, Client) else Client(self._connection)
+        self._implemented: dict[str, Implemented[..., Any]] = {}
+        self._schedules: dict[str, tuple[Call[Any], dict[str, Any]]] = {}
+        self._settings: dict[str, QueueOptions] = {}
+        self._declared = self._connection.declarations()
+        shared = self._connection, self._settings, _QUEUE_DEFAULTS, self._declared
+        self._enqueuer, self._async_enqueuer = enqueuing.Enqueuer(*shared), async_enqueuing.Enqueuer(*shared)
+
+    @overload
+    def task(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...  # type: ignore[overload-overlap]
+    @overload
+    def task(self, function: Callable[P, R], /) -> SyncTask[P, R]: ...
+    @overload
+    def task(self, /, *, name: str | None = ..., queue: str = ..., timeout: Duration | None = ...) -> _Decorator: ...
+
+    def task(
+        self,
+        function: Callable[..., Any] | None = None,
+        /,
+        *,
+        name: str | None = None,
+        queue: str = DEFAULT_QUEUE,
+        timeout: Duration | None = None,
+    ) -> Any:
+        """Makes a function, sync or async, a task. Use it as `@tasks.task` or `@tasks.task(queue="images")`.
+
+        Arguments and results travel as JSON, and are converted by the function's annotations: any type that pydantic
+        supports will do. A parameter without an annotation takes plain JSON values.
+
+        A task that raises is retried by its queue's settings. It can raise `Postpone` or `PermanentFailure` instead.
+
+        Args:
+            name: Identifies the task in its jobs. Default: `MODULE.QUALIFIED_NAME`, which changes if the function
+                moves.
+            queue: The queue that its jobs go to.
+            timeout: An attempt that runs for this long has failed. Default: that of the worker.
+
+        Raises:
+            TypeError: The function has `*args`, or an annotation that cannot be written as JSON.
+            InvalidArgumentError: The name is taken, or an option is not valid.
+        """
+        limit = None if timeout is None else _options.seconds("timeout", timeout)
+
+        def register(function: Callable[..., Any]) -> Task[..., Any]:
+            task = self._implement(function, name, queue, limit)
+            if self._implemented.setdefault(task.name, task) is not task:
+                raise invalid(f"there is already a task named {task.name}; pass another name=")
+            return task
+
+        return register if function is None else register(function)
+
+    def _implement(
+        self, function: Callable[..., Any], name: str | None, queue: str = DEFAULT_QUEUE, timeout: float | None = None
+    ) -> Implemented[..., Any]:
+        if not callable(function):
+            raise TypeError(f"a task is a function, not a {type(function).__name__}; pass options by keyword")
+        name = _default_name(function) if name is None else _checked_name(name)
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(f"task {name} is a generator; return a list instead")
+        kind = AsyncTask if inspect.iscoroutinefunction(function) else SyncTask
+        return kind(self, name, queue, function, timeout)
+
+    @overload
+    def declare(self, name: str, *, queue: str = ...) -> Task[..., Any]: ...
+    @overload
+    def declare(self, name: str, *, queue: str = ..., signature: Callable[P, R]) -> Task[P, R]: ...
+
+    def declare(
+        self, name: str, *, queue: str = DEFAULT_QUEUE, signature: Callable[..., Any] | None = None
+    ) -> Task[..., Any]:
+        """Returns a task that another program implements. This application's workers do not serve it.
+
+        Args:
+            signature: A function whose parameters and annotations describe the task. It is never called. Without it,
+                the task takes any named arguments, and its result is plain JSON.
+        """
+        return Task(self, _checked_name(name), queue, signature)
+
+    def queue(self, name: str = DEFAULT_QUEUE, **settings: Unpack[QueueOptions]) -> Queue:
+        """Sets how a queue is declared, and returns its handle: `tasks.queue("emails", max_attempts=10, rate_limit=5)`.
+
+        Each process declares a queue before it first uses it, as `Queue.create` does, unless its user lacks the
+        permission. Results are kept for an hour by default; `result_ttl=None` keeps none.
+
+        Raises:
+            TypeError, InvalidArgumentError: The name or a setting is not valid. The text names it.
+        """
+        _native.check_queue(name, settings)
+        if settings:
+            self._settings[name] = {**self._settings.get(name, _QUEUE_DEFAULTS), **settings}
+            self._declared.discard(name)
+        return self.client.queue(name)
+
+    def schedule(
+        self,
+        name: str,
+        call: Call[Any] | Task[[], Any],
+        *,
+        cron: str | None = None,
+        zone: str | tzinfo | None = None,
+        every: Duration | None = None,
+        missed: MissedPolicy = "latest",
+        missed_after: Duration | None = None,
+        overlap: OverlapPolicy = "allow",
+    ) -> None:
+        """Has the cluster enqueue a call regularly.
+
+            tasks.schedule("sales-report", report.prepare("sales"), cron="0 9 * * MON-FRI", zone="Europe/Paris")
+
+        Each worker declares the schedule when it starts, and fails if the cluster rejects it. A schedule that is
+        removed from the code stays in the cluster until it is deleted there. For the options, see `Schedule.put`.
+
+        Args:
+            name: Identifies the schedule in the cluster.
+            call: The result of `Task.prepare`, or a task that needs no arguments.
+        """
+        if _checked_name(name) in self._schedules:
+            raise invalid(f"there is already a schedule named {name}")
+        call = call.prepare() if isinstance(call, Task) else call
+        if not isinstance(call, Call):
+            raise TypeError(f"argument 'call': expected a task or task.prepare(...), not {type(call).__name__}")
+        if (cron is None) == (every is None):
+            raise invalid(f"schedule {name}: give either cron or every")
+        options = call.task._native_options
+        if unsupported := options.keys() & {"delay", "deliver_at", "idempotency_key"}:
+            raise invalid(f"schedule {name}: a scheduled call cannot have the option {min(unsupported)}")
+        policies = {"missed": missed, "missed_after": missed_after, "overlap": overlap}
+        self._schedules[name] = call, {"cron": cron, "zone": zone, "every": every, **policies, **options}
+
+    def enqueue_many(self, calls: Iterable[Call[R]]) -> list[TaskHandle[R]]:
+        """Enqueues many calls at once, and waits until all are durable. The jobs of each queue keep their order.
+
+            handles = tasks.enqueue_many(resize.prepare(image) for image in images)
+
+        Nothing is sent before `calls` is exhausted, so a wrong argument enqueues none. It is not a transaction, though.
+        Like a `Producer`, it waits through outages once it has begun to send.
+
+        Raises:
+            BatchError: Some jobs got no publish ack. Its `outcomes` say which, and the others were stored.
+        """
+        calls = _checked_calls(calls)
+        with _messages(calls) as messages:
+            acks = self._enqueuer.send_many([call.task.queue for call in calls], messages) if calls else []
+        return [call.task._handle(*ack) for call, ack in zip(calls, acks, strict=True)]
+
+    async def aenqueue_many(self, calls: Iterable[Call[R]]) -> list[TaskHandle[R]]:
+        """Like `enqueue_many`, for asyncio."""
+        calls = _checked_calls(calls)
+        with _messages(calls) as messages:
+            acks = await self._async_enqueuer.send_many([call.task.queue for call in calls], messages) if calls else []
+        return [call.task._handle(*ack) for call, ack in zip(calls, acks, strict=True)]
+
+    def run_worker(
+        self, queues: Iterable[str] | None = None, *, processes: int | None = None, **options: Unpack[TaskWorkerOptions]
+    ) -> None:
+        """Runs a worker on the main thread, as `restante-worker` does. It logs to the logger `restante.tasks`.
+
+        The worker declares the queues and the schedules, and runs jobs until SIGTERM or SIGINT. It then gives back the
+        unstarted jobs, waits up to `grace` for the running ones, and returns. After `grace`, or a second signal, it
+        gives those back too, without counting their attempts, and ends the process with status 1.
+
+        A framework with its own registry passes a `lookup`. That is called with the name of each task that is not
+        registered here, from any thread, and its answer is kept unless it is `None`. The function that it returns is
+        treated as if it were decorated, so `def run(**arguments)` receives the payload's members as plain JSON, and can
+        use `current_job`. If `lookup` raises or returns `None`, the job is dead-lettered with the reason.
+
+            tasks.run_worker(["default"], processes=4, lookup=lambda name: registry.get(name))
+
+        Args:
+            queues: The queues to serve. Default: those of the registered tasks.
+            processes: Forks this many processes and supervises them. One that dies is replaced, and so is one in which
+                a task continues for 5 s after its timeout. Close database connections first, since the processes
+                inherit them. Default: the jobs run in this process, where a task that hangs keeps its thread.
+
+        Raises:
+            RestanteError: The worker could not start, or one of its queues was deleted.
+            SystemExit: With `processes`, one of those has happened in a process, which has logged it; or the shutdown
+                was forced.
+        """
+        plan = Plan(self, queues, options)
+        if processes is None:
+            _process.run_alone(plan)
+        else:
+            _supervisor.supervise(plan, _options.count("processes", processes))
+
+    @contextmanager
+    def background_worker(
+        self, queues: Iterable[str] | None = None, **options: Unpack[TaskWorkerOptions]
+    ) -> Iterator[None]:
+        """Runs a worker on threads of this process during a `with` block, as in a test. It handles no signals.
+
+        The end of the block waits up to `grace` for the running jobs, and then gives them back.
+        """
+        with _process.in_background(Plan(self, queues, options)):
+            yield
+
+    def _declare_all(self, queues: Iterable[str]) -> None:
+        for queue in dict.fromkeys([*queues, *(call.queue for call, _ in self._schedules.values())]):
+            self._enqueuer.declare(queue)
+        for name, (call, options) in self._schedules.items():
+            try:
+                self.client.schedule(name).put(self.client.queue(call.queue), call.payload, **options)
+            except PermissionDeniedError as error:
+                log.warning("cannot declare schedule %s: %s", name, error)
+            except (RestanteError, TypeError) as error:
+                error.args = (f"cannot declare schedule {name}: {error}",)
+                raise
+
+
+def _checked_calls(calls: Iterable[Call[R]]) -> list[Call[R]]:
+    calls = list(calls)
+    if wrong := set(map(type, calls)) - {Call}:
+        raise TypeError(f"argument 'calls': expected the results of task.prepare(...), not {wrong.pop().__name__}")
+    return calls
+
+
+@contextmanager
+def _messages(calls: list[Call[Any]]) -> Iterator[list[_native.Message]]:
+    if _spans.active is None or not calls:
+        yield [call._encode() for call in calls]
+    else:
+        with _spans.active.send(calls) as (messages, _):
+            yield messages

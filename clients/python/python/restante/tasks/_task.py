@@ -1,0 +1,182 @@
+"""Tasks, and calls of them that are ready to be enqueued."""
+
+from __future__ import annotations
+
+import copy
+import functools
+from collections.abc import Callable, Coroutine, Mapping
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast
+
+from .. import _native
+from .._errors import invalid
+from .._message import Message, native_options
+from .._types import Address
+from . import _spans
+from ._codec import Codec
+from ._handle import TaskHandle
+from ._options import TaskOptions, check_names
+
+if TYPE_CHECKING:
+    from ._registry import Tasks
+
+P = ParamSpec("P")
+R = TypeVar("R", covariant=True)
+
+
+class Task(Generic[P, R]):
+    """Something that can be enqueued. `Tasks.task` and `Tasks.declare` make these.
+
+    Attributes:
+        name: The value of the header `task`.
+        queue: The name of the queue that its jobs go to.
+    """
+
+    def __init__(self, tasks: Tasks, name: str, queue: str, signature: Callable[..., Any] | None) -> None:
+        self.name = name
+        self._tasks = tasks
+        self._codec = Codec(name, signature)
+        self._configure({"queue": queue})
+
+    def __repr__(self) -> str:
+        return f"<Task {self.name!r} of {self.queue!r}>"
+
+    def _configure(self, options: Mapping[str, Any]) -> None:
+        native = native_options(cast(Any, options))
+        self.queue: str = native.pop("queue", None)
+        _native.check_queue(self.queue, {})
+        if "delay" in native and "deliver_at" in native:
+            raise invalid("give either delay or deliver_at")
+        _native.Message(b"", native)
+        if any(name.lower() in ("task", "content-type") for name, _ in native["headers"]):
+            raise invalid("argument 'headers': a task sets the headers task and content-type itself")
+        self._options = {**options, "headers": native["headers"]}
+        native["headers"] = [("task", self.name), ("content-type", "application/json"), *native["headers"]]
+        self._native_options = native
+
+    def options(self, **options: Unpack[TaskOptions]) -> Self:
+        """Returns a copy of the task that enqueues with these options: `add.options(delay=60).enqueue(1, 2)`.
+
+        Raises:
+            TypeError, InvalidArgumentError: An option is not valid. The text names it.
+        """
+        check_names(options, TaskOptions)
+        task = copy.copy(self)
+        task._configure({**self._options, **options})
+        return task
+
+    def prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
+        """Checks and encodes the arguments now, for `Call.enqueue`, `Tasks.enqueue_many` or `Tasks.schedule` later.
+
+        Raises:
+            TypeError: An argument is missing, unexpected or not of its annotated type. The text names it.
+        """
+        return Call(self, self._codec.encode_arguments(args, kwargs))
+
+    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskHandle[R]:
+        """Enqueues a call, and waits until its job is durable. For many, use `Tasks.enqueue_many`.
+
+        Raises:
+            TypeError: An argument is missing, unexpected or not of its annotated type. The text names it.
+            RejectedError: The job was not stored, for example because the queue is full.
+            OutcomeUnknownError: It may have been stored. An `idempotency_key` makes another attempt safe.
+        """
+        return self.prepare(*args, **kwargs).enqueue()
+
+    async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskHandle[R]:
+        """Like `enqueue`, for asyncio."""
+        return await self.prepare(*args, **kwargs).aenqueue()
+
+    def handle(self, id: int) -> TaskHandle[R]:
+        """Returns a handle for the job with this id in the task's queue. It does not contact the cluster."""
+        if not isinstance(id, int):
+            raise TypeError(f"argument 'id': expected an int, not {type(id).__name__}")
+        return self._handle(id, False)
+
+    def _handle(self, id: int, duplicate: bool) -> TaskHandle[R]:
+        return TaskHandle(self._tasks._connection, self._codec, self.queue, id, duplicate)
+
+
+class Implemented(Task[P, R]):
+    """A task with its function.
+
+    Attributes:
+        function: The function that was decorated.
+        timeout: After how many seconds an attempt has failed, or `None` for the worker's default.
+    """
+
+    def __init__(
+        self, tasks: Tasks, name: str, queue: str, function: Callable[..., Any], timeout: float | None
+    ) -> None:
+        functools.update_wrapper(cast(Any, self), function, updated=())
+        super().__init__(tasks, name, queue, function)
+        self.function = function
+        self.timeout = timeout
+
+
+class SyncTask(Implemented[P, R]):
+    """A task whose function a worker runs on a thread. Calling it runs the function here and now."""
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        return cast(R, self.function(*args, **kwargs))
+
+
+class AsyncTask(Implemented[P, R]):
+    """A task whose function a worker runs on its event loop. Calling it runs the function here and now."""
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
+        return cast(Coroutine[Any, Any, R], self.function(*args, **kwargs))
+
+
+class Call(Generic[R]):
+    """A task with its options and its encoded arguments, from `Task.prepare`.
+
+    Attributes:
+        task: The task.
+        payload: The arguments as a JSON object.
+    """
+
+    __slots__ = ("payload", "task")
+
+    def __init__(self, task: Task[..., R], payload: bytes) -> None:
+        self.task = task
+        self.payload = payload
+
+    def __repr__(self) -> str:
+        return f"<Call of {self.task.name!r}>"
+
+    @property
+    def queue(self) -> str:
+        """The name of the queue that it goes to."""
+        return self.task.queue
+
+    @property
+    def outgoing(self) -> tuple[Address, Message]:
+        """The destination and the message, for `Job.ack_and_send` or a `Producer`. Those do not declare the queue."""
+        return Address("queue", self.queue), Message._wrap(self._encode())
+
+    def _encode(self, headers: Mapping[str, str] | None = None) -> _native.Message:
+        options = self.task._native_options
+        if headers:
+            kept = [header for header in options["headers"] if header[0] not in headers]
+            options = {**options, "headers": [*kept, *headers.items()]}
+        return _native.Message(self.payload, options)
+
+    def enqueue(self) -> TaskHandle[R]:
+        """Enqueues a job for this call. See `Task.enqueue`."""
+        enqueuer = self.task._tasks._enqueuer
+        if _spans.active is None:
+            return self.task._handle(*enqueuer.send(self.queue, self._encode()))
+        with _spans.active.send([self]) as ((message,), record_id):
+            handle = self.task._handle(*enqueuer.send(self.queue, message))
+            record_id(handle.id)
+        return handle
+
+    async def aenqueue(self) -> TaskHandle[R]:
+        """Like `enqueue`, for asyncio."""
+        enqueuer = self.task._tasks._async_enqueuer
+        if _spans.active is None:
+            return self.task._handle(*await enqueuer.send(self.queue, self._encode()))
+        with _spans.active.send([self]) as ((message,), record_id):
+            handle = self.task._handle(*await enqueuer.send(self.queue, message))
+            record_id(handle.id)
+        return handle

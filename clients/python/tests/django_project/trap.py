@@ -1,0 +1,1 @@
+raise SystemExit("a message has made the worker import this module")

@@ -1,0 +1,292 @@
+"""The backend for Django's Tasks API. CI runs this with the backport, and again with Django's own."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import django
+import pytest
+from django.conf import settings
+from django.core import checks
+from django.db import transaction
+from django.test import override_settings
+from django.utils import timezone
+from django_project import settings as project_settings
+from support import eventually
+
+import restante
+from restante.django import RestanteBackend
+from restante.django._api import TaskResult, TaskResultDoesNotExist, signals, task_backends
+
+settings.configure(**{name: value for name, value in vars(project_settings).items() if name.isupper()})
+django.setup()
+
+from django_project.tasks import add, anything, calls, flaky, hopeless, note  # noqa: E402
+
+pytestmark = pytest.mark.usefixtures("restante_server")
+BACKEND = "restante.django.RestanteBackend"
+
+
+def backend() -> RestanteBackend:
+    found = task_backends["default"]
+    assert isinstance(found, RestanteBackend)
+    return found
+
+
+@pytest.fixture
+def work(restante_worker: Callable[..., None]) -> Callable[[], None]:
+    calls.clear()
+    return lambda: restante_worker(backend().tasks, concurrency=1)
+
+
+@pytest.fixture
+def events() -> Iterator[list[tuple[str, str]]]:
+    seen: list[tuple[str, str]] = []
+    names = {signals.task_enqueued: "enqueued", signals.task_started: "started", signals.task_finished: "finished"}
+
+    def receive(signal: Any, sender: type, task_result: TaskResult[Any], **_: object) -> None:
+        assert sender is RestanteBackend
+        seen.append((names[signal], task_result.status))
+
+    for signal in names:
+        signal.connect(receive)
+    yield seen
+    for signal in names:
+        signal.disconnect(receive)
+
+
+def finished(result: TaskResult[Any]) -> TaskResult[Any]:
+    def is_finished() -> bool:
+        result.refresh()
+        return result.is_finished
+
+    eventually(is_finished)
+    return result
+
+
+def received(queue: str = "default") -> int:
+    with suppress(restante.NotFoundError):
+        return backend().tasks.client.queue(queue).info().stats.counters.received
+    return 0
+
+
+def test_result_follows_its_task(work: Callable[[], None], events: list[tuple[str, str]]) -> None:
+    result = note.enqueue({"n": (1, 2)})
+    waiting = note.get_result(result.id)
+    assert (waiting.status, waiting.args, waiting.kwargs, waiting.attempts) == ("READY", [{"n": [1, 2]}], {}, 0)
+    work()
+    assert finished(result).return_value == {"n": [1, 2]}
+    assert (result.attempts, result.errors, note.get_result(result.id).args) == (1, [], waiting.args)
+    assert result.enqueued_at and result.started_at and result.last_attempted_at and result.finished_at
+    eventually(lambda: len(events) == 3)
+    assert events == [("enqueued", "READY"), ("started", "RUNNING"), ("finished", "SUCCESSFUL")]
+
+
+@pytest.mark.parametrize("value", [None, "", "text", 0, False])
+def test_return_value_keeps_its_type(work: Callable[[], None], value: object) -> None:
+    work()
+    assert repr(finished(note.enqueue(value)).return_value) == repr(value)
+
+
+def test_async_task_and_async_api(work: Callable[[], None]) -> None:
+    work()
+    result = finished(asyncio.run(add.aenqueue(1, b=2)))
+    again: TaskResult[Any] = asyncio.run(add.aget_result(result.id))
+    assert (again.return_value, again.args, again.kwargs, again.task.queue_name) == (3, [1], {"b": 2}, "mail")
+
+
+def test_every_kind_of_parameter(work: Callable[[], None]) -> None:
+    work()
+    assert finished(anything.enqueue(1)).return_value == [1, 2, 3, [], 4, {}]
+    assert finished(anything.enqueue(1, third=7, self_=8)).return_value == [1, 2, 7, [], 4, {"self_": 8}]
+    assert finished(anything.enqueue(5, 6, 7, 8, 9, last=0)).return_value == [5, 6, 7, [8, 9], 0, {}]
+
+
+def test_wrong_arguments_raise_before_the_commit() -> None:
+    with transaction.atomic():
+        with pytest.raises(TypeError, match="tasks.add: missing a required argument: 'b'"):
+            add.enqueue(1)  # type: ignore[call-arg]
+        with pytest.raises(TypeError, match="argument 'value' is not JSON"):
+            note.enqueue(object())
+        with pytest.raises(ValueError, match="argument 'value' is not JSON"):
+            note.enqueue(float("nan"))
+    assert received() == received("mail") == 0
+
+
+def test_task_is_enqueued_at_the_commit_under_the_id_it_had(events: list[tuple[str, str]]) -> None:
+    value = ["before"]
+    with transaction.atomic():
+        result = note.enqueue(value)
+        id, value[0] = result.id, "after"
+        assert (received(), len(events), bool(result.enqueued_at)) == (0, 0, False)
+        with pytest.raises(TaskResultDoesNotExist):
+            result.refresh()
+    assert (received(), len(events), bool(result.enqueued_at)) == (1, 1, True)
+    assert note.get_result(id).args == [["before"]]
+    assert [job.json() for job in backend().tasks.client.queue("default").peek()] == [{"value": ["before"]}]
+
+
+@pytest.mark.parametrize(("outer", "inner"), [("default", "default"), ("default", "other"), ("other", "default")])
+def test_rollback_enqueues_nothing(outer: str, inner: str) -> None:
+    with transaction.atomic(outer):
+        with transaction.atomic(inner):
+            note.enqueue("the inner block rolls back")
+            transaction.set_rollback(True, inner)
+    with transaction.atomic(outer):
+        with transaction.atomic(inner):
+            note.enqueue("the outer block rolls back")
+        transaction.set_rollback(True, outer)
+    with transaction.atomic(outer), transaction.atomic(inner):
+        note.enqueue("both commit")
+    assert [job.json()["value"] for job in backend().tasks.client.queue("default").peek()] == ["both commit"]
+
+
+def test_priorities(work: Callable[[], None]) -> None:
+    results = [note.using(priority=priority).enqueue(priority) for priority in [-100, 0, 1, 50]]
+    work()
+    assert [note.get_result(finished(result).id).task.priority for result in results] == [-100, 0, 1, 50]
+    assert calls == [50, 1, 0, -100]
+
+
+@pytest.mark.parametrize("use_tz", [True, False])
+def test_run_after(work: Callable[[], None], use_tz: bool) -> None:
+    with override_settings(USE_TZ=use_tz):
+        instant = datetime.now(UTC) + timedelta(hours=1)
+        due = instant if use_tz else timezone.make_naive(instant)
+        later = note.using(run_after=due).enqueue("later")
+        work()
+        finished(note.using(run_after=due - timedelta(hours=2)).enqueue("overdue"))
+        later = note.get_result(later.id)
+        assert (calls, later.status, later.task.run_after) == (["overdue"], "READY", due)
+        (delayed,) = backend().tasks.client.delayed()
+        assert abs(delayed.due - instant) < timedelta(minutes=1)
+        assert isinstance(later.enqueued_at, datetime) and timezone.is_aware(later.enqueued_at) == use_tz
+
+
+@pytest.mark.parametrize(("failures", "status"), [(2, "SUCCESSFUL"), (3, "FAILED")])
+def test_retries(work: Callable[[], None], events: list[tuple[str, str]], failures: int, status: str) -> None:
+    result = flaky.enqueue(failures)
+    work()
+    assert (finished(result).status, result.attempts) == (status, 3)
+    assert [error.exception_class for error in result.errors] == [KeyError] * failures
+    assert "KeyError: 'attempt 2'" in result.errors[1].traceback
+    if status == "SUCCESSFUL":
+        assert result.return_value == [3, result.id, "RUNNING", 2]
+    eventually(lambda: events[-1][0] == "finished")
+    assert events[1:] == [("started", "RUNNING")] * 3 + [("finished", status)]
+
+
+@pytest.mark.parametrize("how", ["permanent", "large", "set"])
+def test_hopeless_task_runs_once(work: Callable[[], None], events: list[tuple[str, str]], how: str) -> None:
+    result = hopeless.enqueue(how)
+    work()
+    assert (finished(result).status, calls, events[-1]) == ("FAILED", [how], ("finished", "FAILED"))
+    assert [error.exception_class for error in result.errors] == [restante.PermanentFailure]
+
+
+def test_only_declared_tasks_run(work: Callable[[], None], restante_client: restante.Client) -> None:
+    work()
+    queue = restante_client.queue("default")
+    for name in ["django_project.tasks.undecorated", "django_project.trap.x", "os.abort", "note", ".", "sys.modules"]:
+        with pytest.raises(restante.JobFailedError, match=r"unknown task.*IMPORTS"):
+            queue.job(queue.send({}, headers={"task": name}).id).result()
+    for payload, headers in [({"wrong": 1}, {}), ({"value": 1}, {"django-task": "["})]:
+        with pytest.raises(restante.JobFailedError, match="does not fit"):
+            queue.job(queue.send(payload, headers={"task": note.module_path, **headers}).id).result()
+    assert calls == [] and "django_project.trap" not in sys.modules
+
+
+def test_another_program_enqueues(work: Callable[[], None], restante_client: restante.Client) -> None:
+    work()
+    handle = restante.Tasks(restante_client).declare(anything.module_path).enqueue(first=1, rest=[9])
+    assert handle.result() == anything.get_result(f"job-{handle.id}").return_value == [1, 2, 3, [9], 4, {}]
+
+
+def test_another_program_serves(restante_client: restante.Client) -> None:
+    results = [add.enqueue(1, 2), add.enqueue(0, 0), add.enqueue(3, 4)]
+    with restante_client.queue("mail").consume() as jobs:
+        first, second, third = jobs.receive(), jobs.receive(), jobs.receive()
+        assert (first.headers["task"], first.json()) == ("django_project.tasks.add", {"a": 1, "b": 2})
+        assert add.get_result(results[0].id).status == "RUNNING"
+        first.complete(3)
+        second.dead_letter("out of paper")
+        restante_client.queue("mail").job(third.id).cancel()
+        done, failed, cancelled = map(finished, results)
+    assert (done.return_value, done.attempts) == (3, 1)
+    assert [(it.exception_class, it.traceback) for it in failed.errors] == [(restante.JobFailedError, "out of paper")]
+    assert (cancelled.status, cancelled.errors[0].exception_class) == ("FAILED", restante.JobCancelledError)
+
+
+def test_missing_results(work: Callable[[], None], restante_client: restante.Client) -> None:
+    for _ in ["before the topic exists", "and afterwards"]:
+        for id in ["nothing", "", "x" * 5000, "\0", "\udc80"]:
+            with pytest.raises(TaskResultDoesNotExist):
+                note.get_result(id)
+        result = note.enqueue(1)
+    work()
+    finished(result)
+    restante_client.queue("default").update(result_ttl=None)
+    with pytest.raises(TaskResultDoesNotExist):
+        result.refresh()
+
+
+def test_without_records(work: Callable[[], None], restante_client: restante.Client) -> None:
+    with override_settings(TASKS={"default": {"BACKEND": BACKEND, "OPTIONS": {"RECORDS": None}}}):
+        work()
+        result = note.enqueue(1)
+        eventually(lambda: calls)
+        assert not backend().supports_get_result and restante_client.topics() == []
+        with pytest.raises(NotImplementedError):
+            result.refresh()
+
+
+@pytest.mark.parametrize(
+    ("entry", "message"),
+    [
+        ({"QUEUES": "mail"}, "TASKS['default']['QUEUES']: Input should be a valid list"),
+        ({"QUEUES": [""]}, "TASKS['default']['QUEUES']: "),
+        ({"OPTIONS": {"SERVERS": "a:1"}}, "['OPTIONS']['SERVERS']: unknown key"),
+        ({"OPTIONS": {"CLIENT": {"servers": "http://a"}}}, "['CLIENT']: argument 'servers'"),
+        ({"OPTIONS": {"CLIENT": {"server": "a:1"}}}, "'server'"),
+        ({"OPTIONS": {"QUEUE_SETTINGS": {"mail": {}}}}, "['mail']: add this queue to QUEUES"),
+        ({"OPTIONS": {"QUEUE_SETTINGS": {"default": {"retries": 1}}}}, "'retries'"),
+        ({"OPTIONS": {"RECORDS": {"max_age": 0}}}, "['RECORDS']['max_age']"),
+        ({"OPTIONS": {"IMPORTS": ["no.such"]}}, "there is no module 'no.such'"),
+    ],
+)
+def test_system_checks(entry: dict[str, object], message: str) -> None:
+    assert list(backend().check()) == []
+    with override_settings(TASKS={"default": {"BACKEND": BACKEND, **entry}}):
+        (error,) = backend().check()
+    assert isinstance(error, checks.Error) and message in error.msg
+
+
+def test_worker_rejects_an_unlisted_queue(restante_worker: Callable[..., None]) -> None:
+    with pytest.raises(restante.InvalidArgumentError, match="queue male is not in TASKS"):
+        restante_worker(backend().tasks, ["male"])
+
+
+def test_worker_command_shares_no_database_connection(tmp_path: Path, restante_client: restante.Client) -> None:
+    command = [sys.executable, "-m", "restante.tasks", "restante.django.worker", "--processes=1", "--concurrency=1"]
+    failed = subprocess.run(command, capture_output=True, text=True)
+    assert failed.returncode == 1 and "set DJANGO_SETTINGS_MODULE" in failed.stderr
+
+    variables = {"DJANGO_SETTINGS_MODULE": "django_project.settings", "TEST_DATABASE": str(tmp_path / "database")}
+    task = restante.Tasks(restante_client).declare("django_project.tasks.database.use_database")
+    with subprocess.Popen(command, cwd=Path(__file__).parent, env={**os.environ, **variables}) as worker:
+        try:
+            for handle in [task.enqueue(), task.enqueue()]:
+                assert handle.result() == {"supervisor": worker.pid, "inherited": False}
+                assert handle.info().attempts == 0
+            assert finished(add.enqueue(1, 2)).return_value == 3
+        finally:
+            worker.terminate()
+    assert worker.returncode == 0

@@ -1,0 +1,224 @@
+"""Tasks, with a worker in this process."""
+
+import asyncio
+import sys
+import threading
+from collections.abc import Callable
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from support import Cluster, eventually
+
+import restante
+import restante.aio
+from restante import Client, Queue, Tasks
+from restante.tasks import current_async_job, current_job
+
+
+@pytest.fixture
+def tasks(client: Client, name: str) -> Tasks:
+    tasks = Tasks(client)
+    tasks.queue(name, max_attempts=2, backoff=0.01)
+    return tasks
+
+
+def add(a: int, b: int = 10) -> int:
+    return a + b
+
+
+def test_message_format_and_options(client: Client, name: str) -> None:
+    task = Tasks(client).task(queue=name)(add)
+    first = task.options(key="k", group="g", headers={"h": "v"}).options(priority=2, ttl=60).enqueue(1, b=2)
+    (message,) = client.queue(name).peek()
+    assert (message.id, message.payload) == (first.id, b'{"a":1,"b":2}')
+    assert (message.key, message.group, message.priority) == ("k", "g", 2)
+    assert {"task": "test_tasks.add", "content-type": "application/json", "h": "v"}.items() <= message.headers.items()
+    assert client.queue(name).info().settings.result_ttl == timedelta(hours=1)
+
+    once = task.options(idempotency_key="once", delay=3600)
+    delayed, again = once.enqueue(1), once.enqueue(1)
+    assert (again.id, delayed.duplicate, again.duplicate) == (delayed.id, False, True)
+    assert task.handle(delayed.id).info().state == "delayed"
+    delayed.cancel()
+    with pytest.raises(restante.JobCancelledError):
+        delayed.result()
+    with pytest.raises(TimeoutError):
+        first.result(timeout=0.01)
+
+
+def test_sync_and_async_tasks_run_side_by_side(cluster: Cluster, name: str) -> None:
+    tasks, everyone = Tasks(restante.aio.connect(cluster.servers, timeout=60)), threading.Barrier(4)
+
+    @tasks.task(queue=name)
+    def blocking() -> int:
+        everyone.wait()
+        return current_job().id
+
+    @tasks.task(queue=f"{name}-2")
+    async def awaiting() -> int:
+        await asyncio.to_thread(everyone.wait)
+        return current_async_job().id
+
+    async def main() -> None:
+        handles = [await blocking.aenqueue(), await awaiting.aenqueue()]
+        handles += await tasks.aenqueue_many([awaiting.prepare(), blocking.prepare()])
+        assert [await handle.aresult() for handle in handles] == [handle.id for handle in handles]
+
+    with tasks.client, tasks.background_worker(concurrency=4):
+        asyncio.run(main())
+
+
+def test_how_a_task_ends(tasks: Tasks, name: str) -> None:
+    @tasks.task(queue=name, name="end")
+    def end(how: str) -> int:
+        job = current_job()
+        if how == "postpone" and job.delivery_count < 4:
+            raise restante.Postpone(0.01)
+        if how == "raise" or (how == "flaky" and job.attempt == 1):
+            raise KeyError("boom")
+        if how == "permanent":
+            raise restante.PermanentFailure("no such user")
+        if how == "exit":
+            sys.exit(3)
+        return "one" if how == "wrong" else job.attempt  # type: ignore[return-value]
+
+    with tasks.background_worker():
+        assert [end.enqueue(how).result() for how in ("postpone", "flaky")] == [1, 2]
+        for how, text in {
+            "raise": "attempt 2: KeyError: 'boom'",
+            "permanent": "attempt 1: PermanentFailure: no such user",
+            "exit": "attempt 2: SystemExit: 3",
+            "wrong": "attempt 1: task end has finished, but the str that it returned is no result",
+        }.items():
+            with pytest.raises(restante.JobFailedError, match=text):
+                end.enqueue(how).result()
+
+
+def test_bad_jobs_are_dead_lettered_at_once_and_the_worker_goes_on(tasks: Tasks, name: str) -> None:
+    task, queue = tasks.task(queue=name, name="add")(add), tasks.queue(name)
+    reasons = {
+        (None, b"{}"): "the message has no header 'task'",
+        ("nope", b"{}"): "task nope: unknown task",
+        ("add", b"\xff"): "task add: the payload is not a JSON object",
+        ("add", b"[1, 2]"): "task add: the payload is not a JSON object",
+        ("add", b"null"): "task add: the payload is not a JSON object",
+        ("add", b""): "task add: the payload does not fit the parameters: argument 'a' is missing",
+        ("add", b'{"a": "x"}'): "task add: the payload does not fit the parameters: argument 'a': ",
+        ("add", b'{"a": 1, "c": 1}'): "task add: the payload does not fit the parameters: unexpected argument 'c'",
+    }
+    with tasks.background_worker(concurrency=1):
+        for (header, payload), reason in reasons.items():
+            job = queue.job(queue.send(payload, headers={"task": header} if header else {}).id).wait()
+            assert (job.state, job.attempts) == ("dead_lettered", 1)
+            assert str(job.error).startswith(reason)
+        assert task.handle(queue.send(b'{"a": 1}', headers={"task": "add"}).id).result() == 11
+        with tasks.client.requester() as requester:
+            assert requester.request(queue, {"a": 2}, headers={"task": "add"}, timeout=60).json() == 12
+
+
+def test_timeouts_and_cancellation_interrupt_tasks(tasks: Tasks, name: str) -> None:
+    seen: list[str | None] = []
+
+    def poll() -> None:
+        current_job().progress("waiting")
+        seen.append(current_job().wait_for_interruption())
+
+    async def sleep() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            seen.append(current_async_job().interruption)
+
+    own = tasks.task(queue=name, name="own", timeout=0.05)(poll)
+    default = tasks.task(queue=name, name="default")(sleep)
+    patient = tasks.task(queue=name, name="patient", timeout=3600)(poll)
+    with tasks.background_worker(timeout=0.1):
+        running = patient.enqueue()
+        for task, text in [(own, "timed out after 50ms"), (default, "timed out after 100ms")]:
+            with pytest.raises(restante.JobFailedError, match=f"attempt 2: {text}"):
+                task.enqueue().result()
+        eventually(lambda: running.info().progress == "waiting")
+        running.cancel()
+    assert sorted(map(str, seen)) == ["cancelled", *["timed_out"] * 4]
+
+
+def test_enqueue_many_keeps_order_and_reports_each_failure(tasks: Tasks, name: str) -> None:
+    task, small = tasks.task(queue=name)(add), f"{name}-small"
+    tasks.queue(small, max_messages=1)
+    handles = tasks.enqueue_many(task.prepare(number) for number in range(5000))
+    assert [(it.id, it.json()["a"]) for it in tasks.queue(name).peek()] == [(it.id, n) for n, it in enumerate(handles)]
+    assert tasks.enqueue_many([]) == []
+    with pytest.raises(TypeError):
+        tasks.enqueue_many(task.prepare(number) for number in [1, "2"])  # type: ignore[arg-type]
+    with pytest.raises(restante.BatchError, match="1 of 3") as failed:
+        tasks.enqueue_many(task.options(queue=queue).prepare(1) for queue in [small, small, name])
+    kinds = [type(outcome) for outcome in failed.value.outcomes]
+    assert kinds == [restante.PublishAck, restante.LimitExceededError, restante.PublishAck]
+    assert tasks.queue(name).info().stats.ready == 5001
+
+
+def test_queue_is_declared_with_its_settings_and_again_after_its_deletion(tasks: Tasks, name: str) -> None:
+    queue = tasks.queue(name, result_ttl=None, dead_letter_queue=f"{name}-failed")
+    task = tasks.declare("other", queue=name)
+    for _ in range(2):
+        task.enqueue(width=3)
+        settings = queue.info().settings
+        assert (settings.result_ttl, settings.retry.max_attempts) == (None, 2)
+        assert queue.delete() == 1
+
+
+def test_user_who_cannot_declare_uses_an_existing_queue(secure_cluster: Cluster, name: str) -> None:
+    with secure_cluster.connect() as admin:
+        admin.queue(name).create(result_ttl=60)
+        admin.access.create_role(name, [f"send queue:{name}", f"consume queue:{name}"])
+        admin.access.create_user(name, [name])
+        token = admin.access.create_token(name, "test").secret
+    with secure_cluster.connect(token=token) as client:
+        tasks = Tasks(client)
+        task = tasks.task(queue=name)(add)
+        with tasks.background_worker():
+            assert task.enqueue(1).result() == 11
+
+
+def test_worker_declares_schedules(tasks: Tasks, name: str) -> None:
+    ran = threading.Event()
+
+    @tasks.task(queue=name)
+    def report(kind: str) -> None:
+        if (kind, current_job().priority) == ("sales", 1):
+            ran.set()
+
+    tasks.schedule(name, report.options(priority=1).prepare("sales"), every=1, overlap="skip")
+    with tasks.background_worker():
+        ran.wait()
+    tasks.schedule("wrong", report.prepare("x"), cron="61 * * * *")
+    with pytest.raises(restante.RejectedError, match="schedule wrong"), tasks.background_worker():
+        pass
+    tasks.client.schedule(name).delete()
+
+
+def test_lookup_finds_the_tasks_of_a_framework(tasks: Tasks, name: str) -> None:
+    def lookup(task: str) -> Callable[..., Any] | None:
+        if task == "broken":
+            raise ImportError("no module shop")
+        return (lambda **arguments: [task, arguments]) if task == "found" else None
+
+    with tasks.background_worker([name], lookup=lookup):
+        assert tasks.declare("found", queue=name).enqueue(args=[1]).result() == ["found", {"args": [1]}]
+        for task, text in [("broken", "task broken: ImportError: no module shop"), ("missing", "unknown task")]:
+            with pytest.raises(restante.JobFailedError, match=text):
+                tasks.declare(task, queue=name).enqueue().result()
+
+
+def test_task_enqueues_its_successor_atomically(tasks: Tasks, queue: Queue) -> None:
+    second = tasks.declare("second", queue=f"{queue.name}-next")
+    tasks.queue(second.queue).create()
+
+    @tasks.task(queue=queue.name)
+    def first() -> None:
+        current_job().ack_and_send(second.prepare(step=2).outgoing)
+
+    with tasks.background_worker():
+        assert first.enqueue().wait().state == "acked"
+    assert [(it.headers["task"], it.json()) for it in tasks.queue(second.queue).peek()] == [("second", {"step": 2})]

@@ -1,0 +1,61 @@
+// The API that Node and browsers share. Their entry points add `connect`.
+
+export type { Access, Identity, NewToken, TokenInfo, TokenOptions } from "./access.js";
+export type { CallOptions } from "./arguments.js";
+export type { Client, ClientInfo, RequestOptions, TopicSummary } from "./client.js";
+export type { Cursor, CursorInfo, CursorMessage, CursorOptions } from "./cursor.js";
+export {
+  AuthenticationError,
+  BatchError,
+  ClosedError,
+  FencedError,
+  InvalidArgumentError,
+  JobCancelledError,
+  JobError,
+  JobExpiredError,
+  JobFailedError,
+  JobForgottenError,
+  JobPendingError,
+  LeaseEndedError,
+  LimitExceededError,
+  NoReplyError,
+  NotFoundError,
+  OutcomeUnknownError,
+  PermissionDeniedError,
+  type Problem,
+  RejectedError,
+  RestanteError,
+  UnavailableError,
+} from "./errors.js";
+export type { SubscribeOptions } from "./handle.js";
+export type {
+  ConsumeOptions,
+  Inbox,
+  InboxInfo,
+  InboxMessage,
+  InboxSettings,
+  NackOptions,
+  RetryPolicy,
+} from "./inbox.js";
+export type { JobHandle, JobInfo, WaitOptions } from "./job-handle.js";
+export type { Destination, Message, MessageOptions, Outgoing, PublishAck, SendOptions } from "./message.js";
+export type { ReadOptions, Start, TopicMessage } from "./pages.js";
+export type { Content, Payload } from "./payload.js";
+export type { Producer } from "./producer.js";
+export type { Queue, QueueInfo, QueueSettings, RedriveOptions } from "./queue.js";
+export type { Schedule, ScheduleDefinition, ScheduleInfo, ScheduleOptions } from "./schedule.js";
+export type { ConnectOptions, Logger, TlsOptions } from "./settings.js";
+export type { Schema } from "./tasks/schema.js";
+export type { EnqueueOptions, Returned, Task } from "./tasks/task.js";
+export {
+  type TaskContext,
+  type TaskHandler,
+  type TaskOptions,
+  Tasks,
+  type TasksOptions,
+  type TaskWorkerOptions,
+} from "./tasks/tasks.js";
+export type { Retention, Topic, TopicInfo } from "./topic.js";
+export { type Handler, InterruptedError, type Interruption, type Job, type JobContext } from "./worker/job.js";
+export { DeadLetter, Postpone, Retry } from "./worker/verdicts.js";
+export type { Worker, WorkerOptions } from "./worker/worker.js";

@@ -1,0 +1,116 @@
+import { type CallOptions, checkInteger, checkOptions, milliseconds, segment, show } from "./arguments.js";
+import { JobCancelledError, JobExpiredError, JobFailedError, JobForgottenError, JobPendingError } from "./errors.js";
+import { Content } from "./payload.js";
+import { POLL_MS, type Transport } from "./transport/transport.js";
+import { type Camel, camel, type Wire } from "./wire.js";
+
+/** What a queue knows of a job. */
+export type JobInfo = Camel<Omit<Wire["Job"], "result" | "result_json" | "result_base64">> & {
+  /** What its handler has returned, if anything. */
+  result: Content | undefined;
+};
+
+export interface WaitOptions extends CallOptions {
+  /** How long to wait. Default: no limit. */
+  timeoutMs?: number | undefined;
+}
+
+/**
+ * Follows a job by its id, from any process. Only a queue with a `resultTtlMs` remembers how a job has ended.
+ *
+ * Reading needs the permission to send to the queue or to consume it. `cancel` and `runNow` need `manage`.
+ */
+export class JobHandle<Result = Content> {
+  readonly #transport: Transport;
+  readonly #decode: (result: Content) => Result;
+
+  /** @internal */
+  constructor(
+    transport: Transport,
+    readonly queue: string,
+    readonly id: number,
+    decode: (result: Content) => Result,
+    /** Whether an earlier send with the same idempotency key, or an earlier attempt, had stored the job. */
+    readonly duplicate = false,
+  ) {
+    checkInteger("the id of a job", id ?? Number.NaN);
+    this.#transport = transport;
+    this.#decode = decode;
+  }
+
+  get #path(): string {
+    return `/queues/${segment("queue", this.queue)}/jobs/${this.id}`;
+  }
+
+  get #name(): string {
+    return `job ${this.id} of queue ${show(this.queue)}`;
+  }
+
+  /** Returns the job's state, attempts, progress, last error and result. */
+  info({ signal }: CallOptions = {}): Promise<JobInfo> {
+    return this.#get(0, signal);
+  }
+
+  /**
+   * Waits through retries and outages until the job has ended in any way.
+   *
+   * @throws {@link JobPendingError} if it has not ended within `timeoutMs`.
+   */
+  async wait(options: WaitOptions = {}): Promise<JobInfo> {
+    checkOptions("waiting for a job", options, ["timeoutMs", "signal"]);
+    const timeoutMs = milliseconds("timeoutMs", options.timeoutMs) ?? Number.POSITIVE_INFINITY;
+    const deadline = performance.now() + timeoutMs;
+    const left = () => Math.max(deadline - performance.now(), 0);
+    for (;;) {
+      const retryMs = Math.max(left(), this.#transport.settings.connectTimeoutMs);
+      const job = await this.#get(Math.ceil(Math.min(left(), POLL_MS)), options.signal, retryMs);
+      if (job.ended) return job;
+      if (left() === 0) throw new JobPendingError(`${this.#name} is still ${job.state} after ${timeoutMs} ms`, job);
+    }
+  }
+
+  /**
+   * Like `wait`, and returns what the job's handler has returned.
+   *
+   * @throws {@link JobError} if the job has ended without being acked, or has not ended within `timeoutMs`.
+   */
+  async result(options: WaitOptions = {}): Promise<Result> {
+    const job = await this.wait(options);
+    switch (job.state) {
+      case "acked":
+        return this.#decode(job.result ?? new Content("", undefined));
+      case "dead_lettered":
+        throw new JobFailedError(`${this.#name} has failed: ${job.error ?? "no reason was given"}`, job);
+      case "cancelled":
+        throw new JobCancelledError(`${this.#name} was cancelled`, job);
+      case "expired":
+        throw new JobExpiredError(`${this.#name} has expired`, job);
+      default:
+        throw new JobForgottenError(`there is no record of ${this.#name}; set or raise the queue's resultTtlMs`, job);
+    }
+  }
+
+  /**
+   * Removes the job from its queue. If it is running, the signal of its handler aborts.
+   *
+   * @throws {@link RejectedError} with the code `wrong_job_state` if it has already ended in another way.
+   */
+  async cancel({ signal }: CallOptions = {}): Promise<void> {
+    const path = `${this.#path}/cancel`;
+    await this.#transport.request({ action: `cancelling ${this.#name}`, method: "POST", path, signal });
+  }
+
+  /** Makes a delayed, postponed or retrying job ready, and returns whether it was waiting for its time. */
+  async runNow({ signal }: CallOptions = {}): Promise<boolean> {
+    const request = { action: `running ${this.#name}`, method: "POST", path: `${this.#path}/run`, signal } as const;
+    return (await this.#transport.request<Wire["Readied"]>(request)).readied > 0;
+  }
+
+  async #get(waitMs: number, signal: AbortSignal | undefined, timeoutMs?: number): Promise<JobInfo> {
+    const call = { action: `reading ${this.#name}`, signal, waitMs, timeoutMs };
+    const request = { ...call, method: "GET", path: this.#path, query: { wait: waitMs / 1000 } } as const;
+    const { result, result_json: _, result_base64, ...job } = await this.#transport.request<Wire["Job"]>(request);
+    const hasResult = typeof (result ?? result_base64) === "string";
+    return { ...camel(job), result: hasResult ? new Content(result, result_base64) : undefined };
+  }
+}

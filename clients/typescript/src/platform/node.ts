@@ -1,0 +1,89 @@
+// Node's own HTTP client is used in place of `fetch`, because it takes certificates, costs less per request, and tells
+// whether a failed request was sent.
+
+import { readFileSync } from "node:fs";
+import http from "node:http";
+import https from "node:https";
+import { hostname } from "node:os";
+import WebSocket from "ws";
+import { invalid, messageOf } from "../errors.js";
+import type { TlsOptions } from "../settings.js";
+import { type HttpResponse, type Network, NotSent, type Platform } from "./platform.js";
+
+/** Idle connections are closed before the server's 15 s, so that no request meets one that is closing. */
+const IDLE_MS = 10_000;
+
+const exitTasks = new Set<() => void>();
+
+function runExitTasks(): void {
+  for (const task of [...exitTasks]) task();
+}
+
+function toResponse(response: http.IncomingMessage): HttpResponse {
+  return { status: response.statusCode ?? 0, body: response.setEncoding("utf8") };
+}
+
+function network({ ca, cert, key }: TlsOptions): Network {
+  const pem = (value: TlsOptions["ca"]) => (value instanceof Uint8Array ? Buffer.from(value) : value);
+  const tls = { ca: pem(ca), cert: pem(cert), key: pem(key) };
+  const plain = new http.Agent({ keepAlive: true, timeout: IDLE_MS });
+  const secure = new https.Agent({ keepAlive: true, timeout: IDLE_MS, ...tls });
+  return {
+    hasSocketHeaders: true,
+
+    request: ({ method, url, headers, body, signal }) =>
+      new Promise((resolve, reject) => {
+        const isSecure = url.startsWith("https:");
+        const options = { method, headers, signal, agent: isSecure ? secure : plain };
+        const request = (isSecure ? https : http).request(url, options, (response) => resolve(toResponse(response)));
+        let isConnected = false;
+        request.on("socket", (socket) => {
+          isConnected = request.reusedSocket;
+          if (!isConnected) socket.once(isSecure ? "secureConnect" : "connect", () => (isConnected = true));
+        });
+        request.on("error", (error: NodeJS.ErrnoException) => {
+          // A failure at all addresses of a host has a code, but no message.
+          reject(isConnected ? error : new NotSent(error.message || error.code, { cause: error }));
+        });
+        request.end(body);
+      }),
+
+    socket(url, headers, events) {
+      const socket = new WebSocket(url, { headers, perMessageDeflate: false, ...tls });
+      socket.on("message", (data) => events.message(data.toString()));
+      socket.on("unexpected-response", (_, response) => events.refused(toResponse(response)));
+      socket.on("error", (error) => events.closed(error));
+      socket.on("close", () => events.closed(new Error("the connection was closed")));
+      // A closing handshake with a server that hangs would keep the process alive.
+      return { send: (text) => socket.send(text), close: () => socket.terminate() };
+    },
+
+    close() {
+      plain.destroy();
+      secure.destroy();
+    },
+  };
+}
+
+export const node: Platform = {
+  variable: (name) => process.env[name],
+  file(variable) {
+    const path = process.env[variable];
+    try {
+      return path ? readFileSync(path, "utf8") : undefined;
+    } catch (error) {
+      throw invalid(`cannot read the file that ${variable} names: ${messageOf(error)}`, error);
+    }
+  },
+  label: () => ({ host: hostname(), pid: process.pid }),
+  defer: (task) => void setImmediate(task),
+  onExit(task) {
+    if (exitTasks.size === 0) process.on("beforeExit", runExitTasks);
+    exitTasks.add(task);
+    return () => {
+      exitTasks.delete(task);
+      if (exitTasks.size === 0) process.off("beforeExit", runExitTasks);
+    };
+  },
+  network,
+};

@@ -1,0 +1,137 @@
+import { type CallOptions, checkInteger, checkOptions } from "./arguments.js";
+import { NotFoundError } from "./errors.js";
+import { type Context, Recipient } from "./handle.js";
+import { JobHandle } from "./job-handle.js";
+import { type Destination, Message } from "./message.js";
+import { type Camel, camel, snake, type Wire } from "./wire.js";
+
+/** Settings of a queue. Omitted ones keep their value, and `null` removes a limit. */
+export type QueueSettings = Camel<Wire["QueueSettingsRequest"]>;
+/** A queue's settings and statistics. */
+export type QueueInfo = Camel<Wire["Queue"]>;
+
+export interface RedriveOptions extends CallOptions {
+  /** The queue to move the messages to. Default: the origin of each. */
+  to?: string | undefined;
+  /** The first and the last offset to move. Default: all. */
+  from?: number | undefined;
+  upTo?: number | undefined;
+}
+
+/** A redrive is answered when all messages have moved, which may take this many milliseconds. */
+const REDRIVE_MS = 600_000;
+
+/** The compiler checks that this lists exactly the settings of the OpenAPI document. */
+const SETTINGS = Object.keys({
+  leaseMs: 0,
+  graceMs: 0,
+  maxAttempts: 0,
+  backoffMs: 0,
+  maxBackoffMs: 0,
+  jitterPercent: 0,
+  deadLetterQueue: 0,
+  ttlMs: 0,
+  maxMessages: 0,
+  maxBytes: 0,
+  overflow: 0,
+  paused: 0,
+  rateLimit: 0,
+  concurrencyLimit: 0,
+  resultTtlMs: 0,
+  maxResultBytes: 0,
+} satisfies Record<keyof QueueSettings, 0>);
+
+export function encodeSettings(settings: QueueSettings): object {
+  checkOptions("a queue", settings, SETTINGS);
+  for (const [name, value] of Object.entries(settings)) {
+    // JSON would turn NaN and Infinity into null, which removes a limit.
+    if (typeof value === "number") checkInteger(name, value);
+  }
+  return snake(settings);
+}
+
+/** A queue that workers share. Except for `declare`, its methods throw {@link NotFoundError} if it is missing. */
+export class Queue extends Recipient {
+  /** @internal */
+  constructor(context: Context, name: string) {
+    super(context, "queue", name);
+  }
+
+  /** @internal */
+  protected get destination(): Destination {
+    return { queue: this.name };
+  }
+
+  /**
+   * Creates the queue unless it exists. Every program can call this at its start.
+   *
+   * Only the settings that differ from their last declaration are applied. So a change by `update` or by an operator
+   * lasts until the program declares another value for that setting.
+   */
+  async declare(settings: QueueSettings = {}, { signal }: CallOptions = {}): Promise<QueueInfo> {
+    return camel(await this.call<Wire["Queue"]>("declaring", "PUT", "", { body: encodeSettings(settings), signal }));
+  }
+
+  /** Changes all of the given settings, or none. They apply to the stored messages too. */
+  async update(settings: QueueSettings, { signal }: CallOptions = {}): Promise<QueueInfo> {
+    return camel(await this.call<Wire["Queue"]>("updating", "PATCH", "", { body: encodeSettings(settings), signal }));
+  }
+
+  /** Stops leasing messages. The queue still accepts them, and running jobs continue. */
+  async pause(options?: CallOptions): Promise<void> {
+    await this.update({ paused: true }, options);
+  }
+
+  async resume(options?: CallOptions): Promise<void> {
+    await this.update({ paused: false }, options);
+  }
+
+  async info({ signal }: CallOptions = {}): Promise<QueueInfo> {
+    return camel(await this.call<Wire["Queue"]>("reading", "GET", "", { signal }));
+  }
+
+  /** Deletes the queue with its messages, but not its dead-letter queue. */
+  async delete({ signal }: CallOptions = {}): Promise<void> {
+    await this.call("deleting", "DELETE", "", { signal });
+  }
+
+  /** Returns a handle for the job with the `id` of a publish ack. */
+  job(id: number): JobHandle {
+    return new JobHandle(this.context.transport, this.name, id, (result) => result);
+  }
+
+  /** Iterates over the messages in the order of their offsets, without leasing them. */
+  async *peek({ signal }: CallOptions = {}): AsyncGenerator<Message, void, undefined> {
+    for (let query = {}; ; ) {
+      const page = await this.call<Wire["QueuedMessages"]>("peeking at", "GET", "/messages", { query, signal });
+      for (const message of page.messages) yield new Message(message);
+      if (!page.more) return;
+      query = { ...query, after: page.messages.at(-1)?.offset, queue_id: page.queue_id };
+    }
+  }
+
+  /** Like `peek`, for its dead-letter queue. It yields nothing before the first failure. */
+  async *deadLetters(options: CallOptions = {}): AsyncGenerator<Message, void, undefined> {
+    const { deadLetterQueue } = await this.info(options);
+    try {
+      yield* new Queue(this.context, deadLetterQueue).peek(options);
+    } catch (error) {
+      if (!(error instanceof NotFoundError)) throw error;
+    }
+  }
+
+  /**
+   * Moves the messages of this dead-letter queue back, and resets their attempts. Each moves atomically, so after an
+   * error, call this again to move the rest.
+   */
+  async redrive(options: RedriveOptions = {}): Promise<{ moved: number; skipped: number }> {
+    checkOptions("redrive", options, ["to", "from", "upTo", "signal"]);
+    const { signal, ...body } = options;
+    return this.call("redriving", "POST", "/redrive", { body: snake(body), signal, waitMs: REDRIVE_MS });
+  }
+
+  /** Ends the wait of all jobs that have failed or were postponed, and returns their number. */
+  async runRetriesNow({ signal }: CallOptions = {}): Promise<number> {
+    return (await this.call<Wire["Readied"]>("running the retries of", "POST", "/retries/run", { signal })).readied;
+  }
+}

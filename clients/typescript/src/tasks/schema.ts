@@ -1,0 +1,32 @@
+import { invalid } from "../errors.js";
+
+/** A validator that implements [Standard Schema](https://standardschema.dev), as Zod, Valibot and ArkType do. */
+export interface Schema<Input = unknown, Output = Input> {
+  readonly "~standard": {
+    readonly validate: (value: unknown) => Validation<Output> | Promise<Validation<Output>>;
+    readonly types?: { readonly input: Input; readonly output: Output } | undefined;
+  };
+}
+
+type Validation<Output> =
+  { readonly value: Output; readonly issues?: undefined } | { readonly issues: readonly Issue[] };
+
+interface Issue {
+  readonly message: string;
+  readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined;
+}
+
+/** Returns the validated arguments of a task, in a promise if the schema is asynchronous. Throws if they do not fit. */
+export function validate(task: string, schema: Schema, value: unknown): unknown {
+  const result = schema["~standard"].validate(value);
+  return result instanceof Promise ? result.then((it) => unwrap(task, it)) : unwrap(task, result);
+}
+
+function unwrap(task: string, result: Validation<unknown>): unknown {
+  if (!result.issues) return result.value;
+  const issues = result.issues.map(({ path = [], message }) => {
+    const keys = path.map((part) => String(typeof part === "object" ? part.key : part));
+    return keys.length > 0 ? `${keys.join(".")}: ${message}` : message;
+  });
+  throw invalid(`the arguments of task "${task}" are not valid: ${issues.join("; ")}`);
+}

@@ -1,0 +1,263 @@
+// Requests with retries and failover.
+
+import { abortable, backoff, ignore, onAbort, sleep, startTimeout } from "../async.js";
+import {
+  asUnknown,
+  ClosedError,
+  hasCode,
+  messageOf,
+  OutcomeUnknownError,
+  RestanteError,
+  UnavailableError,
+} from "../errors.js";
+import { type HttpResponse, type Network, NotSent, type Platform } from "../platform/platform.js";
+import { checkToken, type Settings } from "../settings.js";
+import { Server, Silence } from "./server.js";
+
+/** A server answers within 4 s even without a quorum, so one that takes longer than this has failed. */
+export const ANSWER_MS = 6000;
+/** An attempt gets this long even if the call's time is almost up, because ending it makes its outcome unknown. */
+const ATTEMPT_MS_MIN = 500;
+/** How long a long poll waits. Proxies end requests that are silent for much longer. */
+export const POLL_MS = 20_000;
+/** How often the health of a server is checked while a request waits for it. */
+const WATCH_MS = 1000;
+/** The slowest upload that is waited for, in characters per millisecond. */
+const UPLOAD_RATE = 100;
+
+export type Query = Record<string, string | number | boolean | undefined>;
+
+export interface Call {
+  /** What is being done, for error messages: `declaring queue "jobs"`. */
+  action: string;
+  /** What an attempt without an answer may have done. A call that may take effect only `once` is then not repeated. */
+  effect: "none" | "idempotent" | "once";
+  signal?: AbortSignal | undefined;
+  /** How long to retry. Default: the client's timeout. */
+  timeoutMs?: number | undefined;
+  /** How much longer than usual an attempt may take, as in a long poll. */
+  waitMs?: number | undefined;
+  /** Called after each attempt that may have taken effect. The caller then decides which errors mean "unknown". */
+  onUnknown?: () => void;
+}
+
+export interface Route {
+  method: "GET" | "PUT" | "POST" | "PATCH" | "DELETE";
+  /** The path after `/v1`. */
+  path: string;
+  query?: Query;
+  headers?: Record<string, string>;
+  /** A value to send as JSON, or a string that is JSON. */
+  body?: object | string;
+}
+
+/** One request. By default a `GET` has no effect, and any other is idempotent. */
+export type Request = Route & Omit<Call, "effect"> & Partial<Call>;
+
+/** Whether the same request may succeed soon, here or at another server. */
+export function isTransient(error: unknown): boolean {
+  if (!(error instanceof RestanteError)) return true;
+  const { status = 0, outcome } = error.problem ?? {};
+  if (outcome === "rejected" || error.code === "no_reply") return false;
+  return status >= 500 || status === 408 || hasCode(error, "too_many_in_flight", "quota_exceeded", "backpressure");
+}
+
+export class Transport {
+  readonly network: Network;
+  readonly #servers: Server[];
+  #current = 0;
+  /** Until a server has answered, failures at all addresses mean that the addresses are wrong. */
+  #hasConnected = false;
+  readonly #closed = new AbortController();
+  /** What `Client.close` must end or await first, such as workers and iterators. */
+  readonly resources = new Set<() => Promise<unknown>>();
+
+  constructor(
+    readonly settings: Settings,
+    readonly platform: Platform,
+  ) {
+    this.network = platform.network(settings.tls);
+    this.#servers = settings.servers.map((url) => new Server(url, this.network, settings.connectTimeoutMs));
+  }
+
+  get server(): Server {
+    return this.#servers[this.#current] as Server;
+  }
+
+  /** Moves on to the next server, unless another call has already left `failed`. */
+  failOver(failed: Server): void {
+    failed.answeredAt = undefined;
+    if (failed === this.server) this.#current = (this.#current + 1) % this.#servers.length;
+  }
+
+  close(): void {
+    this.#closed.abort(new ClosedError("the client is closed", { code: "closed" }));
+    this.network.close();
+  }
+
+  warn(message: string): void {
+    this.settings.logger.warn(`restante: ${message}`);
+  }
+
+  /** Makes a request, and returns the JSON of its response. */
+  async request<T = undefined>(request: Request): Promise<T> {
+    const { action, method, effect = method === "GET" ? "none" : "idempotent" } = request;
+    try {
+      return await this.retry({ ...request, effect }, (server, signal) =>
+        this.exchange(server, action, request, signal),
+      );
+    } catch (error) {
+      // An earlier attempt has deleted it, or it never existed.
+      const isGone = error instanceof OutcomeUnknownError && error.problem?.status === 404;
+      if (isGone && method === "DELETE") return undefined as T;
+      throw error;
+    }
+  }
+
+  /** Makes one attempt at a request. */
+  async exchange<T>(server: Server, action: string, route: Route, signal: AbortSignal): Promise<T> {
+    return (await server.decode(action, await this.open(server, route, signal))) as T;
+  }
+
+  /** Sends a request, and returns as soon as the response begins. */
+  async open(server: Server, route: Route, signal: AbortSignal): Promise<HttpResponse> {
+    const headers = { ...route.headers, ...(await this.credentials()) };
+    const body = typeof route.body === "object" ? JSON.stringify(route.body) : route.body;
+    if (body !== undefined) headers["content-type"] = "application/json";
+    signal.throwIfAborted();
+    const url = this.url(server, route.path, route.query);
+    return this.network.request({ method: route.method, url, headers, body, signal });
+  }
+
+  url(server: Server, path: string, query: Query = {}): string {
+    const search = new URLSearchParams();
+    for (const [name, value] of Object.entries({ ...query, namespace: this.settings.namespace })) {
+      if (value !== undefined) search.set(name, String(value));
+    }
+    return `${server.url}/v1${path}?${search}`.replace(/\?$/, "");
+  }
+
+  async credentials(): Promise<Record<string, string>> {
+    const { token } = this.settings;
+    if (token === undefined) return {};
+    try {
+      return { authorization: `Bearer ${checkToken(typeof token === "function" ? await token() : token)}` };
+    } catch (cause) {
+      throw new NotSent(`cannot get a token: ${messageOf(cause)}`, { cause });
+    }
+  }
+
+  /** Repeats `attempt` at one server after another, until it succeeds, fails for good, or the time is up. */
+  async retry<T>(call: Call, attempt: (server: Server, signal: AbortSignal) => Promise<T>): Promise<T> {
+    const { action, effect, timeoutMs = this.settings.timeoutMs } = call;
+    const deadline = performance.now() + timeoutMs;
+    const failures = new Map<Server, unknown>();
+    let isUnknown = false;
+    let mayRenewToken = typeof this.settings.token === "function";
+    const final = (error: unknown) => (isUnknown && !call.onUnknown ? asUnknown(error) : error);
+
+    for (let count = 1; ; count++) {
+      call.signal?.throwIfAborted();
+      if (this.#closed.signal.aborted) throw final(this.#closed.signal.reason);
+      const { server } = this;
+      let mayBeSent = false;
+      try {
+        return await this.#watch(server, call, deadline, async (signal) => {
+          // The health check keeps a server that is down from making the outcome unknown.
+          if (server.answeredAt === undefined || effect === "once") await server.checkAlive();
+          signal.throwIfAborted();
+          mayBeSent = true;
+          const result = await attempt(server, signal);
+          server.answeredAt = performance.now();
+          this.#hasConnected = true;
+          return result;
+        });
+      } catch (error) {
+        const isAnswer = error instanceof RestanteError && !(error instanceof ClosedError);
+        const mayBeDone = isAnswer ? error instanceof OutcomeUnknownError : mayBeSent && !(error instanceof NotSent);
+        if (mayBeDone && effect !== "none" && !hasCode(error, "producer_closed")) {
+          isUnknown = true;
+          call.onUnknown?.();
+        }
+        call.signal?.throwIfAborted();
+        this.#hasConnected ||= isAnswer && error.problem !== undefined;
+        if (hasCode(error, "unauthenticated") && mayRenewToken) {
+          mayRenewToken = false;
+          continue;
+        }
+        if (!isTransient(error) && !hasCode(error, "wrong_address")) {
+          // These errors do not depend on what an earlier attempt has done.
+          throw hasCode(error, "invalid", "invalid_setting", "too_large", "stale_lease") ? error : final(error);
+        }
+        failures.set(server, error);
+        if (!isAnswer || error.problem?.status !== 429) this.failOver(server);
+        const isMisconfigured =
+          !this.#hasConnected &&
+          failures.size === this.#servers.length &&
+          ![...failures.values()].some((failure) => failure instanceof Silence);
+        const pause = count < this.#servers.length ? 0 : backoff(count - this.#servers.length);
+        if (isMisconfigured || (isUnknown && effect === "once") || performance.now() + pause >= deadline) {
+          throw final(summarize(action, error, failures));
+        }
+        await sleep(pause, call.signal);
+      }
+    }
+  }
+
+  /** Runs one attempt, and aborts it if the server hangs or the call ends. */
+  async #watch<T>(server: Server, call: Call, deadline: number, run: (signal: AbortSignal) => Promise<T>): Promise<T> {
+    const controller = new AbortController();
+    const limit = Math.ceil(
+      Math.min(ANSWER_MS, Math.max(deadline - performance.now(), ATTEMPT_MS_MIN)) + (call.waitMs ?? 0),
+    );
+    let isOver = false;
+    const abort = (reason: unknown) => isOver || controller.abort(reason);
+    // With one address there is nowhere else to go, and behind a load balancer the check may reach another server.
+    const watchdog = this.#servers.length > 1 ? setInterval(() => server.checkAlive().catch(abort), WATCH_MS) : 0;
+    const cleanups = [
+      startTimeout(limit, () => abort(new Silence(`no answer within ${limit} ms`))),
+      onAbort(call.signal, () => abort(call.signal?.reason)),
+      onAbort(this.#closed.signal, () => abort(this.#closed.signal.reason)),
+    ];
+    try {
+      return await abortable(run(controller.signal), controller.signal);
+    } finally {
+      isOver = true;
+      clearInterval(watchdog);
+      for (const cleanup of cleanups) cleanup();
+    }
+  }
+
+  /** Makes a request that only saves the cluster a timeout, so that its failure does not matter. */
+  async tryRequest(request: Request): Promise<void> {
+    await this.request({ timeoutMs: this.settings.connectTimeoutMs, ...request }).catch(ignore);
+  }
+
+  /** Fetches all pages of a listing that is sorted by name. */
+  async list<K extends string, T extends { name: string }>(key: K, path: string, signal?: AbortSignal): Promise<T[]> {
+    const items: T[] = [];
+    for (;;) {
+      const query = { limit: 500, after: items.at(-1)?.name };
+      const request = { action: `listing ${key}`, method: "GET", path, query, signal } as const;
+      const page = await this.request<Record<K, T[]> & { more: boolean }>(request);
+      items.push(...page[key]);
+      if (!page.more) return items;
+    }
+  }
+}
+
+/** The time to allow for sending a body of `length` characters, in milliseconds. */
+export function uploadMs(length: number): number {
+  return length / UPLOAD_RATE;
+}
+
+/** The error of a call whose attempts have all failed. */
+function summarize(action: string, last: unknown, failures: Map<Server, unknown>): RestanteError {
+  if (last instanceof RestanteError && last.problem?.status === 429) return last;
+  const causes = [...failures].map(([server, error]) => {
+    return `${server.url}: ${messageOf(error).replace(`${action}: `, "")}`;
+  });
+  const problem = last instanceof RestanteError ? last.problem : undefined;
+  const message = `${action}: no server is available (${causes.join("; ")})`;
+  return new UnavailableError(message, { code: "unavailable", problem, cause: last });
+}

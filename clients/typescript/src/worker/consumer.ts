@@ -1,0 +1,261 @@
+// A queue's consumer over a WebSocket, which it moves to another server when needed.
+
+import { segment, show } from "../arguments.js";
+import { backoff, type Deferred, deferred, ignore, onAbort, randomId, sleep } from "../async.js";
+import { fromProblem, hasCode, messageOf, OutcomeUnknownError } from "../errors.js";
+import type { Socket } from "../platform/platform.js";
+import type { Server } from "../transport/server.js";
+import { ANSWER_MS, isTransient, type Query, type Transport } from "../transport/transport.js";
+import type { Wire } from "../wire.js";
+import { Leases } from "./leases.js";
+
+/** The period of the check for silence, in milliseconds. It counts periods, so a blocked event loop is not silence. */
+const BEAT_MS = 1000;
+
+export interface ConsumerEvents {
+  /** Jobs have arrived, or leases have changed. */
+  changed(): void;
+  /** The consumer has ended for good. */
+  failed(error: unknown): void;
+}
+
+interface Connection {
+  server: Server;
+  socket: Socket;
+  /** Rejected with the reason when the connection no longer serves the consumer. Resolved when that has detached. */
+  ended: Deferred;
+  /** The beats since the last frame from the server, and since the `settle` frame that has no answer. */
+  silent: number;
+  unanswered: number | undefined;
+}
+
+export class Consumer {
+  leases: Leases;
+  readonly #action: string;
+  readonly #path: string;
+  #requestId = randomId();
+  #id: number | undefined;
+  #attempts = 0;
+  #connection: Connection | undefined;
+  #isClosing = false;
+  #isDetaching = false;
+  #answeredAt = 0;
+  readonly #stop = new AbortController();
+  #served: Promise<void> = Promise.resolve();
+
+  constructor(
+    private readonly transport: Transport,
+    readonly queue: string,
+    private readonly query: Query,
+    private readonly events: ConsumerEvents,
+  ) {
+    this.#action = `consuming queue ${show(queue)}`;
+    this.#path = `/queues/${segment("queue", queue)}/socket`;
+    this.leases = this.#newLeases();
+  }
+
+  get isAttached(): boolean {
+    return this.#connection !== undefined;
+  }
+
+  /** Attaches within the client's timeout. From then on the consumer reconnects without limit. */
+  async start(signal: AbortSignal): Promise<void> {
+    this.#served = this.#serve(await this.#connect(signal, this.transport.settings.timeoutMs));
+  }
+
+  /**
+   * Waits for the outcomes of all settlements, and detaches.
+   *
+   * @throws {@link OutcomeUnknownError} if acks are left when the cluster has not answered for the client's timeout.
+   */
+  async close(): Promise<void> {
+    const { timeoutMs } = this.transport.settings;
+    this.#isClosing = true;
+    this.#answeredAt = performance.now();
+    this.transmit();
+    const timer = setInterval(() => {
+      const hasNothingToSay = !this.isAttached && this.leases.isSettled;
+      const patience = hasNothingToSay ? Math.min(timeoutMs, this.transport.settings.connectTimeoutMs) : timeoutMs;
+      if (performance.now() - this.#answeredAt >= patience) this.#stop.abort();
+    }, 100);
+    await this.#served;
+    clearInterval(timer);
+    const acks = this.leases.end();
+    if (acks > 0) {
+      const message = `${this.#action}: the acks of ${acks} jobs were not confirmed, so those may run again`;
+      throw new OutcomeUnknownError(message, { code: "unknown" });
+    }
+  }
+
+  #newLeases(): Leases {
+    return new Leases(({ message }, status) => {
+      if (status === "cancelled") return;
+      const job = `job ${message.message_id} of queue ${show(this.queue)}`;
+      this.transport.warn(`${job} was acked after its lease had ended (${status}), so it may run again`);
+    });
+  }
+
+  /** Sends the next frame, if there is one. */
+  transmit(): void {
+    const connection = this.#connection;
+    if (!connection || this.#isDetaching) return;
+    const frame = this.leases.nextFrame(performance.now());
+    if (frame) {
+      connection.unanswered = 0;
+      connection.socket.send(JSON.stringify({ ...frame, id: "settle" }));
+    } else if (this.#isClosing && this.leases.isSettled && connection.unanswered === undefined) {
+      this.#isDetaching = true;
+      connection.unanswered = 0;
+      connection.socket.send(JSON.stringify({ type: "detach", id: "detach", started: this.leases.started }));
+    }
+  }
+
+  /** Keeps the consumer connected until it detaches, fails or is stopped. */
+  async #serve(first: Connection): Promise<void> {
+    const { signal } = this.#stop;
+    let connection = first;
+    const forget = onAbort(signal, () => connection.ended.reject(signal.reason));
+    try {
+      for (let failures = 0; ; failures++) {
+        const since = performance.now();
+        const error = await this.#watch(connection);
+        if (error === undefined || signal.aborted) return;
+        // After a token has expired, the next connection tells whether there is a new one.
+        if (!isTransient(error) && !hasCode(error, "unauthenticated", "consumer_ended")) throw error;
+        if (performance.now() - since > BEAT_MS) failures = 0;
+        if (failures === 0) this.transport.warn(`${messageOf(error)} at ${connection.server.url}; reconnecting`);
+        else await sleep(backoff(failures), signal);
+        if (!hasCode(error, "unauthenticated")) this.transport.failOver(connection.server);
+        // Closing a connection cuts the consumer's grace period to 2 s, so the old one stays until there is a new one.
+        const old = connection;
+        connection = await this.#connect(signal, Number.POSITIVE_INFINITY);
+        old.socket.close();
+        signal.throwIfAborted();
+      }
+    } catch (error) {
+      if (signal.aborted || (this.#isClosing && hasCode(error, "consumer_ended"))) return;
+      this.leases.end();
+      this.events.failed(error);
+    } finally {
+      forget();
+      this.#connection = undefined;
+      connection.socket.close();
+    }
+  }
+
+  /** Checks a connection for silence until it ends. Returns its error, if any. */
+  async #watch(connection: Connection): Promise<unknown> {
+    const silentMax = 2 + Math.ceil(this.transport.settings.connectTimeoutMs / BEAT_MS);
+    const timer = setInterval(() => {
+      if (++connection.silent === 2) connection.socket.send('{"type":"ping"}');
+      const isStuck = connection.unanswered !== undefined && ++connection.unanswered > silentMax + ANSWER_MS / BEAT_MS;
+      if (connection.silent >= silentMax || isStuck) this.#end(connection, new Error(`${this.#action}: no answer`));
+    }, BEAT_MS);
+    return connection.ended.promise.then(ignore, (error) => error).finally(() => clearInterval(timer));
+  }
+
+  #end(connection: Connection, error: unknown): void {
+    connection.ended.reject(error);
+    if (connection !== this.#connection) return;
+    this.#connection = undefined;
+    this.#isDetaching = false;
+    this.leases.onDisconnect(performance.now());
+  }
+
+  async #connect(signal: AbortSignal, timeoutMs: number): Promise<Connection> {
+    for (;;) {
+      try {
+        const call = { action: this.#action, effect: "none", signal, timeoutMs } as const;
+        return await this.transport.retry(call, (server, attempt) => this.#attach(server, attempt));
+      } catch (error) {
+        if (!hasCode(error, "consumer_ended") || this.#isClosing) throw error;
+        this.transport.warn(`${this.#action}: the worker was away too long, so its unfinished jobs will run again`);
+        const ended = this.leases;
+        this.leases = this.#newLeases();
+        this.#requestId = randomId();
+        this.#id = undefined;
+        ended.end();
+      }
+    }
+  }
+
+  /** Makes one attempt to attach or resume. */
+  async #attach(server: Server, signal: AbortSignal): Promise<Connection> {
+    const { transport } = this;
+    const headers = await transport.credentials();
+    let ticket: string | undefined;
+    if (headers.authorization && !transport.network.hasSocketHeaders) {
+      const route = { method: "POST", path: "/auth/tickets" } as const;
+      ({ ticket } = await transport.exchange<Wire["Ticket"]>(server, this.#action, route, signal));
+    }
+    signal.throwIfAborted();
+    const identity = { request_id: this.#requestId, consumer: this.#id, connection: ++this.#attempts };
+    const url = transport.url(server, this.#path, { ...this.query, ...identity, ticket });
+    const attached = deferred();
+    const end = (error: unknown) => this.#end(connection, error);
+    const socket = transport.network.socket(url.replace(/^http/, "ws"), headers, {
+      message: (text) => {
+        let frame: Wire["QueueServerFrame"];
+        try {
+          frame = JSON.parse(text);
+        } catch (error) {
+          return end(error);
+        }
+        if (frame.type === "attached" && !signal.aborted) {
+          this.#connection = connection;
+          this.#id = frame.consumer ?? undefined;
+          attached.resolve();
+        }
+        if (connection === this.#connection) this.#onFrame(connection, frame);
+        else if (frame.problem) end(fromProblem(this.#action, frame.problem));
+      },
+      refused: (response) => void server.decode(this.#action, response).then(() => end(new Error("no upgrade")), end),
+      closed: (error) => end(new Error(`${this.#action}: ${messageOf(error)}`, { cause: error })),
+    });
+    const connection: Connection = { server, socket, ended: deferred(), silent: 0, unanswered: undefined };
+    onAbort(signal, () => {
+      end(signal.reason);
+      socket.close();
+    });
+    try {
+      await Promise.race([attached.promise, connection.ended.promise]);
+      return connection;
+    } catch (error) {
+      socket.close();
+      throw error;
+    }
+  }
+
+  #onFrame(connection: Connection, frame: Wire["QueueServerFrame"]): void {
+    const { leases } = this;
+    const now = performance.now();
+    connection.silent = 0;
+    if (frame.lease_ms) leases.duration = frame.lease_ms;
+    switch (frame.type) {
+      case "pong":
+        return;
+      case "leased":
+        leases.receive(now, frame.messages ?? []);
+        break;
+      case "settled":
+        connection.unanswered = undefined;
+        this.#answeredAt = now;
+        leases.onSettled(now, frame.statuses ?? []);
+        break;
+      case "lost":
+        leases.lose(frame as Wire["TagStatus"]);
+        break;
+      case "detached":
+        connection.ended.resolve();
+        return;
+      case "problem":
+        if (frame.id === "settle" && frame.problem?.code === "disk_full" && leases.onDiskFull(now)) {
+          connection.unanswered = undefined;
+          this.#answeredAt = now;
+        } else {
+          this.#end(connection, fromProblem(this.#action, frame.problem as Wire["Problem"]));
+        }
+    }
+    this.events.changed();
+  }
+}

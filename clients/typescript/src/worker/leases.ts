@@ -1,0 +1,314 @@
+// The leases of one of the cluster's consumers. This module does no I/O.
+
+import { backoff } from "../async.js";
+import type { Wire } from "../wire.js";
+import { RELEASE, type Settlement } from "./verdicts.js";
+
+const SETTLEMENTS_MAX = 1024;
+/** The space for the settlements of one frame. A larger result gets a frame of its own. */
+const FRAME_BYTES_MAX = 300 << 10;
+const SETTLEMENT_BYTES = 48;
+/** The longest pause before results are offered to a full cluster again, in milliseconds. */
+export const FULL_PAUSE_MAX = 1000;
+
+/** One delivery of a job. */
+export interface Lease {
+  readonly message: Wire["TaggedMessage"];
+  readonly arrived: number;
+  /** Called if the lease ends without a settlement by this worker. */
+  onLost: ((status: Wire["LeaseStatus"]) => void) | undefined;
+}
+
+interface Entry {
+  lease: Lease;
+  tag: number;
+  settlement: Settlement;
+}
+
+type Frame = Omit<Wire["SettleFrame"], "id">;
+
+/** A frame that has no answer yet. */
+interface InFlight {
+  entries: Entry[];
+  started: number;
+  revision: number;
+  /** When it was sent, if it extends all leases. */
+  extendsFrom: number | undefined;
+}
+
+export class Leases {
+  /** The jobs that have not started, in the order of their tags. */
+  waiting: Lease[] = [];
+  /** The leases to extend, by tag in ascending order: those of waiting and running jobs, and of unstored results. */
+  readonly #held = new Map<number, Lease>();
+  /** The duration of a lease in milliseconds. */
+  duration = 0;
+  #received = 0;
+  /** The highest tag to report as started, and the highest that the cluster has recorded. */
+  started = 0;
+  #startedDurable = 0;
+  /** A consumer attaches with a limit of 1. Each change has a revision. */
+  #limit = 1;
+  #revision = 0;
+  #revisionDurable = 0;
+  #unsent: Entry[] = [];
+  #inFlight: InFlight | undefined;
+  /** Results for which the cluster had no room. They are offered again at `#deferredUntil`. */
+  #deferred: Entry[] = [];
+  #deferredUntil = Number.POSITIVE_INFINITY;
+  #deferrals = 0;
+  #extendAt = Number.POSITIVE_INFINITY;
+  #hasJustExtended = false;
+  /** All leases last until this time, because an extension was answered. */
+  #extendedUntil = 0;
+  /** The leases that arrived before this time may have been lost with a connection. */
+  #resumedAt = 0;
+  /** Results that find no room are released instead of being kept. */
+  isAbandoning = false;
+
+  /** @param onRefused Told of a job whose settlement came after the end of its lease. */
+  constructor(private readonly onRefused: (lease: Lease, status: string) => void) {}
+
+  /** Whether every settlement has its outcome. */
+  get isSettled(): boolean {
+    return this.#unsent.length === 0 && this.#deferred.length === 0 && !this.#inFlight?.entries.length;
+  }
+
+  /** Whether a timer may have something to do. */
+  get isBusy(): boolean {
+    return this.#held.size > 0 || !this.isSettled;
+  }
+
+  /** Whether a job waits for the cluster to record its start. */
+  get awaitsStart(): boolean {
+    return this.started > this.#startedDurable && this.waiting.some(({ message }) => message.tag === this.started);
+  }
+
+  setLimit(limit: number): void {
+    if (limit !== this.#limit) this.#revision++;
+    this.#limit = limit;
+  }
+
+  receive(now: number, messages: Wire["TaggedMessage"][]): void {
+    for (const message of messages) {
+      if (message.tag <= this.#received) continue;
+      const lease = { message, arrived: now, onLost: undefined };
+      this.#received = message.tag;
+      this.#held.set(message.tag, lease);
+      this.waiting.push(lease);
+    }
+    this.#extendAt = Math.min(this.#extendAt, now + this.duration / 3);
+  }
+
+  /** Takes the first waiting job that `canStart` accepts, if it is safe to start. `room` jobs may start now. */
+  take(now: number, room: number, canStart: (lease: Lease) => boolean): Lease | undefined {
+    for (;;) {
+      const index = this.waiting.findIndex(canStart);
+      const lease = this.waiting[index];
+      if (!lease) return undefined;
+      const { tag, ttl_ms, delivery_count } = lease.message;
+      const hasExpired = typeof ttl_ms === "number" && lease.arrived + ttl_ms <= now;
+      if (!hasExpired) {
+        const validUntil = lease.arrived < this.#resumedAt ? 0 : lease.arrived + reliablePart(this.duration);
+        // Only an extension tells whether the lease still runs, because an outage of the cluster prolongs it.
+        if (Math.max(validUntil, this.#extendedUntil) <= now) {
+          if (this.#inFlight?.extendsFrom === undefined) this.#extendAt = 0;
+          return undefined;
+        }
+        this.started = Math.max(this.started, tag);
+        // If a redelivered job kills the process at once, the attempt must still be counted.
+        if (delivery_count > 1 && this.#startedDurable < tag) {
+          // The jobs that will start with it share the round trip.
+          const last = this.waiting.slice(index, index + room).findLast(canStart) ?? lease;
+          this.started = Math.max(this.started, last.message.tag);
+          return undefined;
+        }
+      }
+      if (index === 0) this.waiting.shift();
+      else this.waiting.splice(index, 1);
+      if (!hasExpired) return lease;
+      this.settle(lease, RELEASE);
+    }
+  }
+
+  /** Gives back the waiting jobs for which `how` returns a settlement. */
+  giveBack(how: (lease: Lease) => Settlement | undefined): void {
+    this.waiting = this.waiting.filter((lease) => {
+      const settlement = how(lease);
+      if (settlement) this.settle(lease, settlement);
+      return !settlement;
+    });
+  }
+
+  /** Queues the end of a lease. One with a result is extended until the result is stored. */
+  settle(lease: Lease, settlement: Settlement): void {
+    const { tag } = lease.message;
+    if (hasResult(settlement)) lease.onLost = undefined;
+    else this.forget(lease);
+    this.#unsent.push({ lease, tag, settlement });
+  }
+
+  /** Stops extending a lease. */
+  forget(lease: Lease): void {
+    lease.onLost = undefined;
+    this.#held.delete(lease.message.tag);
+  }
+
+  /** Queues a report of progress, in place of an unsent one. */
+  reportProgress(lease: Lease, progress: string): void {
+    const earlier = this.#unsent.findLast((entry) => entry.lease === lease);
+    const settlement = { action: "progress", progress } as const;
+    if (earlier) earlier.settlement = settlement;
+    else this.#unsent.push({ lease, tag: lease.message.tag, settlement });
+  }
+
+  /** Records that the cluster has ended these leases. */
+  lose({ from, to, status }: Wire["TagStatus"]): void {
+    const lost: Lease[] = [];
+    for (const [tag, lease] of this.#held) {
+      if (tag > to) break;
+      if (tag >= from) lost.push(lease);
+    }
+    if (lost.length === 0) return;
+    this.waiting = this.waiting.filter(({ message }) => message.tag < from || message.tag > to);
+    for (const lease of lost) {
+      const { onLost } = lease;
+      this.forget(lease);
+      onLost?.(status);
+    }
+  }
+
+  /** Returns the next frame to send. There is at most one without an answer, so that the next collects more. */
+  nextFrame(now: number): Frame | undefined {
+    if (this.#inFlight) return undefined;
+    if (now >= this.#deferredUntil) {
+      this.#unsent = this.#unsent.concat(this.#deferred.splice(0));
+      this.#deferredUntil = Number.POSITIVE_INFINITY;
+    }
+    if (this.#held.size === 0) this.#extendAt = Number.POSITIVE_INFINITY;
+    // Under leases that are shorter than a few round trips, extensions and settlements take turns.
+    const isExtension = now >= this.#extendAt && !(this.#hasJustExtended && this.#unsent.length > 0);
+    const hasLimit = this.#revision > this.#revisionDurable;
+    if (!isExtension && !hasLimit && this.#unsent.length === 0 && this.started <= this.#startedDurable)
+      return undefined;
+
+    const { started } = this;
+    const revision = this.#revision;
+    const [settlements, count] = isExtension ? [this.#extensions(), 0] : coalesce(this.#sortUnsent());
+    if (isExtension) this.#extendAt = Number.POSITIVE_INFINITY;
+    this.#hasJustExtended = isExtension;
+    const entries = this.#unsent.splice(0, count);
+    this.#inFlight = { entries, started, revision, extendsFrom: isExtension ? now : undefined };
+    return { type: "settle", started, prefetch: hasLimit ? { revision, limit: this.#limit } : undefined, settlements };
+  }
+
+  /** Sorts by tag. A frame may name a tag only once, so a report of progress gives way to what has followed it. */
+  #sortUnsent(): Entry[] {
+    const sorted = this.#unsent.sort((a, b) => a.tag - b.tag);
+    this.#unsent = sorted.filter((entry, index) => entry.tag !== sorted[index + 1]?.tag);
+    return this.#unsent;
+  }
+
+  /** Extends the held leases, and those that have not arrived yet, which may be old after a failover. */
+  #extensions(): Wire["SettlementRequest"][] {
+    const ranges: { from: number; to: number; action: "extend" }[] = [];
+    for (const tag of [...this.#held.keys(), this.#received + 1]) {
+      const last = ranges.at(-1);
+      // Beyond the limit of a frame, the last range also covers leases that have ended, which is harmless.
+      if (last && (last.to + 1 === tag || ranges.length === SETTLEMENTS_MAX)) last.to = tag;
+      else ranges.push({ from: tag, to: tag, action: "extend" });
+    }
+    return ranges.map((range) => (range.to > this.#received ? { ...range, to: Number.MAX_SAFE_INTEGER } : range));
+  }
+
+  /** Applies the answer to the frame in flight. */
+  onSettled(now: number, statuses: Wire["TagStatus"][]): void {
+    if (!this.#inFlight) return;
+    const { entries, started, revision, extendsFrom } = this.#inFlight;
+    this.#inFlight = undefined;
+    this.#startedDurable = started;
+    this.#revisionDurable = revision;
+    if (extendsFrom !== undefined) {
+      this.#extendedUntil = extendsFrom + reliablePart(this.duration);
+      this.#extendAt = Math.min(this.#extendAt, extendsFrom + this.duration / 3);
+      for (const range of statuses) if (range.status !== "leased" && range.status !== "not_granted") this.lose(range);
+    }
+    let index = 0;
+    for (const entry of entries) {
+      while ((statuses[index]?.to ?? entry.tag) < entry.tag) index++;
+      const status = statuses[index]?.status ?? "forgotten";
+      if (entry.settlement.action === "progress") {
+        if (status !== "leased") this.lose({ from: entry.tag, to: entry.tag, status });
+      } else if (status === "backpressure") {
+        this.#defer(now, entry);
+      } else if (entry.settlement.action === "ack") {
+        this.#held.delete(entry.tag);
+        if (status !== "acked") this.onRefused(entry.lease, status);
+        else if (hasResult(entry.settlement)) this.#deferrals = 0;
+      }
+    }
+  }
+
+  /** Keeps the results of the frame in flight, for which a disk had no room. Returns whether it had any. */
+  onDiskFull(now: number): boolean {
+    const entries = this.#inFlight?.entries ?? [];
+    if (!entries.some((entry) => hasResult(entry.settlement))) return false;
+    this.#inFlight = undefined;
+    this.#unsent = [...entries.filter((entry) => !hasResult(entry.settlement)), ...this.#unsent];
+    for (const entry of entries) if (hasResult(entry.settlement)) this.#defer(now, entry);
+    return true;
+  }
+
+  #defer(now: number, entry: Entry): void {
+    if (this.isAbandoning) {
+      this.settle(entry.lease, RELEASE);
+      return;
+    }
+    if (this.#deferred.length === 0) this.#deferredUntil = now + backoff(this.#deferrals++, FULL_PAUSE_MAX);
+    this.#deferred.push(entry);
+  }
+
+  /** Prepares to resend what has no answer, which is safe because a lease ends only once. */
+  onDisconnect(now: number): void {
+    this.#unsent = [...(this.#inFlight?.entries ?? []), ...this.#unsent];
+    this.#inFlight = undefined;
+    this.#resumedAt = now;
+    this.#extendedUntil = this.#extendAt = 0;
+  }
+
+  /** Loses all leases, because the consumer has ended. Returns the number of acks that have no outcome. */
+  end(): number {
+    const entries = [...(this.#inFlight?.entries ?? []), ...this.#unsent.splice(0), ...this.#deferred.splice(0)];
+    this.#inFlight = undefined;
+    this.lose({ from: 1, to: this.#received, status: "expired" });
+    return entries.filter((entry) => entry.settlement.action === "ack").length;
+  }
+}
+
+/** The part of a lease that the client relies on. The rest allows for transit time and clock drift. */
+function reliablePart(duration: number): number {
+  return duration * 0.9;
+}
+
+function hasResult(settlement: Settlement): boolean {
+  return settlement.result !== undefined || settlement.result_base64 !== undefined;
+}
+
+/** Merges as many of the sorted `entries` into ranges as fit one frame. Returns those and the number of entries. */
+function coalesce(entries: Entry[]): [Wire["SettlementRequest"][], number] {
+  const ranges: Wire["SettlementRequest"][] = [];
+  let bytes = 0;
+  for (const [index, { tag, settlement }] of entries.entries()) {
+    const [last, previous] = [ranges.at(-1), entries[index - 1]];
+    if (last && previous?.tag === tag - 1 && previous.settlement === settlement) {
+      last.to = tag;
+      continue;
+    }
+    const text = settlement.result ?? settlement.result_base64 ?? settlement.reason ?? settlement.progress ?? "";
+    // A character has at most three bytes of UTF-8.
+    bytes += SETTLEMENT_BYTES + text.length * 3;
+    if (index > 0 && (ranges.length === SETTLEMENTS_MAX || bytes > FRAME_BYTES_MAX)) return [ranges, index];
+    ranges.push({ from: tag, ...settlement });
+  }
+  return [ranges, entries.length];
+}

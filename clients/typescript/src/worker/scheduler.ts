@@ -1,0 +1,161 @@
+// The decisions of one worker: which job may start, how many leases each queue may grant, and what is given back. They
+// follow those of the Rust worker, in crates/client/src/session/worker.rs.
+
+import { type Handler, Run, type Source } from "./job.js";
+import type { Lease } from "./leases.js";
+import { Pace } from "./pace.js";
+import { RETURN, type Settlement } from "./verdicts.js";
+
+/** A job that has not started this long after its arrival is given back. All durations here are in milliseconds. */
+const WAIT_MAX = 250;
+/** For a job whose id or key is still running. If it were returned, it would come back at once. */
+const CONFLICT: Settlement = { action: "postpone", delay_ms: 1000 };
+/** A suspect that has not come back within this time has gone to another worker. */
+const SUSPECT_ABSENCE_MAX = 2000;
+/** How long the other queues are held back for a suspect at first. Each time that their jobs outlast it, it doubles. */
+const DRAIN_MIN = 30_000;
+export const PREFETCH_MAX = 65_536;
+
+/** One of a worker's queues. */
+export class Lane {
+  /** The running jobs, by id. */
+  readonly runs = new Map<number, Run>();
+  readonly keys = new Set<string>();
+  suspects = 0;
+  pace = new Pace();
+  /** The last limit was too low for another lease. */
+  wasShut = false;
+
+  constructor(
+    readonly source: Source,
+    readonly handler: Handler,
+  ) {}
+
+  conflictsWith({ message }: Lease): boolean {
+    return this.runs.has(message.message_id) || (typeof message.key === "string" && this.keys.has(message.key));
+  }
+}
+
+export class Scheduler {
+  running = 0;
+  /** The index of the lane that is asked first for the next job. */
+  #turn = 0;
+  /** Holds back the other queues until their jobs have ended, so that a suspect of `lane` can run. */
+  #drain: { lane: Lane; until: number; lastSeen: number } | undefined;
+  #drainMax = DRAIN_MIN;
+
+  /** @param toStart How many jobs may still start. It is 0 once the worker has stopped. */
+  constructor(
+    readonly lanes: Lane[],
+    private readonly concurrency: number,
+    public toStart: number,
+    private readonly jobTimeoutMs: number | undefined,
+  ) {}
+
+  /** Whether `tick` may have something to do. */
+  get isBusy(): boolean {
+    const isLaneBusy = (lane: Lane) => lane.pace.isMeasuring || lane.source.consumer.leases.isBusy;
+    return this.running > 0 || this.#drain !== undefined || this.lanes.some(isLaneBusy);
+  }
+
+  /** Starts the next job that can run, taking the queues in turn. */
+  next(now: number): [Lane, Run] | undefined {
+    if (this.toStart === 0) return undefined;
+    for (const lane of this.lanes) this.#noteSuspect(now, lane);
+    if (this.running >= this.concurrency) return undefined;
+    const exclusive = this.#exclusiveLane();
+    for (let step = 0; step < this.lanes.length; step++) {
+      const index = (this.#turn + step) % this.lanes.length;
+      const lane = this.lanes[index] as Lane;
+      const { consumer } = lane.source;
+      // While the consumer resumes, its leases may have ended with the grace period.
+      if ((exclusive && exclusive !== lane) || !consumer.isAttached) continue;
+      const isAlone = this.running === lane.runs.size;
+      const canStart = (it: Lease) => !lane.conflictsWith(it) && (isAlone || !it.message.suspect);
+      const lease = consumer.leases.take(now, Math.min(this.concurrency - this.running, this.toStart), canStart);
+      if (!lease) continue;
+      const { message_id, key, suspect } = lease.message;
+      const run = new Run(lane.source, lease, now, this.jobTimeoutMs);
+      lane.runs.set(message_id, run);
+      if (typeof key === "string") lane.keys.add(key);
+      if (suspect) {
+        lane.suspects++;
+        this.#drain = undefined;
+        this.#drainMax = DRAIN_MIN;
+      }
+      this.running++;
+      this.toStart--;
+      this.#turn = index + 1;
+      return [lane, run];
+    }
+    return undefined;
+  }
+
+  /** Frees the slot of a job whose handler has ended. */
+  finish(now: number, lane: Lane, run: Run): void {
+    const { message_id, key, suspect } = run.lease.message;
+    lane.runs.delete(message_id);
+    if (typeof key === "string") lane.keys.delete(key);
+    if (suspect) lane.suspects--;
+    lane.pace.record(now, now - run.started);
+    this.running--;
+  }
+
+  /** Gives back what has waited too long, and ends measurements and drains that are due. */
+  tick(now: number): void {
+    const sharers = this.lanes.filter((lane) => lane.pace.isMeasuring).length;
+    for (const lane of this.lanes) {
+      const { leases } = lane.source.consumer;
+      lane.pace.tick(now, this.concurrency, sharers);
+      const isOverdue = (lease: Lease) => lease.arrived + WAIT_MAX <= now;
+      if (!leases.waiting[0] || !isOverdue(leases.waiting[0]) || leases.awaitsStart) continue;
+      leases.giveBack((lease) => (isOverdue(lease) ? (lane.conflictsWith(lease) ? CONFLICT : RETURN) : undefined));
+      // The lower limit keeps the jobs from coming back.
+      lane.pace = new Pace();
+    }
+    if (this.#drain?.lane.wasShut) this.#drain.lastSeen = now;
+    if (this.#drain && this.#drain.lastSeen + SUSPECT_ABSENCE_MAX <= now) this.#drain = undefined;
+  }
+
+  /**
+   * Sets each lane's limit of leases: those of its running jobs, the free concurrency, and a prefetch if its jobs are
+   * quick. Every lane is offered all of the free concurrency, because the worker cannot know which queue has jobs.
+   */
+  updateLimits(): void {
+    const exclusive = this.#exclusiveLane();
+    for (const lane of this.lanes) {
+      // Quick jobs free their slots before a new lease arrives.
+      let taken = 0;
+      for (const other of this.lanes) if (other !== lane && other.pace.extra === 0) taken += other.runs.size;
+      // The cluster does not count handlers that run on after their lease.
+      let leased = 0;
+      for (const run of lane.runs.values()) if (!run.isSettled) leased++;
+      const room = this.concurrency - taken - (lane.runs.size - leased);
+      const isShut = room <= 0 || this.toStart === 0 || (exclusive !== undefined && exclusive !== lane);
+      const limit = isShut ? 0 : Math.min(room + lane.pace.extra, this.toStart + leased, PREFETCH_MAX);
+      lane.wasShut = limit <= leased;
+      const { leases } = lane.source.consumer;
+      leases.setLimit(limit);
+      if (this.toStart === 0) leases.giveBack(() => RETURN);
+    }
+  }
+
+  /** The only lane that may start jobs, because it has a suspect. */
+  #exclusiveLane(): Lane | undefined {
+    return this.lanes.find((lane) => lane.suspects > 0) ?? this.#drain?.lane;
+  }
+
+  /** Starts a drain if a suspect is next in `lane`, and postpones the suspect if the drain takes too long. */
+  #noteSuspect(now: number, lane: Lane): void {
+    const { leases } = lane.source.consumer;
+    if (this.lanes.length === 1 || !leases.waiting[0]?.message.suspect) return;
+    if ((this.#exclusiveLane() ?? lane) !== lane) return;
+    this.#drain ??= { lane, until: now + this.#drainMax, lastSeen: now };
+    this.#drain.lastSeen = now;
+    if (now < this.#drain.until) return;
+    const postponement = { action: "postpone", delay_ms: this.#drainMax } as const;
+    leases.giveBack((lease) => (lease.message.suspect ? postponement : undefined));
+    this.#drain = undefined;
+    this.#drainMax *= 2;
+  }
+}

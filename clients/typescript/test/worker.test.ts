@@ -1,0 +1,257 @@
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { type TestContext, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { DeadLetter, type Job, JobCancelledError, NotFoundError, Postpone, type QueueSettings, Retry } from "restante";
+import { Cluster, collect, gate, range, until } from "./cluster.js";
+import { FaultyProxy } from "./proxy.js";
+
+const cluster = await Cluster.start();
+
+async function setUp(t: TestContext, name: string, settings: QueueSettings = {}) {
+  const client = cluster.connect(t);
+  const queue = client.queue(name);
+  await queue.declare({ resultTtlMs: 600_000, backoffMs: 1, ...settings });
+  const send = async (payload: string, options = {}) => queue.job((await queue.send(payload, options)).id);
+  const stats = async () => (await queue.info()).stats;
+  return { client, queue, send, stats };
+}
+
+test("the end of a handler settles its job", async (t) => {
+  const { client, queue, send } = await setUp(t, "verdicts", { maxAttempts: 2 });
+  const handlers: Record<string, (job: Job) => unknown> = {
+    json: () => ({ a: 1 }),
+    bytes: () => Uint8Array.of(255),
+    surrogate: () => "\ud800",
+    nothing: () => {},
+    huge: () => "x".repeat(300_000),
+    error: () => assert.fail("boom \ud800"),
+    bad: () => Promise.reject(new DeadLetter("bad input")),
+    later: () => Promise.reject(new Retry("busy", { delayMs: 600_000 })),
+    postponed: (job) => (job.deliveryCount <= 3 ? Promise.reject(new Postpone(1)) : job.attempt),
+  };
+  await client.worker({ verdicts: (job) => handlers[job.text()]?.(job) }, { concurrency: 4 }).start();
+  const result = async (name: string) => (await send(name)).result();
+  assert.deepEqual((await result("json")).json(), { a: 1 });
+  assert.deepEqual((await result("bytes")).bytes(), Uint8Array.of(255));
+  assert.equal((await result("surrogate")).text(), "\ufffd");
+  assert.equal((await result("nothing")).json(), null);
+  assert.equal((await result("postponed")).json(), 1);
+  await assert.rejects(result("huge"), { name: "JobFailedError", message: /result has 300000 bytes/ });
+  await assert.rejects(result("error"), { name: "JobFailedError", message: /boom/ });
+  await assert.rejects(result("bad"), { name: "JobFailedError", message: /bad input/ });
+  const dead = await collect(queue.deadLetters());
+  assert.deepEqual(
+    dead.map((message) => message.deadLetter?.attempts),
+    [2, 2, 1],
+  );
+
+  const later = await send("later");
+  await until(async () => (await later.info()).error === "busy");
+  await assert.rejects(later.wait({ timeoutMs: 1 }), { name: "JobPendingError", code: "retrying" });
+  assert.equal(await later.runNow(), true);
+  assert.equal((await later.wait()).state, "dead_lettered");
+  await queue.pause();
+  assert.deepEqual(await client.queue("verdicts.dlq").redrive(), { moved: 4, skipped: 0 });
+});
+
+test("several queues share one concurrency, and quick jobs each run once", async (t) => {
+  const [a, b] = [await setUp(t, "a"), await setUp(t, "b")];
+  await Promise.all([a.queue.sendMany(range(1500)), b.queue.sendMany(range(1500))]);
+  const seen = new Set<number>();
+  let most = 0;
+  const handler = async (job: Job) => {
+    seen.add(job.id);
+    most = Math.max(most, worker.running);
+    await sleep(0);
+  };
+  const worker = a.client.worker({ a: handler, b: handler }, { concurrency: 5, maxJobs: 3000 });
+  await worker.run();
+  assert.deepEqual([seen.size, most], [3000, 5]);
+  assert.deepEqual([(await a.stats()).counters.acked, (await b.stats()).counters.acked], [1500, 1500]);
+  assert.deepEqual([(await a.stats()).consumers, a.client.warnings], [0, []]);
+});
+
+test("a job outlasts its lease, and reports progress", async (t) => {
+  const { client, send } = await setUp(t, "long", { leaseMs: 1500 });
+  const finish = gate();
+  const handler = async (job: Job) => {
+    for (const percent of range(100)) job.progress(percent);
+    await Promise.all([sleep(3500), finish.opened]);
+    job.progress("done");
+    return job.deliveryCount;
+  };
+  await client.worker({ long: handler }).start();
+  const job = await send("x");
+  await until(async () => (await job.info()).progress === "99").finally(finish.open);
+  assert.equal((await job.result()).json(), 1);
+});
+
+test("the signal tells of a cancellation and of a timeout", async (t) => {
+  const { client, send } = await setUp(t, "signals", { maxAttempts: 1 });
+  const reasons: string[] = [];
+  const worker = client.worker({
+    signals: async (job, { signal }) => {
+      if (job.text() === "slow") job.setTimeout(10);
+      await once(signal, "abort");
+      reasons.push(signal.reason.code);
+    },
+  });
+  await worker.start();
+  const cancelled = await send("x");
+  await until(() => worker.running);
+  await cancelled.cancel();
+  await assert.rejects(cancelled.result(), JobCancelledError);
+  await assert.rejects((await send("slow")).result(), /timed out after 10 ms/);
+  assert.deepEqual(reasons, ["cancelled", "timed_out"]);
+});
+
+test("a job is not started again while its first handler runs", async (t) => {
+  const { client, send } = await setUp(t, "twice");
+  const finish = gate();
+  const events: string[] = [];
+  const handler = async (job: Job) => {
+    events.push(`start ${job.attempt}`);
+    if (job.attempt === 1) {
+      job.setTimeout(10);
+      await finish.opened;
+    }
+    events.push(`end ${job.attempt}`);
+    return job.deliveryCount;
+  };
+  await client.worker({ twice: handler }, { concurrency: 4 }).start();
+  const job = await send("x");
+  // The worker postpones the job that it cannot start, which is the only way to this state without a due retry.
+  await until(async () => {
+    const { due, state } = await job.info();
+    return events.length > 1 || (state === "retrying" && Date.parse(due ?? "") > Date.now() + 100);
+  }).finally(finish.open);
+  await job.result();
+  assert.deepEqual(events, ["start 1", "end 1", "start 2", "end 2"]);
+});
+
+test("prefetched jobs go back when jobs turn slow, and stopping waits for the running one", async (t) => {
+  const { client, queue, stats } = await setUp(t, "slow");
+  await queue.sendMany(range(600));
+  const [slow, finish, stop] = [gate(), gate(), new AbortController()];
+  const handler = async (job: Job) => {
+    if (job.json() !== 300) return;
+    slow.open();
+    await finish.opened;
+  };
+  const finished = client.worker({ slow: handler }, { signal: stop.signal }).run();
+  await slow.opened;
+  await until(async () => (await stats()).ready === 299).finally(() => {
+    stop.abort();
+    finish.open();
+  });
+  await finished;
+  assert.equal((await stats()).counters.acked, 301);
+  assert.deepEqual(new Set((await collect(queue.peek())).map((message) => message.attempt)), new Set([1]));
+});
+
+test("a job that outlasts the shutdown returns without an attempt", async (t) => {
+  const { client, send } = await setUp(t, "shutdown");
+  const started = gate<AbortSignal>();
+  const job = await send("x");
+  const worker = client.worker(
+    { shutdown: (_, { signal }) => new Promise(() => started.open(signal)) },
+    { shutdownTimeoutMs: 10 },
+  );
+  const finished = worker.run();
+  const signal = await started.opened;
+  worker.stop();
+  await finished;
+  const { state, attempts } = await job.info();
+  assert.deepEqual([signal.reason.code, state, attempts], ["shutdown", "ready", 0]);
+});
+
+test("ack-and-send waits for a full queue without spending an attempt", async (t) => {
+  const proxy = await FaultyProxy.start(t, cluster.servers[0] as string);
+  const { send } = await setUp(t, "stage", { maxAttempts: 1 });
+  const next = await setUp(t, "next", { maxMessages: 1 });
+  await next.send("blocker");
+  const handler = (job: Job) => job.ackAndSend([{ to: { queue: "next" }, payload: "result" }]);
+  await cluster.connect(t, { servers: proxy.url }).worker({ stage: handler }).start();
+  const job = await send("x");
+  await until(() => proxy.requests.filter((request) => request.includes("/leases/")).length >= 3);
+  await next.queue.purge();
+  await job.result();
+  assert.deepEqual(
+    (await collect(next.queue.peek())).map((message) => message.text()),
+    ["result"],
+  );
+});
+
+test("a result waits for storage without spending an attempt", async (t) => {
+  await cluster.api("POST", "/namespaces", { name: "small", quotas: { storage_bytes: 300_000 } });
+  const client = cluster.connect(t, { namespace: "small" });
+  const [queue, ballast] = [client.queue("results"), client.queue("ballast")];
+  await Promise.all([queue.declare({ resultTtlMs: 600_000, maxAttempts: 1, leaseMs: 1500 }), ballast.declare()]);
+  await ballast.send("x".repeat(200_000));
+  const job = queue.job((await queue.send("x")).id);
+  let runs = 0;
+  await client.worker({ results: () => String(++runs).repeat(150_000) }).start();
+  await until(() => runs);
+  await assert.rejects(job.wait({ timeoutMs: 2500 }), { code: "in_flight" }).finally(() => ballast.purge());
+  assert.equal((await job.result()).text(), "1".repeat(150_000));
+});
+
+test("a worker that was away too long loses its lease, and goes on", async (t) => {
+  const proxy = await FaultyProxy.start(t, cluster.servers[0] as string);
+  const { send } = await setUp(t, "away");
+  let reason = "";
+  const worker = cluster.connect(t, { servers: proxy.url }).worker({
+    away: async (job, { signal }) => {
+      if (job.deliveryCount > 1) return reason;
+      await once(signal, "abort");
+      reason = signal.reason.code;
+      return "ignored";
+    },
+  });
+  await worker.start();
+  const job = await send("x");
+  await until(() => worker.running);
+  proxy.isDown = true;
+  proxy.cut();
+  await until(async () => (await job.info()).state !== "in_flight").finally(() => (proxy.isDown = false));
+  assert.equal((await job.result()).text(), "lease_lost");
+});
+
+test("a suspect runs alone across queues", async (t) => {
+  const [crashing, other] = [await setUp(t, "crashing"), await setUp(t, "other")];
+  const suspect = await crashing.send("x");
+  await other.queue.sendMany(range(2000));
+  const crash = `import { connect } from "restante";
+    await connect().worker({ crashing: (job) => new Promise(() => {
+      job.progress("started");
+      setInterval(async () => (await connect().queue("crashing").job(job.id).info()).progress && process.exit(), 50);
+    }) }).run();`;
+  await cluster.script(crash);
+  const worker = other.client.worker(
+    {
+      other: () => sleep(100),
+      crashing: async (job) => {
+        const before = worker.running;
+        await sleep(300);
+        return [job.suspect, before, worker.running];
+      },
+    },
+    { concurrency: 4 },
+  );
+  await worker.start();
+  assert.deepEqual((await suspect.result()).json(), [true, 1, 1]);
+  const { acked } = (await other.stats()).counters;
+  await until(async () => (await other.stats()).counters.acked > acked);
+});
+
+test("a missing or deleted queue ends the worker", async (t) => {
+  const { client, queue } = await setUp(t, "deleted");
+  await assert.rejects(client.worker({ deleted() {}, missing() {} }).run(), {
+    name: "NotFoundError",
+    message: /"missing"/,
+  });
+  const worker = client.worker({ deleted() {} });
+  await worker.start();
+  await Promise.all([queue.delete(), assert.rejects(worker.run(), NotFoundError)]);
+});

@@ -1,0 +1,245 @@
+"""Drives a worker in any language, and observes it through its handler and the HTTP API only.
+
+The contract of a worker program:
+
+* It serves the given queues with the given concurrency, at the servers in `RESTANTE_SERVERS`, and stops on SIGTERM.
+* A job is the task `run` with the argument `name`. Its handler connects to the Unix socket `DRIVER`, and writes the
+  name as a line.
+* If the handler is told that its job is interrupted, it writes the line `interrupted`, and goes on.
+* The handler waits for a line of JSON, closes the connection, and returns so that this JSON is the job's result.
+
+So the driver decides how long each run takes, and a run lasts as long as its connection.
+"""
+
+import json
+import os
+import random
+import select
+import signal
+import socket
+import socketserver
+import subprocess
+import sys
+import threading
+import time
+import urllib.request
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+HERE = Path(__file__).parent
+RESTANTE = os.environ["RESTANTE"]
+# Only a scenario that fails waits this long, in seconds.
+TIMEOUT = 60
+
+COMMANDS: dict[str, Callable[[str, list[str]], list[str]]] = {
+    "rust": lambda concurrency, queues: [os.environ["RUST_WORKER"], concurrency, *queues],
+    "python": lambda concurrency, queues: [
+        *("restante-worker", "worker:tasks", "--concurrency", concurrency),
+        *(f"--queue={queue}" for queue in queues),
+    ],
+    "typescript": lambda concurrency, queues: ["node", os.environ["NODE_WORKER"], concurrency, *queues],
+    "cli": lambda concurrency, queues: [
+        *(RESTANTE, "work", *queues, "--concurrency", concurrency),
+        *("--", sys.executable, "-I", "-S", "program.py"),
+    ],
+}
+
+
+def eventually(condition: Callable[[], T | None], what: str) -> T:
+    deadline = time.monotonic() + TIMEOUT
+    while not (value := condition()):
+        assert time.monotonic() < deadline, f"timed out waiting until {what}"
+        time.sleep(0.05)
+    return value
+
+
+def throughout(seconds: float, check: Callable[[], None]) -> None:
+    """Gives a fault time to show. A slow machine can hide the fault, but cannot make `check` fail."""
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline:
+        check()
+        time.sleep(0.1)
+    check()
+
+
+def free_addresses() -> Iterator[str]:
+    """The ports are below the ephemeral range, so that no outgoing connection takes one while its server is down."""
+    for port in random.sample(range(10_000, 30_000), 1000):
+        with socket.socket() as probe:
+            if probe.connect_ex(("127.0.0.1", port)) != 0:
+                yield f"127.0.0.1:{port}"
+
+
+class Cluster:
+    """Three server processes."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.addresses = dict(zip("abc", free_addresses(), strict=False))
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+
+    def heal(self) -> None:
+        """Starts the servers that are not running, and waits until all serve and vote."""
+        members = ",".join(f"{name}={address}" for name, address in self.addresses.items())
+        for name in self.addresses.keys() - self.processes.keys():
+            command = [RESTANTE, "serve", "--name", name, "--cluster", members, "--data", name, "--segment", "1MiB"]
+            with open(self.directory / f"{name}.log", "ab") as log:
+                self.processes[name] = subprocess.Popen(command, cwd=self.directory, stderr=log)
+
+        def is_whole() -> bool:
+            assert all(process.poll() is None for process in self.processes.values()), "a server has exited"
+            with suppress(OSError):
+                return all(server["voter"] and server["ready"] for server in self.call("GET", "cluster")["servers"])
+            return False
+
+        try:
+            eventually(is_whole, "all servers are ready")
+        except AssertionError as error:
+            for name in self.addresses:
+                error.add_note(f"server {name}:\n{(self.directory / f'{name}.log').read_text()[-3000:]}")
+            raise
+
+    def kill(self, name: str) -> None:
+        with self.processes.pop(name) as process:
+            process.kill()
+
+    def close(self) -> None:
+        for name in list(self.processes):
+            self.kill(name)
+
+    def call(self, method: str, path: str, body: object = None) -> Any:
+        request = urllib.request.Request(
+            f"http://{self.addresses[min(self.processes)]}/v1/{path}",
+            None if body is None else json.dumps(body).encode(),
+            {"Content-Type": "application/json"},
+            method=method,
+        )
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=TIMEOUT) as response:
+            return json.loads(response.read() or "null")
+
+    def make_leader(self, name: str) -> None:
+        self.call("PUT", "leader", {"server": name})
+        eventually(lambda: self.call("GET", "status")["leader"] == name, f"{name} leads")
+
+
+class Queue:
+    def __init__(self, cluster: Cluster, **settings: object) -> None:
+        self.cluster, self.name = cluster, f"q{random.getrandbits(48):x}"
+        self._ids: dict[str, int] = {}
+        self.call("PUT", "", {"result_ttl_ms": 3_600_000, "backoff_ms": 10, **settings})
+
+    def call(self, method: str, path: str, body: object = None) -> Any:
+        return self.cluster.call(method, f"queues/{self.name}{path}", body)
+
+    def send(self, *names: str) -> None:
+        for name in names:
+            message = {"to": {"queue": self.name}, "payload_json": {"name": name}, "headers": {"task": "run"}}
+            self._ids[name] = self.cluster.call("POST", "messages", message)["message_id"]
+
+    def job(self, name: str) -> Any:
+        return self.call("GET", f"/jobs/{self._ids[name]}")
+
+    def cancel(self, name: str) -> None:
+        self.call("POST", f"/jobs/{self._ids[name]}/cancel")
+
+    def outcome(self, name: str) -> tuple[str, int, object]:
+        """Waits for the end of a job, and returns its state, its failed attempts and its result."""
+        job = eventually(lambda: (job := self.job(name))["ended"] and job, f"job {name} has ended")
+        return job["state"], job["attempts"], job.get("result_json")
+
+    def consumers(self) -> Any:
+        return self.call("GET", "/consumers")["consumers"]
+
+
+class Run:
+    """One call of a handler."""
+
+    def __init__(self, name: str, connection: socket.socket) -> None:
+        self.name, self._connection = name, connection
+        self.interrupted = self.finished = False
+
+    @property
+    def running(self) -> bool:
+        """Asks the socket, because the thread that reads it may not have seen its end yet."""
+        if self.finished or self._connection.fileno() < 0:
+            return False
+        poll = select.poll()
+        poll.register(self._connection, select.POLLHUP)
+        return not poll.poll(0)
+
+    def finish(self, result: object) -> None:
+        self.finished = True
+        # The handler is gone if its process was killed.
+        with suppress(OSError):
+            self._connection.sendall(json.dumps(result).encode() + b"\n")
+
+
+class Worker:
+    """A worker program, and the runs of all processes that it has had."""
+
+    def __init__(self, language: str, cluster: Cluster, path: Path) -> None:
+        self._command = COMMANDS[language]
+        self._environment = {"DRIVER": str(path), "RESTANTE_SERVERS": ",".join(cluster.addresses.values())}
+        self.process: subprocess.Popen[bytes] | None = None
+        self.runs: list[Run] = []
+        self.overlaps: list[str] = []
+        """The jobs that started while they were running."""
+        self._lock = threading.Lock()
+        self._listener = socketserver.ThreadingUnixStreamServer(str(path), self._observe)
+        self._listener.daemon_threads = True
+        threading.Thread(target=self._listener.serve_forever, args=[0.05]).start()
+
+    def _observe(self, connection: socket.socket, *_: object) -> None:
+        with suppress(ConnectionError), connection.makefile() as lines:
+            if not (name := lines.readline().strip()):
+                return
+            run = Run(name, connection)
+            with self._lock:
+                if any(other.running for other in self.runs_of(name)):
+                    self.overlaps.append(name)
+                self.runs.append(run)
+            if name.startswith("quick"):
+                run.finish(name)
+            for line in lines:
+                run.interrupted |= line == "interrupted\n"
+
+    def start(self, *queues: Queue, concurrency: int) -> None:
+        command = self._command(str(concurrency), [queue.name for queue in queues])
+        environment = {**os.environ, **self._environment}
+        self.process = subprocess.Popen(
+            command, cwd=HERE, env=environment, stdout=subprocess.DEVNULL, start_new_session=True
+        )
+
+    def runs_of(self, name: str) -> list[Run]:
+        return [run for run in self.runs if run.name == name]
+
+    def started(self, name: str, number: int = 1) -> Run:
+        """Waits for a run of a job, counting from 1."""
+
+        def find() -> list[Run]:
+            assert self.process and self.process.poll() is None, "the worker has exited"
+            return self.runs_of(name)[number - 1 :]
+
+        return eventually(find, f"run {number} of job {name} starts")[0]
+
+    def signal(self, number: int) -> None:
+        """Signals the whole process group."""
+        assert self.process
+        os.killpg(self.process.pid, number)
+
+    def kill(self) -> None:
+        if self.process:
+            with suppress(ProcessLookupError):
+                self.signal(signal.SIGKILL)
+            self.process.wait()
+            self.process = None
+        for run in self.runs:
+            run.finish(None)
+
+    def close(self) -> None:
+        self.kill()
+        self._listener.shutdown()
+        self._listener.server_close()
