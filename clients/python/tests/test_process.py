@@ -104,6 +104,28 @@ for _ in range(2):
             assert len(set(parent.finish())) == 2, parent.errors
 
 
+def test_child_of_a_c_program_waits_for_none_of_its_parents_threads(cluster: Cluster, inbox: Inbox) -> None:
+    """uWSGI can fork without telling Python, for which the parent's threads are then still alive."""
+    program = """
+import ctypes, os, pathlib, sys, threading, restante
+from restante import _background
+_background._EXIT_SECONDS_MAX = 3600
+client = restante.connect()
+client.inbox(sys.argv[1]).send("parent")
+# The child would deadlock if another thread were waiting for the GIL. Reading a file releases the GIL.
+for thread in set(threading.enumerate()) - {threading.current_thread()}:
+    while "State:\\tS" not in pathlib.Path(f"/proc/self/task/{thread.native_id}/status").read_text():
+        pass
+if (child := ctypes.PyDLL(None).fork()) == 0:
+    client.producer().send(sys.argv[1], "child")
+else:
+    print(os.waitpid(child, 0)[1])
+"""
+    with cluster.python("-c", program, inbox.name) as parent:
+        assert parent.finish() == ["0"]
+    assert inbox.info().stats.ready == 2
+
+
 @pytest.mark.parametrize("end", ["pass", "del client, producer"])
 def test_exit_is_clean_and_completes_queued_sends(cluster: Cluster, inbox: Inbox, end: str) -> None:
     program = f"""

@@ -1,6 +1,6 @@
 """TLS, credentials, and the management of users and namespaces."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 
 import pytest
@@ -78,6 +78,27 @@ def test_permissions_and_revocation(secure_cluster: Cluster, admin: Client, name
         access.revoke_token(token.id)
         with pytest.raises(restante.AuthenticationError):
             jobs.receive()
+
+
+@pytest.mark.parametrize("many", [False, True])
+def test_client_recovers_from_rejected_credentials(
+    secure_cluster: Cluster, admin: Client, name: str, many: bool
+) -> None:
+    admin.access.create_user(name, "app")
+    token = admin.access.create_token(name)
+    with secure_cluster.connect(token=lambda: token.secret) as client:
+        tasks = restante.Tasks(client)
+        call = tasks.declare("task", queue=name).prepare()
+        call.enqueue()
+        jobs = client.queue(name).consume()
+        admin.access.revoke_token(token.id)
+        with pytest.raises(restante.AuthenticationError):
+            list(jobs)
+        enqueue: Callable[[], object] = (lambda: tasks.enqueue_many([call])) if many else call.enqueue
+        with pytest.raises(restante.AuthenticationError):
+            enqueue()
+        token = admin.access.create_token(name)
+        enqueue()
 
 
 def test_users_and_roles(admin: Client, name: str) -> None:

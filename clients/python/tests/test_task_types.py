@@ -3,7 +3,7 @@
 import asyncio
 import enum
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -14,7 +14,7 @@ import pydantic
 import pytest
 
 import restante
-from restante.tasks import TaskHandle
+from restante.tasks import Task, TaskHandle
 
 
 class Color(enum.Enum):
@@ -95,6 +95,90 @@ def test_wrong_arguments_fail_at_enqueue_and_are_named() -> None:
         tasks.declare("other", signature=add).enqueue(1, b=None)  # type: ignore[arg-type]
     with pytest.raises(TypeError, match="'calls'"):
         tasks.enqueue_many([(1, 2)])  # type: ignore[arg-type]
+
+
+class Login(pydantic.BaseModel):
+    password: pydantic.SecretStr
+
+
+class RevealedLogin(Login):
+    @pydantic.field_serializer("password", when_used="json")
+    def reveal(self, password: pydantic.SecretStr) -> str:
+        return password.get_secret_value()
+
+
+class Reading(pydantic.BaseModel):
+    value: float | None
+
+
+class Estimate(pydantic.BaseModel):
+    value: float | None
+
+
+@dataclass
+class Discounted(Line):
+    percent: int
+
+
+def identity(annotation: object, client: restante.Client, queue: str) -> tuple[restante.Tasks, Task[[Any], Any]]:
+    def function(value: Any) -> Any:
+        return value
+
+    function.__annotations__ = {"value": annotation, "return": annotation}
+    tasks = restante.Tasks(client)
+    return tasks, tasks.task(queue=queue)(function)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "text"),
+    [
+        (pydantic.SecretStr, pydantic.SecretStr("hunter2"), "'value': a SecretStr would arrive as asterisks"),
+        (pydantic.SecretBytes, pydantic.SecretBytes(b"hunter2"), "'value'"),
+        (list[Login], [Login(password=pydantic.SecretStr("hunter2"))], "'value.0.password': a SecretStr"),
+        (Any, {"a": Login(password=pydantic.SecretStr("hunter2"))}, "'value.a.password': a SecretStr"),
+        (Line, Discounted(Decimal(1), Color.RED, b"", 10), "this Discounted would arrive as Line"),
+        (Reading | Estimate, Estimate(value=1), "this Estimate would arrive as Reading"),
+        (bytes | str, "text", "this str would arrive as bytes"),
+        (Reading, Reading(value=math.nan), "'value.value': nan would arrive as None"),
+        (pydantic.JsonValue, [math.inf], "'value.0': inf would arrive as 'Infinity'"),
+        (dict[tuple[int, int], int], {(1, 2): 3}, "a worker could not read"),
+    ],
+)
+def test_argument_that_would_not_arrive_fails_at_enqueue(
+    client: restante.Client, name: str, annotation: object, value: object, text: str
+) -> None:
+    with pytest.raises(TypeError, match=text) as error:
+        identity(annotation, client, name)[1].enqueue(value)
+    assert "hunter2" not in str(error.value)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "expected"),
+    [
+        (RevealedLogin, login := RevealedLogin(password=pydantic.SecretStr("hunter2")), login),
+        (str, "*" * 10, "*" * 10),
+        (float, math.nan, pytest.approx(math.nan, nan_ok=True)),
+        (Sequence[int], (1, 2), [1, 2]),
+        (Any, (Reading(value=1), Color.RED), [{"value": 1}, "red"]),
+    ],
+)
+def test_harmless_conversion_is_accepted(
+    client: restante.Client, name: str, annotation: object, value: object, expected: object
+) -> None:
+    tasks, task = identity(annotation, client, name)
+    with tasks.background_worker():
+        assert task.enqueue(value).result() == expected
+
+
+def test_secret_is_no_result(client: restante.Client, name: str) -> None:
+    tasks = restante.Tasks(client)
+
+    @tasks.task(queue=name)
+    def log_in() -> Login:
+        return Login(password=pydantic.SecretStr("hunter2"))
+
+    with tasks.background_worker(), pytest.raises(restante.JobFailedError, match="'password': a SecretStr"):
+        log_in.enqueue().result()
 
 
 def test_wrong_declarations_fail_at_once() -> None:

@@ -60,6 +60,7 @@ def test_signal_finishes_the_running_jobs_and_starts_no_more(
     # A terminal signals the whole group, so a supervised process gets this signal as well as its supervisor's.
     os.killpg(worker.process.pid, signal.SIGINT)
     worker.await_error("got SIGINT")
+    worker.await_error("starting no more jobs")
     gate.touch()
     assert worker.finish() == []
     assert [handle.result() for handle in running] == [pid, pid]
@@ -80,6 +81,7 @@ def test_end_of_grace_or_second_signal_gives_jobs_back(
         worker.await_error("got SIGTERM")
         worker.process.terminate()
     worker.finish(status=1)
+    eventually(lambda: all(handle.info().state != "in_flight" for handle in running))
     assert [(job.state, job.attempts) for job in (handle.info() for handle in running)] == [("ready", 0)] * 2
     assert not is_alive(pid)
 
@@ -122,9 +124,9 @@ def test_hung_task_that_holds_the_gil_costs_its_neighbour_no_attempt(
     first = int(worker.line())
     with pytest.raises(restante.JobFailedError, match="timed out after 100ms"):
         enqueue("hang", hold_gil=True).result()
+    eventually(lambda: not is_alive(first))
     gate.touch()
     assert neighbour.result() != first
-    assert not is_alive(first)
 
 
 @pytest.mark.parametrize(

@@ -4,6 +4,7 @@ import asyncio
 import sys
 import threading
 from collections.abc import Callable
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
@@ -95,6 +96,55 @@ def test_how_a_task_ends(tasks: Tasks, name: str) -> None:
                 end.enqueue(how).result()
 
 
+@dataclass(frozen=True)
+class Frozen(Exception):
+    code: int
+
+
+class Later(restante.Postpone):
+    def __init__(self) -> None: ...
+
+
+@pytest.mark.parametrize(("error", "text"), [(Frozen(7), "Frozen: 7"), (Later(), "no attribute 'delay'")])
+def test_unusual_exception_fails_only_its_job(tasks: Tasks, name: str, error: Exception, text: str) -> None:
+    @tasks.task(queue=name)
+    def fail() -> None:
+        raise error
+
+    task = tasks.task(queue=name)(add)
+    with tasks.background_worker():
+        with pytest.raises(restante.JobFailedError, match=f"attempt 2: .*{text}"):
+            fail.enqueue().result()
+        assert task.enqueue(1).result() == 11
+
+
+def test_exit_in_a_child_of_an_async_task_spares_the_event_loop(tasks: Tasks, name: str) -> None:
+    started, gate = threading.Event(), asyncio.Event()
+
+    @tasks.task(queue=name)
+    async def neighbour() -> int:
+        started.set()
+        await gate.wait()
+        return current_async_job().attempt
+
+    @tasks.task(queue=name)
+    async def parent() -> None:
+        async def child() -> None:
+            sys.exit(3)
+
+        try:
+            await asyncio.gather(child())
+        finally:
+            gate.set()
+
+    with tasks.background_worker():
+        waiting = neighbour.enqueue()
+        started.wait()
+        with pytest.raises(restante.JobFailedError, match="attempt 2: SystemExit: 3"):
+            parent.enqueue().result()
+        assert waiting.result() == 1
+
+
 def test_bad_jobs_are_dead_lettered_at_once_and_the_worker_goes_on(tasks: Tasks, name: str) -> None:
     task, queue = tasks.task(queue=name, name="add")(add), tasks.queue(name)
     reasons = {
@@ -115,6 +165,18 @@ def test_bad_jobs_are_dead_lettered_at_once_and_the_worker_goes_on(tasks: Tasks,
         assert task.handle(queue.send(b'{"a": 1}', headers={"task": "add"}).id).result() == 11
         with tasks.client.requester() as requester:
             assert requester.request(queue, {"a": 2}, headers={"task": "add"}, timeout=60).json() == 12
+
+
+def test_misspelt_names_get_hints(tasks: Tasks, name: str, caplog: pytest.LogCaptureFixture) -> None:
+    task = tasks.task(queue=name)(add)
+    tasks.queue(f"{name}-settings", max_attempts=1)
+    with pytest.raises(TimeoutError, match="still waiting for a worker"):
+        task.enqueue(1).result(timeout=0.01)
+    with tasks.background_worker([name, f"{name}-served"]):
+        with pytest.raises(restante.JobFailedError, match="but has test_tasks.add"):
+            tasks.declare("test_task.add", queue=name).enqueue(a=1).result(timeout=60)
+    assert f"serving queue {name}-served, which no task names" in caplog.text
+    assert f"queue {name}-settings has settings, but no task names it" in caplog.text
 
 
 def test_timeouts_and_cancellation_interrupt_tasks(tasks: Tasks, name: str) -> None:
@@ -161,8 +223,9 @@ def test_enqueue_many_keeps_order_and_reports_each_failure(tasks: Tasks, name: s
 def test_queue_is_declared_with_its_settings_and_again_after_its_deletion(tasks: Tasks, name: str) -> None:
     queue = tasks.queue(name, result_ttl=None, dead_letter_queue=f"{name}-failed")
     task = tasks.declare("other", queue=name)
-    for _ in range(2):
-        task.enqueue(width=3)
+    call = task.prepare(width=3)
+    for many in [False, False, True]:
+        assert tasks.enqueue_many([call]) if many else call.enqueue()
         settings = queue.info().settings
         assert (settings.result_ttl, settings.retry.max_attempts) == (None, 2)
         assert queue.delete() == 1

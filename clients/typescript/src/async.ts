@@ -85,11 +85,13 @@ export class Batcher<T> {
   readonly #write: (values: T[]) => Promise<unknown>;
   #next: { values: T[]; written: Promise<void> } | undefined;
   #last: Promise<void> = Promise.resolve();
+  readonly #onError: () => void;
   /** Why a write has failed, if one has. */
   error: unknown;
 
-  constructor(write: (values: T[]) => Promise<unknown>) {
+  constructor(write: (values: T[]) => Promise<unknown>, onError: () => void) {
     this.#write = write;
+    this.#onError = onError;
   }
 
   /** Resolves when `value` is written. Awaiting that is optional. */
@@ -103,6 +105,7 @@ export class Batcher<T> {
       this.#next = { values, written };
       this.#last = written.catch((error) => {
         this.error ??= error;
+        this.#onError();
       });
     }
     this.#next.values.push(value);
@@ -112,5 +115,48 @@ export class Batcher<T> {
   /** Resolves when all writes so far have succeeded or failed. */
   idle(): Promise<void> {
     return this.#last;
+  }
+}
+
+/** Limits how many calls run at once. The others wait in order. */
+export class Semaphore {
+  readonly #waiting = new Set<() => void>();
+  #free: number;
+
+  constructor(permits: number) {
+    this.#free = permits;
+  }
+
+  get isFull(): boolean {
+    return this.#free === 0;
+  }
+
+  /** @param signal Ends the wait for a permit. */
+  async run<T>(call: () => Promise<T>, signal: AbortSignal | undefined): Promise<T> {
+    if (this.isFull) await this.#inherit(signal);
+    else this.#free--;
+    try {
+      return await call();
+    } finally {
+      const [next] = this.#waiting;
+      if (next) next();
+      else this.#free++;
+    }
+  }
+
+  /** Waits for the permit of a call that ends. */
+  #inherit(signal: AbortSignal | undefined): Promise<void> {
+    return new Promise((resolve, reject) => {
+      const grant = () => {
+        this.#waiting.delete(grant);
+        forget();
+        resolve();
+      };
+      this.#waiting.add(grant);
+      const forget = onAbort(signal, () => {
+        this.#waiting.delete(grant);
+        reject(signal?.reason);
+      });
+    });
   }
 }

@@ -1,9 +1,9 @@
 import { type CallOptions, checkOptions, show } from "./arguments.js";
-import { Batcher, ignore } from "./async.js";
+import { type Batcher, ignore } from "./async.js";
 import { type Context, Handle } from "./handle.js";
 import { encodeAll, type Outgoing } from "./message.js";
 import { encodeStart, READ_OPTIONS, type ReadOptions, readPages, type Start, TopicMessage } from "./pages.js";
-import { iterate } from "./transport/iterate.js";
+import { confirmations, iterate } from "./transport/iterate.js";
 import type { Query, Request } from "./transport/transport.js";
 import { type Camel, camel, type Wire } from "./wire.js";
 
@@ -35,7 +35,8 @@ export class CursorMessage extends TopicMessage {
 
   /**
    * Advances the cursor past this message and all before it, and resolves when that is durable. Awaiting it is
-   * optional: the end of the iteration waits for all commits, and the iterator throws if one has failed.
+   * optional: the end of the iteration waits for all commits, and the iterator throws if one has failed. Until then,
+   * commits wait out any outage.
    */
   commit(): Promise<void> {
     return this.#opened.commits.add(this.offset);
@@ -84,21 +85,19 @@ export class Cursor extends Handle {
     let opened: Opened | undefined;
 
     const open = () => this.call<Wire["OpenedCursor"]>("opening", "POST", "/open", { body: start });
-    const bind = (epoch: number) => this.#bind(epoch, sender);
+    const bind = (epoch: number, iteration: AbortController) => this.#bind(epoch, sender, iteration);
     const read = (epoch: number, signal: AbortSignal) => (request: Partial<Request>) => {
       const query: Query = { ...request.query, epoch };
       return this.call<Wire["TopicMessages"]>("reading", "GET", "/messages", { ...request, query, signal });
     };
-    async function* messages(signal: AbortSignal) {
+    async function* messages(iteration: AbortController) {
+      const { signal } = iteration;
       signal.throwIfAborted();
       opening = open();
       const { epoch, bookmark } = await opening;
-      opened = bind(epoch);
+      opened = bind(epoch, iteration);
       for await (const page of readPages(read(epoch, signal), { bookmark }, follow, onMissed)) {
-        for (const message of page.messages) {
-          yield new CursorMessage(message, page, opened);
-          if (opened.commits.error) return;
-        }
+        for (const message of page.messages) yield new CursorMessage(message, page, opened);
       }
     }
     return iterate(transport, options.signal, messages, async () => {
@@ -112,12 +111,12 @@ export class Cursor extends Handle {
     });
   }
 
-  #bind(epoch: number, from: string | undefined): Opened {
+  #bind(epoch: number, from: string | undefined, iteration: AbortController): Opened {
     const commit = async (body: Omit<Wire["CommitRequest"], "epoch">, signal?: AbortSignal) => {
       await this.call("committing", "POST", "/commit", { body: { ...body, epoch }, signal });
     };
     return {
-      commits: new Batcher((offsets) => commit({ up_to: offsets.reduce((a, b) => Math.max(a, b)) })),
+      commits: confirmations(iteration, (offsets) => commit({ up_to: offsets.reduce((a, b) => Math.max(a, b)) })),
       send: (offset, send, signal) => commit({ up_to: offset, from, send }, signal),
     };
   }

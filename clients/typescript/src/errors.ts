@@ -156,9 +156,15 @@ function classOf({ status, code, outcome }: Wire["Problem"]): typeof RestanteErr
   return status === 503 ? UnavailableError : RejectedError;
 }
 
+/** The server's advice for these codes names HTTP routes. */
+const DETAILS: Record<string, string> = {
+  no_such_queue: "the queue does not exist; create it with queue.declare()",
+  not_retained: "the topic is not retained; call topic.retain() before publishing",
+};
+
 /** @param action What has failed, such as `sending to queue "jobs"`. */
 export function fromProblem(action: string, problem: Wire["Problem"]): RestanteError {
-  return new (classOf(problem))(`${action}: ${problem.detail}`, { problem: camel(problem) });
+  return new (classOf(problem))(`${action}: ${DETAILS[problem.code] ?? problem.detail}`, { problem: camel(problem) });
 }
 
 export function invalid(message: string, cause?: unknown): InvalidArgumentError {

@@ -1,11 +1,11 @@
 import { type CallOptions, checkInteger, checkOptions, milliseconds, show } from "./arguments.js";
-import { Batcher, ignore, randomId } from "./async.js";
+import { type Batcher, ignore, randomId } from "./async.js";
 import { hasCode } from "./errors.js";
 import { type Context, Recipient } from "./handle.js";
 import { type Destination, encodeAll, Message, type MessageOptions, type Outgoing, replyTo } from "./message.js";
 import type { Payload } from "./payload.js";
 import { streamMessages } from "./transport/events.js";
-import { iterate } from "./transport/iterate.js";
+import { confirmations, iterate } from "./transport/iterate.js";
 import { type Camel, camel, snake, type Wire } from "./wire.js";
 
 /** An inbox's settings, retry policy and statistics. */
@@ -49,7 +49,7 @@ export class InboxMessage extends Message {
 
   /**
    * Acks this message and no other, and resolves when that is durable. Awaiting it is optional: the end of the
-   * iteration waits for all acks, and the iterator throws if one has failed.
+   * iteration waits for all acks, and the iterator throws if one has failed. Until then, acks wait out any outage.
    */
   ack(): Promise<void> {
     return this.#attachment.acks.add(this.offset);
@@ -123,16 +123,16 @@ export class Inbox extends Recipient {
     let delivered: number | undefined;
 
     const attach = (signal: AbortSignal) => this.#attach(prefetch, signal);
-    const bind = (attached: Wire["AttachResponse"]) => this.#bind(attached);
-    async function* messages(signal: AbortSignal) {
+    const bind = (attached: Wire["AttachResponse"], iteration: AbortController) => this.#bind(attached, iteration);
+    async function* messages(iteration: AbortController) {
+      const { signal } = iteration;
       attaching = attach(signal);
       const attached = await attaching;
-      attachment = bind(attached);
+      attachment = bind(attached, iteration);
       const query = () => ({ consumer: identity(attached), after: delivered });
       for await (const wire of streamMessages<Wire["Delivery"]>(transport, action, `${path}/events`, query, signal)) {
         delivered = wire.offset;
         yield new InboxMessage(wire, attachment);
-        if (attachment.acks.error) return;
       }
     }
     return iterate(transport, options.signal, messages, async () => {
@@ -160,11 +160,11 @@ export class Inbox extends Recipient {
     }
   }
 
-  #bind(attached: Wire["AttachResponse"]): Attachment {
+  #bind(attached: Wire["AttachResponse"], iteration: AbortController): Attachment {
     const { registration, epoch, acked } = attached;
     const query = { consumer: identity(attached) };
     return {
-      acks: new Batcher(async (offsets) => {
+      acks: confirmations(iteration, async (offsets) => {
         const ranges = toRanges(offsets);
         while (ranges.length > 0) {
           const body = { registration, epoch, up_to: acked, ranges: ranges.splice(0, RANGES_MAX) };

@@ -4,6 +4,9 @@ import { Content } from "./payload.js";
 import { POLL_MS, type Transport } from "./transport/transport.js";
 import { type Camel, camel, type Wire } from "./wire.js";
 
+/** How long a poll lasts when waits take turns, in milliseconds. */
+const SHORT_POLL_MS = 2000;
+
 /** What a queue knows of a job. */
 export type JobInfo = Camel<Omit<Wire["Job"], "result" | "result_json" | "result_base64">> & {
   /** What its handler has returned, if anything. */
@@ -52,7 +55,8 @@ export class JobHandle<Result = Content> {
   }
 
   /**
-   * Waits through retries and outages until the job has ended in any way.
+   * Waits through retries and outages until the job has ended in any way. A client polls for up to 512 jobs at once,
+   * and further waits take turns.
    *
    * @throws {@link JobPendingError} if it has not ended within `timeoutMs`.
    */
@@ -61,11 +65,18 @@ export class JobHandle<Result = Content> {
     const timeoutMs = milliseconds("timeoutMs", options.timeoutMs) ?? Number.POSITIVE_INFINITY;
     const deadline = performance.now() + timeoutMs;
     const left = () => Math.max(deadline - performance.now(), 0);
-    for (;;) {
+    const poll = (pollMs: number) => {
       const retryMs = Math.max(left(), this.#transport.settings.connectTimeoutMs);
-      const job = await this.#get(Math.ceil(Math.min(left(), POLL_MS)), options.signal, retryMs);
+      return this.#get(Math.ceil(Math.min(left(), pollMs)), options.signal, retryMs);
+    };
+    const { long, short } = this.#transport.jobPolls;
+    for (;;) {
+      // Each poll occupies a connection, and thousands of waits would use up those of a server.
+      const [polls, pollMs] = long.isFull ? [short, SHORT_POLL_MS] : [long, POLL_MS];
+      const job = await polls.run(() => poll(pollMs), options.signal);
       if (job.ended) return job;
-      if (left() === 0) throw new JobPendingError(`${this.#name} is still ${job.state} after ${timeoutMs} ms`, job);
+      const state = job.state === "ready" ? "waiting for a worker" : job.state;
+      if (left() === 0) throw new JobPendingError(`${this.#name} is still ${state} after ${timeoutMs} ms`, job);
     }
   }
 

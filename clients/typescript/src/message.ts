@@ -1,6 +1,6 @@
 import { type CallOptions, checkInteger, checkName, checkOptions, instant, milliseconds, show } from "./arguments.js";
 import { invalid } from "./errors.js";
-import { asBytes, Content, type Payload, toBase64, toJson } from "./payload.js";
+import { asBytes, Content, type Payload, payloadToJson, toBase64 } from "./payload.js";
 import { type Camel, camel, type Wire } from "./wire.js";
 
 /** A client's name, up to 64 of them, a queue, a topic, or every registered client. */
@@ -113,7 +113,7 @@ export function encode(to: Destination, payload: Payload, options: MessageOption
   } else if (typeof payload === "string") {
     part.payload = payload;
   } else {
-    part.payload = toJson("the payload", payload);
+    part.payload = payloadToJson("the payload", payload);
     if (!headers?.["content-type"]) part.content_type ??= "application/json";
   }
   return part;

@@ -20,6 +20,13 @@ export function toJson(what: string, value: unknown): string {
   return text;
 }
 
+/** Like `toJson`, but rejects a promise, a `Map`, a `Blob` and the like, whose content JSON would silently drop. */
+export function payloadToJson(what: string, value: unknown): string {
+  const text = toJson(what, value);
+  if (text !== "{}" || !(Symbol.toStringTag in (value as object))) return text;
+  throw invalid(`${what} is ${show(value)}, which JSON would write as {}; await or convert it first`);
+}
+
 export function asBytes(value: unknown): Uint8Array | undefined {
   if (ArrayBuffer.isView(value)) return new Uint8Array(value.buffer, value.byteOffset, value.byteLength);
   return value instanceof ArrayBuffer ? new Uint8Array(value) : undefined;

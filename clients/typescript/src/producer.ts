@@ -50,7 +50,7 @@ export class Producer {
   #running: Promise<void> | undefined;
   #closing: Promise<unknown> = Promise.resolve();
   #room: Deferred | undefined;
-  /** It is halved to find a message that fails a whole request. */
+  /** It is halved to find a message that fails a whole request, and shrinks to what a server has taken of one. */
   #batchMax = BATCH_MESSAGES_MAX;
   #answeredAt = 0;
 
@@ -206,7 +206,8 @@ export class Producer {
 
     session.next += outcomes.length;
     this.#answeredAt = performance.now();
-    this.#batchMax = Math.min(this.#batchMax * 2, BATCH_MESSAGES_MAX);
+    const isPartial = outcomes.length < batch.length;
+    this.#batchMax = isPartial ? outcomes.length : Math.min(this.#batchMax * 2, BATCH_MESSAGES_MAX);
     for (const [index, send] of this.#remove(outcomes.length).entries()) {
       const outcome = outcomes[index] as Wire["PartOutcome"];
       if (outcome.problem) send.reject(fromProblem(sending(send), outcome.problem));

@@ -77,7 +77,7 @@ export class Topic extends Handle {
     const warn = (count: number) => transport.warn(`${count} messages of topic ${show(this.name)} were removed unread`);
     const { follow = true, onMissed = warn } = options;
     const start = encodeStart(options.start);
-    return iterate(transport, options.signal, (signal) => {
+    return iterate(transport, options.signal, ({ signal }) => {
       return messagesOf(readPages((request) => this.#page({ ...request, signal }), start, follow, onMissed));
     });
   }

@@ -38,6 +38,11 @@ export async function collect<T>(items: AsyncIterable<T>): Promise<T[]> {
   return all;
 }
 
+/** Changes a client's timeout, so that only the calls that are meant to time out have a short one. */
+export function setTimeoutMs(client: Client, timeoutMs: number): void {
+  Reflect.get(client, "context").transport.settings.timeoutMs = timeoutMs;
+}
+
 export const range = (count: number) => Array.from({ length: count }, (_, index) => index);
 
 /** Finds a port below the ephemeral range, so that no outgoing connection takes it before its server starts. */

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Job, Message } from "restante";
-import { Cluster, gate, range, until } from "./cluster.js";
+import { Cluster, gate, range, setTimeoutMs, until } from "./cluster.js";
 
 const cluster = await Cluster.start();
 const COUNT = 300;
@@ -68,10 +68,12 @@ test("a worker waits out an outage of the whole cluster, but gives up its acks w
   await queue.sendMany(["a", "b"]);
   const finish = gate();
   const patient = client.worker({ outage: () => finish.opened });
-  const impatient = cluster.connect(t, { timeoutMs: 3000 }).worker({ outage: () => finish.opened });
+  const other = cluster.connect(t);
+  const impatient = other.worker({ outage: () => finish.opened });
   await Promise.all([patient.start(), impatient.start()]);
   await until(() => patient.running && impatient.running);
   await Promise.all(cluster.servers.map((server) => cluster.kill(server))).finally(finish.open);
+  setTimeoutMs(other, 1000);
   impatient.stop();
   await assert.rejects(impatient.run(), { name: "OutcomeUnknownError", message: /acks of 1 jobs/ });
   await cluster.heal();

@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { FencedError, type Message, NoReplyError, NotFoundError } from "restante";
-import { Cluster, collect, range, until } from "./cluster.js";
+import { Cluster, collect, range, setTimeoutMs, until } from "./cluster.js";
+import { FaultyProxy } from "./proxy.js";
 
 const cluster = await Cluster.start();
 const values = (messages: Message[]) => messages.map((message) => message.json());
@@ -49,6 +51,24 @@ test("an inbox's messages are nacked, answered and forwarded", async (t) => {
   await assert.rejects(client.request("upper", "hello", { timeoutMs: 200 }), NoReplyError);
   await client.deregister("upper");
   await assert.rejects(inbox.consume().next(), NotFoundError);
+});
+
+test("acks outlast an outage that is longer than the timeout", async (t) => {
+  const proxy = await FaultyProxy.start(t, cluster.servers[0] as string);
+  const client = cluster.connect(t, { servers: proxy.url });
+  const inbox = await client.register("patient");
+  await inbox.sendMany([1, 2]);
+  const messages = inbox.consume({ prefetch: 1, signal: AbortSignal.timeout(60_000) });
+  const { value: first } = await messages.next();
+  setTimeoutMs(client, 100);
+  proxy.isDown = true;
+  first?.ack();
+  // The second message needs the ack of the first.
+  const second = messages.next();
+  await sleep(1000);
+  setTimeoutMs(client, 60_000);
+  proxy.isDown = false;
+  assert.equal((await second).value?.json(), 2);
 });
 
 test("a worker answers requests", async (t) => {

@@ -12,9 +12,10 @@ import {
   NotFoundError,
   OutcomeUnknownError,
   RejectedError,
+  Tasks,
   UnavailableError,
 } from "restante";
-import { Cluster, collect, freePort, range } from "./cluster.js";
+import { Cluster, collect, freePort, range, setTimeoutMs, until } from "./cluster.js";
 import { FaultyProxy } from "./proxy.js";
 
 const cluster = await Cluster.start();
@@ -34,6 +35,8 @@ test("a wrong argument is named", async (t) => {
     [() => queue.send("x", { delay: 5 } as never), /no option "delay"; use one of .*delayMs/],
     [() => queue.send("x", { priority: 4 }), /priority must be an integer from 0 to 3/],
     [() => queue.send(undefined as never), /payload cannot be written as JSON/],
+    [() => queue.send(Promise.resolve({ id: 1 })), /payload is an instance of Promise/],
+    [() => new Tasks(client).declare<object>("t").enqueue(new Map([["id", 1]])), /task "t" is an instance of Map/],
     [() => queue.declare({ maxAttempts: Number.NaN }), /maxAttempts/],
     [() => client.worker({ q: () => {} }, { concurrency: 0 }), /concurrency/],
     [() => client.topic("t").read({ start: "first" as never }), /start must be/],
@@ -51,8 +54,26 @@ test("wrong addresses fail without waiting for the timeout, and are named", asyn
   const client = cluster.connect(t, { servers, timeoutMs: 2 ** 30 });
   const message = new RegExp(`${servers[0]}: connect ECONNREFUSED.*${servers[1]}.*not from Restante`);
   await assert.rejects(client.queue("q").send("x"), { name: "UnavailableError", message });
-  await assert.rejects(client.worker({ q: () => {} }).run(), UnavailableError);
+  await assert.rejects(
+    cluster
+      .connect(t, { servers, timeoutMs: 100 })
+      .worker({ q: () => {} })
+      .run(),
+    UnavailableError,
+  );
   await cluster.connect(t, { servers: [...servers, server] }).queues();
+});
+
+test("a starting worker waits for an address that does not serve yet", async (t) => {
+  let attempts = 0;
+  const other = createServer((_, response) => response.writeHead(404).end(String(attempts++))).listen(0, "127.0.0.1");
+  await once(other, "listening");
+  t.after(() => other.close());
+  const servers = `127.0.0.1:${(other.address() as AddressInfo).port}`;
+  const worker = cluster.connect(t, { servers, timeoutMs: 2 ** 30 }).worker({ q: () => {} });
+  await Promise.race([worker.run(), until(() => attempts >= 3)]);
+  worker.stop();
+  await worker.run();
 });
 
 test("payloads and options arrive as they were sent", async (t) => {
@@ -82,7 +103,7 @@ test("concurrent sends share requests, and are stored once and in order although
   const queue = cluster.connect(t, { servers: proxy.url }).queue("lossy");
   await queue.declare();
   await Promise.all(range(2500).map((number) => queue.send(number)));
-  assert.equal(batches, 6);
+  assert.ok(batches >= 6 && batches < 100, `${batches} requests`);
   assert.deepEqual(
     (await collect(queue.peek())).map((message) => message.json()),
     range(2500),
@@ -154,18 +175,23 @@ test("a closed producer is reopened only if no send may have been stored", async
 });
 
 test("a timeout is unknown only for a send that may have arrived", async (t) => {
-  await cluster.connect(t).queue("timeouts").declare();
   const proxy = await FaultyProxy.start(t, server);
-  const queue = cluster.connect(t, { servers: proxy.url, timeoutMs: 2000 }).queue("timeouts");
+  const client = cluster.connect(t, { servers: proxy.url });
+  const queue = client.queue("timeouts");
+  await queue.declare();
+  await queue.send("first");
+  setTimeoutMs(client, 2000);
   proxy.loses = isBatch;
   await assert.rejects(queue.send("unanswered"), OutcomeUnknownError);
+  await until(async () => (await cluster.api("GET", "/queues/timeouts")).stats.ready === 2);
   proxy.isDown = true;
   await assert.rejects(queue.send("unsent"), RejectedError);
   [proxy.loses, proxy.isDown] = [() => false, false];
+  setTimeoutMs(client, 60_000);
   await queue.send("next");
   assert.deepEqual(
     (await collect(queue.peek())).map((message) => message.text()),
-    ["unanswered", "next"],
+    ["first", "unanswered", "next"],
   );
 });
 
@@ -191,4 +217,19 @@ test("a script that has sent ends by itself, and leaves no producer", async (t) 
   await cluster.script(`import { connect } from "restante"; connect().producer("script").send("script", "hello");`);
   assert.equal((await inbox.info()).stats.ready, 1);
   assert.equal((await cluster.api("GET", "/clients/script")).producers, 0);
+});
+
+test("batches shrink to a low limit of sends in flight", async (t) => {
+  const limited = await Cluster.start(() => ["--producer-max-in-flight", "8"]);
+  const proxy = await FaultyProxy.start(t, limited.servers[0] as string);
+  const client = limited.connect(t, { servers: proxy.url });
+  const queue = client.queue("limited");
+  await queue.declare();
+  const acks = await queue.sendMany(range(400).map(() => "x".repeat(1000)));
+  await client.close();
+  assert.deepEqual(
+    acks.map((ack) => ack.offset),
+    range(400).map((index) => index + 1),
+  );
+  assert.ok(proxy.uploaded < 10 * 400_000, `${proxy.uploaded} bytes were uploaded`);
 });

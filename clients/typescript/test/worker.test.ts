@@ -72,12 +72,62 @@ test("several queues share one concurrency, and quick jobs each run once", async
   assert.deepEqual([(await a.stats()).consumers, a.client.warnings], [0, []]);
 });
 
+test("a backlog of slow jobs does not starve the other queues", async (t) => {
+  const queues = await Promise.all(["x", "y", "z"].map((name) => setUp(t, name)));
+  await Promise.all(queues.map(({ queue }) => queue.sendMany(range(20))));
+  const served = new Set<string>();
+  const handler = async (job: Job) => {
+    if (served.add(job.queue).size === 3) worker.stop();
+    // Meanwhile the worker gives back the jobs of the other queues.
+    else await sleep(400);
+  };
+  const worker = cluster.connect(t).worker({ x: handler, y: handler, z: handler }, { maxJobs: 15 });
+  await worker.run();
+  assert.equal(served.size, 3);
+});
+
+test("a large job on a slow link is not taken for silence", async (t) => {
+  const proxy = await FaultyProxy.start(t, cluster.servers[0] as string);
+  const { send } = await setUp(t, "large", { leaseMs: 600_000 });
+  const client = cluster.connect(t, { servers: proxy.url });
+  const job = await send("x".repeat(1_200_000));
+  proxy.downloadRate = 200;
+  await client.worker({ large: (job) => job.text().length }).start();
+  assert.equal((await job.result({ timeoutMs: 60_000 })).json(), 1_200_000);
+});
+
+test("many waits for results share a bounded number of connections", async (t) => {
+  const { client, queue } = await setUp(t, "awaited");
+  const acks = await queue.sendMany(range(700));
+  const sockets = () => process.getActiveResourcesInfo().filter((name) => name === "TCPSocketWrap").length;
+  const before = sockets();
+  const results = Promise.all(acks.map(({ id }) => queue.job(id).result()));
+  // A wait that comes last does not depend on the end of the others.
+  const late = queue.job((await queue.send("late", { delayMs: 600_000 })).id);
+  await Promise.all([late.wait(), late.cancel()]);
+  const used = sockets() - before;
+  await client.worker({ awaited: (job) => job.text() }, { concurrency: 64 }).start();
+  assert.deepEqual(
+    (await results).map((result) => result.json()),
+    range(700),
+  );
+  assert.ok(used < 650, `${used} connections`);
+});
+
+test("an onError that rejects is logged", async (t) => {
+  const { client, send } = await setUp(t, "reported", { maxAttempts: 1 });
+  await send("x");
+  const onError = () => Promise.reject(new Error("no reporter"));
+  await client.worker({ reported: () => assert.fail() }, { onError, maxJobs: 1 }).run();
+  assert.ok(client.warnings.some((warning) => warning.includes("no reporter")));
+});
+
 test("a job outlasts its lease, and reports progress", async (t) => {
-  const { client, send } = await setUp(t, "long", { leaseMs: 1500 });
+  const { client, send } = await setUp(t, "long", { leaseMs: 4000 });
   const finish = gate();
   const handler = async (job: Job) => {
     for (const percent of range(100)) job.progress(percent);
-    await Promise.all([sleep(3500), finish.opened]);
+    await Promise.all([sleep(5000), finish.opened]);
     job.progress("done");
     return job.deliveryCount;
   };
@@ -134,8 +184,9 @@ test("prefetched jobs go back when jobs turn slow, and stopping waits for the ru
   const { client, queue, stats } = await setUp(t, "slow");
   await queue.sendMany(range(600));
   const [slow, finish, stop] = [gate(), gate(), new AbortController()];
-  const handler = async (job: Job) => {
-    if (job.json() !== 300) return;
+  let started = 0;
+  const handler = async () => {
+    if (++started !== 301) return;
     slow.open();
     await finish.opened;
   };
@@ -187,13 +238,13 @@ test("a result waits for storage without spending an attempt", async (t) => {
   await cluster.api("POST", "/namespaces", { name: "small", quotas: { storage_bytes: 300_000 } });
   const client = cluster.connect(t, { namespace: "small" });
   const [queue, ballast] = [client.queue("results"), client.queue("ballast")];
-  await Promise.all([queue.declare({ resultTtlMs: 600_000, maxAttempts: 1, leaseMs: 1500 }), ballast.declare()]);
+  await Promise.all([queue.declare({ resultTtlMs: 600_000, maxAttempts: 1, leaseMs: 4000 }), ballast.declare()]);
   await ballast.send("x".repeat(200_000));
   const job = queue.job((await queue.send("x")).id);
   let runs = 0;
   await client.worker({ results: () => String(++runs).repeat(150_000) }).start();
   await until(() => runs);
-  await assert.rejects(job.wait({ timeoutMs: 2500 }), { code: "in_flight" }).finally(() => ballast.purge());
+  await assert.rejects(job.wait({ timeoutMs: 5000 }), { code: "in_flight" }).finally(() => ballast.purge());
   assert.equal((await job.result()).text(), "1".repeat(150_000));
 });
 

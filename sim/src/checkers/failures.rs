@@ -281,15 +281,20 @@ impl Case<'_, '_> {
             .chain(self.endings())
     }
 
-    /// The client library looks a client up before it deregisters it, which needs less permission.
+    /// The client library looks a client up before it deregisters it, and opens a producer before it sends. Either needs
+    /// less permission than the call. Calls share an open that is under way, so it may precede this one in the log.
     fn lookup_error(&self, state: &Model, actor: &Actor) -> Option<ErrorCode> {
-        let Action::Operate(Operation::Deregister { name, registration: None }) = self.record.action else {
+        if self.record.protocol() != Protocol::Library {
             return None;
-        };
-        let lookup = Query::Inbox(name.clone());
-        let is_made =
-            self.record.protocol() == Protocol::Library && state.authorize(actor, &needs::query(&lookup)).is_ok();
-        state.answer(actor, &lookup).err().filter(|_| is_made)
+        }
+        if let Action::Operate(Operation::Deregister { name, registration: None }) = self.record.action {
+            let lookup = Query::Inbox(name.clone());
+            state.authorize(actor, &needs::query(&lookup)).ok()?;
+            return state.answer(actor, &lookup).err();
+        }
+        let open = Operation::OpenProducer { name: sender_of(self.audit, self.record)?.clone() };
+        state.authorize(actor, &needs::command(&open.clone().command(0), &Bytes::new())).ok()?;
+        error_of(state, actor, open)
     }
 
     fn predict(&self, state: &Model, actor: &Actor) -> Option<ErrorCode> {

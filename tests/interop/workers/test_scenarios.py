@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from harness import COMMANDS, TIMEOUT, Cluster, Queue, Worker, eventually, throughout
+from harness import COMMANDS, TIMEOUT, Cluster, Queue, Run, Worker, eventually, throughout
 
 # Short enough to wait for, and long enough that a loaded machine extends it in time.
 LEASE_SECONDS = 4
@@ -147,25 +147,32 @@ def test_shutdown(cluster: Cluster, worker: Worker) -> None:
     """Running jobs finish, and unstarted ones go back before that, without an attempt or a delivery."""
     queue = Queue(cluster)
     # Quick jobs make a worker prefetch the ones behind them.
-    queue.send(*(f"quick-{number}" for number in range(20)), "first", "second")
-    waiting = [f"waiting-{number}" for number in range(4)]
-    queue.send(*waiting)
+    names = [*(f"quick-{number}" for number in range(20)), *(f"slow-{number}" for number in range(6))]
+    queue.send(*names)
     worker.start(queue, concurrency=2)
-    running = [worker.started("first"), worker.started("second")]
+
+    # A worker that stalls returns jobs, so any two may start first.
+    def two_slow_runs() -> list[Run]:
+        runs = [run for run in worker.runs if run.name.startswith("slow")]
+        return runs if len(runs) == 2 else []
+
+    running = eventually(two_slow_runs, "two slow jobs start")
+    started = [run.name for run in worker.runs]
+    waiting = [name for name in names if name not in started]
 
     assert worker.process
     worker.process.terminate()
     eventually(lambda: [(c["prefetch"], c["in_flight"]) for c in queue.consumers()] == [(0, 2)], "the worker stops")
-    assert [queue.job(name)["state"] for name in waiting] == ["ready"] * 4
+    assert [queue.job(name)["state"] for name in waiting] == ["ready"] * len(waiting)
 
     for run in running:
         assert run.running and not run.interrupted
         run.finish(run.name)
     assert worker.process.wait(TIMEOUT) == 0
-    assert [queue.job(run.name).get("result_json") for run in running] == ["first", "second"]
+    assert [queue.job(run.name).get("result_json") for run in running] == [run.name for run in running]
     assert queue.consumers() == []
-    assert [run.name for run in worker.runs if run.name in waiting] == []
-    returned = queue.call("POST", "/receive", {"max_messages": 10})["messages"]
+    assert [run.name for run in worker.runs] == started
+    returned = queue.call("POST", "/receive", {"max_messages": len(names)})["messages"]
     assert [(job["payload_json"]["name"], job["attempt"], job["delivery_count"]) for job in returned] == [
         (name, 1, 1) for name in waiting
     ]

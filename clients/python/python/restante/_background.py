@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import atexit
 import logging
-import os
 import threading
 import weakref
 from collections.abc import Callable
@@ -55,7 +54,7 @@ class Connection:
             watcher = threading.Thread(target=_log_servers, args=[changes], name="restante-log", daemon=True)
             watcher.start()
             _connections.add(self)
-            _watchers.add(watcher)
+            _watchers[watcher] = _native.forks()
         return native
 
     def close(self) -> _native.Operation[object] | None:
@@ -63,6 +62,11 @@ class Connection:
         self.closed = True
         native = self._natives.get(_native.forks())
         return native and native.close()
+
+    def forget(self, native: _native.Client) -> None:
+        """Has the next use make a new client in place of one that has shut down."""
+        if self._natives.get(_native.forks()) is native:
+            self._natives.pop(_native.forks(), None)
 
     def declarations(self) -> set[str]:
         """Returns a new set for the names of what was declared in the cluster. `reset` empties it."""
@@ -89,7 +93,8 @@ def _is_token_function(name: str, value: object) -> bool:
 
 
 _connections: weakref.WeakSet[Connection] = weakref.WeakSet()
-_watchers: weakref.WeakSet[threading.Thread] = weakref.WeakSet()
+# Each with the `_native.forks()` of its process. After a fork by a C program, Python takes the parent's to be alive.
+_watchers: weakref.WeakKeyDictionary[threading.Thread, int] = weakref.WeakKeyDictionary()
 
 
 def _log_servers(changes: _native.Stream) -> None:
@@ -129,8 +134,6 @@ def close_all() -> None:
         if closing := connection.close():
             closing.detach()
     # This includes the clients that were garbage collected and are still closing.
-    for watcher in list(_watchers):
-        watcher.join(_EXIT_SECONDS_MAX)
-
-
-os.register_at_fork(after_in_child=_watchers.clear)
+    for watcher, forks in list(_watchers.items()):
+        if forks == _native.forks():
+            watcher.join(_EXIT_SECONDS_MAX)

@@ -37,7 +37,10 @@ class LimitExceededError(RejectedError):
 
 
 class AuthenticationError(RejectedError):
-    """The credentials are missing, wrong, expired or revoked. The client has shut down."""
+    """The credentials are missing, wrong, expired or revoked.
+
+    The client's open producers, consumers and workers have ended. Its next request tries to log in again.
+    """
 
 
 class PermissionDeniedError(RejectedError):

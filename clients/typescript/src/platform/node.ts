@@ -50,12 +50,18 @@ function network({ ca, cert, key }: TlsOptions): Network {
 
     socket(url, headers, events) {
       const socket = new WebSocket(url, { headers, perMessageDeflate: false, ...tls });
+      let upgraded: http.IncomingMessage["socket"] | undefined;
+      socket.on("upgrade", (response) => (upgraded = response.socket));
       socket.on("message", (data) => events.message(data.toString()));
       socket.on("unexpected-response", (_, response) => events.refused(toResponse(response)));
       socket.on("error", (error) => events.closed(error));
       socket.on("close", () => events.closed(new Error("the connection was closed")));
-      // A closing handshake with a server that hangs would keep the process alive.
-      return { send: (text) => socket.send(text), close: () => socket.terminate() };
+      return {
+        send: (text) => socket.send(text),
+        bytesRead: () => upgraded?.bytesRead ?? 0,
+        // A closing handshake with a server that hangs would keep the process alive.
+        close: () => socket.terminate(),
+      };
     },
 
     close() {

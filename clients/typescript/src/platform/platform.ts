@@ -40,6 +40,8 @@ export interface HttpResponse {
 
 export interface Socket {
   send(text: string): void;
+  /** Counts the received bytes, including those of an incomplete frame. Browsers do not tell. */
+  bytesRead?(): number;
   close(): void;
 }
 

@@ -4,7 +4,7 @@ import { hasCode, invalid } from "../errors.js";
 import type { Context } from "../handle.js";
 import { JobHandle } from "../job-handle.js";
 import { SEND_OPTIONS, type SendOptions } from "../message.js";
-import { type Content, toJson } from "../payload.js";
+import { type Content, payloadToJson } from "../payload.js";
 import { type Schema, validate } from "./schema.js";
 
 /** Options of one job of a task. */
@@ -81,7 +81,7 @@ export class Task<Input = Record<string, unknown>, Result = unknown> {
 
   /** @internal Returns the payload for `input`. */
   encode(input: unknown = {}): string {
-    const payload = toJson(`the arguments of task "${this.name}"`, input);
+    const payload = payloadToJson(`the input of task "${this.name}"`, input);
     if (payload.startsWith("{")) return payload;
     throw invalid(`the arguments of task "${this.name}" must be an object, but are ${show(input)}`);
   }

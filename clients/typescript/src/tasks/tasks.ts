@@ -198,7 +198,10 @@ export class Tasks {
     const name = job.headers.task;
     if (name === undefined) throw new DeadLetter("the message has no task header");
     const task = this.#implementations.get(name);
-    if (!task) throw new DeadLetter(`unknown task ${show(name)}: this worker does not define it`);
+    if (!task) {
+      const known = [...this.#implementations.keys()].slice(0, 10).map(show).join(", ");
+      throw new DeadLetter(`unknown task ${show(name)}: this worker does not define it; its tasks include ${known}`);
+    }
     if (task.timeoutMs !== undefined) job.setTimeout(task.timeoutMs);
     let input = parseArguments(name, job);
     try {

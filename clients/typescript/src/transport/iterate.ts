@@ -1,15 +1,16 @@
-import { ignore, onAbort } from "../async.js";
-import type { Transport } from "./transport.js";
+import { Batcher, backoff, ignore, onAbort, sleep } from "../async.js";
+import { isOutage, type Transport } from "./transport.js";
 
 /**
  * Runs an iterator that ends when `signal` aborts or the client is closed.
  *
+ * @param source It may also end the iteration itself, by aborting the controller.
  * @param release Frees what the iterator holds in the cluster. It runs once, however the iteration ends.
  */
 export async function* iterate<T>(
   transport: Transport,
   signal: AbortSignal | undefined,
-  source: (signal: AbortSignal) => AsyncIterable<T>,
+  source: (iteration: AbortController) => AsyncIterable<T>,
   release: () => Promise<void> = async () => {},
 ): AsyncGenerator<T, void, undefined> {
   const controller = new AbortController();
@@ -23,7 +24,7 @@ export async function* iterate<T>(
   const forget = onAbort(signal, () => controller.abort());
   transport.resources.add(closeWithClient);
   try {
-    for await (const item of source(controller.signal)) {
+    for await (const item of source(controller)) {
       yield item;
       if (controller.signal.aborted) return;
     }
@@ -33,4 +34,25 @@ export async function* iterate<T>(
     forget();
     await close().finally(() => transport.resources.delete(closeWithClient));
   }
+}
+
+/**
+ * Writes the acks or commits of an iteration, and waits out any outage while that lasts. Any other failure ends the
+ * iteration, whose next message might otherwise wait for the ack forever.
+ */
+export function confirmations(
+  iteration: AbortController,
+  write: (offsets: number[]) => Promise<void>,
+): Batcher<number> {
+  const writeThroughOutages = async (offsets: number[]) => {
+    for (let failures = 0; ; failures++) {
+      try {
+        return await write(offsets);
+      } catch (error) {
+        if (!isOutage(error) || iteration.signal.aborted) throw error;
+        await sleep(backoff(failures));
+      }
+    }
+  };
+  return new Batcher(writeThroughOutages, () => iteration.abort());
 }

@@ -1,6 +1,6 @@
 // Requests with retries and failover.
 
-import { abortable, backoff, ignore, onAbort, sleep, startTimeout } from "../async.js";
+import { abortable, backoff, ignore, onAbort, Semaphore, sleep, startTimeout } from "../async.js";
 import {
   asUnknown,
   ClosedError,
@@ -20,6 +20,8 @@ export const ANSWER_MS = 6000;
 const ATTEMPT_MS_MIN = 500;
 /** How long a long poll waits. Proxies end requests that are silent for much longer. */
 export const POLL_MS = 20_000;
+/** How many waits for jobs may each have a long poll, and how many connections all further ones share. */
+const JOB_POLLS_MAX = 256;
 /** How often the health of a server is checked while a request waits for it. */
 const WATCH_MS = 1000;
 /** The slowest upload that is waited for, in characters per millisecond. */
@@ -62,15 +64,21 @@ export function isTransient(error: unknown): boolean {
   return status >= 500 || status === 408 || hasCode(error, "too_many_in_flight", "quota_exceeded", "backpressure");
 }
 
+/** Like `isTransient`, for the error of a whole call, whose attempts may have reached no server. */
+export function isOutage(error: unknown): boolean {
+  return isTransient(error) || hasCode(error, "unavailable");
+}
+
 export class Transport {
   readonly network: Network;
   readonly #servers: Server[];
   #current = 0;
-  /** Until a server has answered, failures at all addresses mean that the addresses are wrong. */
-  #hasConnected = false;
+  /** Until a server has answered or a worker starts, failures at all addresses mean that the addresses are wrong. */
+  #trustsAddresses = false;
   readonly #closed = new AbortController();
   /** What `Client.close` must end or await first, such as workers and iterators. */
   readonly resources = new Set<() => Promise<unknown>>();
+  readonly jobPolls = { long: new Semaphore(JOB_POLLS_MAX), short: new Semaphore(JOB_POLLS_MAX) };
 
   constructor(
     readonly settings: Settings,
@@ -88,6 +96,11 @@ export class Transport {
   failOver(failed: Server): void {
     failed.answeredAt = undefined;
     if (failed === this.server) this.#current = (this.#current + 1) % this.#servers.length;
+  }
+
+  /** Makes calls wait for servers that do not listen yet. A worker is often started together with its servers. */
+  trustAddresses(): void {
+    this.#trustsAddresses = true;
   }
 
   close(): void {
@@ -169,7 +182,7 @@ export class Transport {
           mayBeSent = true;
           const result = await attempt(server, signal);
           server.answeredAt = performance.now();
-          this.#hasConnected = true;
+          this.#trustsAddresses = true;
           return result;
         });
       } catch (error) {
@@ -180,7 +193,7 @@ export class Transport {
           call.onUnknown?.();
         }
         call.signal?.throwIfAborted();
-        this.#hasConnected ||= isAnswer && error.problem !== undefined;
+        this.#trustsAddresses ||= isAnswer && error.problem !== undefined;
         if (hasCode(error, "unauthenticated") && mayRenewToken) {
           mayRenewToken = false;
           continue;
@@ -192,7 +205,7 @@ export class Transport {
         failures.set(server, error);
         if (!isAnswer || error.problem?.status !== 429) this.failOver(server);
         const isMisconfigured =
-          !this.#hasConnected &&
+          !this.#trustsAddresses &&
           failures.size === this.#servers.length &&
           ![...failures.values()].some((failure) => failure instanceof Silence);
         const pause = count < this.#servers.length ? 0 : backoff(count - this.#servers.length);

@@ -146,7 +146,12 @@ export class Consumer {
   /** Checks a connection for silence until it ends. Returns its error, if any. */
   async #watch(connection: Connection): Promise<unknown> {
     const silentMax = 2 + Math.ceil(this.transport.settings.connectTimeoutMs / BEAT_MS);
+    let bytesRead: number | undefined;
     const timer = setInterval(() => {
+      const before = bytesRead;
+      bytesRead = connection.socket.bytesRead?.();
+      // A large frame is arriving, and the answers are behind it.
+      if (connection.silent > 0 && bytesRead !== before) return;
       if (++connection.silent === 2) connection.socket.send('{"type":"ping"}');
       const isStuck = connection.unanswered !== undefined && ++connection.unanswered > silentMax + ANSWER_MS / BEAT_MS;
       if (connection.silent >= silentMax || isStuck) this.#end(connection, new Error(`${this.#action}: no answer`));

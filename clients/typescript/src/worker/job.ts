@@ -1,9 +1,9 @@
 import { checkInteger, show } from "../arguments.js";
 import { backoff, sleep } from "../async.js";
-import { asUnknown, hasCode, isFull, LeaseEndedError, OutcomeUnknownError, RestanteError } from "../errors.js";
+import { asUnknown, isFull, LeaseEndedError, OutcomeUnknownError, RestanteError } from "../errors.js";
 import { encodeAll, Message, type MessageOptions, type Outgoing, replyTo } from "../message.js";
 import { type Payload, truncate } from "../payload.js";
-import { isTransient, type Transport } from "../transport/transport.js";
+import { isOutage, type Transport } from "../transport/transport.js";
 import type { Consumer } from "./consumer.js";
 import { FULL_PAUSE_MAX, type Lease, type Leases } from "./leases.js";
 import type { Settlement } from "./verdicts.js";
@@ -129,7 +129,7 @@ export class Run implements JobContext {
       } catch (error) {
         isUnknown ||= error instanceof OutcomeUnknownError;
         // Neither a full destination nor an outage costs an attempt.
-        const mayPass = isFull(error) || isTransient(error) || hasCode(error, "unavailable");
+        const mayPass = isFull(error) || isOutage(error);
         if (mayPass && !this.isAbandoned) await sleep(backoff(failures, FULL_PAUSE_MAX));
         else throw isUnknown && !(error instanceof LeaseEndedError) ? asUnknown(error) : error;
       }

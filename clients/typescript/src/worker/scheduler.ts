@@ -8,6 +8,8 @@ import { RETURN, type Settlement } from "./verdicts.js";
 
 /** A job that has not started this long after its arrival is given back. All durations here are in milliseconds. */
 const WAIT_MAX = 250;
+/** How long a free slot is kept for a queue that has missed its turn. It may have no job left. */
+const RESERVATION_MAX = 100;
 /** For a job whose id or key is still running. If it were returned, it would come back at once. */
 const CONFLICT: Settlement = { action: "postpone", delay_ms: 1000 };
 /** A suspect that has not come back within this time has gone to another worker. */
@@ -25,6 +27,10 @@ export class Lane {
   pace = new Pace();
   /** The last limit was too low for another lease. */
   wasShut = false;
+  /** It has given back a job for lack of a slot, and has started none since. */
+  missedTurn = false;
+  /** Until when a free slot is kept for it. */
+  reservedUntil: number | undefined;
 
   constructor(
     readonly source: Source,
@@ -73,7 +79,10 @@ export class Scheduler {
       const isAlone = this.running === lane.runs.size;
       const canStart = (it: Lease) => !lane.conflictsWith(it) && (isAlone || !it.message.suspect);
       const lease = consumer.leases.take(now, Math.min(this.concurrency - this.running, this.toStart), canStart);
+      if (!lease && this.#reserves(now, lane)) return undefined;
       if (!lease) continue;
+      lane.missedTurn = false;
+      lane.reservedUntil = undefined;
       const { message_id, key, suspect } = lease.message;
       const run = new Run(lane.source, lease, now, this.jobTimeoutMs);
       lane.runs.set(message_id, run);
@@ -112,6 +121,7 @@ export class Scheduler {
       leases.giveBack((lease) => (isOverdue(lease) ? (lane.conflictsWith(lease) ? CONFLICT : RETURN) : undefined));
       // The lower limit keeps the jobs from coming back.
       lane.pace = new Pace();
+      lane.missedTurn = true;
     }
     if (this.#drain?.lane.wasShut) this.#drain.lastSeen = now;
     if (this.#drain && this.#drain.lastSeen + SUSPECT_ABSENCE_MAX <= now) this.#drain = undefined;
@@ -138,6 +148,21 @@ export class Scheduler {
       leases.setLimit(limit);
       if (this.toStart === 0) leases.giveBack(() => RETURN);
     }
+  }
+
+  /**
+   * Whether the last free slot is kept for the next job of `lane`. Each queue has a connection of its own, and the one
+   * whose lease always arrives first would otherwise starve the others.
+   */
+  #reserves(now: number, lane: Lane): boolean {
+    if (!lane.missedTurn || this.running + 1 < this.concurrency) return false;
+    // The time counts from when another queue could have used the slot.
+    if (!this.lanes.some((other) => other !== lane && other.source.consumer.leases.waiting.length > 0)) return false;
+    lane.reservedUntil ??= now + RESERVATION_MAX;
+    if (now < lane.reservedUntil) return true;
+    lane.missedTurn = false;
+    lane.reservedUntil = undefined;
+    return false;
   }
 
   /** The only lane that may start jobs, because it has a suspect. */

@@ -37,7 +37,7 @@ export interface WorkerOptions {
   /** Stops the worker, like `stop`. */
   signal?: AbortSignal | undefined;
   /** Told of each error that fails an attempt or dead-letters a job. Default: the client's logger gets a warning. */
-  onError?: ((error: unknown, job: Job) => void) | undefined;
+  onError?: ((error: unknown, job: Job) => unknown) | undefined;
 }
 
 const OPTIONS = [
@@ -128,7 +128,8 @@ export class Worker {
    * Further calls return the same promise.
    *
    * @throws {@link NotFoundError} if a queue is missing or gets deleted, and likewise for other permanent errors.
-   * @throws {@link UnavailableError} if the cluster cannot be reached at the start. Later outages are waited out.
+   * @throws {@link UnavailableError} if the cluster cannot be reached within the client's `timeoutMs` at the start.
+   * Later outages are waited out.
    */
   run(): Promise<void> {
     this.#finished ??= this.#run();
@@ -151,6 +152,7 @@ export class Worker {
   }
 
   async #run(): Promise<void> {
+    this.#transport.trustAddresses();
     const consumers = this.#scheduler.lanes.map((lane) => lane.source.consumer);
     const { signal } = this.#stopping;
     const close = () => {
@@ -241,7 +243,7 @@ export class Worker {
     run.timeoutMs = undefined;
     run.settle(retry(reason));
     run.abandon("timed_out", reason);
-    if (!wasSettled) this.#report(run, run.interruption, reason);
+    if (!wasSettled) void this.#report(run, run.interruption, reason);
   }
 
   async #handle(lane: Lane, run: Run): Promise<void> {
@@ -252,7 +254,7 @@ export class Worker {
       // Even a handler that throws at once ends in a later microtask, so that `#advance` is not entered again.
       await undefined;
       settlement = failure(error);
-      if (typeof settlement.reason === "string" && !run.interruption) this.#report(run, error, settlement.reason);
+      if (typeof settlement.reason === "string" && !run.interruption) void this.#report(run, error, settlement.reason);
     }
     // The handler has not awaited its ack-and-send.
     if (run.sending) settlement = await run.sending.then(() => settlement, failure);
@@ -261,9 +263,9 @@ export class Worker {
     this.#advance();
   }
 
-  #report(run: Run, error: unknown, reason: string): void {
+  async #report(run: Run, error: unknown, reason: string): Promise<void> {
     try {
-      if (this.#options.onError) this.#options.onError(error, new Job(run));
+      if (this.#options.onError) await this.#options.onError(error, new Job(run));
       else this.#transport.warn(`attempt ${run.lease.message.attempt} of ${run.name} has failed: ${reason}`);
     } catch (error) {
       this.#transport.warn(`onError has failed: ${error}`);

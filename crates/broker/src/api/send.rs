@@ -9,8 +9,8 @@ use restante_proto::internal::ANONYMOUS;
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::sharing::DeliveryOutcome;
 use restante_proto::{
-    ErrorCode, MessageId, Name, Offset, ProducerId, RegistrationId, RequestId, SendAck, SendOutcome, Sequence,
-    Timestamp, limits,
+    ErrorCode, ExceededQuota, MessageId, Name, Offset, ProducerId, RegistrationId, RequestId, SendAck, SendOutcome,
+    Sequence, Timestamp, limits,
 };
 use restante_runtime as runtime;
 use restante_runtime::Probe;
@@ -290,7 +290,8 @@ impl Session {
     }
 
     /// Sends messages with consecutive sequences of an explicit producer, and returns each outcome. A retry returns the
-    /// original outcomes. If one message is invalid or not permitted, none is sent.
+    /// original outcomes. If one message is invalid or not permitted, none is sent. Those beyond one second of the
+    /// namespace's rate quota are not sent either.
     pub async fn send_all(
         &self,
         (producer, first, confirmed): (ProducerId, Sequence, Sequence),
@@ -298,8 +299,14 @@ impl Session {
     ) -> Result<Outcomes, RequestError> {
         self.check_not_internal(producer)?;
         self.check_sends(Request::SendOn(producer, sends), sends).await?;
-        self.charge_rate(sends)?;
-        self.send_runs((producer, first, confirmed), sends).await
+        // A larger debt would also hold back the retry of these messages, until their sender gives up without an outcome.
+        let rate = self.rate_quota().unwrap_or(u64::MAX);
+        let admitted = &sends[..rate.min(sends.len() as u64) as usize];
+        self.charge_rate(admitted)?;
+        let mut outcomes = self.send_runs((producer, first, confirmed), admitted).await?;
+        let exceeded = ErrorCode::QuotaExceeded(ExceededQuota::MessagesPerSecond(rate));
+        outcomes.resize(sends.len(), Err(RequestError::Rejected(exceeded)));
+        Ok(outcomes)
     }
 
     /// Sends messages that have been checked and counted, in as few commands as possible.

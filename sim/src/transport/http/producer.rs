@@ -199,7 +199,7 @@ impl Task {
                     code if code == "producer_closed" || runtime::now() >= deadline => {
                         return Err(Failure::Unknown(problem.to_string()));
                     }
-                    "too_many_in_flight" => {}
+                    "too_many_in_flight" | "quota_exceeded" => {}
                     _ => {
                         follows_unknown = true;
                         self.api.suspect(&success.server);

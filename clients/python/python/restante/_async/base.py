@@ -11,7 +11,7 @@ from .. import _arguments, _errors, _native
 from .._arguments import Destination
 from .._background import Connection
 from .._decode import decode
-from .._errors import ClosedError, ForkError
+from .._errors import AuthenticationError, ClosedError, ForkError
 from .._message import Delivery, Message, MessageOptions, Payload, StoredMessage, encode
 from .._types import Address, Bookmark, Duration, PublishAck, Subscription, WhenFull
 from .waiting import wait
@@ -40,8 +40,17 @@ class Handle:
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
+    async def _run(self, start: Callable[[_native.Client], _native.Operation[T]]) -> T:
+        native = self._connection.native
+        try:
+            return await wait(start(native))
+        except AuthenticationError:
+            # A module-level client would otherwise fail until its process ends, although its credentials work again.
+            self._connection.forget(native)
+            raise
+
     async def _request(self, name: str, *arguments: object) -> Any:
-        return await wait(self._connection.native.request(name, *arguments))
+        return await self._run(lambda it: it.request(name, *arguments))
 
 
 class Named(Handle):

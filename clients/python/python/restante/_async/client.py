@@ -123,7 +123,7 @@ class Client(Handle):
         """
         if self._connection.closed:
             raise closed("client")
-        await wait(self._connection.native.connect())
+        await self._run(lambda it: it.connect())
         return self
 
     async def close(self) -> None:
@@ -209,12 +209,12 @@ class Client(Handle):
     @opening
     async def producer(self, sender: str = "anonymous") -> Producer:
         """Opens a producer that sends as a registered client. Reuse it, because opening is a replicated write."""
-        return Producer(self._connection, await wait(self._connection.native.producer(sender)), sender)
+        return Producer(self._connection, await self._run(lambda it: it.producer(sender)), sender)
 
     @opening
     async def requester(self, sender: str = "anonymous") -> Requester:
         """Opens a requester that sends as a registered client. If it is not closed, its inboxes last for an hour."""
-        return Requester(self._connection, await wait(self._connection.native.requester(sender)), sender)
+        return Requester(self._connection, await self._run(lambda it: it.requester(sender)), sender)
 
     def presence(self) -> Presence:
         """Watches clients register, connect and leave. The existing clients are reported first."""

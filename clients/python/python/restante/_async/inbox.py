@@ -33,7 +33,7 @@ class Inbox(Subscriber):
             prefetch: The most unacked messages, from 1 to 65,536. All of them may be in memory.
         """
         with self._naming():
-            return Consumer(self._connection, await wait(self._connection.native.consume_inbox(self.name, prefetch)))
+            return Consumer(self._connection, await self._run(lambda it: it.consume_inbox(self.name, prefetch)))
 
     async def info(self) -> InboxInfo:
         """Returns the retry policy and the statistics."""

@@ -150,7 +150,8 @@ class JobHandle(Handle):
         job = decode(JobInfo, await self._call("wait", timeout))
         if not job.ended:
             seconds = _arguments.seconds(timeout)
-            raise TimeoutError(f"job {self.id} of queue {self.queue} is still {job.state} after {seconds} s")
+            state = "waiting for a worker" if job.state == "ready" else job.state
+            raise TimeoutError(f"job {self.id} of queue {self.queue} is still {state} after {seconds} s")
         return job
 
     async def result(self, timeout: Duration | None = None) -> JobResult:

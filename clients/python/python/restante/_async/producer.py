@@ -81,7 +81,7 @@ class Producer(Resource):
         """Gives a forked child a producer of its own. The parent's sends remain the parent's."""
         if self._closed:
             raise closed("producer")
-        native = await wait(self._connection.native.producer(self.sender))
+        native = await self._run(lambda it: it.producer(self.sender))
         # Another thread or task may have been faster. One assignment replaces the whole state, so that none sees half.
         forks, fresh = _native.forks(), Producer(self._connection, native, self.sender)
         if self._forks != forks:
@@ -230,5 +230,5 @@ class Requester(Resource):
         """Gives a forked child reply inboxes of its own."""
         if self._closed:
             raise closed("requester")
-        self._inner = await wait(self._connection.native.requester(self._sender))
+        self._inner = await self._run(lambda it: it.requester(self._sender))
         self._forks = _native.forks()

@@ -111,9 +111,9 @@ class Queue(Subscriber):
             sender: The registered client that results and replies come from. Default: `anonymous`.
             name: The name under which `consumers` and the console list it, beside its host and pid.
         """
-        opened = self._connection.native.consume_queue(self.name, prefetch, lease, auto_extend, sender, name)
         with self._naming():
-            return QueueConsumer(self._connection, await wait(opened), self.name)
+            native = await self._run(lambda it: it.consume_queue(self.name, prefetch, lease, auto_extend, sender, name))
+        return QueueConsumer(self._connection, native, self.name)
 
     async def work(self, handler: Handler, concurrency: int = 1, **options: Unpack[WorkerOptions]) -> None:
         """Runs a `Worker` that calls `handler` with each job of this queue, until it is stopped; see `Worker.run`."""

@@ -103,7 +103,7 @@ class Topic(Named):
 
     async def _open(self, cursor: str | None, start: Start) -> TopicReader:
         with self._naming():
-            native = await wait(self._connection.native.read_topic(self.name, cursor, _arguments.start(start)))
+            native = await self._run(lambda it: it.read_topic(self.name, cursor, _arguments.start(start)))
         return TopicReader(self._connection, native, self.name)
 
     async def cursors(self) -> list[CursorInfo]:

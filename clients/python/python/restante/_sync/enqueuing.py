@@ -55,12 +55,28 @@ class Enqueuer(Handle):
 
     def send_many(self, queues: Sequence[str], messages: Sequence[_native.Message]) -> list[tuple[int, bool]]:
         """Like `send` for each queue and message, with all of them in flight at once. Raises `BatchError`."""
+        outcomes = self._send_all(queues, messages)
+        # A queue may be deleted after its declaration. If it took some of the jobs, resending would change their order.
+        found = {queue for queue, it in zip(queues, outcomes, strict=True) if not isinstance(it, NotFoundError)}
+        if missed := [index for index, queue in enumerate(queues) if queue not in found]:
+            # An error here means that nothing more was sent, so the first outcomes still hold.
+            with suppress(RestanteError):
+                again = self._send_all([queues[index] for index in missed], [messages[index] for index in missed])
+                for index, outcome in zip(missed, again, strict=True):
+                    outcomes[index] = outcome
+        if errors := [outcome for outcome in outcomes if isinstance(outcome, RestanteError)]:
+            text = f"{len(errors)} of {len(outcomes)} jobs got no publish ack; the first error: {errors[0]}"
+            raise _errors.build("batch", "Batch", text, outcomes)
+        return [(ack[0], ack[1]) for ack in outcomes]
+
+    def _send_all(self, queues: Sequence[str], messages: Sequence[_native.Message]) -> list[Any]:
+        """Returns the publish ack or the error of each message."""
         positions: dict[str, list[int]] = {}
         for position, queue in enumerate(queues):
             positions.setdefault(queue, []).append(position)
         for queue in positions.keys() - self._declared:
             self.declare(queue)
-        producer = wait(self._connection.native.producer("anonymous"))
+        producer = self._run(lambda it: it.producer("anonymous"))
         outcomes: list[Any] = [None] * len(messages)
         try:
             batches: list[tuple[str, _native.Outcome]] = []
@@ -84,7 +100,4 @@ class Enqueuer(Handle):
                     outcomes[index] = result
         finally:
             producer.close().detach()
-        if errors := [outcome for outcome in outcomes if isinstance(outcome, RestanteError)]:
-            text = f"{len(errors)} of {len(outcomes)} jobs got no publish ack; the first error: {errors[0]}"
-            raise _errors.build("batch", "Batch", text, outcomes)
-        return [(ack[0], ack[1]) for ack in outcomes]
+        return outcomes

@@ -34,7 +34,7 @@ class Inbox(Subscriber):
             prefetch: The most unacked messages, from 1 to 65,536. All of them may be in memory.
         """
         with self._naming():
-            return Consumer(self._connection, wait(self._connection.native.consume_inbox(self.name, prefetch)))
+            return Consumer(self._connection, self._run(lambda it: it.consume_inbox(self.name, prefetch)))
 
     def info(self) -> InboxInfo:
         """Returns the retry policy and the statistics."""

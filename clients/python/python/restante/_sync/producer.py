@@ -83,7 +83,7 @@ class Producer(Resource):
         """Gives a forked child a producer of its own. The parent's sends remain the parent's."""
         if self._closed:
             raise closed("producer")
-        native = wait(self._connection.native.producer(self.sender))
+        native = self._run(lambda it: it.producer(self.sender))
         # Another thread or task may have been faster. One assignment replaces the whole state, so that none sees half.
         forks, fresh = _native.forks(), Producer(self._connection, native, self.sender)
         if self._forks != forks:
@@ -232,5 +232,5 @@ class Requester(Resource):
         """Gives a forked child reply inboxes of its own."""
         if self._closed:
             raise closed("requester")
-        self._inner = wait(self._connection.native.requester(self._sender))
+        self._inner = self._run(lambda it: it.requester(self._sender))
         self._forks = _native.forks()

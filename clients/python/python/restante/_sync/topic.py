@@ -103,7 +103,7 @@ class Topic(Named):
 
     def _open(self, cursor: str | None, start: Start) -> TopicReader:
         with self._naming():
-            native = wait(self._connection.native.read_topic(self.name, cursor, _arguments.start(start)))
+            native = self._run(lambda it: it.read_topic(self.name, cursor, _arguments.start(start)))
         return TopicReader(self._connection, native, self.name)
 
     def cursors(self) -> list[CursorInfo]:

@@ -12,7 +12,7 @@ from .._errors import invalid, naming
 from .._message import encode_result
 from .._types import WorkerOptions
 from . import running
-from .base import Resource
+from .base import Handle, Resource
 from .job import Job
 from .waiting import wait
 
@@ -27,7 +27,8 @@ def open_worker(
             raise TypeError(f"the handler of queue {queue} must be a function, not {type(handler).__name__}")
         running.check(handler)
     with naming("queue", " or ".join(handlers)):
-        native = wait(connection.native.worker(list(handlers), concurrency, _arguments.without_none(options)))
+        given = _arguments.without_none(options)
+        native = Handle(connection)._run(lambda it: it.worker(list(handlers), concurrency, given))
     return Worker(connection, native, dict(handlers), concurrency)
 
 

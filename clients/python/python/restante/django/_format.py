@@ -50,6 +50,8 @@ def name_arguments(task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[st
     """
     signature = _signature(task)
     try:
+        # This names a misspelt argument, where `bind` would only miss the right one.
+        signature.bind_partial(*args, **kwargs)
         arguments = dict(signature.bind(*args, **kwargs).arguments)
     except TypeError as error:
         raise TypeError(f"task {task.module_path}: {error}") from None

@@ -14,6 +14,8 @@ import pydantic
 import typing_extensions
 from pydantic_core import PydanticSerializationError, SchemaSerializer, SchemaValidator
 
+from ._losses import MASK, losses
+
 _CONFIG = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", ser_json_inf_nan="strings")
 _PROBLEMS_MAX = 5
 
@@ -130,7 +132,7 @@ class Codec:
         return self._schema("its result", lambda annotations: annotations.get("return", Any))
 
     def encode_arguments(self, positional: tuple[Any, ...], named: dict[str, Any]) -> bytes:
-        """Raises `TypeError` unless the arguments have exactly the annotated types."""
+        """Raises `TypeError` unless the arguments have exactly the annotated types, and would arrive intact."""
         arguments = named
         if positional:
             arguments = dict(zip(self._positional, positional, strict=False), **named)
@@ -138,15 +140,22 @@ class Codec:
                 raise TypeError(f"task {self._task}: {self._misplaced(positional, named)}")
         schema = self._arguments
         try:
-            schema.validator.validate_python(arguments, strict=True)
+            validated = schema.validator.validate_python(arguments, strict=True)
         except pydantic.ValidationError as error:
             raise TypeError(f"task {self._task}: {_problems(error, 'argument')}") from None
         try:
             # The worker validates again, so a validator that changes a value must not have changed it here.
-            return schema.serializer.to_json(arguments, round_trip=True, warnings="error")
+            payload = schema.serializer.to_json(arguments, round_trip=True, warnings="error")
         except PydanticSerializationError as error:
             name = next((name for name, value in arguments.items() if not self._can_encode(name, value)), "")
             raise TypeError(f"task {self._task}: argument '{name}' cannot be written as JSON: {error}") from None
+        try:
+            received = self.decode_arguments(payload)
+        except ValueError as error:
+            raise TypeError(f"task {self._task}: a worker could not read these arguments: {error}") from None
+        for place, loss in losses(validated, received):
+            raise TypeError(f"task {self._task}: argument '{place}': {loss}")
+        return payload
 
     def _can_encode(self, name: str, value: object) -> bool:
         with suppress(PydanticSerializationError):
@@ -173,8 +182,12 @@ class Codec:
         return arguments
 
     def encode_result(self, value: object) -> bytes:
-        """Raises `ValueError` unless the value has the annotated type."""
-        return self._result.serializer.to_json(value, round_trip=True, warnings="error")
+        """Raises `ValueError` unless the value has the annotated type, or if a secret in it would be lost."""
+        payload = self._result.serializer.to_json(value, round_trip=True, warnings="error")
+        if MASK in payload:
+            for place, loss in losses(value, self.decode_result(payload), only_secrets=True):
+                raise ValueError(f"field '{place}': {loss}" if place else loss)
+        return payload
 
     def decode_result(self, payload: bytes) -> Any:
         try:

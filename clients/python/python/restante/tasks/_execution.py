@@ -89,15 +89,19 @@ class Execution:
 
     def _finish(self, value: object, error: BaseException | None) -> None:
         job = self.job
-        if interruption := job.interruption:
-            log.warning("%s was interrupted in attempt %d: %s", self, job.attempt, interruption)
-            self._settle(job.release)
-        elif error is not None:
-            self._fail(error)
-        elif value is not None:
-            error = self._store(value)
-        else:
-            self._settle(job.ack)
+        try:
+            if interruption := job.interruption:
+                log.warning("%s was interrupted in attempt %d: %s", self, job.attempt, interruption)
+                self._settle(job.release)
+            elif error is not None:
+                self._fail(error)
+            elif value is not None:
+                error = self._store(value)
+            else:
+                self._settle(job.ack)
+        except Exception as failure:
+            # The task's exception or result is the application's object, which must not end the worker.
+            self._fail(error := failure)
         if error is None and not interruption and log.isEnabledFor(logging.INFO):
             log.info("%s finished in %.3f s", self, time.perf_counter() - self._started)
         if self._end_span:
@@ -105,13 +109,10 @@ class Execution:
 
     def _fail(self, error: BaseException) -> None:
         if isinstance(error, Postpone):
-            try:
-                log.info("%s was postponed by %s", self, error.delay)
-                return self._settle(self.job.postpone, error.delay)
-            except (TypeError, ValueError) as invalid:
-                error = invalid
-        # The first frame is the worker's.
-        error.__traceback__ = error.__traceback__ and error.__traceback__.tb_next
+            self._settle(self.job.postpone, error.delay)
+            return log.info("%s was postponed by %s", self, error.delay)
+        # The first frame is the worker's. An assignment would fail if the exception is a frozen dataclass.
+        error.with_traceback(error.__traceback__ and error.__traceback__.tb_next)
         if isinstance(error, PermanentFailure):
             log.error("%s failed permanently", self, exc_info=error)
             self._settle(self.job.dead_letter, _handling.describe(error))

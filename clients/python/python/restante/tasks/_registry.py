@@ -77,6 +77,7 @@ class Tasks:
         self._implemented: dict[str, Implemented[..., Any]] = {}
         self._schedules: dict[str, tuple[Call[Any], dict[str, Any]]] = {}
         self._settings: dict[str, QueueOptions] = {}
+        self._named_queues: set[str] = set()
         self._declared = self._connection.declarations()
         shared = self._connection, self._settings, _QUEUE_DEFAULTS, self._declared
         self._enqueuer, self._async_enqueuer = enqueuing.Enqueuer(*shared), async_enqueuing.Enqueuer(*shared)
@@ -120,6 +121,7 @@ class Tasks:
             task = self._implement(function, name, queue, limit)
             if self._implemented.setdefault(task.name, task) is not task:
                 raise invalid(f"there is already a task named {task.name}; pass another name=")
+            self._named_queues.add(queue)
             return task
 
         return register if function is None else register(function)
@@ -149,7 +151,9 @@ class Tasks:
             signature: A function whose parameters and annotations describe the task. It is never called. Without it,
                 the task takes any named arguments, and its result is plain JSON.
         """
-        return Task(self, _checked_name(name), queue, signature)
+        task: Task[..., Any] = Task(self, _checked_name(name), queue, signature)
+        self._named_queues.add(queue)
+        return task
 
     def queue(self, name: str = DEFAULT_QUEUE, **settings: Unpack[QueueOptions]) -> Queue:
         """Sets how a queue is declared, and returns its handle: `tasks.queue("emails", max_attempts=10, rate_limit=5)`.

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import difflib
 import sys
 import threading
 import time
 import traceback
 from collections.abc import Callable, Coroutine, Iterable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from .. import _arguments, _native
@@ -57,6 +59,13 @@ class Plan:
             _native.check_queue(queue, {})
         for task in tasks._implemented.values():
             task._codec.check()
+        # These are only warnings, because a job can be sent to another queue than that of its task.
+        if self.lookup is None:
+            known = ", ".join(sorted(set(registered)))
+            for queue in sorted(set(self.queues) - set(registered)):
+                log.warning("serving queue %s, which no task names; the tasks use %s", queue, known)
+            for queue in sorted(tasks._settings.keys() - tasks._named_queues - set(self.queues)):
+                log.warning("queue %s has settings, but no task names it; the tasks use %s", queue, known)
 
 
 class Worker:
@@ -114,9 +123,12 @@ class Worker:
         """
         native = self._native
         assert native is not None
+        is_stopping = False
         while True:
             native.heartbeat()
             tick()
+            if not is_stopping and (is_stopping := self._drained.is_set() or self._deadline is not None):
+                log.info("starting no more jobs; %d are running", native.running())
             for execution in self._running.copy():
                 if not execution.is_hung and execution.slot.overdue() >= HUNG_SECONDS:
                     self._report_hung(execution, on_hung)
@@ -226,7 +238,9 @@ class Worker:
             return task
         function = self._plan.lookup and self._plan.lookup(name)
         if function is None:
-            raise ValueError("unknown task; this worker has none of that name")
+            similar = difflib.get_close_matches(name, self._plan.tasks._implemented, cutoff=0.5)
+            advice = f", but has {', '.join(similar)}" if similar else ""
+            raise ValueError(f"unknown task; this worker has none of that name{advice}")
         task = function if isinstance(function, Implemented) else self._plan.tasks._implement(function, name)
         self._found[name] = task
         return task
@@ -238,13 +252,20 @@ class _EventLoop:
     def __init__(self) -> None:
         self._loop = asyncio.new_event_loop()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._closing = asyncio.Event()
+        self._is_closing = False
         self.thread = threading.Thread(target=self._run, name="restante-worker-asyncio", daemon=True)
         self.thread.start()
 
     def _run(self) -> None:
-        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
-            runner.run(self._closing.wait())
+        with asyncio.Runner(loop_factory=lambda: self._loop):
+            while not self._is_closing:
+                # asyncio raises these from any of its tasks here too, besides passing them to whoever awaits that task.
+                with suppress(SystemExit, KeyboardInterrupt):
+                    self._loop.run_forever()
+
+    def _stop(self) -> None:
+        self._is_closing = True
+        self._loop.stop()
 
     def start(self, coroutine: Coroutine[Any, Any, None], context: contextvars.Context) -> None:
         self._loop.call_soon_threadsafe(self._start, coroutine, context)
@@ -256,5 +277,5 @@ class _EventLoop:
 
     def close(self, timeout: float) -> None:
         """Cancels what the tasks have left running."""
-        self._loop.call_soon_threadsafe(self._closing.set)
+        self._loop.call_soon_threadsafe(self._stop)
         self.thread.join(timeout)
