@@ -304,7 +304,7 @@ fn batch_of_a_producer_can_be_retried_in_other_parts() {
     assert_eq!(put(5, &[job("jobs", None), job("jobs", Some(""))], 400)["field"], "messages[1].idempotency_key");
     assert_eq!(api.post("/messages", job("jobs", Some("k")), 400)["field"], "idempotency_key");
     assert_eq!(api.get("/queues/jobs")["stats"]["ready"], 2);
-    api.patch("/namespaces/default/quotas", json!({ "messages_per_second": 2 }), 200);
+    api.patch("/namespaces/default/quotas", json!({ "messages_per_second": 2 }), 204);
     let limited = put(5, &[(); 3].map(|()| job("jobs", None)), 200);
     assert_eq!(
         (&limited["accepted"], &limited["outcomes"][2]["problem"]["outcome"]),

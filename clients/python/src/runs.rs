@@ -85,17 +85,17 @@ impl Runs {
         self.0.lock().silent_ticks = 0;
     }
 
-    /// Ends the process with `status` if there is no heartbeat for `patience`, and either a handler has outlasted its
+    /// Ends the process with `status` if there is no heartbeat for `limit`, and either a handler has outlasted its
     /// timeout by as much or the process `supervisor` has ended. The other running jobs are released first.
-    pub fn guard(self: Arc<Self>, worker: rust::Worker, supervisor: u32, patience: Duration, status: i32) {
+    pub fn guard(self: Arc<Self>, worker: rust::Worker, supervisor: u32, limit: Duration, status: i32) {
         tokio::spawn(async move {
             loop {
                 tokio::time::sleep(TICK).await;
                 let mut state = self.0.lock();
                 state.silent_ticks = state.silent_ticks.saturating_add(1);
                 let is_orphan = || std::os::unix::process::parent_id() != supervisor;
-                if TICK * state.silent_ticks >= patience
-                    && (state.runs.values().any(|run| run.overdue() >= patience) || is_orphan())
+                if TICK * state.silent_ticks >= limit
+                    && (state.runs.values().any(|run| run.overdue() >= limit) || is_orphan())
                 {
                     break;
                 }

@@ -101,8 +101,8 @@ impl Worker {
     }
 
     /// See [`Runs::guard`].
-    fn guard(&self, supervisor: u32, patience: Arg<Duration>, status: i32) -> PyResult<()> {
-        Ok(self.0.with(|it| Arc::clone(&it.runs).guard(it.worker.clone(), supervisor, patience.0, status))?)
+    fn guard(&self, supervisor: u32, limit: Arg<Duration>, status: i32) -> PyResult<()> {
+        Ok(self.0.with(|it| Arc::clone(&it.runs).guard(it.worker.clone(), supervisor, limit.0, status))?)
     }
 
     /// Tells the guard that the interpreter still runs.

@@ -282,7 +282,7 @@ impl Case<'_, '_> {
     }
 
     /// The client library looks a client up before it deregisters it, and opens a producer before it sends. Either needs
-    /// less permission than the call. Calls share an open that is under way, so it may precede this one in the log.
+    /// less permission than the call. Calls share an open that is in flight, so it may precede this one in the log.
     fn lookup_error(&self, state: &Model, actor: &Actor) -> Option<ErrorCode> {
         if self.record.protocol() != Protocol::Library {
             return None;

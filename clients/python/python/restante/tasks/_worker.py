@@ -259,7 +259,7 @@ class _EventLoop:
     def _run(self) -> None:
         with asyncio.Runner(loop_factory=lambda: self._loop):
             while not self._is_closing:
-                # asyncio raises these from any of its tasks here too, besides passing them to whoever awaits that task.
+                # asyncio raises these from any of its tasks here too, besides raising them where that task is awaited.
                 with suppress(SystemExit, KeyboardInterrupt):
                     self._loop.run_forever()
 
