@@ -6,6 +6,9 @@ use restante_runtime as runtime;
 use restante_runtime::Instant;
 use serde::{Deserialize, Serialize};
 
+/// The monotonic clock is taken to gain at most one part in this many on the cluster's time.
+const DRIFT_DIVISOR: u64 = 1000;
+
 /// One server's clocks at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockReading {
@@ -41,6 +44,18 @@ pub struct AppliedStamp {
     pub at_ms: u64,
     /// The term of the last applied entry, which need not carry a stamp; 0 if none was applied since the boot.
     pub term: u64,
+    /// The elapsed time of the stamp that was applied with the least delay, and the uptime then.
+    promptest: (Time, u64),
+}
+
+impl AppliedStamp {
+    /// A lower bound on elapsed time at this uptime. Unlike the last stamp, it does not fall back when an entry is applied
+    /// long after it was stamped.
+    pub fn elapsed_at(&self, uptime_ms: u64) -> Time {
+        let (elapsed, at_ms) = self.promptest;
+        let since_ms = uptime_ms.saturating_sub(at_ms);
+        Time(elapsed.0.saturating_add(since_ms - since_ms / DRIFT_DIVISOR))
+    }
 }
 
 /// This server's own clocks.
@@ -54,7 +69,8 @@ pub struct LocalClock {
 impl LocalClock {
     /// Starts the uptime of `boot`. `stamp` is the last one in the loaded state.
     pub fn new(boot: u64, stamp: Stamp) -> Self {
-        Self { boot, started: runtime::now(), applied: Mutex::new(AppliedStamp { stamp, at_ms: 0, term: 0 }) }
+        let applied = AppliedStamp { stamp, at_ms: 0, term: 0, promptest: (stamp.elapsed, 0) };
+        Self { boot, started: runtime::now(), applied: Mutex::new(applied) }
     }
 
     /// The uptime at `instant`, in milliseconds.
@@ -67,6 +83,10 @@ impl LocalClock {
         let mut applied = self.applied.lock();
         if applied.stamp != stamp {
             (applied.stamp, applied.at_ms) = (stamp, self.uptime_ms(runtime::now()));
+            // Elapsed time starts with the first stamp, so nothing before it can be extrapolated.
+            if stamp.elapsed >= applied.elapsed_at(applied.at_ms) || applied.promptest.0 == Time(0) {
+                applied.promptest = (stamp.elapsed, applied.at_ms);
+            }
         }
         applied.term = term;
     }

@@ -308,14 +308,14 @@ async fn receive_and_install(
     let progress = SnapshotProgress { signals, term: vote.leader_id.term };
     progress.set_storing(true);
     let ready = async {
-        store.wait_for_space().await?;
-        Ok(store.receiving.lock().await)
+        let free_bytes = store.wait_for_space().await?;
+        Ok((free_bytes, store.receiving.lock().await))
     };
-    let _receiving = unless_superseded(ready, superseded.as_mut()).await?;
+    let (free_bytes, _receiving) = unless_superseded(ready, superseded.as_mut()).await?;
     runtime::observe(|| Event::SnapshotReceiving { index: meta.last_log_id.map_or(0, |id| id.index) });
     let sealed = match receive_snapshot(store, reader, &progress, &meta, superseded).await {
         Err(error) if is_full(&error) => {
-            store.give_up_receiving().await;
+            store.give_up_receiving(free_bytes).await;
             return Err(error);
         }
         Err(error) => {

@@ -323,24 +323,31 @@ impl StateStore {
     }
 
     /// After a snapshot ran out of space, waits for free space to grow so that retries do not keep filling the disk.
+    /// Returns the free bytes with which the transfer starts.
     ///
     /// # Errors
     /// [`io::ErrorKind::StorageFull`] if it does not grow in time. The leader retries.
-    pub(super) async fn wait_for_space(&self) -> io::Result<()> {
-        let Some((before, at)) = *self.snapshot_no_space.lock() else { return Ok(()) };
-        let until = runtime::now() + SPACE_WAIT_TIMEOUT;
-        while runtime::now() < at + NO_SPACE_BACKOFF {
-            let disk = self.disk.clone();
-            if runtime::blocking(move || disk.free_bytes()).await? > before.saturating_add(MIN_FREED_BYTES) {
-                break;
+    pub(super) async fn wait_for_space(&self) -> io::Result<u64> {
+        let (failed, until) = (*self.snapshot_no_space.lock(), runtime::now() + SPACE_WAIT_TIMEOUT);
+        loop {
+            let free = self.free_bytes().await?;
+            let is_waiting = |(before, at): (u64, Instant)| {
+                runtime::now() < at + NO_SPACE_BACKOFF && free <= before.saturating_add(MIN_FREED_BYTES)
+            };
+            if !failed.is_some_and(is_waiting) {
+                *self.snapshot_no_space.lock() = None;
+                return Ok(free);
             }
             if runtime::now() >= until {
                 return Err(io::Error::new(io::ErrorKind::StorageFull, "still not enough disk space for a snapshot"));
             }
             runtime::sleep(SPACE_POLL_INTERVAL).await;
         }
-        *self.snapshot_no_space.lock() = None;
-        Ok(())
+    }
+
+    async fn free_bytes(&self) -> io::Result<u64> {
+        let disk = self.disk.clone();
+        runtime::blocking(move || disk.free_bytes()).await
     }
 
     /// Removes a received snapshot that was not installed. It can be as large as the state and would otherwise stay
@@ -352,13 +359,13 @@ impl StateStore {
         }
     }
 
-    /// Removes a snapshot that ran out of space and starts the backoff.
-    pub(super) async fn give_up_receiving(&self) {
+    /// Removes a snapshot that ran out of space and starts the backoff. Space may have been freed since it failed, so the
+    /// backoff waits for more than the lesser of what is free now and `free_at_start`.
+    pub(super) async fn give_up_receiving(&self, free_at_start: u64) {
         runtime::probe(Probe::SnapshotOutOfSpace);
         self.remove_received().await;
-        let disk = self.disk.clone();
-        let free = runtime::blocking(move || disk.free_bytes()).await;
-        *self.snapshot_no_space.lock() = free.ok().map(|free| (free, runtime::now()));
+        let free = self.free_bytes().await;
+        *self.snapshot_no_space.lock() = free.ok().map(|free| (free.min(free_at_start), runtime::now()));
     }
 
     fn snapshot_of(checkpoint: &Checkpoint) -> io::Result<Option<Snapshot>> {

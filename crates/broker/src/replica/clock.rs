@@ -34,13 +34,18 @@ impl ClusterClock {
         Self { local, leading: Mutex::new(None), is_synchronized: AtomicBool::new(false) }
     }
 
-    /// The UTC by which credentials expire. Until [`Self::set_synchronized`], the last stamp may be arbitrarily old, so
-    /// the local wall clock counts too.
+    /// The UTC by which credentials expire.
+    ///
+    /// The last stamp may have been old when it was applied, which must not make an expired credential valid again. So the
+    /// local wall clock counts too, as far as earlier stamps and the monotonic clock confirm it. Until
+    /// [`Self::set_synchronized`], all stamps may be arbitrarily old, and it counts in full.
     pub fn utc(&self) -> Timestamp {
-        match self.is_synchronized.load(Ordering::Acquire) {
-            true => self.recent_utc(),
-            false => self.recent_utc().max(Timestamp(runtime::unix_millis())),
+        let (recent, mut wall) = (self.recent(), Timestamp(runtime::unix_millis()));
+        if self.is_synchronized.load(Ordering::Acquire) {
+            let elapsed = self.local.applied().elapsed_at(self.local.uptime_ms(runtime::now()));
+            wall = wall.min(recent.utc.plus_ms(elapsed.0.saturating_sub(recent.elapsed.0)));
         }
+        recent.utc.max(wall)
     }
 
     /// Records that a command which this server proposed since it started has been applied.
