@@ -171,6 +171,13 @@ impl PendingRequest {
             {
                 Error::Unknown { operation: "committing a cursor", cause: Some(Box::new(error)) }
             }
+            // Nor does it remember a rejected attach, so a delayed first copy may still find the source and attach.
+            kind @ RequestKind::Attach { .. }
+                if self.maybe_applied
+                    && matches!(&error, Error::Rejected(code) if !matches!(code, ErrorCode::InvalidSetting(_))) =>
+            {
+                Error::Unknown { operation: kind.description(), cause: Some(Box::new(error)) }
+            }
             kind => error.for_attempt(kind.description(), self.maybe_applied && !kind.is_harmless()),
         }
     }

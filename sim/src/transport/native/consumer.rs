@@ -36,6 +36,8 @@ pub(super) struct Consumer {
     delivered: AtomicU64,
     /// Number of changes to its prefetch.
     revisions: AtomicU64,
+    /// Number of its acks that have started, and that have ended.
+    acks: (AtomicU64, AtomicU64),
     is_stopped: AtomicBool,
     task: Mutex<JoinHandle<()>>,
 }
@@ -233,6 +235,7 @@ impl Native {
             received: received.into(),
             delivered: 0.into(),
             revisions: 0.into(),
+            acks: Default::default(),
             is_stopped: false.into(),
             task: task.into(),
         };
@@ -275,15 +278,15 @@ impl Native {
                 Operation::NackInbox { client, registration, epoch, offset, nack }
             }
             (Delivered::Inbox { offset, .. }, settle) => {
-                return self.ack(consumer.link, offset, settle == Settle::AckUpTo).await;
+                return self.ack(consumer, offset, settle == Settle::AckUpTo).await;
             }
         };
         self.operate(operation).await.map(|_| Reply::Done)
     }
 
-    async fn ack(&self, link: Link, offset: Offset, is_cumulative: bool) -> Outcome {
+    async fn ack(&self, consumer: &Consumer, offset: Offset, is_cumulative: bool) -> Outcome {
         let (up_to, ranges) = if is_cumulative { (offset, Vec::new()) } else { (Offset(0), vec![(offset, offset)]) };
-        let (id, Link { consumer: registration, epoch, .. }) = (self.request_id(), link);
+        let (id, Link { consumer: registration, epoch, .. }) = (self.request_id(), consumer.link);
         let mut frames =
             command_frame(&Command::Ack { registration, epoch, up_to, ranges, request_id: Some(id), name: None }, &[]);
         if self.chance(0.5) {
@@ -293,10 +296,16 @@ impl Native {
             matches!(reply, wire::Reply::AckDenied { registration: of, epoch: at, .. }
                 if (*of, *at) == (registration, epoch))
         };
-        let mut attempts = self.attempts();
-        match attempts.exchange(&mut |_| frames.clone(), &mut |it| answers(it, id) || is_denial(it)).await?.0 {
+        let (mut attempts, (started, ended)) = (self.attempts(), &consumer.acks);
+        let ended_before = ended.load(Relaxed);
+        started.fetch_add(1, Relaxed);
+        let answer = attempts.exchange(&mut |_| frames.clone(), &mut |it| answers(it, id) || is_denial(it)).await;
+        ended.fetch_add(1, Relaxed);
+        match answer?.0 {
             wire::Reply::Done { .. } => Ok(Reply::Done),
             wire::Reply::Rejected { error_code, .. } => Err(attempts.doubt(rejected(&error_code))),
+            // A denial names only the consumer, so it may be that of an overlapping ack.
+            _ if started.load(Relaxed) > ended_before + 1 => Ok(Reply::Unconfirmed),
             _ => Err(attempts.doubt(Failure::Rejected(Known::partly("PermissionDenied".into())))),
         }
     }
