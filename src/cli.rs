@@ -11,8 +11,8 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use crate::commands::serve::reload::{Configuration, Reloader, Values};
 use crate::commands::{
     auth, backup, bench, cert, chat, clients, cluster, config, consume, context, cursor, delayed, demo, deregister,
-    generate, health, inbox, init, job, login, mqtt, namespace, queue, quota, register, replay, request, restore, role,
-    schedule, send, serve, server, status, token, top, topic, usage, user, work,
+    generate, health, inbox, init, job, login, mqtt, namespace, object_store, queue, quota, register, replay, request,
+    restore, role, schedule, send, serve, server, status, token, top, topic, usage, user, work,
 };
 use crate::common::failure::{Exit, Failure};
 use crate::common::{connection, logging, output};
@@ -99,6 +99,7 @@ pub enum Command {
     Top(top::Top),
     Backup(backup::Backup),
     Restore(restore::Restore),
+    ObjectStore(object_store::ObjectStoreCommand),
     Server(server::Server),
     Quota(quota::Quota),
     Usage(usage::Usage),
@@ -255,6 +256,7 @@ async fn run(arguments: &Arguments, reloader: Reloader) -> Result<(), Failure> {
         Command::Top(top) => top.run(&connection()?).await,
         Command::Backup(backup) => backup.run(&connection()?).await,
         Command::Restore(restore) => restore.run().await,
+        Command::ObjectStore(command) => command.run().await,
         Command::Server(server) => server.run(&connection()?).await,
         Command::Context(context) => context.run(flags),
         Command::Login(login) => login.run(flags).await,

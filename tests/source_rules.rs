@@ -29,7 +29,8 @@ const BANNED: &[(&str, &str)] = &[
     ("tokio::sync::watch", "watch"),
 ];
 /// Code that may use [`BANNED`] items: runtime implementations, and the load generator, which is never simulated.
-const EXEMPT: &[&str] = &["crates/runtime/", "crates/bench/", "crates/storage/src/testing.rs"];
+const EXEMPT: &[&str] =
+    &["crates/runtime/", "crates/object-store/", "crates/bench/", "crates/storage/src/testing.rs"];
 /// The main types of the `state` crate, each with the only folder that may give it methods.
 const STATE_OWNERS: &[(&str, &str)] =
     &[("StateMachine", "machine"), ("Reader", "read"), ("Logs", "logs"), ("Catalog", "catalog"), ("Index", "index")];
@@ -342,6 +343,8 @@ fn limits_reference_states_the_real_values() {
         ("`--segment`", bytes(limits::SEGMENT_BYTES_DEFAULT)),
         ("`--disk-reserve`", bytes(limits::DISK_RESERVE_BYTES_DEFAULT)),
         ("`--disk-stall-timeout`", seconds(limits::DISK_STALL_TIMEOUT_DEFAULT)),
+        ("`--local-topic-bytes`", bytes(limits::LOCAL_TOPIC_BYTES_DEFAULT)),
+        ("`--backup-log-bytes`", bytes(limits::BACKUP_LOG_BYTES_DEFAULT)),
         ("`--backups`", count(limits::BACKUPS_DEFAULT as u64)),
         ("`--max-payload`", bytes(limits::PAYLOAD_BYTES_DEFAULT as u64)),
         ("`--max-payload`", bytes(limits::PAYLOAD_BYTES_MAX as u64)),

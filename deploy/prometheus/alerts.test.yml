@@ -303,6 +303,49 @@ tests:
         eval_time: 3m
         exp_samples: []
 
+  - name: RestanteBackupBehind follows the leader
+    interval: 1m
+    input_series:
+      - { series: 'restante_role{job="restante", instance="a", role="leader"}', values: 1+0x20 }
+      - { series: 'restante_role{job="restante", instance="b", role="leader"}', values: 0+0x20 }
+      - { series: 'restante_backup_lag_seconds{job="restante", instance="a"}', values: 3+0x5 60+60x10 }
+      - { series: 'restante_backup_lag_seconds{job="restante", instance="b"}', values: 60+60x20 }
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteBackupBehind", alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteBackupBehind", alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - { labels: '{job="restante", severity="warning"}', value: 1 }
+
+  - name: RestanteObjectStoreFailing fires not for a burst
+    interval: 1m
+    input_series:
+      - { series: 'restante_object_store_failures_total{job="restante", instance="a"}', values: 0+2x30 }
+      - { series: 'restante_object_store_failures_total{job="restante", instance="b"}', values: 0 0 9+0x30 }
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteObjectStoreFailing", alertstate="firing"})
+        eval_time: 8m
+        exp_samples: []
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteObjectStoreFailing", alertstate="firing"})
+        eval_time: 13m
+        exp_samples:
+          - { labels: '{job="restante", instance="a", severity="warning"}', value: 1 }
+
+  - name: RestanteObjectsMissing fires at once
+    interval: 1m
+    input_series:
+      - { series: 'restante_objects_missing{job="restante", instance="a"}', values: 0 0 2 2 }
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteObjectsMissing", alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteObjectsMissing", alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{job="restante", severity="critical"}', value: 1 }
+
   - name: RestanteQueueWithoutConsumer fires not if it is polled, paused, busy or for dead letters
     interval: 1m
     input_series:

@@ -191,6 +191,34 @@ groups:
           description: '{{ $labels.instance }} found damaged data and moved it aside.'
           runbook_url: docs/how-to/respond-to-alerts.md#restantedataquarantined
 
+  - name: restante.object-store
+    rules:
+      - alert: RestanteBackupBehind
+        expr: min by (job) (restante_backup_lag_seconds{job=~"restante.*"} and on (job, instance) restante_role{job=~"restante.*", role="leader"} == 1) > 10
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: The continuous backup is behind
+          description: The backup of {{ $labels.job }} lacks the last {{ $value | humanizeDuration }}.
+          runbook_url: docs/how-to/respond-to-alerts.md#restantebackupbehind
+
+      - alert: RestanteObjectStoreFailing
+        expr: rate(restante_object_store_failures_total{job=~"restante.*"}[2m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Requests to the object store keep failing
+          description: '{{ $labels.instance }} has had errors from the object store for 10 minutes.'
+          runbook_url: docs/how-to/respond-to-alerts.md#restanteobjectstorefailing
+
+      - alert: RestanteObjectsMissing
+        expr: max by (job) (restante_objects_missing{job=~"restante.*"}) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: Tiered messages are missing
+          description: The object store of {{ $labels.job }} lacks {{ $value | humanize }} objects with messages of topics.
+          runbook_url: docs/how-to/respond-to-alerts.md#restanteobjectsmissing
+
   - name: restante.messages
     rules:
       # A worker that polls only now and then is not counted in between, so the age must confirm that there is no consumer.

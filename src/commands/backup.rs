@@ -1,14 +1,17 @@
 //! `restante backup`.
 
 use std::io::IsTerminal as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use restante_broker::backup::{Contents, FileError, Summary, check};
+use restante_broker::backup::{Contents, FileError, Summary, Totals, check};
 use restante_client::{BackupError, Client};
+use restante_objects::{EncryptingDisk, Keys, ObjectErrorKind, open_file};
 use restante_runtime as runtime;
+use restante_runtime::{Disk, File};
 use serde::Serialize;
 
 use crate::commands::offline_backup;
@@ -16,6 +19,7 @@ use crate::common::connection::Connection;
 use crate::common::failure::{Exit, Failure, with_causes};
 use crate::common::files;
 use crate::common::interrupt::Interrupt;
+use crate::common::object_store::KeyArgs;
 use crate::common::output::{Output, counted, grouped, human_size, timestamp};
 
 const MAJORITY_LOST_HINT: &str = "If a majority of the servers is permanently lost, use --from DATA_DIR to back up a surviving \
@@ -26,7 +30,8 @@ const MAJORITY_LOST_HINT: &str = "If a majority of the servers is permanently lo
 /// The backup is a consistent snapshot of registrations, pending messages, producers and their deduplication state. It
 /// includes every message accepted before the command started, and is read from a follower if one is reachable. Data is
 /// written to FILE.part, synced, and then renamed. An existing file is never overwritten. Use `restante restore` to
-/// create a new cluster from the backup.
+/// create a new cluster from the backup. With --encryption-key, the file is encrypted with age. Messages that topics have
+/// in an object store stay there, and the file refers to them.
 ///
 /// If a majority of the servers is permanently lost, use --from to read the data directory of a stopped server instead.
 /// The directory is not modified. See the backup guide for what such a backup may be missing.
@@ -51,6 +56,8 @@ pub struct Backup {
     #[arg(long, requires = "from")]
     allow_damaged: bool,
     #[command(flatten)]
+    key: KeyArgs,
+    #[command(flatten)]
     output: Output,
 }
 
@@ -72,7 +79,7 @@ pub struct BackupInfo {
 }
 
 #[derive(Debug, Serialize)]
-struct StateSummary {
+pub struct StateSummary {
     clients: u64,
     producers: u64,
     queues: u64,
@@ -82,8 +89,36 @@ struct StateSummary {
     state_digest: String,
 }
 
+impl StateSummary {
+    pub fn new(totals: &Totals, state_digest: u64) -> Self {
+        let Totals { clients, producers, queues, cursors, backlog, backlog_bytes, .. } = *totals;
+        Self {
+            clients,
+            producers,
+            queues,
+            cursors,
+            backlog,
+            backlog_bytes,
+            state_digest: format!("{state_digest:016x}"),
+        }
+    }
+
+    pub fn text(&self) -> String {
+        format!(
+            "{}, {}, {}, {}, {} ({}); state digest {}",
+            counted(self.clients, "client"),
+            counted(self.producers, "producer"),
+            counted(self.queues, "queue"),
+            counted(self.cursors, "cursor"),
+            counted(self.backlog, "pending message"),
+            human_size(self.backlog_bytes),
+            self.state_digest
+        )
+    }
+}
+
 impl BackupInfo {
-    pub fn new(file: &std::path::Path, summary: &Summary) -> Self {
+    pub fn new(file: &Path, summary: &Summary) -> Self {
         let header = &summary.header;
         Self {
             file: file.display().to_string(),
@@ -101,18 +136,9 @@ impl BackupInfo {
     }
 
     /// Describes a backup that was read in full, including the totals of its state.
-    pub fn verified(file: &std::path::Path, contents: &Contents) -> Self {
+    pub fn verified(file: &Path, contents: &Contents) -> Self {
         let Contents { summary, totals, state_digest, .. } = contents;
-        let state = StateSummary {
-            clients: totals.clients,
-            producers: totals.producers,
-            queues: totals.queues,
-            cursors: totals.cursors,
-            backlog: totals.backlog,
-            backlog_bytes: totals.backlog_bytes,
-            state_digest: format!("{state_digest:016x}"),
-        };
-        Self { contents: Some(state), ..Self::new(file, summary) }
+        Self { contents: Some(StateSummary::new(totals, *state_digest)), ..Self::new(file, summary) }
     }
 
     pub fn text(&self) -> String {
@@ -126,18 +152,8 @@ impl BackupInfo {
             self.server,
             self.digest
         );
-        if let Some(StateSummary { clients, producers, queues, cursors, backlog, backlog_bytes, state_digest }) =
-            &self.contents
-        {
-            text.push_str(&format!(
-                "verified: {}, {}, {}, {}, {} ({}); state digest {state_digest}\n",
-                counted(*clients, "client"),
-                counted(*producers, "producer"),
-                counted(*queues, "queue"),
-                counted(*cursors, "cursor"),
-                counted(*backlog, "pending message"),
-                human_size(*backlog_bytes)
-            ));
+        if let Some(contents) = &self.contents {
+            text.push_str(&format!("verified: {}\n", contents.text()));
         }
         text
     }
@@ -146,16 +162,17 @@ impl BackupInfo {
 impl Backup {
     /// Creates or verifies a backup. Never overwrites an existing file.
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
+        let keys = self.key.read()?;
         if self.verify {
-            let file = files::open_to_read(&self.file)?;
-            let contents = runtime::blocking(move || check(&file)).await;
+            let file = open_backup(&self.file, keys.as_ref())?;
+            let contents = runtime::blocking(move || check(&*file)).await;
             let contents = contents.map_err(|error| {
                 Failure::new(Exit::BadData, format!("{}: {}", self.file.display(), with_causes(&error)))
             })?;
             return self.output.print(&BackupInfo::verified(&self.file, &contents), BackupInfo::text);
         }
         if !self.from.is_empty() {
-            return offline_backup::run(&self.file, &self.from, self.allow_damaged, self.output).await;
+            return offline_backup::run(&self.file, &self.from, self.allow_damaged, keys, self.output).await;
         }
         let (disk, name) = files::directory_of(&self.file)?;
         let mut interrupt = Interrupt::new()?;
@@ -163,7 +180,7 @@ impl Backup {
         let bar = progress_bar();
         let saved = {
             let admin = client.admin();
-            let saving = admin.save_backup(disk, &name, |bytes| bar.set_position(bytes));
+            let saving = admin.save_backup(encrypting(disk, keys), &name, |bytes| bar.set_position(bytes));
             futures::pin_mut!(saving);
             tokio::select! {
                 biased;
@@ -181,6 +198,26 @@ impl Backup {
         }
         let summary = saved.map_err(Failure::from)?;
         self.output.print(&BackupInfo::new(&self.file, &summary), |row| format!("saved {}", row.text()))
+    }
+}
+
+/// Opens a backup file, which may be encrypted.
+pub fn open_backup(path: &Path, keys: Option<&Keys>) -> Result<Arc<dyn File>, Failure> {
+    open_file(Arc::new(files::open_to_read(path)?), &path.display().to_string(), keys).map_err(|error| {
+        match error.kind {
+            ObjectErrorKind::Damaged => {
+                Failure::new(Exit::BadData, format!("{}: {}; use another copy", error.name, error.detail))
+            }
+            _ => error.into(),
+        }
+    })
+}
+
+/// Returns a directory whose new files are encrypted if there are `keys`.
+pub fn encrypting(disk: Arc<dyn Disk>, keys: Option<Keys>) -> Arc<dyn Disk> {
+    match keys {
+        Some(keys) => Arc::new(EncryptingDisk { disk, keys }),
+        None => disk,
     }
 }
 

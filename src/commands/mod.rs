@@ -23,6 +23,7 @@ pub mod job;
 pub mod login;
 pub mod mqtt;
 pub mod namespace;
+pub mod object_store;
 mod offline_backup;
 pub mod queue;
 pub mod quota;

@@ -8,12 +8,13 @@ use std::sync::Arc;
 use restante_broker::backup::{CopyOnWriteDisk, OfflineRecovery, PartialFile, check};
 use restante_broker::raft::LogId;
 use restante_broker::{RecoveredState, ServerError, Settings, StartError};
+use restante_objects::{Keys, open_file};
 use restante_runtime as runtime;
-use restante_runtime::{Disk, RealDisk};
+use restante_runtime::{Disk, OpenMode, RealDisk};
 use restante_storage::{DataDirectory, Identity, OpenError};
 use serde::Serialize;
 
-use crate::commands::backup::{BackupInfo, file_failure, progress_bar};
+use crate::commands::backup::{BackupInfo, encrypting, file_failure, progress_bar};
 use crate::common::failure::{Exit, Failure, with_causes};
 use crate::common::files;
 use crate::common::interrupt::Interrupt;
@@ -33,9 +34,15 @@ const PARTIAL_QUARANTINE_HINT: &str = "Copy the data directory. In the copy, the
 /// Writes a backup from whichever directory in `from` has the newest log. The directories are not modified.
 ///
 /// Fails if a directory is in use, invalid, from another cluster, or damaged without `allow_damaged`.
-pub async fn run(file: &Path, from: &[PathBuf], allow_damaged: bool, output: Output) -> Result<(), Failure> {
+pub async fn run(
+    file: &Path,
+    from: &[PathBuf],
+    allow_damaged: bool,
+    keys: Option<Keys>,
+    output: Output,
+) -> Result<(), Failure> {
     let (disk, name) = files::directory_of(file)?;
-    let offline_backup = OfflineBackup { file, from, allow_damaged, disk, name };
+    let offline_backup = OfflineBackup { file, from, allow_damaged, keys, disk, name };
     let mut interrupt = Interrupt::new()?;
     output.print(&interrupt.race(offline_backup.save()).await?, Saved::text)
 }
@@ -116,6 +123,7 @@ struct OfflineBackup<'a> {
     file: &'a Path,
     from: &'a [PathBuf],
     allow_damaged: bool,
+    keys: Option<Keys>,
     /// The directory of the backup file; `name` is the file name within it.
     disk: Arc<dyn Disk>,
     name: String,
@@ -127,7 +135,7 @@ impl OfflineBackup<'_> {
             let text = format!("cannot write {} inside the source directory {}", self.file.display(), around.display());
             return Err(Failure::new(Exit::Usage, text).hint("Choose a path outside the data directories."));
         }
-        let unfinished = PartialFile::create(self.disk.clone(), &self.name).await;
+        let unfinished = PartialFile::create(encrypting(self.disk.clone(), self.keys.clone()), &self.name).await;
         let unfinished = unfinished.map_err(|error| file_failure(&error))?;
         let (mut sources, mut disks) = (Vec::new(), BTreeSet::new());
         let mut newest: Option<(usize, Recovered)> = None;
@@ -280,6 +288,11 @@ impl OfflineBackup<'_> {
         bar.finish_and_clear();
         // Free the recovered state before verification loads a second copy.
         drop(recovered);
+        // The sync also completes an encrypted file.
+        let part = format!("{}.part", self.name);
+        let file =
+            file.sync().and_then(|()| self.disk.open(&part, OpenMode::Existing)).map_err(|error| io_failure(&error))?;
+        let file = open_file(file, &part, self.keys.as_ref())?;
         let contents = runtime::blocking(move || check(&*file)).await.map_err(|error| {
             let text = format!("backup failed: the written file did not pass verification: {}", with_causes(&error));
             Failure::new(Exit::Failed, text)

@@ -11,6 +11,7 @@ pub mod interrupt;
 pub mod lines;
 pub mod logging;
 pub mod memory;
+pub mod object_store;
 pub mod output;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 pub mod resolver;

@@ -127,6 +127,14 @@ pack_typescript_client() {
     cp "$build"/*.tgz "$work/packages"
 }
 
+# isolated COMMAND...: runs a program in a network namespace that has only a loopback. With a PID namespace, the kernel also
+# stops everything that it has started when it ends.
+isolated() {
+    local unshare=(unshare --net --pid --fork --kill-child --mount-proc)
+    [ "$(id -u)" = 0 ] || unshare+=(--map-root-user)
+    "${unshare[@]}" "$@"
+}
+
 # free_ports COUNT: prints that many unused ports, separated by commas. They are below the ephemeral range, so that no
 # outgoing connection takes one before its server starts.
 free_ports() {

@@ -43,6 +43,7 @@ mod log_cost;
 mod membership;
 mod misbehaving_clients;
 mod mqtt;
+mod object_store;
 mod observability;
 mod offline_backup;
 mod overview;

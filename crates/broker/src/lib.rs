@@ -23,6 +23,7 @@
 //! | `lifecycle` | assembles and runs the parts; restarts them after a quarantine |
 //! | `health` | exchanges statuses with the other servers, and runs the controller |
 //! | `maintenance` | checkpoints, scrubbing and cleanup |
+//! | `object_store` | tiered topics and the continuous backup |
 //! | `monitoring` | health, status, the view of the cluster and the Prometheus page |
 //! | `cluster` | bootstrap, joining, membership and administration |
 //! | `replication` | forwarding, proposing and applying batches; linearizable reads |
@@ -55,6 +56,7 @@ mod maintenance;
 mod message;
 pub mod metrics;
 mod monitoring;
+mod object_store;
 mod pool;
 pub mod raft;
 mod random;
@@ -89,6 +91,7 @@ pub use config::batch_limits::{BatchLimits, PoolSizes};
 pub use config::jwt::{JwksUrl, JwtKeys, JwtSettings};
 pub use config::jwt_keys::{JwtKeyError, JwtKeySet};
 pub use config::mqtt::MqttSettings;
+pub use config::object_store::ObjectStoreSettings;
 pub use config::proxy::{AllowLists, AllowedHosts, AllowedOrigins, BasePath, ProxySettingError, TrustedProxies};
 pub use config::security::PeerPort;
 pub use config::settings::{Settings, SettingsError};

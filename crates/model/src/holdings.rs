@@ -122,7 +122,9 @@ impl Model {
     pub(crate) fn destination_bytes(&self, id: Id) -> u64 {
         let of = &self.destinations[&id];
         let errors: u64 = of.messages.values().map(|stored| stored.error_bytes()).sum();
-        limits::DESTINATION_COST_BYTES + self.used(id).bytes + of.retained_bytes() + of.queue.result_bytes() + errors
+        let tiered: u64 = of.tiered().map(|(_, stored)| stored.message.cost()).sum();
+        let messages = self.used(id).bytes - tiered + tiered / limits::TIERED_COST_DIVISOR;
+        limits::DESTINATION_COST_BYTES + messages + of.retained_bytes() + of.queue.result_bytes() + errors
     }
 
     fn amounts(&self, resource: Option<Resource>) -> impl Iterator<Item = (Owner, u64)> {

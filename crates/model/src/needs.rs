@@ -108,6 +108,7 @@ pub fn command(command: &Command<'_>, content: &Bytes) -> Vec<Need> {
         | Command::RaiseFeatureLevel { .. }
         | Command::ActAs(_)
         | Command::AdvanceSchedule(_)
+        | Command::TierMessages { .. }
         | Command::DenySends { .. } => vec![Need::Server],
     }
 }

@@ -26,7 +26,7 @@ fn histories_reach_every_cause() {
     let (mut arrivals, mut removals, mut endings, mut sessions) =
         (BTreeSet::new(), BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     let mut features = BTreeSet::new();
-    let steps = (0..24).flat_map(|mix| check(mix, &Vec::from_iter((mix * 1000..).take(300))));
+    let steps = (0..32).flat_map(|mix| check(mix, &Vec::from_iter((mix * 1000..).take(300))));
     for event in steps.flat_map(|step| step.events) {
         features.extend(feature(&event));
         match event {

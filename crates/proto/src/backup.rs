@@ -18,12 +18,12 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::frame::encode;
 use crate::records::{Chunk, ChunkRecords};
-use crate::{ClusterId, Name, Time, limits};
+use crate::{ClusterId, Name, Time, Timestamp, limits};
 
 /// The magic number at the start of every backup.
 pub const MAGIC: [u8; 8] = *b"RSTBKUP\n";
 /// The format version written, and the only one supported.
-pub const FORMAT: u32 = 7;
+pub const FORMAT: u32 = 8;
 /// Size of the magic number, format, header length and checksum.
 const FILE_PREFIX_BYTES: usize = 20;
 /// Size of a block's kind, length and checksum.
@@ -47,6 +47,8 @@ pub struct Header {
     pub applied: u64,
     /// Elapsed time at that index.
     pub time: Time,
+    /// UTC at that index.
+    pub utc: Timestamp,
     /// Creation time by the server's clock, in Unix milliseconds. Informational.
     pub created_unix_ms: u64,
     /// The version of the record encoding.

@@ -17,6 +17,7 @@ use super::consumer::{Attach, ConsumerLabel, ConsumerSource, Link};
 use super::frame;
 use super::operation::Operation;
 use super::queue::{PrefetchChange, Settlement, Tags};
+use super::retention::TieredObject;
 use super::run::{SendGroup, deserialize_groups};
 use super::schedule::ScheduleStep;
 use super::session::SessionChange;
@@ -234,6 +235,17 @@ pub enum Command<'a> {
     },
     /// Sends the occurrences of a schedule that are due. Proposed by the leader; has no reply.
     AdvanceSchedule(ScheduleStep),
+    /// Records that the oldest messages on disk of a retained topic were uploaded, and removes their contents from every
+    /// server. Proposed by the leader; has no reply.
+    ///
+    /// Ignored if the object overlaps an earlier one, leaves out an older message, has none that is still retained or
+    /// ends within a run, or if the topic keeps only the last message of each key.
+    TierMessages {
+        /// The topic's log, without the cluster's id base.
+        log: Id,
+        /// The object, which is durable.
+        object: TieredObject,
+    },
 }
 
 impl<'a> Command<'a> {
@@ -276,6 +288,7 @@ impl<'a> Command<'a> {
             | Command::ActAs(_)
             | Command::DenySends { .. }
             | Command::AdvanceSchedule(_)
+            | Command::TierMessages { .. }
             | Command::RaiseFeatureLevel { .. } => FeatureLevel::INITIAL,
         }
     }
@@ -327,6 +340,7 @@ impl<'a> Command<'a> {
             | Command::ActAs(_)
             | Command::DenySends { .. }
             | Command::AdvanceSchedule(_)
+            | Command::TierMessages { .. }
             | Command::ReassignClients { .. } => None,
         }
     }

@@ -109,6 +109,8 @@ pub struct StatusFrame {
     pub sequence: u64,
     /// The sender's status.
     pub status: PeerStatus,
+    /// The last log index that the continuous backup is known to have. Every server keeps the later entries.
+    pub backed_up: u64,
     /// A third server that the sender hears and the receiver does not reach. Two servers that have both moved find each
     /// other in this way.
     pub referral: Option<ServerAddress>,

@@ -208,6 +208,21 @@ pub const SERVERS_MAX: usize = 64;
 /// Bytes that each message counts against its inbox's limit in addition to its content. This is roughly the size of
 /// its index records, so that tiny messages cannot fill the disk.
 pub const MESSAGE_OVERHEAD_BYTES: u64 = 256;
+/// Maximum size of an object in the object store before compression, in bytes, unless one message or entry is larger.
+pub const OBJECT_BYTES_MAX: usize = 8 << 20;
+/// Default for how much all retained topics keep on a large disk if there is an object store, in bytes.
+pub const LOCAL_TOPIC_BYTES_DEFAULT: u64 = 1 << 30;
+/// Default for how far back the continuous backup can restore.
+pub const BACKUP_RETENTION_DEFAULT: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Default for how much log a large disk keeps for the continuous backup, in bytes.
+pub const BACKUP_LOG_BYTES_DEFAULT: u64 = 4 << 30;
+/// The continuous backup uploads an entry at most this long after it was applied, if the store keeps up.
+pub const BACKUP_INTERVAL: Duration = Duration::from_secs(4);
+/// A continuous backup that is further behind than this is reported as a problem.
+pub const BACKUP_LAG_MAX: Duration = Duration::from_secs(10);
+/// A message in the object store counts this fraction of its size against storage quotas, which is about what its
+/// index takes on every disk at most.
+pub const TIERED_COST_DIVISOR: u64 = 32;
 /// Default quota of pending messages per inbox: none.
 pub const INBOX_MESSAGES_DEFAULT: u64 = u64::MAX;
 /// Default quota of pending bytes per inbox if the size of the disk is unknown.

@@ -649,6 +649,10 @@ pub struct TopicLog {
     pub end: Offset,
     /// Its messages, which all count as ready.
     pub stats: Stats,
+    /// How many of them are in the object store instead of on the servers' disks. These are the oldest.
+    pub tiered_messages: u64,
+    /// The size of their contents before compression, in bytes.
+    pub tiered_bytes: u64,
 }
 
 /// A subscription of an inbox or a queue.

@@ -78,3 +78,14 @@ pub struct OpenCursor {
     /// The epoch under which the cursor was opened.
     pub epoch: Epoch,
 }
+
+/// An object in the object store that holds the messages of one range of a retained topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct TieredObject {
+    /// The first offset of the range. The range may have gaps.
+    pub first: Offset,
+    /// Its last offset.
+    pub last: Offset,
+    /// A random number, so that no two uploads have the same name.
+    pub nonce: u64,
+}

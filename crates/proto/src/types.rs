@@ -983,6 +983,24 @@ pub enum ErrorCode {
         /// Its current epoch.
         current: Epoch,
     },
+    /// The request needs the keys of all of a topic's messages, and the servers keep none for those in the object store.
+    #[error(
+        "the topic's older messages are in the object store, where they cannot be found by key; read the topic \
+         instead, or use a new topic with last-per-key, which stays on disk"
+    )]
+    Tiered,
+    /// A read needs an object, and the object store does not answer. A retry may succeed.
+    #[error("the messages are in the object store, which is unavailable: {reason}; try again")]
+    ObjectStoreUnavailable {
+        /// What failed.
+        reason: String,
+    },
+    /// A read needs an object that is missing or damaged, or for which the server lacks the key or the credentials.
+    #[error("the messages cannot be read from the object store: {reason}")]
+    ObjectUnreadable {
+        /// The cause, and what an operator can do.
+        reason: String,
+    },
 }
 
 /// The kinds of object that access control consists of.

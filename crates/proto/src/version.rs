@@ -11,9 +11,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 /// The versions of the client protocol that this build supports.
-pub const CLIENT_VERSIONS: VersionRange = VersionRange { min: 12, max: 12 };
+pub const CLIENT_VERSIONS: VersionRange = VersionRange { min: 13, max: 13 };
 /// The versions of the peer protocol that this build supports.
-pub const PEER_VERSIONS: VersionRange = VersionRange { min: 13, max: 13 };
+pub const PEER_VERSIONS: VersionRange = VersionRange { min: 14, max: 14 };
 
 /// An inclusive range of protocol versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

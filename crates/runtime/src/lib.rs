@@ -2,14 +2,15 @@
 //!
 //! The free functions of this crate ([`spawn`], [`sleep`], [`rng`] and so on) call the current thread's [`Runtime`].
 //! By default that is tokio and the operating system. The simulator [`install`]s its own, so the same compiled code
-//! runs in production and in a simulation. Sockets and disks differ per host, so they are passed explicitly, as the
-//! [`Network`] and [`Disk`] of a [`Host`].
+//! runs in production and in a simulation. Sockets, disks and object stores differ per host, so they are passed
+//! explicitly, as the [`Network`], [`Disk`] and [`ObjectStore`] of a [`Host`].
 //!
 //! `clippy.toml` bans the standard library and tokio functions that would bypass this crate.
 
 mod disk;
 pub mod event;
 mod network;
+mod object_store;
 mod partial_file;
 mod probe;
 mod real;
@@ -26,6 +27,7 @@ use std::time::Duration;
 pub use disk::{Disk, File, OpenMode};
 pub use event::Event;
 pub use network::{BoxFuture, Connection, Listener, Network};
+pub use object_store::{ObjectInfo, ObjectStore};
 pub use partial_file::{FileError, PartialFile};
 pub use probe::Probe;
 pub use real::{RealDisk, RealNetwork};
@@ -189,4 +191,6 @@ pub struct Host {
     pub network: Arc<dyn Network>,
     /// The data directory. `None` on a host that runs only clients.
     pub disk: Option<Arc<dyn Disk>>,
+    /// The store that the servers of a cluster share, if they have one.
+    pub object_store: Option<Arc<dyn ObjectStore>>,
 }

@@ -211,4 +211,18 @@ probes! {
     HttpBatchOutOfCapacity,
     /// The remainder of an HTTP batch was submitted again.
     HttpBatchRemainderResent,
+    /// The leader uploaded messages of a retained topic.
+    MessagesUploaded,
+    /// A read was answered from the object store.
+    TieredMessagesRead,
+    /// The leader deleted an object of a topic that retention has removed.
+    ExpiredObjectDeleted,
+    /// The leader deleted an object of a topic that was uploaded but never recorded.
+    OrphanObjectDeleted,
+    /// The continuous backup skipped entries that the WAL no longer had.
+    BackupGap,
+    /// The leader deleted a snapshot that was beyond the retention of the continuous backup.
+    BackupSnapshotExpired,
+    /// The leader deleted a snapshot that an earlier leader had not finished.
+    BackupSnapshotAbandoned,
 }

@@ -54,6 +54,7 @@ pub use index::store::{MemoryStore, RecordStore, RecordVisitor};
 pub use machine::access::CredentialCounts;
 pub use machine::state::{ApplyError, StateMachine};
 pub use read::overview::{CursorSummary, Oldest, Summary};
+pub use read::tiers::{TieredPage, TopicStorage};
 pub use read::views::{
     ConsumerKind, ConsumerView, Content, DueSchedule, PendingRun, ProducerView, QueueConsumerView, RegistrationView,
     Sweep, Totals,

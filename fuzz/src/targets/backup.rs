@@ -154,6 +154,7 @@ fn valid_backup() -> &'static [Vec<u8>] {
             server: Name::new("a").expect("a name"),
             applied: 1,
             time: Time(5),
+            utc: restante_proto::Timestamp(0),
             created_unix_ms: 0,
             records_version: 1,
             software: String::new(),

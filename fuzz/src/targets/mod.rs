@@ -8,6 +8,7 @@ mod http;
 mod jwt;
 mod model;
 mod mqtt;
+mod object;
 mod peer;
 mod plan;
 mod records;
@@ -27,6 +28,7 @@ pub use self::http::http;
 pub use self::jwt::jwt;
 pub use self::model::model;
 pub use self::mqtt::mqtt;
+pub use self::object::object;
 pub use self::peer::peer;
 pub use self::plan::plan;
 pub use self::records::records;
@@ -42,7 +44,7 @@ pub use self::wire::wire;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every fuzz target.
-pub const TARGETS: [Target; 17] = [
+pub const TARGETS: [Target; 18] = [
     ("wire", wire),
     ("peer", peer),
     ("state_machine", state_machine),
@@ -53,6 +55,7 @@ pub const TARGETS: [Target; 17] = [
     ("sorted", sorted),
     ("snapshot", snapshot),
     ("backup", backup),
+    ("object", object),
     ("wal", wal),
     ("session", session),
     ("plan", plan),

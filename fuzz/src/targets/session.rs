@@ -450,6 +450,7 @@ impl Run {
             | Command::RaiseFeatureLevel { .. }
             | Command::Tick
             | Command::AdvanceSchedule(_)
+            | Command::TierMessages { .. }
             | Command::ConsumerLost { .. }
             | Command::Receive { .. }
             | Command::ReassignClients { .. } => panic!("no client sends {command:?}"),

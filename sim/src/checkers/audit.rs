@@ -5,8 +5,9 @@ use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use restante_model::Model;
+use restante_model::{Model, Role};
 use restante_proto::auth::Actor;
+use restante_proto::query::Query;
 use restante_proto::{Epoch, Id, IdBase, NamespaceId, Timestamp};
 
 use super::links::{self, Link};
@@ -18,7 +19,10 @@ use crate::history::{
     Action, CallId, Connect, Delivery, DeliveryId, Failure, History, Observation, Outcome, Process, Received, Reply,
     Sender, Source,
 };
-use crate::plan::{Mix, Plan, Protocol};
+use crate::plan::{Fault, Mix, Plan, Protocol, StoreFault};
+
+/// A client repeats a read this long after the object store has failed it.
+const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The result of a check.
 pub(super) type Checked = Result<(), Violation>;
@@ -369,5 +373,31 @@ impl<'a> Audit<'a> {
     /// Whether a fault may have broken or delayed a connection of the client of `record` between two times.
     pub(super) fn is_disturbed(&self, record: &Record<'_>, from: Duration, to: Duration) -> bool {
         self.history.health.is_disturbed(&record.process.client, from..to + Duration::from_millis(1))
+            || self.store_outage_end(record, from, to).is_some()
+    }
+
+    /// When the last fault of the object store ended that may have held up `record` between two times. That can only happen
+    /// to a read of a topic with tiered messages.
+    pub(super) fn store_outage_end(&self, record: &Record<'_>, from: Duration, to: Duration) -> Option<Duration> {
+        let ((Some(Source::Topic { topic, .. }), _) | (_, Action::Query { query: Query::Read { topic, .. }, .. })) =
+            (record.source(), record.action)
+        else {
+            return None;
+        };
+        let ends = self.history.faults.iter().filter(|it| it.during.start <= to).filter_map(|started| {
+            let last_request = match started.fault {
+                Fault::Store(StoreFault::Slow(delay)) => delay.into(),
+                Fault::Store(StoreFault::Down | StoreFault::Errors(_)) => Duration::ZERO,
+                _ => return None,
+            };
+            Some(started.during.end.saturating_add(last_request + READ_RETRY_DELAY))
+        });
+        let is_tiered = |state: &Model| {
+            let mut logs = record.actors.iter().filter_map(|actor| state.find(actor.namespace, Role::Topic, topic));
+            logs.any(|log| !log.topic.objects.is_empty())
+        };
+        ends.filter(|end| from <= *end)
+            .max()
+            .filter(|_| self.states(self.state_at(from)..=self.state_at(to)).any(is_tiered))
     }
 }

@@ -93,7 +93,9 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
             let before = last_answered.values().filter(|it| it.connection == record.connection && it.id < record.id);
             start = before.map(|it| it.end.at).fold(start, Ord::max);
         }
-        let during = start.max(throttled_until(audit, record)).max(backpressured_until(audit, record))..record.end.at;
+        let during = start.max(throttled_until(audit, record)).max(backpressured_until(audit, record));
+        let store_outage_end = audit.store_outage_end(record, during, record.end.at);
+        let during = store_outage_end.map_or(during, |end| during.max(end.min(record.end.at)))..record.end.at;
         // An MQTT connection ends with its socket, and its own checker demands a cause for that.
         let ends_with_socket = record.connect.session.is_some() && !matches!(record.action, Action::Connect(_));
         if !ends_with_socket

@@ -29,7 +29,7 @@ use crate::history::{Action, DeliveryId, Failure, Known, Settle, Source, brief};
 use crate::plan::{Feature, Protocol};
 
 /// The errors with which a server turns a client away for the moment.
-const TEMPORARY: [&str; 9] = [
+const TEMPORARY: [&str; 10] = [
     "Stopping",
     "NoLeader",
     "Drained",
@@ -39,6 +39,7 @@ const TEMPORARY: [&str; 9] = [
     "PermissionsChanged",
     "AttachedElsewhere",
     "BackupAborted",
+    "ObjectStoreUnavailable",
 ];
 
 /// Whether the connection of `record` had a reason to break or to stall between two moments.

@@ -1,5 +1,6 @@
 //! Reads whole listings from a state machine whose records were verified, page by page.
 
+use restante_objects::TopicName;
 use restante_proto::access::AccessQuery;
 use restante_proto::client::{ClientInfo, TopicInfo};
 use restante_proto::permission::Grants;
@@ -82,10 +83,23 @@ pub(crate) fn queued(state: &StateMachine, namespace: NamespaceId, queue: &Name)
     })
 }
 
-/// The messages of a retained topic.
+/// The offsets that a retained topic has in the object store, each with its object.
+pub(crate) fn tiered(state: &StateMachine, namespace: NamespaceId, topic: &Name) -> Vec<(Offset, TopicName)> {
+    all(|last: Option<&(Offset, TopicName)>| {
+        let start = last.map_or(Start::Earliest, |(offset, _)| Start::Offset(Offset(offset.0 + 1)));
+        let query = Query::Read { topic: topic.clone(), start, cursor: None, limit: LIMIT };
+        let Ok(Some(page)) = state.tiered_page(&Grants::unrestricted(namespace), &query) else { return Vec::new() };
+        let name = TopicName { log: page.log, object: page.object };
+        page.offsets.into_iter().flatten().map(|offset| (Offset(offset), name)).collect()
+    })
+}
+
+/// The messages that a retained topic has on disk.
 pub(crate) fn retained(state: &StateMachine, namespace: NamespaceId, topic: &Name) -> Vec<PendingRun> {
+    let tiered = tiered(state, namespace, topic).last().map(|(offset, _)| *offset);
     all(|last: Option<&PendingRun>| {
-        let start = last.map_or(Start::Earliest, |run| Start::Offset(Offset(run.deliveries.last_offset().0 + 1)));
+        let after = last.map(|run| run.deliveries.last_offset()).or(tiered);
+        let start = after.map_or(Start::Earliest, |after| Start::Offset(Offset(after.0 + 1)));
         answer(state, namespace, &Query::Read { topic: topic.clone(), start, cursor: None, limit: LIMIT }).1
     })
 }

@@ -105,6 +105,14 @@ impl Oracle for Checkers {
         self.model.check_contents(&restored.contents).map_err(|reason| format!("in a backup: {reason}"))
     }
 
+    fn check_restored_point(&mut self, restored: &Restored) -> Result<(), String> {
+        if self.raft.digest_at(restored.applied) != Some(restored.digest) {
+            return Err(format!("the state at entry {} differs from that of the servers", restored.applied));
+        }
+        self.model.check_restored_timer(restored)?;
+        self.model.check_contents(&restored.contents)
+    }
+
     fn expect_recovery(&mut self, server: &str, at_startup: bool) -> bool {
         self.expected_disk = if at_startup { None } else { self.raft.known(server) };
         at_startup || self.expected_disk.is_some()

@@ -124,6 +124,9 @@ impl Read<'_, '_> {
         };
         // A backlog ends before a message that has expired since the last entry.
         let may_be_short = self.audit.has_small_buffers()
+            // A page ends with its object.
+            || matches!((&answer, messages.first()), (Answer::Read { next, .. }, Some((first, _)))
+                if state.destinations[&next.log].messages[&first.offset].is_tiered)
             || messages.iter().map(|(_, content)| content.len() + limits::DELIVERY_BYTES_MAX).sum::<usize>()
                 > SHORT_PAGE_BYTES
             || matches!((&answer, messages.get(self.messages.len())), (Answer::Backlog { registration, .. }, Some((next, _)))

@@ -80,6 +80,7 @@ impl StableLeaderChecker {
                     // An unlisted leader reaches every side.
                     victims.extend(others.filter(|_| !own.is_empty()));
                 }
+                Fault::Store(_) => {}
                 Fault::Host(_) | Fault::Disk(_) | Fault::Clock(_) => victims.extend(victims_of(fault.hosts())),
             }
         }

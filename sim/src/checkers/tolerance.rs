@@ -76,6 +76,7 @@ fn longest_round_trip_ms(plan: &Plan, faults: &[&Interval]) -> u64 {
         !matches!(
             interval.fault,
             Fault::Membership(_)
+                | Fault::Store(_)
                 | Fault::Host(HostFault::Crash(_) | HostFault::Bounce(_) | HostFault::Stop(_) | HostFault::PowerCut)
         )
     };

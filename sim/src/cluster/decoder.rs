@@ -175,6 +175,7 @@ impl FrameInterpreter {
             Command::UpdateSession { change, .. } => format!("Session: {change:?}"),
             Command::DenySends { sequence, count, .. } => format!("Deny {count} sends from #{sequence}"),
             Command::Tick => "Tick".to_owned(),
+            Command::TierMessages { object, .. } => format!("Tier offsets {} to {}", object.first, object.last),
             Command::AdvanceSchedule(step) => {
                 format!("Advance schedule {} by {} occurrences", step.schedule, step.occurrences.len())
             }

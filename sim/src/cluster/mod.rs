@@ -3,6 +3,7 @@
 //! Servers and clients are the production code on a simulated runtime. Their settings, such as sizes and timeouts, come
 //! from the plan.
 
+mod continuous_backup;
 mod decoder;
 mod operator;
 mod recovery;
@@ -14,15 +15,19 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::{Either, select};
 use rand::Rng as _;
-use restante_broker::{AuthSettings, BatchLimits, PasswordCost, PoolSizes, ServerError, Settings, hash_token};
+use restante_broker::{
+    AuthSettings, BatchLimits, ObjectStoreSettings, PasswordCost, PoolSizes, ServerError, Settings, hash_token,
+};
+use restante_model::Model;
 use restante_proto::{Name, Quotas, ServerAddress};
 use restante_runtime::event::{Resources, ServerSet};
 use restante_runtime::{BoxFuture, Disk};
 use restante_storage::{OpenError, is_message_segment, is_sorted_file};
 
 use crate::env::disk::Drive;
+use crate::env::object_store::Objects;
 use crate::env::offline::OfflineRuntime;
-use crate::history::Journal;
+use crate::history::{Applied, Journal};
 use crate::plan::{Feature, Plan};
 use crate::rng::seeded_rng;
 use crate::scenario::{
@@ -33,6 +38,9 @@ use crate::{checkers, workload};
 
 /// Short enough that an abandoned backup is released within a run.
 const BACKUP_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Short enough that a run uploads its log many times.
+const BACKUP_INTERVAL: Duration = Duration::from_millis(400);
 
 /// The scenario that runs a Restante cluster with the generated workload.
 #[derive(Debug, Clone, Copy, Default)]
@@ -70,6 +78,21 @@ impl Scenario for Cluster {
     fn restore_backup(&self, backup: &[u8], seed: u64, plan: &Plan) -> Option<Result<Restored, String>> {
         let settings = settings(plan, "new", &["new".to_owned()]);
         Some(settings.and_then(|settings| OfflineRuntime::run(seed, restore::begin_with(backup, &settings))))
+    }
+
+    fn backed_up(&self, objects: Objects, state: &Model) -> Option<u64> {
+        Some(OfflineRuntime::run(0, continuous_backup::last_index(objects, state)))
+    }
+
+    fn restore_points(
+        &self,
+        objects: Objects,
+        ledger: &[Arc<Applied>],
+        seed: u64,
+        plan: &Plan,
+    ) -> Result<Vec<Restored>, String> {
+        let settings = settings(plan, "new", &["new".to_owned()])?;
+        OfflineRuntime::run(seed, continuous_backup::restore_points(objects, ledger, &settings))
     }
 
     /// Returns the server that currently claims leadership in the highest term.
@@ -256,6 +279,15 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
     settings.mqtt.topic_aliases = (seeded_rng(plan.seed, &format!("topic aliases of {name}")).next_u32() % 4) as u16;
     settings.scrub_period = Duration::from_millis(plan.mix.scrub_ms);
     settings.backup_idle_timeout = BACKUP_IDLE_TIMEOUT;
+    settings.object_store = ObjectStoreSettings {
+        // The sizes of encrypted objects are random.
+        keys: None,
+        local_topic_bytes: plan.mix.local_topic_bytes,
+        backup_retention: Some(Duration::from_millis(plan.mix.backup_retention_ms)).filter(|it| !it.is_zero()),
+        backup_log_bytes: plan.mix.backup_log_bytes,
+        backup_interval: BACKUP_INTERVAL,
+        object_bytes: plan.mix.object_bytes,
+    };
     if plan.mix.mismatched_quotas > 0 && plan.servers.iter().any(|other| other.as_str() < name) {
         settings.quotas = Quotas { inbox_messages: 2, producer_max_in_flight: 3, ..settings.quotas };
     }

@@ -13,7 +13,7 @@ use restante_proto::peer::{BootstrapMember, BootstrapRecord};
 use restante_proto::query::{Query, QueueInfo, Stats};
 use restante_proto::{ClusterId, Id, NamespaceId, Offset, ServerAddress, Time};
 use restante_runtime as runtime;
-use restante_runtime::{Disk as _, File, OpenMode};
+use restante_runtime::{Disk, File, OpenMode};
 use restante_state::{ConsumerKind, MemoryStore, PendingRun, StateMachine};
 use restante_storage::{DataDirectory, Identity, Wal, WalSettings};
 
@@ -57,17 +57,8 @@ async fn restore_cluster(
 ) -> Result<(Vec<StoredMessage>, bool), String> {
     let drive = Drive::new("a bootstrap server", runtime::rng().random(), 0..=0);
     restore(&*file(backup)?, Arc::new(drive.attach())).map_err(|error| format!("restore failed: {error}"))?;
-    drive.power_cut();
-    let disk = Arc::new(drive.attach());
-    let mut directory = DataDirectory::open(disk.clone()).map_err(to_message)?;
-    // Create the WAL before the identity, as bootstrap does: a directory with an identity must have a WAL.
-    let log = WalSettings { segment_bytes: settings.segment_bytes, cache_bytes: 0, shard: 0, reserve_bytes: 0 };
-    Wal::open(disk.clone(), log).await.map_err(to_message)?;
-    let identity = bootstrap_cluster(&mut directory, settings).map_err(to_message)?;
-    let opened = broker::RecoveredState::open(disk.clone(), settings, directory.restore_info(), &identity).await;
-    let stored = opened.map_err(|error| format!("a server cannot start from the restored data: {error}"))?;
+    let (stored, directory, disk) = start_restored(&drive, settings).await?;
     let broker::RecoveredState { state_machine: mut after, checkpoint, log, .. } = stored;
-    verify(&checkpoint).map_err(to_message)?;
     compare(before, &after)?;
     let is_due = after.next_due() == Some(Time(0));
     let mut contents = contents(&after, &checkpoint).map_err(to_message)?;
@@ -81,12 +72,30 @@ async fn restore_cluster(
     Ok((contents, is_due))
 }
 
+/// Cuts the power of a restored drive, bootstraps a single-server cluster on it and verifies its checkpoint.
+pub(super) async fn start_restored(
+    drive: &Drive,
+    settings: &Settings,
+) -> Result<(broker::RecoveredState, DataDirectory, Arc<dyn Disk>), String> {
+    drive.power_cut();
+    let disk: Arc<dyn Disk> = Arc::new(drive.attach());
+    let mut directory = DataDirectory::open(disk.clone()).map_err(to_message)?;
+    // Create the WAL before the identity, as bootstrap does: a directory with an identity must have a WAL.
+    let log = WalSettings { segment_bytes: settings.segment_bytes, cache_bytes: 0, shard: 0, reserve_bytes: 0 };
+    Wal::open(disk.clone(), log).await.map_err(to_message)?;
+    let identity = bootstrap_cluster(&mut directory, settings).map_err(to_message)?;
+    let opened = broker::RecoveredState::open(disk.clone(), settings, directory.restore_info(), &identity).await;
+    let stored = opened.map_err(|error| format!("a server cannot start from the restored data: {error}"))?;
+    verify(&stored.checkpoint).map_err(to_message)?;
+    Ok((stored, directory, disk))
+}
+
 /// Translates a registration or producer id of the cluster `from` to the cluster `to`.
 fn renewed(id: Id, from: &StateMachine, to: &StateMachine) -> Id {
     to.id_base().apply(from.id_base().strip(id))
 }
 
-fn to_message(error: impl std::fmt::Display) -> String {
+pub(super) fn to_message(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
@@ -212,6 +221,8 @@ fn compare_retained_topics(namespace: NamespaceId, before: &StateMachine, after:
     retained.map(|topic| topic.name).try_for_each(|topic| {
         let messages = |state| single_messages(listings::retained(state, namespace, &topic));
         expect_equal(&format!("messages of the topic {topic}"), &messages(before), &messages(after))?;
+        let tiered = |state| listings::tiered(state, namespace, &topic);
+        expect_equal(&format!("tiered messages of the topic {topic}"), &tiered(before), &tiered(after))?;
         let cursors = |state| {
             let all = listings::cursors(state, namespace, &topic).into_iter();
             Vec::from_iter(all.map(|cursor| (cursor.name, cursor.bookmark.after, cursor.missed)))

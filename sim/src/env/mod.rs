@@ -3,6 +3,7 @@
 pub(crate) mod context;
 pub mod disk;
 pub mod network;
+pub mod object_store;
 #[cfg(all(feature = "cluster", not(test)))]
 pub(crate) mod offline;
 pub mod runtime;

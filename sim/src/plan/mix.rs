@@ -66,6 +66,14 @@ mix! {
     message_segment_bytes = 64 << 20, 1..=64 << 20;
     /// Time without entries after which a server writes a checkpoint, and between its checks for compaction.
     idle_delay_ms = 2000, 1..=60_000;
+    /// Size of an object, in bytes. With 0, the servers have no object store.
+    object_bytes = 0, 0..=limits::OBJECT_BYTES_MAX as u64;
+    /// Bytes that the retained topics keep on disk if there is an object store.
+    local_topic_bytes = 0, 0..=u64::MAX;
+    /// How far back the continuous backup can restore. With 0, there is no such backup.
+    backup_retention_ms = 3_600_000, 0..=u64::MAX;
+    /// Bytes of log that the WAL keeps for the continuous backup.
+    backup_log_bytes = limits::BACKUP_LOG_BYTES_DEFAULT, 0..=u64::MAX;
     /// Size of a snapshot chunk, in bytes.
     snapshot_chunk = limits::SNAPSHOT_CHUNK_BYTES as u64, 1..=1 << 30;
     /// Bytes that a server delivers, peeks or scrubs in one step.

@@ -41,7 +41,7 @@ use restante_proto::Quotas;
 
 pub use self::fault::{
     ClockFault, Directory, DiskFault, Fault, Files, FilterAction, Groups, HostFault, Interval, LEADER, MembershipFault,
-    NetworkFault, Operation, Rate, Selector,
+    NetworkFault, Operation, Rate, Selector, StoreFault,
 };
 pub use self::features::{Feature, Protocol};
 pub(crate) use self::features::{GREEDY, MODEST};

@@ -172,6 +172,8 @@ impl HealthRecorder {
             let aftermath = match fault {
                 // The operator may fail to undo a drain.
                 Fault::Membership(MembershipFault::Drain(_)) if is_drained => Duration::MAX,
+                // It must not delay anything but the reads that need the store.
+                Fault::Store(_) => continue,
                 // TCP backs off for up to as long as it has been losing packets.
                 _ => self.bound.max(during.end - during.start),
             };

@@ -217,6 +217,7 @@ impl Runner<'_> {
         }
         let (scenario, context, admin_tasks) = (self.scenario, self.context, self.admin_tasks.clone());
         let (plan, journal, stages) = (self.plan.clone(), self.journal.clone(), self.stages.clone());
+        let store = (drive.is_some() && plan.mix.object_bytes > 0).then(|| self.object_store.store.clone());
         self.sim.host(name.clone(), move || {
             generation.set(generation.get() + 1);
             ended.replace(None);
@@ -227,7 +228,8 @@ impl Runner<'_> {
             retirement.replace(retired.clone());
             context.trace_as(&name, &Event::new("host.start", "", &[("life", u64::from(generation.get()))]));
             let disk = drive.as_ref().map(|drive| Arc::new(drive.attach()) as Arc<dyn Disk>);
-            let host = Host { network: Arc::new(SimNetwork), disk };
+            let object_store = store.clone().map(|store| Arc::new(store) as _);
+            let host = Host { network: Arc::new(SimNetwork), disk, object_store };
             let is_server = host.disk.is_some();
             if is_server && generation.get() > 1 {
                 let mut rng = seeded_rng(plan.seed, &format!("address of {name}, life {}", generation.get()));

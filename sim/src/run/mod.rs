@@ -11,6 +11,7 @@ mod backups;
 mod faults;
 mod health;
 mod hosts;
+mod object_store;
 mod progress;
 mod recovery;
 mod supervisor;
@@ -25,6 +26,7 @@ use restante_runtime::Event as ServerEvent;
 use self::faults::Faults;
 use self::health::HealthRecorder;
 use self::hosts::Hosts;
+use self::object_store::WatchedStore;
 use self::progress::{Pending, Progress};
 use self::recovery::Restarts;
 use crate::env::context::{Context, Panicked};
@@ -87,6 +89,7 @@ pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: TraceOutput) -> Outcome 
         progress: Progress::new(&plan),
         health: HealthRecorder::new(&plan),
         restarts: Restarts::new(&plan),
+        object_store: WatchedStore::default(),
         journal: &journal,
         stages: &stages,
         admin_tasks: AdminQueue::default(),
@@ -155,6 +158,7 @@ pub(super) struct Runner<'a> {
     progress: Progress,
     health: HealthRecorder,
     restarts: Restarts,
+    object_store: WatchedStore,
     journal: &'a Journal,
     stages: &'a Stages,
     /// Tasks queued for the operator.
@@ -195,6 +199,7 @@ impl Runner<'_> {
             runner.check_cleaned_up(&all).map_err(|text| runner.progress.for_servers(text))
         })?;
         self.check_final_disk()?;
+        self.check_restores()?;
         match self.hosts.drives().find_map(Drive::leaked_temp_file) {
             None => Ok(()),
             Some(file) => {
@@ -247,6 +252,7 @@ impl Runner<'_> {
         self.hosts.check_clients_exited()?;
         let view = self.view(servers);
         self.scenario.check_released(&view)?;
+        self.check_store_is_current()?;
         let members = self.hosts.running().filter(|host| !host.should_leave && !host.has_retired());
         self.oracle.check_released(&members.map(|host| host.name.as_str()).collect::<Vec<_>>())?;
         let mut drives = self.hosts.running().filter_map(|host| Some((&host.name, host.drive.as_ref()?)));
@@ -333,6 +339,7 @@ impl Runner<'_> {
         self.journal.read(|history| self.oracle.note_requests(&history.entries[self.journal_cursor..]));
         self.check_events()?;
         self.check_backups()?;
+        self.check_objects()?;
         self.record_step();
         copy.map_or(Ok(()), |copy| self.check_restart(copy))?;
         self.request_copy();

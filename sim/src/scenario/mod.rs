@@ -17,12 +17,15 @@ pub use self::decoder::{FrameDecoder, FrameSummary, SizeDecoder, Traffic};
 pub use self::oracle::{EventContext, Oracle};
 use crate::env::context;
 use crate::env::disk::Drive;
+use crate::env::object_store::Objects;
 pub use crate::env::signal::Signal;
+use crate::history::Applied;
 pub use crate::history::Stage;
 use crate::history::{Journal, Process};
 use crate::observed::ServerState;
 use crate::plan::Plan;
 use crate::rng::SeededRng;
+use restante_model::Model;
 
 /// The port on which every server first listens.
 const PORT: u16 = 8080;
@@ -98,6 +101,28 @@ pub trait Scenario {
     fn restore_backup(&self, backup: &[u8], seed: u64, plan: &Plan) -> Option<Result<Restored, String>> {
         let _ = (backup, seed, plan);
         None
+    }
+
+    /// The last log index that the continuous backup in `objects` can restore for the cluster with this `state`, or 0.
+    /// Returns `None` if the scenario has no such backup.
+    fn backed_up(&self, objects: Objects, state: &Model) -> Option<u64> {
+        let _ = (objects, state);
+        None
+    }
+
+    /// Restores some points of the continuous backup in `objects`, whose entries are in `ledger`, outside the simulation.
+    ///
+    /// # Errors
+    /// A restore fails, or ends at another entry than it should.
+    fn restore_points(
+        &self,
+        objects: Objects,
+        ledger: &[Arc<Applied>],
+        seed: u64,
+        plan: &Plan,
+    ) -> Result<Vec<Restored>, String> {
+        let _ = (objects, ledger, seed, plan);
+        Ok(Vec::new())
     }
 
     /// Returns a decoder that describes this scenario's frames in reports.

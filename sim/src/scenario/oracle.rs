@@ -52,6 +52,14 @@ pub trait Oracle {
         Ok(())
     }
 
+    /// Checks a state that was restored from the continuous backup.
+    ///
+    /// # Errors
+    /// It differs from the servers' state at its index.
+    fn check_restored_point(&mut self, restored: &Restored) -> Result<(), String> {
+        Ok(())
+    }
+
     /// Records what a copy of `server`'s disk, made in the last step, must recover. A server that is `at_startup` has
     /// reported nothing yet. Returns false if the copy cannot be checked.
     fn expect_recovery(&mut self, server: &str, at_startup: bool) -> bool {

@@ -4,6 +4,7 @@ mod authentication;
 pub mod location;
 mod members;
 mod mqtt;
+mod object_store;
 mod proxy;
 mod quotas;
 pub mod reload;
@@ -27,6 +28,7 @@ use self::authentication::AuthArgs;
 use self::location::{Location, Resolved, local_address};
 use self::members::Recorder;
 use self::mqtt::MqttArgs;
+use self::object_store::ObjectStoreArgs;
 use self::proxy::ProxyArgs;
 use self::reload::Reloader;
 use self::transport::TransportArgs;
@@ -72,6 +74,8 @@ pub struct Serve {
     proxy: ProxyArgs,
     #[command(flatten)]
     mqtt: MqttArgs,
+    #[command(flatten)]
+    object_store: ObjectStoreArgs,
 
     /// Interval between the leader's heartbeats
     #[arg(long, value_name = "DURATION", env = "RESTANTE_HEARTBEAT", default_value = "100ms",
@@ -217,7 +221,11 @@ impl Serve {
             // A disk that is already full gives no useful quota, and one of a few bytes would outlast the shortage.
             settings.quotas.storage_bytes = free.checked_sub(settings.disk_reserve_bytes).filter(|bytes| *bytes > 0);
         }
-        let host = Host { network: Arc::new(RealNetwork), disk: Some(disk.clone()) };
+        let host = Host {
+            network: Arc::new(RealNetwork),
+            disk: Some(disk.clone()),
+            object_store: self.object_store.store.open()?,
+        };
         let server = Server::bind(settings, host).await.map_err(|error| to_failure(&error))?;
         let (stored, settings) = (self.location.stored(), server.broker().settings());
         // Only now is the directory locked, and known to be a data directory of this version.
@@ -240,6 +248,10 @@ impl Serve {
         let address = if is_local { local_address(&settings.listen) } else { settings.address().to_owned() };
         let url = format!("{scheme}://{address}{}/", settings.base_path);
         tracing::info!("the data is in {}, and the web console is at {url}", data.display());
+        if let Some(location) = &self.object_store.store.object_store {
+            let encryption = if settings.object_store.keys.is_some() { "encrypted" } else { "not encrypted" };
+            tracing::info!("the object store is {location}, and new objects are {encryption}");
+        }
         if settings.disk_reserve_bytes < limits::DISK_RESERVE_BYTES_DEFAULT && self.disk_reserve.is_none() {
             tracing::info!(
                 segment = %Size(settings.segment_bytes),
@@ -283,6 +295,7 @@ impl Serve {
             return Err(usage(format!("this --max-payload needs a volume of at least {needed} MiB for --data")));
         }
         self.apply_sizes(&mut settings);
+        self.object_store.apply(&mut settings.object_store)?;
         settings.disk_stall_timeout = self.disk_stall_timeout;
         settings.scrub_period = self.scrub_period;
         settings.backups = self.backups;

@@ -334,15 +334,21 @@ fn title(topic: &TopicDetails) -> String {
 }
 
 fn show(topic: &TopicDetails) -> String {
-    let Some(TopicLog { first, end, stats, .. }) = &topic.log else { return title(topic) };
+    let Some(TopicLog { first, end, stats, tiered_messages, tiered_bytes, .. }) = &topic.log else {
+        return title(topic);
+    };
     let offsets = match stats.ready {
         0 => format!("the next is {}", grouped(first.0)),
         _ => format!("{} to {}", grouped(first.0), grouped(end.0)),
     };
+    let size = match tiered_messages {
+        0 => human_size(stats.bytes),
+        _ => format!("{}, of which {} are in the object store", human_size(stats.bytes), human_size(*tiered_bytes)),
+    };
     let lines = [
         ("messages", grouped(stats.ready)),
         ("offsets", offsets),
-        ("size", human_size(stats.bytes)),
+        ("size", size),
         ("oldest", stats::age(stats.oldest_age_ms)),
         ("rate", format!("{}/s received", stats::per_second(stats.rates.received_per_minute))),
         ("totals", stats::totals(&stats.counters)),

@@ -162,6 +162,7 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         Command::DeclareFeatureLevel { supported: FeatureLevel::INITIAL },
         Command::RaiseFeatureLevel { level: FeatureLevel::INITIAL },
         Command::Receive { request_id, queue, max_messages: 1, max_bytes: 1, lease_ms: None, label: ConsumerLabel::default() },
+        Command::TierMessages { log: Id(1), object: restante_proto::retention::TieredObject { first: Offset(1), last: Offset(1), nonce: 0 } },
         Command::AdvanceSchedule(ScheduleStep { schedule: Id(1), revision: 0, missed: None, occurrences: Vec::new(), next: None }),
         Command::ActAs(Actor::default()),
         Command::DenySends { producer, sequence, confirmed, count: 1, rejection: restante_proto::SendRejection::PermissionDenied },

@@ -117,6 +117,7 @@ fn check_command(checker: &mut Checker<'_>, command: &Command<'_>, content: &[u8
         Command::Join { .. }
         | Command::Tick
         | Command::AdvanceSchedule(_)
+        | Command::TierMessages { .. }
         | Command::ConsumerLost { .. }
         | Command::DeclareFeatureLevel { .. }
         | Command::RaiseFeatureLevel { .. }

@@ -70,7 +70,7 @@ impl Session {
         };
         self.read_barrier(Request::Backup).await?;
         self.caller.begin_administration("download a backup".to_owned()).finish("started");
-        Ok(BackupReader::new(self.node.replica.clone(), slot))
+        Ok(BackupReader::new(self.node.replica.clone(), Some(slot)))
     }
 }
 

@@ -32,6 +32,7 @@ pub(crate) mod streams;
 pub(crate) mod supervisor;
 #[cfg(test)]
 mod tests;
-pub(crate) mod topics;
+mod tiered;
+mod topics;
 pub(crate) mod validate;
 pub(crate) mod watch;

@@ -180,6 +180,10 @@ impl Session {
             if matches!(query, Query::Read { .. }) && !self.must_answer(deadline) {
                 self.wait_for_message(&mut query, deadline).await?;
             }
+            if matches!(query, Query::Read { .. }) && self.node.replica.objects.is_some() {
+                // An answer reserves memory first, which a slow object store must not keep from others.
+                Box::pin(self.with_new_deadline().download(&*self.grants()?, &query)).await?;
+            }
             let result = self.with_new_deadline().answer(&query).await?;
             let is_at_end = matches!(result.answer, Answer::Read { next, end, .. } if next.after >= end);
             // The messages that ended the wait may have expired, and so may a whole page before the end.
@@ -201,6 +205,7 @@ impl Session {
             let change = {
                 let state = self.state();
                 let (answer, runs) = match answer_from(&state, &grants, &with_message_limit(query, 1), Time(0), 0) {
+                    Ok(Err(RequestError::Rejected(ErrorCode::Tiered))) => break,
                     Ok(answered) => answered?,
                     Err(error) => {
                         // Record the error now. After a failed read, redb 4.6 returns only `PreviousIo` (see its
@@ -311,7 +316,13 @@ impl Session {
             let (now, estimate) = (replica.clock.recent_time(), replica.estimated_time());
             let answered =
                 self.read_state(|state| answer_from(state, &grants, &limited, now.max(estimate), max_bytes)).await?;
-            let Some((mut answer, mut runs)) = answered.transpose()? else { continue };
+            let answered = match (answered, query) {
+                (Some(Err(RequestError::Rejected(ErrorCode::Tiered))), Query::Read { .. }) => {
+                    Box::pin(self.read_tiered(&grants, &limited, max_bytes)).await?
+                }
+                (answered, _) => answered.transpose()?,
+            };
+            let Some((mut answer, mut runs)) = answered else { continue };
             add_next_occurrences(&mut answer, replica.clock.utc().max(replica.estimated_stamp().utc));
             self.add_pollers(&mut answer);
             // The TTL of an acked message no longer applies.

@@ -55,7 +55,7 @@ impl Server {
         let address = ServerAddress { name: name("a"), address: "127.0.0.1:1".to_owned() };
         let mut settings = Settings::new(name("a"), address.address.clone(), vec![address]);
         (settings.disk_reserve_bytes, settings.auth) = (0, auth);
-        let host = Host { network: Arc::new(RealNetwork), disk: Some(Arc::new(FaultDisk::new())) };
+        let host = Host { network: Arc::new(RealNetwork), disk: Some(Arc::new(FaultDisk::new())), object_store: None };
         let (broker, supervisor) = Broker::open(settings, host).await.unwrap();
         let running = runtime::spawn(async { supervisor.run(std::future::pending(), async {}).await.unwrap() });
         until(async || broker.readiness().is_ok()).await;

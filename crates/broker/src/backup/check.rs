@@ -19,6 +19,8 @@ pub struct Contents {
     pub summary: Summary,
     /// Counts of clients, messages and other objects in the state.
     pub totals: Totals,
+    /// The size of the messages that topics have in the object store, in bytes. The file only refers to them.
+    pub tiered_bytes: u64,
     /// The credentials that a restore makes valid.
     pub credentials: CredentialCounts,
     /// The state's digest. It equals the one that `status` shows for a server at the same log index.
@@ -52,6 +54,7 @@ pub fn check(file: &dyn File) -> Result<Contents, InvalidBackup> {
     Ok(Contents {
         summary,
         totals: state.visible_totals(),
+        tiered_bytes: state.tiered_bytes(),
         credentials: state.credential_counts(),
         state_digest: state.digest(),
     })

@@ -11,6 +11,12 @@ pub enum RestoreError {
     /// The backup is invalid. Nothing was written.
     #[error("invalid backup: {0}")]
     Backup(#[from] InvalidBackup),
+    /// An object of the continuous backup cannot be read.
+    #[error(transparent)]
+    Object(#[from] restante_objects::ObjectError),
+    /// An entry of the continuous backup cannot be applied, or the directory has no space for its changes.
+    #[error("cannot replay the log: {0}")]
+    Replay(#[source] std::io::Error),
     /// The file changed between verification and restore.
     #[error("the backup file changed during the restore; empty the directory and restore again")]
     Changed,

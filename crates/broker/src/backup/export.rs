@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use restante_proto::backup::Encoder;
-use restante_proto::{ErrorCode, limits};
+use restante_proto::{ErrorCode, Timestamp, limits};
 use restante_runtime as runtime;
 use restante_runtime::{Instant, Probe};
 use restante_storage::{Checkpoint, SnapshotReader, StorageError};
@@ -33,15 +33,21 @@ pub struct BackupReader {
     /// When to give up waiting for the checkpoint.
     checkpoint_deadline: Instant,
     export: Option<Export>,
-    _slot: PoolPermit,
+    /// Counts a client's backup against their limit.
+    _slot: Option<PoolPermit>,
 }
 
 impl BackupReader {
     /// Starts a backup of everything applied so far.
-    pub(crate) fn new(replica: Arc<Replica>, slot: PoolPermit) -> Self {
+    pub(crate) fn new(replica: Arc<Replica>, slot: Option<PoolPermit>) -> Self {
         let min_index = replica.store.applied().0.map_or(0, |id| id.index);
-        tracing::info!(min_index, "backup started");
+        tracing::debug!(min_index, "backup started");
         Self { replica, min_index, checkpoint_deadline: runtime::now() + CHECKPOINT_TIMEOUT, export: None, _slot: slot }
+    }
+
+    /// The log index and the UTC of the state, once a part has been returned.
+    pub(crate) fn position(&self) -> Option<(u64, Timestamp)> {
+        self.export.as_ref().map(|export| export.position)
     }
 
     /// Returns the part at `offset` and whether it is the last. The part is empty while the checkpoint is not ready.
@@ -79,6 +85,7 @@ impl BackupReader {
 struct Export {
     reader: SnapshotReader,
     checkpoint: Checkpoint,
+    position: (u64, Timestamp),
     /// Size of the checkpoint file when the export started, in bytes.
     size: u64,
     /// `None` once the trailer has been written to `ready`.
@@ -117,7 +124,18 @@ async fn open_export(replica: &Arc<Replica>, min_index: u64) -> Result<Option<Ex
         return Ok(None);
     };
     let (encoder, ready) = Encoder::begin(&header);
-    Ok(Some(Export { reader, checkpoint, size, encoder: Some(encoder), after: None, complete: false, ready, sent: 0 }))
+    let position = (header.applied, header.utc);
+    Ok(Some(Export {
+        reader,
+        checkpoint,
+        position,
+        size,
+        encoder: Some(encoder),
+        after: None,
+        complete: false,
+        ready,
+        sent: 0,
+    }))
 }
 
 impl Export {

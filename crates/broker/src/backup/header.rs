@@ -28,6 +28,7 @@ pub fn read_header(
         server,
         applied: applied.index,
         time: progress.time,
+        utc: progress.utc,
         created_unix_ms,
         records_version: u32::from(RECORDS_VERSION),
         software: env!("CARGO_PKG_VERSION").to_owned(),

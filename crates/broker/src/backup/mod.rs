@@ -1,7 +1,7 @@
 //! Backups: the whole replicated state in one file, from which a new cluster can be bootstrapped.
 //!
 //! * [`check`](fn@check) verifies a file and summarizes its contents.
-//! * [`restore`](fn@restore) creates a data directory from a file.
+//! * [`restore`](fn@restore) creates a data directory from a file, and [`restore_point`] from the continuous backup.
 //! * [`OfflineRecovery`] extracts the state from a stopped server's data when no cluster is left, and
 //!   [`CopyOnWriteDisk`] keeps that data unmodified.
 //!
@@ -11,6 +11,7 @@ mod check;
 mod copy_on_write;
 mod error;
 pub(crate) mod export;
+mod from_store;
 mod header;
 mod offline;
 mod restore;
@@ -20,10 +21,11 @@ mod tests;
 pub use check::{Contents, check};
 pub use copy_on_write::CopyOnWriteDisk;
 pub use error::RestoreError;
+pub use from_store::{RestoredPoint, restore_point};
 pub(crate) use header::read_header;
 pub use offline::OfflineRecovery;
 use restante_proto::backup as format;
 pub use restante_proto::backup::{Header, InvalidBackup, Summary};
 pub use restante_runtime::{FileError, PartialFile};
-pub use restante_state::CredentialCounts;
+pub use restante_state::{CredentialCounts, Totals};
 pub use restore::{Restored, restore, restore_with};

@@ -25,10 +25,10 @@ use restante_state::{Effect, StateMachine};
 use restante_storage::{Checkpoint, StorageError, Wal, WalSettings, salvage};
 
 /// Memory for replayed changes that are not in the checkpoint yet.
-const UNFLUSHED_BYTES: u64 = 32 << 20;
+pub(super) const UNFLUSHED_BYTES: u64 = 32 << 20;
 
 /// Discards effects: recovery has no clients to notify.
-struct NoopListener;
+pub(super) struct NoopListener;
 
 impl ApplyListener for NoopListener {
     fn effects(&self, _: &[Effect]) {}

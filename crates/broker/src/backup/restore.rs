@@ -55,11 +55,7 @@ pub fn restore(file: &dyn File, disk: Arc<dyn Disk>) -> Result<Restored, Restore
 /// See [`RestoreError`].
 pub fn restore_with(file: &dyn File, disk: Arc<dyn Disk>, revokes_credentials: bool) -> Result<Restored, RestoreError> {
     let contents = check(file)?;
-    let backup_index = contents.summary.header.applied;
-    let applied = backup_index.saturating_add(RESTORE_INDEX_GAP);
-    if applied >= INDEX_MAX {
-        return Err(RestoreError::IndexExhausted { applied: backup_index });
-    }
+    let applied = index_after_restore(contents.summary.header.applied)?;
     let restoring = RestoreGuard::begin(disk.clone())?;
     set_secured(&*disk, contents.summary.header.is_secured).map_err(|error| RestoreError::Disk(error.into()))?;
     write_state(file, &contents, disk, applied)?;
@@ -72,6 +68,13 @@ pub fn restore_with(file: &dyn File, disk: Arc<dyn Disk>, revokes_credentials: b
     };
     restoring.finish(info).map_err(|error| RestoreError::Disk(error.into()))?;
     Ok(Restored { contents, applied })
+}
+
+/// The log index after which a cluster continues that is restored from the state at `applied`.
+pub(super) fn index_after_restore(applied: u64) -> Result<u64, RestoreError> {
+    Some(applied.saturating_add(RESTORE_INDEX_GAP))
+        .filter(|index| *index < INDEX_MAX)
+        .ok_or(RestoreError::IndexExhausted { applied })
 }
 
 fn write_state(file: &dyn File, contents: &Contents, disk: Arc<dyn Disk>, applied: u64) -> Result<(), RestoreError> {

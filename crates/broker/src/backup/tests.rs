@@ -102,6 +102,7 @@ fn header(applied: u64) -> Header {
         server: Name::new("a").unwrap(),
         applied,
         time: Time(1000),
+        utc: restante_proto::Timestamp(1_699_999_999_000),
         created_unix_ms: 1_700_000_000_000,
         records_version: 1,
         software: "0.1.0".to_owned(),

@@ -11,6 +11,7 @@ use restante_storage::CheckpointSettings;
 use crate::config::auth::AuthSettings;
 use crate::config::batch_limits::BatchLimits;
 use crate::config::mqtt::MqttSettings;
+use crate::config::object_store::ObjectStoreSettings;
 use crate::config::proxy::{AllowLists, BasePath, TrustedProxies};
 use crate::config::security::PeerPort;
 
@@ -112,6 +113,8 @@ pub struct Settings {
     pub backups: usize,
     /// A backup is aborted if its client requests nothing for this long.
     pub backup_idle_timeout: Duration,
+    /// Tiered topics and the continuous backup.
+    pub object_store: ObjectStoreSettings,
 }
 
 /// Invalid or inconsistent settings.
@@ -232,6 +235,7 @@ impl Settings {
             max_payload: 0,
             backups: limits::BACKUPS_DEFAULT,
             backup_idle_timeout: limits::BACKUP_IDLE_TIMEOUT,
+            object_store: ObjectStoreSettings::default(),
         };
         settings.set_memory_limit(limits::MEMORY_LIMIT_FULL);
         settings
@@ -250,6 +254,7 @@ impl Settings {
         self.checkpoint.cache_bytes = share(8, limits::CHECKPOINT_CACHE_BYTES_MAX);
         self.max_pending_bytes = share(16, limits::PENDING_BYTES_DEFAULT);
         self.append_bytes = share(32, limits::APPENDS_BYTES_MAX);
+        self.object_store.object_bytes = share(256, limits::OBJECT_BYTES_MAX) as u64;
         let limits = &mut self.batch_limits;
         limits.outboxes_bytes = share(32, limits::OUTBOXES_BYTES_MAX);
         limits.read_ahead_bytes = share(32, limits::READ_AHEAD_TOTAL_BYTES_MAX);
@@ -259,8 +264,8 @@ impl Settings {
         limits.pools.response_bytes = share(32, limits::HTTP_RESPONSES_BYTES_MAX);
     }
 
-    /// Shrinks the files, the reserve and what must fit in the reserve, to suit a volume of `bytes`. From 2 GiB on, the
-    /// defaults stay as they are. Call it after setting the memory limit and the payload limit.
+    /// Shrinks the files, the reserve and what must fit in the reserve, to suit a volume of `bytes`. From 2 GiB on,
+    /// only what the disk keeps for the object store shrinks. Call it after setting the memory limit and the payload limit.
     ///
     /// # Errors
     /// [`SettingsError::SmallVolume`] below 48 MiB.
@@ -281,6 +286,9 @@ impl Settings {
         self.checkpoint.segment_bytes = share(16, self.checkpoint.segment_bytes);
         self.checkpoint.sorted_file_bytes = share(32, self.checkpoint.sorted_file_bytes);
         self.checkpoint.compaction_step_bytes = share(32, self.checkpoint.compaction_step_bytes);
+        self.object_store.local_topic_bytes = share(8, self.object_store.local_topic_bytes);
+        self.object_store.backup_log_bytes = share(8, self.object_store.backup_log_bytes);
+        self.object_store.object_bytes = share(32, self.object_store.object_bytes);
         Ok(())
     }
 
@@ -439,7 +447,8 @@ mod tests {
             let mut settings = defaults.clone();
             settings.fit_volume(mib << 20).and_then(|()| settings.check_log()).map(|()| settings)
         };
-        assert_eq!(fitted(2048).as_ref(), Ok(&defaults));
+        assert_eq!(fitted(32 << 10).as_ref(), Ok(&defaults));
+        assert_eq!(fitted(2048).map(|it| Settings { object_store: Default::default(), ..it }).as_ref(), Ok(&defaults));
         for mib in [48, 55, 64, 500, 2047] {
             let settings = fitted(mib).unwrap();
             assert!(settings.max_payload as u64 * 8 <= settings.disk_reserve_bytes);

@@ -25,6 +25,8 @@ pub(crate) enum MessageList<'a> {
     Backlog(RegistrationId),
     /// The messages that are leased to a queue consumer.
     Leases(ConsumerId),
+    /// The messages on disk of the retained topic with this log.
+    Topic(restante_proto::Id),
     /// The messages that belong to the answer to a query.
     Answer(&'a Grants, &'a Query),
 }
@@ -33,6 +35,7 @@ impl MessageList<'_> {
     fn contains(self, state: &StateMachine, MissingRun { run, offset, tag }: MissingRun) -> io::Result<bool> {
         let runs = match self {
             Self::Backlog(registration) => state.backlog(registration, offset, 1, 0)?,
+            Self::Topic(log) => state.local_runs(log, restante_proto::Offset(offset.0.saturating_sub(1)), 1, 1)?,
             Self::Leases(consumer) => {
                 let status =
                     state.queue_consumer(consumer).map(|view| state.lease_status(view.principal, consumer, tag));

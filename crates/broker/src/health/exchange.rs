@@ -239,6 +239,7 @@ fn own_frame(replica: &Replica, to: Option<ReplicaId>) -> StatusFrame {
         boot: replica.clock.local.read().boot,
         sequence: replica.control.statuses_sent.fetch_add(1, Ordering::Relaxed),
         status: replica.verdict().status.clone(),
+        backed_up: replica.backed_up().unwrap_or(0),
         referral: to.and_then(|to| referral_for(replica, to)),
     }
 }
@@ -251,10 +252,12 @@ fn referral_for(replica: &Replica, to: ReplicaId) -> Option<ServerAddress> {
     rand::seq::IteratorRandom::choose(missed, &mut runtime::rng())?.1.server.clone()
 }
 
-fn receive(replica: &Replica, StatusFrame { server, replica_id, boot, sequence, status, referral }: StatusFrame) {
+fn receive(replica: &Replica, frame: StatusFrame) {
+    let StatusFrame { server, replica_id, boot, sequence, status, backed_up, referral } = frame;
     if server.name == replica.me.name || replica_id == replica.me.replica_id || !is_address(&server.address) {
         return;
     }
+    replica.objects.iter().for_each(|objects| objects.raise_backed_up(backed_up));
     let mut peers = replica.signals.peers.lock();
     // A replaced disk may still be running at another address.
     let has_successor = peers

@@ -9,6 +9,7 @@ use openraft::errors::Fatal;
 use openraft_rt::watch::WatchReceiver as _;
 use openraft_rt_sim::SimWatchReceiver as RaftWatchReceiver;
 use parking_lot::Mutex;
+use restante_objects::Store;
 use restante_proto::{ErrorCode, Origin};
 use restante_runtime as runtime;
 use restante_runtime::{Disk, Event, Host, Probe};
@@ -33,6 +34,8 @@ use crate::metrics::Metrics;
 use crate::monitoring::history::exchange_history;
 use crate::monitoring::pollers::report_pollers;
 use crate::monitoring::status::StatusProbe;
+use crate::object_store::cache::ObjectCache;
+use crate::object_store::run_object_store;
 use crate::pool::FairPool;
 use crate::raft;
 use crate::raft::{
@@ -44,6 +47,7 @@ use crate::replica::Replica;
 use crate::replica::clock::ClusterClock;
 use crate::replica::disk::LocalDisk;
 use crate::replica::leadership::Control;
+use crate::replica::objects::Objects;
 use crate::replication::apply::EffectRouter;
 use crate::replication::forwarder::run_forwarder;
 use crate::replication::proposer::{Proposer, run_proposer};
@@ -65,6 +69,7 @@ pub(crate) struct Node {
     pub read_index: Arc<ReadIndex>,
     pub dispatcher: Dispatcher,
     pub backups: FairPool,
+    pub object_cache: Arc<ObjectCache>,
     pub status_probe: StatusProbe,
     fetch_queue: Mutex<Option<mpsc::UnboundedReceiver<Fetch>>>,
 }
@@ -147,6 +152,10 @@ impl Node {
             store: state,
             wal: log,
             disk: LocalDisk::new(disk.clone(), directory),
+            objects: host.object_store.as_ref().map(|backend| {
+                let store = Store::new(backend.clone(), settings.object_store.keys.clone(), identity.cluster);
+                Objects::new(store, backend.describe())
+            }),
             clock: ClusterClock::new(clock),
             addresses,
             signals,
@@ -178,6 +187,7 @@ impl Node {
             read_index: Arc::default(),
             dispatcher,
             backups,
+            object_cache: Arc::default(),
             status_probe: StatusProbe::default(),
             fetch_queue: Mutex::new(Some(fetch_queue)),
         }))
@@ -201,6 +211,10 @@ impl Node {
             exit.spawn_critical(run_compaction(replica())),
             exit.spawn_critical(run_scrub(replica(), exit.clone())),
         ];
+        if self.replica.objects.is_some() {
+            let (cache, loader) = (self.object_cache.clone(), self.dispatcher.loader.clone());
+            tasks.push(exit.spawn_critical(run_object_store(replica(), registry(), loader, cache)));
+        }
         let fetch_queue = self.fetch_queue.lock().take();
         let loader = self.dispatcher.loader.clone();
         tasks.extend(fetch_queue.map(|queue| exit.spawn_critical(run_fetches(replica(), registry(), loader, queue))));

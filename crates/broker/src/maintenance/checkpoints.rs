@@ -118,11 +118,20 @@ impl LogTruncation {
 
 /// Returns the index up to which the WAL should be truncated, if that is worthwhile after a truncation up to `purged`.
 fn purge_point(replica: &Replica, purged: u64) -> Option<u64> {
-    let (settings, stored) = (&replica.settings, replica.store.stored());
+    let (settings, stored) = (&replica.settings, removable_index(replica));
     let kept_bytes = if replica.wal.disk_full() { 0 } else { settings.log_bytes_kept };
     let by_size = replica.wal.last_removable(stored, kept_bytes).filter(|index| *index > purged);
     let by_count = stored.checked_sub(settings.log_entries_kept).filter(|index| *index >= purged + PURGE_BATCH_ENTRIES);
     by_size.max(by_count)
+}
+
+/// The last index that neither a restart nor the continuous backup needs. Followers also keep entries for the backup,
+/// because any of them may lead next. A full disk keeps none for it.
+fn removable_index(replica: &Replica) -> u64 {
+    let stored = replica.store.stored();
+    let Some(backed_up) = replica.backed_up().filter(|_| !replica.is_disk_full()) else { return stored };
+    let beyond_limit = replica.wal.last_removable(stored, replica.settings.object_store.backup_log_bytes);
+    stored.min(backed_up).max(beyond_limit.unwrap_or(0))
 }
 
 /// Whether a live follower still needs the entry at `index`. Under steady load it would otherwise need one snapshot

@@ -47,6 +47,7 @@ pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<Session
         announcer.tick(&replica, &registry);
         feature_level.tick(&replica, &registry);
         ignored_flags.tick(&replica);
+        sample_backup_lag(&replica);
         if replica.verdict().has(Impairment::DiskStalled) {
             // The remaining checks would block on the stalled disk.
             continue;
@@ -59,14 +60,21 @@ pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<Session
     }
 }
 
-/// Evicts entries from the WAL cache once they are applied here and replicated to all followers.
+fn sample_backup_lag(replica: &Replica) {
+    if let Some(objects) = replica.backed_up().and(replica.objects.as_ref()) {
+        objects.sample(replica.store.applied().0.map_or(0, |id| id.index));
+    }
+}
+
+/// Evicts entries from the WAL cache once they are applied here, and the leader has also replicated and backed them up.
 fn release_entries(replica: &Replica) {
     let done = {
         let metrics = replica.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.replication.iter().flatten().fold(metrics.last_applied, |done, (_, matched)| done.min(*matched))
     };
-    replica.wal.release_below(done.map_or(0, |id| id.index + 1));
+    let backed_up = replica.backed_up().filter(|_| replica.raft.is_leader()).unwrap_or(u64::MAX);
+    replica.wal.release_below(done.map_or(0, |id| id.index.min(backed_up) + 1));
 }
 
 /// Publishes the server list when the membership changes.

@@ -127,6 +127,7 @@ pub(crate) fn local_problems(replica: &Replica, servers: &[ServerInfo], disk: Op
         let message = format!("{name} is unfit to lead: {}", Impairment::PoorLinks);
         add(Severity::Warning, "poor_links", message, "Check the firewalls and the MTU between the servers.");
     }
+    super::object_store::find_problems(replica, &mut add);
     problems.extend(servers.iter().filter_map(clock_skew));
     problems
 }

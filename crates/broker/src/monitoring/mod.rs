@@ -3,6 +3,7 @@
 pub(crate) mod accounts;
 pub(crate) mod health;
 pub(crate) mod history;
+mod object_store;
 pub(crate) mod pollers;
 pub(crate) mod prometheus;
 mod resources;

@@ -31,6 +31,7 @@ pub(crate) async fn render_page(
         put_totals(&mut page, replica, grants);
         put_resources(&mut page, replica, &registry.pollers, grants).await;
         put_namespaces(&mut page, replica);
+        super::object_store::put_metrics(&mut page, replica);
         let help = "Age of the oldest unacked message in the inboxes whose consumers are connected to this server.";
         let age = oldest_unacked_ms(replica, registry) as f64 / 1000.0;
         page.float_gauges("oldest_unacked_age", help, Some(Unit::Seconds), [(Vec::new(), age)]);

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 use std::io;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt, TryStreamExt, stream};
@@ -74,6 +74,14 @@ impl LogStore {
             Ok((entry, None))
         });
         StateMachineHandle(store.clone()).apply(Box::pin(entries)).await
+    }
+
+    /// Reads the first entries in `range` that `log` still has, up to `max_bytes` or one larger entry.
+    ///
+    /// # Errors
+    /// Fails if they cannot be read or decoded.
+    pub async fn read(log: &Wal, range: Range<u64>, max_bytes: u64) -> io::Result<Vec<Entry>> {
+        log.read(range, max_bytes).await?.into_iter().map(|entry| messages::from_log(entry).map_err(invalid)).collect()
     }
 
     /// Returns the id of the last entry, if any.

@@ -5,6 +5,7 @@
 pub(crate) mod clock;
 pub(crate) mod disk;
 pub(crate) mod leadership;
+pub(crate) mod objects;
 pub(crate) mod servers;
 
 use std::collections::BTreeMap;
@@ -29,6 +30,7 @@ use crate::raft::{AddressBook, LocalServer, Member, Raft, Signals, SnapshotGate,
 use crate::replica::clock::ClusterClock;
 use crate::replica::disk::LocalDisk;
 use crate::replica::leadership::Control;
+use crate::replica::objects::Objects;
 
 /// Timeout for stopping Raft.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -44,6 +46,8 @@ pub(crate) struct Replica {
     pub store: Arc<StateStore>,
     pub wal: Wal,
     pub disk: LocalDisk,
+    /// `None` without an object store.
+    pub objects: Option<Objects>,
     pub clock: ClusterClock,
     pub addresses: Arc<AddressBook>,
     pub signals: Arc<Signals>,
@@ -104,6 +108,11 @@ impl Replica {
         let stopping = runtime::spawn(async move { raft.shutdown().await });
         // An error means that Raft has already stopped.
         let _ = runtime::timeout(SHUTDOWN_TIMEOUT, stopping).await;
+    }
+
+    /// The last log index that the continuous backup does not need any more. `None` if there is no such backup.
+    pub fn backed_up(&self) -> Option<u64> {
+        self.settings.object_store.backup_retention.and(self.objects.as_ref()).map(Objects::backed_up)
     }
 
     /// Whether Raft has not stopped.

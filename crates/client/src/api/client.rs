@@ -88,7 +88,7 @@ impl Client {
         let label = &mut settings.consumer_label;
         label.host = label.host.take().or_else(|| RealNetwork::host_name().filter(|host| Name::check(host).is_ok()));
         label.pid.get_or_insert_with(std::process::id);
-        Box::pin(Self::start(settings, Host { network: Arc::new(RealNetwork), disk: None }))
+        Box::pin(Self::start(settings, Host { network: Arc::new(RealNetwork), disk: None, object_store: None }))
     }
 
     /// Connects through the network of `host`, which may be simulated. So it adds nothing about this process to

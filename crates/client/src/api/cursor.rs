@@ -32,7 +32,9 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(super) fn is_temporary(error: &Error) -> bool {
     matches!(
         error,
-        Error::TimedOut { .. } | Error::Unreachable { .. } | Error::Rejected(ErrorCode::DiskFull | ErrorCode::Busy)
+        Error::TimedOut { .. }
+            | Error::Unreachable { .. }
+            | Error::Rejected(ErrorCode::DiskFull | ErrorCode::Busy | ErrorCode::ObjectStoreUnavailable { .. })
     )
 }
 

@@ -21,7 +21,7 @@ fn name(text: &str) -> Name {
 }
 
 fn host() -> Host {
-    Host { network: Arc::new(RealNetwork), disk: None }
+    Host { network: Arc::new(RealNetwork), disk: None, object_store: None }
 }
 
 fn settings(cluster: &Cluster) -> ClientSettings {

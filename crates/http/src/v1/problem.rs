@@ -290,6 +290,7 @@ impl From<ErrorCode> for Problem {
             | ErrorCode::AlreadyRegistered { .. }
             | ErrorCode::ServerMismatch { .. }
             | ErrorCode::TopicExists
+            | ErrorCode::Tiered
             | ErrorCode::ReservedName
             | ErrorCode::FeatureLevel { .. }
             | ErrorCode::TopicFull { .. }
@@ -313,6 +314,7 @@ impl From<ErrorCode> for Problem {
             | ErrorCode::TooManyConsumers { .. }
             | ErrorCode::TooManyCursors { .. }
             | ErrorCode::TooManySubscriptions { .. } => StatusCode::TOO_MANY_REQUESTS,
+            ErrorCode::ObjectUnreadable { .. } => StatusCode::BAD_GATEWAY,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
         // Some of the protocol's texts name a command of the CLI.
@@ -484,6 +486,13 @@ mod tests {
             (ErrorCode::TooManyProducers { quota: 1 }.into(), 429, "too_many_producers", Outcome::NothingDone),
             (ErrorCode::NoSuchJob { id: Id(7) }.into(), 404, "no_such_job", Outcome::NothingDone),
             (ErrorCode::NoSuchKey.into(), 404, "no_such_key", Outcome::NothingDone),
+            (ErrorCode::Tiered.into(), 409, "tiered", Outcome::NothingDone),
+            (
+                ErrorCode::ObjectUnreadable { reason: String::new() }.into(),
+                502,
+                "object_unreadable",
+                Outcome::NothingDone,
+            ),
             (ErrorCode::NotSent(SendRejection::QueueFull).into(), 409, "queue_full", Outcome::Rejected),
             (ErrorCode::NoLeader.into(), 503, "no_leader", Outcome::NothingDone),
             (ErrorCode::DiskFull.into(), 503, "disk_full", Outcome::NothingDone),

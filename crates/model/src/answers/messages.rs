@@ -41,7 +41,10 @@ impl Destination {
     pub(super) fn last_with_key(&self, key: &str) -> Result<(Answer, Messages), ErrorCode> {
         let with_key =
             self.messages_after(Offset(0)).filter(|(_, content)| message_key(content) == Some(key.as_bytes()));
-        Ok((Answer::LastWithKey, vec![with_key.last().ok_or(ErrorCode::NoSuchKey)?]))
+        let on_disk = with_key.last().filter(|(delivery, _)| !self.messages[&delivery.offset].is_tiered);
+        let may_be_tiered = self.tiered().any(|(_, stored)| stored.key.is_some());
+        let missing = if may_be_tiered { ErrorCode::Tiered } else { ErrorCode::NoSuchKey };
+        Ok((Answer::LastWithKey, vec![on_disk.ok_or(missing)?]))
     }
 
     pub(crate) fn backlog(&self, after: Offset, limit: u32) -> (Answer, Messages) {

@@ -87,6 +87,8 @@ impl Model {
             first: Offset(log.floor().0 + 1),
             end: log.end,
             stats: self.stats(log),
+            tiered_messages: log.tiered().count() as u64,
+            tiered_bytes: log.tiered().map(|(_, stored)| stored.message.bytes()).sum(),
         });
         Ok(TopicDetails { name: name.clone(), log })
     }

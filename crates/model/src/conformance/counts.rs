@@ -70,6 +70,7 @@ fn copies(model: &Model) -> impl Iterator<Item = &Arc<Message>> {
     model
         .pending()
         .map(|(.., stored)| stored)
+        .filter(|stored| !stored.is_tiered)
         .chain(model.scheduled.values().map(|it| &it.stored))
         .map(|it| &it.message)
 }
@@ -86,7 +87,7 @@ fn stored_messages(model: &Model) -> RangeInclusive<usize> {
 
 /// A message needs a timer while a copy can expire, and may keep it while any copy is pending.
 fn ttl_timers(model: &Model) -> RangeInclusive<usize> {
-    let needed = model.pending().filter(|(.., stored)| stored.expires().is_some() && !stored.is_leased());
+    let needed = model.pending().filter(|(.., stored)| stored.expires().is_some() && stored.can_expire());
     let allowed = copies(model).filter(|message| message.expires.is_some());
     BTreeSet::from_iter(needed.map(|(.., it)| it.message.id)).len()..=BTreeSet::from_iter(allowed.map(|it| it.id)).len()
 }

@@ -8,6 +8,7 @@ use restante_proto::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::internal::internal_request_id;
 use restante_proto::operation::Operation;
 use restante_proto::queue::{PrefetchChange, Settlement, Tags};
+use restante_proto::retention::TieredObject;
 use restante_proto::run::{KeyHash, SendGroup};
 use restante_proto::session::{QOS_HEADER, Replay, SessionChange, SessionSubscription, Source, Will};
 use restante_proto::sharing::{AckAndSend, Address, Delivered, LastValue, ResultHeader, SendOptions, Target};
@@ -21,7 +22,7 @@ use crate::{Producer, Role};
 type DrawCommand = fn(&Draw<'_>) -> Option<Bytes>;
 
 /// The kinds of command, with their usual weights.
-pub(super) const KINDS: [(usize, DrawCommand); 23] = [
+pub(super) const KINDS: [(usize, DrawCommand); 24] = [
     (14, |draw| draw.send_with_options()),
     (6, |draw| draw.send_plain()),
     (3, |draw| draw.ack_and_send()),
@@ -43,6 +44,7 @@ pub(super) const KINDS: [(usize, DrawCommand); 23] = [
     (3, |draw| draw.operate(draw.nack_inbox()?)),
     (6, |draw| draw.operate(draw.queue_operation()?)),
     (6, |draw| draw.operate(draw.topic_operation()?)),
+    (3, |draw| draw.tier_messages()),
     (1, |draw| draw.operate(draw.cluster_operation())),
     (4, |draw| draw.operate(Operation::Access(draw.access_change()))),
 ];
@@ -55,6 +57,15 @@ impl Draw<'_> {
     fn operate(&self, operation: Operation) -> Option<Bytes> {
         let id = self.request_id();
         encode(operation.command(if self.dice.one_in(5) { internal_request_id(id) } else { id }), &[])
+    }
+
+    fn tier_messages(&self) -> Option<Bytes> {
+        let topics = self.model.destinations.values().filter(|it| it.role == Role::Topic);
+        let topic = self.dice.choose(topics.filter(|it| it.tiered().count() < it.messages.size()))?;
+        let local = Vec::from_iter(topic.messages.keys().skip(topic.tiered().count()).map(|offset| offset.0));
+        let (first, last) = (self.dice.mostly(local[0]), self.dice.mostly(self.dice.pick(&local)));
+        let object = TieredObject { first: Offset(first), last: Offset(last), nonce: self.dice.below(1000) };
+        encode(Command::TierMessages { log: self.model.id_base.strip(topic.id), object }, &[])
     }
 
     pub(super) fn headers(&self) -> Headers {

@@ -58,6 +58,11 @@ fn compare_query(replica: &Replica, model: &Model, grants: &Grants, query: &Quer
             let items = overview.items.iter().filter_map(read).collect();
             Ok((Answer::Overview(Overview { items, ..*overview }), Messages::new()))
         }
+        (Query::Read { .. }, Ok((Answer::Read { next, .. }, messages)))
+            if messages.first().is_some_and(|(it, _)| model.destinations[&next.log].messages[&it.offset].is_tiered) =>
+        {
+            return compare_tiered_read(replica, model, grants, query);
+        }
         _ => match state.answer(grants, query, Time(0), usize::MAX) {
             Ok((answer, runs)) => Ok((answer, replica.messages(&runs))),
             Err(RequestError::Rejected(code)) => Err(code),
@@ -67,6 +72,25 @@ fn compare_query(replica: &Replica, model: &Model, grants: &Grants, query: &Quer
     let has_order = !matches!(query, Query::Scheduled { to: None, .. });
     let comparable = |(answer, messages)| (normalizer.answer(answer), has_order.then_some(messages));
     assert_eq!(actual.map(comparable), expected.map(comparable), "{query:?}: the model's answer is on the right");
+}
+
+/// A read that starts in the object store has the model's messages up to the end of their object.
+fn compare_tiered_read(replica: &Replica, model: &Model, grants: &Grants, query: &Query) {
+    let page = replica.state.tiered_page(grants, query).expect("a valid read").expect("a tiered page");
+    let (_, object) =
+        model.destinations[&page.next.log].topic.objects.range(Offset(page.offsets[0].start)..).next().unzip();
+    assert_eq!(Some(&page.object), object, "{query:?}");
+    let (mut shorter, offsets) = (query.clone(), Vec::from_iter(page.offsets.into_iter().flatten().map(Offset)));
+    if let (Query::Read { limit, .. }, Ok((_, all))) = (&mut shorter, model.answer_with_messages(grants.actor(), query))
+    {
+        *limit = all.iter().filter(|(delivery, _)| delivery.offset <= page.object.last).count() as u32;
+    }
+    let expected = model.answer_with_messages(grants.actor(), &shorter);
+    assert_eq!(
+        Ok((Answer::Read { next: page.next, missed: page.missed, end: page.end }, offsets)),
+        expected.map(|(answer, messages)| (answer, Vec::from_iter(messages.iter().map(|(it, _)| it.offset)))),
+        "{query:?}: the model's answer is on the right"
+    );
 }
 
 /// Compares the totals that the status and the metrics show, which leave out internal objects.

@@ -156,6 +156,7 @@ impl Model {
             Command::ReassignClients { from, to, until } => self.reassign_clients(from, &to, until),
             Command::DeclareFeatureLevel { supported } => self.servers.declare(call.origin.replica_id, supported),
             Command::RaiseFeatureLevel { level } => self.raise_level(level),
+            Command::TierMessages { log, object } => self.tier_messages(self.id_base.apply(log), object),
             Command::Tick => self.close_idle_producers(),
             Command::ActAs(_) => unreachable!("the batch keeps track of its actor"),
         }

@@ -38,7 +38,7 @@ impl Model {
         deadlines.extend(self.kept().filter_map(|kept| kept.until));
         for destination in self.destinations.values() {
             deadlines.extend(destination.age_check.into_iter().chain(destination.queue.review_at));
-            for stored in destination.messages.values().filter(|stored| !stored.is_leased()) {
+            for stored in destination.messages.values().filter(|stored| stored.can_expire()) {
                 deadlines.extend(stored.expires().map(|deadline| deadline.elapsed(self.now)));
                 if let Status::Retrying(at) = stored.status {
                     deadlines.push(at);
@@ -62,7 +62,7 @@ impl Model {
     /// Removes the messages whose TTL has ended, earliest first. A leased one stays until its lease ends.
     pub(super) fn expire_messages(&mut self) {
         let expired = BTreeSet::from_iter(self.pending().filter_map(|(destination, offset, stored)| {
-            let deadline = stored.expires().filter(|deadline| deadline.is_due(self.now) && !stored.is_leased())?;
+            let deadline = stored.expires().filter(|deadline| deadline.is_due(self.now) && stored.can_expire())?;
             Some((deadline.remaining_ms(self.now), stored.message.id, destination.id, offset))
         }));
         for (_, _, id, offset) in expired {

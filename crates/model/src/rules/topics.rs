@@ -1,9 +1,9 @@
 //! Topics, their retention, and subscriptions.
 
-use restante_proto::retention::Retention;
+use restante_proto::retention::{Retention, TieredObject};
 use restante_proto::sharing::{Address, WhenFull};
 use restante_proto::topic::is_topic;
-use restante_proto::{ErrorCode, Id, Name, NameKind, NamespaceId, limits};
+use restante_proto::{ErrorCode, Id, Name, NameKind, NamespaceId, Offset, limits};
 
 use crate::rules::capacity::positive;
 use crate::state::{ensure, invalid, malformed};
@@ -54,9 +54,27 @@ impl Model {
             self.create(self.new_id(call), call.owner(), Role::Topic, name.clone());
         }
         let id = self.topic_log(call.namespace(), name)?.id;
+        ensure(!retention.last_per_key || self.destinations[&id].tiered().next().is_none(), ErrorCode::Tiered)?;
         self.destinations[&id].topic.retention = retention;
         self.entry.to_review.insert(id);
         Ok(())
+    }
+
+    /// Marks the oldest messages on disk as tiered. They keep their offsets, and count against the topic's limits.
+    pub(super) fn tier_messages(&mut self, id: Id, object: TieredObject) {
+        let Some(log) = self.destinations.get(&id).filter(|it| it.role == Role::Topic) else { return };
+        let oldest = log.messages.iter().find(|(_, stored)| !stored.is_tiered).map(|(offset, _)| *offset);
+        let run_at = |offset| log.messages.get(&offset).map(|stored| &stored.message.run);
+        let is_recorded = !log.topic.retention.last_per_key
+            && object.first > log.topic.objects.last().map_or(Offset(0), |(last, _)| *last)
+            && oldest.is_some_and(|oldest| object.first <= oldest && oldest <= object.last)
+            && object.last <= log.end
+            && run_at(object.last).is_none_or(|run| run_at(Offset(object.last.0 + 1)) != Some(run));
+        if is_recorded {
+            let log = &mut self.destinations[&id];
+            log.messages.rewrite(|offset, stored| stored.is_tiered |= *offset <= object.last);
+            log.topic.objects.put(object.last, object);
+        }
     }
 
     /// Deletes the retained messages and the cursors.

@@ -161,6 +161,8 @@ pub struct RetainedTopic {
     pub retention: Retention,
     /// The highest offset that a limit or a purge has removed.
     pub trimmed: Offset,
+    /// The objects that were ever recorded for it, by their last offsets.
+    pub objects: Table<Offset, restante_proto::retention::TieredObject>,
     /// Its cursors.
     pub cursors: Table<Name, Cursor>,
 }
@@ -217,6 +219,11 @@ impl Destination {
     /// Number of messages after `position`: the lag of a cursor there.
     pub fn count_after(&self, position: Offset) -> u64 {
         self.messages.keys().filter(|offset| **offset > position).count() as u64
+    }
+
+    /// Its messages in the object store.
+    pub fn tiered(&self) -> impl Iterator<Item = (Offset, &Stored)> {
+        self.messages.iter().map(|(offset, stored)| (*offset, stored)).take_while(|(_, stored)| stored.is_tiered)
     }
 
     /// The size of the contents of its messages, in bytes.

@@ -83,6 +83,8 @@ pub struct Stored {
     pub is_moved: bool,
     /// Whether a session has claimed it, which ends its part in a receipt.
     pub is_claimed: bool,
+    /// Whether it is in the object store. It then stays after its TTL has ended, although no reader gets it.
+    pub is_tiered: bool,
     /// The time from which its age counts.
     pub entered_at: Time,
     /// Its earlier deliveries, its failed attempts, and why it was dead-lettered.
@@ -122,6 +124,7 @@ impl Stored {
             progress: None,
             is_moved: false,
             is_claimed: false,
+            is_tiered: false,
             history,
             status: Status::Waiting,
             backoff_from: None,
@@ -131,6 +134,11 @@ impl Stored {
     /// When this copy expires.
     pub fn expires(&self) -> Option<Deadline> {
         self.message.expires.filter(|_| !self.is_moved)
+    }
+
+    /// Whether the end of its TTL removes it from where it is now.
+    pub(crate) fn can_expire(&self) -> bool {
+        !self.is_leased() && !self.is_tiered
     }
 
     /// What a queue is charged for its errors, in bytes. The overhead of a message covers their short part.

@@ -557,7 +557,7 @@ mod error_codes {
         NoSuchCursor, CursorTaken, CursorMoved, TooManyCursors, Unauthenticated, PermissionDenied, PermissionsChanged,
         NotOwner, NotFound, AlreadyExists, InUse, TooMany, QuotaExceeded, TlsRequired, ShareExceeded, Unrecognized,
         PayloadTooLarge, NoSuchSession, NoLastValue, WrongJobState, NoSuchSchedule, NotSent, NoSuchKey,
-        StaleAttach,
+        StaleAttach, Tiered, ObjectStoreUnavailable, ObjectUnreadable,
     );
 
     #[test]
@@ -640,6 +640,9 @@ mod error_codes {
             ErrorCode::NotSent(SendRejection::QueueFull),
             ErrorCode::NoSuchKey,
             ErrorCode::StaleAttach { registration: ID, current: Epoch(300) },
+            ErrorCode::Tiered,
+            ErrorCode::ObjectStoreUnavailable { reason: "timeout".into() },
+            ErrorCode::ObjectUnreadable { reason: "missing".into() },
         ] {
             golden.value(variant(&value), &value);
         }

@@ -20,7 +20,7 @@ variants!(Command:
         ConsumerLost, ReassignClients,
         SendWithOptions, CollectReceipts, SendBatch,
         DeclareFeatureLevel, RaiseFeatureLevel, Operate, Receive, Settle,
-        ActAs, DenySends, UpdateSession, AdvanceSchedule,
+        ActAs, DenySends, UpdateSession, AdvanceSchedule, TierMessages,
 );
 
 fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
@@ -229,6 +229,14 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
                 occurrences: vec![restante_proto::Timestamp(300)],
                 next: Some(restante_proto::Timestamp(301)),
             }),
+            b"",
+        ),
+        (
+            "",
+            Command::TierMessages {
+                log: ID,
+                object: restante_proto::retention::TieredObject { first: Offset(2), last: Offset(300), nonce: 7 },
+            },
             b"",
         ),
         ("", Command::ActAs(access::actor()), b""),

@@ -57,7 +57,7 @@ mod status {
             let last_log = LogPosition { term: 2, index: 300 };
             let status = PeerStatus { condition, last_log, committed: 299, applied: 298, progress: 5 };
             let (server, referral) = (server("a", 8080), Some(server("c", 8082)));
-            let frame = StatusFrame { server, replica_id: 1, boot: 4, sequence: 9, status, referral };
+            let frame = StatusFrame { server, replica_id: 1, boot: 4, sequence: 9, status, backed_up: 297, referral };
             golden.frame(variant(&impairment), peer::STATUS, &frame, b"");
         }
         golden.complete(VARIANTS);

@@ -381,7 +381,15 @@ fn answer_examples() -> Vec<Answer> {
         MessageState::Blocked,
         MessageState::Retrying { at: INSTANT },
     ];
-    let log = Some(TopicLog { id: ID, retention: RETENTION, first: Offset(1), end: Offset(300), stats });
+    let log = Some(TopicLog {
+        id: ID,
+        retention: RETENTION,
+        first: Offset(1),
+        end: Offset(300),
+        stats,
+        tiered_messages: 2,
+        tiered_bytes: 300,
+    });
     let (subscriber, when_full) = (Address::Queue(name("jobs")), WhenFull::Skip);
     let cursor = CursorInfo { name: name("audit"), bookmark: BOOKMARK, missed: 1, idle_ms: 2, stats };
     let dead_letters = DeadLetters { queue: name("failed"), messages: 1 };

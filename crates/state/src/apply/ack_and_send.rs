@@ -130,7 +130,7 @@ fn ack_delivery(
         }
         Delivered::Cursor { cursor, offset } => {
             if let Err(RequestError::Read(error)) =
-                logs.catalog.commit_cursor(context, cursor, *offset, false, &logs.index.ranks)
+                logs.catalog.commit_cursor(context, cursor, *offset, false, logs.index)
             {
                 return Err(error);
             }

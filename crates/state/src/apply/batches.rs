@@ -18,6 +18,7 @@ use crate::entry::context::{CommandContext, EffectSink};
 use crate::entry::effect::{BatchOutcome, Effect};
 use crate::entry::unsupported::Unsupported;
 use crate::entry::validate::{MalformedCommand, check_command};
+use crate::index::log::LogId;
 use crate::logs::Logs;
 use crate::logs::work::ENTRY_IDS_MAX;
 
@@ -158,6 +159,7 @@ fn apply_command(
         }
         Command::RaiseFeatureLevel { level } => logs.catalog.raise_level(level)?,
         Command::AdvanceSchedule(step) => schedules::advance(logs, context, step, emit)?,
+        Command::TierMessages { log, object } => logs.tier_messages(LogId(log.0), object)?,
         Command::Tick => producers::tick(logs, emit),
         Command::ReassignClients { from, to, until } => clients::reassign_clients(logs, from, &to, until, emit)?,
         command => requests::apply_request(logs, context, command, content, emit)?,

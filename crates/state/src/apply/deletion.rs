@@ -44,6 +44,7 @@ pub(super) fn remove_destination(logs: &mut Logs<'_>, key: u32, emit: EffectSink
     let held = destination.meter.held();
     logs.catalog.activity.count(&mut destination, Event::Ended(ReleaseReason::Deregistered), held);
     let (log, has_delayed) = (destination.log_id(), destination.details().has_scheduled());
+    let floor = destination.floor();
     let Destination { id, role, inbox, .. } = &mut destination;
     logs.catalog.changes.registration_removed(*id, logs.catalog.id_base);
     logs.index.store_tail(&mut inbox.log);
@@ -53,7 +54,7 @@ pub(super) fn remove_destination(logs: &mut Logs<'_>, key: u32, emit: EffectSink
     if role.is_counted() {
         ReleaseReason::Deregistered.add_to(&mut logs.index.counts.counters, inbox.backlog());
     }
-    logs.index.drop_range(log, inbox.log.floor() + 1, inbox.end(), &mut { COMMAND_WORK_MAX })?;
+    logs.index.drop_range(log, floor + 1, inbox.end(), &mut { COMMAND_WORK_MAX })?;
     emit(match role.is_inbox() {
         true => Effect::Fenced { registration: *id, epoch: inbox.epoch(), by: None },
         false => Effect::Changed { id: *id },

@@ -82,7 +82,7 @@ fn apply_operation(
             Ok(Outcome::Cursor { epoch: moved.link.epoch, bookmark: moved.bookmark() })
         }
         Operation::CommitCursor { cursor, up_to, close } => {
-            logs.catalog.commit_cursor(context, &cursor, up_to, close, &logs.index.ranks)
+            logs.catalog.commit_cursor(context, &cursor, up_to, close, logs.index)
         }
         Operation::DeleteCursor { topic, name } => {
             Ok(logs.catalog.delete_cursor(logs.catalog.topic_log(namespace, &topic)?, &name, emit)?)

@@ -80,6 +80,7 @@ fn respond(
         | Command::ActAs(_)
         | Command::DenySends { .. }
         | Command::AdvanceSchedule(_)
+        | Command::TierMessages { .. }
         | Command::ReassignClients { .. } => return Ok(None),
     };
     Ok(Some(response))

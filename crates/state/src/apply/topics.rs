@@ -37,7 +37,11 @@ pub(super) fn set_retention(
         return Ok(Outcome::Done);
     };
     retention.check()?;
-    if logs.catalog.destinations.topic_key(namespace, name).is_none() {
+    let existing = logs.catalog.destinations.topic_key(namespace, name).map(|key| logs.catalog.destinations.get(key));
+    if retention.last_per_key && existing.is_some_and(|topic| topic.tier().messages > 0) {
+        return Err(ErrorCode::Tiered.into());
+    }
+    if existing.is_none() {
         if !is_topic(name) && logs.catalog.destinations.names(namespace).family_count() >= FAMILIES_MAX {
             let reason = format!("the namespace has reached its limit of {FAMILIES_MAX} retained filters; delete some");
             return Err(ErrorCode::InvalidSetting(reason).into());

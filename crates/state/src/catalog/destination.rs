@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use rangemap::RangeSet;
 use restante_proto::client::ClientInfo;
 use restante_proto::internal::INTERNAL_REQUEST_ID_MIN;
-use restante_proto::limits::{DESTINATION_COST_BYTES, MESSAGE_OVERHEAD_BYTES, PRIORITY_MAX};
+use restante_proto::limits::{DESTINATION_COST_BYTES, MESSAGE_OVERHEAD_BYTES, PRIORITY_MAX, TIERED_COST_DIVISOR};
 use restante_proto::queue::{History, QueueSetting, QueueSettings, RetryPolicy};
 use restante_proto::retention::{Bookmark, Retention, Start};
 use restante_proto::sharing::Address;
@@ -27,6 +27,7 @@ use crate::index::Index;
 use crate::index::annotations::{Annotated, Annotation};
 use crate::index::log::{CopyKind, Located, LogId};
 use crate::index::ready::{ReadyTail, TAILS};
+use crate::index::tiered::TieredRun;
 
 /// The kinds of destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -208,12 +209,55 @@ impl Destination {
         self.details().topic.as_ref()
     }
 
+    /// Its messages in the object store. Only a retained topic has any.
+    #[inline]
+    pub fn tier(&self) -> Tier {
+        self.topic().map(|topic| topic.tier).unwrap_or_default()
+    }
+
+    /// Number of messages in its log and its tier.
+    pub fn messages(&self) -> u64 {
+        self.inbox.backlog().saturating_add(self.tier().messages)
+    }
+
+    /// The highest offset up to which it has no message, in its log or its tier.
+    pub fn floor(&self) -> u64 {
+        let (tier, floor) = (self.tier(), self.inbox.log.floor());
+        if tier.messages > 0 { tier.floor.min(floor) } else { floor }
+    }
+
+    /// Number of messages after `offset` in a retained topic, which is the lag of a cursor there.
+    pub(crate) fn count_after(&self, index: &Index, offset: u64) -> io::Result<u64> {
+        let tier = self.tier();
+        let tiered = match offset {
+            _ if tier.messages == 0 || offset >= tier.end => 0,
+            _ if offset <= tier.floor => tier.messages,
+            _ => index.tiered.count_after(self.log_id(), offset, tier.total)?,
+        };
+        Ok(index.ranks.count_after(&self.inbox.log, offset)?.saturating_add(tiered))
+    }
+
+    /// The first message after `offset`, in its log or its tier.
+    pub(crate) fn first_after(&self, index: &Index, offset: u64) -> io::Result<Option<NextMessage>> {
+        let from = offset.saturating_add(1);
+        if offset < self.tier().end
+            && let Some(run) = index.tiered.run_at(self.log_id(), from)?
+        {
+            let TieredRun { first, entered_at, visible_since, .. } = run;
+            return Ok(Some(NextMessage { offset: first.max(from), run_end: run.last(), entered_at, visible_since }));
+        }
+        let Some(found) = self.inbox.log.first(&index.spans, from, u64::MAX)? else { return Ok(None) };
+        let (entered_at, visible_since) = (self.entered_at(index, &found)?, index.run_of(&found)?.visible_since());
+        Ok(Some(NextMessage { offset: found.first, run_end: found.last(), entered_at, visible_since }))
+    }
+
     /// What the destination counts against storage quotas without its idempotency keys, in bytes.
     pub fn stored_bytes(&self) -> u64 {
         let inbox = &self.inbox;
         let messages = inbox.used_slots().saturating_add(inbox.retained.messages);
         counted_bytes(messages, inbox.used_bytes().saturating_add(inbox.retained.bytes))
             .saturating_add(self.queue().map_or(0, |queue| queue.results.bytes.saturating_add(queue.error_bytes)))
+            .saturating_add(self.topic().map_or(0, |topic| topic.tier.counted_bytes() / TIERED_COST_DIVISOR))
             .saturating_add(DESTINATION_COST_BYTES)
     }
 
@@ -245,7 +289,7 @@ impl Destination {
     pub(crate) fn resolve_start(&self, index: &Index, start: Start) -> Result<u64, RequestError> {
         let Destination { id, inbox, .. } = self;
         let after = match start {
-            Start::Earliest => inbox.log.floor(),
+            Start::Earliest => self.floor(),
             Start::Latest => inbox.end(),
             Start::Offset(offset) => offset.0.saturating_sub(1),
             Start::Time(instant) => self.last_offset_before(index, instant)?,
@@ -261,17 +305,25 @@ impl Destination {
     /// Finds where the messages from `instant` on begin, by binary search. If UTC was stepped back over `instant`, there
     /// are two such places, and it finds one of them.
     fn last_offset_before(&self, index: &Index, instant: Timestamp) -> io::Result<u64> {
-        let log = &self.inbox.log;
-        let (mut low, mut high) = (log.floor(), log.end());
+        let (mut low, mut high) = (self.floor(), self.inbox.end());
         while low < high {
             let middle = low + (high - low) / 2;
-            match log.first(&index.spans, middle + 1, high)? {
-                Some(found) if index.run_of(&found)?.visible_since() < instant => low = found.last(),
+            match self.first_after(index, middle)? {
+                Some(next) if next.offset <= high && next.visible_since < instant => low = next.run_end.min(high),
                 _ => high = middle,
             }
         }
         Ok(low)
     }
+}
+
+/// The result of [`Destination::first_after`].
+pub(crate) struct NextMessage {
+    pub offset: u64,
+    /// The last of the consecutive offsets from there on that belong to the same run.
+    pub run_end: u64,
+    pub entered_at: Time,
+    pub visible_since: Timestamp,
 }
 
 /// What `messages` messages with `bytes` bytes of content count against a byte limit.
@@ -363,4 +415,29 @@ pub(crate) struct RetainedTopic {
     pub trimmed: u64,
     /// Messages from this offset on may still be replaced ones, because `last_per_key` was just turned on.
     pub compact_from: Option<u64>,
+    pub tier: Tier,
+}
+
+/// The messages of a retained topic that are in the object store. They precede all that are in its log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Tier {
+    pub messages: u64,
+    /// The size of their contents.
+    pub bytes: u64,
+    /// The offset before the first of them, and when that message entered the log.
+    pub floor: u64,
+    pub oldest: Time,
+    /// The last offset of the last object, even if that was removed since.
+    pub end: u64,
+    /// Number of messages that were ever tiered.
+    pub total: u64,
+    /// The last offset at which a message with a key was tiered.
+    pub last_with_key: u64,
+}
+
+impl Tier {
+    /// What the messages count against the topic's size limit, in bytes.
+    pub fn counted_bytes(&self) -> u64 {
+        counted_bytes(self.messages, self.bytes)
+    }
 }

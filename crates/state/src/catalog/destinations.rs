@@ -180,6 +180,11 @@ impl Destinations {
         })
     }
 
+    /// The retained topics of all namespaces.
+    pub fn retained_topics(&self) -> impl Iterator<Item = &Destination> {
+        self.names.values().flat_map(|names| self.after(&names.topics, None))
+    }
+
     /// Number of destinations of all roles.
     pub fn total(&self) -> u64 {
         self.destinations.len() as u64

@@ -18,7 +18,7 @@ use super::topics::{ClientConfig, Feed, Filter, Policy, Subscribed, Topic, Topic
 use crate::entry::actor::{Acting, Principal};
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::effect::Effect;
-use crate::index::ranks::Ranks;
+use crate::index::Index;
 use crate::index::reason::ReleaseReason;
 
 /// Who a publish or broadcast is for.
@@ -239,14 +239,14 @@ impl Catalog {
         open: &OpenCursor,
         up_to: Offset,
         close: bool,
-        ranks: &Ranks,
+        index: &Index,
     ) -> Result<Outcome, RequestError> {
         let (key, position) = self.check_cursor(context.acting, open)?;
         let (log, end) = (self.destinations.get(key).log_id(), Offset(self.destinations.get(key).inbox.end()));
         if up_to > end {
             return Err(ErrorCode::OffsetOutOfRange { end }.into());
         }
-        let lag_at = |offset| ranks.count_after(&self.destinations.get(key).inbox.log, offset);
+        let lag_at = |offset| self.destinations.get(key).count_after(index, offset);
         let passed = lag_at(position)?.saturating_sub(lag_at(up_to.0)?);
         let cursor = self.cursors.entry(log, &open.name);
         cursor.meter.end(self.time, ReleaseReason::Acked, passed);

@@ -128,11 +128,13 @@ impl Catalog {
 
     /// By how many messages and bytes a log that drops its oldest messages exceeds its limits.
     pub(crate) fn excess(&self, key: u32) -> (u64, u64) {
-        let (limits, inbox) = (self.limits(key), &self.destinations.get(key).inbox);
+        let (limits, destination) = (self.limits(key), self.destinations.get(key));
         if limits.overflow != Overflow::DropOldest {
             return (0, 0);
         }
-        let (slots, bytes) = (inbox.used_slots(), inbox.used_bytes());
+        let (inbox, tier) = (&destination.inbox, destination.tier());
+        let (slots, bytes) =
+            (inbox.used_slots().saturating_add(tier.messages), inbox.used_bytes().saturating_add(tier.bytes));
         (slots.saturating_sub(limits.max_messages), counted_bytes(slots, bytes).saturating_sub(limits.max_bytes))
     }
 }

@@ -278,6 +278,7 @@ impl Loader {
             | Kind::Late
             | Kind::Ended
             | Kind::EndOrder
+            | Kind::Tiered
             | Kind::IdempotencyKey
             | Kind::Request => {}
         }

@@ -18,6 +18,8 @@ pub struct AppliedState {
     pub applied: u64,
     /// Elapsed time at that index.
     pub time: Time,
+    /// UTC at that index.
+    pub utc: Timestamp,
 }
 
 /// The key of the record that holds the [`AppliedState`].
@@ -31,7 +33,7 @@ pub fn applied_state_key() -> Vec<u8> {
 /// [`BadRecord`] if the value is not a valid metadata record.
 pub fn decode_applied_state(value: &[u8]) -> Result<AppliedState, BadRecord> {
     let record = records::decode_all::<MetaRecord>(value)?;
-    Ok(AppliedState { applied: record.applied, time: record.time.elapsed })
+    Ok(AppliedState { applied: record.applied, time: record.time.elapsed, utc: record.time.utc })
 }
 
 /// Rewrites a record for a new cluster whose log continues after `applied`. Returns `None` if the record is dropped.
@@ -89,6 +91,7 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
         | Kind::Late
         | Kind::Ended
         | Kind::EndOrder
+        | Kind::Tiered
         | Kind::IdempotencyKey
         | Kind::Request
         | Kind::Access
@@ -186,7 +189,7 @@ impl IdRenewal {
             | Kind::Ready
             | Kind::Rank => return Ok(()),
             Kind::Due | Kind::IdempotencyKey | Kind::Request | Kind::Session | Kind::LastValue => return Ok(()),
-            Kind::Schedule | Kind::Late | Kind::Ended | Kind::EndOrder => return Ok(()),
+            Kind::Schedule | Kind::Late | Kind::Ended | Kind::EndOrder | Kind::Tiered => return Ok(()),
             Kind::Access => {
                 self.access = records::decode_all(value)?;
                 return Ok(());

@@ -24,6 +24,7 @@ use crate::index::runs::Run;
 use crate::index::store::SharedStore;
 use crate::index::table::{Row, Summary};
 use crate::index::tables::{IndexRecord, RetainedMessage};
+use crate::index::tiered::TieredRow;
 use crate::index::timers::{Timer, TimerKind};
 
 /// A relation between records.
@@ -55,9 +56,11 @@ enum Relation {
     Late,
     /// A queue counts its ended jobs, and the rows that order them.
     Results,
+    /// A topic counts its tiered messages.
+    Tiered,
 }
 
-const MISMATCHES: [&str; 13] = [
+const MISMATCHES: [&str; 14] = [
     "the runs do not match the spans and timers that refer to them",
     "the runs do not match the retained messages",
     "the runs do not match the stored contents",
@@ -71,6 +74,7 @@ const MISMATCHES: [&str; 13] = [
     "the idempotency keys do not match their timers",
     "the late jobs do not match their annotations",
     "the queues do not match their results",
+    "the topics do not match their tiered messages",
 ];
 
 #[derive(Default)]
@@ -168,6 +172,10 @@ impl Verifier {
                 decode::<EndOrder>(&mut self.found.end_order, key, value)?;
                 self.subtract(Relation::Results, !first, self.is_live(first).into());
             }
+            Kind::Tiered => {
+                let row: TieredRow = decode(&mut self.found.tiered, key, value)?;
+                self.subtract(Relation::Tiered, first, if self.is_live(first) { row.count() } else { 0 });
+            }
             Kind::Chain => {
                 let ChainEnd(last) = decode(&mut self.found.chains, key, value)?;
                 self.subtract(Relation::Chains, first ^ third, last);
@@ -248,6 +256,7 @@ impl Verifier {
         for client in catalog.destinations.iter() {
             let (inbox, log) = (&client.inbox, client.inbox.log.id().0);
             self.add(Relation::LogLength, log, inbox.backlog());
+            self.add(Relation::Tiered, log, client.tier().messages);
             self.add(Relation::RetainedMessages, log, inbox.retained.messages);
             self.add(Relation::Annotations, log, client.details().annotated.count);
             let tails = client.queue().into_iter().flat_map(|queue| &queue.ready);

@@ -178,6 +178,10 @@ impl Index {
                 self.ready.remove(row)?;
                 continue;
             }
+            if let Some((row, _)) = self.tiered.first_in([log.0, 0], [log.0, u64::MAX])? {
+                self.tiered.remove(row)?;
+                continue;
+            }
             let Some(removed) = self.spans.remove_first(log, from, to)? else { break };
             self.ranks.set_present(log, &removed, false)?;
             if self.annotations.len() > 0 {

@@ -21,6 +21,7 @@ pub(crate) mod runs;
 pub(crate) mod store;
 pub(crate) mod table;
 pub(crate) mod tables;
+pub(crate) mod tiered;
 pub(crate) mod timers;
 
 pub(crate) use self::tables::Index;

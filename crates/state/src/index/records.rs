@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The version of the record format.
-pub const RECORDS_VERSION: u8 = 12;
+pub const RECORDS_VERSION: u8 = 13;
 
 /// The only shard.
 const SHARD: ShardId = Scope::DEFAULT.shard;
@@ -59,11 +59,12 @@ pub(crate) enum Kind {
     Late = 43,
     Ended = 44,
     EndOrder = 45,
+    Tiered = 46,
     Contents = CONTENT_KIND,
 }
 
 impl Kind {
-    const ALL: [Self; 39] = [
+    const ALL: [Self; 40] = [
         Self::Meta,
         Self::Progress,
         Self::Disk,
@@ -102,6 +103,7 @@ impl Kind {
         Self::Late,
         Self::Ended,
         Self::EndOrder,
+        Self::Tiered,
         Self::Contents,
     ];
 }
@@ -194,7 +196,7 @@ pub(crate) fn split_key(key: &[u8]) -> Result<(Kind, &[u8]), BadRecord> {
         Kind::Server => ids.len(),
         Kind::Progress | Kind::Registration | Kind::Inbox | Kind::Producer | Kind::Retired => 8,
         Kind::Topic | Kind::Settings | Kind::Consumer | Kind::Run | Kind::Contents => 8,
-        Kind::Annotation | Kind::Due | Kind::Request | Kind::EndOrder => 16,
+        Kind::Annotation | Kind::Due | Kind::Request | Kind::EndOrder | Kind::Tiered => 16,
         Kind::Chain | Kind::Ready | Kind::Rank | Kind::Late | Kind::Ended => 24,
         Kind::Account | Kind::Disk | Kind::Subscriber | Kind::Span | Kind::Retained => 16,
         Kind::Timer | Kind::IdempotencyKey => 32,

@@ -23,6 +23,7 @@ use super::run_store::RunStore;
 use super::runs::{DueReceipt, Run, TopicExtras};
 use super::store::SharedStore;
 use super::table::{CHANGED_ROW_BYTES, Row, Summary, Table};
+use super::tiered::Tiered;
 use super::timers::{TimerCounts, Timers};
 
 /// An acked message that an inbox retains. Its key is the inbox's log and the message's offset.
@@ -73,11 +74,12 @@ pub(crate) struct IndexRecord {
     pub late: Summary,
     pub ended: Summary,
     pub end_order: Summary,
+    pub tiered: Summary,
     pub keys: KeysRecord,
 }
 
 impl IndexRecord {
-    pub fn summaries(&self) -> [Summary; 13] {
+    pub fn summaries(&self) -> [Summary; 14] {
         [
             self.runs,
             self.spans,
@@ -92,6 +94,7 @@ impl IndexRecord {
             self.late,
             self.ended,
             self.end_order,
+            self.tiered,
         ]
     }
 }
@@ -115,8 +118,9 @@ pub(crate) struct Index {
     pub late: Table<3, LateJob>,
     pub ended: Table<3, EndedJobs>,
     pub end_order: Table<2, EndOrder>,
+    pub tiered: Tiered,
     pub counts: Counts,
-    /// The size of the errors and results in the rows that have changed since the last flush began, and in those that it
+    /// The size of the errors, results and tiered runs in the rows that have changed since the last flush began, and in those that it
     /// has taken. The tables count only a fixed size for each row.
     pub changed_text_bytes: u64,
     taken_text_bytes: u64,
@@ -154,6 +158,7 @@ impl Index {
             late: Table::open(store.clone(), record.late),
             ended: Table::open(store.clone(), record.ended),
             end_order: Table::open(store.clone(), record.end_order),
+            tiered: Table::open(store.clone(), record.tiered),
             counts: record.counts,
             changed_text_bytes: 0,
             taken_text_bytes: 0,
@@ -237,6 +242,7 @@ impl Index {
             self.late.len(),
             self.ended.len(),
             self.end_order.len(),
+            self.tiered.len(),
         ]
         .into_iter()
         .sum()
@@ -259,6 +265,7 @@ impl Index {
             + self.late.changed_bytes()
             + self.ended.changed_bytes()
             + self.end_order.changed_bytes()
+            + self.tiered.changed_bytes()
             + self.changed_text_bytes
             + self.taken_text_bytes
     }
@@ -282,6 +289,7 @@ impl Index {
             late: self.late.summary(),
             ended: self.ended.summary(),
             end_order: self.end_order.summary(),
+            tiered: self.tiered.summary(),
         }
     }
 
@@ -305,6 +313,7 @@ impl Index {
             late: self.late.take_changes(out),
             ended: self.ended.take_changes(out),
             end_order: self.end_order.take_changes(out),
+            tiered: self.tiered.take_changes(out),
         }
     }
 
@@ -325,5 +334,6 @@ impl Index {
         self.late.changes_durable();
         self.ended.changes_durable();
         self.end_order.changes_durable();
+        self.tiered.changes_durable();
     }
 }

@@ -18,6 +18,7 @@ mod retention;
 mod retries;
 mod review;
 mod settings;
+mod tiers;
 pub(crate) mod work;
 
 pub(crate) use self::work::Logs;

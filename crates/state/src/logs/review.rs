@@ -67,7 +67,7 @@ impl Logs<'_> {
         })?;
         let destination = self.catalog.destination_mut(key);
         let in_flight = destination.queue().map_or(0, |queue| queue.in_flight);
-        let messages = destination.inbox.backlog().saturating_sub(in_flight);
+        let messages = destination.messages().saturating_sub(in_flight);
         destination.details_mut().purge = Some((0, destination.inbox.end()));
         self.enforce_limits(key, emit)?;
         self.review_later(key);
@@ -75,7 +75,10 @@ impl Logs<'_> {
     }
 
     fn enforce_limits(&mut self, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
-        let is_complete = self.continue_purge(key, emit)? && self.remove_replaced(key)? && self.remove_oldest(key)?;
+        let is_complete = self.trim_tier(key)?
+            && self.continue_purge(key, emit)?
+            && self.remove_replaced(key)?
+            && self.remove_oldest(key)?;
         self.issue_due_receipts(emit);
         if !is_complete {
             let timer = TimerKey::review(self.catalog.destinations.get(key).log_id());
@@ -158,8 +161,13 @@ impl Logs<'_> {
             (_, Some(topic)) => topic.retention.max_age_ms,
             _ => return Ok(true),
         };
+        let has_tier = destination.tier().messages > 0;
         if max_age_ms.is_none() {
             self.set_age_check(key, None)?;
+        }
+        // The tiered messages are the oldest, and what is left of them is within the limits.
+        if has_tier {
+            return self.check_age_by(key, self.tier_expires_at(key)).map(|()| true);
         }
         while (max_age_ms.is_some() || self.catalog.excess(key) != (0, 0))
             && let Some(found) = self.oldest_unleased(key)?
@@ -171,10 +179,7 @@ impl Logs<'_> {
             } else if let Some(part) = self.excess_part(key, found.clone())? {
                 (part, ReleaseReason::Dropped)
             } else {
-                // An earlier check finds nothing to remove, and then sets the next one.
-                let earliest =
-                    self.catalog.destinations.get(key).details().age_check.into_iter().chain(expires_at).min();
-                return self.set_age_check(key, earliest).map(|()| true);
+                return self.check_age_by(key, expires_at).map(|()| true);
             };
             if !self.has_budget() {
                 return Ok(false);
@@ -194,6 +199,11 @@ impl Logs<'_> {
         }
         let last = found.first + count - 1;
         Ok(found.clamp(0, last))
+    }
+
+    /// Has a log's age checked at `at` or before. An earlier check finds nothing to remove, and then sets the next one.
+    fn check_age_by(&mut self, key: u32, at: Option<Time>) -> io::Result<()> {
+        self.set_age_check(key, self.catalog.destinations.get(key).details().age_check.into_iter().chain(at).min())
     }
 
     pub(crate) fn set_age_check(&mut self, key: u32, at: Option<Time>) -> io::Result<()> {

@@ -146,7 +146,7 @@ impl<'a> Logs<'a> {
             self.index.counts.backlog += u64::from(span.count);
             self.index.counts.backlog_bytes += bytes;
         }
-        if destination.inbox.backlog() == 0 {
+        if destination.inbox.backlog() == 0 && destination.tier().messages == 0 {
             destination.observed.oldest = (destination.inbox.end() + 1, self.catalog.time);
         }
         let first = destination.inbox.log.append(span, inline);

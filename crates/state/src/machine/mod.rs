@@ -4,3 +4,4 @@ pub(crate) mod access;
 mod monitoring;
 mod queries;
 pub(crate) mod state;
+mod tiers;

@@ -72,11 +72,9 @@ impl StateMachine {
     pub fn read_oldest(&mut self, namespace: NamespaceId, listing: Listing, name: &str) -> io::Result<Option<Time>> {
         self.check_usable()?;
         let Some(key) = self.reader().log_of(namespace, listing, name) else { return Ok(None) };
-        let destination = self.catalog.destinations.get(key);
-        let Some(first) = destination.inbox.log.first(&self.index.spans, 0, u64::MAX)? else { return Ok(None) };
-        let entered_at = destination.entered_at(&self.index, &first)?;
-        self.catalog.destinations.get_mut(key).observed.oldest = (first.first, entered_at);
-        Ok(Some(entered_at))
+        let Some(first) = self.catalog.destinations.get(key).first_after(&self.index, 0)? else { return Ok(None) };
+        self.catalog.destinations.get_mut(key).observed.oldest = (first.offset, first.entered_at);
+        Ok(Some(first.entered_at))
     }
 
     /// Describes an item that [`Self::scan`] has visited, or returns `None` if it was deleted since.

@@ -359,7 +359,8 @@ impl StateMachine {
     /// except that the first one is always returned.
     ///
     /// An overview and a backlog take several steps, and the broker keeps the history and the presence changes, so these
-    /// are rejected here. See [`Self::scan`], [`Self::backlog`] and [`Self::open_sample`].
+    /// are rejected here. See [`Self::scan`], [`Self::backlog`] and [`Self::open_sample`]. A read that starts in the
+    /// object store is rejected with `Tiered`; see [`Self::tiered_page`].
     ///
     /// # Errors
     /// [`RequestError`] if the query is rejected or the checkpoint cannot be read.

@@ -12,7 +12,7 @@ use restante_proto::query::{
     TopicDetails, TopicLog,
 };
 use restante_proto::queue::{QueueSettings, RetryPolicy, default_dead_letter_queue};
-use restante_proto::retention::{Bookmark, Start};
+use restante_proto::retention::{Bookmark, OpenCursor, Start};
 use restante_proto::schedule::ScheduleInfo;
 use restante_proto::sharing::{Address, InboxSettings};
 use restante_proto::usage::Resource;
@@ -100,8 +100,9 @@ impl Reader<'_> {
             Query::LastWithKey { topic, key } => {
                 let topic = self.catalog.destinations.get(self.catalog.topic_log(namespace, topic)?);
                 let last = self.index.chains.get(chain_key(topic.log_id(), xxh3_128(key.as_bytes())))?;
-                let (ChainEnd(offset), mut page) =
-                    (*last.ok_or(ErrorCode::NoSuchKey)?, MessagePage::answer(1, max_bytes));
+                let may_be_tiered = topic.tier().last_with_key > topic.floor();
+                let missing = if may_be_tiered { ErrorCode::Tiered } else { ErrorCode::NoSuchKey };
+                let (ChainEnd(offset), mut page) = (*last.ok_or(missing)?, MessagePage::answer(1, max_bytes));
                 self.add_range(&mut page, topic, offset, offset)?;
                 return Ok((Answer::LastWithKey, page.runs));
             }
@@ -154,13 +155,10 @@ impl Reader<'_> {
                 Answer::Subscriptions(self.list_subscriptions(grants, of, after.as_ref(), *limit)?)
             }
             Query::Read { topic, start, cursor, limit } => {
-                let key = self.catalog.topic_log(namespace, topic)?;
-                cursor.iter().try_for_each(|cursor| {
-                    self.catalog.check_cursor(&Acting::new(grants.actor().clone()), cursor).map(drop)
-                })?;
+                let (topic, after) = self.start_read(grants, topic, *start, cursor.as_ref())?;
                 return self.read(
-                    key,
-                    *start,
+                    topic,
+                    after,
                     MessagePage::answer((*limit as usize).min(READ_MESSAGES_MAX), max_bytes),
                 );
             }
@@ -249,7 +247,7 @@ impl Reader<'_> {
         let common = Stats {
             retrying: destination.details().retrying,
             delayed: destination.details().delayed,
-            bytes: inbox.backlog_bytes(),
+            bytes: inbox.backlog_bytes().saturating_add(destination.tier().bytes),
             oldest_age_ms: self.age_after(destination, 0, now)?,
             counters: meter.counters(),
             rates: meter.rates(now),
@@ -263,13 +261,17 @@ impl Reader<'_> {
         }
         let consumer = inbox.consumer.as_ref().filter(|consumer| consumer.is_receiving());
         let in_flight = inbox.backlog().min(consumer.map_or(0, |consumer| consumer.prefetch.into()));
-        Ok(Stats { ready: inbox.backlog() - in_flight, in_flight, consumers: consumer.is_some().into(), ..common })
+        Ok(Stats {
+            ready: destination.messages() - in_flight,
+            in_flight,
+            consumers: consumer.is_some().into(),
+            ..common
+        })
     }
 
     /// The age in milliseconds of the first message after the offset `after`.
     fn age_after(&self, destination: &Destination, after: u64, now: Time) -> io::Result<Option<u64>> {
-        let first = destination.inbox.log.first(&self.index.spans, after.saturating_add(1), u64::MAX)?;
-        first.map(|first| Ok(now.0.saturating_sub(destination.entered_at(self.index, &first)?.0))).transpose()
+        Ok(destination.first_after(self.index, after)?.map(|first| now.0.saturating_sub(first.entered_at.0)))
     }
 
     fn queue_info(&self, destination: &Destination, now: Time) -> io::Result<QueueInfo> {
@@ -322,9 +324,11 @@ impl Reader<'_> {
         Ok(TopicLog {
             id: topic.id,
             retention: topic.topic().map(|topic| topic.retention).unwrap_or_default(),
-            first: Offset(topic.inbox.log.floor() + 1),
+            first: Offset(topic.floor() + 1),
             end: Offset(topic.inbox.end()),
             stats: self.stats(topic, now)?,
+            tiered_messages: topic.tier().messages,
+            tiered_bytes: topic.tier().bytes,
         })
     }
 
@@ -336,7 +340,7 @@ impl Reader<'_> {
         now: Time,
     ) -> io::Result<CursorInfo> {
         let (mut counters, mut rates) = (cursor.meter.counters(), cursor.meter.rates(now));
-        let ready = self.index.ranks.count_after(&topic.inbox.log, cursor.position)?;
+        let ready = topic.count_after(self.index, cursor.position)?;
         counters.received = counters.acked.saturating_add(ready);
         rates.received_per_minute = topic.meter.rates(now).received_per_minute;
         let (oldest_age_ms, consumers) =
@@ -350,9 +354,28 @@ impl Reader<'_> {
         })
     }
 
-    fn read(&self, key: u32, start: Start, mut page: MessagePage) -> Result<(Answer, Vec<PendingRun>), RequestError> {
-        let (topic, after) =
-            (self.catalog.destinations.get(key), self.catalog.destinations.get(key).resolve_start(self.index, start)?);
+    /// Checks a read, and returns its topic and the offset after which it begins.
+    pub(super) fn start_read(
+        &self,
+        grants: &Grants,
+        topic: &str,
+        start: Start,
+        cursor: Option<&OpenCursor>,
+    ) -> Result<(&Destination, u64), RequestError> {
+        let topic = self.catalog.destinations.get(self.catalog.topic_log(grants.namespace(), topic)?);
+        cursor.map(|cursor| self.catalog.check_cursor(&Acting::new(grants.actor().clone()), cursor)).transpose()?;
+        Ok((topic, topic.resolve_start(self.index, start)?))
+    }
+
+    fn read(
+        &self,
+        topic: &Destination,
+        after: u64,
+        mut page: MessagePage,
+    ) -> Result<(Answer, Vec<PendingRun>), RequestError> {
+        if after < topic.tier().end && self.index.tiered.run_at(topic.log_id(), after + 1)?.is_some() {
+            return Err(ErrorCode::Tiered.into());
+        }
         let end = Offset(topic.inbox.end());
         let is_whole = self.add_range(&mut page, topic, after + 1, end.0)?;
         let last = page.runs.last().filter(|_| !is_whole).map_or(end, |run| run.deliveries.last_offset());
@@ -511,7 +534,7 @@ impl Reader<'_> {
                 .catalog
                 .destinations
                 .topic_key(topic.namespace, &topic.name)
-                .map(|key| self.catalog.destinations.get(key).inbox.backlog()),
+                .map(|key| self.catalog.destinations.get(key).messages()),
         };
         let infos = topics.by_ref().take(limit).map(info).collect();
         (infos, topics.next().is_some())
@@ -540,7 +563,7 @@ impl Reader<'_> {
 }
 
 /// Number of offsets after `position` that a topic's limits have removed.
-fn missed(topic: &Destination, position: u64) -> u64 {
+pub(super) fn missed(topic: &Destination, position: u64) -> u64 {
     topic.topic().map_or(0, |topic| topic.trimmed.saturating_sub(position))
 }
 

@@ -5,6 +5,7 @@ mod answers;
 pub(crate) mod overview;
 mod pages;
 mod sessions;
+pub(crate) mod tiers;
 mod usage;
 pub(crate) mod views;
 

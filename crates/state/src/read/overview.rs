@@ -86,11 +86,12 @@ pub struct CursorSummary<'a> {
 impl Destination {
     /// Number of messages, as [`Stats::held`] counts them. A retry in an inbox has left the log.
     fn depth(&self) -> u64 {
-        self.inbox.backlog().saturating_add(if self.role.is_inbox() { self.details().retrying } else { 0 })
+        self.messages().saturating_add(if self.role.is_inbox() { self.details().retrying } else { 0 })
     }
 
     fn oldest(&self) -> Oldest {
         match self.observed.oldest {
+            _ if self.tier().messages > 0 => Oldest::At(self.tier().oldest),
             _ if self.inbox.backlog() == 0 => Oldest::None,
             (0, _) => Oldest::Unknown,
             (offset, time) if offset == self.inbox.log.floor() + 1 => Oldest::At(time),
@@ -171,10 +172,12 @@ impl Reader<'_> {
             Role::Topic => {
                 let log = &destination.inbox.log;
                 for (name, cursor) in self.cursors_of(destination) {
-                    *work += if log.known_count_after(cursor.position).is_some() { 1 } else { LAG_READ_WORK };
+                    let is_known =
+                        log.known_count_after(cursor.position).is_some() && cursor.position >= destination.tier().end;
+                    *work += if is_known { 1 } else { LAG_READ_WORK };
                     cursors.push(CursorSummary {
                         name,
-                        lag: self.index.ranks.count_after(log, cursor.position)?,
+                        lag: destination.count_after(self.index, cursor.position)?,
                         acked: cursor.meter.counters().acked,
                         acked_per_minute: cursor.meter.rates(now).acked_per_minute,
                     });

@@ -208,7 +208,7 @@ pub(crate) fn waits(audit: &Audit<'_>) -> Vec<Wait> {
     let wait = |Owed { record, what, during }| Wait {
         client: record.process.client.clone(),
         what: what.to_owned(),
-        during,
+        during: audit.store_outage_end(record, during.start, during.end).unwrap_or(during.start)..during.end,
         subjects: vec![Subject::Call(record.id.0)],
     };
     all_owed(audit).into_iter().map(wait).collect()

@@ -10,6 +10,7 @@ mod disk;
 mod host;
 mod membership;
 mod network;
+mod store;
 
 use std::fmt;
 use std::str::FromStr;
@@ -19,6 +20,7 @@ pub use self::disk::{Directory, DiskFault, Files, Operation};
 pub use self::host::HostFault;
 pub use self::membership::MembershipFault;
 pub use self::network::{FilterAction, Groups, NetworkFault, Selector};
+pub use self::store::StoreFault;
 use super::Millis;
 
 /// A host name that resolves to the current leader when the fault begins.
@@ -55,6 +57,8 @@ pub enum Fault {
     Clock(ClockFault),
     /// An admin operation, which must not disrupt service.
     Membership(MembershipFault),
+    /// The object store fails.
+    Store(StoreFault),
 }
 
 macro_rules! from_family {
@@ -68,7 +72,7 @@ macro_rules! from_family {
 }
 
 from_family!(HostFault => Host, NetworkFault => Network, DiskFault => Disk);
-from_family!(ClockFault => Clock, MembershipFault => Membership);
+from_family!(ClockFault => Clock, MembershipFault => Membership, StoreFault => Store);
 
 /// Parsing and formatting for one family of faults.
 pub(super) trait FaultFamily: Sized {
@@ -94,6 +98,7 @@ macro_rules! of_family {
             Fault::Disk($inner) => $call,
             Fault::Clock($inner) => $call,
             Fault::Membership($inner) => $call,
+            Fault::Store($inner) => $call,
         }
     };
 }
@@ -143,13 +148,14 @@ impl Fault {
         const KINDS: &str = "crash bounce stop power-cut pause ambush partition bridge one-way isolate hold loss \
             delay reset close-port drop reject mtu slow-sync stuck-sync sync-errors io-errors full-disk flip rot \
             truncate remove-file lost-directory lost-write lost-disk put-back flip-snapshot clock-jump clock-drift \
-            add remove transfer drain rolling-restart";
+            add remove transfer drain rolling-restart store-down store-full store-slow store-errors";
         HostFault::parse(kind, args)
             .map(|fault| fault.map(Self::Host))
             .or_else(|| NetworkFault::parse(kind, args).map(|fault| fault.map(Self::Network)))
             .or_else(|| DiskFault::parse(kind, args).map(|fault| fault.map(Self::Disk)))
             .or_else(|| ClockFault::parse(kind, args).map(|fault| fault.map(Self::Clock)))
             .or_else(|| MembershipFault::parse(kind, args).map(|fault| fault.map(Self::Membership)))
+            .or_else(|| StoreFault::parse(kind, args).map(|fault| fault.map(Self::Store)))
             .unwrap_or_else(|| Err(format!("unknown fault `{kind}`: expected one of `{KINDS}`")))
     }
 }

@@ -5,6 +5,7 @@
 //! outage follows that is longer than the liveness bound.
 
 mod faults;
+mod object_store;
 mod settings;
 mod situations;
 
@@ -42,6 +43,7 @@ const STEPS: &[Step] = &[
     ("late answers", 0.2, situations::late_answers),
     ("disturbed bootstrap", 0.12, situations::disturbed_bootstrap),
     ("follow-ups", 0.35, situations::follow_ups),
+    ("object store", 0.3, object_store::draw),
     ("space", 1.0, settings::space_for_full_disks),
     ("outage", 0.6, situations::outage),
     ("core", 0.5, situations::core),
@@ -114,7 +116,9 @@ mod tests {
             assert!(plan.warnings().is_empty(), "{:?}", plan.warnings());
             assert!(plan.disk_losses() <= plan.max_disk_losses(), "{plan}");
             assert_eq!(plan.to_string().parse().as_ref(), Ok(&plan));
-            let mut names: BTreeSet<String> = plan.faults.iter().map(|it| it.fault.kind().to_owned()).collect();
+            // Only the plans with an object store have its faults.
+            let faults = plan.faults.iter().filter(|it| !matches!(it.fault, Fault::Store(_)));
+            let mut names: BTreeSet<String> = faults.map(|it| it.fault.kind().to_owned()).collect();
             names.extend(
                 plan.features.iter().map(Feature::to_string).chain(plan.protocols.iter().map(Protocol::to_string)),
             );

@@ -128,7 +128,8 @@ impl Runner<'_> {
             // time limits.
             let healed = hosts.iter().all(|host| self.faults.healed.contains(host))
                 || matches!(fault, Fault::Network(NetworkFault::Loss(..)));
-            if self.faults.is_active[n] && healed && !hosts.is_empty() {
+            // Clients could not catch up with a topic that is in the object store.
+            if self.faults.is_active[n] && (healed && !hosts.is_empty() || matches!(fault, Fault::Store(_))) {
                 self.end(n);
             } else if self.faults.is_active[n] && *fault == Fault::Host(HostFault::PowerCut) {
                 core.iter().for_each(|name| self.on_host(name, Self::bring_up));
@@ -214,6 +215,10 @@ impl Runner<'_> {
             Fault::Disk(fault) => self.disk_fault(fault, planned, edge),
             Fault::Clock(fault) => self.clock_fault(fault),
             Fault::Membership(fault) => self.membership_fault(fault, planned, edge),
+            Fault::Store(_) => {
+                let of_store = |fault: &Fault| if let Fault::Store(fault) = fault { Some(fault.clone()) } else { None };
+                self.object_store.store.set_faults(self.faults.active().filter_map(of_store).collect());
+            }
         }
     }
 

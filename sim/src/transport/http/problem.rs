@@ -24,7 +24,7 @@ const STATUSES: [(u64, &str); 14] = [
     (
         503,
         "no_leader permissions_changed stopping drained disk_full busy too_many_connections too_many_push_connections \
-         backup_aborted consumer_detached",
+         backup_aborted consumer_detached object_store_unavailable",
     ),
     (504, "unknown no_reply permissions_changed"),
 ];

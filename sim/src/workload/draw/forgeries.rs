@@ -83,6 +83,7 @@ impl Draw<'_> {
             1 => Receive { request_id, queue: "nowhere", max_messages: 1, max_bytes: 1, lease_ms: None, label: Default::default() },
             1 => Join { server: &server, address: "nowhere:1", disk: request_id },
             1 => Tick,
+            1 => TierMessages { log: restante_proto::Id(1), object: restante_proto::retention::TieredObject { first: restante_proto::Offset(1), last: restante_proto::Offset(1), nonce: 0 } },
             1 => AdvanceSchedule({
                 let (id, stored) = self.any(model.schedules.iter())?;
                 let (schedule, revision) = (*id, stored.revision);

@@ -430,6 +430,7 @@ fn read(frame: &Frame) -> Sent {
                 | Command::RaiseFeatureLevel { .. }
                 | Command::Tick
                 | Command::AdvanceSchedule(_)
+                | Command::TierMessages { .. }
                 | Command::ActAs(_)
                 | Command::DenySends { .. }
                 | Command::Receive { .. }

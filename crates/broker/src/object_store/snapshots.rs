@@ -1,0 +1,127 @@
+//! Uploads the snapshots of the continuous backup. Each is a backup file in parts, followed by a manifest.
+
+use std::collections::BTreeMap;
+
+use rand::Rng as _;
+use restante_objects::{
+    Horizon, LogName, Manifest, ManifestName, ObjectErrorKind, PartName, Snapshot, SnapshotPart, covered_from,
+};
+use restante_proto::Timestamp;
+use restante_runtime as runtime;
+use restante_state::StateMachine;
+
+use super::work::Term;
+use crate::backup::export::BackupReader;
+use crate::replica::objects::Failure;
+
+/// A snapshot is due once the log after the last one is this many times its size, so that a restore replays little.
+const LOG_FACTOR: u64 = 4;
+/// The same for a small state, as a number of full objects.
+const LOG_OBJECTS_MIN: u64 = 128;
+
+/// The manifests in the store, as of the last listing.
+#[derive(Debug, Default)]
+pub(super) struct Snapshots {
+    pub manifests: BTreeMap<ManifestName, Manifest>,
+    /// This term's attempts that failed before their manifest was sent, and so can never complete.
+    pub failed: Vec<ManifestName>,
+}
+
+/// What the topics have lost for good in `state`.
+pub(super) fn horizon_of(state: &StateMachine) -> Horizon {
+    Horizon { applied: state.applied(), floors: state.topic_storage().map(|topic| (topic.log, topic.floor)).collect() }
+}
+
+impl Snapshots {
+    /// The complete snapshots, oldest first.
+    pub fn complete(&self) -> impl DoubleEndedIterator<Item = (ManifestName, &Snapshot)> {
+        self.manifests.iter().filter_map(|(name, manifest)| match manifest {
+            Manifest::Complete(snapshot) => Some((*name, snapshot)),
+            Manifest::Abandoned => None,
+        })
+    }
+
+    /// Lists the manifests, and downloads the new ones. Returns those that this server cannot use.
+    pub async fn refresh(&mut self, term: &Term<'_>) -> Result<Vec<Failure>, Failure> {
+        let (store, mut unreadable) = (&term.objects.store, Vec::new());
+        let listed = store.list::<ManifestName>(None).await?;
+        self.manifests.retain(|name, _| listed.contains_key(name));
+        for name in listed.into_keys() {
+            if !self.manifests.contains_key(&name) {
+                match store.get(name).await {
+                    Ok(manifest) => drop(self.manifests.insert(name, manifest)),
+                    Err(error) if error.kind == ObjectErrorKind::Missing => {}
+                    Err(error) if error.kind == ObjectErrorKind::Unavailable => return Err(error.into()),
+                    Err(error) => unreadable.push(error.into()),
+                }
+            }
+        }
+        Ok(unreadable)
+    }
+
+    /// Uploads a snapshot if the backup has a gap after the last one, or if that is old. Returns the number of objects
+    /// that it has listed.
+    pub async fn take_if_due(&mut self, term: &Term<'_>) -> Result<usize, Failure> {
+        let Some(interval) = term.settings().snapshot_interval() else { return Ok(0) };
+        // Every object up to this index is durable, so the listing shows it.
+        let position = term.objects.backed_up();
+        self.refresh(term).await?;
+        let (mut is_whole, mut is_old, mut listed) = (false, false, 0);
+        if let Some((name, snapshot)) = self.complete().next_back() {
+            let log = term.objects.store.list(Some(LogName { last: name.index, ..LogName::default() })).await?;
+            let age = term.replica.leader_time().map_or(0, |now| now.elapsed.0.saturating_sub(snapshot.completed_at.0));
+            let long = snapshot.bytes.saturating_mul(LOG_FACTOR).max(LOG_OBJECTS_MIN * term.settings().object_bytes);
+            is_whole = covered_from(&log, name.index).last().map_or(name.index, |object| object.last) >= position;
+            is_old =
+                position > name.index && (u128::from(age) >= interval.as_millis() || log.values().sum::<u64>() > long);
+            listed = log.len();
+        }
+        if !is_whole {
+            term.objects.findings.lock().lacks_snapshot_since.get_or_insert_with(runtime::now);
+        }
+        if !is_whole || is_old {
+            self.take(term).await?;
+        }
+        term.objects.findings.lock().lacks_snapshot_since = None;
+        Ok(listed)
+    }
+
+    async fn take(&mut self, term: &Term<'_>) -> Result<(), Failure> {
+        let (replica, store) = (term.replica, &term.objects.store);
+        let now = || replica.leader_time().ok_or_else(|| Failure::local("the leader has no contact with a quorum"));
+        let started = now()?;
+        // The snapshot is at this point of the log or later, so it has lost at least as much.
+        let horizon = horizon_of(&replica.store.state_machine.lock());
+        let (mut reader, nonce) = (BackupReader::new(replica.clone(), None), runtime::rng().next_u64());
+        let (mut parts, mut bytes, mut is_complete) = (0, 0, false);
+        let (name, utc) = loop {
+            let (mut part, start) = (SnapshotPart::default(), bytes);
+            while !is_complete && bytes - start < term.settings().object_bytes {
+                let (piece, is_last) = reader.read(bytes).await.map_err(Failure::local)?;
+                (bytes, is_complete) = (bytes + piece.len() as u64, is_last);
+                part.pieces.push(piece);
+            }
+            let (index, utc) = reader.position().ok_or_else(|| Failure::local("the snapshot is empty"))?;
+            let snapshot = ManifestName { index, term: term.number, nonce };
+            if parts == 0 {
+                self.failed.push(snapshot);
+            }
+            store.create(PartName { snapshot, part: parts }, part).await?;
+            parts += 1;
+            if is_complete {
+                break (snapshot, utc);
+            }
+        };
+        drop(reader);
+        let completed_at = now()?.elapsed;
+        // A new cluster's state has no stamp yet.
+        let utc = if utc == Timestamp::default() { started.utc } else { utc };
+        self.failed.retain(|failed| *failed != name);
+        let manifest = Manifest::Complete(Snapshot { parts, bytes, utc, completed_at, horizon });
+        if store.create(name, manifest).await? == Some(Manifest::Abandoned) {
+            return Err(Failure::local("another leader has abandoned the snapshot"));
+        }
+        tracing::info!(index = name.index, bytes, "uploaded a snapshot for the continuous backup");
+        Ok(())
+    }
+}

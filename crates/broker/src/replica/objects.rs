@@ -1,0 +1,97 @@
+//! The object store, and how this server's work with it is going.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use restante_objects::Store;
+use restante_runtime::{self as runtime, Instant};
+
+/// The lag of the backup is measured to within this time while it is short.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// Every other sample is dropped when there are this many.
+const SAMPLES_MAX: usize = 256;
+
+/// What a server does in the object store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Work {
+    /// Showing that it can write there. Only the leader does the rest.
+    Announce,
+    Tier,
+    UploadLog,
+    UploadSnapshot,
+    Collect,
+}
+
+/// Why some [`Work`] has failed, as a clause, and what an operator can do, as a sentence.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Failure {
+    pub cause: String,
+    pub action: &'static str,
+}
+
+/// What the leader has found in the store.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Findings {
+    /// Since when the backup has needed a snapshot in order to restore its latest entries.
+    pub lacks_snapshot_since: Option<Instant>,
+    /// Number of the topics' objects that only another cluster has, and that none has.
+    pub inherited: u64,
+    pub missing: u64,
+    /// The name of one that none has.
+    pub first_missing: Option<String>,
+}
+
+pub(crate) struct Objects {
+    pub store: Store,
+    /// The store's URL or path.
+    pub location: String,
+    /// The work whose last attempt has failed.
+    pub failures: Mutex<BTreeMap<Work, Failure>>,
+    pub findings: Mutex<Findings>,
+    /// Number of gaps that this server has left in the backup.
+    pub gaps: AtomicU64,
+    backed_up: AtomicU64,
+    /// Applied indexes that the backup lacks, and when each was seen.
+    samples: Mutex<VecDeque<(u64, Instant)>>,
+}
+
+impl Objects {
+    pub fn new(store: Store, location: String) -> Self {
+        let (failures, findings, gaps, backed_up, samples) = Default::default();
+        Self { store, location, failures, findings, gaps, backed_up, samples }
+    }
+
+    /// The last log index that a leader has uploaded or skipped, as far as this server knows.
+    pub fn backed_up(&self) -> u64 {
+        self.backed_up.load(Ordering::Relaxed)
+    }
+
+    pub fn raise_backed_up(&self, index: u64) {
+        self.backed_up.fetch_max(index, Ordering::Relaxed);
+    }
+
+    /// Records that entries up to `applied` have been applied. Call it regularly.
+    pub fn sample(&self, applied: u64) {
+        let (mut samples, now, backed_up) = (self.samples.lock(), runtime::now(), self.backed_up());
+        while samples.pop_front_if(|(index, _)| *index <= backed_up).is_some() {}
+        if samples.len() == SAMPLES_MAX {
+            // A sample stands for the entries up to its index, so the later one of a pair takes the earlier time.
+            *samples = samples.make_contiguous().chunks_exact(2).map(|pair| (pair[1].0, pair[0].1)).collect();
+        }
+        match samples.back_mut() {
+            Some((index, at)) if now < *at + SAMPLE_INTERVAL || *index == applied => *index = applied,
+            _ if applied > backed_up => samples.push_back((applied, now)),
+            _ => {}
+        }
+    }
+
+    /// How long ago the oldest entry was applied that the backup cannot restore yet.
+    pub fn lag(&self) -> Duration {
+        let backed_up = self.backed_up();
+        let oldest = self.samples.lock().iter().find(|(index, _)| *index > backed_up).map(|(_, at)| *at);
+        let since = oldest.into_iter().chain(self.findings.lock().lacks_snapshot_since).min();
+        since.map_or(Duration::ZERO, |since| runtime::now().saturating_duration_since(since))
+    }
+}

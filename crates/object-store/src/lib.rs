@@ -1,0 +1,205 @@
+//! The [`ObjectStore`] of a real server: a bucket of an S3-compatible service, or a directory.
+//!
+//! Requests run on a thread of their own, so that signing and encrypting large objects never delays the server's tasks.
+//! The only conditional request is a `PUT` with `If-None-Match: *`, because services disagree on the others.
+
+#![allow(clippy::disallowed_methods, reason = "this crate implements a runtime trait on the operating system")]
+
+mod directory;
+mod s3;
+#[cfg(test)]
+mod tests;
+
+use std::future::Future;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use object_store::path::Path;
+use object_store::{ObjectMeta, ObjectStoreExt as _, PutMode};
+use restante_runtime::{BoxFuture, ObjectInfo, ObjectStore};
+use tokio::runtime::Runtime;
+use tokio::sync::Semaphore;
+
+/// Maximum number of requests in progress. One that hangs keeps its memory, and in a directory also a thread.
+const REQUESTS_MAX: usize = 32;
+
+type Client = Arc<dyn object_store::ObjectStore>;
+
+/// The location of a store is invalid.
+#[derive(Debug, thiserror::Error)]
+#[error("invalid object store {location}: {reason}")]
+pub struct BadLocation {
+    location: String,
+    reason: String,
+}
+
+#[derive(Debug, Clone)]
+enum Backend {
+    S3(Client),
+    /// Opened for each request, so that a server starts although the directory is unavailable.
+    Directory(PathBuf),
+}
+
+/// An S3 bucket or a directory.
+#[derive(Debug)]
+pub struct RealObjectStore {
+    location: String,
+    backend: Backend,
+    /// `None` only while it is dropped.
+    runtime: Option<Runtime>,
+    requests: Arc<Semaphore>,
+}
+
+impl RealObjectStore {
+    /// Prepares to use `location`, which is `s3://BUCKET/PREFIX` or the path of a directory, without contacting it.
+    ///
+    /// The region and the credentials of a bucket come from the `AWS_*` environment variables, or from the machine's role.
+    /// `endpoint` is the URL of a service other than AWS, and defaults to `AWS_ENDPOINT_URL`.
+    ///
+    /// # Errors
+    /// [`BadLocation`] for another scheme, an invalid bucket, prefix or endpoint, or an endpoint for a directory.
+    pub fn new(location: &str, endpoint: Option<&str>) -> Result<Self, BadLocation> {
+        let bad = |reason: &dyn ToString| BadLocation { location: location.to_owned(), reason: reason.to_string() };
+        let backend = match location.split_once("://") {
+            Some(("s3", rest)) => Backend::S3(s3::client(rest, endpoint).map_err(|reason| bad(&reason))?),
+            Some(_) => return Err(bad(&"use s3://BUCKET/PREFIX or the path of a directory")),
+            None if endpoint.is_some() => return Err(bad(&"a directory has no endpoint; use s3://BUCKET/PREFIX")),
+            None => Backend::Directory(std::path::absolute(location).map_err(|error| bad(&error))?),
+        };
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).thread_name("object-store").enable_all().build();
+        Ok(Self {
+            location: location.to_owned(),
+            backend,
+            runtime: Some(runtime.map_err(|error| bad(&error))?),
+            requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
+        })
+    }
+
+    /// Runs `work` to its end on the store's thread, even if the returned future is dropped.
+    fn spawn<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = io::Result<T>> + Send + 'static,
+    ) -> BoxFuture<'_, io::Result<T>> {
+        Box::pin(async move {
+            let permit = self.requests.clone().acquire_owned().await.map_err(io::Error::other)?;
+            let runtime = self.runtime.as_ref().ok_or_else(|| io::Error::other("the object store is closed"))?;
+            let task = runtime.spawn(async move {
+                let _permit = permit;
+                work.await
+            });
+            task.await.map_err(io::Error::other)?
+        })
+    }
+
+    /// Makes a request. Only one that `writes` creates a missing directory.
+    fn request<T, F>(
+        &self,
+        writes: bool,
+        request: impl FnOnce(Client) -> F + Send + 'static,
+    ) -> BoxFuture<'_, io::Result<T>>
+    where
+        T: Send + 'static,
+        F: Future<Output = object_store::Result<T>> + Send,
+    {
+        let backend = self.backend.clone();
+        self.spawn(async move {
+            let client = match backend {
+                Backend::S3(client) => client,
+                Backend::Directory(path) => {
+                    tokio::task::spawn_blocking(move || directory::client(&path, writes)).await??
+                }
+            };
+            request(client).await.map_err(to_io_error)
+        })
+    }
+}
+
+impl Drop for RealObjectStore {
+    fn drop(&mut self) {
+        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+    }
+}
+
+impl ObjectStore for RealObjectStore {
+    fn create(&self, name: &str, bytes: Vec<u8>) -> BoxFuture<'_, io::Result<()>> {
+        let path = Path::from(name);
+        self.request(true, async move |client: Client| {
+            client.put_opts(&path, bytes.into(), PutMode::Create.into()).await.map(drop)
+        })
+    }
+
+    fn get(&self, name: &str) -> BoxFuture<'_, io::Result<Vec<u8>>> {
+        let path = Path::from(name);
+        self.request(false, async move |client: Client| Ok(client.get(&path).await?.bytes().await?.into()))
+    }
+
+    fn list(&self, directory: &str, after: &str) -> BoxFuture<'_, io::Result<Vec<ObjectInfo>>> {
+        let (prefix, after) = (Path::from(directory), Some(after).filter(|after| !after.is_empty()).map(Path::from));
+        self.request(false, async move |client: Client| {
+            let objects = match &after {
+                Some(after) => client.list_with_offset(Some(&prefix), after),
+                None => client.list(Some(&prefix)),
+            };
+            let info = |ObjectMeta { location, size, .. }| ObjectInfo { name: location.into(), bytes: size };
+            objects.map_ok(info).try_collect().await
+        })
+    }
+
+    fn directories(&self) -> BoxFuture<'_, io::Result<Vec<String>>> {
+        self.request(false, async |client: Client| {
+            Ok(client.list_with_delimiter(None).await?.common_prefixes.into_iter().map(String::from).collect())
+        })
+    }
+
+    fn delete(&self, names: Vec<String>) -> BoxFuture<'_, io::Result<()>> {
+        self.request(false, async move |client: Client| {
+            let mut results = client.delete_stream(stream::iter(names).map(|name| Ok(Path::from(name))).boxed());
+            while let Some(result) = results.next().await {
+                match result {
+                    Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn remove_unfinished(&self, directory: &str) -> BoxFuture<'_, io::Result<()>> {
+        let Backend::Directory(root) = &self.backend else { return Box::pin(std::future::ready(Ok(()))) };
+        let path = root.join(directory);
+        self.spawn(async move { tokio::task::spawn_blocking(move || directory::remove_staged(&path)).await? })
+    }
+
+    fn describe(&self) -> String {
+        self.location.clone()
+    }
+}
+
+/// Classifies an error, and joins the messages of its causes.
+fn to_io_error(error: object_store::Error) -> io::Error {
+    use object_store::Error;
+
+    let mut text = error.to_string();
+    let mut system_kind = None;
+    for cause in std::iter::successors(std::error::Error::source(&error), |cause| cause.source()) {
+        system_kind = system_kind.or(cause.downcast_ref::<io::Error>().map(io::Error::kind));
+        let cause = cause.to_string();
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    let kind = match (error, system_kind) {
+        // A missing bucket says nothing about an object.
+        (Error::NotFound { .. }, _) if !text.contains("NoSuchBucket") => io::ErrorKind::NotFound,
+        (Error::AlreadyExists { .. }, _) => io::ErrorKind::AlreadyExists,
+        (Error::PermissionDenied { .. } | Error::Unauthenticated { .. }, _) => io::ErrorKind::PermissionDenied,
+        // object_store 0.14 classifies neither the errors of listings nor those of the file system.
+        _ if text.contains("403 Forbidden") || text.contains("401 Unauthorized") => io::ErrorKind::PermissionDenied,
+        (_, Some(kind @ (io::ErrorKind::PermissionDenied | io::ErrorKind::StorageFull))) => kind,
+        _ => io::ErrorKind::Other,
+    };
+    io::Error::new(kind, text.split_whitespace().collect::<Vec<_>>().join(" "))
+}

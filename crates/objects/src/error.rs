@@ -1,0 +1,76 @@
+//! Why an object cannot be read or written.
+
+use std::io;
+
+/// A failed request to the object store.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{name}: {kind}{}{detail}", if detail.is_empty() { "" } else { ": " })]
+pub struct ObjectError {
+    /// The object, or the directory that was listed.
+    pub name: String,
+    /// The cause.
+    pub kind: ObjectErrorKind,
+    /// What the store or the decoder said, if anything. It may name the bucket, so it is only for operators.
+    pub detail: String,
+}
+
+/// The cause of an [`ObjectError`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum ObjectErrorKind {
+    /// The store is unreachable, or has answered with an error. A retry may succeed.
+    #[error("the request to the object store failed")]
+    Unavailable,
+    /// The store has no space.
+    #[error("the object store is full")]
+    Full,
+    /// The store rejects the credentials, or they lack a permission.
+    #[error("the object store denied access")]
+    Denied,
+    /// There is no such object.
+    #[error("the object is missing")]
+    Missing,
+    /// The object is not what was written.
+    #[error("the object is damaged")]
+    Damaged,
+    /// The object is encrypted, and there is no key.
+    #[error("it is encrypted, and no --encryption-key is set")]
+    NoKey,
+    /// The object is encrypted for another key.
+    #[error("it is encrypted with another key than --encryption-key")]
+    WrongKey,
+    /// A newer version has written the object.
+    #[error("it was written by a newer version")]
+    NewerFormat,
+}
+
+impl ObjectErrorKind {
+    /// What an operator can do, as a sentence.
+    pub fn action(self) -> &'static str {
+        match self {
+            Self::Unavailable => "Check that the object store is up, and that its location and endpoint are right.",
+            Self::Full => "Free space in the object store, or lower --backup-retention.",
+            Self::Denied => "Check the credentials, and that they may get, put, list and delete objects.",
+            Self::Missing | Self::Damaged => "Put the object back from a copy or an earlier version of the bucket.",
+            Self::NoKey | Self::WrongKey => {
+                "Set --encryption-key to a file that has the key which it was written with."
+            }
+            Self::NewerFormat => "Use that version.",
+        }
+    }
+
+    pub(crate) fn of(self, name: &str, detail: impl ToString) -> ObjectError {
+        ObjectError { name: name.to_owned(), kind: self, detail: detail.to_string() }
+    }
+}
+
+impl ObjectError {
+    /// Classifies the error of a request for `name`. Only a download can find that an object is missing.
+    pub(crate) fn of_request(name: &str, error: &io::Error) -> Self {
+        let kind = match error.kind() {
+            io::ErrorKind::PermissionDenied => ObjectErrorKind::Denied,
+            io::ErrorKind::StorageFull => ObjectErrorKind::Full,
+            _ => ObjectErrorKind::Unavailable,
+        };
+        kind.of(name, error)
+    }
+}

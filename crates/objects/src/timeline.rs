@@ -1,0 +1,154 @@
+//! Which points a continuous backup can restore.
+//!
+//! A **window** starts at a snapshot and reaches as far as the log continues from there. Between two windows is a **gap**.
+
+use std::collections::BTreeMap;
+
+use restante_proto::Timestamp;
+
+use crate::error::{ObjectError, ObjectErrorKind};
+use crate::formats::{Manifest, Snapshot};
+use crate::names::{LogName, ManifestName};
+use crate::store::Store;
+
+/// The snapshots and the log of one cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Timeline {
+    /// The complete snapshots.
+    pub snapshots: BTreeMap<ManifestName, Snapshot>,
+    /// The objects of the log, with their sizes in bytes. Those of different leaders may overlap.
+    pub log: BTreeMap<LogName, u64>,
+}
+
+/// A range of the log in which every point can be restored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Window {
+    /// The log index and the UTC of its first point.
+    pub first: (u64, Timestamp),
+    /// Those of its last point.
+    pub last: (u64, Timestamp),
+}
+
+/// The state to restore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RestorePoint {
+    /// The last one that the backup has.
+    Latest,
+    /// The one before the first entry that is stamped later than this instant.
+    Time(Timestamp),
+    /// The one after the entry at this log index.
+    Index(u64),
+}
+
+/// The objects that a restore reads.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RestorePlan {
+    /// The snapshot to start from.
+    pub snapshot: (ManifestName, Snapshot),
+    /// The log from there on, in order. It may continue beyond the point.
+    pub log: Vec<LogName>,
+}
+
+/// The backup does not have a point.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NotRestorable {
+    /// No snapshot is complete.
+    #[error("the cluster has no complete snapshot in the object store")]
+    NoSnapshot,
+    /// The point precedes the first window.
+    #[error("the backup starts at {} (log index {}); choose a later point", .0.first.1, .0.first.0)]
+    TooEarly(Window),
+    /// The point follows the last window.
+    #[error("the backup ends at {} (log index {}); choose an earlier point, or none for the latest", .0.last.1, .0.last.0)]
+    TooLate(Window),
+    /// The point lies between these windows.
+    #[error(
+        "the backup has a gap from {} (log index {}) to {} (log index {}); choose a point outside it",
+        .0.last.1, .0.last.0, .1.first.1, .1.first.0
+    )]
+    Gap(Window, Window),
+    /// The log continues after the last window, but entries are missing and no snapshot follows them.
+    #[error(
+        "the backup has a gap after {} (log index {index}), and no snapshot follows it; restore up to there with \
+         --at-index {index}",
+        .0.last.1, index = .0.last.0
+    )]
+    OpenGap(Window),
+}
+
+/// The objects of `log` that continue without a gap after the entry at `index`, in order.
+pub fn covered_from(log: &BTreeMap<LogName, u64>, mut index: u64) -> Vec<LogName> {
+    let mut chain: Vec<LogName> = Vec::new();
+    // Objects are sorted by their last entry, so one that fills a gap comes after those that it overlaps.
+    for (name, _) in log.range(LogName { last: index + 1, ..LogName::default() }..) {
+        if name.first <= index + 1 && name.last > index {
+            index = name.last;
+            chain.push(*name);
+        }
+    }
+    chain
+}
+
+impl Timeline {
+    /// Lists the backup of a cluster.
+    ///
+    /// # Errors
+    /// [`ObjectError`] if a request fails, or a manifest is unreadable.
+    pub async fn load(store: &Store) -> Result<Self, ObjectError> {
+        let mut snapshots = BTreeMap::new();
+        for name in store.list::<ManifestName>(None).await?.into_keys() {
+            match store.get(name).await {
+                Ok(Manifest::Complete(snapshot)) => drop(snapshots.insert(name, snapshot)),
+                // A running cluster has deleted it since the listing.
+                Err(ObjectError { kind: ObjectErrorKind::Missing, .. }) | Ok(Manifest::Abandoned) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(Self { snapshots, log: store.list(None).await? })
+    }
+
+    /// The windows, in order.
+    pub fn windows(&self) -> Vec<Window> {
+        let mut windows: Vec<Window> = Vec::new();
+        for (name, snapshot) in &self.snapshots {
+            if windows.last().is_none_or(|window| window.last.0 < name.index) {
+                let first = (name.index, snapshot.utc);
+                let chain = covered_from(&self.log, name.index).into_iter();
+                let last = chain.fold(first, |(_, until), object| (object.last, until.max(object.until)));
+                windows.push(Window { first, last });
+            }
+        }
+        windows
+    }
+
+    /// Chooses the objects from which `point` is restored.
+    ///
+    /// # Errors
+    /// [`NotRestorable`] unless it lies in a window.
+    pub fn plan(&self, point: RestorePoint) -> Result<RestorePlan, NotRestorable> {
+        let windows = self.windows();
+        let compare = |(index, utc): (u64, Timestamp)| match point {
+            RestorePoint::Latest => std::cmp::Ordering::Less,
+            RestorePoint::Time(at) => utc.cmp(&at),
+            RestorePoint::Index(at) => index.cmp(&at),
+        };
+        let earliest = *windows.first().ok_or(NotRestorable::NoSnapshot)?;
+        let position = windows.iter().rposition(|window| compare(window.first).is_le());
+        let position = position.ok_or(NotRestorable::TooEarly(earliest))?;
+        let window = windows[position];
+        if compare(window.last).is_lt() {
+            let has_later_log = self.log.last_key_value().is_some_and(|(name, _)| name.last > window.last.0);
+            match windows.get(position + 1) {
+                Some(next) => return Err(NotRestorable::Gap(window, *next)),
+                None if has_later_log => return Err(NotRestorable::OpenGap(window)),
+                None if point != RestorePoint::Latest => return Err(NotRestorable::TooLate(window)),
+                None => {}
+            }
+        }
+        let mut snapshots = self.snapshots.iter().filter(|(name, _)| name.index <= window.last.0);
+        let (name, snapshot) = snapshots
+            .rfind(|(name, it)| compare((name.index, it.utc)).is_le())
+            .ok_or(NotRestorable::TooEarly(earliest))?;
+        Ok(RestorePlan { snapshot: (*name, snapshot.clone()), log: covered_from(&self.log, name.index) })
+    }
+}

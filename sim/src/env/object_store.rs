@@ -1,0 +1,211 @@
+//! The object store that the servers of a run share.
+//!
+//! A change waits in the store until its time has come, so it takes effect even if its server has given up or died.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rand::RngExt as _;
+use restante_runtime::{BoxFuture, ObjectInfo, ObjectStore};
+
+use super::context;
+use crate::plan::StoreFault;
+use crate::trace::Event;
+
+/// A failed request may take effect up to this many milliseconds after its failure.
+const LATE_EFFECT_MS: u64 = 1000;
+
+/// The objects by their names.
+pub type Objects = BTreeMap<String, Arc<[u8]>>;
+
+/// A handle of the store. Outside a simulation, it answers at once and never fails.
+#[derive(Debug, Clone, Default)]
+pub struct SimObjectStore(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    objects: Objects,
+    faults: Vec<StoreFault>,
+    /// The changes that have yet to take effect, by their time and their number.
+    pending: BTreeMap<(Duration, u64), Change>,
+    /// Whether each change that has taken effect has succeeded, until its request has seen that.
+    results: BTreeMap<u64, bool>,
+    changes: u64,
+    deleted: Vec<String>,
+}
+
+#[derive(Debug)]
+enum Change {
+    Create(String, Arc<[u8]>),
+    Delete(String),
+}
+
+/// What happens to one request.
+#[derive(Default)]
+struct Fate {
+    delay: Duration,
+    fails: bool,
+    /// How long after its answer it takes effect, if it does.
+    effect_after: Option<Duration>,
+}
+
+impl SimObjectStore {
+    /// A store that has `objects`.
+    pub fn with(objects: Objects) -> Self {
+        Self(Arc::new(Mutex::new(State { objects, ..State::default() })))
+    }
+
+    /// A copy of the objects.
+    pub fn objects(&self) -> Objects {
+        self.0.lock().objects.clone()
+    }
+
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        self.0.lock().objects.contains_key(name)
+    }
+
+    pub(crate) fn set_faults(&self, faults: Vec<StoreFault>) {
+        self.0.lock().faults = faults;
+    }
+
+    /// Returns the names of the objects that were deleted since the last call.
+    pub(crate) fn take_deleted(&self) -> Vec<String> {
+        std::mem::take(&mut self.0.lock().deleted)
+    }
+
+    /// Applies the changes that are due by `now`.
+    pub(crate) fn advance(&self, now: Duration) {
+        let mut state = self.0.lock();
+        while let Some(((_, number), change)) =
+            state.pending.first_entry().filter(|first| first.key().0 <= now).map(|first| first.remove_entry())
+        {
+            let (kind, name, is_done) = match change {
+                Change::Create(name, _) if state.objects.contains_key(&name) => ("store.exists", name, false),
+                Change::Create(name, bytes) => {
+                    ("store.create", name.clone(), state.objects.insert(name, bytes).is_none())
+                }
+                Change::Delete(name) => {
+                    let removed = state.objects.remove_entry(&name);
+                    state.deleted.extend(removed.map(|(name, _)| name));
+                    ("store.delete", name, true)
+                }
+            };
+            context::with(|context| context.trace_as("store", &Event::new(kind, &name, &[])));
+            state.results.insert(number, is_done);
+        }
+    }
+
+    fn draw_fate(&self) -> Fate {
+        let faults = self.0.lock().faults.clone();
+        let mut fate = Fate { effect_after: Some(Duration::ZERO), ..Fate::default() };
+        context::with(|context| {
+            context.draw(|rng| {
+                fate.delay = Duration::from_millis(rng.random_range(0..=2));
+                for fault in &faults {
+                    match fault {
+                        StoreFault::Slow(most) => fate.delay += Duration::from_millis(rng.random_range(0..=most.0)),
+                        StoreFault::Errors(rate) if !fate.fails && rng.random_bool(rate.probability()) => {
+                            let late = Duration::from_millis(rng.random_range(0..=LATE_EFFECT_MS));
+                            (fate.fails, fate.effect_after) = (true, rng.random_bool(0.5).then_some(late));
+                        }
+                        StoreFault::Down => (fate.fails, fate.effect_after) = (true, None),
+                        StoreFault::Errors(_) | StoreFault::Full => {}
+                    }
+                }
+            })
+        });
+        fate
+    }
+
+    /// Waits until the simulation's time is `until`, which a host's own clock may not agree with.
+    async fn wait(&self, until: Duration) {
+        while let Some(left) = until.checked_sub(now()).filter(|left| !left.is_zero()) {
+            restante_runtime::sleep(left).await;
+        }
+        self.advance(now());
+    }
+
+    async fn read<T>(&self, read: impl FnOnce(&Objects) -> io::Result<T>) -> io::Result<T> {
+        let (fate, start) = (self.draw_fate(), now());
+        self.wait(start + fate.delay / 2).await;
+        let result = if fate.fails { Err(failure()) } else { read(&self.0.lock().objects) };
+        self.wait(start + fate.delay).await;
+        result
+    }
+
+    /// Makes changes, and returns whether all of them have succeeded.
+    async fn change(&self, changes: Vec<Change>) -> io::Result<bool> {
+        let (fate, mut numbers) = (self.draw_fate(), Vec::new());
+        let due = now() + fate.delay;
+        if let Some(after) = fate.effect_after {
+            let mut state = self.0.lock();
+            for change in changes {
+                state.changes += 1;
+                let number = state.changes;
+                state.pending.insert((due + after, number), change);
+                numbers.push(number);
+            }
+        }
+        self.wait(due).await;
+        let mut state = self.0.lock();
+        if fate.fails {
+            Err(failure())
+        } else {
+            Ok(numbers.iter().all(|number| state.results.remove(number) == Some(true)))
+        }
+    }
+}
+
+fn now() -> Duration {
+    context::with(|context| context.elapsed()).unwrap_or_default()
+}
+
+fn failure() -> io::Error {
+    io::Error::other("an injected fault of the object store")
+}
+
+impl ObjectStore for SimObjectStore {
+    fn create(&self, name: &str, bytes: Vec<u8>) -> BoxFuture<'_, io::Result<()>> {
+        let change = Change::Create(name.to_owned(), bytes.into());
+        Box::pin(async move {
+            if self.0.lock().faults.contains(&StoreFault::Full) {
+                return self.read(|_| Err(io::ErrorKind::StorageFull.into())).await;
+            }
+            if self.change(vec![change]).await? { Ok(()) } else { Err(io::ErrorKind::AlreadyExists.into()) }
+        })
+    }
+
+    fn get(&self, name: &str) -> BoxFuture<'_, io::Result<Vec<u8>>> {
+        let name = name.to_owned();
+        Box::pin(self.read(move |objects| Ok(objects.get(&name).ok_or(io::ErrorKind::NotFound)?.to_vec())))
+    }
+
+    fn list(&self, directory: &str, after: &str) -> BoxFuture<'_, io::Result<Vec<ObjectInfo>>> {
+        let (prefix, after) = (format!("{directory}/"), after.to_owned());
+        Box::pin(self.read(move |objects| {
+            let within = objects.range(prefix.clone()..).take_while(|(name, _)| name.starts_with(&prefix));
+            let wanted = within.filter(|(name, _)| **name > after);
+            Ok(wanted.map(|(name, bytes)| ObjectInfo { name: name.clone(), bytes: bytes.len() as u64 }).collect())
+        }))
+    }
+
+    fn directories(&self) -> BoxFuture<'_, io::Result<Vec<String>>> {
+        Box::pin(self.read(|objects| {
+            let mut directories =
+                Vec::from_iter(objects.keys().filter_map(|name| Some(name.split_once('/')?.0.to_owned())));
+            directories.dedup();
+            Ok(directories)
+        }))
+    }
+
+    fn delete(&self, names: Vec<String>) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move { self.change(names.into_iter().map(Change::Delete).collect()).await.map(drop) })
+    }
+
+    fn describe(&self) -> String {
+        "the simulated store".to_owned()
+    }
+}
