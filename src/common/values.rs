@@ -78,6 +78,11 @@ fn port(text: &str) -> Result<u16, String> {
     text.parse().ok().filter(|p| *p != 0).ok_or_else(|| format!("{text:?} is not a port: use 1 to 65535"))
 }
 
+/// Parses the label of a zone, which is spelled like the name of a server.
+pub fn zone(text: &str) -> Result<Name, String> {
+    Name::server(text).map_err(|_| format!("{text:?} is not a zone: use 1 to 64 letters, digits, `.`, `_` and `-`"))
+}
+
 /// Validates a `HOST:PORT` address.
 pub fn address(text: &str) -> Result<String, String> {
     let (host, port_text) =

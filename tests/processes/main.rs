@@ -61,3 +61,4 @@ mod tls;
 mod topics;
 mod upgrade;
 mod usage;
+mod voters;

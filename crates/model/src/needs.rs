@@ -105,6 +105,7 @@ pub fn command(command: &Command<'_>, content: &Bytes) -> Vec<Need> {
         | Command::ConsumerLost { .. }
         | Command::ReassignClients { .. }
         | Command::DeclareFeatureLevel { .. }
+        | Command::DeclareZone { .. }
         | Command::RaiseFeatureLevel { .. }
         | Command::ActAs(_)
         | Command::AdvanceSchedule(_)

@@ -1,6 +1,9 @@
 //! The view of a whole cluster that one server assembles from the reports of all: the reply to
 //! [`Request::Cluster`](super::client::Request::Cluster).
 
+use std::fmt;
+use std::str::FromStr;
+
 use serde::{Deserialize, Serialize};
 
 pub use super::impairment::{Impairment, Impairments};
@@ -8,6 +11,45 @@ use super::status::{DiskStatus, MemoryStatus, Status};
 use super::time::Timestamp;
 use super::types::{ClusterId, InboxQuota, Name, ReplicaId};
 use super::version::FeatureLevel;
+
+/// How many servers vote. Any further ones are non-voters: they hold all data and serve clients, but no commit waits
+/// for them. In a smaller cluster, every server votes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VoterCount {
+    /// Tolerates the loss of one voter.
+    Three,
+    /// Tolerates the loss of two voters.
+    #[default]
+    Five,
+}
+
+impl VoterCount {
+    /// The number: 3 or 5.
+    pub fn get(self) -> usize {
+        match self {
+            Self::Three => 3,
+            Self::Five => 5,
+        }
+    }
+}
+
+impl fmt::Display for VoterCount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.get().fmt(f)
+    }
+}
+
+impl FromStr for VoterCount {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "3" => Ok(Self::Three),
+            "5" => Ok(Self::Five),
+            _ => Err(format!("the number of voters must be 3 or 5, not {text}")),
+        }
+    }
+}
 
 /// The state of a cluster, as far as one server could find out from the others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +74,8 @@ pub struct ClusterView {
     pub voters: u64,
     /// Number of voters that are reachable.
     pub voters_reachable: u64,
+    /// How many servers should vote; `None` before a server has loaded its state.
+    pub max_voters: Option<VoterCount>,
     /// Number of registered clients.
     pub clients: u64,
     /// Number of pending messages in all inboxes and queues.
@@ -50,6 +94,11 @@ impl ClusterView {
     /// Returns the server with this name.
     pub fn server(&self, name: &str) -> Option<&ServerView> {
         self.servers.iter().find(|server| server.name.as_str() == name)
+    }
+
+    /// Whether `server` has no vote, and will get one once it has caught up because the cluster has too few voters.
+    pub fn awaits_vote(&self, server: &ServerView) -> bool {
+        !server.voter && self.max_voters.is_none_or(|max| self.voters < max.get() as u64)
     }
 }
 
@@ -219,6 +268,8 @@ pub struct ServerView {
     pub replica_id: Option<ReplicaId>,
     /// Whether that replica votes.
     pub voter: bool,
+    /// Its `--zone`, if it has declared one.
+    pub zone: Option<Name>,
     /// Whether an operator has drained it.
     pub drained: bool,
     /// What lowers its rank: by its own report, or else by that of the leader.

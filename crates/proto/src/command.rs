@@ -234,6 +234,11 @@ pub enum Command<'a> {
     },
     /// Sends the occurrences of a schedule that are due. Proposed by the leader; has no reply.
     AdvanceSchedule(ScheduleStep),
+    /// Records the zone of the server that proposes it. Has no reply. Ignored if the zone is not a valid label.
+    DeclareZone {
+        /// The server's `--zone`, if it has one.
+        zone: Option<&'a str>,
+    },
 }
 
 impl<'a> Command<'a> {
@@ -270,6 +275,7 @@ impl<'a> Command<'a> {
             | Command::CollectReceipts { .. }
             | Command::SendBatch { .. }
             | Command::DeclareFeatureLevel { .. }
+            | Command::DeclareZone { .. }
             | Command::Operate { .. }
             | Command::Receive { .. }
             | Command::Settle { .. }
@@ -323,6 +329,7 @@ impl<'a> Command<'a> {
             | Command::Tick
             | Command::ConsumerLost { .. }
             | Command::DeclareFeatureLevel { .. }
+            | Command::DeclareZone { .. }
             | Command::RaiseFeatureLevel { .. }
             | Command::ActAs(_)
             | Command::DenySends { .. }

@@ -44,7 +44,7 @@ pub enum Impairment {
     Halted,
     /// It is shutting down.
     Stopping,
-    /// It has no vote.
+    /// It has no vote, so it cannot lead. That is no fault, and a status shows it as `voter` instead.
     Learner,
     /// The reporting server gets no answers from it.
     Unreachable,
@@ -68,7 +68,7 @@ impl fmt::Display for Impairment {
             Self::NoLeader => "it has no contact with a leader",
             Self::DiskStalled => "its disk is stalled",
             Self::Stopping => "it is shutting down",
-            Self::Learner => "it is not a voter yet",
+            Self::Learner => "it is not a voter",
             Self::Unreachable => "it is unreachable",
         })
     }

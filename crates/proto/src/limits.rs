@@ -204,6 +204,8 @@ pub const REQUEST_RETRY_MS: u64 = REQUEST_WINDOW_MS - 10 * 60 * 1000;
 pub const REQUEST_RESULTS_MAX: u64 = 10_000_000;
 /// Maximum number of servers in a cluster, and of addresses that a client remembers.
 pub const SERVERS_MAX: usize = 64;
+/// Default time after which a non-voter replaces a lost voter. It outlasts a reboot or an upgrade.
+pub const VOTER_TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
 
 /// Bytes that each message counts against its inbox's limit in addition to its content. This is roughly the size of
 /// its index records, so that tiny messages cannot fill the disk.

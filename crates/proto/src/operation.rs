@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::{AccessChange, ListChange, TokenKind};
 use crate::auth::TokenId;
+use crate::cluster::VoterCount;
 use crate::command::Command;
 use crate::internal::is_reply_name;
 use crate::limits;
@@ -306,6 +307,8 @@ pub enum MembershipChange {
         /// `true` to drain, `false` to undrain.
         drained: bool,
     },
+    /// Sets how many servers vote. The leader then promotes or demotes servers to match.
+    SetVoters(VoterCount),
 }
 
 /// The result of a successful [`Operation`].

@@ -6,6 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::cluster::VoterCount;
 use super::consumer::ConsumerLabel;
 use super::time::Timestamp;
 use super::types::{ClusterId, ErrorCode, Id, Name, Quotas, ReplicaId, RequestId, ServerAddress, ShardId};
@@ -284,6 +285,8 @@ pub struct InitialSettings {
     pub quotas: Quotas,
     /// The highest level that all initial members support. A later raise would need all of them to be running.
     pub feature_level: FeatureLevel,
+    /// The `--voters` of the server that wrote the bootstrap record.
+    pub max_voters: VoterCount,
 }
 
 /// The reply to a [`Bootstrap`] request.

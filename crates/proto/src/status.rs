@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::cluster::VoterCount;
 use super::impairment::Impairments;
 use super::types::{ClusterId, InboxQuota, Name, ServerAddress, Time};
 use super::version::FeatureLevel;
@@ -24,7 +25,7 @@ pub struct Status {
     pub cluster: Option<ClusterId>,
     /// The server's replica id, once it has one.
     pub replica_id: Option<u64>,
-    /// `leader`, `follower`, `candidate`, `learner`, `joining` or `bootstrapping`.
+    /// `leader`, `follower`, `candidate`, `non_voter`, `joining` or `bootstrapping`.
     pub role: String,
     /// The leader's name, if the server is in contact with one.
     pub leader: Option<Name>,
@@ -51,6 +52,8 @@ pub struct Status {
     pub log_bytes: u64,
     /// All servers, in name order.
     pub servers: Vec<ServerInfo>,
+    /// How many servers should vote; `None` before the server has loaded its state.
+    pub max_voters: Option<VoterCount>,
     /// Current problems, one sentence each, such as a missing leader, quarantined data or a full disk.
     pub problems: Vec<String>,
     /// Number of client sessions on this server, excluding the requester's.
@@ -148,6 +151,8 @@ pub struct ServerInfo {
     pub replica_id: Option<u64>,
     /// Whether the server is a Raft voter.
     pub voter: bool,
+    /// Its `--zone`, if it has declared one.
+    pub zone: Option<Name>,
     /// Whether the responding server reached it recently.
     pub reachable: bool,
     /// Number of entries it is behind. Only the leader reports this, and only if it knows.

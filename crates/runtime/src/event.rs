@@ -113,9 +113,15 @@ pub enum MembershipStep {
     Promote,
     /// Removes a voter.
     RemoveVoter,
+    /// Gives the vote of a lost voter to a non-voter.
+    ReplaceLost,
+    /// Moves a vote to a zone that has fewer.
+    Spread,
+    /// Makes the voters beyond the configured number non-voters.
+    Demote,
     /// Completes a joint membership left by an earlier leader.
     FinishJoint,
-    /// Removes learners that will never be promoted.
+    /// Removes learners whose disks were replaced or whose servers were removed.
     RemoveLearners,
 }
 
@@ -165,6 +171,12 @@ pub struct ServerSet {
     pub listed: Vec<String>,
     /// Whether the membership is joint.
     pub joint: bool,
+    /// How many servers should vote.
+    pub max_voters: usize,
+    /// The zone of each listed server that has declared one.
+    pub zones: std::collections::BTreeMap<String, String>,
+    /// The listed servers that are drained.
+    pub drained: Vec<String>,
 }
 
 /// An applied entry and its results.

@@ -447,6 +447,7 @@ impl Run {
             Command::Join { .. }
             | Command::UpdateSession { .. }
             | Command::DeclareFeatureLevel { .. }
+            | Command::DeclareZone { .. }
             | Command::RaiseFeatureLevel { .. }
             | Command::Tick
             | Command::AdvanceSchedule(_)

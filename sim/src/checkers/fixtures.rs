@@ -67,7 +67,7 @@ impl Op {
             Self::Servers(index, voters, learners, listed) => {
                 let [voters, learners, listed] =
                     [voters, learners, listed].map(|names| names.chars().map(String::from).collect());
-                Event::Servers { index, servers: ServerSet { voters, learners, listed, joint: false } }
+                Event::Servers { index, servers: ServerSet { voters, learners, listed, ..ServerSet::default() } }
             }
             Self::Changes(step) => Event::MembershipChange(step),
             Self::Accepted => Event::ConnectionAccepted { counted: 1 },

@@ -47,6 +47,7 @@ mod stable_leader;
 pub(crate) mod storage;
 mod tenants;
 mod tolerance;
+pub(crate) mod voters;
 
 use self::audit::Audit;
 pub use self::oracle::oracle;

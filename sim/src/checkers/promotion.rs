@@ -7,7 +7,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use restante_runtime::event::{Event, MembershipStep};
+use restante_runtime::event::Event;
+use restante_runtime::event::MembershipStep::{Demote, Promote, RemoveVoter, ReplaceLost, Spread};
 
 use super::raft::RaftChecker;
 
@@ -49,7 +50,7 @@ impl PromotionChecker {
         server.advance(local_ms);
         match event {
             Event::Applied { index, .. } => server.recent.push_back((server.running_ms, *index)),
-            Event::MembershipChange(MembershipStep::Promote | MembershipStep::RemoveVoter) => {
+            Event::MembershipChange(Promote | RemoveVoter | ReplaceLost | Spread | Demote) => {
                 server.change = Some(server.reference);
             }
             Event::MembershipAppended { voters, .. } => {
@@ -93,6 +94,8 @@ fn check_change(raft: &RaftChecker, host: &str, old: &[u64], new: &[u64], refere
 
 #[cfg(test)]
 mod tests {
+    use restante_runtime::event::MembershipStep;
+
     use super::super::fixtures::Op::*;
     use super::super::fixtures::{Step, three_voters};
     use super::*;

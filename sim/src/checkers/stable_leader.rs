@@ -83,8 +83,8 @@ impl StableLeaderChecker {
                 Fault::Host(_) | Fault::Disk(_) | Fault::Clock(_) => victims.extend(victims_of(fault.hosts())),
             }
         }
-        let healthy = plan.servers.iter().filter(|server| !victims.contains(*server)).count();
-        victims.contains(leader) || healthy <= plan.servers.len() / 2
+        let failed = plan.servers.iter().filter(|server| victims.contains(*server)).count();
+        victims.contains(leader) || 2 * failed >= plan.fewest_voters()
     }
 }
 

@@ -144,6 +144,7 @@ impl FrameInterpreter {
                 format!("Consumer of {} lost at {server}, epoch {epoch}", self.owner(registration))
             }
             Command::DeclareFeatureLevel { supported } => format!("Declare feature level {supported}"),
+            Command::DeclareZone { zone } => format!("Declare zone {}", zone.unwrap_or("none")),
             Command::RaiseFeatureLevel { level } => format!("Raise the feature level to {level}"),
             Command::Join { server, .. } => format!("Join a new replica of {server}"),
             Command::ReassignClients { from, to, .. } => format!("Reassign clients from {from} to {}", to.join(", ")),

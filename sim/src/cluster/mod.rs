@@ -91,21 +91,21 @@ impl Scenario for Cluster {
         latest_servers(view).is_some_and(|servers| servers.listed.iter().any(|name| name == server))
     }
 
-    /// Checks that the Raft membership matches the server list and that all healthy voters have applied the same
+    /// Checks that the Raft membership matches the server list and that all healthy members have applied the same
     /// entries, which implies equal states.
     fn check_converged(&self, view: &ClusterView) -> Result<(), String> {
         let Some(reference) = most_advanced_server(view) else { return Ok(()) };
         let Some(servers) = latest_servers(view) else { return Err(format!("{reference} has applied nothing")) };
         // A membership change does not have to finish while some servers are unhealthy.
         let all_healthy = view.healthy.len() == view.plan.server_hosts().len();
-        let done = sorted(&servers.listed) == sorted(&servers.voters) && servers.learners.is_empty() && !servers.joint;
-        if all_healthy && !done {
-            return Err(format!("the requested membership change did not finish: {servers}"));
+        if all_healthy {
+            checkers::voters::check_settled(&view.plan, servers)?;
         }
         let expected = view.observed.get(reference).and_then(|state| state.applied);
-        for server in servers.voters.iter().filter(|voter| view.healthy.contains(voter)) {
-            let Some(state) = view.observed.get(server).filter(|state| state.is_voter) else {
-                return Err(format!("{server} is not a voter"));
+        for server in members(view).filter(|member| view.healthy.contains(member)) {
+            let votes = servers.voters.contains(server);
+            let Some(state) = view.observed.get(server).filter(|it| it.is_member && it.is_voter == votes) else {
+                return Err(format!("{server} is not a {}", if votes { "voter" } else { "non-voter" }));
             };
             if all_healthy && let Some(resources) = &state.resources {
                 if let count @ 1.. = resources.removed_servers_with_clients {
@@ -124,11 +124,14 @@ impl Scenario for Cluster {
         Ok(())
     }
 
-    /// Checks that healthy voters hold no leaked resources. Removed servers are skipped because their state may be
+    fn check_replaced(&self, view: &ClusterView, down: &[String]) -> Result<(), String> {
+        latest_servers(view).map_or(Ok(()), |it| checkers::voters::check_replaced(&view.plan, it, &view.healthy, down))
+    }
+
+    /// Checks that healthy members hold no leaked resources. Removed servers are skipped because their state may be
     /// arbitrarily stale.
     fn check_released(&self, view: &ClusterView) -> Result<(), String> {
-        let voters = latest_servers(view).map_or(&[][..], |servers| &servers.voters);
-        for server in view.healthy.iter().filter(|server| voters.contains(server)) {
+        for server in members(view).filter(|member| view.healthy.contains(member)) {
             let Some(resources) = view.observed.get(server).and_then(|state| state.resources.as_ref()) else {
                 continue;
             };
@@ -145,11 +148,11 @@ impl Scenario for Cluster {
         Ok(())
     }
 
-    /// Skips servers that are not voters, or that may have stopped compacting because of damage.
+    /// Skips servers that are not members, or that may have stopped compacting because of damage.
     fn check_space(&self, view: &ClusterView, server: &str, drive: &Drive) -> Result<(), String> {
-        let is_voter = latest_servers(view).is_some_and(|servers| servers.voters.iter().any(|voter| voter == server));
+        let is_member = members(view).any(|member| member == server);
         let resources = view.observed.get(server).and_then(|state| state.resources.as_ref());
-        let Some(resources) = resources.filter(|_| is_voter && drive.is_intact()) else { return Ok(()) };
+        let Some(resources) = resources.filter(|_| is_member && drive.is_intact()) else { return Ok(()) };
         let on_disk = drive.file_bytes(is_message_segment);
         let sorted = drive.file_bytes(is_sorted_file);
         checkers::storage::check_space(on_disk, resources, view.plan.mix.message_segment_bytes)
@@ -178,10 +181,9 @@ fn latest_servers(view: &ClusterView) -> Option<&ServerSet> {
     view.observed.get(most_advanced_server(view)?)?.servers.as_ref()
 }
 
-fn sorted(names: &[String]) -> Vec<&String> {
-    let mut names: Vec<_> = names.iter().collect();
-    names.sort_unstable();
-    names
+/// The voters and non-voters.
+fn members(view: &ClusterView) -> impl Iterator<Item = &String> {
+    latest_servers(view).into_iter().flat_map(|servers| servers.voters.iter().chain(&servers.learners))
 }
 
 /// Runs one server process until it is shut down or fails.
@@ -220,6 +222,9 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
         settings.election_timeout = ((*timeout.start()).into(), (*timeout.end()).into());
         settings.heartbeat = (settings.election_timeout.0 / 3).max(Duration::from_millis(1));
     }
+    settings.zone = plan.zone_of(name).map(|zone| Name::server(&zone)).transpose().map_err(bad)?;
+    settings.max_voters = Some(plan.voters);
+    settings.voter_timeout = Duration::from_millis(plan.mix.voter_timeout_ms);
     settings.max_payload = crate::plan::PAYLOAD_BYTES_MAX;
     settings.segment_bytes = plan.segment_bytes;
     settings.checkpoint_interval_bytes = plan.segment_bytes * 2;

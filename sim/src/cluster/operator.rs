@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures::future::{Either, select};
 use rand::RngExt;
 use restante_client::{Client, Error};
+use restante_proto::ErrorCode;
 use restante_proto::auth::DEFAULT_NAMESPACE;
-use restante_proto::{ErrorCode, Name};
 use restante_runtime as runtime;
 use restante_runtime::BoxFuture;
 
@@ -67,7 +67,6 @@ async fn execute_with_retry(ctx: &OperatorContext, action: &AdminAction) -> Resu
         return execute_over_http(ctx, action, force, rng).await;
     }
     let settings = client_settings(&ctx.plan, admin_login(&ctx.plan, Protocol::Library, DEFAULT_NAMESPACE));
-    let name = Name::new(action.server()).map_err(|error| error.to_string())?;
     let client = loop {
         match Client::start(settings.clone(), ctx.host.clone()).await {
             Ok(client) => break client,
@@ -77,12 +76,13 @@ async fn execute_with_retry(ctx: &OperatorContext, action: &AdminAction) -> Resu
     };
     loop {
         let result = match action {
-            AdminAction::Add(_) => client.admin().add_server(&name, address(&name)).await,
-            AdminAction::Remove(_) if force => client.admin().remove_server_by_force(&name).await,
-            AdminAction::Remove(_) => client.admin().remove_server(&name).await,
-            AdminAction::Transfer(_) => client.admin().transfer_leadership(&name).await,
-            AdminAction::Drain(_) => client.admin().drain_server(&name).await,
-            AdminAction::Undrain(_) => client.admin().undrain_server(&name).await,
+            AdminAction::Add(name) => client.admin().add_server(name, address(name)).await,
+            AdminAction::Remove(name) if force => client.admin().remove_server_by_force(name).await,
+            AdminAction::Remove(name) => client.admin().remove_server(name).await,
+            AdminAction::Transfer(name) => client.admin().transfer_leadership(name).await,
+            AdminAction::Drain(name) => client.admin().drain_server(name).await,
+            AdminAction::Undrain(name) => client.admin().undrain_server(name).await,
+            AdminAction::SetVoters(count) => client.admin().set_voters(*count).await,
         };
         match result {
             Ok(()) => {

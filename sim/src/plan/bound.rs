@@ -23,12 +23,13 @@ impl Plan {
     /// 1. A leader that still sends heartbeats is found to be stalled.
     /// 2. Another server is elected.
     /// 3. A follower that the new majority needs installs a snapshot.
-    /// 4. The client notices that its server is silent, and tries a minority of servers in vain.
+    /// 4. The client notices that its server is silent, and tries those outside a majority of voters in vain.
     /// 5. The call is repeated.
     pub fn liveness_bound(&self) -> Duration {
         let (client, election) = (shipped_client(), self.longest_election_timeout());
         let detection = shipped_server().disk_stall_timeout.max(2 * election);
-        let failover = client.heartbeat_timeout + client.connect_timeout * (self.servers.len() as u32 / 2);
+        let dispensable = self.servers.len() - self.voters.get().min(self.servers.len()).div_ceil(2);
+        let failover = client.heartbeat_timeout + client.connect_timeout * dispensable as u32;
         detection + election + self.snapshot_time() + failover + self.round_trip()
     }
 

@@ -82,6 +82,8 @@ mix! {
     checkpoint_sync_ms = 0, 0..=10_000;
     /// Length of an idle period after healing, which tests that the cluster stays stable and writes nothing.
     idle_period_ms = 0, 0..=3_600_000;
+    /// Time after which a non-voter replaces a voter that is unreachable or behind.
+    voter_timeout_ms = limits::VOTER_TIMEOUT_DEFAULT.as_millis() as u64, 1..=u64::MAX;
     /// Percentage of server restarts that pick a random port.
     port_change = 0, 0..=100;
     /// If 1, the client library knows only a load balancer, and the servers' own addresses never answer it.

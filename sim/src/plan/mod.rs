@@ -38,6 +38,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use restante_proto::Quotas;
+use restante_proto::cluster::VoterCount;
 
 pub use self::fault::{
     ClockFault, Directory, DiskFault, Fault, Files, FilterAction, Groups, HostFault, Interval, LEADER, MembershipFault,
@@ -85,6 +86,10 @@ pub struct Plan {
     pub servers: Vec<String>,
     /// Empty servers that stay outside the cluster until an `add` fault.
     pub spares: Vec<String>,
+    /// How many servers vote, until a `voters` fault changes it.
+    pub voters: VoterCount,
+    /// The servers of each zone, written `a b | c`. The other servers have no zone.
+    pub zones: Groups,
     /// Number of clients, named `client1`, `client2` and so on.
     pub clients: u32,
     /// What clients use besides inboxes.
@@ -134,6 +139,8 @@ impl Default for Plan {
             seed: 0,
             servers: ["a", "b", "c"].map(str::to_owned).to_vec(),
             spares: Vec::new(),
+            voters: VoterCount::default(),
+            zones: Vec::new(),
             clients: 4,
             features: BTreeSet::new(),
             protocols: [Protocol::Library].into(),
@@ -173,10 +180,25 @@ impl Plan {
         self.servers.iter().chain(&self.spares).cloned().collect()
     }
 
-    /// How many servers may lose data in the run: a minority of the smallest cluster that the plan can produce.
+    /// The zone of `server`, if it has one.
+    pub fn zone_of(&self, server: &str) -> Option<String> {
+        self.zones.iter().position(|zone| zone.iter().any(|it| it == server)).map(|at| format!("zone{}", at + 1))
+    }
+
+    /// The smallest number of voters that the initial servers can have. Any of them may become a voter, so a fault of
+    /// any server counts against this number.
+    pub fn fewest_voters(&self) -> usize {
+        let changes = self.faults.iter().filter_map(|it| match it.fault {
+            Fault::Membership(MembershipFault::Voters(count)) => Some(count.get()),
+            _ => None,
+        });
+        changes.fold(self.voters.get().min(self.servers.len()), usize::min)
+    }
+
+    /// How many servers may lose data in the run: a minority of the fewest voters that the plan can produce.
     pub fn max_disk_losses(&self) -> usize {
         let removals = self.faults.iter().filter(|it| matches!(&it.fault, Fault::Membership(MembershipFault::Remove(server)) if !self.spares.contains(server)));
-        (self.servers.len().saturating_sub(removals.count()).max(1) - 1) / 2
+        (self.fewest_voters().saturating_sub(removals.count()).max(1) - 1) / 2
     }
 
     /// An upper bound on the servers that lose durable data. Each fault on `leader` counts as a different server, since
@@ -234,8 +256,8 @@ impl Plan {
 
     /// Returns the core if it can serve while the other servers are faulty.
     ///
-    /// It must be a proper subset of the servers, and its members that keep their data must form a majority. A server
-    /// that lost its disk does not count, because it rejoins as a new replica, which needs a quorum.
+    /// It must be a proper subset of the servers, and its members that keep their data must include a majority of
+    /// the voters, whichever servers vote. A server that lost its disk does not count, because it rejoins as a new replica, which needs a quorum.
     pub fn viable_core(&self) -> Option<Vec<String>> {
         let core: Vec<String> = self.servers.iter().filter(|name| self.core.contains(name)).cloned().collect();
         let lost = |name: &&String| self.faults.iter().any(|interval| interval.fault.loses_disk_of(name));
@@ -246,7 +268,7 @@ impl Plan {
         if self.faults.iter().any(|interval| is_change(&interval.fault)) {
             return None;
         }
-        (kept > self.servers.len() / 2 && core.len() < self.servers.len()).then_some(core)
+        (self.servers.len() - kept <= (self.fewest_voters() - 1) / 2 && core.len() < self.servers.len()).then_some(core)
     }
 
     /// Describes each part of the plan that will not have its intended effect.
@@ -290,6 +312,8 @@ impl fmt::Display for Plan {
         writeln!(f, "seed {}", self.seed)?;
         writeln!(f, "servers {}", self.servers.join(" "))?;
         write_list(f, "spares", &self.spares)?;
+        write_list(f, "voters", (self.voters != VoterCount::default()).then_some(self.voters))?;
+        write_list(f, "zones", self.zones.iter().map(|zone| zone.join(" ")).reduce(|all, zone| all + " | " + &zone))?;
         writeln!(f, "clients {}", self.clients)?;
         write_list(f, "features", &self.features)?;
         write_list(f, "protocols", &self.protocols)?;

@@ -13,8 +13,9 @@ use super::{Fault, Interval, LEADER, Millis, Plan};
 const OPERATIONS_MAX: u32 = 100_000;
 
 /// The settings apart from those of the mix, for error messages.
-const SETTINGS: &str = "seed servers spares clients features protocols operations skip payload payload-cache \
-    retain-entries segment-bytes cache-bytes election-timeout latency blocking-delay sync-time tick duration core";
+const SETTINGS: &str = "seed servers spares voters zones clients features protocols operations skip payload \
+    payload-cache retain-entries segment-bytes cache-bytes election-timeout latency blocking-delay sync-time tick \
+    duration core";
 
 /// A syntax or range error in plan text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -64,6 +65,8 @@ impl Plan {
                 }
             }
             "spares" => self.spares = names(rest)?,
+            "voters" => self.voters = rest.parse()?,
+            "zones" => self.zones = groups(rest)?,
             "clients" => self.clients = number(rest)?,
             "features" => self.features = variants(rest)?,
             "protocols" if rest.is_empty() => return Err("expected at least one protocol".to_owned()),

@@ -9,7 +9,7 @@ use super::{ClockFault, Fault, LEADER, MembershipFault, Plan};
 const MAJORITY_JUMPS_MAX_MS: u64 = 60_000;
 
 impl Plan {
-    /// Whether the clock faults affect only servers, and fewer than half of the smallest possible membership.
+    /// Whether the clock faults affect only servers, and fewer than half of the fewest possible voters.
     pub(crate) fn wrong_clocks_are_minority(&self) -> bool {
         let (mut named, mut leaders, mut removals) = (BTreeSet::new(), 0, 0);
         for interval in &self.faults {
@@ -27,7 +27,7 @@ impl Plan {
                 _ => {}
             }
         }
-        2 * (named.len() + leaders) + removals < self.servers.len()
+        2 * (named.len() + leaders) + removals < self.fewest_voters()
     }
 
     /// Shortens the clock jumps unless they affect only a minority. Wrong clocks on a majority may fire timers early by

@@ -149,7 +149,13 @@ impl HealthRecorder {
             let is_affected = |set: &Servers| [one, other].iter().all(|host| *host == client || set.contains(*host));
             let affected: Vec<Servers> = sets.extract_if(.., is_affected).collect();
             for host in [one, other].into_iter().filter(|host| *host != client) {
-                sets.extend(affected.iter().map(|set| set.iter().filter(|it| *it != host).cloned().collect()));
+                for set in &affected {
+                    // Keeping subsets too would take time exponential in the number of servers.
+                    let smaller: Servers = set.iter().filter(|it| *it != host).cloned().collect();
+                    if self.is_majority(&smaller) && !sets.iter().any(|larger| smaller.is_subset(larger)) {
+                        sets.insert(smaller);
+                    }
+                }
             }
         }
         sets.retain(|set| self.is_majority(set));

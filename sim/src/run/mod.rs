@@ -238,6 +238,10 @@ impl Runner<'_> {
             self.check_removed_servers_exited(&view)?;
         } else if self.has_partly_reachable_leader() {
             return Ok(());
+        } else {
+            let mut down = self.plan.servers.clone();
+            down.retain(|server| self.hosts.find(server).is_some_and(|at| self.hosts.at(at).down > 0));
+            self.scenario.check_replaced(&view, &down)?;
         }
         self.scenario.check_converged(&view)
     }

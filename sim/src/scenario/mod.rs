@@ -10,6 +10,7 @@ use std::task::{Poll, Waker};
 
 use parking_lot::Mutex;
 use rand::SeedableRng as _;
+use restante_proto::cluster::VoterCount;
 use restante_runtime::event::LogState;
 use restante_runtime::{BoxFuture, Disk, Host};
 
@@ -123,6 +124,15 @@ pub trait Scenario {
     /// What has not converged yet.
     fn check_converged(&self, view: &ClusterView) -> Result<(), String> {
         let _ = view;
+        Ok(())
+    }
+
+    /// Checks that the servers that are `down` have been relieved of the duties that others can take over.
+    ///
+    /// # Errors
+    /// Which duty still waits for one of them.
+    fn check_replaced(&self, view: &ClusterView, down: &[String]) -> Result<(), String> {
+        let _ = (view, down);
         Ok(())
     }
 
@@ -271,7 +281,7 @@ pub struct AdminTask {
     pub deadline: std::time::Duration,
 }
 
-/// An admin operation on a server.
+/// An admin operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AdminAction {
     /// Add the server to the cluster.
@@ -284,31 +294,20 @@ pub enum AdminAction {
     Drain(String),
     /// Let a drained server serve again.
     Undrain(String),
-}
-
-impl AdminAction {
-    /// The server that the operation targets.
-    pub fn server(&self) -> &str {
-        match self {
-            Self::Add(server)
-            | Self::Remove(server)
-            | Self::Transfer(server)
-            | Self::Drain(server)
-            | Self::Undrain(server) => server,
-        }
-    }
+    /// Set the number of voters.
+    SetVoters(VoterCount),
 }
 
 impl std::fmt::Display for AdminAction {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let word = match self {
-            Self::Add(_) => "add",
-            Self::Remove(_) => "remove",
-            Self::Transfer(_) => "transfer",
-            Self::Drain(_) => "drain",
-            Self::Undrain(_) => "undrain",
-        };
-        write!(f, "{word} {}", self.server())
+        match self {
+            Self::Add(server) => write!(f, "add {server}"),
+            Self::Remove(server) => write!(f, "remove {server}"),
+            Self::Transfer(server) => write!(f, "transfer {server}"),
+            Self::Drain(server) => write!(f, "drain {server}"),
+            Self::Undrain(server) => write!(f, "undrain {server}"),
+            Self::SetVoters(count) => write!(f, "voters {count}"),
+        }
     }
 }
 

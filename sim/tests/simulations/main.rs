@@ -24,6 +24,7 @@ mod suite;
 mod support;
 mod time;
 mod timeline;
+mod voters;
 
 /// Simulations make many small allocations, so the tests use the same allocator as the `restante-sim` binary.
 #[global_allocator]

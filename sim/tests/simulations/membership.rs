@@ -10,7 +10,7 @@ fn passes(text: &str) -> Outcome {
 }
 
 /// Counts the operator's completed orders.
-fn done(outcome: &Outcome) -> usize {
+pub(crate) fn done(outcome: &Outcome) -> usize {
     let is_done = |what: &Observation| matches!(what, Observation::AdminFinished { how, .. } if how == "done");
     outcome.history.entries.iter().filter(|entry| is_done(&entry.observation)).count()
 }
@@ -20,12 +20,12 @@ fn snapshots(outcome: &Outcome) -> usize {
     lines_with(outcome, " snapshot.installed ")
 }
 
-fn lines_with(outcome: &Outcome, text: &str) -> usize {
+pub(crate) fn lines_with(outcome: &Outcome, text: &str) -> usize {
     outcome.lines.iter().filter(|line| line.contains(text)).count()
 }
 
 /// Returns the final voters. It uses the highest index, because a lagging server may report an older entry later.
-fn voters(outcome: &Outcome) -> String {
+pub(crate) fn voters(outcome: &Outcome) -> String {
     let reports = outcome.lines.iter().filter_map(|line| {
         let (index, rest) = line.split_once(" index=")?.1.split_once(" voters=")?;
         Some((index.parse::<u64>().ok()?, rest.split(' ').next()?.to_owned()))

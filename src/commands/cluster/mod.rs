@@ -31,6 +31,7 @@ use supervisor::Supervisor;
 Examples:
   restante cluster                      servers a, b and c on ports 8080, 8081 and 8082
   restante cluster --ports 9001,9002,9003,9004,9005 --data /tmp/five
+  RESTANTE_VOTERS=3 restante cluster --ports 9001,9002,9003,9004     three voters and a non-voter
   restante cluster restart --rolling    from another terminal: restart the servers one at a time"
 )]
 pub struct Cluster {

@@ -128,10 +128,10 @@ async fn drain(client: &Client, name: &Name, alone: bool) -> Result<bool, Failur
     }
 }
 
-/// Whether the server `name` is a voter that has caught up and knows the leader.
+/// Whether the server `name` has caught up, knows the leader, and has a vote if one is due.
 fn has_caught_up(view: &ClusterView, name: &Name) -> bool {
     view.server(name).is_some_and(|row| {
-        row.voter
+        !view.awaits_vote(row)
             && row.state != ServerState::CatchingUp
             && row.lag.is_some_and(|lag| lag <= CAUGHT_UP_MAX_LAG)
             && row.details.as_ref().is_some_and(|own| own.leader.is_some())

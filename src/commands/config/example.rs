@@ -61,6 +61,8 @@ const SAMPLES: &[(&str, &str)] = &[
     ("producer-idle-timeout", "\"1h\""),
     ("idempotency-window", "\"24h\""),
     ("max-feature-level", "1"),
+    ("zone", "\"eu-west-1a\""),
+    ("voters", "5"),
     ("threads", "2"),
     ("log", "\"info,restante_broker::raft=debug\""),
 ];

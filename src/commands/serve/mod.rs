@@ -17,7 +17,8 @@ use std::time::Duration;
 
 use clap::Args;
 use restante_broker::{ServerError, Settings};
-use restante_proto::{FeatureLevel, Quotas, limits};
+use restante_proto::cluster::VoterCount;
+use restante_proto::{FeatureLevel, Name, Quotas, limits};
 use restante_runtime::{Disk as _, Host, RealDisk, RealNetwork};
 use restante_server::Server;
 use restante_storage::{OpenError, is_secured, set_secured};
@@ -73,6 +74,17 @@ pub struct Serve {
     #[command(flatten)]
     mqtt: MqttArgs,
 
+    /// This server's failure domain, such as a rack or an availability zone. The voters are spread over the zones
+    #[arg(long, value_name = "LABEL", env = "RESTANTE_ZONE", value_parser = values::zone, help_heading = "Elections")]
+    zone: Option<Name>,
+    /// How many servers of a new cluster vote: 3 or 5. Any others are non-voters. `restante server voters` changes it
+    /// later [default: 5]
+    #[arg(long, value_name = "N", env = "RESTANTE_VOTERS", help_heading = "Elections")]
+    voters: Option<VoterCount>,
+    /// A non-voter replaces a voter that has been unreachable or behind for this long
+    #[arg(long, value_name = "DURATION", env = "RESTANTE_VOTER_TIMEOUT", default_value = "5m",
+          value_parser = values::duration, help_heading = "Elections")]
+    voter_timeout: Duration,
     /// Interval between the leader's heartbeats
     #[arg(long, value_name = "DURATION", env = "RESTANTE_HEARTBEAT", default_value = "100ms",
           value_parser = values::duration, help_heading = "Elections")]
@@ -265,6 +277,8 @@ impl Serve {
         self.transport.apply(&mut settings, self.insecure)?;
         self.proxy.apply(&mut settings);
         self.mqtt.apply(&mut settings);
+        settings.zone.clone_from(&self.zone);
+        (settings.max_voters, settings.voter_timeout) = (self.voters, self.voter_timeout);
         settings.heartbeat = self.heartbeat;
         settings.election_timeout = self.election_timeout;
         settings.connections = self.connections;

@@ -1,11 +1,12 @@
 //! `restante server`: cluster membership, draining and leadership transfer.
 
 mod progress;
+mod voters;
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use restante_client::cluster::{ClusterView, ServerState, ServerView};
+use restante_client::cluster::{ClusterView, ServerState, ServerView, VoterCount};
 use restante_client::{Client, Error};
 use restante_http::json;
 use restante_proto::health::Impairment;
@@ -28,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A server that lags by at most this many log entries counts as caught up.
 pub const CAUGHT_UP_MAX_LAG: u64 = 64;
 
-/// List, add, remove and drain servers, or transfer leadership.
+/// List, add, remove and drain servers, transfer leadership, or set the number of voters.
 ///
 /// Membership changes one step at a time, using Raft joint consensus. All subcommands are idempotent.
 #[derive(Debug, Args)]
@@ -50,15 +51,15 @@ pub struct Server {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// List the servers with their role, voter status and replication lag
+    /// List the servers with their role, voter status, zone and replication lag
     List {
         #[command(flatten)]
         output: Output,
     },
-    /// Add a server to the cluster and wait until it is a voter
+    /// Add a server to the cluster and wait until it has caught up
     ///
     /// Start the new server with an empty data directory and a --cluster list containing itself and at least one
-    /// member. It joins as a learner and becomes a voter once it has caught up.
+    /// member. Once it has caught up, it becomes a voter if the cluster has too few, and is a non-voter otherwise.
     #[command(after_long_help = "\
 Example:
   restante server add d=127.0.0.1:8083
@@ -67,7 +68,7 @@ Example:
         /// Name and address of the new server, as NAME=HOST:PORT
         #[arg(value_name = "NAME=ADDRESS", value_parser = values::server)]
         server: ServerAddress,
-        /// Return without waiting for the server to become a voter
+        /// Return without waiting for the server to catch up
         #[arg(long)]
         no_wait: bool,
         #[command(flatten)]
@@ -97,9 +98,23 @@ Example:
         #[command(flatten)]
         output: Output,
     },
+    /// Set how many servers vote, and wait until they do
+    ///
+    /// The other servers are non-voters: they hold all data and serve clients, but no commit waits for them. Three voters
+    /// tolerate the loss of one, and five the loss of two. In a smaller cluster, every server votes.
+    Voters {
+        /// 3 or 5
+        #[arg(value_name = "N")]
+        count: VoterCount,
+        /// Return without waiting for servers to be promoted or demoted
+        #[arg(long)]
+        no_wait: bool,
+        #[command(flatten)]
+        output: Output,
+    },
     /// Move clients and leadership off a server, so it can be stopped safely
     ///
-    /// A drained server remains a voter. It stays drained across restarts, until `undrain`. The drain is rejected if no
+    /// A drained server keeps its vote. It stays drained across restarts, until `undrain`. The drain is rejected if no
     /// other server can take over.
     Drain {
         /// Server name
@@ -125,7 +140,7 @@ Example:
 #[derive(Serialize)]
 struct Outcome<'a> {
     server: &'a str,
-    /// `added`, `voter`, `removed`, `leader`, `drained` or `serving`.
+    /// `added`, `voter`, `non_voter`, `removed`, `leader`, `drained` or `serving`.
     state: &'static str,
 }
 
@@ -166,6 +181,7 @@ impl Server {
                 done.map_err(|error| failed(error, "transfer leadership to", server))?;
                 output.print(&Outcome { server, state: "leader" }, |_| format!("{server} is the leader"))
             }
+            Command::Voters { count, no_wait, output } => voters::set(connection, *count, !no_wait, *output).await,
             Command::Drain { server, no_wait, output } => drain(connection, server, !no_wait, *output).await,
             Command::Undrain { server, output } => {
                 let done =
@@ -217,6 +233,7 @@ async fn list(connection: &Connection, output: Output) -> Result<(), Failure> {
             printable(&row.address),
             role(row),
             if row.voter { "yes" } else { "no" }.to_owned(),
+            row.zone.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string),
             state(row),
             number(row.details.as_ref().map(|own| own.sessions)),
             number(row.lag),
@@ -227,6 +244,7 @@ async fn list(connection: &Connection, output: Output) -> Result<(), Failure> {
         ("ADDRESS", Align::Left),
         ("ROLE", Align::Left),
         ("VOTER", Align::Left),
+        ("ZONE", Align::Left),
         ("STATE", Align::Left),
         ("CLIENTS", Align::Right),
         ("LAG", Align::Right),
@@ -241,28 +259,31 @@ async fn add(connection: &Connection, server: &ServerAddress, wait: bool, output
     done.map_err(|error| failed(error, "add", name))?;
     if !wait {
         return output.print(&Outcome { server: name, state: "added" }, |_| {
-            format!(
-                "{name} was added; start it with an empty data directory, and it will catch up and become \
-                 a voter"
-            )
+            format!("{name} was added; start it with an empty data directory, and it will catch up")
         });
     }
     let mut progress = Progress::new();
-    loop {
+    let votes = loop {
         let view = fetch_view(connection, false).await;
         let message = match view.as_ref().map(|view| (view, view.server(name))) {
-            Ok((_, Some(row))) if row.voter => break,
+            Ok((_, Some(row))) if row.voter => break true,
+            Ok((view, Some(row))) if !view.awaits_vote(row) && has_caught_up(row) => break false,
             Ok((view, row)) => join_progress(view, row, server),
             Err(failure) => failure.text.clone(),
         };
         progress.update(&message);
         runtime::sleep(POLL_INTERVAL).await;
-    }
+    };
     progress.finish();
-    output.print(&Outcome { server: name, state: "voter" }, |_| format!("{name} is a voting member of the cluster"))
+    let (state, kind) = if votes { ("voter", "voting") } else { ("non_voter", "non-voting") };
+    output.print(&Outcome { server: name, state }, |_| format!("{name} is a {kind} member of the cluster"))
 }
 
-/// Describes how far a newly added server is from becoming a voter.
+fn has_caught_up(row: &ServerView) -> bool {
+    matches!(row.state, ServerState::Serving | ServerState::DiskFull | ServerState::Drained)
+}
+
+/// Describes how far a newly added server is from having joined.
 fn join_progress(view: &ClusterView, row: Option<&ServerView>, server: &ServerAddress) -> String {
     let ServerAddress { name, address } = server;
     match row {
@@ -291,7 +312,8 @@ fn join_progress(view: &ClusterView, row: Option<&ServerView>, server: &ServerAd
         Some(row) if !row.state.is_reachable() => format!("{name} has joined but is unreachable"),
         Some(row) => match row.lag {
             Some(lag) if lag > 0 => format!("{name} is catching up: {lag} entries behind"),
-            _ => format!("{name} has caught up; promoting it to voter"),
+            _ if view.awaits_vote(row) => format!("{name} has caught up; promoting it to voter"),
+            _ => format!("{name} has caught up; waiting for it to serve clients"),
         },
     }
 }
@@ -408,10 +430,8 @@ fn quorum_warning(view: &ClusterView, server: &Name) -> Option<String> {
 
 /// Warns if no majority with free disk space remains without `server`.
 fn space_warning(view: &ClusterView, server: &Name) -> Option<String> {
-    let is_full_voter = |row: &&ServerView| {
-        let has = |impairment| row.impairments.contains(&impairment);
-        row.name != *server && has(Impairment::DiskFull) && !has(Impairment::Learner)
-    };
+    let is_full_voter =
+        |row: &&ServerView| row.name != *server && row.voter && row.impairments.contains(&Impairment::DiskFull);
     let full = Vec::from_iter(view.servers.iter().filter(is_full_voter).map(|row| row.name.as_str()));
     (other_voters(view, server) as usize <= view.voters as usize / 2 + full.len()).then(|| {
         format!("sends are rejected while it is stopped, so free disk space on {} before the restart", full.join(", "))
@@ -439,7 +459,7 @@ mod tests {
         assert!(join_progress(&view, Some(&added), &server).contains("first restart a with a reachable address"));
         view.servers.iter_mut().for_each(|row| row.address = format!("{}:1", row.name));
         let with = |state, replica_id, lag| {
-            let row = ServerView { state, replica_id, lag, ..view.servers[2].clone() };
+            let row = ServerView { state, replica_id, lag, voter: false, ..view.servers[2].clone() };
             join_progress(&view, Some(&row), &server)
         };
         let start = with(ServerState::NotStarted, None, None);

@@ -95,6 +95,8 @@ const WIDE_COLUMNS: [Column; 6] = [
     ("REPLICA", Align::Right, |server| Some(server.replica_id?.to_string())),
 ];
 
+const ZONE_COLUMN: Column = ("ZONE", Align::Left, |server| server.zone.as_ref().map(ToString::to_string));
+
 const DIGEST_COLUMN: Column = ("STATE DIGEST", Align::Left, |server| Some(format!("{:016x}", own(server)?.digest?)));
 
 const IMPAIRMENTS_COLUMN: Column = ("RANKED LOWER BECAUSE", Align::Left, |server| {
@@ -111,7 +113,7 @@ fn table(view: &ClusterView, is_wide: bool) -> String {
     let mut columns = COLUMNS.to_vec();
     columns.extend(WIDE_COLUMNS.into_iter().filter(|_| is_wide));
     let is_used = |(.., cell): &Column| view.servers.iter().any(|server| cell(server).is_some());
-    columns.extend([DIGEST_COLUMN, IMPAIRMENTS_COLUMN].into_iter().filter(is_used));
+    columns.extend([ZONE_COLUMN, DIGEST_COLUMN, IMPAIRMENTS_COLUMN].into_iter().filter(is_used));
     let row = |server| columns.iter().map(|(.., cell)| cell(server).unwrap_or_else(|| "-".to_owned())).collect();
     let titles: Vec<_> = columns.iter().map(|(title, align, _)| (*title, *align)).collect();
     render_columns(&titles, &view.servers.iter().map(row).collect::<Vec<_>>())
@@ -121,7 +123,9 @@ fn table(view: &ClusterView, is_wide: bool) -> String {
 pub fn role(server: &ServerView) -> String {
     match own(server) {
         Some(own) if own.role == "leader" && own.leader.is_none() => "leader, isolated".to_owned(),
+        Some(own) if own.role == "non_voter" => "non-voter".to_owned(),
         Some(own) => printable(&own.role),
+        None if !server.voter && server.replica_id.is_some() => "non-voter".to_owned(),
         None => "-".to_owned(),
     }
 }

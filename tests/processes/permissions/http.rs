@@ -191,6 +191,7 @@ fn administration() -> Vec<Case> {
         ("DELETE /v1/servers/{server}", NONE, cluster_admin().may_fail()),
         ("PUT /v1/servers/{server}/drain", NONE, cluster_admin().may_fail()),
         ("DELETE /v1/servers/{server}/drain", NONE, cluster_admin().may_fail()),
+        ("PUT /v1/voters", json!({ "max_voters": 5 }), cluster_admin()),
         ("PUT /v1/leader", json!({ "server": "{server}" }), cluster_admin().may_fail()),
         ("PATCH /v1/quotas", json!({ "inbox_bytes": 1 << 30 }), cluster_admin()),
         ("POST /v1/backups", NONE, cluster_admin()),

@@ -160,6 +160,7 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         Command::Ack { registration, epoch, up_to: Offset(1), ranges: Vec::new(), request_id: Some(request_id), name: Some(name) },
         Operation::Membership(MembershipChange::SetDrained { server: server.parse().expect("a name"), drained: true }).command(request_id),
         Command::DeclareFeatureLevel { supported: FeatureLevel::INITIAL },
+        Command::DeclareZone { zone: None },
         Command::RaiseFeatureLevel { level: FeatureLevel::INITIAL },
         Command::Receive { request_id, queue, max_messages: 1, max_bytes: 1, lease_ms: None, label: ConsumerLabel::default() },
         Command::AdvanceSchedule(ScheduleStep { schedule: Id(1), revision: 0, missed: None, occurrences: Vec::new(), next: None }),

@@ -708,6 +708,7 @@ class ServerInfo:
     server: ServerAddress
     replica_id: int | None
     voter: bool
+    zone: str | None
     reachable: bool
     lag: int | None
     """How many log entries it is behind. Only the leader reports this."""
@@ -764,7 +765,7 @@ class Status:
     server: str
     cluster: Annotated[str | None, lambda data: hexadecimal(data["cluster"], 32)]
     replica_id: int | None
-    role: Literal["leader", "follower", "candidate", "learner", "joining", "bootstrapping"]
+    role: Literal["leader", "follower", "candidate", "non_voter", "joining", "bootstrapping"]
     leader: str | None
     term: int
     last_index: int

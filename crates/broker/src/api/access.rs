@@ -119,6 +119,7 @@ fn check_command(checker: &mut Checker<'_>, command: &Command<'_>, content: &[u8
         | Command::AdvanceSchedule(_)
         | Command::ConsumerLost { .. }
         | Command::DeclareFeatureLevel { .. }
+        | Command::DeclareZone { .. }
         | Command::RaiseFeatureLevel { .. }
         | Command::ReassignClients { .. }
         | Command::ActAs(_)

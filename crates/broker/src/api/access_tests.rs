@@ -185,6 +185,7 @@ async fn not_even_an_administrator_can_submit_the_commands_of_servers() {
             closed_by_client: true,
         },
         Command::DeclareFeatureLevel { supported: FeatureLevel(2) },
+        Command::DeclareZone { zone: None },
         Command::RaiseFeatureLevel { level: FeatureLevel(2) },
         Operation::Membership(MembershipChange::RemoveServer { server: "b".parse().expect("a name"), force: false })
             .command(1),

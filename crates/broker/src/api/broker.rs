@@ -25,8 +25,8 @@ use crate::monitoring::usage::Usage;
 use crate::pool::{FairPool, Holder, Turns};
 
 /// Connections allowed beyond the limit, for peers and for clients that only get an error. Any more are closed
-/// immediately.
-const EXTRA_CONNECTIONS: usize = 2 * limits::SERVERS_MAX;
+/// immediately. Every other server keeps three open to the leader.
+const EXTRA_CONNECTIONS: usize = 4 * limits::SERVERS_MAX;
 
 /// Maximum number of connections to the peer port that have not authenticated.
 const UNAUTHENTICATED_PEERS_MAX: usize = 64;

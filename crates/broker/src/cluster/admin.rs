@@ -43,7 +43,9 @@ pub(crate) async fn change_membership(
         MembershipChange::AddServer { address, .. } if !is_address(address) => {
             Err(ErrorCode::Malformed("invalid server address: expected HOST:PORT".to_owned()))
         }
-        MembershipChange::AddServer { .. } | MembershipChange::SetDrained { drained: false, .. } => propose().await,
+        MembershipChange::AddServer { .. }
+        | MembershipChange::SetDrained { drained: false, .. }
+        | MembershipChange::SetVoters(_) => propose().await,
         MembershipChange::RemoveServer { server, force: true } => {
             propose().await?;
             wait_until(FORCED_REMOVAL_TIMEOUT, || !has_removed_member(replica, server)).await.or(Ok(()))

@@ -1,4 +1,4 @@
-//! Keeps this server's address in the replicated server list up to date, and publishes that list to clients.
+//! Keeps this server's address and zone in the replicated server list up to date, and publishes that list to clients.
 //!
 //! This module also detects a data directory that was cloned or rolled back.
 
@@ -28,7 +28,7 @@ pub(crate) struct AddressAnnouncer {
     logged: bool,
     /// The version of the server list last published to clients.
     published_version: u64,
-    /// The batch that holds the last address update.
+    /// The batch that holds the last update of the address or the zone.
     last_batch: u64,
 }
 
@@ -57,10 +57,11 @@ impl AddressAnnouncer {
             replica.store.failure.mark_untrusted(CLONED_DISK_REASON);
         }
         let (server, address) = (&replica.me.name, replica.settings.address());
-        let address_matches = {
+        let zone = replica.settings.zone.as_deref();
+        let (address_matches, zone_matches) = {
             let state = replica.store.state_machine.lock();
             let own = state.server(server).filter(|listed| listed.replica_id == Some(replica.me.replica_id));
-            own.map(|listed| listed.address == address)
+            own.map(|listed| (listed.address == address, listed.zone.as_deref() == zone)).unzip()
         };
         if address_matches == Some(false) && !std::mem::replace(&mut self.logged, true) {
             tracing::info!(%address, "this server's address has changed; announcing it to the cluster");
@@ -72,6 +73,8 @@ impl AddressAnnouncer {
         if address_matches == Some(false) {
             let join = Command::Join { server, address, disk: replica.disk.id };
             registry.propose_unless_pending(&mut self.last_batch, &join);
+        } else if zone_matches == Some(false) {
+            registry.propose_unless_pending(&mut self.last_batch, &Command::DeclareZone { zone });
         } else {
             // A snapshot may have changed the list.
             publish_server_list(replica, registry);

@@ -6,6 +6,8 @@
 //! no record joins instead: the log allocates a replica id, and the leader adds it as a learner and later swaps it for
 //! the server's old replica.
 //!
+//! All initial members start as voters. The first leader demotes those beyond the configured number.
+//!
 //! A server with quarantined data does not count as empty, so it blocks bootstrap. The one exception: if all other
 //! servers in its record still have their original disks and belong to no cluster, the record was never adopted.
 //!
@@ -225,7 +227,8 @@ fn initial_settings(own: &Settings, answers: &[(&ServerAddress, io::Result<Boots
         Ok(BootstrapReply::Empty { supported, .. }) => Some(*supported),
         _ => None,
     });
-    InitialSettings { quotas: own.quotas, feature_level: levels.fold(own.max_feature_level, Ord::min) }
+    let feature_level = levels.fold(own.max_feature_level, Ord::min);
+    InitialSettings { quotas: own.quotas, feature_level, max_voters: own.max_voters.unwrap_or_default() }
 }
 
 /// Chooses the address to probe: the configured one, alternating with the one that the server announced.

@@ -55,7 +55,7 @@ async fn settled<T>(replica: &Replica, check: impl Fn() -> Result<T, ErrorCode>)
     if verdict.leader == Some(replica.me.replica_id) { check() } else { Err(ErrorCode::NoLeader) }
 }
 
-/// Checks that a quorum remains reachable without `server`.
+/// Checks that a quorum remains reachable without `server`, whose vote may pass to a non-voter.
 fn check_removal(replica: &Replica, server: &Name) -> Result<(), ErrorCode> {
     {
         let state = replica.store.state_machine.lock();
@@ -71,6 +71,15 @@ fn check_removal(replica: &Replica, server: &Name) -> Result<(), ErrorCode> {
     for id in membership.voter_ids().filter(|id| membership.get_node(id).is_some_and(|m| m.name != *server)) {
         voters += 1;
         reachable += u64::from(id == replica.me.replica_id || replica.verdict().reaches(id));
+    }
+    let is_spare = |row: &ServerInfo| {
+        let is_caught_up = row.reachable && !row.impairments.contains(&Impairment::Behind);
+        let has_old_vote =
+            membership.voter_ids().any(|id| membership.get_node(&id).is_some_and(|m| m.name == row.server.name));
+        row.server.name != *server && is_caught_up && !has_old_vote
+    };
+    if voters < membership.voter_ids().count() as u64 && replica.servers().iter().any(is_spare) {
+        (voters, reachable) = (voters + 1, reachable + 1);
     }
     if reachable > voters / 2 { Ok(()) } else { Err(ErrorCode::WouldLoseQuorum { voters, reachable }) }
 }

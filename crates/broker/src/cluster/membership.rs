@@ -1,8 +1,8 @@
 //! Reconciles Raft membership with the replicated server list.
 //!
-//! The leader adds each new replica as a learner, promotes it in place of the server's old replica once it has caught
-//! up, and removes the voters of removed servers. It makes one change at a time, by joint consensus. Each step is
-//! derived from the current state alone, so a new leader continues where the old one stopped.
+//! The leader adds each new replica as a learner, removes the learners that are retired, and changes the voters as
+//! [`Group`] decides. A non-voter stays a learner. The leader makes one change at a time, by joint consensus. Each step
+//! is derived from the current state alone, so a new leader continues where the old one stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,12 +10,16 @@ use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft_rt::watch::WatchReceiver as _;
+use restante_proto::cluster::Severity;
+use restante_proto::health::Impairment;
 use restante_proto::{Name, ReplicaId};
 use restante_runtime as runtime;
 use restante_runtime::Event;
 use restante_runtime::event::MembershipStep;
 use restante_state::ServerEntry;
 
+use crate::cluster::voters::{Candidate, Change, Group};
+use crate::controller::{Standing, Verdict};
 use crate::raft::Member;
 use crate::replica::Replica;
 
@@ -26,7 +30,8 @@ pub(crate) async fn reconcile(replica: Arc<Replica>) {
     let mut failed = None;
     loop {
         runtime::sleep(RECONCILE_INTERVAL).await;
-        let Some(step) = current_view(&replica).and_then(|view| view.next_step()) else { continue };
+        let Some(view) = current_view(&replica) else { continue };
+        let Some(step) = view.next_step() else { continue };
         runtime::observe(|| Event::MembershipChange(step.kind()));
         let raft = &replica.raft;
         let done = match &step {
@@ -34,17 +39,15 @@ pub(crate) async fn reconcile(replica: Arc<Replica>) {
                 tracing::debug!(server = %member.name, replica_id, "adding a new replica as a learner");
                 raft.add_learner(*replica_id, member.clone(), false).await.map(drop)
             }
-            Step::Promote { voters, server, replica_id } => {
-                tracing::debug!(%server, replica_id, "learner caught up; promoting it to voter");
-                raft.change_membership(ChangeMembers::ReplaceAllVoters(voters.clone()), false).await.map(drop)
-            }
-            Step::Remove { voters, server, replica_id } => {
-                tracing::debug!(%server, replica_id, "removing the voter of a removed server");
-                raft.change_membership(ChangeMembers::ReplaceAllVoters(voters.clone()), false).await.map(drop)
+            Step::ChangeVoters(change) => {
+                tracing::debug!(?change, "changing the voters");
+                let stay_as_learners = view.leaving(change).any(|it| !it.is_retired);
+                let voters = ChangeMembers::ReplaceAllVoters(change.voters.clone());
+                raft.change_membership(voters, stay_as_learners).await.map(|_| report(&replica, &view, change))
             }
             Step::FinishJoint => {
                 tracing::info!("completing an interrupted membership change");
-                raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), false).await.map(drop)
+                raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), true).await.map(drop)
             }
             Step::RemoveLearners { learners } => {
                 raft.change_membership(ChangeMembers::RemoveNodes(learners.clone()), false).await.map(drop)
@@ -59,26 +62,42 @@ pub(crate) async fn reconcile(replica: Arc<Replica>) {
     }
 }
 
+/// Records why a vote has moved. Every server records the promotions and demotions, but only the leader knows the cause.
+fn report(replica: &Replica, view: &MembershipView, change: &Change) {
+    let successor = view.group.members.iter().find(|it| !it.votes && change.voters.contains(&it.id));
+    let Some((old, new)) = view.leaving(change).next().zip(successor) else { return };
+    let (severity, cause) = match change.kind {
+        MembershipStep::ReplaceLost => {
+            (Severity::Warning, format!("it was unreachable or behind for {:?}", replica.settings.voter_timeout))
+        }
+        MembershipStep::Spread => (Severity::Info, "that spreads the voters over the zones".to_owned()),
+        _ => return,
+    };
+    let message = format!("{} was replaced as a voter by {}: {cause}", old.server, new.server);
+    replica.record(severity, "voter_replaced", &old.server, message);
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Step {
     /// Add a new replica as a learner.
-    AddLearner { replica_id: ReplicaId, member: Member },
-    /// Make a caught-up learner a voter, replacing its server's old replica.
-    Promote { voters: BTreeSet<ReplicaId>, server: Name, replica_id: ReplicaId },
-    /// Remove the voter of a removed server.
-    Remove { voters: BTreeSet<ReplicaId>, server: Name, replica_id: ReplicaId },
+    AddLearner {
+        replica_id: ReplicaId,
+        member: Member,
+    },
+    ChangeVoters(Change),
     /// Complete a joint configuration left by a previous leader.
     FinishJoint,
-    /// Remove learners that were replaced or removed before their promotion.
-    RemoveLearners { learners: BTreeSet<ReplicaId> },
+    /// Remove learners whose disks were replaced or whose servers were removed.
+    RemoveLearners {
+        learners: BTreeSet<ReplicaId>,
+    },
 }
 
 impl Step {
     fn kind(&self) -> MembershipStep {
         match self {
             Self::AddLearner { .. } => MembershipStep::AddLearner,
-            Self::Promote { .. } => MembershipStep::Promote,
-            Self::Remove { .. } => MembershipStep::RemoveVoter,
+            Self::ChangeVoters(change) => change.kind,
             Self::FinishJoint => MembershipStep::FinishJoint,
             Self::RemoveLearners { .. } => MembershipStep::RemoveLearners,
         }
@@ -86,27 +105,24 @@ impl Step {
 }
 
 /// The Raft membership and the server list, as the leader sees them.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 struct MembershipView {
-    me: ReplicaId,
     /// Whether the configuration is joint.
     joint: bool,
-    voters: BTreeSet<ReplicaId>,
-    /// Voters and learners.
-    members: BTreeMap<ReplicaId, Name>,
-    /// Reachable replicas that are caught up, including the leader.
-    caught_up: BTreeSet<ReplicaId>,
+    group: Group,
     listed: BTreeMap<Name, ServerEntry>,
 }
 
 /// Builds the view. Returns `None` unless this server is an established leader.
 fn current_view(replica: &Replica) -> Option<MembershipView> {
-    let verdict = replica.verdict();
-    if !replica.raft.is_leader() || verdict.leader != Some(replica.me.replica_id) {
+    let (verdict, leader) = (replica.verdict(), replica.me.replica_id);
+    if !replica.raft.is_leader() || verdict.leader != Some(leader) {
         return None;
     }
-    let listed =
-        replica.store.state_machine.lock().servers().map(|(name, known)| (name.clone(), known.clone())).collect();
+    let (listed, max_voters): (BTreeMap<_, _>, _) = {
+        let state = replica.store.state_machine.lock();
+        (state.servers().map(|(name, known)| (name.clone(), known.clone())).collect(), state.max_voters().get())
+    };
     let applied = replica.store.applied().0;
     let metrics = replica.raft.metrics();
     let metrics = metrics.borrow_watched();
@@ -115,73 +131,53 @@ fn current_view(replica: &Replica) -> Option<MembershipView> {
         return None;
     }
     let membership = metrics.membership_config.membership();
-    let caught_up = verdict.peers.iter().filter(|(_, peer)| peer.is_caught_up());
-    Some(MembershipView {
-        me: replica.me.replica_id,
-        joint: membership.get_joint_config().len() > 1,
-        voters: membership.voter_ids().collect(),
-        members: membership.nodes().map(|(id, member)| (*id, member.name.clone())).collect(),
-        caught_up: caught_up.map(|(id, _)| *id).chain([replica.me.replica_id]).collect(),
-        listed,
-    })
+    let voters: BTreeSet<ReplicaId> = membership.voter_ids().collect();
+    let describe = |(id, member): (&ReplicaId, &Member)| {
+        candidate(&verdict, *id, &member.name, listed.get(&member.name), voters.contains(id))
+    };
+    let group = Group { leader, max_voters, members: membership.nodes().map(describe).collect() };
+    Some(MembershipView { joint: membership.get_joint_config().len() > 1, group, listed })
+}
+
+/// Describes the replica `id` by the leader's `verdict`.
+fn candidate(verdict: &Verdict, id: ReplicaId, server: &Name, entry: Option<&ServerEntry>, votes: bool) -> Candidate {
+    let peer = verdict.peers.get(&id).cloned().unwrap_or_default();
+    let is_harmless = |it: &Impairment| matches!(it, Impairment::Learner | Impairment::Deposed);
+    Candidate {
+        id,
+        server: server.clone(),
+        zone: entry.and_then(|entry| entry.zone.clone()),
+        votes,
+        is_retired: entry.is_none_or(|entry| entry.replica_id != Some(id)),
+        is_caught_up: verdict.leader == Some(id) || peer.is_caught_up(),
+        is_lost: peer.standing == Standing::Lost,
+        is_fit: peer.standing == Standing::Steady && peer.impairments.iter().all(is_harmless),
+    }
 }
 
 impl MembershipView {
-    fn is_wanted(&self, replica_id: ReplicaId) -> bool {
-        self.listed.values().any(|server| server.replica_id == Some(replica_id))
-    }
-
     fn next_step(&self) -> Option<Step> {
         if self.joint {
             return Some(Step::FinishJoint);
         }
-        let learners = self.members.keys().filter(|id| !self.voters.contains(id) && !self.is_wanted(**id));
-        let learners: BTreeSet<ReplicaId> = learners.copied().collect();
+        let retired = self.group.members.iter().filter(|it| it.is_retired && !it.votes);
+        let learners: BTreeSet<ReplicaId> = retired.map(|it| it.id).collect();
         if !learners.is_empty() {
             return Some(Step::RemoveLearners { learners });
         }
-        self.step_for_new_replica().or_else(|| self.step_for_removed_server())
-    }
-
-    /// Whether a majority of `voters` is caught up. A change that cannot commit would block all later entries.
-    fn has_quorum(&self, voters: &BTreeSet<ReplicaId>) -> bool {
-        voters.intersection(&self.caught_up).count() > voters.len() / 2
+        self.step_for_new_replica().or_else(|| self.group.next_change().map(Step::ChangeVoters))
     }
 
     fn step_for_new_replica(&self) -> Option<Step> {
-        for (name, server) in &self.listed {
-            let Some(replica_id) = server.replica_id.filter(|id| !self.voters.contains(id)) else { continue };
-            if !self.members.contains_key(&replica_id) {
-                let member = Member { name: name.clone(), address: server.address.clone(), settings: None };
-                return Some(Step::AddLearner { replica_id, member });
-            }
-            let others = self.voters.iter().filter(|id| self.members.get(id) != Some(name)).copied();
-            let voters = others.chain([replica_id]).collect();
-            if self.caught_up.contains(&replica_id) && self.has_quorum(&voters) {
-                return Some(Step::Promote { voters, server: name.clone(), replica_id });
-            }
-        }
-        None
+        self.listed.iter().find_map(|(name, server)| {
+            let replica_id = server.replica_id.filter(|id| self.group.members.iter().all(|it| it.id != *id))?;
+            let member = Member { name: name.clone(), address: server.address.clone(), settings: None };
+            Some(Step::AddLearner { replica_id, member })
+        })
     }
 
-    fn step_for_removed_server(&self) -> Option<Step> {
-        // A removed leader hands over, and its successor removes its vote.
-        let mut unwanted = self.voters.iter().filter(|id| !self.is_wanted(**id) && **id != self.me);
-        // A voter with a pending replacement stays until that is promoted, because it may hold entries that others
-        // lost.
-        let has_successor = |id: &ReplicaId| {
-            let server = self.members.get(id).and_then(|name| self.listed.get(name));
-            server.and_then(|server| server.replica_id).is_some_and(|newer| !self.voters.contains(&newer))
-        };
-        let replica_id = *unwanted.find(|id| !has_successor(id))?;
-        let voters: BTreeSet<ReplicaId> = self.voters.iter().copied().filter(|id| *id != replica_id).collect();
-        if !self.has_quorum(&voters) {
-            return None;
-        }
-        let server = self.members.get(&replica_id)?.clone();
-        Some(Step::Remove { voters, server, replica_id })
+    /// The voters that lose their vote by `change`.
+    fn leaving(&self, change: &Change) -> impl Iterator<Item = &Candidate> {
+        self.group.members.iter().filter(|it| it.votes && !change.voters.contains(&it.id))
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -9,3 +9,4 @@ pub(crate) mod leader;
 pub(crate) mod membership;
 pub(crate) mod reassignment;
 pub(crate) mod takeover;
+mod voters;

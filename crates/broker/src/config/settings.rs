@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use restante_proto::cluster::VoterCount;
 use restante_proto::quota::ClusterQuota;
 use restante_proto::{BadName, FeatureLevel, Name, NameKind, Quotas, ServerAddress, limits};
 use restante_runtime::tls::ServerTls;
@@ -37,6 +38,13 @@ pub struct Settings {
     pub listen: String,
     /// The cluster's servers, including this one.
     pub cluster: Vec<ServerAddress>,
+    /// The server's failure domain, such as a rack or an availability zone. The leader spreads the voters over zones.
+    pub zone: Option<Name>,
+    /// How many servers of a newly bootstrapped cluster vote, if the operator has said so. An existing cluster keeps its
+    /// own number.
+    pub max_voters: Option<VoterCount>,
+    /// A non-voter replaces a voter that has been unreachable or behind for this long.
+    pub voter_timeout: Duration,
     /// The server's certificates, for clients, other servers or both. `None` if all connections are in plain text.
     pub tls: Option<ServerTls>,
     /// Whether clients reach the server through a proxy that terminates TLS.
@@ -134,6 +142,9 @@ pub enum SettingsError {
         /// The duplicated name or address.
         what: String,
     },
+    /// The cluster list is too long.
+    #[error("--cluster lists {0} servers, but a cluster has at most {max}", max = limits::SERVERS_MAX)]
+    TooManyServers(usize),
     /// A server's address has no peer port.
     #[error("the port of {address} plus --peer-port-offset {offset} exceeds 65535")]
     PeerPort {
@@ -194,6 +205,9 @@ impl Settings {
             name,
             listen: listen.into(),
             cluster,
+            zone: None,
+            max_voters: None,
+            voter_timeout: limits::VOTER_TIMEOUT_DEFAULT,
             tls: None,
             tls_by_proxy: false,
             allow_lists: AllowLists::default(),
@@ -309,6 +323,9 @@ impl Settings {
         if !self.cluster.iter().any(|s| s.name == self.name) {
             let listed = self.cluster.iter().map(|s| s.name.as_str()).collect::<Vec<_>>().join(", ");
             return Err(SettingsError::NotListed { name: self.name.clone(), listed });
+        }
+        if self.cluster.len() > limits::SERVERS_MAX {
+            return Err(SettingsError::TooManyServers(self.cluster.len()));
         }
         for (index, server) in self.cluster.iter().enumerate() {
             NameKind::Server.check(&server.name)?;

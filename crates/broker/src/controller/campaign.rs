@@ -2,6 +2,9 @@
 //!
 //! Every election starts with a pre-vote (Ongaro's dissertation, §9.6). A server grants one only if it cannot use the
 //! leader either, so a leader is replaced only if a majority agrees.
+//!
+//! openraft ignores these commands on a non-voter, unless its demotion is still uncommitted. Its log may then be the
+//! longest, so it must be able to win.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -89,10 +92,11 @@ impl Campaign {
     }
 }
 
-/// Whether this server, or a peer other than its leader, hears a leader. Two unfit servers without a link to each other
+/// Whether this server, or a voter other than its leader, hears a leader. Two unfit servers without a link to each other
 /// would otherwise depose each other in turn.
 fn is_leader_heard(step: &Step<'_>, verdict: &Verdict) -> bool {
-    let others = step.peers.iter().filter(|(id, _)| Some(**id) != step.view.followed());
+    let others =
+        step.peers.iter().filter(|(id, _)| Some(**id) != step.view.followed() && !step.view.is_non_voter(**id));
     let mut conditions = others.filter_map(|(_, peer)| peer.status).chain([&verdict.status]).map(|it| &it.condition);
     conditions.any(|it| {
         it.term >= step.view.term()

@@ -6,8 +6,9 @@ use restante_proto::ReplicaId;
 use restante_proto::health::{Impairment, PeerStatus, Reach};
 use restante_runtime::Instant;
 
+use super::absence::Absence;
 use super::time::{Stopwatch, Timing};
-use super::view::PeerVerdict;
+use super::view::{PeerVerdict, Standing};
 use crate::raft::PeerSignals;
 
 /// The time between two probes while no server is waiting for anything.
@@ -34,13 +35,20 @@ impl Peer<'_> {
     pub fn verdict(&self) -> PeerVerdict {
         let mut impairments = self.status.map(|status| status.condition.impairments.clone()).unwrap_or_default();
         impairments.extend((self.reach == Reach::None).then_some(Impairment::Unreachable));
-        PeerVerdict { reach: self.reach, impairments, is_down: self.is_down, is_out_of_service: self.is_out_of_service }
+        PeerVerdict {
+            reach: self.reach,
+            impairments,
+            is_down: self.is_down,
+            is_out_of_service: self.is_out_of_service,
+            standing: Standing::Steady,
+        }
     }
 }
 
 /// The timers of one link.
 #[derive(Debug, Default)]
 pub(super) struct Link {
+    pub absence: Absence,
     unheard: Stopwatch<Option<Instant>>,
     unanswered: Stopwatch<Option<Instant>>,
     out_of_service: Stopwatch,
@@ -80,9 +88,9 @@ impl Link {
         Peer { status, reach, mutual_reach: reach.min(reverse), is_down, is_out_of_service }
     }
 
-    /// Returns whether to probe a link that is up. Probes are rare unless a server waits, because they are large.
-    pub fn is_probe_due(&mut self, peer: &PeerSignals, is_any_waiting: bool, timing: &Timing) -> bool {
-        let is_urgent = is_any_waiting || self.pending_probe.is_some();
+    /// Returns whether to probe a link that is up. Probes are large, so they are rare unless the link `is_suspect`.
+    pub fn is_probe_due(&mut self, peer: &PeerSignals, is_suspect: bool, timing: &Timing) -> bool {
+        let is_urgent = is_suspect || self.pending_probe.is_some();
         let interval = if is_urgent { timing.hold() } else { ROUTINE_PROBE_INTERVAL };
         let is_due = self.since_probe.is_none_or(|time| time >= interval);
         if is_due {

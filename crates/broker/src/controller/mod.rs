@@ -9,6 +9,7 @@
 //! - Only acknowledged progress resets a timer.
 //! - Raft alone decides safety. The controller only chooses when to ask it for a heartbeat, an election or a transfer.
 
+mod absence;
 mod campaign;
 mod disk;
 mod links;
@@ -40,7 +41,7 @@ use self::rank::Duty;
 use self::service::Service;
 pub(crate) use self::time::STATUS_INTERVAL;
 use self::time::Timing;
-pub(crate) use self::view::{Actions, PeerVerdict, RaftAction, RaftView, Verdict, View};
+pub(crate) use self::view::{Actions, PeerVerdict, RaftAction, RaftView, Standing, Verdict, View};
 use crate::config::settings::Settings;
 
 /// The timers of one server.
@@ -169,7 +170,7 @@ impl Controller {
         let mut judge =
             |id, peer| self.links.entry(id).or_default().judge(view.me, peer, self.served, &self.timing, elapsed);
         let peers: BTreeMap<_, _> = view.peers.iter().map(|(id, peer)| (*id, judge(*id, peer))).collect();
-        let reached = view.peers.iter().filter(|(id, _)| peers[id].reach > Reach::None);
+        let reached = view.peers.iter().filter(|(id, _)| peers[id].reach > Reach::None && !view.is_non_voter(**id));
         self.timing.round_trip = reached.map(|(_, peer)| peer.round_trip()).max().unwrap_or_default();
         let write_time = self.disk.write_time(view, &self.timing, elapsed);
         Step { now, elapsed, view, timing: self.timing, peers, write_time, is_disk_slow: self.disk.is_slow() }
@@ -224,7 +225,12 @@ impl Controller {
             applied: raft.applied,
             progress: self.term.as_follower.advances,
         };
-        let peers = step.peers.keys().map(|id| (*id, self.judge_peer(step, *id))).collect();
+        let mut peers: BTreeMap<_, _> = step.peers.keys().map(|id| (*id, self.judge_peer(step, *id))).collect();
+        let elapsed = if has_leader { step.elapsed } else { Duration::ZERO };
+        for (id, peer) in &mut peers {
+            let absence = &mut self.links.entry(*id).or_default().absence;
+            peer.standing = absence.judge(peer.is_caught_up(), step.timing.voter_timeout, elapsed);
+        }
         Verdict {
             status,
             leader,
@@ -250,7 +256,8 @@ impl Controller {
             // A follower must also have seen that its commands get to the leader.
             (NoLeader, !has_leader || !(raft.leads || is_behind || view.leader.answered_at.is_some())),
             (DiskStalled, step.write_time > step.timing.disk_stall),
-            (Learner, !raft.leads && !view.is_voter(view.me)),
+            // A demoted server may have to lead until its demotion is committed.
+            (Learner, if raft.leads { view.is_non_voter(view.me) } else { !view.is_voter(view.me) }),
         ];
         let timed = timed.into_iter().filter_map(|(impairment, applies)| applies.then_some(impairment));
         view.impairments.iter().copied().chain(timed).collect()
@@ -280,14 +287,24 @@ impl Controller {
         campaign.step(step, verdict, &mut self.rng).filter(|_| !verdict.has(DiskStalled))
     }
 
+    /// While a voter waits, any link between voters may be the cause. While a non-voter waits, only its own links to the
+    /// voters are probed, so that the cost of a slow server does not grow with the square of the cluster.
     fn choose_probes(&mut self, step: &Step<'_>, verdict: &Verdict) -> Vec<ReplicaId> {
-        let mut statuses = step.peers.values().filter_map(|peer| peer.status).chain([&verdict.status]);
-        let is_any_waiting = statuses.any(|status| status.condition.is_waiting);
+        let view = step.view;
+        let waits = |id| {
+            let status = if id == view.me { Some(&verdict.status) } else { step.peer(id).status };
+            status.is_some_and(|status| status.condition.is_waiting)
+        };
+        let is_voter_waiting = step.peers.keys().chain([&view.me]).any(|id| !view.is_non_voter(*id) && waits(*id));
+        let is_suspect = |id| match (view.is_non_voter(view.me), view.is_non_voter(id)) {
+            (false, false) => is_voter_waiting,
+            (false, true) => waits(id),
+            (true, false) => waits(view.me),
+            (true, true) => false,
+        };
         let links = self.links.iter_mut().filter(|(id, _)| verdict.reaches(**id));
         links
-            .filter_map(|(id, link)| {
-                link.is_probe_due(&step.view.peers[id], is_any_waiting, &step.timing).then_some(*id)
-            })
+            .filter_map(|(id, link)| link.is_probe_due(&view.peers[id], is_suspect(*id), &step.timing).then_some(*id))
             .collect()
     }
 }

@@ -17,9 +17,10 @@ pub(super) struct Timing {
     pub heartbeat: Duration,
     pub election: (Duration, Duration),
     pub disk_stall: Duration,
+    pub voter_timeout: Duration,
     /// How long a peer may leave a status unanswered. The other timeouts are multiples of it.
     pub answer: Duration,
-    /// The round trip to the most distant peer that answers.
+    /// The round trip to the most distant voter that answers.
     pub round_trip: Duration,
 }
 
@@ -29,6 +30,7 @@ impl Timing {
             heartbeat: settings.heartbeat,
             election: settings.election_timeout,
             disk_stall: settings.disk_stall_timeout,
+            voter_timeout: settings.voter_timeout,
             answer: settings.request_timeout(),
             round_trip: Duration::ZERO,
         }

@@ -63,6 +63,11 @@ impl View {
         !self.raft.voters.is_empty() && self.raft.voters.iter().all(|voters| voters.contains(&id))
     }
 
+    /// Whether `id` is a member that no quorum includes. A new replica knows no members, and so no non-voters.
+    pub fn is_non_voter(&self, id: ReplicaId) -> bool {
+        !self.raft.voters.is_empty() && !self.raft.voters.iter().any(|voters| voters.contains(&id))
+    }
+
     pub fn is_only_voter(&self) -> bool {
         self.is_voter(self.me) && self.is_quorum(|id| id == self.me)
     }
@@ -132,6 +137,18 @@ pub(crate) struct PeerVerdict {
     pub is_down: bool,
     /// Whether it has served no clients for so long that they should be assigned to others.
     pub is_out_of_service: bool,
+    pub standing: Standing,
+}
+
+/// How reliable a replica has been, measured by [`Settings::voter_timeout`](crate::Settings::voter_timeout).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Standing {
+    #[default]
+    Steady,
+    /// It was lost, and has not been caught up for the timeout since.
+    Returned,
+    /// It has been unreachable or behind for the timeout.
+    Lost,
 }
 
 impl PeerVerdict {

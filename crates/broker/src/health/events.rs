@@ -280,7 +280,9 @@ fn changes(was: Option<&ServerInfo>, is: &ServerInfo) -> Vec<(&'static str, Stri
         changes.push(("server_joined", format!("{how} as replica {id}")));
     }
     if is.voter && (!voter || is.replica_id != replica_id) {
-        changes.push(("server_promoted", "caught up and became a voter".to_owned()));
+        changes.push(("server_promoted", "became a voter".to_owned()));
+    } else if voter && !is.voter && is.replica_id == replica_id {
+        changes.push(("server_demoted", "ceased to be a voter".to_owned()));
     }
     match (drained, is.drained) {
         (false, true) => changes.push(("server_drained", "was drained".to_owned())),

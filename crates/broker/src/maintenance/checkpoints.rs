@@ -22,6 +22,8 @@ const PURGE_BATCH_ENTRIES: u64 = 64;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 /// The WAL may grow to this many checkpoint intervals for a follower that is catching up.
 const LOG_GROWTH_FACTOR: u64 = 8;
+/// The same for a non-voter. No commit needs it, so it must not fill the leader's disk.
+const NON_VOTER_GROWTH_FACTOR: u64 = 2;
 /// How long a slow follower may block WAL truncation.
 const PURGE_BLOCKED_TIMEOUT: Duration = Duration::from_secs(10);
 /// An index file is compacted only if it is at least the checkpoint interval in bytes, divided by this.
@@ -126,19 +128,24 @@ fn purge_point(replica: &Replica, purged: u64) -> Option<u64> {
 }
 
 /// Whether a live follower still needs the entry at `index`. Under steady load it would otherwise need one snapshot
-/// after another. The WAL may grow to [`LOG_GROWTH_FACTOR`] checkpoint intervals, or to the size of the state.
+/// after another. The WAL may grow to some checkpoint intervals, or to the size of the state, which a snapshot would
+/// cost. An unreachable non-voter gets only the intervals.
 fn is_log_needed_by_follower(replica: &Replica, index: u64) -> bool {
     let state_bytes = replica.store.state_machine.lock().stored_bytes();
-    let max_bytes = state_bytes.max(replica.settings.checkpoint_interval_bytes.saturating_mul(LOG_GROWTH_FACTOR));
+    let intervals = |count| replica.settings.checkpoint_interval_bytes.saturating_mul(count);
+    let max_bytes = |id| match (replica.is_voter(id), replica.verdict().reaches(id)) {
+        (true, _) => intervals(LOG_GROWTH_FACTOR).max(state_bytes),
+        (false, true) => intervals(NON_VOTER_GROWTH_FACTOR).max(state_bytes),
+        (false, false) => intervals(NON_VOTER_GROWTH_FACTOR),
+    };
     let is_live = |id: ReplicaId| {
         let heard_of = replica.signals.heard_at(id);
         heard_of.is_some_and(|at| runtime::now().saturating_duration_since(at) < CATCH_UP_TIMEOUT)
     };
-    let metrics = replica.raft.metrics();
-    let metrics = metrics.borrow_watched();
-    let mut followers = metrics.replication.iter().flatten().filter(|(id, _)| **id != replica.me.replica_id);
-    followers.any(|(id, matched)| matched.map_or(0, |at| at.index) < index && is_live(*id))
-        && replica.wal.bytes_on_disk() < max_bytes
+    let replication = replica.raft.metrics().borrow_watched().replication.clone();
+    let mut followers = replication.into_iter().flatten().filter(|(id, _)| *id != replica.me.replica_id);
+    let bytes = replica.wal.bytes_on_disk();
+    followers.any(|(id, matched)| matched.map_or(0, |at| at.index) < index && is_live(id) && bytes < max_bytes(id))
 }
 
 /// Detects overdue WAL truncation. openraft keeps entries for every follower it replicates to, so one slow follower

@@ -1,5 +1,6 @@
 //! Warns of flags that are not in force, because the replicated state has another value.
 
+use restante_proto::cluster::VoterCount;
 use restante_proto::quota::ClusterQuota;
 use restante_proto::{FeatureLevel, Quotas};
 
@@ -10,22 +11,31 @@ use crate::replica::Replica;
 pub(crate) struct IgnoredFlags {
     quotas: Option<Quotas>,
     level: FeatureLevel,
+    max_voters: Option<VoterCount>,
 }
 
 impl IgnoredFlags {
     pub fn tick(&mut self, replica: &Replica) {
-        let (quotas, level) = {
+        let (quotas, level, max_voters) = {
             let state = replica.store.state_machine.lock();
             // A state that does not know this replica yet may have outdated values.
             if state.declared_level(replica.me.replica_id).is_none() {
                 return;
             }
-            (*state.quotas(), state.feature_level())
+            (*state.quotas(), state.feature_level(), state.max_voters())
         };
         if self.quotas.replace(quotas) != Some(quotas) {
             for flag in &replica.settings.quota_flags {
                 warning(quotas, *flag).into_iter().for_each(|text| tracing::warn!("{text}"));
             }
+        }
+        if self.max_voters.replace(max_voters) != Some(max_voters)
+            && let Some(flag) = replica.settings.max_voters.filter(|flag| *flag != max_voters)
+        {
+            tracing::warn!(
+                "--voters {flag} is not in force: it applies only to a new cluster, and this cluster's number is \
+                 {max_voters}; run `restante server voters {flag}`, or remove the flag"
+            );
         }
         let max = replica.settings.max_feature_level;
         if std::mem::replace(&mut self.level, level) != level && level > max {

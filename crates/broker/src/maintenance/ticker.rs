@@ -59,12 +59,15 @@ pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<Session
     }
 }
 
-/// Evicts entries from the WAL cache once they are applied here and replicated to all followers.
+/// Evicts entries from the WAL cache once they are applied here and replicated to all voters and reachable non-voters.
 fn release_entries(replica: &Replica) {
+    let verdict = replica.verdict();
     let done = {
         let metrics = replica.raft.metrics();
         let metrics = metrics.borrow_watched();
-        metrics.replication.iter().flatten().fold(metrics.last_applied, |done, (_, matched)| done.min(*matched))
+        let is_voter = |id| metrics.membership_config.membership().voter_ids().any(|voter| voter == id);
+        let followers = metrics.replication.iter().flatten().filter(|(id, _)| verdict.reaches(**id) || is_voter(**id));
+        followers.fold(metrics.last_applied, |done, (_, matched)| done.min(*matched))
     };
     replica.wal.release_below(done.map_or(0, |id| id.index + 1));
 }

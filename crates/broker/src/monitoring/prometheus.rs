@@ -196,6 +196,16 @@ fn put_membership(page: &mut MetricsPage, status: &Status, is_serving: bool) {
     page.gauge("supported_feature_level", help, None, status.supported_feature_level.0.into());
     let voters = || status.servers.iter().filter(|row| row.voter);
     page.gauge("voters", "Voters in the cluster.", None, voters().count() as u64);
+    let non_voters = status.servers.iter().filter(|row| !row.voter && row.replica_id.is_some());
+    page.gauge("non_voters", "Servers that have joined and do not vote.", None, non_voters.count() as u64);
+    if let Some(count) = status.max_voters {
+        page.gauge("max_voters", "How many servers should vote.", None, count.get() as u64);
+    }
+    let zones: std::collections::BTreeSet<_> = status.servers.iter().filter_map(|row| row.zone.as_ref()).collect();
+    let zones = zones.into_iter().map(|zone| {
+        (vec![("zone", zone.to_string())], voters().filter(|row| row.zone.as_ref() == Some(zone)).count() as u64)
+    });
+    page.gauges("zone_voters", "Voters in each zone.", None, zones);
     if status.role == "leader" {
         let help = "Voters that the leader is in contact with, including itself.";
         page.gauge("voters_reachable", help, None, voters().filter(|row| row.reachable).count() as u64);
@@ -210,7 +220,7 @@ fn put_server(page: &mut MetricsPage, status: &Status, usage: &Usage) {
     let info = vec![("server", status.server.to_string()), ("version", env!("CARGO_PKG_VERSION").to_owned())];
     page.gauges("server_info", "Server name and version.", None, [(info, 1)]);
     page.gauge("uptime", "Time since the server started.", Some(Unit::Seconds), usage.uptime.as_secs());
-    let roles = ["leader", "follower", "candidate", "learner", "joining", "bootstrapping", "starting", "stopping"];
+    let roles = ["leader", "follower", "candidate", "non_voter", "joining", "bootstrapping", "starting", "stopping"];
     let roles = roles.map(|role| (vec![("role", role.to_owned())], u64::from(role == status.role)));
     page.gauges("role", "1 for the server's current role.", None, roles);
     page.gauge("ready", "1 if the server is serving clients and accepts sends.", None, u64::from(status.ready));

@@ -74,6 +74,7 @@ pub(crate) async fn startup_report(
         checkpoint_index: 0,
         log_bytes: 0,
         servers: rows.collect(),
+        max_voters: None,
         problems,
         sessions: 0,
         ready: false,
@@ -204,7 +205,7 @@ fn cached_report(replica: &Replica, registry: &SessionRegistry, disk: Option<Dis
         RaftRole::Leader => "leader",
         RaftRole::Follower => "follower",
         RaftRole::Candidate => "candidate",
-        RaftRole::Learner => "learner",
+        RaftRole::Learner => "non_voter",
         RaftRole::Shutdown => "stopping",
     };
     let mut local_problems = local_problems(replica, &servers, disk.as_ref());
@@ -213,7 +214,7 @@ fn cached_report(replica: &Replica, registry: &SessionRegistry, disk: Option<Dis
     problems.extend(servers.iter().filter_map(|row| Some(format!("{}: {}", row.server.name, row.problem.as_ref()?))));
     let peers = servers.iter().filter_map(|row| peer_record(replica, row)).collect();
     let time = replica.estimated_time();
-    let (totals, applied_index, feature_level, inbox_quota, memory) = {
+    let (totals, applied_index, feature_level, inbox_quota, memory, max_voters) = {
         let state = replica.store.state_machine.lock();
         let (applied, _) = replica.store.applied();
         let memory = MemoryStatus {
@@ -227,6 +228,7 @@ fn cached_report(replica: &Replica, registry: &SessionRegistry, disk: Option<Dis
             state.feature_level(),
             state.quotas().inbox(),
             memory,
+            state.max_voters(),
         )
     };
     let status = Status {
@@ -246,6 +248,7 @@ fn cached_report(replica: &Replica, registry: &SessionRegistry, disk: Option<Dis
         checkpoint_index: replica.store.stored(),
         log_bytes: replica.wal.bytes_on_disk(),
         servers,
+        max_voters: Some(max_voters),
         problems,
         sessions: registry.sessions() as u64,
         ready: readiness(replica, registry).is_ok(),

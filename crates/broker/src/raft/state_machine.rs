@@ -183,9 +183,13 @@ impl StateStore {
         };
         let listed = state.servers().map(|server| server.0.to_string()).collect();
         let joint = membership.get_joint_config().len() > 1;
+        let zones = state.servers().filter_map(|(name, it)| Some((name.to_string(), it.zone.as_ref()?.to_string())));
+        let drained = state.servers().filter(|(_, it)| it.drained).map(|(name, _)| name.to_string());
+        let (zones, drained, max_voters) = (zones.collect(), drained.collect(), state.max_voters().get());
+        let (voters, learners) = (names(true), names(false));
         Event::Servers {
             index: id.index,
-            servers: ServerSet { voters: names(true), learners: names(false), listed, joint },
+            servers: ServerSet { voters, learners, listed, joint, max_voters, zones, drained },
         }
     }
 

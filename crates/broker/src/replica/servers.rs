@@ -25,7 +25,7 @@ impl Replica {
             let state = self.store.state_machine.lock();
             state.servers().map(|(name, server)| (name.clone(), server.clone())).collect()
         };
-        let is_drained = |name: &Name| listed.iter().any(|(known, server)| known == name && server.drained);
+        let entry_of = |name: &Name| listed.iter().find(|(known, _)| known == name).map(|(_, server)| server);
         // Prefer the listed address: the server may have moved since it became a member.
         let address_of = |id, member: &Member| {
             let is = |server: &&(Name, ServerEntry)| server.0 == member.name && server.1.replica_id == Some(id);
@@ -43,6 +43,8 @@ impl Replica {
                 // A new leader does not know how much of the log a server has until that server responds.
                 .filter(|_| !me && (reachable || matched.is_some()))
                 .map(|_| metrics.last_log_index.unwrap_or(0).saturating_sub(matched.map_or(0, |id| id.index)));
+            let mut impairments = if me { verdict.impairments().clone() } else { peer.impairments };
+            impairments.remove(&Impairment::Learner);
             let row = ServerInfo {
                 server: ServerAddress { name: member.name.clone(), address: address_of(id, member) },
                 replica_id: Some(id),
@@ -54,8 +56,9 @@ impl Replica {
                     Reach::Small => Some("large packets or new connections are lost".to_owned()),
                     Reach::Full => None,
                 },
-                impairments: if me { verdict.impairments().clone() } else { peer.impairments },
-                drained: is_drained(&member.name),
+                impairments,
+                drained: entry_of(&member.name).is_some_and(|server| server.drained),
+                zone: entry_of(&member.name).and_then(|server| server.zone.clone()),
                 clock_skew_ms: skews.get(&id).copied().filter(|_| reachable),
             };
             // A server has two replica ids while a new disk catches up. Report the newer.
@@ -99,6 +102,11 @@ impl Replica {
         self.raft.server_metrics().borrow_watched().membership_config.membership().get_node(&replica_id).cloned()
     }
 
+    /// Whether the replica `id` votes in the newest membership, or in either half of a joint one.
+    pub fn is_voter(&self, id: ReplicaId) -> bool {
+        self.membership().membership().voter_ids().any(|voter| voter == id)
+    }
+
     /// Whether this replica is a voter in the committed membership that it knows.
     pub fn has_vote(&self) -> bool {
         let metrics = self.raft.metrics();
@@ -131,6 +139,7 @@ pub(crate) fn unstarted_server(server: ServerAddress, drained: bool) -> ServerIn
         server,
         replica_id: None,
         voter: false,
+        zone: None,
         reachable: false,
         lag: None,
         problem: None,

@@ -1,7 +1,7 @@
 //! Cluster administration.
 
 use restante_proto::client::{Status, StatusDetail};
-use restante_proto::cluster::ClusterView;
+use restante_proto::cluster::{ClusterView, VoterCount};
 use restante_proto::operation::{MembershipChange, Operation};
 use restante_proto::query::{Answer, Query};
 use restante_proto::quota::ClusterQuota;
@@ -81,7 +81,7 @@ impl Admin {
     /// Adds a server to the cluster. Idempotent.
     ///
     /// Start the new server with an empty data directory and a server list that names existing members. It joins as a
-    /// learner and becomes a voter once it has caught up; the status shows its progress.
+    /// non-voter, and becomes a voter once it has caught up if the cluster has too few. The status shows its progress.
     ///
     /// # Errors
     /// [`Error::Rejected`], for example if the name or address is already in use, or a timeout.
@@ -125,7 +125,7 @@ impl Admin {
 
     /// Drains a server: it gives up leadership and redirects its clients. Idempotent.
     ///
-    /// The server remains a voter and can be stopped without disruption. It stays drained across restarts until
+    /// The server keeps its vote, if it has one, and can be stopped without disruption. It stays drained across restarts until
     /// [`Self::undrain_server`].
     ///
     /// # Errors
@@ -142,6 +142,14 @@ impl Admin {
     pub async fn undrain_server(&self, name: &str) -> Result<(), Error> {
         let name = Name::server(name)?;
         self.execute(Operation::Membership(MembershipChange::SetDrained { server: name, drained: false })).await
+    }
+
+    /// Sets how many servers vote. The leader then promotes or demotes servers; the status shows its progress. Idempotent.
+    ///
+    /// # Errors
+    /// A timeout.
+    pub async fn set_voters(&self, count: VoterCount) -> Result<(), Error> {
+        self.execute(Operation::Membership(MembershipChange::SetVoters(count))).await
     }
 
     /// Returns the cluster's quotas. Linearizable.

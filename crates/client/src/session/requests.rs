@@ -105,6 +105,7 @@ impl RequestKind {
                 Operation::ReadClock => "reading the cluster's clock",
                 Operation::Membership(MembershipChange::AddServer { .. }) => "adding a server",
                 Operation::Membership(MembershipChange::RemoveServer { .. }) => "removing a server",
+                Operation::Membership(MembershipChange::SetVoters(_)) => "setting the number of voters",
                 Operation::UpdateQuotas(_) => "changing the quotas",
                 Operation::Membership(MembershipChange::SetDrained { drained: true, .. }) => "draining a server",
                 Operation::Membership(MembershipChange::SetDrained { drained: false, .. }) => "undraining a server",

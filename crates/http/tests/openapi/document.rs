@@ -115,6 +115,7 @@ use crate::v1::model;
         clients::status,
         events::watch,
         admin::add_server, admin::remove_server, admin::drain, admin::undrain, admin::transfer_leadership,
+        admin::set_voters,
         admin::quotas, admin::update_quotas, admin::totals, admin::backup,
         usage::get, usage::accounts, usage::objects, usage::delete, usage::status,
     ),
@@ -269,7 +270,7 @@ mod tests {
             assert_eq!(routed, documented, "{path}");
             operations += documented.len();
         }
-        assert_eq!(operations, 143, "the number of documented operations changed");
+        assert_eq!(operations, 144, "the number of documented operations changed");
     }
 
     #[test]

@@ -339,7 +339,8 @@ impl Draw<'_> {
 
     fn server_command(&self) -> Option<Bytes> {
         let (level, until) = (FeatureLevel(self.dice.pick(&[1, 2])), Time(self.dice.near(self.model.now.elapsed.0)));
-        let command = match self.dice.below(6) {
+        let command = match self.dice.below(7) {
+            6 => Command::DeclareZone { zone: self.dice.pick(&[None, Some("east"), Some("west"), Some("no zone")]) },
             0 => Command::DeclareFeatureLevel { supported: level },
             1 => Command::RaiseFeatureLevel { level },
             2 | 3 => Command::Join {

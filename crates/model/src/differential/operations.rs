@@ -2,6 +2,7 @@
 
 use restante_proto::Offset;
 use restante_proto::access::{AccessChange, ListChange, NamespaceQuota, TokenKind};
+use restante_proto::cluster::VoterCount;
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::operation::Operation::*;
 use restante_proto::operation::{MembershipChange, Operation};
@@ -184,6 +185,7 @@ impl Draw<'_> {
             1 | 2 => Membership(MembershipChange::AddServer { server, address: format!("{}:1", self.server()) }),
             3 => Membership(MembershipChange::RemoveServer { server, force: self.flag() }),
             4 => Membership(MembershipChange::SetDrained { server, drained: self.flag() }),
+            5 => Membership(MembershipChange::SetVoters(dice.pick(&[VoterCount::Three, VoterCount::Five]))),
             _ => UpdateQuotas(dice.some(quota)),
         }
     }

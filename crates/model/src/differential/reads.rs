@@ -27,8 +27,10 @@ pub(super) fn compare(replica: &Replica, draw: &Draw<'_>) {
     for at in [Default::default(), now] {
         assert_eq!(state.login_with_certificate(name, at, now), model.login_with_certificate(name, at, now));
     }
-    let servers = model.servers.members.iter().map(|(name, it)| (name, &it.address, it.replica_id, it.drained));
-    assert!(state.servers().map(|(name, it)| (name, &it.address, it.replica_id, it.drained)).eq(servers));
+    let servers =
+        model.servers.members.iter().map(|(name, it)| (name, &it.address, it.replica_id, it.drained, &it.zone));
+    assert!(state.servers().map(|(name, it)| (name, &it.address, it.replica_id, it.drained, &it.zone)).eq(servers));
+    assert_eq!(state.max_voters(), model.servers.max_voters);
     assert_eq!((state.feature_level(), state.request_results()), (model.feature_level, model.requests.count()));
     compare_totals(replica, model);
     compare_timers(replica, model);

@@ -155,6 +155,7 @@ impl Model {
             Command::ConsumerLost { link, server, closed_by_client } => self.lose_link(link, server, closed_by_client),
             Command::ReassignClients { from, to, until } => self.reassign_clients(from, &to, until),
             Command::DeclareFeatureLevel { supported } => self.servers.declare(call.origin.replica_id, supported),
+            Command::DeclareZone { zone } => self.servers.declare_zone(call.origin.replica_id, zone),
             Command::RaiseFeatureLevel { level } => self.raise_level(level),
             Command::Tick => self.close_idle_producers(),
             Command::ActAs(_) => unreachable!("the batch keeps track of its actor"),

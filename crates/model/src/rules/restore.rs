@@ -10,7 +10,7 @@ impl Model {
     /// no servers until [`Self::bootstrap`].
     pub fn restore(&mut self, id_base: IdBase, applied: u64) {
         self.renew_ids(id_base);
-        (self.applied, self.servers) = (applied, Servers::default());
+        (self.applied, self.servers) = (applied, Servers { max_voters: self.servers.max_voters, ..Servers::default() });
         self.destinations.rewrite(|_, Destination { inbox, topic, end, .. }| {
             // The old cluster may have delivered any message since the backup.
             (inbox.consumer, inbox.redelivered_up_to, inbox.possibly_seen_up_to) = (None, *end, Offset(0));

@@ -20,8 +20,8 @@ impl Model {
         settings: Option<InitialSettings>,
     ) {
         if self.servers.members.is_empty() {
-            if let Some(InitialSettings { quotas, feature_level }) = settings {
-                (self.quotas, self.feature_level) = (quotas, feature_level);
+            if let Some(InitialSettings { quotas, feature_level, max_voters }) = settings {
+                (self.quotas, self.feature_level, self.servers.max_voters) = (quotas, feature_level, max_voters);
             }
             let level = settings.unwrap_or_default().feature_level;
             for (id, name, address) in members {
@@ -42,6 +42,14 @@ impl Servers {
     pub(super) fn declare(&mut self, replica_id: ReplicaId, level: FeatureLevel) {
         for name in self.members.keys_where(|server| server.replica_id == Some(replica_id)) {
             self.members[&name].level = level;
+        }
+    }
+
+    /// A zone is spelled like the name of a server.
+    pub(super) fn declare_zone(&mut self, replica_id: ReplicaId, zone: Option<&str>) {
+        let Ok(zone) = zone.map(Name::server).transpose() else { return };
+        for name in self.members.keys_where(|server| server.replica_id == Some(replica_id)) {
+            self.members[&name].zone.clone_from(&zone);
         }
     }
 
@@ -78,6 +86,10 @@ impl Servers {
                     self.check_another_serves(&server)?;
                 }
                 self.members[&server].drained = drained;
+                Ok(())
+            }
+            MembershipChange::SetVoters(count) => {
+                self.max_voters = count;
                 Ok(())
             }
         }

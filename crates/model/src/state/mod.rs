@@ -9,6 +9,7 @@ mod messages;
 use std::collections::BTreeSet;
 
 use restante_proto::auth::{Actor, DEFAULT_NAMESPACE, TokenId};
+use restante_proto::cluster::VoterCount;
 use restante_proto::internal::is_reply_name;
 use restante_proto::operation::Outcome;
 use restante_proto::query::Counters;
@@ -100,6 +101,8 @@ pub(crate) struct CurrentEntry {
 pub struct Servers {
     /// The current members.
     pub members: Table<Name, Server>,
+    /// How many members should vote.
+    pub max_voters: VoterCount,
     /// The servers that were ever removed.
     pub removed: Table<Name, ()>,
     /// Every disk that has joined.
@@ -119,6 +122,8 @@ pub struct Server {
     pub replica_id: Option<ReplicaId>,
     /// Whether it is drained.
     pub drained: bool,
+    /// The zone that it has declared.
+    pub zone: Option<Name>,
     /// The feature level that it has declared.
     pub level: FeatureLevel,
 }

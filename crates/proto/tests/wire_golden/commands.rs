@@ -20,7 +20,7 @@ variants!(Command:
         ConsumerLost, ReassignClients,
         SendWithOptions, CollectReceipts, SendBatch,
         DeclareFeatureLevel, RaiseFeatureLevel, Operate, Receive, Settle,
-        ActAs, DenySends, UpdateSession, AdvanceSchedule,
+        ActAs, DenySends, UpdateSession, AdvanceSchedule, DeclareZone,
 );
 
 fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
@@ -163,6 +163,7 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
             b"\x00hello\x00\x00",
         ),
         ("", Command::DeclareFeatureLevel { supported: FeatureLevel(300) }, b""),
+        ("", Command::DeclareZone { zone: Some("west") }, b""),
         ("", Command::RaiseFeatureLevel { level: FeatureLevel(2) }, b""),
         ("queue", send_with(Target::Queue(queue), keyed), b"\x00hello"),
         ("ack-lease", ack_and_send(Delivered::Lease { consumer: ID, tag: Tag(300) }), b"\x00hello"),

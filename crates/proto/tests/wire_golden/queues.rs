@@ -136,6 +136,7 @@ fn operation_examples() -> Vec<Operation> {
         Operation::Membership(MembershipChange::AddServer { server: name("d"), address: "127.0.0.1:8083".into() }),
         Operation::Membership(MembershipChange::RemoveServer { server: name("a"), force: true }),
         Operation::Membership(MembershipChange::SetDrained { server: name("b"), drained: true }),
+        Operation::Membership(MembershipChange::SetVoters(restante_proto::cluster::VoterCount::Three)),
         Operation::EndSession { client: name("bob") },
         Operation::DeleteLastValues { filter: name("events.>") },
         Operation::CancelJob { queue: queue(), job: ID },

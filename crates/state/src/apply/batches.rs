@@ -156,6 +156,7 @@ fn apply_command(
         Command::DeclareFeatureLevel { supported } => {
             logs.catalog.servers.declare_level(context.origin.replica_id, supported)
         }
+        Command::DeclareZone { zone } => logs.catalog.servers.declare_zone(context.origin.replica_id, zone),
         Command::RaiseFeatureLevel { level } => logs.catalog.raise_level(level)?,
         Command::AdvanceSchedule(step) => schedules::advance(logs, context, step, emit)?,
         Command::Tick => producers::tick(logs, emit),

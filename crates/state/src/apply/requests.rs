@@ -76,6 +76,7 @@ fn respond(
         | Command::Tick
         | Command::ConsumerLost { .. }
         | Command::DeclareFeatureLevel { .. }
+        | Command::DeclareZone { .. }
         | Command::RaiseFeatureLevel { .. }
         | Command::ActAs(_)
         | Command::DenySends { .. }

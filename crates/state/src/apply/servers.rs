@@ -40,6 +40,10 @@ pub(super) fn change_membership(catalog: &mut Catalog, change: MembershipChange)
         }
         MembershipChange::RemoveServer { server, .. } => catalog.servers.remove(&server),
         MembershipChange::SetDrained { server, drained } => catalog.servers.set_drained(&server, drained),
+        MembershipChange::SetVoters(count) => {
+            catalog.servers.set_max_voters(count);
+            Ok(())
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use restante_proto::cluster::VoterCount;
 use restante_proto::{ErrorCode, FeatureLevel, Name, Origin, ReplicaId, RequestId, limits};
 
 use crate::entry::effect::BatchOutcome;
@@ -24,6 +25,8 @@ pub struct ServerEntry {
     /// Whether the server is drained, and so serves no clients and does not lead. Survives restarts and disk
     /// replacement.
     pub drained: bool,
+    /// The zone that the server has declared. Survives disk replacement.
+    pub zone: Option<Name>,
 }
 
 /// A current or former member.
@@ -48,6 +51,8 @@ pub(crate) struct Servers {
     pub progress: BTreeMap<ReplicaId, Progress>,
     /// Members by name. The leader adjusts the Raft membership to match.
     pub names: BTreeMap<Name, ServerHistory>,
+    /// How many members should vote.
+    pub max_voters: VoterCount,
     /// Every disk that ever joined, so that a delayed request cannot make an old disk join again.
     pub disks: BTreeMap<RequestId, ReplicaId>,
     /// Replica ids of replaced or removed disks.
@@ -112,7 +117,7 @@ impl Servers {
         // If a name appears twice, the later replica wins.
         for (replica_id, name, address) in members {
             (self.dirty, self.changes) = (true, self.changes + 1);
-            let entry = Some(ServerEntry { address, replica_id: Some(replica_id), drained: false });
+            let entry = Some(ServerEntry { address, replica_id: Some(replica_id), drained: false, zone: None });
             self.names.insert(name, ServerHistory { entry, declared_level });
         }
         true
@@ -133,7 +138,7 @@ impl Servers {
         }
         (self.dirty, self.changes) = (true, self.changes + 1);
         let history = self.names.entry(name).or_default();
-        history.entry = Some(ServerEntry { address: address.to_owned(), replica_id: None, drained: false });
+        history.entry = Some(ServerEntry { address: address.to_owned(), replica_id: None, drained: false, zone: None });
         history.declared_level = FeatureLevel::INITIAL;
         Ok(())
     }
@@ -218,6 +223,19 @@ impl Servers {
             self.dirty = true;
         }
     }
+
+    pub(crate) fn declare_zone(&mut self, replica_id: ReplicaId, zone: Option<&str>) {
+        let Ok(zone) = zone.map(Name::server).transpose() else { return };
+        let mut members = self.names.values_mut().filter_map(|server| server.entry.as_mut());
+        if let Some(member) = members.find(|member| member.replica_id == Some(replica_id)) {
+            member.zone = zone;
+            (self.dirty, self.changes) = (true, self.changes + 1);
+        }
+    }
+
+    pub(crate) fn set_max_voters(&mut self, count: VoterCount) {
+        (self.max_voters, self.changes) = (count, self.changes + 1);
+    }
 }
 
 #[cfg(test)]
@@ -291,7 +309,10 @@ mod tests {
         assert_eq!(entry(&servers, "a").address, "x:2", "a server may move with its disk");
         assert_eq!(servers.join("a", "x:3", 8, 102), Ok(102));
         assert_eq!(servers.join("a", "x:1", 7, 103), Err(ErrorCode::DiskRetired), "a delayed join from the old disk");
-        assert_eq!(entry(&servers, "a"), ServerEntry { replica_id: Some(102), address: "x:3".into(), drained: false });
+        assert_eq!(
+            entry(&servers, "a"),
+            ServerEntry { replica_id: Some(102), address: "x:3".into(), drained: false, zone: None }
+        );
         assert_eq!(servers.retired, BTreeSet::from([1, 100]));
         assert_eq!(servers.join("c", "c:1", 9, 104), Err(ErrorCode::NoSuchServer), "the server was never added");
     }

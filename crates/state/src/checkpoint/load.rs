@@ -131,6 +131,7 @@ impl Loader {
                 self.catalog.producers.idle_from = record.idle_from;
                 self.catalog.id_base = record.id_base;
                 self.catalog.sweep = record.sweep;
+                self.catalog.servers.max_voters = record.max_voters;
             }
             Kind::Progress => {
                 let ProgressRecord { boot, last } = records::decode_all(value).map_err(bad("progress"))?;
@@ -140,8 +141,10 @@ impl Loader {
             Kind::Server => {
                 let record = records::decode_all::<ServerRecord<'_>>(value).map_err(bad("server"))?;
                 let name = Name::new(&String::from_utf8_lossy(ids))?;
-                let ServerRecord { address, replica_id, drained, declared_level, .. } = record;
-                let listed = address.map(|address| ServerEntry { address: address.to_owned(), replica_id, drained });
+                let ServerRecord { address, replica_id, drained, declared_level, zone } = record;
+                let zone = zone.map(Name::server).transpose()?;
+                let listed =
+                    address.map(|address| ServerEntry { address: address.to_owned(), replica_id, drained, zone });
                 let named = ServerHistory { entry: listed, declared_level };
                 self.catalog.servers.names.insert(name, named);
             }

@@ -61,6 +61,7 @@ pub(crate) fn meta(catalog: &Catalog, to: &mut impl Records) {
         idle_from: catalog.producers.idle_from,
         id_base: catalog.id_base,
         sweep: catalog.sweep,
+        max_voters: catalog.servers.max_voters,
     };
     to.put(Kind::Meta, Id::Numbers(&[]), &record);
 }
@@ -78,6 +79,7 @@ pub(crate) fn membership(servers: &Servers, to: &mut impl Records) {
             replica_id: listed.and_then(|listed| listed.replica_id),
             drained: listed.is_some_and(|listed| listed.drained),
             declared_level: named.declared_level,
+            zone: listed.and_then(|listed| listed.zone.as_deref()),
         };
         to.put(Kind::Server, Id::Bytes(name.as_bytes()), &record);
     }

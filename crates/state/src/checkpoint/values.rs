@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
+use restante_proto::cluster::VoterCount;
 use restante_proto::{Epoch, FeatureLevel, IdBase, NamespaceId, Quotas, RegistrationId, RequestId, Stamp, Time};
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +27,7 @@ pub(crate) struct MetaRecord {
     pub id_base: IdBase,
     pub feature_level: FeatureLevel,
     pub sweep: Option<[u64; 3]>,
+    pub max_voters: VoterCount,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -42,6 +44,7 @@ pub(crate) struct ServerRecord<'a> {
     pub replica_id: Option<u64>,
     pub drained: bool,
     pub declared_level: FeatureLevel,
+    pub zone: Option<&'a str>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

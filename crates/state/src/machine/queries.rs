@@ -5,6 +5,7 @@ use std::io;
 
 use crate::read::views::DueSchedule;
 use restante_proto::client::{ClientInfo, Subscriber, TopicInfo};
+use restante_proto::cluster::VoterCount;
 use restante_proto::consumer::Link;
 use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
 use restante_proto::permission::Grants;
@@ -330,6 +331,11 @@ impl StateMachine {
     /// The cluster's members, in name order.
     pub fn servers(&self) -> impl Iterator<Item = (&Name, &ServerEntry)> {
         self.catalog.servers.members()
+    }
+
+    /// How many members should vote.
+    pub fn max_voters(&self) -> VoterCount {
+        self.catalog.servers.max_voters
     }
 
     /// The member called `name`.

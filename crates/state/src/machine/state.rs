@@ -169,9 +169,10 @@ impl StateMachine {
         settings: Option<InitialSettings>,
     ) {
         if self.catalog.servers.bootstrap(members, settings.unwrap_or_default().feature_level)
-            && let Some(InitialSettings { quotas, feature_level }) = settings
+            && let Some(InitialSettings { quotas, feature_level, max_voters }) = settings
         {
             (self.catalog.quotas, self.catalog.feature_level) = (quotas, feature_level);
+            self.catalog.servers.max_voters = max_voters;
         }
     }
 
@@ -350,6 +351,7 @@ mod tests {
             let (time, quotas, id_base) = (state.stamp(), state.catalog.quotas, state.catalog.id_base);
             let record = MetaRecord {
                 sweep: None,
+                max_voters: Default::default(),
                 feature_level,
                 applied: 9,
                 time,

@@ -513,6 +513,7 @@ fn initial_settings_are_set_once() {
     let settings = |clients, level| restante_proto::peer::InitialSettings {
         quotas: Quotas { clients, ..Quotas::default() },
         feature_level: restante_proto::FeatureLevel(level),
+        ..Default::default()
     };
     for settings in [Some(settings(7, 2)), Some(settings(8, 1)), None] {
         fixture.state.bootstrap(first_member(), settings);

@@ -1,6 +1,8 @@
 //! Admin operations: adding, removing, draining and restarting servers, and transferring leadership. The simulated
 //! operator retries until the operation succeeds or its interval ends.
 
+use restante_proto::cluster::VoterCount;
+
 use super::super::parse::name;
 use super::FaultFamily;
 
@@ -17,6 +19,8 @@ pub enum MembershipFault {
     Drain(String),
     /// Gracefully restart each server in turn, all within the interval.
     RollingRestart,
+    /// Set the number of voters.
+    Voters(VoterCount),
 }
 
 impl FaultFamily for MembershipFault {
@@ -27,6 +31,7 @@ impl FaultFamily for MembershipFault {
             Self::Transfer(_) => "transfer",
             Self::Drain(_) => "drain",
             Self::RollingRestart => "rolling-restart",
+            Self::Voters(_) => "voters",
         }
     }
 
@@ -34,6 +39,7 @@ impl FaultFamily for MembershipFault {
         match self {
             Self::Add(server) | Self::Remove(server) | Self::Transfer(server) | Self::Drain(server) => server.clone(),
             Self::RollingRestart => String::new(),
+            Self::Voters(count) => count.to_string(),
         }
     }
 
@@ -43,6 +49,7 @@ impl FaultFamily for MembershipFault {
             "remove" => name(args).map(Self::Remove),
             "transfer" => name(args).map(Self::Transfer),
             "drain" => name(args).map(Self::Drain),
+            "voters" => args.parse().map(Self::Voters),
             "rolling-restart" if args.is_empty() => Ok(Self::RollingRestart),
             "rolling-restart" => Err("`rolling-restart` affects all servers and takes no host".to_owned()),
             _ => return None,
@@ -52,7 +59,7 @@ impl FaultFamily for MembershipFault {
     fn visit_names(&mut self, f: &mut dyn FnMut(&mut String)) {
         match self {
             Self::Add(server) | Self::Remove(server) | Self::Transfer(server) | Self::Drain(server) => f(server),
-            Self::RollingRestart => {}
+            Self::RollingRestart | Self::Voters(_) => {}
         }
     }
 }

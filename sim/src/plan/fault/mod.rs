@@ -143,7 +143,7 @@ impl Fault {
         const KINDS: &str = "crash bounce stop power-cut pause ambush partition bridge one-way isolate hold loss \
             delay reset close-port drop reject mtu slow-sync stuck-sync sync-errors io-errors full-disk flip rot \
             truncate remove-file lost-directory lost-write lost-disk put-back flip-snapshot clock-jump clock-drift \
-            add remove transfer drain rolling-restart";
+            add remove transfer drain rolling-restart voters";
         HostFault::parse(kind, args)
             .map(|fault| fault.map(Self::Host))
             .or_else(|| NetworkFault::parse(kind, args).map(|fault| fault.map(Self::Network)))

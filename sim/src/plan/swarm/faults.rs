@@ -2,6 +2,7 @@
 
 use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
+use restante_proto::cluster::VoterCount;
 
 use super::pick;
 use crate::plan::{
@@ -61,12 +62,8 @@ pub(super) const FAULT_GENERATORS: &[(&str, FaultGenerator)] = &[
         let new = if plan.spares.is_empty() || r.random_bool(0.3) { &plan.servers } else { &plan.spares };
         generated(MembershipFault::Add(pick(r, new)), 6000)
     }),
-    ("remove", |r, plan| {
-        let mut smaller = plan.clone();
-        let remove = Fault::Membership(MembershipFault::Remove(server(r, plan)));
-        smaller.faults.push(Interval { at: Millis(0), duration: Millis(0), fault: remove.clone() });
-        (plan.disk_losses() <= smaller.max_disk_losses()).then_some((remove, 6000))
-    }),
+    ("remove", |r, plan| if_survivable(plan, MembershipFault::Remove(server(r, plan)))),
+    ("voters", |r, plan| if_survivable(plan, MembershipFault::Voters(pick(r, &[VoterCount::Three, VoterCount::Five])))),
     ("transfer", |r, plan| generated(MembershipFault::Transfer(pick(r, &plan.server_hosts())), 3000)),
     ("drain", |r, plan| generated(MembershipFault::Drain(server(r, plan)), 8000)),
     ("rolling-restart", |_, _| generated(MembershipFault::RollingRestart, 6000)),
@@ -105,6 +102,13 @@ pub(super) const FAULT_GENERATORS: &[(&str, FaultGenerator)] = &[
 #[expect(clippy::unnecessary_wraps, reason = "matches the return type of FaultGenerator")]
 fn generated(fault: impl Into<Fault>, longest: u64) -> Option<(Fault, u64)> {
     Some((fault.into(), longest))
+}
+
+/// Returns a fault that may leave fewer voters, unless the plan's disk losses would then exceed a minority.
+fn if_survivable(plan: &Plan, fault: MembershipFault) -> Option<(Fault, u64)> {
+    let (mut smaller, fault) = (plan.clone(), Fault::from(fault));
+    smaller.faults.push(Interval { at: Millis(0), duration: Millis(0), fault: fault.clone() });
+    (plan.disk_losses() <= smaller.max_disk_losses()).then_some((fault, 6000))
 }
 
 /// The probabilities with which a plan may switch on each generator.

@@ -25,6 +25,7 @@ type Step = (&'static str, f64, fn(&mut Plan, &mut SeededRng));
 /// Later steps may depend on what earlier ones have drawn. Changing a label changes the plan of every seed.
 const STEPS: &[Step] = &[
     ("cluster", 1.0, settings::cluster),
+    ("non-voters", 0.2, settings::non_voters),
     ("workload", 1.0, workload),
     ("delays", 1.0, settings::delays),
     ("short timeouts", 0.25, settings::short_timeouts),
@@ -41,6 +42,7 @@ const STEPS: &[Step] = &[
     ("aborted join", 0.1, situations::aborted_join),
     ("late answers", 0.2, situations::late_answers),
     ("disturbed bootstrap", 0.12, situations::disturbed_bootstrap),
+    ("lost voter", 0.5, situations::lost_voter),
     ("follow-ups", 0.35, situations::follow_ups),
     ("space", 1.0, settings::space_for_full_disks),
     ("outage", 0.6, situations::outage),

@@ -1,6 +1,7 @@
 //! Draws the cluster and its environment, with limits so low that a short run reaches them.
 
 use rand::RngExt;
+use restante_proto::cluster::VoterCount;
 
 use super::pick;
 use crate::plan::{Feature, Millis, Mix, PAYLOAD_BYTES_MAX, Plan};
@@ -24,6 +25,26 @@ pub(super) fn cluster(plan: &mut Plan, rng: &mut SeededRng) {
     vary(rng, &mut plan.mix.port_change, 0.15, &[20, 50, 100]);
     vary(rng, &mut plan.mix.odd_settings, 0.4, &[20, 50, 100]);
     vary(rng, &mut plan.mix.mismatched_quotas, 0.2, &[1]);
+}
+
+/// Gives a cluster non-voters, mostly one or two beside three voters, because every server makes a run slower.
+pub(super) fn non_voters(plan: &mut Plan, rng: &mut SeededRng) {
+    let (count, voters) = match plan.servers.len() {
+        1 => return,
+        3 => (4, VoterCount::Three),
+        5 => (5, VoterCount::Three),
+        _ => (pick(rng, &[7, 15]), pick(rng, &[VoterCount::Three, VoterCount::Five])),
+    };
+    (plan.servers, plan.voters) = (('a'..).take(count).map(String::from).collect(), voters);
+    vary(rng, &mut plan.mix.voter_timeout_ms, 0.85, &[300, 1000, 1000, 2500]);
+    let mut zones = vec![Vec::new(); pick(rng, &[1, 2, 3, 3, 3, 4])];
+    for server in &plan.servers {
+        // A few servers get no zone.
+        let at = rng.random_range(0..=zones.len() * 4) / 4;
+        zones.get_mut(at).into_iter().for_each(|zone| zone.push(server.clone()));
+    }
+    zones.retain(|zone| !zone.is_empty());
+    plan.zones = if zones.len() > 1 { zones } else { Vec::new() };
 }
 
 pub(super) fn delays(plan: &mut Plan, rng: &mut SeededRng) {

@@ -175,6 +175,21 @@ pub(super) fn disturbed_bootstrap(plan: &mut Plan, rng: &mut SeededRng) {
     }
 }
 
+/// Keeps a voter away until it is replaced, and often disrupts the replacement or the voter's return.
+pub(super) fn lost_voter(plan: &mut Plan, rng: &mut SeededRng) {
+    let timeout = plan.mix.voter_timeout_ms;
+    if timeout >= plan.duration.0 {
+        return;
+    }
+    let server = if rng.random_bool(0.5) { LEADER.into() } else { pick(rng, &plan.servers) };
+    let (at, lasts) = (rng.random_range(1000..=3000), timeout + rng.random_range(500..=4000));
+    plan.schedule(at, lasts, silence(rng, server));
+    if rng.random_bool(0.6) {
+        let other = if rng.random_bool(0.6) { LEADER.into() } else { pick(rng, &plan.servers) };
+        plan.schedule(at + timeout + rng.random_range(0..=1500), rng.random_range(1..=2000), silence(rng, other));
+    }
+}
+
 /// Stops a server just after it has recovered from another fault, or the leader during an admin operation.
 pub(super) fn follow_ups(plan: &mut Plan, rng: &mut SeededRng) {
     let mut earlier = plan.faults.clone();
@@ -215,7 +230,7 @@ pub(super) fn outage(plan: &mut Plan, rng: &mut SeededRng) {
 
 /// Picks a core that must serve and converge after the fault phase, while the other servers stay faulty.
 pub(super) fn core(plan: &mut Plan, rng: &mut SeededRng) {
-    let minority @ 1.. = (plan.servers.len() - 1) / 2 else { return };
+    let minority @ 1.. = (plan.fewest_voters() - 1) / 2 else { return };
     plan.core.clone_from(&plan.servers);
     plan.core.shuffle(rng);
     let others: Vec<String> = plan.core.drain(..rng.random_range(1..=minority)).collect();

@@ -56,6 +56,7 @@ impl Runner<'_> {
             }
             MembershipFault::Transfer(server) => AdminAction::Transfer(server.clone()),
             MembershipFault::Drain(server) => AdminAction::Drain(server.clone()),
+            MembershipFault::Voters(count) => AdminAction::SetVoters(*count),
             MembershipFault::RollingRestart => return,
         };
         let until = interval.end().min(self.plan.duration);

@@ -325,6 +325,7 @@ pub(crate) async fn administer(
         AdminAction::Transfer(name) => route!("PUT /v1/leader").body(json!({ "server": name })),
         AdminAction::Drain(name) => drain(name, true),
         AdminAction::Undrain(name) => drain(name, false),
+        AdminAction::SetVoters(count) => route!("PUT /v1/voters").body(json!({ "max_voters": count.get() })),
     };
     request.wait = ctx.plan.liveness_bound();
     Api::new(ctx, credentials, None).send(request).await?;

@@ -116,6 +116,7 @@ impl Draw<'_> {
             0 => AddServer { server, address: String::new() },
             1 => RemoveServer { server, force: self.chance(0.5) },
             1 => SetDrained { server, drained: self.chance(0.5) },
+            0 => SetVoters(self.plan.voters),
         })
     }
 

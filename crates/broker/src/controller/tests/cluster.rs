@@ -54,6 +54,8 @@ pub(super) struct Server {
     controller: Controller,
     pub view: View,
     pub verdict: Verdict,
+    /// Number of probes that it has sent.
+    pub probes: usize,
 }
 
 pub(super) struct Cluster {
@@ -66,10 +68,15 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Starts a healthy cluster in which the replica 0 leads and all serve.
     pub fn new(size: u64) -> Self {
+        Self::with_voters(size, size)
+    }
+
+    /// Like [`Self::new`], but only the first `voters` replicas vote.
+    pub fn with_voters(size: u64, voters: u64) -> Self {
         let settings = Settings::new(Name::new("a").unwrap(), "a:1", Vec::new());
         let server = |me| {
             let (last_log, committed, applied, purged, acked, quorum_acked) = Default::default();
-            let (vote, leads, voters) = (Vote::new_committed(1, 0), me == 0, vec![(0..size).collect()]);
+            let (vote, leads, voters) = (Vote::new_committed(1, 0), me == 0, vec![(0..voters).collect()]);
             let raft = RaftView { vote, leads, voters, last_log, committed, applied, purged, acked, quorum_acked };
             let (is_raft_blocked, impairments, writes, is_writing, leader, peers, requested_leader) =
                 Default::default();
@@ -79,6 +86,7 @@ impl Cluster {
                 controller: Controller::new(&settings, StdRng::seed_from_u64(me)),
                 view,
                 verdict: Verdict::default(),
+                probes: 0,
             }
         };
         let mut cluster =
@@ -121,7 +129,7 @@ impl Cluster {
     }
 
     fn step(&mut self, id: ReplicaId) {
-        let (now, faults, Server { controller, view, verdict }) =
+        let (now, faults, Server { controller, view, verdict, probes }) =
             (self.now, &self.faults, &mut self.servers[id as usize]);
         view.impairments.clear();
         if let Some(Fault::Has(impairment)) = faults.servers.get(&id) {
@@ -134,6 +142,7 @@ impl Cluster {
             false => _ = view.leader.answer_due.get_or_insert(now),
         }
         let actions = controller.step(now, view);
+        *probes += actions.probes.len();
         for probed in actions.probes.into_iter().filter(|probed| faults.reach(id, *probed) == Reach::Full) {
             view.peers.entry(probed).or_default().probes_answered += 1;
         }
@@ -168,6 +177,10 @@ impl Cluster {
         }
     }
 
+    fn is_quorum(&self, id: ReplicaId, others: &[ReplicaId]) -> bool {
+        self.servers[id as usize].view.is_quorum(|voter| voter == id || others.contains(&voter))
+    }
+
     fn adopt(&mut self, id: ReplicaId, vote: Vote) {
         let view = self.view(id);
         if view.raft.vote != vote {
@@ -190,12 +203,12 @@ impl Cluster {
             self.view(follower).leader.heard_at = Some(now);
         }
         followers.retain(|follower| self.faults.can_store(*follower));
-        if 2 * (followers.len() + 1) > self.servers.len() {
+        if self.is_quorum(id, &followers) {
             raft.quorum_acked = Some(now);
         }
         followers
             .retain(|it| self.faults.reach(id, *it) == Reach::Full && !self.faults.has(id, Fault::CannotReplicate));
-        if 2 * (followers.len() + 1) > self.servers.len() && self.faults.can_store(id) {
+        if self.is_quorum(id, &followers) && self.faults.can_store(id) {
             (raft.committed, raft.applied) = (raft.last_log, raft.last_log.index);
         }
         for follower in followers {
@@ -219,7 +232,7 @@ impl Cluster {
             };
             (is_transfer || !is_loyal) && self.faults.can_store(*voter) && view.raft.last_log <= last_log
         });
-        if 2 * (voters.len() + 1) > self.servers.len() && self.faults.can_store(id) {
+        if self.view(id).is_voter(id) && self.is_quorum(id, &voters) && self.faults.can_store(id) {
             let vote = Vote::new_committed(self.leadership().0 + 1, id);
             voters.into_iter().chain([id]).for_each(|voter| self.adopt(voter, vote));
             self.view(id).raft.leads = true;

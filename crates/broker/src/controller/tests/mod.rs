@@ -196,3 +196,45 @@ fn operator_is_told_why_a_server_cannot_lead() {
         assert_eq!(cluster.leadership(), (2, 2));
     }
 }
+
+#[test]
+fn non_voters_serve_and_their_faults_move_no_leader() {
+    for fault in [Fault::Down, Fault::StuckDisk, Fault::Has(DiskFull)] {
+        let mut cluster = Cluster::with_voters(8, 3);
+        cluster.faults.servers.extend((3..7).map(|id| (id, fault)));
+        settle(&mut cluster);
+        assert_eq!((cluster.leadership(), cluster.serving()), ((1, 0), vec![0, 1, 2, 7]), "{fault:?}");
+        assert!(!cluster.servers[0].verdict.is_quorum_full);
+    }
+}
+
+#[test]
+fn waiting_non_voter_causes_probes_only_on_its_links_to_the_voters() {
+    let mut cluster = Cluster::with_voters(8, 3);
+    cluster.servers.iter_mut().for_each(|server| server.probes = 0);
+    cluster.faults.links.insert((0, 3), Reach::Small);
+    cluster.run(SECOND * 10);
+    let probed: Vec<_> = cluster.servers.iter().map(|server| server.probes > 0).collect();
+    assert_eq!(probed, [true, true, true, true, false, false, false, false]);
+}
+
+#[test]
+fn absence_of_a_voter_counts_through_a_change_of_leader() {
+    let mut cluster = Cluster::with_voters(6, 5);
+    cluster.faults.servers.insert(4, Fault::Down);
+    cluster.run(SECOND * 290);
+    cluster.faults.servers.insert(0, Fault::Down);
+    settle(&mut cluster);
+    let standing = |cluster: &Cluster| cluster.servers[cluster.leadership().1 as usize].verdict.peers[&4].standing;
+    assert_eq!(standing(&cluster), super::Standing::Steady);
+    cluster.run(SECOND * 10);
+    assert_eq!(standing(&cluster), super::Standing::Lost);
+}
+
+#[test]
+fn demoted_leader_hands_over() {
+    let mut cluster = Cluster::with_voters(4, 3);
+    cluster.servers.iter_mut().for_each(|server| server.view.raft.voters = vec![[1, 2, 3].into()]);
+    settle(&mut cluster);
+    assert_eq!((cluster.leadership(), cluster.serving()), ((2, 1), vec![0, 1, 2, 3]));
+}

@@ -1,4 +1,4 @@
-use restante_proto::cluster::{PeerRecord, Severity};
+use restante_proto::cluster::{PeerRecord, Severity, VoterCount};
 use restante_proto::{ClusterId, FeatureLevel, ServerAddress, Time};
 
 use super::*;
@@ -16,6 +16,7 @@ fn report(server: char, leader: Option<char>, reaches: &str) -> Report {
         server: ServerAddress { name: name(other), address: format!("{other}:1") },
         replica_id: Some(other.into()),
         voter: true,
+        zone: None,
         reachable: reaches.contains(other),
         lag: leads.then_some(if reaches.contains(other) { 0 } else { 11 }),
         problem: None,
@@ -40,6 +41,7 @@ fn report(server: char, leader: Option<char>, reaches: &str) -> Report {
         checkpoint_index: 5,
         log_bytes: 4096,
         servers: ALL.chars().map(row).collect(),
+        max_voters: Some(VoterCount::Three),
         problems: Vec::new(),
         sessions: 0,
         ready: leader.is_some(),
@@ -183,4 +185,17 @@ fn event_that_several_servers_noticed_is_listed_once() {
     let merged: Vec<_> = merge_events(events.iter()).into_iter().map(|event| (event.time.0, event.message)).collect();
     let expected = [(5, "b was drained"), (3, "b was drained"), (1, "b won term 2: c died")];
     assert_eq!(merged, expected.map(|(time, message)| (time, message.to_owned())));
+}
+
+#[test]
+fn zone_with_a_majority_of_the_voters_is_noted() {
+    let codes = |zones: &str| {
+        let mut reports = healthy();
+        for (row, zone) in reports[1].status.servers.iter_mut().zip(zones.chars()) {
+            row.zone = Some(name(zone));
+        }
+        survey(reports).assemble().problems.into_iter().map(|problem| problem.code).collect::<Vec<_>>()
+    };
+    assert_eq!(codes("xxy"), ["zone_majority"]);
+    assert!(codes("xyz").is_empty() && codes("xxx").is_empty());
 }

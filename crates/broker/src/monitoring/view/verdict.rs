@@ -27,6 +27,7 @@ pub(super) fn judge(survey: &Survey, view: &mut ClusterView) {
     problems.extend(broken_links(survey, view));
     problems.extend(state_mismatch(view));
     problems.extend(view.servers.iter().filter(|server| server.drained).map(drained));
+    problems.extend(dominant_zone(view));
     problems.extend(mixed_versions(view));
     add_problems(view, problems);
 }
@@ -99,7 +100,7 @@ fn server_problem(survey: &Survey, view: &ClusterView, server: &ServerView) -> O
         ServerState::NotServing if view.leader.is_some() && !has_explained => {
             (Warning, "not_serving", format!("{name} is not serving clients"), format!("See the log of {name}."))
         }
-        state if state == ServerState::CatchingUp || (is_learner(server) && !has_explained) => {
+        state if state == ServerState::CatchingUp || (is_learner(view, server) && !has_explained) => {
             let lag = server.lag.filter(|lag| *lag > 0).map_or_else(String::new, |lag| format!(": its lag is {lag}"));
             let action = "Wait before you stop another server. If the lag does not shrink, check its disk and network.";
             (Warning, "catching_up", format!("{name} is catching up{lag}"), action.to_owned())
@@ -109,8 +110,9 @@ fn server_problem(survey: &Survey, view: &ClusterView, server: &ServerView) -> O
     Some(problem(severity, code, Some(name), message, action))
 }
 
-fn is_learner(server: &ServerView) -> bool {
-    !server.voter && server.replica_id.is_some() && server.state.is_reachable()
+/// Whether `server` runs, and has yet to catch up and become a voter.
+fn is_learner(view: &ClusterView, server: &ServerView) -> bool {
+    view.awaits_vote(server) && server.replica_id.is_some() && server.state.is_reachable()
 }
 
 /// Lists the running servers that another server cannot reach.
@@ -162,6 +164,16 @@ fn state_mismatch(view: &ClusterView) -> Option<Problem> {
 fn drained(ServerView { name, .. }: &ServerView) -> Problem {
     let action = format!("When its maintenance is over, run `restante server undrain {name}`.");
     problem(Info, "drained", Some(name), format!("{name} is drained"), action)
+}
+
+/// Names the zone whose loss would stop the cluster, if the servers are in several.
+fn dominant_zone(view: &ClusterView) -> Option<Problem> {
+    let zones: BTreeSet<&Name> = view.servers.iter().filter_map(|server| server.zone.as_ref()).collect();
+    let voters_in = |zone| view.servers.iter().filter(|it| it.voter && it.zone.as_ref() == Some(zone)).count() as u64;
+    let (count, zone) = zones.iter().map(|zone| (voters_in(*zone), zone)).max().filter(|_| zones.len() > 1)?;
+    let message = format!("losing zone {zone} would stop the cluster: it has {count} of {} voters", view.voters);
+    let action = "Run servers in at least three zones. The leader spreads the voters over them by itself.";
+    (2 * count >= view.voters).then(|| problem(Info, "zone_majority", None, message, action))
 }
 
 fn mixed_versions(view: &ClusterView) -> Option<Problem> {

@@ -427,6 +427,7 @@ fn read(frame: &Frame) -> Sent {
                 Command::Join { .. }
                 | Command::UpdateSession { .. }
                 | Command::DeclareFeatureLevel { .. }
+                | Command::DeclareZone { .. }
                 | Command::RaiseFeatureLevel { .. }
                 | Command::Tick
                 | Command::AdvanceSchedule(_)

@@ -44,10 +44,11 @@ function Server({ server }) {
   const { name, address, role, disk, memory } = server;
   const known = (value, format) => value != null && format(value);
   const facts = [
-    ["Role", known(role, label)],
+    ["Role", role === "non_voter" ? "Non-voter" : known(role, label)],
+    ["Zone", server.zone],
     ["Ranked lower because", server.state !== "unreachable" && server.reason],
     ["Last seen", known(server.last_seen, (at) => html`<${Time} at=${at} />`)],
-    ["Voter", !server.voter && "No"],
+    ["Voter", !server.voter && role !== "non_voter" && "No"],
     ["Drained", server.drained && server.state !== "drained" && "Yes"],
     ["Replication lag", known(server.lag, (lag) => plural(lag, "entry", "entries"))],
     ["Sessions", known(server.sessions, number)],

@@ -32,6 +32,8 @@ pub struct Cluster {
     voters: u64,
     /// Number of voters that are reachable.
     voters_reachable: u64,
+    /// How many servers should vote: 3 or 5, or null before a server has loaded its state.
+    max_voters: Option<usize>,
     /// Number of registered clients.
     clients: u64,
     /// Number of queues in all namespaces, or null before a server has loaded its state.
@@ -87,12 +89,14 @@ pub struct ClusterServer {
     /// if it is running but has not reported.
     #[cfg_attr(test, schema(value_type = String))]
     state: &'static str,
-    /// `leader`, `follower`, `candidate`, `learner`, `joining`, `bootstrapping`, `starting` or `stopping`.
+    /// `leader`, `follower`, `candidate`, `non_voter`, `joining`, `bootstrapping`, `starting` or `stopping`.
     role: Option<String>,
     /// Whether the responding server or the leader is in contact with it.
     reachable: bool,
     /// Whether it is a voter.
     voter: bool,
+    /// Its `--zone`, or null.
+    zone: Option<String>,
     /// Whether an operator has drained it.
     drained: bool,
     /// What lowers its rank for leading and serving. The worst is last.
@@ -176,6 +180,7 @@ impl From<&ClusterView> for Cluster {
             feature_level: view.feature_level.map(|level| level.0),
             voters: view.voters,
             voters_reachable: view.voters_reachable,
+            max_voters: view.max_voters.map(cluster::VoterCount::get),
             clients: view.clients,
             queues: view.totals.map(|totals| totals.queues),
             topics: view.totals.map(|totals| totals.topics),
@@ -213,6 +218,7 @@ impl ClusterServer {
             role: own.map(|own| own.role.clone()),
             reachable: server.state.is_reachable(),
             voter: server.voter,
+            zone: server.zone.as_ref().map(ToString::to_string),
             drained: server.drained,
             impairments: server.impairments.iter().copied().collect(),
             reason: server.impairments.last().map(Impairment::to_string),

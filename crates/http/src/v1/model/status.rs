@@ -21,9 +21,11 @@ pub struct Status {
     pub feature_level: Option<u16>,
     /// The highest feature level that this server supports.
     pub supported_feature_level: u16,
+    /// How many servers should vote: 3 or 5, or null before a server has loaded its state.
+    pub max_voters: Option<usize>,
     /// The cluster id, or null before bootstrap.
     pub cluster: Option<String>,
-    /// `leader`, `follower`, `candidate`, `learner`, `joining`, `bootstrapping`, `starting` or `stopping`.
+    /// `leader`, `follower`, `candidate`, `non_voter`, `joining`, `bootstrapping`, `starting` or `stopping`.
     pub role: String,
     /// The leader, if the server has heard from one recently.
     pub leader: Option<String>,
@@ -97,6 +99,8 @@ pub struct Server {
     pub address: String,
     /// Whether it is a voter.
     pub voter: bool,
+    /// Its `--zone`, or null.
+    pub zone: Option<String>,
     /// Whether the responding server was recently in contact with it.
     pub reachable: bool,
     /// How many log entries it is behind. Known only to the leader.
@@ -149,6 +153,7 @@ impl Status {
                 name: row.server.name.to_string(),
                 address: row.server.address.clone(),
                 voter: row.voter,
+                zone: row.zone.as_ref().map(ToString::to_string),
                 reachable: row.reachable,
                 lag: row.lag,
                 clock_skew_ms: row.clock_skew_ms,
@@ -173,6 +178,7 @@ impl Status {
             version: env!("CARGO_PKG_VERSION"),
             feature_level: status.feature_level.map(|level| level.0),
             supported_feature_level: status.supported_feature_level.0,
+            max_voters: status.max_voters.map(restante_proto::cluster::VoterCount::get),
             cluster: status.cluster.map(|cluster| cluster.to_string()),
             role: status.role,
             leader: status.leader.map(|leader| leader.to_string()),

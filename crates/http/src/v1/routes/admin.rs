@@ -8,6 +8,7 @@ use axum::http::StatusCode;
 use futures::{StreamExt as _, stream};
 use restante_broker::{BackupReader, Caller};
 use restante_proto::NameKind;
+use restante_proto::cluster::VoterCount;
 use restante_proto::operation::{MembershipChange, Operation};
 use restante_proto::query::{self, Answer};
 use serde::Deserialize;
@@ -40,6 +41,16 @@ pub(super) struct TransferRequest {
     /// The server that should lead.
     #[cfg_attr(test, schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "b"))]
     server: String,
+}
+
+/// A request to change the number of voters.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct VotersRequest {
+    /// How many servers should vote: 3 or 5.
+    #[cfg_attr(test, schema(minimum = 3, maximum = 5, example = 3))]
+    max_voters: u64,
 }
 
 /// Adds a server to the cluster. It joins once it is started.
@@ -145,6 +156,27 @@ pub(super) async fn transfer_leadership(
     let server = name_of(NameKind::Server, "server", &body.server)?;
     caller.connect()?.transfer_leadership(&server).await?;
     Ok(Reply::no_content())
+}
+
+/// Sets how many servers vote. Idempotent.
+///
+/// The leader then promotes or demotes servers. `/v1/cluster` shows its progress.
+#[cfg_attr(test, utoipa::path(
+    put, path = "/v1/voters", tag = "cluster", operation_id = "setVoters",
+    request_body(content = VotersRequest, content_type = "application/json"),
+    responses(
+        (status = 204, description = "The number is set."),
+        (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
+    ),
+))]
+pub(super) async fn set_voters(
+    Extension(caller): Extension<Caller>,
+    Json(body, _permit): Json<VotersRequest>,
+) -> Result<Reply, Problem> {
+    let count =
+        body.max_voters.to_string().parse::<VoterCount>().map_err(|rule| Problem::invalid(rule).at("max_voters"))?;
+    administer(&caller, Operation::Membership(MembershipChange::SetVoters(count))).await
 }
 
 /// Returns the cluster's quotas.

@@ -1,0 +1,56 @@
+//! Clusters with non-voters. Every run also checks the number and the spread of the voters at its end.
+
+use crate::membership::{done, lines_with, voters};
+use crate::support::passes;
+
+const FOUR: &str = "servers a b c d\nvoters 3\ntick 5ms\nelection-timeout default\noperations 100";
+
+#[test]
+fn fifteen_servers_survive_the_loss_of_a_zone() {
+    let outcome = passes(
+        "servers a b c d e f g h i j k l m n o\nzones a b c d e | f g h i j | k l m n o\nvoter-timeout-ms 1500
+         tick 8ms\nelection-timeout default\nprotocols all\noperations 150\nduration 12s
+         at 4s for 5s partition a b c d e | f g h i j k l m n o\nat 9.5s for 1s crash leader",
+    );
+    assert_eq!(voters(&outcome).split(',').count(), 5);
+    assert!(lines_with(&outcome, "ReplaceLost") > 0 && lines_with(&outcome, "Spread") > 0);
+}
+
+#[test]
+fn voter_that_is_lost_for_good_is_replaced() {
+    let outcome = passes(&format!("{FOUR}\nvoter-timeout-ms 3000\nduration 4s\ncore a c d\nat 3s for 9s crash b"));
+    assert_eq!(voters(&outcome), "a,c,d");
+}
+
+#[test]
+fn replacement_lets_the_cluster_survive_a_second_loss() {
+    let outcome = passes(&format!(
+        "{FOUR}\nvoter-timeout-ms 1000\nduration 17s\nat 2s for 15s lost-disk b\nat 7s for 10s crash a"
+    ));
+    assert_eq!(voters(&outcome), "a,c,d", "b stays a non-voter");
+}
+
+#[test]
+fn restarts_within_the_timeout_move_no_vote() {
+    let outcome = passes(&format!("{FOUR}\nvoter-timeout-ms 3000\nat 2s for 7s rolling-restart"));
+    assert_eq!(lines_with(&outcome, "ReplaceLost") + lines_with(&outcome, "Promote"), 0);
+}
+
+#[test]
+fn failure_of_every_non_voter_causes_no_election() {
+    let outcome = passes(
+        "servers a b c d e f g\nvoters 3\ntick 5ms\nelection-timeout default\noperations 100\nduration 14s
+         at 3s for 10s crash d\nat 3s for 10s pause e\nat 3s for 10s isolate f\nat 3s for 10s stuck-sync g",
+    );
+    assert_eq!((voters(&outcome).as_str(), lines_with(&outcome, "LeaderElected")), ("a,b,c", 1));
+}
+
+#[test]
+fn operator_changes_the_number_of_voters() {
+    let outcome = passes(
+        "servers a b c d e\nvoters 3\ntick 5ms\noperations 100
+         at 2s for 2s voters 5\nat 5s for 3s voters 3\nat 5.1s for 1s crash leader",
+    );
+    assert_eq!((done(&outcome), voters(&outcome).split(',').count()), (2, 3));
+    assert_eq!(lines_with(&outcome, "Promote"), 2);
+}
