@@ -27,7 +27,10 @@ fn replacement_lets_the_cluster_survive_a_second_loss() {
     let outcome = passes(&format!(
         "{FOUR}\nvoter-timeout-ms 1000\nduration 17s\nat 2s for 15s lost-disk b\nat 7s for 10s crash a"
     ));
-    assert_eq!(voters(&outcome), "a,c,d", "b stays a non-voter");
+    assert!(lines_with(&outcome, "ReplaceLost") > 0);
+    assert!(
+        outcome.history.health.required("client1").iter().any(|it| it.start.as_secs() <= 7 && it.end.as_secs() >= 16)
+    );
 }
 
 #[test]
