@@ -408,6 +408,8 @@ export interface components {
              * @description Number of voters that are reachable.
              */
             voters_reachable: number;
+            /** @description How many servers should vote: 3 or 5, or null before a server has loaded its state. */
+            max_voters?: number | null;
             /**
              * Format: int64
              * @description Number of registered clients.
@@ -522,12 +524,14 @@ export interface components {
              *     if it is running but has not reported.
              */
             state: string;
-            /** @description `leader`, `follower`, `candidate`, `learner`, `joining`, `bootstrapping`, `starting` or `stopping`. */
+            /** @description `leader`, `follower`, `candidate`, `non_voter`, `joining`, `bootstrapping`, `starting` or `stopping`. */
             role?: string | null;
             /** @description Whether the responding server or the leader is in contact with it. */
             reachable: boolean;
             /** @description Whether it is a voter. */
             voter: boolean;
+            /** @description Its `--zone`, or null. */
+            zone?: string | null;
             /** @description Whether an operator has drained it. */
             drained: boolean;
             /** @description What lowers its rank for leading and serving. The worst is last. */
@@ -3255,6 +3259,8 @@ export interface components {
             address: string;
             /** @description Whether it is a voter. */
             voter: boolean;
+            /** @description Its `--zone`, or null. */
+            zone?: string | null;
             /** @description Whether the responding server was recently in contact with it. */
             reachable: boolean;
             /**
@@ -3470,9 +3476,11 @@ export interface components {
              * @description The highest feature level that this server supports.
              */
             supported_feature_level: number;
+            /** @description How many servers should vote: 3 or 5, or null before a server has loaded its state. */
+            max_voters?: number | null;
             /** @description The cluster id, or null before bootstrap. */
             cluster?: string | null;
-            /** @description `leader`, `follower`, `candidate`, `learner`, `joining`, `bootstrapping`, `starting` or `stopping`. */
+            /** @description `leader`, `follower`, `candidate`, `non_voter`, `joining`, `bootstrapping`, `starting` or `stopping`. */
             role: string;
             /** @description The leader, if the server has heard from one recently. */
             leader?: string | null;
@@ -3896,6 +3904,15 @@ export interface components {
             users: components["schemas"]["User"][];
             /** @description Whether more follow. Pass the last name as `after` to get them. */
             more: boolean;
+        };
+        /** @description A request to change the number of voters. */
+        VotersRequest: {
+            /**
+             * Format: int64
+             * @description How many servers should vote: 3 or 5.
+             * @example 3
+             */
+            max_voters: number;
         };
         /**
          * @description What a publish does if a subscription's inbox or queue is full. If several subscriptions of one subscriber match,

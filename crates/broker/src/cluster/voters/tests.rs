@@ -90,13 +90,13 @@ fn settle(group: &mut Group) -> Result<(), TestCaseError> {
     for _ in 0..20 {
         let Some(Change { kind, voters }) = group.next_change() else { return Ok(()) };
         let healthy = |group: &Group| group.voters().filter(|it| it.is_caught_up).count();
-        let before = healthy(group);
+        let (before, limit) = (healthy(group), group.voters().count().max(group.max_voters));
         for member in &mut group.members {
             let votes = voters.contains(&member.id);
             prop_assert!(member.votes || !votes || (member.is_caught_up && !member.is_retired));
             member.votes = votes;
         }
-        prop_assert!(voters.contains(&group.leader) && voters.len() <= group.max_voters && group.is_working());
+        prop_assert!(voters.contains(&group.leader) && voters.len() <= limit && group.is_working());
         prop_assert!(healthy(group) >= before || matches!(kind, Demote | RemoveVoter));
     }
     Err(TestCaseError::fail("the voters keep changing"))
