@@ -62,3 +62,4 @@ mod tls;
 mod topics;
 mod upgrade;
 mod usage;
+mod voters;

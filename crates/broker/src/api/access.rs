@@ -120,6 +120,7 @@ fn check_command(checker: &mut Checker<'_>, command: &Command<'_>, content: &[u8
         | Command::TierMessages { .. }
         | Command::ConsumerLost { .. }
         | Command::DeclareFeatureLevel { .. }
+        | Command::DeclareZone { .. }
         | Command::RaiseFeatureLevel { .. }
         | Command::ReassignClients { .. }
         | Command::ActAs(_)

@@ -66,12 +66,16 @@ fn sample_backup_lag(replica: &Replica) {
     }
 }
 
-/// Evicts entries from the WAL cache once they are applied here, and the leader has also replicated and backed them up.
+/// Evicts entries from the WAL cache once they are applied here, and the leader has also backed them up and replicated
+/// them to all voters and reachable non-voters.
 fn release_entries(replica: &Replica) {
+    let verdict = replica.verdict();
     let done = {
         let metrics = replica.raft.metrics();
         let metrics = metrics.borrow_watched();
-        metrics.replication.iter().flatten().fold(metrics.last_applied, |done, (_, matched)| done.min(*matched))
+        let is_voter = |id| metrics.membership_config.membership().voter_ids().any(|voter| voter == id);
+        let followers = metrics.replication.iter().flatten().filter(|(id, _)| verdict.reaches(**id) || is_voter(**id));
+        followers.fold(metrics.last_applied, |done, (_, matched)| done.min(*matched))
     };
     let backed_up = replica.backed_up().filter(|_| replica.raft.is_leader()).unwrap_or(u64::MAX);
     replica.wal.release_below(done.map_or(0, |id| id.index.min(backed_up) + 1));
