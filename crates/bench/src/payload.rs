@@ -1,11 +1,15 @@
 //! Benchmark payloads: a message id, a scheduled send time and incompressible filler.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 
 /// Size of the id and timestamp, and therefore the minimum payload size.
 pub const HEADER_BYTES: usize = 16;
+/// The filler is this many payloads long, within [`OFFSETS`], so that neighbouring large payloads do not compress either.
+const FILLER_PAYLOADS: usize = 256;
 /// Number of distinct starting points in the filler.
-const OFFSETS: usize = 64 << 10;
+const OFFSETS: RangeInclusive<usize> = 64 << 10..=64 << 20;
 
 /// Identifies a message among those sent to one recipient.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,9 +41,10 @@ impl PayloadGenerator {
     /// Creates a generator for payloads of `payload_bytes`, or [`HEADER_BYTES`] if that is larger.
     pub fn new(payload_bytes: usize) -> Self {
         let payload_bytes = payload_bytes.max(HEADER_BYTES);
-        let mut filler = Vec::with_capacity(payload_bytes + OFFSETS + 8);
+        let offsets = (payload_bytes * FILLER_PAYLOADS).clamp(*OFFSETS.start(), *OFFSETS.end());
+        let mut filler = Vec::with_capacity(payload_bytes + offsets + 8);
         let mut x = 0x9E37_79B9_7F4A_7C15_u64;
-        while filler.len() < payload_bytes + OFFSETS {
+        while filler.len() < payload_bytes + offsets {
             x ^= x << 13;
             x ^= x >> 7;
             x ^= x << 17;
@@ -49,7 +54,7 @@ impl PayloadGenerator {
     }
 
     fn filler_for(&self, id: Id) -> &[u8] {
-        let at = (id.packed().wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) as usize % OFFSETS;
+        let at = (id.packed().wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) as usize % (self.filler.len() - self.payload_bytes);
         &self.filler[at..at + self.payload_bytes - HEADER_BYTES]
     }
 

@@ -167,7 +167,10 @@ impl Restante {
                 };
                 Ok(client.queue(name).create(options).await.map(drop)?)
             }
-            Kind::Topic => Ok(client.topic(name).retain(Retention::default()).await?),
+            // With an object store, the topic may be larger than the default limit, which depends on the disk.
+            Kind::Topic => {
+                Ok(client.topic(name).retain(Retention { max_bytes: Some(1 << 50), ..Retention::default() }).await?)
+            }
         }
     }
 

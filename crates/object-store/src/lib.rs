@@ -196,8 +196,7 @@ fn to_io_error(error: object_store::Error) -> io::Error {
         (Error::NotFound { .. }, _) if !text.contains("NoSuchBucket") => io::ErrorKind::NotFound,
         (Error::AlreadyExists { .. }, _) => io::ErrorKind::AlreadyExists,
         (Error::PermissionDenied { .. } | Error::Unauthenticated { .. }, _) => io::ErrorKind::PermissionDenied,
-        // object_store 0.14 classifies neither the errors of listings nor those of the file system.
-        _ if text.contains("403 Forbidden") || text.contains("401 Unauthorized") => io::ErrorKind::PermissionDenied,
+        // object_store 0.14 does not classify the errors of the file system.
         (_, Some(kind @ (io::ErrorKind::PermissionDenied | io::ErrorKind::StorageFull))) => kind,
         _ => io::ErrorKind::Other,
     };

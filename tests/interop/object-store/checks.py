@@ -81,7 +81,7 @@ def tiered():
 
 
 def replayed():
-    return [json.loads(line)["text"] for line in ok("replay", "orders", "--json").splitlines()]
+    return [json.loads(line)["payload"] for line in ok("replay", "orders", "--json").splitlines()]
 
 
 def is_backed_up():
@@ -93,6 +93,8 @@ def is_backed_up():
 os.chdir(sys.argv[1])
 subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
 os.environ.update(CREDENTIALS, RESTANTE_OBJECT_STORE="s3://store/site/one", RESTANTE_OBJECT_STORE_ENDPOINT=ENDPOINT)
+# SeaweedFS has port 8080.
+os.environ.update(RESTANTE_PORTS="7080,7081,7082", RESTANTE_SERVERS="127.0.0.1:7080,127.0.0.1:7081,127.0.0.1:7082")
 os.mkdir("weed")
 weed = Group("weed", "server", "-dir=weed", "-ip=127.0.0.1", "-s3", "-s3.port=8333", "-master.volumeSizeLimitMB=64")
 s3 = boto3.client("s3", endpoint_url=ENDPOINT, region_name="us-east-1")

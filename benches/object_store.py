@@ -1,0 +1,120 @@
+#!/usr/bin/env python3
+"""Measures tiered topics and the continuous backup.
+
+    cargo build --release
+    benches/object_store.py history [--gib N]     three servers with volumes of 1 GiB retain and replay a larger topic
+    benches/object_store.py replay [--rounds N]   a replay from SeaweedFS, against downloading the same objects
+    benches/object_store.py backup [--rounds N]   W1 with a continuous backup to a directory, against W1 without
+
+It runs in namespaces of its own, and needs `ip`. `replay` also needs `weed`, from `micromamba install seaweedfs=4.18`. The
+volumes of `history` are in memory, and its store is a directory. Prints one JSON object per measurement.
+"""
+
+import argparse
+import concurrent.futures
+import os
+import re
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.request
+
+from cluster import Cluster, report, result_of
+
+MIB = 1 << 20
+PAYLOAD_BYTES = 256 << 10
+BUCKET = "http://127.0.0.1:8333/store"
+# As many as a server makes for one reader.
+DOWNLOADS = 4
+# The fourth argument is the server's name, and also its data directory.
+MOUNT_VOLUME = 'mkdir "$4" && mount -t tmpfs -o size=1g,mode=700 volume "$4" && exec "$@"'
+
+
+def request(url, method="GET"):
+    with urllib.request.urlopen(urllib.request.Request(url, method=method)) as response:
+        return response.read()
+
+
+def downloaded_bytes(cluster):
+    pages = "".join(request(f"http://{address}/metrics").decode() for address in cluster.addresses)
+    return sum(map(int, re.findall(r'restante_object_store_bytes_total\{direction="downloaded"\} (\d+)', pages)))
+
+
+def fill_and_replay(cluster, mib):
+    """Publishes that many MiB of incompressible payloads to a new topic, and reads and verifies them."""
+    load = ["--payload", PAYLOAD_BYTES, "--backlog", mib * MIB // PAYLOAD_BYTES, "--senders", 4, "--max-in-flight", 8]
+    return result_of(cluster.bench("replay", *load))
+
+
+def spread(values):
+    return f"{statistics.median(values):.2f} ({min(values):.2f} to {max(values):.2f})"
+
+
+def history(options, store):
+    settings = ["--object-store", store, "--backup-retention", "off"]
+    with Cluster(settings=settings, wrapper=["unshare", "--mount", "sh", "-c", MOUNT_VOLUME, "sh"]) as cluster:
+        result = fill_and_replay(cluster, options.gib << 10)
+        report("a topic larger than the volumes", gib=result["drained"] * PAYLOAD_BYTES / (1 << 30),
+               from_store_gib=downloaded_bytes(cluster) / (1 << 30),
+               publish_mib_per_s=result["fill_per_s"] * PAYLOAD_BYTES / MIB,
+               replay_mib_per_s=result["drain_per_s"] * PAYLOAD_BYTES / MIB)
+
+
+def replay(options, store):
+    """Only what the servers download counts for a replay, but the time includes the messages that were still on disk."""
+    command = ["weed", "server", f"-dir={store}", "-ip=127.0.0.1", "-s3", "-s3.port=8333", "-volume.max=100"]
+    subprocess.Popen([*command, "-master.volumeSizeLimitMB=1024"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    while subprocess.run(["curl", "--silent", "--fail", "--request", "PUT", BUCKET], capture_output=True).returncode:
+        time.sleep(0.2)
+    os.environ.update(AWS_ENDPOINT_URL="http://127.0.0.1:8333", AWS_SKIP_SIGNATURE="true")
+    rates = []
+    for number in range(options.rounds):
+        # The backup keeps the objects after the benchmark has deleted its topic.
+        with Cluster(settings=["--object-store", f"s3://store/{number}", "--local-topic-bytes", "1"]) as cluster:
+            seconds = fill_and_replay(cluster, 1024)["drain_s"]
+            replayed = downloaded_bytes(cluster) / MIB / seconds
+        listing = request(f"{BUCKET}?list-type=2&prefix={number}/").decode()
+        objects = [f"{BUCKET}/{key}" for key in re.findall("<Key>(.*?)</Key>", listing)]
+        start = time.monotonic()
+        with concurrent.futures.ThreadPoolExecutor(DOWNLOADS) as pool:
+            size = sum(pool.map(lambda url: len(request(url)), [url for url in objects if "/topics/" in url]))
+        rates.append((replayed, size / MIB / (time.monotonic() - start)))
+        for url in objects:
+            request(url, "DELETE")
+    replayed, downloaded = zip(*rates)
+    report("replay from the store", replay_mib_per_s=spread(replayed), download_mib_per_s=spread(downloaded),
+           ratio=spread([one / other for one, other in rates]))
+
+
+def backup(options, store):
+    def w1(*settings):
+        with Cluster(settings=settings) as cluster:
+            return result_of(cluster.bench("w1"))["completed_per_s"]
+
+    rates = [(w1("--object-store", f"{store}/{number}"), w1()) for number in range(options.rounds)]
+    with_backup, without = map(statistics.median, zip(*rates))
+    report("W1 with a continuous backup", with_backup_per_s=with_backup, without_per_s=without,
+           ratio=spread([one / other for one, other in rates]))
+
+
+def main():
+    measurements = {function.__name__: function for function in [history, replay, backup]}
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("measurement", choices=measurements)
+    parser.add_argument("--gib", type=int, default=10)
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--store", help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    if options.store:
+        subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+        return measurements[options.measurement](options, options.store)
+    # With a PID namespace, the kernel stops SeaweedFS when the measurement ends.
+    isolate = ["unshare", "--map-root-user", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
+    with tempfile.TemporaryDirectory(prefix="restante-store-") as store:
+        sys.exit(subprocess.run([*isolate, sys.executable, *sys.argv, "--store", store]).returncode)
+
+
+if __name__ == "__main__":
+    main()
