@@ -98,7 +98,9 @@ impl ClusterView {
 
     /// Whether `server` has no vote, and will get one once it has caught up because the cluster has too few voters.
     pub fn awaits_vote(&self, server: &ServerView) -> bool {
-        !server.voter && self.max_voters.is_none_or(|max| self.voters < max.get() as u64)
+        // Unlike `self.voters`, this leaves out the previous disk of a server that has a new one.
+        let voters = self.servers.iter().filter(|server| server.voter).count();
+        !server.voter && self.max_voters.is_none_or(|max| voters < max.get())
     }
 }
 
