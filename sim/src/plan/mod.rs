@@ -257,7 +257,8 @@ impl Plan {
     /// Returns the core if it can serve while the other servers are faulty.
     ///
     /// It must be a proper subset of the servers, and its members that keep their data must include a majority of
-    /// the voters, whichever servers vote. A server that lost its disk does not count, because it rejoins as a new replica, which needs a quorum.
+    /// the voters, whichever servers vote. A server that lost its disk does not count, because it rejoins as a new
+    /// replica, which needs a quorum.
     pub fn viable_core(&self) -> Option<Vec<String>> {
         let core: Vec<String> = self.servers.iter().filter(|name| self.core.contains(name)).cloned().collect();
         let lost = |name: &&String| self.faults.iter().any(|interval| interval.fault.loses_disk_of(name));

@@ -100,8 +100,8 @@ Example:
     },
     /// Set how many servers vote, and wait until they do
     ///
-    /// The other servers are non-voters: they hold all data and serve clients, but no commit waits for them. Three voters
-    /// tolerate the loss of one, and five the loss of two. In a smaller cluster, every server votes.
+    /// The other servers are non-voters: they hold all data and serve clients, but no commit waits for them. Three
+    /// voters tolerate the loss of one, and five the loss of two. In a smaller cluster, every server votes.
     Voters {
         /// 3 or 5
         #[arg(value_name = "N")]

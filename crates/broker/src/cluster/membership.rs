@@ -62,7 +62,8 @@ pub(crate) async fn reconcile(replica: Arc<Replica>) {
     }
 }
 
-/// Records why a vote has moved. Every server records the promotions and demotions, but only the leader knows the cause.
+/// Records why a vote has moved. Every server records the promotions and demotions, but only the leader knows the
+/// cause.
 fn report(replica: &Replica, view: &MembershipView, change: &Change) {
     let successor = view.group.members.iter().find(|it| !it.votes && change.voters.contains(&it.id));
     let Some((old, new)) = view.leaving(change).next().zip(successor) else { return };

@@ -97,7 +97,8 @@ impl Group {
     fn replace_retired(&self) -> Option<Change> {
         self.voters().filter(|it| it.is_retired).find_map(|retired| {
             let staying = self.voters_without(retired);
-            // A removed leader cannot hand over to its own server's new disk, which has no vote until it takes this one.
+            // A removed leader cannot hand over to its own server's new disk, which has no vote until it takes this
+            // one.
             let successor = match retired.id == self.leader {
                 true => self.successor_of(retired).filter(|it| it.is_caught_up)?,
                 false => self.best_addition(&staying)?,
@@ -122,7 +123,8 @@ impl Group {
         change(MembershipStep::ReplaceLost, &[staying, vec![successor]].concat())
     }
 
-    /// A voter whose server has a new disk stays until it can be replaced, because it may hold entries that others lost.
+    /// A voter whose server has a new disk stays until it can be replaced, because it may hold entries that others
+    /// lost.
     fn drop_retired(&self) -> Option<Change> {
         let mut leaving = self.followers().filter(|it| it.is_retired && self.successor_of(it).is_none());
         leaving.find_map(|retired| change(MembershipStep::RemoveVoter, &self.voters_without(retired)))

@@ -40,8 +40,8 @@ pub struct Settings {
     pub cluster: Vec<ServerAddress>,
     /// The server's failure domain, such as a rack or an availability zone. The leader spreads the voters over zones.
     pub zone: Option<Name>,
-    /// How many servers of a newly bootstrapped cluster vote, if the operator has said so. An existing cluster keeps its
-    /// own number.
+    /// How many servers of a newly bootstrapped cluster vote, if the operator has said so. An existing cluster keeps
+    /// its own number.
     pub max_voters: Option<VoterCount>,
     /// A non-voter replaces a voter that has been unreachable or behind for this long.
     pub voter_timeout: Duration,

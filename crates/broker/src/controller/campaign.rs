@@ -92,8 +92,8 @@ impl Campaign {
     }
 }
 
-/// Whether this server, or a voter other than its leader, hears a leader. Two unfit servers without a link to each other
-/// would otherwise depose each other in turn.
+/// Whether this server, or a voter other than its leader, hears a leader. Two unfit servers without a link to each
+/// other would otherwise depose each other in turn.
 fn is_leader_heard(step: &Step<'_>, verdict: &Verdict) -> bool {
     let others =
         step.peers.iter().filter(|(id, _)| Some(**id) != step.view.followed() && !step.view.is_non_voter(**id));

@@ -287,8 +287,8 @@ impl Controller {
         campaign.step(step, verdict, &mut self.rng).filter(|_| !verdict.has(DiskStalled))
     }
 
-    /// While a voter waits, any link between voters may be the cause. While a non-voter waits, only its own links to the
-    /// voters are probed, so that the cost of a slow server does not grow with the square of the cluster.
+    /// While a voter waits, any link between voters may be the cause. While a non-voter waits, only its own links to
+    /// the voters are probed, so that the cost of a slow server does not grow with the square of the cluster.
     fn choose_probes(&mut self, step: &Step<'_>, verdict: &Verdict) -> Vec<ReplicaId> {
         let view = step.view;
         let waits = |id| {

@@ -125,8 +125,8 @@ impl Admin {
 
     /// Drains a server: it gives up leadership and redirects its clients. Idempotent.
     ///
-    /// The server keeps its vote, if it has one, and can be stopped without disruption. It stays drained across restarts until
-    /// [`Self::undrain_server`].
+    /// The server keeps its vote, if it has one, and can be stopped without disruption. It stays drained across
+    /// restarts until [`Self::undrain_server`].
     ///
     /// # Errors
     /// [`Error::Rejected`], for example if no other server could serve clients, or a timeout.
@@ -144,7 +144,8 @@ impl Admin {
         self.execute(Operation::Membership(MembershipChange::SetDrained { server: name, drained: false })).await
     }
 
-    /// Sets how many servers vote. The leader then promotes or demotes servers; the status shows its progress. Idempotent.
+    /// Sets how many servers vote. The leader then promotes or demotes servers; the status shows its progress.
+    /// Idempotent.
     ///
     /// # Errors
     /// A timeout.
