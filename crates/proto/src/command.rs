@@ -210,7 +210,7 @@ pub enum Command<'a> {
     ActAs(Actor),
     /// Takes the place of sends that the user has no permission for, or that are too large. It consumes their sequences, so
     /// that the producer's later sends can follow. A sequence that was used before the permission was revoked keeps its
-    /// outcome. Proposed by servers.
+    /// outcome, so this also stands for a large resend whose sequences are all used. Proposed by servers.
     DenySends {
         /// The sending producer.
         producer: ProducerId,

@@ -201,6 +201,10 @@ probes! {
     ClientBackpressured,
     /// Apply paused, and so slowed down sends, because checkpoints could not keep up.
     SendsThrottled,
+    /// A large send that had been applied before was proposed without its contents.
+    ResendShortened,
+    /// A password login was rejected unchecked, because of earlier failures.
+    LoginThrottled,
     /// A slow client was evicted because others waited for its memory.
     SlowTransferEvicted,
     /// An inbox was opened over a WebSocket.

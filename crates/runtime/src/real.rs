@@ -396,6 +396,9 @@ fn connection(stream: TcpStream, peer: String) -> io::Result<Connection> {
     stream.set_nodelay(true)?;
     // Nothing else would ever close the connection of a vanished MQTT client that has turned its Keep Alive off.
     socket2::SockRef::from(&stream).set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(KEEPALIVE_DELAY))?;
+    // Some sandboxes lack this option, and a connection works without it.
+    #[cfg(any(target_os = "linux", target_os = "android"))]
+    let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(crate::UNSENT_BYTES_MAX as u32);
     let (reader, writer) = stream.into_split();
     Ok(Connection { reader: Box::new(reader), writer: Box::new(writer), peer, tls: None })
 }

@@ -168,6 +168,8 @@ pub const PROBES: &[Probe] = &[
     explicit(Explicit::PooledProducerReopened).rare(),
     explicit(Explicit::ClientBackpressured),
     explicit(Explicit::SendsThrottled).rare(),
+    explicit(Explicit::ResendShortened).rare(),
+    explicit(Explicit::LoginThrottled).rare(),
     explicit(Explicit::SlowTransferEvicted).rare(),
     explicit(Explicit::DiskFullRejectedHttpSend).rare(),
     explicit(Explicit::InboxWebSocketOpened).rare(),

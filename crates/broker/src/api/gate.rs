@@ -300,6 +300,9 @@ impl Session {
         trace::received(send);
         self.sample(send, messages.first().map_or(0, |message| message.content.len()));
         let encoded = parts.concat();
+        if let Some(short) = self.shorten_resend(send, &encoded) {
+            return self.node.registry.propose_encoded(self.author(), &short, &frame::encode(&short), false);
+        }
         let may_use_reserve = self.may_skip_backpressure(send, encoded.len() - head.len());
         self.node.registry.propose_encoded(self.author(), send, &encoded, may_use_reserve)
     }
@@ -356,7 +359,18 @@ impl Session {
         });
         *run = &all[commands.len()..];
         commands.retain(|(command, _)| !self.skip_empty_poll(id, command));
-        self.admit_checked(id, &commands).await?;
+        let mut rest = &commands[..];
+        while let Some((index, short)) = self.first_resend(rest) {
+            // Boxed, so that connections do not pay for the size of this future.
+            Box::pin(async {
+                self.admit_checked(id, &rest[..index]).await?;
+                let encoded = frame::encode(&short);
+                self.admit_checked(id, &[(short, &encoded[..])]).await
+            })
+            .await?;
+            rest = &rest[index + 1..];
+        }
+        self.admit_checked(id, rest).await?;
         match checked {
             Ok(()) => Ok(None),
             // A client cannot know these in advance. For example, only a server can check a cron expression.

@@ -25,6 +25,7 @@ pub(crate) mod query;
 pub(crate) mod queues;
 pub(crate) mod quotas;
 pub(crate) mod request_reply;
+mod resend;
 pub(crate) mod send;
 pub(crate) mod session;
 pub(crate) mod space;

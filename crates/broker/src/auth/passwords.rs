@@ -80,6 +80,7 @@ impl Guess<'_> {
         // The throttle comes first. Otherwise a cached password could be guessed at any rate.
         let delay = throttle.delay(&self.attempt, verified.is_some(), now);
         if !delay.is_zero() {
+            runtime::probe(runtime::Probe::LoginThrottled);
             return Err(AuthFailure::Throttled { retry_after_ms: delay.as_millis() as u64 + 1 });
         }
         let Some(verified) = verified.filter(|known| login.is_some_and(|login| login.proof == known.proof)) else {

@@ -32,7 +32,9 @@ impl Dispatcher {
         {
             // Sessions without a ready consumer never touch the state lock.
             let mut registry = self.registry.lock();
-            if registry.session(id).is_none_or(|outbox| outbox.ready.is_empty()) {
+            let Some(outbox) = registry.session(id) else { return registry.drain(id) };
+            outbox.pace.on_written();
+            if outbox.ready.is_empty() {
                 return registry.drain(id);
             }
         }

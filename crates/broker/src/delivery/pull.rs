@@ -127,15 +127,18 @@ fn next_frame(source: &Source<'_>, registry: &mut RegistryState, key: Id, stats:
     if max_messages == 0 || outbox.ending {
         return None;
     }
+    let room = outbox.pace.allowance().saturating_sub(outbox.bytes());
+    let is_full = room == 0 || outbox.bytes() > sizes.outbox_bytes || outbox.fetches >= FETCHES_PER_SESSION;
     // Skip this check when holding a permit, or the consumer would have to wait for a new one.
-    if permit.is_none() && (outbox.bytes() > sizes.outbox_bytes || outbox.fetches >= FETCHES_PER_SESSION) {
+    if is_full && permit.is_none() {
         return Some(Step::OutboxFull);
     }
+    let max_bytes = sizes.frame_bytes.min(room).max(1);
 
     let selected = if link.is_queue() {
-        state.leased(key, Tag(next), max_messages, sizes.frame_bytes)
+        state.leased(key, Tag(next), max_messages, max_bytes)
     } else {
-        state.backlog(key, Offset(next), max_messages, sizes.frame_bytes)
+        state.backlog(key, Offset(next), max_messages, max_bytes)
     };
     let mut runs = match selected {
         Ok(runs) => runs,

@@ -18,6 +18,7 @@ pub(crate) mod commands;
 pub(crate) mod consumers;
 pub(crate) mod effects;
 pub(crate) mod outbox;
+mod pace;
 pub(crate) mod pollers;
 pub(crate) mod presence;
 pub(crate) mod producer_pool;

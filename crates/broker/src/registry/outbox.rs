@@ -13,6 +13,7 @@ use tokio::sync::Notify;
 
 use crate::pool::{Holder, PoolPermit};
 use crate::registry::author::Author;
+use crate::registry::pace::Pace;
 use crate::registry::send_window::SessionPending;
 use crate::registry::{RegistryState, SessionId, SessionRegistry};
 
@@ -103,6 +104,8 @@ pub(crate) struct Outbox {
     events: Vec<SessionEvent>,
     /// Estimated memory of `events`.
     bytes: usize,
+    /// Limits the deliveries in `events` to what the connection can write soon.
+    pub pace: Pace,
     /// The sequence after the last publish ack that was queued.
     next_ack: u64,
     pub wake: Arc<Notify>,
@@ -228,7 +231,7 @@ impl RegistryState {
     /// Empties a session's outbox. A closed session counts as ending.
     pub fn drain(&mut self, id: SessionId) -> Drained {
         let Some(outbox) = self.sessions.get_mut(&id) else { return Drained { ending: true, ..Drained::default() } };
-        outbox.bytes = 0;
+        outbox.pace.on_taken(std::mem::take(&mut outbox.bytes));
         Drained {
             events: std::mem::take(&mut outbox.events),
             ending: outbox.ending,

@@ -20,7 +20,7 @@ mod queues;
 pub(crate) mod remembered;
 mod requests;
 mod schedules;
-mod send;
+pub(crate) mod send;
 mod servers;
 mod session_changes;
 mod sessions;

@@ -7,9 +7,9 @@ use std::io;
 use std::sync::Arc;
 
 use restante_proto::client::{OutcomeRun, SendFailure};
-use restante_proto::command::without_trace_headers;
+use restante_proto::command::{Command, without_trace_headers};
 use restante_proto::limits::{FANOUT_ENTRY_MAX, IDEMPOTENCY_KEY_COST_BYTES};
-use restante_proto::run::{KeyHash, SendGroup};
+use restante_proto::run::{KeyHash, SendGroup, SingleSend};
 use restante_proto::session::is_at_most_once;
 use restante_proto::sharing::{SendOptions, Target};
 use restante_proto::{ErrorCode, Id, Offset, ProducerId, SendAck, SendOutcome, SendRejection, Sequence, frame};
@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
 use super::fanout::{self, Claims, NotSent, Outgoing};
 use super::{ack_and_send, budget};
 use crate::catalog::destination::counted_bytes;
-use crate::catalog::producers::{SequenceCheck, combine_digests};
+use crate::catalog::producers::{Producer, SequenceCheck, combine_digests};
 use crate::entry::context::{CommandContext, EffectSink};
 use crate::entry::effect::Effect;
 use crate::index::annotations::labels_of;
@@ -174,6 +174,16 @@ pub(super) fn send<'a>(
     }
     sending.report_accepted(logs, emit);
     Ok(())
+}
+
+/// Whether `producer` has stored the outcome of every send in `command`, for the same message.
+pub(crate) fn is_resend(producer: &Producer, command: &Command<'_>, contents: &[u8]) -> bool {
+    command.single_sends(contents).into_iter().all(|SingleSend { sequence, to, mut options, content }| {
+        let (key, sizes) = (options.idempotency_key.take().map(KeyHash), &[content.len() as u32]);
+        let options = Some(&options).filter(|options| **options != SendOptions::default());
+        let digest = Messages { to: &to, options, keys: key.as_slice(), sizes, contents: content }.digests().next();
+        matches!(producer.check_sequence(sequence, digest, 0), SequenceCheck::Resolved(Ok(_)))
+    })
 }
 
 /// Consumes the sequences of sends that the broker has denied.

@@ -5,6 +5,7 @@ use std::io;
 
 use crate::read::views::DueSchedule;
 use restante_proto::client::{ClientInfo, Subscriber, TopicInfo};
+use restante_proto::command::Command;
 use restante_proto::consumer::Link;
 use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
 use restante_proto::permission::Grants;
@@ -17,6 +18,7 @@ use restante_proto::{
 };
 
 use super::state::StateMachine;
+use crate::apply::send::is_resend;
 use crate::catalog::servers::ServerEntry;
 use crate::entry::actor::Principal;
 use crate::entry::context::RequestError;
@@ -144,6 +146,11 @@ impl StateMachine {
     /// The outcome of a send, while its producer is open and its publish ack is unconfirmed.
     pub fn outcome(&self, producer: ProducerId, sequence: Sequence) -> Option<SendAck> {
         self.catalog.producers.find(producer)?.outcome(sequence)
+    }
+
+    /// Whether `send` only repeats sends of `producer` that have an [outcome](Self::outcome). Hashes the `contents`.
+    pub fn is_resend(&self, producer: ProducerId, send: &Command<'_>, contents: &[u8]) -> bool {
+        self.catalog.producers.find(producer).is_some_and(|producer| is_resend(producer, send, contents))
     }
 
     /// The consumer side of an inbox, or `None` if the registration has ended.

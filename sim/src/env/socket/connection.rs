@@ -82,6 +82,12 @@ impl Pipe {
         *self = Self { buffered_bytes: self.buffered_bytes, ..Self::default() };
     }
 
+    /// The bytes that are not on the wire at `now`.
+    pub(super) fn unsent_bytes(&self, now: Duration) -> usize {
+        let unsent = self.segments.iter().rev().take_while(|segment| self.losses > 0 || segment.departs > now);
+        unsent.map(|segment| segment.packet.payload_bytes()).sum()
+    }
+
     /// Discards the segments that are not on the wire at `now`: those that wait for a retransmission or for bandwidth.
     pub(super) fn discard_unsent(&mut self, now: Duration) {
         if self.losses > 0 {

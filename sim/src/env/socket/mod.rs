@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use rand::seq::IndexedRandom as _;
+use restante_runtime::UNSENT_BYTES_MAX;
 use tokio::io::ReadBuf;
 
 use self::connection::{ACCEPTOR, Connection, End, OPENER, Packet, State};
@@ -238,7 +239,8 @@ impl Sockets {
         Poll::Ready(Ok(()))
     }
 
-    /// Writes as many bytes as fit into the socket buffer, which holds everything that the peer has not read.
+    /// Writes as many bytes as fit into the socket buffer, which holds everything that the peer has not read. If
+    /// the bandwidth is limited, at most [`UNSENT_BYTES_MAX`] of them wait for it, as with `TCP_NOTSENT_LOWAT`.
     pub(crate) fn poll_write(&mut self, socket: SocketId, waker: &Waker, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let Some(connection) = self.connections.get_mut(&socket.connection) else { return Poll::Pending };
         let (end, pipe) = (&mut connection.ends[socket.side], &mut connection.pipes[socket.side]);
@@ -248,7 +250,10 @@ impl Sockets {
             State::Open if end.has_sent_fin => return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
             State::Open => {}
         }
-        let free = self.buffer_bytes - pipe.buffered_bytes;
+        let mut free = self.buffer_bytes - pipe.buffered_bytes;
+        if connection.bandwidth < u64::MAX {
+            free = free.min(UNSENT_BYTES_MAX.saturating_sub(pipe.unsent_bytes(self.now)));
+        }
         if free == 0 {
             self.effects.register(&mut end.writer, waker);
             return Poll::Pending;

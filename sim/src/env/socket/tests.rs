@@ -222,6 +222,19 @@ fn limited_bandwidth_delivers_gradually() {
 }
 
 #[test]
+fn slow_link_takes_more_only_as_it_sends() {
+    let mut pair = Pair::new("peer-bandwidth 100000");
+    let (opener, _) = pair.open(A);
+    let mut fill = |millis| {
+        pair.wait(millis);
+        let accepted = |poll| if let Poll::Ready(Ok(bytes)) = poll { Some(bytes) } else { None };
+        std::iter::from_fn(|| accepted(pair.write(opener, 1 << 20))).sum::<usize>()
+    };
+    assert_eq!(fill(0) / 10_000, restante_runtime::UNSENT_BYTES_MAX / 10_000);
+    assert!((48_000..=52_000).contains(&fill(500)));
+}
+
+#[test]
 fn closed_port_stalls_inbound_connections_only() {
     let mut pair = Pair::new("");
     let ((inbound, _), (outbound, reply)) = (pair.open(A), pair.open(B));

@@ -112,6 +112,9 @@ impl Sockets {
                 return if is_reset { self.reset_both_ends(sender) } else { self.on_loss(sender) };
             }
             let Some(connection) = self.connections.get_mut(&sender.connection) else { return };
+            if connection.bandwidth < u64::MAX {
+                self.effects.wake.extend(connection.ends[sender.side].writer.take());
+            }
             let pipe = &mut connection.pipes[sender.side];
             (pipe.losses, pipe.unacked_bytes) = (0, unacked_bytes);
             if let Some(segment) = pipe.segments.pop_front() {
