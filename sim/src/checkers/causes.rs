@@ -283,6 +283,7 @@ impl<'b, 'a> Suspect<'b, 'a> {
                 Some(Settlement::Extend { lease_ms: None }) => {
                     // After a lost connection, the client library learns from an extension which leases still run.
 matches!(holder.source(), Some(Source::Queue { auto_extend: true, .. })) || self.is_completing(holder, job) || has_resumed(holder)
+    || self.was_in_transit(holder, job)
 }
 // It also repeats what is left of a long extension.
 Some(Settlement::Extend { lease_ms: Some(left) }) => {
@@ -321,6 +322,13 @@ _ => false,
         self.earlier().any(
             |it| matches!(it.action, Action::Settle { delivery, settle, .. } if *delivery == job && is_meant(settle)),
         )
+    }
+
+    /// Whether the application may not have had a job yet when the client library sent the command. The library extends the
+    /// leases that a slow link holds up.
+    fn was_in_transit(self, holder: &Record<'_>, job: DeliveryId) -> bool {
+        let sent = self.logged.at.saturating_sub(self.audit.round_trip);
+        holder.protocol() == Protocol::Library && !holder.deliveries().any(|(at, id, _)| id == job && at.at < sent)
     }
 
     /// Whether the client library may hold a result for which there is no room. It keeps the lease until its consumer ends.

@@ -23,7 +23,12 @@ pub(super) struct Jobs {
     settles: FxHashMap<RequestId, ConsumerId>,
     /// The leases with frames to transmit.
     ready: VecDeque<ConsumerId>,
+    /// Time spent within frames that the leases have not been told of.
+    transfer_time: Duration,
 }
+
+/// Time spent within frames is passed on to the leases in steps of this length, so that a fast link costs no work.
+const TRANSFER_STEP: Duration = Duration::from_millis(50);
 
 /// The result of polling a queue consumer.
 #[derive(Debug)]
@@ -65,6 +70,15 @@ impl Session {
             self.review_worker(now, worker);
         }
         Ok(())
+    }
+
+    /// Records that the connection has waited `time` for more of a frame.
+    pub(super) fn on_transfer(&mut self, time: Duration) {
+        self.jobs.transfer_time += time;
+        if self.jobs.transfer_time >= TRANSFER_STEP {
+            let time = std::mem::take(&mut self.jobs.transfer_time);
+            self.change_all_leases(|leases| leases.on_transfer(time));
+        }
     }
 
     /// The key of the worker that takes the consumer's messages.

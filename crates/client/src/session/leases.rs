@@ -72,6 +72,8 @@ pub(super) struct Settle {
 const TAG_MAX: u64 = u64::MAX - 1;
 /// The space for the settlements of one command, in bytes. A larger result gets a command of its own.
 const SETTLEMENTS_BYTES_MAX: usize = 64 << 10;
+/// A slow transfer causes no further extensions while this many commands are unanswered.
+const TRANSFER_EXTENSIONS_MAX: usize = 64;
 /// The first pause before results are offered to a full cluster again. It doubles up to [`FULL_PAUSE_MAX`].
 pub(crate) const FULL_PAUSE_MIN: Duration = Duration::from_millis(20);
 pub(crate) const FULL_PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -119,6 +121,12 @@ pub(super) struct Leases {
     duration: Duration,
     extend_at: Option<Duration>,
     wants_extension: bool,
+    /// The time that the connection has spent within frames since the last extension for that reason.
+    transfer_time: Duration,
+    /// The leases that a slow link keeps from the application are due for an extension.
+    wants_transfer_extension: bool,
+    /// The application got no message when it last asked for one.
+    is_awaited: bool,
     /// A notice of an expiry may have been lost, so the next extension must reveal the status of every lease.
     wants_statuses: bool,
     /// All running leases are assumed to last until this time, because an automatic extension was answered.
@@ -203,12 +211,27 @@ impl Leases {
         }
     }
 
+    /// Records that the connection has spent `time` within frames, behind which deliveries and answers may wait.
+    ///
+    /// A message that takes longer to arrive than its lease lasts would be redelivered for ever. So leases are extended
+    /// while the link holds them up, even without `auto_extend`, and without waiting for the answer to the last extension.
+    pub(super) fn on_transfer(&mut self, time: Duration) {
+        self.transfer_time += time;
+        if self.transfer_time >= self.duration / 3 {
+            self.transfer_time = Duration::ZERO;
+            let is_held_up = self.auto_extend || self.is_awaited || self.prefetched.is_empty();
+            let is_open = self.owner.is_some() && !self.is_closing;
+            self.wants_transfer_extension = is_held_up && is_open && self.in_flight.len() < TRANSFER_EXTENSIONS_MAX;
+        }
+    }
+
     /// Takes the first message that `can_start` accepts, releasing those that have outlived their lease or their TTL.
     ///
     /// A redelivered message is held back until the cluster knows that it has started. If it kills the process at once,
     /// the attempt is then still counted. A message whose lease may have ended is held back while an extension can tell,
     /// because the cluster extends leases by the length of an outage.
     pub(super) fn take(&mut self, now: Duration, can_start: impl Fn(&Delivery) -> bool) -> Option<(Tag, Delivery)> {
+        self.is_awaited = true;
         loop {
             let index = self.prefetched.iter().position(|message| can_start(&message.delivery))?;
             let next = &self.prefetched[index];
@@ -227,7 +250,7 @@ impl Leases {
                 return None;
             }
             let Prefetched { tag, mut delivery, .. } = self.prefetched.remove(index)?;
-            (self.taken, delivery.ttl) = (self.taken.max(tag), ttl);
+            (self.taken, self.is_awaited, delivery.ttl) = (self.taken.max(tag), false, ttl);
             return Some((Tag(tag), delivery));
         }
     }
@@ -399,7 +422,8 @@ impl Leases {
     pub(super) fn end(&mut self) {
         self.forget(Tags { first: Tag(1), last: Tag(TAG_MAX) }, Some(Interruption::LeaseLost));
         self.resend_deferred();
-        (self.owner, self.auto_extend, self.wants_extension) = (None, false, false);
+        (self.owner, self.auto_extend) = (None, false);
+        (self.wants_extension, self.wants_transfer_extension) = (false, false);
     }
 
     /// Whether every ack, nack, extension and ack-and-send has its outcome.
@@ -423,7 +447,9 @@ impl Leases {
     }
 
     fn is_extending(&self) -> bool {
-        self.wants_extension || self.in_flight.iter().any(|settle| settle.extends_from.is_some())
+        self.wants_extension
+            || self.wants_transfer_extension
+            || self.in_flight.iter().any(|settle| settle.extends_from.is_some())
     }
 
     fn is_extension_due(&self) -> bool {
@@ -438,8 +464,8 @@ impl Leases {
                 || self.is_closing
                 || self.in_flight.iter().all(|settle| settle.entries.is_empty()));
         let start = self.started > self.started_sent && (self.in_flight.is_empty() || self.started > self.taken);
-        self.retry_at.is_none()
-            && (settlements || start || self.revision > self.revision_sent || self.is_extension_due())
+        let extension = self.is_extension_due() || self.wants_transfer_extension;
+        self.retry_at.is_none() && (settlements || start || self.revision > self.revision_sent || extension)
     }
 
     /// Appends `Settle` commands for everything that is unsent.
@@ -470,9 +496,10 @@ impl Leases {
             let rest = unsent.split_off(count);
             self.in_flight.push(put(settlements, std::mem::replace(&mut unsent, rest), None));
         }
-        if self.is_extension_due() {
-            self.wants_extension = false;
-            let ranges = self.ranges_to_extend(now);
+        let is_due = self.is_extension_due();
+        if std::mem::take(&mut self.wants_transfer_extension) || is_due {
+            self.wants_extension &= !is_due;
+            let ranges = self.ranges_to_extend(now, is_due || self.auto_extend);
             let extend = Settlement::Extend { lease_ms: None };
             let mut chunks = ranges.chunks(limits::SETTLEMENTS_MAX).peekable();
             while let Some(chunk) = chunks.next() {
@@ -494,9 +521,14 @@ impl Leases {
         }));
     }
 
-    /// The held leases, and all that have not arrived yet: those may be old after a failover or on a slow link.
-    fn ranges_to_extend(&self, now: Duration) -> Vec<Tags> {
-        let mut ranges = self.held.clone();
+    /// The held leases, and all that have not arrived yet: those may be old after a failover or on a slow link. Those that
+    /// the application has taken are left out unless `includes_taken`.
+    fn ranges_to_extend(&self, now: Duration, includes_taken: bool) -> Vec<Tags> {
+        let mut ranges = Ranges::default();
+        match includes_taken {
+            true => ranges = self.held.clone(),
+            false => self.prefetched.iter().for_each(|message| ranges.insert(message.tag, message.tag)),
+        }
         ranges.insert(self.received + 1, TAG_MAX);
         for (&tag, _) in self.chosen_deadlines.iter().filter(|(_, deadline)| **deadline > now + self.duration) {
             ranges.remove(tag, tag);

@@ -194,12 +194,15 @@ impl Session {
     /// Records that `bytes` arrived, before the frames that they complete are handled. `continues_frame` says that the
     /// bytes before them ended within a frame.
     pub fn on_bytes_received(&mut self, now: Duration, bytes: usize, continues_frame: bool) {
+        if continues_frame && self.link.is_up() {
+            self.on_transfer(now.saturating_sub(self.link.alive_at()));
+        }
         self.link.heartbeat.on_bytes(now, bytes, continues_frame);
     }
 
     /// Records that a stalled write made progress, which shows that the server receives it.
     pub fn on_write_progress(&mut self, now: Duration) {
-        self.link.heartbeat.on_answer(now);
+        self.link.on_answer(now);
     }
 
     /// Starts the handshake on a newly opened connection.
@@ -402,6 +405,9 @@ impl Session {
                 }
             }
             ErrorCode::Unauthenticated(failure) => {
+                // Unlike an expiry or a certificate, these do not depend on one server's clock or settings.
+                self.link.servers.is_revoked |=
+                    self.link.is_up() && matches!(failure, AuthFailure::UnknownToken | AuthFailure::WrongPassword);
                 self.fail_permanently(now, failure.to_string(), |address| Error::Unauthenticated { address, failure });
             }
             ErrorCode::TlsRequired => {

@@ -97,6 +97,8 @@ pub(super) struct Servers {
     backoff_min: Duration,
     backoff_max: Duration,
     round: Option<Round>,
+    /// A member has ended the login of an established connection, and none has accepted the client since.
+    pub(super) is_revoked: bool,
     reach: Reach,
     gateways: Gateways,
 }
@@ -152,6 +154,7 @@ impl Servers {
             backoff_min,
             backoff_max,
             round: None,
+            is_revoked: false,
             reach: Reach::Unknown,
             gateways: Gateways::default(),
         }
@@ -191,7 +194,8 @@ impl Servers {
     }
 
     /// Records that an attempt at the current server has ended. Returns the error to shut down with if every address was
-    /// tried in vain, and most of the cluster's servers failed permanently. Before the first welcome, one is enough.
+    /// tried in vain, and most of the cluster's servers failed permanently. Before the first welcome, one is enough,
+    /// and so it is after a revocation, which it only has to confirm.
     ///
     /// So a lagging or misconfigured server does not end a client that another one accepts, or will accept after an outage.
     pub(super) fn conclude_attempt(&mut self) -> Option<Error> {
@@ -204,12 +208,12 @@ impl Servers {
             return None;
         }
         let members = self.candidates.iter().filter(|c| c.advertised).count();
-        (has_gateways || 2 * round.failed.len() > members).then_some(round.error)
+        (has_gateways || self.is_revoked || 2 * round.failed.len() > members).then_some(round.error)
     }
 
     /// Records that a server in contact with the cluster has accepted the client. Any other may have missed a revocation.
     pub(super) fn accepted(&mut self) {
-        self.round = None;
+        (self.round, self.is_revoked) = (None, false);
     }
 
     /// Merges the current server's name and server list. Unlisted servers are kept until [`Servers::settled`], because
@@ -264,11 +268,25 @@ impl Servers {
         self.outage = now.saturating_sub(*self.lost_at.get_or_insert(now));
     }
 
+    /// The candidate and the turn of the next address that the current [`Round`] lacks.
+    fn next_untried(&self) -> Option<(usize, usize)> {
+        let (round, count) = (self.round.as_ref()?, self.candidates.len());
+        (1..=count).map(|ahead| (self.current + ahead) % count).find_map(|index| {
+            let candidate = &self.candidates[index];
+            let mut turns = [candidate.turn].into_iter().chain(0..=candidate.alternates.len());
+            Some((index, turns.find(|turn| !round.tried.contains(candidate.address_at(*turn)))?))
+        })
+    }
+
     /// Moves to the next server and returns the delay before trying it. The delay doubles after each full round and has
     /// up to 50% jitter, so that clients do not reconnect simultaneously.
     pub(super) fn advance(&mut self, rng: &mut StdRng) -> Duration {
         if self.reach == Reach::Gateways {
             self.advance_through_gateways();
+        } else if let Some((index, turn)) = self.next_untried() {
+            // The application's calls wait for the end of the round, so it neither repeats an address nor backs off.
+            (self.current, self.candidates[index].turn, self.answered) = (index, turn, false);
+            return self.backoff_min;
         } else {
             let here = &mut self.candidates[self.current];
             here.turn = (here.turn + usize::from(!std::mem::take(&mut self.answered))) % (here.alternates.len() + 1);
@@ -368,6 +386,23 @@ mod tests {
         servers.learn(&a, &[named("a", "h:1"), named("b", "h:2")]);
         servers.settled();
         assert_eq!(servers.list(), "h:1, h:2", "a is back at its configured address");
+    }
+
+    #[test]
+    fn round_after_a_rejection_tries_each_address_once_without_backoff() {
+        let (mut servers, mut rng) = (servers(), StdRng::from_seed([7; 32]));
+        let (a, list) = (Name::new("a").unwrap(), [named("a", "h:1"), named("b", "h:2")]);
+        servers.learn(&a, &list);
+        servers.learn(&a, &[named("a", "old:1"), named("b", "old:2")]);
+        servers.failed_permanently(Error::Closed);
+        let mut order = Vec::new();
+        while servers.conclude_attempt().is_none() && servers.round.is_some() {
+            assert_eq!(servers.advance(&mut rng), servers.backoff_min);
+            order.push(servers.address().to_owned());
+            // A server that answers, but has no leader, must not keep the round from its other addresses.
+            servers.answered = true;
+        }
+        assert_eq!(order, ["h:2", "old:1", "old:2"]);
     }
 
     #[test]

@@ -112,6 +112,17 @@ fn minority_does_not_end_a_client_during_an_outage() {
 }
 
 #[test]
+fn one_server_is_enough_to_confirm_a_revocation() {
+    let mut harness = Harness::up(with_token());
+    harness.reply(&Reply::Rejected { request_id: None, error_code: UNKNOWN_TOKEN });
+    harness.reject_hello(UNKNOWN_TOKEN);
+    harness.refuse_connection();
+    assert_eq!(harness.session.ended, None, "the last server may accept the client");
+    harness.refuse_connection();
+    assert_eq!(harness.session.ended, Some(unauthenticated("b:1")));
+}
+
+#[test]
 fn throttling_quotas_and_changed_permissions_are_retried() {
     let mut harness = Harness::new(with_token());
     let throttled = ErrorCode::Unauthenticated(AuthFailure::Throttled { retry_after_ms: 900 });

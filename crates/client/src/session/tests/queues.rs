@@ -219,6 +219,27 @@ fn leases_are_extended_only_while_some_are_held() {
 }
 
 #[test]
+fn leases_are_extended_while_a_slow_link_holds_them_up() {
+    let mut harness = consuming(ConsumeOptions::default().auto_extend(false));
+    let transfer = |harness: &mut Harness| {
+        harness.advance(ms(LEASE_MS / 3));
+        harness.session.on_bytes_received(harness.now, 1000, true);
+        harness.commands()
+    };
+    let sent: Vec<_> = (0..3).flat_map(|_| transfer(&mut harness)).collect();
+    assert_eq!(harness.answer(sent, LeaseStatus::Leased), vec![(0, vec![(1, LAST, EXTEND)]); 3]);
+
+    harness.lease(1..=2);
+    assert!(matches!(harness.session.next_job(harness.now, 0), NextJob::Job(..)));
+    harness.answer_settles(LeaseStatus::Leased);
+    assert_eq!(transfer(&mut harness), [], "the second job waits for the application");
+    assert_eq!(harness.jobs(), [2]);
+    harness.answer_settles(LeaseStatus::Leased);
+    let sent = transfer(&mut harness);
+    assert_eq!(harness.answer(sent, LeaseStatus::Leased), [(2, vec![(3, LAST, EXTEND)])], "started jobs run out");
+}
+
+#[test]
 fn automatic_extension_does_not_shorten_a_manual_one() {
     let mut harness = working_on(3);
     harness.session.extend_lease(harness.now, lease(2), 60_000, 0);
