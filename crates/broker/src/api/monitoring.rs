@@ -19,7 +19,14 @@ use crate::request_error::RequestError;
 impl Broker {
     /// Whether clients are better off at another server, and so should not wait for this one to resume.
     pub fn is_outranked(&self) -> bool {
-        self.0.process.node().is_some_and(|node| node.replica.verdict().is_outranked)
+        let process = &self.0.process;
+        // Servers that start together bootstrap within about an election. One that still looks for a cluster after that
+        // may never be added to it.
+        let is_outside = || {
+            let age = restante_runtime::now().saturating_duration_since(process.started_at);
+            process.bootstrapper.state().is_some() && age > process.settings.election_timeout.1
+        };
+        process.node().map_or_else(is_outside, |node| node.replica.verdict().is_outranked)
     }
 
     /// Renders the metrics of all namespaces if `token` is the

@@ -6,8 +6,8 @@
 //! no record joins instead: the log allocates a replica id, and the leader adds it as a learner and later swaps it for
 //! the server's old replica.
 //!
-//! A server with quarantined data does not count as empty, so it blocks bootstrap. The one exception: if all other
-//! servers in its record still have their original disks and belong to no cluster, the record was never adopted.
+//! A server with quarantined data does not count as empty, so it blocks bootstrap. The one exception: if at least half
+//! of the servers in its record still have their original disks and belong to no cluster, no quorum ever adopted it.
 //!
 //! Servers restored from a backup bootstrap like empty ones, provided that all hold the same backup. A restored
 //! directory never joins an existing cluster, because that would discard its contents.
@@ -360,12 +360,12 @@ fn decide(
     Decision::Wait
 }
 
-/// Whether only this server ever had `bootstrap_record`: all others still have their original disks and belong to no
-/// cluster. One server is not a quorum, so nothing was ever committed.
+/// Whether no quorum ever had `bootstrap_record`, so that nothing was ever committed: at least half of its servers still
+/// have their original disks and belong to no cluster.
 fn was_never_adopted(bootstrap_record: &BootstrapRecord, me: &Name, empty: &[(Name, RequestId)]) -> bool {
-    let mut others =
-        bootstrap_record.members.iter().filter(|initial_member| initial_member.server.name != *me).peekable();
-    others.peek().is_some() && others.all(|other| empty.contains(&(other.server.name.clone(), other.disk)))
+    let others = bootstrap_record.members.iter().filter(|initial_member| initial_member.server.name != *me);
+    let untouched = others.filter(|other| empty.contains(&(other.server.name.clone(), other.disk))).count();
+    untouched > 0 && 2 * untouched >= bootstrap_record.members.len()
 }
 
 /// Explains why two servers with different initial states cannot bootstrap together.

@@ -21,14 +21,21 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends a request to the leader, which may be this server.
 pub(crate) async fn ask_leader(replica: &Replica, request: LeaderRequest) -> Result<(), ErrorCode> {
-    let leader = replica.leader().current().ok_or(ErrorCode::NoLeader)?;
+    let mut watch = replica.leader();
+    let leader = watch.current().ok_or(ErrorCode::NoLeader)?;
     if leader == replica.me.replica_id {
         return answer_as_leader(replica, &request).await;
     }
     let member = replica.member(leader).ok_or(ErrorCode::NoLeader)?;
     let hello = replica.me.hello(leader, Purpose::LeaderRequest);
+    // A leader that accepts no new connections may still answer on the existing ones. Only probes reveal that.
+    replica.signals.update_leader(watch.term(), |signals| signals.asked_at = Some(runtime::now()));
     let call = async {
-        let mut link = replica.addresses.dial(&*replica.host.network, &member, &hello).await.ok()?;
+        let mut link = tokio::select! {
+            biased;
+            link = replica.addresses.dial(&*replica.host.network, &member, &hello) => link.ok()?,
+            _ = watch.changed() => return None,
+        };
         link.request::<_, peer::LeaderReply>(peer::LEADER_REQUEST, &request, peer::LEADER_REPLY).await.ok()
     };
     runtime::timeout(LEADER_TIMEOUT, call).await.ok().flatten().unwrap_or(Err(ErrorCode::NoLeader))

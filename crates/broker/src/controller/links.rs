@@ -76,7 +76,7 @@ impl Link {
         let (serves, long_time) =
             (status.is_some_and(|status| status.condition.serves), timing.answer + timing.outage());
         let is_down = !serves && unanswered >= if peer.refuses { timing.answer } else { long_time };
-        let is_out_of_service = self.out_of_service.has_held(!serves && is_serving, long_time, elapsed);
+        let is_out_of_service = self.out_of_service.has_held(!serves && is_serving, timing.outage(), elapsed);
         Peer { status, reach, mutual_reach: reach.min(reverse), is_down, is_out_of_service }
     }
 

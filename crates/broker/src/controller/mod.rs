@@ -209,7 +209,8 @@ impl Controller {
             serves: works && redirect.is_none() && !impairments.contains(&Stopping),
             impairments,
             suspicion,
-            is_waiting: waited >= step.timing.doubt(),
+            is_waiting: waited >= step.timing.doubt()
+                || view.leader.asked_at.is_some_and(|at| step.now < at + step.timing.hold()),
             reaches: step
                 .peers
                 .iter()

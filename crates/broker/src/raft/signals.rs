@@ -34,6 +34,8 @@ pub struct LeaderSignals {
     pub refuses: bool,
     /// Whether the last attempt to open the ReadIndex connection failed. Attempts continue until one succeeds.
     pub read_dial_failed: bool,
+    /// When a request last needed a new connection to it.
+    pub asked_at: Option<Instant>,
 }
 
 /// What has arrived from one peer.
