@@ -70,7 +70,7 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
     records.sort_by_key(|record| record.end);
     let (mut waits, mut unanswered) = (Vec::new(), BTreeMap::<_, Range<Duration>>::new());
     let mut last_answered = BTreeMap::<_, &Record<'_>>::new();
-    let mut last_answers = BTreeMap::new();
+    let (mut last_answers, mut last_backups) = (BTreeMap::new(), BTreeMap::new());
     let refused = mqtt::silently_refused(audit);
     for record in records {
         let connection = Some(record.connection).filter(|id| *id != record.id);
@@ -87,6 +87,10 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
             let before = last_answered.get(&record.handle()).filter(|before| before.id < record.id);
             start = before.map_or(start, |before| start.max(before.end.at));
             last_answered.extend(record.outcome.is_some_and(is_answer).then_some((record.handle(), record)));
+        }
+        // A connection of the client library has one backup at a time, so each is owed only once the one before it has ended.
+        if matches!(record.action, Action::Backup) && record.protocol() == Protocol::Library {
+            start = start.max(last_backups.insert(record.connection, record.end.at).unwrap_or_default());
         }
         // Closing a connection flushes its producers, so its wait starts when their earlier calls have returned.
         if matches!(record.action, Action::Close(handle, _) if *handle == record.connection) {

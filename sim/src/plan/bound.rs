@@ -34,11 +34,19 @@ impl Plan {
 
     /// A generous time for one call to a healthy cluster, at the end of a burst of the largest messages.
     pub fn round_trip(&self) -> Duration {
+        self.round_trip_at(self.mix.client_bandwidth.min(self.mix.peer_bandwidth))
+    }
+
+    /// A generous time until the next bytes of a backup arrive from a healthy server, which first writes a checkpoint.
+    pub fn backup_silence(&self) -> Duration {
+        self.round_trip_at(self.mix.peer_bandwidth) + self.checkpoint_time()
+    }
+
+    fn round_trip_at(&self, bandwidth: u64) -> Duration {
         let sync = Duration::from(*self.sync_time.end()) + Duration::from(*self.blocking_delay.end());
         let bytes = self.bytes_of(BURST_MESSAGES);
         // A server commits the burst in parts if its limit on pending bytes is lower.
         let commits = COMMITS_PER_CALL + (bytes / self.mix.max_pending_bytes).min(BURST_MESSAGES) as u32;
-        let bandwidth = self.mix.client_bandwidth.min(self.mix.peer_bandwidth);
         shipped_client().connect_timeout
             + (TRIPS_PER_COMMIT * self.trip() + sync) * commits
             + self.transfer_time(bytes, bandwidth)
@@ -58,10 +66,14 @@ impl Plan {
 
     /// The time to transfer and install a snapshot with a message of half the largest size for each operation.
     fn snapshot_time(&self) -> Duration {
+        let bytes = self.bytes_of(u64::from(self.operations) / 2);
+        self.checkpoint_time() + self.transfer_time(bytes, self.mix.peer_bandwidth)
+    }
+
+    fn checkpoint_time(&self) -> Duration {
         let mean_sync =
             (Duration::from(*self.sync_time.end()) + Duration::from_millis(self.mix.checkpoint_sync_ms)) / 2;
-        let bytes = self.bytes_of(u64::from(self.operations) / 2);
-        mean_sync * SYNCS_PER_SNAPSHOT + self.transfer_time(bytes, self.mix.peer_bandwidth)
+        mean_sync * SYNCS_PER_SNAPSHOT
     }
 
     /// The longest time from a write until the peer can read it.

@@ -298,12 +298,19 @@ impl Runner<'_> {
     }
 
     /// Steps until `check` passes. Fails if what it waits for stands still for one bound, or never comes to an end.
+    ///
+    /// A consumer that takes one message at a time may need any number of bounds. That is no livelock as long as the
+    /// backlog keeps falling to new lows, which it cannot do for ever.
     fn step_until(&mut self, since: &str, check: impl Fn(&mut Self) -> Result<(), Pending>) -> Result<(), Verdict> {
         let (start, bound) = (self.sim.elapsed(), self.plan.liveness_bound());
+        let (mut lowest_backlog, mut lowest_at) = (usize::MAX, start);
         while let Err(Pending { violation, advanced }) = check(self) {
-            let now = self.sim.elapsed();
+            let (now, backlog) = (self.sim.elapsed(), self.backlog());
+            if backlog < lowest_backlog {
+                (lowest_backlog, lowest_at) = (backlog, now);
+            }
             let is_stalled = now > advanced.max(start) + bound;
-            if is_stalled || now > start + bound * LIVELOCK_BOUNDS {
+            if is_stalled || now > lowest_at + bound * LIVELOCK_BOUNDS {
                 let state = if is_stalled { "stalled" } else { "in a livelock" };
                 let text =
                     format!("{} ({state} {:.3?} after {since}; the bound is {bound:.3?})", violation.text, now - start);
@@ -314,6 +321,14 @@ impl Runner<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The number of messages in all inboxes and queues, according to the model.
+    fn backlog(&self) -> usize {
+        self.journal.last_applied().map_or(0, |applied| {
+            let consumed = applied.state.destinations.values().filter(|it| it.role != restante_model::Role::Topic);
+            consumed.map(|it| it.messages.count() as usize).sum()
+        })
     }
 
     fn step(&mut self) -> Result<(), Verdict> {

@@ -129,7 +129,11 @@ impl Socket<'_> {
             (Some(Hangup::Server | Hangup::Timeout), None) => {
                 let serves =
                     |state: &Model| state.servers.members.get(self.server).is_some_and(|server| !server.drained);
+                // If a login ends while its attach may still be applied, a CONNACK with an error would be untrue (P5).
+                let mut logins = self.logins(self.applied_by(self.opened.at)..=applied, self.opened.at..at);
+                let is_revoked = logins.any(|(_, login)| login.is_ok()) && !self.revocations(applied, at).is_empty();
                 let has_cause = self.is_disturbed(self.opened.at..at)
+                    || is_revoked
                     || !self.states(self.opened.applied..=applied).all(serves)
                     || self.revocations(applied, at).contains(&DisconnectReasonCode::AdministrativeAction)
                     || self.is_closed_for_quota();

@@ -60,8 +60,23 @@ impl Runner<'_> {
                     self.health.on_data_loss(fault.host());
                     self.damage(fault, planned, &drive);
                 }
-                Edge::End => self.bring_up(at),
+                Edge::End => {
+                    self.correct_server_lists(at);
+                    self.bring_up(at);
+                }
             },
+        }
+    }
+
+    /// Restarts the other servers with the current addresses if the one at `at` may have moved, and no disk belongs to a
+    /// cluster. Only a member can announce a new address. Empty servers ask the operator for equal server lists.
+    fn correct_server_lists(&mut self, at: usize) {
+        let has_member = self.hosts.drives().any(|drive| drive.files().iter().any(|path| path == "identity"));
+        if self.plan.mix.port_change > 0 && !has_member {
+            for other in self.hosts.servers().into_iter().filter(|other| *other != at) {
+                self.take_down(other, Termination::Killed);
+                self.bring_up(other);
+            }
         }
     }
 

@@ -278,6 +278,7 @@ impl Api {
             let mut socket = self.connect(server).await.map_err(|error| Failure::Unavailable(error.to_string()))?;
             let reusable_until = runtime::now() + REUSE_WINDOW;
             document::record_request(&request);
+            socket.silence = request.silence;
             let timeout = self.ctx.plan.round_trip() + request.wait;
             let response = within(timeout, self.transmit(&mut socket, request.clone())).await.map_err(lost)?;
             let mut stream = None;

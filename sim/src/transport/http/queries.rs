@@ -232,5 +232,7 @@ pub(super) async fn status(api: &Api, protocol: Protocol) -> Outcome {
 pub(super) async fn backup(api: &Api) -> Outcome {
     let mut request = route!("POST /v1/backups").retry(Retry::Freely);
     request.wait = api.ctx.plan.liveness_bound() / 2;
+    // Only its silence reveals a server that has lost power, and the whole timeout would leave no time for a retry.
+    request.silence = Some(api.ctx.plan.backup_silence());
     Ok(Reply::Backup(Backup::new(api.send(request).await?.response.body.into())))
 }

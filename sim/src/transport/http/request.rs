@@ -43,6 +43,8 @@ pub(super) struct Request {
     pub retry: Retry,
     /// How long the server may take on top of a round trip.
     pub wait: Duration,
+    /// How long the server may send nothing, if that is less than the time for the whole response.
+    pub silence: Option<Duration>,
 }
 
 impl Request {
@@ -55,7 +57,7 @@ impl Request {
         let line = segments.collect::<Vec<_>>().join("/");
         let retry = if route.starts_with("GET") { Retry::Freely } else { Retry::Never };
         let (query, headers, json, raw, wait) = Default::default();
-        Self { route, line, query, headers, json, raw, retry, wait }
+        Self { route, line, query, headers, json, raw, retry, wait, silence: None }
     }
 
     /// Adds the fields of an object that are not null to the query.

@@ -37,16 +37,18 @@ impl Response {
     }
 }
 
-/// A connection to a server. Its methods have no timeouts.
+/// A connection to a server. Its methods have no timeouts other than `silence`.
 pub(super) struct Socket {
     pub(super) connection: Connection,
     /// What has been read and not yet parsed.
     pub(super) input: BytesMut,
+    /// The timeout of each read.
+    pub(super) silence: Option<Duration>,
 }
 
 impl Socket {
     pub async fn connect(host: &Host, address: &str) -> io::Result<Self> {
-        Ok(Self { connection: host.network.connect(address).await?, input: BytesMut::new() })
+        Ok(Self { connection: host.network.connect(address).await?, input: BytesMut::new(), silence: None })
     }
 
     /// Writes `bytes`, and reads the next response.
@@ -106,7 +108,12 @@ impl Socket {
 
     async fn fill(&mut self) -> io::Result<()> {
         self.input.reserve(READ_BYTES);
-        match self.connection.reader.read_buf(&mut self.input).await? {
+        let read = self.connection.reader.read_buf(&mut self.input);
+        let bytes = match self.silence {
+            Some(silence) => restante_runtime::timeout(silence, read).await??,
+            None => read.await?,
+        };
+        match bytes {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
             _ => Ok(()),
         }

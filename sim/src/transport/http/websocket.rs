@@ -40,7 +40,7 @@ impl WebSocket {
     /// Returns the next frame, and answers it if it is a ping. Cancel safe.
     pub async fn receive(&mut self) -> io::Result<(OpCode, Bytes)> {
         loop {
-            let Socket { connection, input } = &mut self.socket;
+            let Socket { connection, input, .. } = &mut self.socket;
             let mut cursor = Cursor::new(&input[..]);
             if let Some((header, length)) = FrameHeader::parse(&mut cursor).map_err(invalid)?
                 && cursor.remaining() as u64 >= length

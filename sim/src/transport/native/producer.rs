@@ -37,6 +37,8 @@ pub(super) struct Producer {
     last: u64,
     /// The last sequence whose publish ack is confirmed.
     confirmed: u64,
+    /// The quota of unconfirmed sends, once a send has exceeded it.
+    max_in_flight: Option<u64>,
     /// Whether a send has failed, after which the next sequence is unknown.
     is_broken: bool,
     receipts: Arc<Mutex<Receipts>>,
@@ -63,6 +65,12 @@ impl Sends<'_> {
         self.first + self.messages.len() as u64
     }
 
+    /// The sends before the sequence `end`.
+    fn before(&self, end: u64) -> Self {
+        let messages = self.messages[..(end.min(self.end()) - self.first) as usize].to_vec();
+        Self { to: self.to.clone(), messages, ..*self }
+    }
+
     /// Records the outcomes in `reply`. Returns whether it is about the last of these sends, or is a failure.
     fn record(&self, reply: &wire::Reply, outcomes: &mut BTreeMap<u64, SendAck>) -> bool {
         match reply {
@@ -84,9 +92,14 @@ impl Sends<'_> {
 impl Native {
     pub(super) async fn open_producer(&self, name: Name, copies: Copies) -> Result<Producer, Failure> {
         match self.operate_with(Operation::OpenProducer { name }, copies).await? {
-            operation::Outcome::ProducerOpened { producer: id, .. } => {
-                Ok(Producer { id, last: 0, confirmed: 0, is_broken: false, receipts: Arc::default() })
-            }
+            operation::Outcome::ProducerOpened { producer: id, .. } => Ok(Producer {
+                id,
+                last: 0,
+                confirmed: 0,
+                max_in_flight: None,
+                is_broken: false,
+                receipts: Arc::default(),
+            }),
             other => Err(Failure::Malformed(format!("opening a producer returned {other:?}"))),
         }
     }
@@ -154,8 +167,7 @@ impl Native {
         // A prefix that goes ahead makes the next copy start with duplicates and end with new messages.
         if result.is_ok() && sends.messages.len() > 1 && self.misbehaves(0.4) {
             let count = self.rng.lock().random_range(1..sends.messages.len());
-            let prefix = Sends { to: to.target(), messages: sends.messages[..count].to_vec(), ..sends };
-            result = self.transmit(producer, &prefix, &mut outcomes).await;
+            result = self.transmit(producer, &sends.before(sends.first + count as u64), &mut outcomes).await;
         }
         if result.is_ok() {
             result = self.transmit(producer, &sends, &mut outcomes).await;
@@ -165,11 +177,11 @@ impl Native {
         (sends.first..sends.end()).map(|sequence| outcomes.remove(&sequence).ok_or_else(|| failure.clone())).collect()
     }
 
-    /// Sends copies until all `sends` have `outcomes`, and sometimes one more, whose outcomes replace those.
+    /// Sends copies until `all` sends have `outcomes`, and sometimes one more, whose outcomes replace those.
     async fn transmit(
         &self,
         producer: &mut Producer,
-        sends: &Sends<'_>,
+        all: &Sends<'_>,
         outcomes: &mut BTreeMap<u64, SendAck>,
     ) -> Result<(), Failure> {
         let mut attempts = self.attempts();
@@ -177,13 +189,18 @@ impl Native {
             producer.confirmed = producer.last;
         }
         loop {
+            // Sends beyond the quota would fail again, and only fill the link.
+            if producer.max_in_flight.is_some() {
+                producer.confirmed = producer.last;
+            }
             let confirmed = producer.confirmed;
+            let sends = &all.before(producer.max_in_flight.map_or(u64::MAX, |max| confirmed + 1 + max));
             let (reply, _, replies) =
                 attempts.exchange(&mut |_| self.copy(sends, confirmed), &mut |it| sends.record(it, outcomes)).await?;
             producer.last = outcomes.keys().fold(producer.last, |last, sequence| last.max(*sequence));
             match reply {
-                wire::Reply::SendFailed { reason: SendFailure::TooManyInFlight { .. }, .. } => {
-                    producer.confirmed = producer.last
+                wire::Reply::SendFailed { reason: SendFailure::TooManyInFlight { max_in_flight }, .. } => {
+                    producer.max_in_flight = Some(max_in_flight.max(1).into())
                 }
                 wire::Reply::SendFailed { reason: SendFailure::ProducerClosed, .. } => {
                     return Err(attempts.doubt(closed()));
@@ -191,6 +208,7 @@ impl Native {
                 wire::Reply::SendFailed { reason, .. } => {
                     return Err(Failure::Malformed(format!("a send failed: {reason}")));
                 }
+                _ if sends.end() < all.end() => {}
                 _ => {
                     let mut again = BTreeMap::new();
                     self.repeat(&replies.socket, self.copy(sends, confirmed), &mut |it| sends.record(it, &mut again))

@@ -145,9 +145,19 @@ async fn write_frames(mut writer: FrameWriter, mut frames: UnboundedReceiver<Byt
     }
 }
 
+/// Passes on replies until none has answered the client for `silence`.
 async fn read_replies(mut reader: FrameReader, socket: &Weak<Socket>, silence: Duration) -> Option<()> {
+    use Reply::{Acked, ConsumerDetached, Deliver, DeliveryReceipt, Leased, LeasesExpired, Withdrawn};
+    let mut deadline = runtime::now() + silence;
     loop {
-        let next = runtime::timeout(silence, read(&mut reader)).await.ok()?.ok()?;
+        let left = deadline.saturating_duration_since(runtime::now());
+        let next = runtime::timeout(left, read(&mut reader)).await.ok()?.ok()?;
+        // A server pushes these even if it receives nothing.
+        let is_pushed = matches!(next.0, Deliver { .. } | Withdrawn { .. } | Acked { .. } | DeliveryReceipt { .. })
+            || matches!(next.0, Leased { .. } | LeasesExpired { .. } | ConsumerDetached(_));
+        if !is_pushed {
+            deadline = runtime::now() + silence;
+        }
         socket.upgrade()?.channels.lock().as_mut()?.listeners.retain(|listener| listener.send(next.clone()).is_ok());
         if let Reply::Redirect { .. } | Reply::Rejected { request_id: None, .. } = next.0 {
             return None;
