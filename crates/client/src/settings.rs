@@ -171,8 +171,8 @@ impl ConsumeOptions {
     ///
     /// Without that, a job that hangs loses its lease, and one that takes long must call
     /// [`Job::extend`](crate::Job::extend). Time in the prefetch then counts against the lease too. The client still
-    /// extends the leases once after a failover, because only that tells which of them have ended meanwhile. It also extends
-    /// those whose messages a slow link keeps from the application.
+    /// extends the leases once after a failover, because only that tells which of them have ended meanwhile. It also
+    /// extends those whose messages a slow link keeps from the application.
     pub fn auto_extend(self, auto_extend: bool) -> Self {
         Self { auto_extend, ..self }
     }

@@ -14,9 +14,9 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A write waits while its connection holds this many bytes that are not on the wire yet.
 ///
-/// What a socket has accepted can be neither overtaken nor withdrawn. Without this limit a slow link queues megabytes, so
-/// an ack waits behind them, and a message is sent long after its lease has ended. Bytes in flight do not count, so the
-/// limit does not slow down a distant peer. [`RealNetwork`](crate::RealNetwork) enforces it only on Linux.
+/// What a socket has accepted can be neither overtaken nor withdrawn. Without this limit a slow link queues megabytes,
+/// so an ack waits behind them, and a message is sent long after its lease has ended. Bytes in flight do not count, so
+/// the limit does not slow down a distant peer. [`RealNetwork`](crate::RealNetwork) enforces it only on Linux.
 pub const UNSENT_BYTES_MAX: usize = 128 << 10;
 
 /// The two halves of an open connection. Dropping both closes it.

@@ -88,7 +88,8 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
             start = before.map_or(start, |before| start.max(before.end.at));
             last_answered.extend(record.outcome.is_some_and(is_answer).then_some((record.handle(), record)));
         }
-        // A connection of the client library has one backup at a time, so each is owed only once the one before it has ended.
+        // A connection of the client library has one backup at a time, so each is owed only once the one before it has
+        // ended.
         if matches!(record.action, Action::Backup) && record.protocol() == Protocol::Library {
             start = start.max(last_backups.insert(record.connection, record.end.at).unwrap_or_default());
         }

@@ -324,8 +324,8 @@ _ => false,
         )
     }
 
-    /// Whether the application may not have had a job yet when the client library sent the command. The library extends the
-    /// leases that a slow link holds up.
+    /// Whether the application may not have had a job yet when the client library sent the command. The library extends
+    /// the leases that a slow link holds up.
     fn was_in_transit(self, holder: &Record<'_>, job: DeliveryId) -> bool {
         let sent = self.logged.at.saturating_sub(self.audit.round_trip);
         holder.protocol() == Protocol::Library && !holder.deliveries().any(|(at, id, _)| id == job && at.at < sent)

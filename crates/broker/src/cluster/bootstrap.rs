@@ -360,8 +360,8 @@ fn decide(
     Decision::Wait
 }
 
-/// Whether no quorum ever had `bootstrap_record`, so that nothing was ever committed: at least half of its servers still
-/// have their original disks and belong to no cluster.
+/// Whether no quorum ever had `bootstrap_record`, so that nothing was ever committed: at least half of its servers
+/// still have their original disks and belong to no cluster.
 fn was_never_adopted(bootstrap_record: &BootstrapRecord, me: &Name, empty: &[(Name, RequestId)]) -> bool {
     let others = bootstrap_record.members.iter().filter(|initial_member| initial_member.server.name != *me);
     let untouched = others.filter(|other| empty.contains(&(other.server.name.clone(), other.disk))).count();

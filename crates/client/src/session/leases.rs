@@ -214,7 +214,8 @@ impl Leases {
     /// Records that the connection has spent `time` within frames, behind which deliveries and answers may wait.
     ///
     /// A message that takes longer to arrive than its lease lasts would be redelivered for ever. So leases are extended
-    /// while the link holds them up, even without `auto_extend`, and without waiting for the answer to the last extension.
+    /// while the link holds them up, even without `auto_extend`, and without waiting for the answer to the last
+    /// extension.
     pub(super) fn on_transfer(&mut self, time: Duration) {
         self.transfer_time += time;
         if self.transfer_time >= self.duration / 3 {
@@ -521,8 +522,8 @@ impl Leases {
         }));
     }
 
-    /// The held leases, and all that have not arrived yet: those may be old after a failover or on a slow link. Those that
-    /// the application has taken are left out unless `includes_taken`.
+    /// The held leases, and all that have not arrived yet: those may be old after a failover or on a slow link. Those
+    /// that the application has taken are left out unless `includes_taken`.
     fn ranges_to_extend(&self, now: Duration, includes_taken: bool) -> Vec<Tags> {
         let mut ranges = Ranges::default();
         match includes_taken {

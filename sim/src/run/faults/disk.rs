@@ -68,8 +68,8 @@ impl Runner<'_> {
         }
     }
 
-    /// Restarts the other servers with the current addresses if the one at `at` may have moved, and no disk belongs to a
-    /// cluster. Only a member can announce a new address. Empty servers ask the operator for equal server lists.
+    /// Restarts the other servers with the current addresses if the one at `at` may have moved, and no disk belongs to
+    /// a cluster. Only a member can announce a new address. Empty servers ask the operator for equal server lists.
     fn correct_server_lists(&mut self, at: usize) {
         let has_member = self.hosts.drives().any(|drive| drive.files().iter().any(|path| path == "identity"));
         if self.plan.mix.port_change > 0 && !has_member {
