@@ -54,7 +54,8 @@ impl PayloadGenerator {
     }
 
     fn filler_for(&self, id: Id) -> &[u8] {
-        let at = (id.packed().wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) as usize % (self.filler.len() - self.payload_bytes);
+        let at =
+            (id.packed().wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) as usize % (self.filler.len() - self.payload_bytes);
         &self.filler[at..at + self.payload_bytes - HEADER_BYTES]
     }
 
