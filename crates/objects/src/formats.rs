@@ -132,7 +132,7 @@ impl Format for SnapshotPart {
     }
 }
 
-/// How an attempt to upload a snapshot has ended. Whoever creates the object first decides.
+/// How an attempt to upload a snapshot has ended. The first leader to create the object decides.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Manifest {
     /// All parts are durable.
@@ -158,7 +158,7 @@ pub struct Snapshot {
     pub horizon: Horizon,
 }
 
-/// The messages that the retained topics had lost for good at some log index.
+/// The messages that the retained topics had permanently lost at some log index.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Horizon {
     /// That index.

@@ -45,7 +45,7 @@ enum Change {
 
 /// What happens to one request.
 #[derive(Default)]
-struct Fate {
+struct Treatment {
     delay: Duration,
     fails: bool,
     /// How long after its answer it takes effect, if it does.
@@ -98,26 +98,28 @@ impl SimObjectStore {
         }
     }
 
-    fn draw_fate(&self) -> Fate {
+    fn draw_treatment(&self) -> Treatment {
         let faults = self.0.lock().faults.clone();
-        let mut fate = Fate { effect_after: Some(Duration::ZERO), ..Fate::default() };
+        let mut treatment = Treatment { effect_after: Some(Duration::ZERO), ..Treatment::default() };
         context::with(|context| {
             context.draw(|rng| {
-                fate.delay = Duration::from_millis(rng.random_range(0..=2));
+                treatment.delay = Duration::from_millis(rng.random_range(0..=2));
                 for fault in &faults {
                     match fault {
-                        StoreFault::Slow(most) => fate.delay += Duration::from_millis(rng.random_range(0..=most.0)),
-                        StoreFault::Errors(rate) if !fate.fails && rng.random_bool(rate.probability()) => {
-                            let late = Duration::from_millis(rng.random_range(0..=LATE_EFFECT_MS));
-                            (fate.fails, fate.effect_after) = (true, rng.random_bool(0.5).then_some(late));
+                        StoreFault::Slow(most) => {
+                            treatment.delay += Duration::from_millis(rng.random_range(0..=most.0))
                         }
-                        StoreFault::Down => (fate.fails, fate.effect_after) = (true, None),
+                        StoreFault::Errors(rate) if !treatment.fails && rng.random_bool(rate.probability()) => {
+                            let late = Duration::from_millis(rng.random_range(0..=LATE_EFFECT_MS));
+                            (treatment.fails, treatment.effect_after) = (true, rng.random_bool(0.5).then_some(late));
+                        }
+                        StoreFault::Down => (treatment.fails, treatment.effect_after) = (true, None),
                         StoreFault::Errors(_) | StoreFault::Full => {}
                     }
                 }
             })
         });
-        fate
+        treatment
     }
 
     /// Waits until the simulation's time is `until`, which a host's own clock may not agree with.
@@ -129,18 +131,18 @@ impl SimObjectStore {
     }
 
     async fn read<T>(&self, read: impl FnOnce(&Objects) -> io::Result<T>) -> io::Result<T> {
-        let (fate, start) = (self.draw_fate(), now());
-        self.wait(start + fate.delay / 2).await;
-        let result = if fate.fails { Err(failure()) } else { read(&self.0.lock().objects) };
-        self.wait(start + fate.delay).await;
+        let (treatment, start) = (self.draw_treatment(), now());
+        self.wait(start + treatment.delay / 2).await;
+        let result = if treatment.fails { Err(failure()) } else { read(&self.0.lock().objects) };
+        self.wait(start + treatment.delay).await;
         result
     }
 
     /// Makes changes, and returns whether all of them have succeeded.
     async fn change(&self, changes: Vec<Change>) -> io::Result<bool> {
-        let (fate, mut numbers) = (self.draw_fate(), Vec::new());
-        let due = now() + fate.delay;
-        if let Some(after) = fate.effect_after {
+        let (treatment, mut numbers) = (self.draw_treatment(), Vec::new());
+        let due = now() + treatment.delay;
+        if let Some(after) = treatment.effect_after {
             let mut state = self.0.lock();
             for change in changes {
                 state.changes += 1;
@@ -151,7 +153,7 @@ impl SimObjectStore {
         }
         self.wait(due).await;
         let mut state = self.0.lock();
-        if fate.fails {
+        if treatment.fails {
             Err(failure())
         } else {
             Ok(numbers.iter().all(|number| state.results.remove(number) == Some(true)))

@@ -27,7 +27,7 @@ pub(super) struct Snapshots {
     pub failed: Vec<ManifestName>,
 }
 
-/// What the topics have lost for good in `state`.
+/// What the topics have permanently lost in `state`.
 pub(super) fn horizon_of(state: &StateMachine) -> Horizon {
     Horizon { applied: state.applied(), floors: state.topic_storage().map(|topic| (topic.log, topic.floor)).collect() }
 }
