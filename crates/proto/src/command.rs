@@ -243,8 +243,8 @@ pub enum Command<'a> {
     /// Records that the oldest messages on disk of a retained topic were uploaded, and removes their contents from every
     /// server. Proposed by the leader; has no reply.
     ///
-    /// Ignored if the object overlaps an earlier one, leaves out an older message, has none that is still retained or
-    /// ends within a run, or if the topic keeps only the last message of each key.
+    /// Ignored if the object overlaps an earlier one, leaves out an older message or has none that is still retained, or
+    /// if the topic keeps only the last message of each key.
     TierMessages {
         /// The topic's log, without the cluster's id base.
         log: Id,

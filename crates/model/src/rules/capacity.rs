@@ -101,7 +101,8 @@ impl Model {
         let oldest = self.destinations[&id]
             .oldest()
             .filter(|_| !self.has_capacity(id, more) && self.can_free_capacity(id, more));
-        oldest.map_or(0, |(offset, _)| self.destinations[&id].messages[&offset].message.cost())
+        let oldest = oldest.map(|(offset, _)| &self.destinations[&id].messages[&offset]);
+        oldest.filter(|stored| !stored.is_tiered).map_or(0, |stored| stored.message.cost())
     }
 
     /// Drops the oldest messages until `more` fits, if that is the policy. Leased messages are never dropped.

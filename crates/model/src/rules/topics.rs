@@ -64,12 +64,10 @@ impl Model {
     pub(super) fn tier_messages(&mut self, id: Id, object: TieredObject) {
         let Some(log) = self.destinations.get(&id).filter(|it| it.role == Role::Topic) else { return };
         let oldest = log.messages.iter().find(|(_, stored)| !stored.is_tiered).map(|(offset, _)| *offset);
-        let run_at = |offset| log.messages.get(&offset).map(|stored| &stored.message.run);
         let is_recorded = !log.topic.retention.last_per_key
             && object.first > log.topic.objects.last().map_or(Offset(0), |(last, _)| *last)
             && oldest.is_some_and(|oldest| object.first <= oldest && oldest <= object.last)
-            && object.last <= log.end
-            && run_at(object.last).is_none_or(|run| run_at(Offset(object.last.0 + 1)) != Some(run));
+            && object.last <= log.end;
         if is_recorded {
             let log = &mut self.destinations[&id];
             log.messages.rewrite(|offset, stored| stored.is_tiered |= *offset <= object.last);

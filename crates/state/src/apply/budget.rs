@@ -91,7 +91,9 @@ fn claim_all(
 
 /// What a message of `bytes` bytes frees at least, by displacing the oldest one of the destination at `key`.
 fn evicted_bytes(logs: &mut Logs<'_>, key: u32, bytes: u64) -> io::Result<u64> {
-    if !logs.catalog.lacks_capacity(key, bytes, 0) || !logs.catalog.can_free_capacity(key, bytes, 0) {
+    let is_displacing = logs.catalog.lacks_capacity(key, bytes, 0) && logs.catalog.can_free_capacity(key, bytes, 0);
+    // A tiered message frees next to nothing.
+    if !is_displacing || logs.catalog.destinations.get(key).tier().messages > 0 {
         return Ok(0);
     }
     logs.oldest_unleased(key)?.map_or(Ok(0), |oldest| Ok(counted_bytes(1, logs.index.bytes_of(&oldest.head())?)))

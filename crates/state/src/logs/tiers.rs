@@ -18,7 +18,7 @@ impl Logs<'_> {
     /// See [`restante_proto::command::Command::TierMessages`].
     pub(crate) fn tier_messages(&mut self, log: LogId, object: TieredObject) -> io::Result<()> {
         let Some(key) = self.catalog.owner_of(log) else { return Ok(()) };
-        if !self.can_tier(key, object)? {
+        if !self.can_tier(key, object) {
             return Ok(());
         }
         let (mut tier, mut runs) = (self.catalog.destinations.get(key).tier(), Vec::new());
@@ -43,15 +43,11 @@ impl Logs<'_> {
         Ok(())
     }
 
-    fn can_tier(&self, key: u32, TieredObject { first, last, .. }: TieredObject) -> io::Result<bool> {
+    fn can_tier(&self, key: u32, TieredObject { first, last, .. }: TieredObject) -> bool {
         let destination = self.catalog.destinations.get(key);
-        let (Some(topic), log) = (destination.topic(), &destination.inbox.log) else { return Ok(false) };
+        let (Some(topic), log) = (destination.topic(), &destination.inbox.log) else { return false };
         let has_oldest = log.len() > 0 && (first.0..=last.0).contains(&(log.floor() + 1));
-        if topic.retention.last_per_key || first.0 <= topic.tier.end || last.0 > log.end() || !has_oldest {
-            return Ok(false);
-        }
-        let at_end = log.first(&self.index.spans, last.0, last.0 + 1)?;
-        Ok(at_end.is_none_or(|found| found.count() == 1))
+        !topic.retention.last_per_key && first.0 > topic.tier.end && last.0 <= log.end() && has_oldest
     }
 
     fn describe_run(&self, key: u32, found: &Located) -> io::Result<TieredRun> {

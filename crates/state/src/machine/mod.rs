@@ -4,4 +4,3 @@ pub(crate) mod access;
 mod monitoring;
 mod queries;
 pub(crate) mod state;
-mod tiers;

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use crate::read::views::DueSchedule;
 use restante_proto::client::{ClientInfo, Subscriber, TopicInfo};
 use restante_proto::cluster::VoterCount;
 use restante_proto::command::Command;
@@ -12,6 +11,7 @@ use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
 use restante_proto::permission::Grants;
 use restante_proto::query::{Answer, Query};
 use restante_proto::queue::LeaseStatus;
+use restante_proto::retention::TieredObject;
 use restante_proto::sharing::{AckAndSend, Address, Delivered, DeliveryOutcome, InboxSettings};
 use restante_proto::{
     ConsumerId, FeatureLevel, Id, Name, NamespaceId, Offset, Origin, ProducerId, Quotas, RegistrationId, ReplicaId,
@@ -23,9 +23,11 @@ use crate::apply::send::is_resend;
 use crate::catalog::servers::ServerEntry;
 use crate::entry::actor::Principal;
 use crate::entry::context::RequestError;
+use crate::index::log::LogId;
 use crate::index::timers::TimerKind;
+use crate::read::tiers::{TieredPage, TopicStorage};
 use crate::read::views::{
-    ConsumerKind, ConsumerView, PendingRun, ProducerView, QueueConsumerView, RegistrationView, Sweep,
+    ConsumerKind, ConsumerView, DueSchedule, PendingRun, ProducerView, QueueConsumerView, RegistrationView, Sweep,
 };
 
 impl StateMachine {
@@ -519,5 +521,54 @@ impl StateMachine {
             u64::from(result.content_bytes) + copies as u64 * MESSAGE_OVERHEAD_BYTES
         });
         Some(stored.sum::<u64>() as i64 - freed as i64)
+    }
+}
+
+/// The messages that retained topics keep in the object store.
+impl StateMachine {
+    /// Lists the retained topics of all namespaces.
+    pub fn topic_storage(&self) -> impl Iterator<Item = TopicStorage> {
+        self.catalog.destinations.retained_topics().filter_map(|topic| topic.storage())
+    }
+
+    /// The size of the contents of all tiered messages, in bytes.
+    pub fn tiered_bytes(&self) -> u64 {
+        self.catalog.destinations.retained_topics().map(|topic| topic.tier().bytes).fold(0, u64::saturating_add)
+    }
+
+    /// Whether uploading the messages on disk of the topic `log` takes work for each message, because some have keys.
+    pub fn has_keys(&self, log: Id) -> bool {
+        let topic = self.catalog.owner_of(LogId(log.0)).map(|key| self.catalog.destinations.get(key));
+        topic.is_some_and(|topic| topic.details().annotated.count > 0)
+    }
+
+    /// Returns whole runs from the disk that follow `after` in the topic `log`, until there are `max_runs` or they count
+    /// `max_bytes` against its size limit.
+    ///
+    /// # Errors
+    /// Fails if the checkpoint cannot be read.
+    pub fn local_runs(&self, log: Id, after: Offset, max_runs: usize, max_bytes: u64) -> io::Result<Vec<PendingRun>> {
+        self.check_usable()?;
+        self.reader().local_runs(log, after, max_runs, max_bytes)
+    }
+
+    /// Plans a [`Query::Read`] whose first message is in the object store. Returns `None` for any other query, which
+    /// [`Self::answer`] answers.
+    ///
+    /// # Errors
+    /// As for [`Self::answer`].
+    pub fn tiered_page(&self, grants: &Grants, query: &Query) -> Result<Option<TieredPage>, RequestError> {
+        self.check_usable()?;
+        self.reader().tiered_page(grants, query)
+    }
+
+    /// The object with the first tiered message after `after` in the topic `log`, if there is one.
+    ///
+    /// # Errors
+    /// Fails if the checkpoint cannot be read.
+    pub fn object_after(&self, log: Id, after: Offset) -> io::Result<Option<TieredObject>> {
+        self.check_usable()?;
+        let row = self.index.tiered.first([log.0, after.0.saturating_add(1)], [log.0, u64::MAX])?;
+        Ok(row.map(|(_, row)| row.object).filter(|_| self.catalog.owner_of(LogId(log.0)).is_some()))
     }
 }

@@ -8,7 +8,7 @@ use super::decode::{items, require, text, variant};
 use crate::history::{Failure, Known};
 
 /// The status of each code. All others are 429 if they start with `too_many`, and else 409.
-const STATUSES: [(u64, &str); 14] = [
+const STATUSES: [(u64, &str); 15] = [
     (400, "invalid invalid_setting"),
     (401, "unauthenticated"),
     (403, "permission_denied not_owner other_namespace"),
@@ -21,6 +21,7 @@ const STATUSES: [(u64, &str); 14] = [
     (413, "too_large"),
     (422, "key_reused"),
     (429, "throttled quota_exceeded share_exceeded backpressure"),
+    (502, "object_unreadable"),
     (
         503,
         "no_leader permissions_changed stopping drained disk_full busy too_many_connections too_many_push_connections \

@@ -175,6 +175,7 @@ pub(super) async fn open(
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_retained`, `no_such_cursor`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`cursor_taken`, `cursor_moved`, `offset_out_of_range`, `log_replaced`", body = Problem, content_type = "application/problem+json"),
+        (status = 502, description = "`object_unreadable`: an object with tiered messages is missing, damaged or cannot be decrypted.", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
 pub(super) async fn read(

@@ -60,6 +60,7 @@ struct StartParams {
         (status = 200, description = "The retained topic.", body = query::TopicDetails),
         (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`invalid`: the topic's name is invalid; `no_such_topic`: it was deleted at once.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`tiered`: `last_per_key` cannot be turned on while messages are in the object store.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_topics`", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
@@ -133,7 +134,8 @@ pub(super) async fn purge(
         (status = 200, description = "A page of messages.", body = TopicMessages),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_retained`, `no_such_key`", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "`offset_out_of_range`; `log_replaced`: the bookmark is from before a deletion or a restore.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`offset_out_of_range`; `log_replaced`: the bookmark is from before a deletion or a restore; `tiered`: the key may be in the object store.", body = Problem, content_type = "application/problem+json"),
+        (status = 502, description = "`object_unreadable`: an object with tiered messages is missing, damaged or cannot be decrypted.", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
 pub(super) async fn read(
@@ -213,6 +215,7 @@ pub(super) async fn read_page(
         (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_retained`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`offset_out_of_range`; `log_replaced`: the bookmark is from before a deletion or a restore.", body = Problem, content_type = "application/problem+json"),
+        (status = 502, description = "`object_unreadable`: an object with tiered messages is missing, damaged or cannot be decrypted.", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
 pub(super) async fn events(
