@@ -303,11 +303,11 @@ tests:
         eval_time: 3m
         exp_samples: []
 
-  - name: RestanteBackupBehind follows the leader
+  - name: RestanteBackupBehind ignores a server that is cut off
     interval: 1m
     input_series:
-      - { series: 'restante_role{job="restante", instance="a", role="leader"}', values: 1+0x20 }
-      - { series: 'restante_role{job="restante", instance="b", role="leader"}', values: 0+0x20 }
+      - { series: 'restante_serving{job="restante", instance="a"}', values: 1+0x20 }
+      - { series: 'restante_serving{job="restante", instance="b"}', values: 0+0x20 }
       - { series: 'restante_backup_lag_seconds{job="restante", instance="a"}', values: 3+0x5 60+60x10 }
       - { series: 'restante_backup_lag_seconds{job="restante", instance="b"}', values: 60+60x20 }
     promql_expr_test:

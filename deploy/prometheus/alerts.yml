@@ -194,7 +194,11 @@ groups:
   - name: restante.object-store
     rules:
       - alert: RestanteBackupBehind
-        expr: min by (job) (restante_backup_lag_seconds{job=~"restante.*"} and on (job, instance) restante_role{job=~"restante.*", role="leader"} == 1) > 10
+        expr: |
+          max by (job) (
+            restante_backup_lag_seconds{job=~"restante.*"}
+            and on (job, instance) restante_serving{job=~"restante.*"} == 1
+          ) > 10
         for: 2m
         labels: { severity: warning }
         annotations:

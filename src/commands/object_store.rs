@@ -76,11 +76,18 @@ impl ObjectStoreCommand {
                 let Some(backend) = store.open()? else {
                     return Err(Failure::new(Exit::Usage, "name the store with --object-store"));
                 };
-                let (keys, mut clusters) = (key.read()?, Vec::new());
+                let (keys, mut clusters, mut failures) = (key.read()?, Vec::new(), Vec::new());
                 for cluster in Store::clusters(&*backend).await? {
-                    clusters.push(list(&Store::new(backend.clone(), keys.clone(), cluster)).await?);
+                    match list(&Store::new(backend.clone(), keys.clone(), cluster)).await {
+                        Ok(listing) => clusters.push(listing),
+                        Err(failure) => failures.push(failure),
+                    }
                 }
-                output.print(&Listing { clusters }, Listing::text)
+                // A cluster with another key must not hide the others.
+                if failures.is_empty() || !clusters.is_empty() {
+                    output.print(&Listing { clusters }, Listing::text)?;
+                }
+                failures.pop().map_or(Ok(()), Err)
             }
             Command::CreateKey { file } => create_key(file),
         }
@@ -101,6 +108,7 @@ fn create_key(file: &Path) -> Result<(), Failure> {
 
 async fn list(store: &Store) -> Result<ClusterListing, Failure> {
     let timeline = Timeline::load(store).await?;
+    timeline.unusable.iter().for_each(|error| print_stderr(&format!("warning: skipping a snapshot: {error}")));
     let windows = timeline.windows();
     let period = |Window { first, last }: &Window| Period {
         from: first.1.to_string(),

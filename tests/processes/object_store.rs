@@ -266,16 +266,7 @@ async fn absent_store_leaves_a_gap_that_a_restore_rejects() {
     publish(&client, 1..=1).await;
     wait_until_tiered(&client, 1).await;
     site.wait_for_backup(&cluster);
-    // A file in its place keeps the server from creating the directory again.
-    wait_for("the store is away", || {
-        let _ = fs::remove_dir_all(site.path("store.new"));
-        fs::rename(
-            site.path("store"),
-            site.path(if Path::new(&site.path("away")).exists() { "store.new" } else { "away" }),
-        )
-        .ok()?;
-        fs::write(site.path("store"), "").ok()
-    });
+    fs::rename(site.path("store"), site.path("away")).expect("rename");
     publish(&client, 2..=5).await;
     let outage = replay(&client, Start::Offset(Offset(1))).await;
     assert!(matches!(outage, Err(Error::Rejected(ErrorCode::ObjectStoreUnavailable { .. }))), "{outage:?}");
@@ -287,11 +278,7 @@ async fn absent_store_leaves_a_gap_that_a_restore_rejects() {
     })
     .await;
     assert!(problems(&cluster.status().expect("a status")).contains("the object store"));
-    fs::remove_file(site.path("store")).expect("remove");
-    wait_for("the store is back", || {
-        let _ = fs::remove_dir_all(site.path("store"));
-        fs::rename(site.path("away"), site.path("store")).ok()
-    });
+    fs::rename(site.path("away"), site.path("store")).expect("rename");
     wait_until_tiered(&client, 5).await;
     site.wait_for_backup(&cluster);
     let (periods, new) = (site.periods(), site.cluster(1, &[]));
@@ -311,4 +298,65 @@ async fn nothing_is_tiered_to_a_directory_that_the_servers_do_not_share() {
     publish(&client, 1..=3).await;
     cluster.wait_until("the problem is reported", |status| problems(status).contains("the same store and key"));
     wait_until_tiered(&client, 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_tiered_to_an_empty_mount_point() {
+    let site = Site::new();
+    let cluster = site.start(1, &["--backup-retention", "off"]);
+    let client = client(&cluster.addresses(), None).await;
+    publish(&client, 1..=1).await;
+    wait_until_tiered(&client, 1).await;
+    fs::rename(site.path("store"), site.path("away")).and_then(|()| fs::create_dir(site.path("store"))).expect("move");
+    publish(&client, 2..=2).await;
+    wait_for("an upload", || site.objects("/topics/").into_iter().find(|path| path.is_file()));
+    cluster.wait_until("the problem is reported", |status| problems(status).contains("writes at its start"));
+    wait_until_tiered(&client, 1).await;
+    fs::remove_dir_all(site.path("store"))
+        .and_then(|()| fs::rename(site.path("away"), site.path("store")))
+        .expect("move");
+    wait_until_tiered(&client, 2).await;
+    assert_eq!(replay(&client, Start::Earliest).await, Ok(vec![1, 2]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn server_without_the_clusters_key_writes_nothing() {
+    let site = Site::new();
+    let mut cluster = site.start(1, &[]);
+    site.wait_for_backup(&cluster);
+    cluster.kill(0);
+    let (store, other, before) = (site.path("store"), site.path("other"), site.objects(""));
+    run(support::restante().args(["object-store", "create-key", &other])).ok();
+    for key in [&["--encryption-key", &other][..], &[]] {
+        cluster.set_arguments(&[&["--object-store", &store, "--local-topic-bytes", "1"], key].concat());
+        cluster.start_server(0);
+        cluster.run(&["topic", "retain", "orders"]).ok();
+        cluster.run(&["publish", "orders", "secret"]).ok();
+        // By then the leader has tried each of its tasks.
+        cluster.wait_until("the backup is behind", |status| problems(status).contains("s behind"));
+        assert_eq!(site.objects(""), before);
+        cluster.kill(0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_skips_a_broken_snapshot_and_keeps_authentication_required() {
+    let site = Site::new();
+    let mut old = site.start(1, &[]);
+    site.wait_for_backup(&old);
+    old.kill(0);
+    let (store, key) = (site.path("store"), site.path("key"));
+    old.set_arguments(&["--object-store", &store, "--encryption-key", &key, "--auth"]);
+    old.start_server(0);
+    wait_for("a snapshot of the secured cluster", || (site.objects("/manifests/").len() == 2).then_some(()));
+    old.kill(0);
+    let (early, start) = (site.cluster(1, &[]), site.periods()[0]["from_index"].to_string());
+    assert!(site.restore(&early, &["--at-index", &start]).ok().contains("--auth"));
+    fs::write(&site.objects("/manifests/")[0], "damaged").expect("write");
+    assert!(site.restore(&site.cluster(1, &[]), &[]).stderr.contains("skipping a snapshot"));
+    fs::remove_file(site.objects("/snapshots/").pop().expect("a part")).expect("remove");
+    site.restore(&site.cluster(1, &[]), &[]).fails(7, "a part is missing");
+    old.start_server(0);
+    wait_for("a new snapshot", || site.objects("/manifests/").get(2).cloned());
+    site.restore(&site.cluster(1, &[]), &[]).ok();
 }

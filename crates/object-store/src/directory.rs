@@ -13,17 +13,20 @@ use crate::Client;
 /// No upload takes this long, so a staged file of this age was left by a process that was killed.
 pub(crate) const STAGED_AGE_MAX: Duration = Duration::from_secs(3600);
 
-/// Opens a directory, which is created for its owner alone if `creates` is set. Blocks.
-pub(crate) fn client(path: &Path, creates: bool) -> io::Result<Client> {
-    // `NotFound` would stand for a missing object.
-    let failed = |error: io::Error| {
-        let kind = Some(error.kind()).filter(|kind| *kind == io::ErrorKind::PermissionDenied);
-        io::Error::new(kind.unwrap_or(io::ErrorKind::Other), format!("cannot open {}: {error}", path.display()))
-    };
-    if creates {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed)?;
-    }
-    fs::read_dir(path).map_err(failed)?;
+/// Creates a directory for its owner alone, unless it exists. Blocks.
+pub(crate) fn create(path: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|error| failed(path, &error))
+}
+
+/// Hides the kind `NotFound`, which would stand for a missing object.
+fn failed(path: &Path, error: &io::Error) -> io::Error {
+    let kind = Some(error.kind()).filter(|kind| *kind == io::ErrorKind::PermissionDenied);
+    io::Error::new(kind.unwrap_or(io::ErrorKind::Other), format!("cannot open {}: {error}", path.display()))
+}
+
+/// Opens a directory that exists. Blocks.
+pub(crate) fn client(path: &Path) -> io::Result<Client> {
+    fs::read_dir(path).map_err(|error| failed(path, &error))?;
     let files = LocalFileSystem::new_with_prefix(path).map_err(io::Error::other)?;
     Ok(Arc::new(files.with_fsync(true).with_automatic_cleanup(true)))
 }

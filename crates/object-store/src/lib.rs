@@ -22,7 +22,8 @@ use restante_runtime::{BoxFuture, ObjectInfo, ObjectStore};
 use tokio::runtime::Runtime;
 use tokio::sync::Semaphore;
 
-/// Maximum number of requests in progress. One that hangs keeps its memory, and in a directory also a thread.
+/// Maximum number of downloads in progress, and of other requests. One that hangs keeps its memory, and in a directory also
+/// a thread. Clients cause downloads, so those must not keep the backup from writing.
 const REQUESTS_MAX: usize = 32;
 
 type Client = Arc<dyn object_store::ObjectStore>;
@@ -49,6 +50,7 @@ pub struct RealObjectStore {
     backend: Backend,
     /// `None` only while it is dropped.
     runtime: Option<Runtime>,
+    downloads: Arc<Semaphore>,
     requests: Arc<Semaphore>,
 }
 
@@ -74,6 +76,7 @@ impl RealObjectStore {
             location: location.to_owned(),
             backend,
             runtime: Some(runtime.map_err(|error| bad(&error))?),
+            downloads: Arc::new(Semaphore::new(REQUESTS_MAX)),
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
         })
     }
@@ -81,10 +84,12 @@ impl RealObjectStore {
     /// Runs `work` to its end on the store's thread, even if the returned future is dropped.
     fn spawn<T: Send + 'static>(
         &self,
+        permits: &Arc<Semaphore>,
         work: impl Future<Output = io::Result<T>> + Send + 'static,
     ) -> BoxFuture<'_, io::Result<T>> {
+        let permits = permits.clone();
         Box::pin(async move {
-            let permit = self.requests.clone().acquire_owned().await.map_err(io::Error::other)?;
+            let permit = permits.acquire_owned().await.map_err(io::Error::other)?;
             let runtime = self.runtime.as_ref().ok_or_else(|| io::Error::other("the object store is closed"))?;
             let task = runtime.spawn(async move {
                 let _permit = permit;
@@ -94,10 +99,9 @@ impl RealObjectStore {
         })
     }
 
-    /// Makes a request. Only one that `writes` creates a missing directory.
     fn request<T, F>(
         &self,
-        writes: bool,
+        permits: &Arc<Semaphore>,
         request: impl FnOnce(Client) -> F + Send + 'static,
     ) -> BoxFuture<'_, io::Result<T>>
     where
@@ -105,12 +109,10 @@ impl RealObjectStore {
         F: Future<Output = object_store::Result<T>> + Send,
     {
         let backend = self.backend.clone();
-        self.spawn(async move {
+        self.spawn(permits, async move {
             let client = match backend {
                 Backend::S3(client) => client,
-                Backend::Directory(path) => {
-                    tokio::task::spawn_blocking(move || directory::client(&path, writes)).await??
-                }
+                Backend::Directory(path) => tokio::task::spawn_blocking(move || directory::client(&path)).await??,
             };
             request(client).await.map_err(to_io_error)
         })
@@ -124,21 +126,26 @@ impl Drop for RealObjectStore {
 }
 
 impl ObjectStore for RealObjectStore {
+    fn prepare(&self) -> BoxFuture<'_, io::Result<()>> {
+        let Backend::Directory(path) = self.backend.clone() else { return Box::pin(std::future::ready(Ok(()))) };
+        self.spawn(&self.requests, async move { tokio::task::spawn_blocking(move || directory::create(&path)).await? })
+    }
+
     fn create(&self, name: &str, bytes: Vec<u8>) -> BoxFuture<'_, io::Result<()>> {
         let path = Path::from(name);
-        self.request(true, async move |client: Client| {
+        self.request(&self.requests, async move |client: Client| {
             client.put_opts(&path, bytes.into(), PutMode::Create.into()).await.map(drop)
         })
     }
 
     fn get(&self, name: &str) -> BoxFuture<'_, io::Result<Vec<u8>>> {
         let path = Path::from(name);
-        self.request(false, async move |client: Client| Ok(client.get(&path).await?.bytes().await?.into()))
+        self.request(&self.downloads, async move |client: Client| Ok(client.get(&path).await?.bytes().await?.into()))
     }
 
     fn list(&self, directory: &str, after: &str) -> BoxFuture<'_, io::Result<Vec<ObjectInfo>>> {
         let (prefix, after) = (Path::from(directory), Some(after).filter(|after| !after.is_empty()).map(Path::from));
-        self.request(false, async move |client: Client| {
+        self.request(&self.requests, async move |client: Client| {
             let objects = match &after {
                 Some(after) => client.list_with_offset(Some(&prefix), after),
                 None => client.list(Some(&prefix)),
@@ -149,13 +156,13 @@ impl ObjectStore for RealObjectStore {
     }
 
     fn directories(&self) -> BoxFuture<'_, io::Result<Vec<String>>> {
-        self.request(false, async |client: Client| {
+        self.request(&self.requests, async |client: Client| {
             Ok(client.list_with_delimiter(None).await?.common_prefixes.into_iter().map(String::from).collect())
         })
     }
 
     fn delete(&self, names: Vec<String>) -> BoxFuture<'_, io::Result<()>> {
-        self.request(false, async move |client: Client| {
+        self.request(&self.requests, async move |client: Client| {
             let mut results = client.delete_stream(stream::iter(names).map(|name| Ok(Path::from(name))).boxed());
             while let Some(result) = results.next().await {
                 match result {
@@ -170,7 +177,9 @@ impl ObjectStore for RealObjectStore {
     fn remove_unfinished(&self, directory: &str) -> BoxFuture<'_, io::Result<()>> {
         let Backend::Directory(root) = &self.backend else { return Box::pin(std::future::ready(Ok(()))) };
         let path = root.join(directory);
-        self.spawn(async move { tokio::task::spawn_blocking(move || directory::remove_staged(&path)).await? })
+        self.spawn(&self.requests, async move {
+            tokio::task::spawn_blocking(move || directory::remove_staged(&path)).await?
+        })
     }
 
     fn describe(&self) -> String {
@@ -197,8 +206,17 @@ fn to_io_error(error: object_store::Error) -> io::Error {
         (Error::AlreadyExists { .. }, _) => io::ErrorKind::AlreadyExists,
         (Error::PermissionDenied { .. } | Error::Unauthenticated { .. }, _) => io::ErrorKind::PermissionDenied,
         // object_store 0.14 does not classify the errors of the file system.
+        // Without credentials in the environment, object_store asks the metadata service of an EC2 instance for some.
+        _ if text.contains("/latest/api/token") => {
+            let text = "no credentials were found; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give the machine a role";
+            return io::Error::new(io::ErrorKind::PermissionDenied, text);
+        }
         (_, Some(kind @ (io::ErrorKind::PermissionDenied | io::ErrorKind::StorageFull))) => kind,
         _ => io::ErrorKind::Other,
     };
+    // A service's own words are in an XML document at the end of a long text.
+    let element = |name| Some(text.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0);
+    let text =
+        element("Code").zip(element("Message")).map_or(text.clone(), |(code, message)| format!("{code}: {message}"));
     io::Error::new(kind, text.split_whitespace().collect::<Vec<_>>().join(" "))
 }

@@ -15,6 +15,7 @@ async fn objects_are_created_once_and_listed_after_a_name() {
     let directory = tempfile::tempdir().unwrap();
     let store = store_in(&directory);
     assert_eq!(store.get("a/1").await.unwrap_err().kind(), ErrorKind::Other, "a missing store is no missing object");
+    store.prepare().await.unwrap();
     for name in ["a/1", "a/b/2", "ab/3"] {
         store.create(name, name.into()).await.unwrap();
     }
@@ -31,6 +32,7 @@ async fn objects_are_created_once_and_listed_after_a_name() {
 async fn only_old_staged_files_are_removed() {
     let directory = tempfile::tempdir().unwrap();
     let (store, path) = (store_in(&directory), |name| directory.path().join("store/a/b").join(name));
+    store.prepare().await.unwrap();
     store.create("a/b/object", Vec::new()).await.unwrap();
     for (name, age) in [("old#1", 2), ("new#1", 0), ("object", 2)] {
         let modified = SystemTime::now() - directory::STAGED_AGE_MAX * age;

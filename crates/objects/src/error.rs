@@ -52,7 +52,7 @@ impl ObjectErrorKind {
             Self::Denied => "Check the credentials, and that they may get, put, list and delete objects.",
             Self::Missing | Self::Damaged => "Put the object back from a copy or an earlier version of the bucket.",
             Self::NoKey | Self::WrongKey => {
-                "Set --encryption-key to a file that has the key which it was written with."
+                "Add the key that it was written with to the file of --encryption-key, which may have several."
             }
             Self::NewerFormat => "Use that version.",
         }

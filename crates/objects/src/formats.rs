@@ -154,6 +154,8 @@ pub struct Snapshot {
     pub utc: Timestamp,
     /// The elapsed time at which the upload ended. Its retention counts from there.
     pub completed_at: Time,
+    /// Whether the cluster required authentication.
+    pub is_secured: bool,
     /// What neither it nor any later state has.
     pub horizon: Horizon,
 }

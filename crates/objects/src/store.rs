@@ -165,6 +165,14 @@ impl Store {
         self.backend.delete(names).await.map_err(|error| self.failed(&first, &error))
     }
 
+    /// See [`ObjectStore::prepare`].
+    ///
+    /// # Errors
+    /// [`ObjectError`] if the directory cannot be created.
+    pub async fn prepare(&self) -> Result<(), ObjectError> {
+        self.backend.prepare().await.map_err(|error| self.failed(&self.cluster.to_string(), &error))
+    }
+
     /// See [`ObjectStore::remove_unfinished`].
     ///
     /// # Errors

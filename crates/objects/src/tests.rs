@@ -36,7 +36,7 @@ fn messages() -> TopicMessages {
 
 fn snapshot(utc: u64) -> Snapshot {
     let horizon = Horizon { applied: 5, floors: [(Id(6), Offset(7))].into() };
-    Snapshot { parts: 1, bytes: 2, utc: Timestamp(utc), completed_at: Time(4), horizon }
+    Snapshot { parts: 1, bytes: 2, utc: Timestamp(utc), completed_at: Time(4), is_secured: true, horizon }
 }
 
 /// These names and bytes were released in 0.2.0. Every later version must read them.
@@ -62,7 +62,7 @@ fn format_is_frozen() {
     entries.push(2, Bytes::from_static(b"abc"));
     check(LogName { last: 2, first: 1, until: Timestamp(3) }, entries, "log/~2-~1-~3", "010203616263");
     let name = ManifestName { index: 1, term: 2, nonce: 3 };
-    check(name, Manifest::Complete(snapshot(3)), "manifests/~1-~2-~3", "000102030405010607");
+    check(name, Manifest::Complete(snapshot(3)), "manifests/~1-~2-~3", "00010203040105010607");
     check(name, Manifest::Abandoned, "manifests/~1-~2-~3", "01");
     let part = SnapshotPart { pieces: vec![Bytes::from_static(b"abc")] };
     check(PartName { snapshot: name, part: 4 }, part, "snapshots/~1-~2-~3/~4", "616263");
@@ -126,6 +126,7 @@ fn point_is_restored_only_within_a_window() {
             .map(|&index| (ManifestName { index, term: 1, nonce: 0 }, snapshot(index * 10)))
             .collect(),
         log: log.iter().map(|&(first, last)| (LogName { last, first, until: Timestamp(last * 10) }, 0)).collect(),
+        unusable: Vec::new(),
     };
     let start = |timeline: &Timeline, point| timeline.plan(point).map(|plan| (plan.snapshot.0.index, plan.log.len()));
     let at = |utc| RestorePoint::Time(Timestamp(utc));

@@ -8,7 +8,7 @@ use restante_proto::Timestamp;
 
 use crate::error::{ObjectError, ObjectErrorKind};
 use crate::formats::{Manifest, Snapshot};
-use crate::names::{LogName, ManifestName};
+use crate::names::{LogName, ManifestName, PartName};
 use crate::store::Store;
 
 /// The snapshots and the log of one cluster.
@@ -18,6 +18,8 @@ pub struct Timeline {
     pub snapshots: BTreeMap<ManifestName, Snapshot>,
     /// The objects of the log, with their sizes in bytes. Those of different leaders may overlap.
     pub log: BTreeMap<LogName, u64>,
+    /// Why each of the other snapshots cannot be used.
+    pub unusable: Vec<ObjectError>,
 }
 
 /// A range of the log in which every point can be restored.
@@ -47,6 +49,8 @@ pub struct RestorePlan {
     pub snapshot: (ManifestName, Snapshot),
     /// The log from there on, in order. It may continue beyond the point.
     pub log: Vec<LogName>,
+    /// Whether the cluster required authentication at its last snapshot, which may be later than this one.
+    pub is_secured: bool,
 }
 
 /// The backup does not have a point.
@@ -89,22 +93,38 @@ pub fn covered_from(log: &BTreeMap<LogName, u64>, mut index: u64) -> Vec<LogName
     chain
 }
 
+impl Snapshot {
+    /// Whether all parts of this snapshot, which is called `snapshot`, are among the `listed` ones.
+    pub fn has_parts(&self, snapshot: ManifestName, listed: &BTreeMap<PartName, u64>) -> bool {
+        (0..self.parts).all(|part| listed.contains_key(&PartName { snapshot, part }))
+    }
+}
+
 impl Timeline {
     /// Lists the backup of a cluster.
     ///
     /// # Errors
-    /// [`ObjectError`] if a request fails, or a manifest is unreadable.
+    /// [`ObjectError`] if a request fails, or if there are snapshots and none can be used.
     pub async fn load(store: &Store) -> Result<Self, ObjectError> {
-        let mut snapshots = BTreeMap::new();
-        for name in store.list::<ManifestName>(None).await?.into_keys() {
+        use ObjectErrorKind::{Damaged, Missing, NewerFormat, NoKey, WrongKey};
+
+        // A snapshot's parts are durable before its manifest, so they are listed after it.
+        let (manifests, parts) = (store.list::<ManifestName>(None).await?, store.list(None).await?);
+        let (mut snapshots, mut unusable) = (BTreeMap::new(), Vec::new());
+        for name in manifests.into_keys() {
             match store.get(name).await {
-                Ok(Manifest::Complete(snapshot)) => drop(snapshots.insert(name, snapshot)),
+                Ok(Manifest::Complete(it)) if it.has_parts(name, &parts) => drop(snapshots.insert(name, it)),
+                Ok(Manifest::Complete(_)) => unusable.push(Damaged.of(&store.name_of(name), "a part is missing")),
                 // A running cluster has deleted it since the listing.
-                Err(ObjectError { kind: ObjectErrorKind::Missing, .. }) | Ok(Manifest::Abandoned) => {}
+                Err(ObjectError { kind: Missing, .. }) | Ok(Manifest::Abandoned) => {}
+                Err(error @ ObjectError { kind: Damaged | NoKey | WrongKey | NewerFormat, .. }) => unusable.push(error),
                 Err(error) => return Err(error),
             }
         }
-        Ok(Self { snapshots, log: store.list(None).await? })
+        match unusable.pop_if(|_| snapshots.is_empty()) {
+            Some(error) => Err(error),
+            None => Ok(Self { snapshots, log: store.list(None).await?, unusable }),
+        }
     }
 
     /// The windows, in order.
@@ -149,6 +169,7 @@ impl Timeline {
         let (name, snapshot) = snapshots
             .rfind(|(name, it)| compare((name.index, it.utc)).is_le())
             .ok_or(NotRestorable::TooEarly(earliest))?;
-        Ok(RestorePlan { snapshot: (*name, snapshot.clone()), log: covered_from(&self.log, name.index) })
+        let is_secured = self.snapshots.values().next_back().is_some_and(|last| last.is_secured);
+        Ok(RestorePlan { snapshot: (*name, snapshot.clone()), log: covered_from(&self.log, name.index), is_secured })
     }
 }

@@ -16,6 +16,11 @@ pub trait ObjectStore: Debug + Send + Sync + 'static {
     /// [`io::ErrorKind::AlreadyExists`] if the name is taken, or another request is storing it.
     fn create(&self, name: &str, bytes: Vec<u8>) -> BoxFuture<'_, io::Result<()>>;
 
+    /// Creates the store if it is a directory that does not exist. No other request does, so they fail once it is gone.
+    fn prepare(&self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// Downloads an object.
     ///
     /// # Errors

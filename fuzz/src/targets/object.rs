@@ -46,7 +46,7 @@ fn plan(input: &mut Unstructured<'_>) -> arbitrary::Result<()> {
             timeline.log.insert(LogName { first, last: first + more, until: Timestamp(first + more) }, 1);
         } else {
             let (utc, horizon) = (Timestamp(first), Horizon::default());
-            let snapshot = Snapshot { parts: 1, bytes: 1, utc, completed_at: Time(0), horizon };
+            let snapshot = Snapshot { parts: 1, bytes: 1, utc, completed_at: Time(0), is_secured: false, horizon };
             timeline.snapshots.insert(ManifestName { index: first, term: more, nonce: 0 }, snapshot);
         }
     }

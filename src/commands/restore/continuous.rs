@@ -13,7 +13,7 @@ use serde::Serialize;
 use crate::commands::backup::{StateSummary, progress_bar};
 use crate::common::failure::{Exit, Failure};
 use crate::common::object_store::StoreArgs;
-use crate::common::output::{counted, grouped};
+use crate::common::output::{counted, grouped, print_stderr};
 use crate::common::values;
 
 const LIST_HINT: &str = "`restante object-store list` shows what can be restored.";
@@ -76,7 +76,9 @@ impl ContinuousArgs {
         };
         let point =
             self.at.map(RestorePoint::Time).or(self.at_index.map(RestorePoint::Index)).unwrap_or(RestorePoint::Latest);
-        let plan = Timeline::load(&store).await?.plan(point).map_err(|error| {
+        let timeline = Timeline::load(&store).await?;
+        timeline.unusable.iter().for_each(|error| print_stderr(&format!("warning: skipping a snapshot: {error}")));
+        let plan = timeline.plan(point).map_err(|error| {
             let exit = if error == NotRestorable::NoSnapshot { Exit::BadData } else { Exit::Usage };
             Failure::new(exit, format!("cannot restore from {location}: {error}")).hint(LIST_HINT)
         })?;

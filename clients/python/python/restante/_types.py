@@ -670,6 +670,10 @@ class TopicLog:
     end: int
     """The last assigned offset."""
     stats: Stats
+    tiered_messages: int
+    """How many of its messages are in the object store."""
+    tiered_bytes: int
+    """The size of their contents."""
 
 
 @dataclass(frozen=True, slots=True)

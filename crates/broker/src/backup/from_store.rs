@@ -74,7 +74,8 @@ pub async fn restore_point(
     })
     .await?;
     let header = write_snapshot(store, plan, &checkpoint).await?;
-    let loading = checkpoint.clone();
+    // Authentication may have been turned on between the snapshot and the point.
+    let (is_secured, loading) = (header.is_secured || plan.is_secured, checkpoint.clone());
     let state = runtime::blocking(move || load(&loading)).await.map_err(RestoreError::Replay)?;
     let state = StateStore::open(checkpoint.clone(), state, disk.clone(), Arc::new(NoopListener), UNFLUSHED_BYTES);
     let state = Arc::new(state.map_err(RestoreError::Replay)?);
@@ -90,7 +91,7 @@ pub async fn restore_point(
             tiered_bytes: state.tiered_bytes(),
             credentials: state.credential_counts(),
             state_digest: state.digest(),
-            is_secured: header.is_secured,
+            is_secured,
             missing_objects,
         }
     };
@@ -105,7 +106,7 @@ pub async fn restore_point(
     runtime::blocking(move || {
         rewrite_catalog(&checkpoint, info.applied)?;
         checkpoint.close()?;
-        set_secured(&*disk, header.is_secured)
+        set_secured(&*disk, is_secured)
             .and_then(|()| restoring.finish(info))
             .map_err(|error| RestoreError::Disk(error.into()))
     })

@@ -22,7 +22,7 @@ pub(super) fn find_problems(replica: &Replica, add: &mut dyn FnMut(Severity, &'s
     };
     if let Some((work, Failure { cause, action })) = objects.failures.lock().first_key_value() {
         let what = match work {
-            Work::Announce => "write to",
+            Work::Announce | Work::Share => "write to",
             Work::Tier => "move messages of topics to",
             Work::UploadLog => "back up the log to",
             Work::UploadSnapshot => "back up a snapshot to",
@@ -32,17 +32,21 @@ pub(super) fn find_problems(replica: &Replica, add: &mut dyn FnMut(Severity, &'s
         add(Severity::Warning, "object_store_failing", message, action);
     }
     let lag = objects.lag();
-    if replica.raft.is_leader() && lag > BACKUP_LAG_MAX {
-        let message = format!("the continuous backup is {} s behind", lag.as_secs());
-        add(Severity::Warning, "backup_behind", message, "Check the object store, and the network to it.");
+    // Followers report it too, because a leader without a store would not.
+    if lag > BACKUP_LAG_MAX {
+        let message = format!("as far as {name} knows, the continuous backup is {} s behind", lag.as_secs());
+        let action = "Check the object store and the network to it, and that the leader has an --object-store.";
+        add(Severity::Warning, "backup_behind", message, action);
     }
     let findings = objects.findings.lock().clone();
     if let Some(first) = findings.first_missing {
-        let objects = if findings.missing == 1 { "object" } else { "objects" };
-        let message =
-            format!("the object store lacks {} {objects} with messages of topics, such as {first}", findings.missing);
-        let action =
-            "Put them back from a copy or an earlier version of the bucket. Reads of their messages fail until then.";
+        let (count, noun) = (findings.missing, if findings.missing == 1 { "object" } else { "objects" });
+        let message = format!(
+            "the object store {} lacks {count} {noun} with messages of topics, such as {first}",
+            objects.location
+        );
+        let action = "Check that --object-store is right. If so, put them back from a copy or an earlier version of the \
+                      bucket. Reads of their messages fail until then.";
         add(Severity::Critical, "objects_missing", message, action);
     }
     if findings.inherited > 0 {

@@ -35,14 +35,12 @@ pub(super) struct Collector {
 impl Collector {
     /// Runs one round, and returns the number of objects that it has listed.
     pub async fn collect(&mut self, term: &Term<'_>, snapshots: &mut Snapshots) -> Result<usize, Failure> {
-        // What a manifest that cannot be read needs is unknown.
-        if let Some(failure) = snapshots.refresh(term).await?.pop() {
-            return Err(failure);
-        }
+        snapshots.refresh(term).await?;
+        let has_backup = snapshots.complete().next().is_some() || !snapshots.unreadable.is_empty();
         let base = base_of(term, snapshots).map(|(name, horizon)| (name, horizon.clone()));
         let horizon = match &base {
             Some((_, horizon)) => horizon.clone(),
-            None if term.settings().backup_retention.is_none() && snapshots.complete().next().is_none() => {
+            None if term.settings().backup_retention.is_none() && !has_backup => {
                 horizon_of(&term.replica.store.state_machine.lock())
             }
             None => Horizon::default(),
@@ -69,7 +67,7 @@ impl Collector {
             term.objects.store.remove_unfinished().await?;
             self.next_cleanup = Some(runtime::now() + CLEANUP_INTERVAL);
         }
-        Ok(listed.len())
+        snapshots.unreadable.values().next_back().cloned().map_or(Ok(listed.len()), Err)
     }
 
     /// Copies the objects that this cluster refers to and lacks, and counts those that no cluster has.
@@ -117,7 +115,8 @@ fn base_of<'a>(term: &Term<'_>, snapshots: &'a Snapshots) -> Option<(ManifestNam
 /// Deletes the snapshots before the index `base`, and the parts of those that were never completed.
 async fn delete_snapshots(term: &Term<'_>, snapshots: &mut Snapshots, base: u64) -> Result<(), Failure> {
     let store = &term.objects.store;
-    let expired = Vec::from_iter(snapshots.manifests.keys().copied().filter(|name| name.index < base));
+    let all = snapshots.manifests.keys().chain(snapshots.unreadable.keys());
+    let expired = Vec::from_iter(all.copied().filter(|name| name.index < base));
     expired.first().into_iter().for_each(|_| runtime::probe(Probe::BackupSnapshotExpired));
     // Without its manifest no restore picks a snapshot, so that goes first.
     store.delete(expired).await?;
@@ -127,7 +126,7 @@ async fn delete_snapshots(term: &Term<'_>, snapshots: &mut Snapshots, base: u64)
         let is_garbage = match snapshots.manifests.get(&name) {
             _ if name.index < base || snapshots.failed.contains(&name) => true,
             Some(manifest) => *manifest == Manifest::Abandoned,
-            None if name.term > term.number => false,
+            None if name.term > term.number || snapshots.unreadable.contains_key(&name) => false,
             // The manifest may be on its way. It cannot be created once this one exists.
             None => {
                 runtime::probe(Probe::BackupSnapshotAbandoned);

@@ -14,6 +14,7 @@ use restante_proto::frame;
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 
+use super::servers::confirm_shared;
 use super::work::{Term, repeat};
 use crate::raft::{EntryBody, LogStore};
 use crate::replica::objects::{Failure, Work};
@@ -76,6 +77,7 @@ async fn upload_next(term: &Term<'_>, position: u64) -> Result<u64, Failure> {
         }
     }
     term.objects.store.create(name, entries).await?;
+    confirm_shared(term).await?;
     Ok(last)
 }
 

@@ -81,6 +81,7 @@ async fn lead(term: &Term<'_>, registry: &SessionRegistry, loader: &Arc<ContentL
     while term.replica.leader_time().is_none() {
         runtime::sleep(ESTABLISHED_POLL_INTERVAL).await;
     }
+    servers::wait_until_shared(term).await;
     let backup = async {
         if term.settings().backup_retention.is_none() {
             return maintain(term).await;
@@ -100,6 +101,8 @@ async fn maintain(term: &Term<'_>) {
     };
     let mut delay = work::Backoff::default();
     loop {
+        // The round works from listings, so it does not depend on what was written before.
+        let _ = servers::confirm_shared(term).await;
         // A full store fails the snapshot, and only the collector can free space.
         let snapshot = work::report(term.objects, Work::UploadSnapshot, snapshots.take_if_due(term).await);
         let collected = work::report(term.objects, Work::Collect, collector.collect(term, &mut snapshots).await);

@@ -23,6 +23,8 @@ const LOG_OBJECTS_MIN: u64 = 128;
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
     pub manifests: BTreeMap<ManifestName, Manifest>,
+    /// The manifests that this server cannot use.
+    pub unreadable: BTreeMap<ManifestName, Failure>,
     /// This term's attempts that failed before their manifest was sent, and so can never complete.
     pub failed: Vec<ManifestName>,
 }
@@ -41,9 +43,10 @@ impl Snapshots {
         })
     }
 
-    /// Lists the manifests, and downloads the new ones. Returns those that this server cannot use.
-    pub async fn refresh(&mut self, term: &Term<'_>) -> Result<Vec<Failure>, Failure> {
-        let (store, mut unreadable) = (&term.objects.store, Vec::new());
+    /// Lists the manifests, and downloads the new ones.
+    pub async fn refresh(&mut self, term: &Term<'_>) -> Result<(), Failure> {
+        let store = &term.objects.store;
+        self.unreadable.clear();
         let listed = store.list::<ManifestName>(None).await?;
         self.manifests.retain(|name, _| listed.contains_key(name));
         for name in listed.into_keys() {
@@ -52,15 +55,15 @@ impl Snapshots {
                     Ok(manifest) => drop(self.manifests.insert(name, manifest)),
                     Err(error) if error.kind == ObjectErrorKind::Missing => {}
                     Err(error) if error.kind == ObjectErrorKind::Unavailable => return Err(error.into()),
-                    Err(error) => unreadable.push(error.into()),
+                    Err(error) => drop(self.unreadable.insert(name, error.into())),
                 }
             }
         }
-        Ok(unreadable)
+        Ok(())
     }
 
-    /// Uploads a snapshot if the backup has a gap after the last one, or if that is old. Returns the number of objects
-    /// that it has listed.
+    /// Uploads a snapshot if the backup has a gap after the last one, or if that is incomplete or outdated. Returns the
+    /// number of objects that it has listed.
     pub async fn take_if_due(&mut self, term: &Term<'_>) -> Result<usize, Failure> {
         let Some(interval) = term.settings().snapshot_interval() else { return Ok(0) };
         // Every object up to this index is durable, so the listing shows it.
@@ -74,6 +77,8 @@ impl Snapshots {
             is_whole = covered_from(&log, name.index).last().map_or(name.index, |object| object.last) >= position;
             is_old =
                 position > name.index && (u128::from(age) >= interval.as_millis() || log.values().sum::<u64>() > long);
+            is_whole &= snapshot.has_parts(name, &term.objects.store.list(None).await?);
+            is_old |= snapshot.is_secured != term.replica.settings.auth.is_some();
             listed = log.len();
         }
         if !is_whole {
@@ -117,7 +122,8 @@ impl Snapshots {
         // A new cluster's state has no stamp yet.
         let utc = if utc == Timestamp::default() { started.utc } else { utc };
         self.failed.retain(|failed| *failed != name);
-        let manifest = Manifest::Complete(Snapshot { parts, bytes, utc, completed_at, horizon });
+        let is_secured = replica.settings.auth.is_some();
+        let manifest = Manifest::Complete(Snapshot { parts, bytes, utc, completed_at, is_secured, horizon });
         if store.create(name, manifest).await? == Some(Manifest::Abandoned) {
             return Err(Failure::local("another leader has abandoned the snapshot"));
         }

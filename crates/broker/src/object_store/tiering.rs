@@ -14,7 +14,7 @@ use restante_runtime as runtime;
 use restante_runtime::Probe;
 use restante_state::{PendingRun, TopicStorage};
 
-use super::servers::check_shared;
+use super::servers::confirm_shared;
 use super::work::{Term, repeat};
 use crate::delivery::contents::{ContentLoader, into_contents};
 use crate::delivery::failure::{MessageList, ReadFailure};
@@ -32,15 +32,11 @@ const RUNS_PER_LOCK: usize = 256;
 
 /// Keeps the topics within their limit on disk. Never returns.
 pub(super) async fn run(term: &Term<'_>, registry: &SessionRegistry, loader: &Arc<ContentLoader>) {
-    let mut is_shared = false;
     loop {
         if choose(term, &mut topics(term)).is_none() {
             runtime::sleep(CHECK_INTERVAL).await;
-        } else if is_shared {
-            repeat(term.objects, Work::Tier, || upload_round(term, registry, loader)).await;
         } else {
-            repeat(term.objects, Work::Tier, || check_shared(term)).await;
-            is_shared = true;
+            repeat(term.objects, Work::Tier, || upload_round(term, registry, loader)).await;
         }
     }
 }
@@ -139,6 +135,7 @@ async fn upload(
         .store
         .create(name, TopicMessages { runs: runs.into_iter().filter_map(to_topic_run).collect() })
         .await?;
+    confirm_shared(term).await?;
     Ok(Some(name))
 }
 

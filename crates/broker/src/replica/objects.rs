@@ -18,6 +18,8 @@ const SAMPLES_MAX: usize = 256;
 pub(crate) enum Work {
     /// Showing that it can write there. Only the leader does the rest.
     Announce,
+    /// Checking that the other servers have the same store.
+    Share,
     Tier,
     UploadLog,
     UploadSnapshot,
