@@ -55,7 +55,7 @@ fn register(address: &str, name: &str) {
 #[test]
 fn metrics_documentation_matches_endpoint() {
     let store = tempfile::tempdir().expect("a directory");
-    let cluster = ready_cluster(3, &["--object-store", &store.path().display().to_string()]);
+    let cluster = ready_cluster(3, &["--zone", "west", "--object-store", &store.path().display().to_string()]);
     let leader = cluster.wait_for_leader();
     // The series of queues, topics, cursors and storage quotas appear only once there is one.
     let quota = Some(r#"{"storage_bytes": 1000000}"#);

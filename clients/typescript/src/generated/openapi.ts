@@ -3754,6 +3754,16 @@ export interface components {
             end: number;
             /** @description Its messages, which all count as ready. */
             stats: components["schemas"]["Stats"];
+            /**
+             * Format: int64
+             * @description How many of them are in the object store instead of on the servers' disks. These are the oldest.
+             */
+            tiered_messages: number;
+            /**
+             * Format: int64
+             * @description The size of their contents before compression, in bytes.
+             */
+            tiered_bytes: number;
         };
         /** @description A page of a retained topic. */
         TopicMessages: {
