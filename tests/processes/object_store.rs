@@ -88,7 +88,7 @@ fn payload(number: u64) -> String {
 async fn publish(client: &Client, offsets: std::ops::RangeInclusive<u64>) {
     client.topic("orders").retain(RetentionOptions::new()).await.expect("retain");
     for offset in offsets {
-        let ack = client.publish("orders", Message::new(payload(offset)).key(&format!("k{offset}"))).await;
+        let ack = client.publish("orders", Message::new(payload(offset)).key(format!("k{offset}"))).await;
         assert_eq!(ack.expect("publish").offset, Offset(offset));
     }
 }

@@ -1,6 +1,7 @@
 //! Uploads the snapshots of the continuous backup. Each is a backup file in parts, followed by a manifest.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use rand::Rng as _;
 use restante_objects::{
@@ -50,9 +51,9 @@ impl Snapshots {
         let listed = store.list::<ManifestName>(None).await?;
         self.manifests.retain(|name, _| listed.contains_key(name));
         for name in listed.into_keys() {
-            if !self.manifests.contains_key(&name) {
+            if let Entry::Vacant(entry) = self.manifests.entry(name) {
                 match store.get(name).await {
-                    Ok(manifest) => drop(self.manifests.insert(name, manifest)),
+                    Ok(manifest) => _ = entry.insert(manifest),
                     Err(error) if error.kind == ObjectErrorKind::Missing => {}
                     Err(error) if error.kind == ObjectErrorKind::Unavailable => return Err(error.into()),
                     Err(error) => drop(self.unreadable.insert(name, error.into())),
