@@ -39,7 +39,8 @@ def start_cluster(stack):
     run("restante", "init", "--servers", servers, "--dir", CLUSTER)
     os.environ["RESTANTE_CONTEXTS"] = str(CLUSTER / "admin.toml")
     for name in "abc":
-        start(stack, "restante", "serve", "--config", CLUSTER / f"servers/{name}/restante.toml")
+        config = CLUSTER / f"servers/{name}/restante.toml"
+        start(stack, "restante", "serve", "--config", config, "--object-store", WORK / "store")
     for command in [
         "queue create jobs --max-messages 1",
         "topic retain orders --max-messages 1000",

@@ -3918,11 +3918,10 @@ export interface components {
         /** @description A request to change the number of voters. */
         VotersRequest: {
             /**
-             * Format: int64
              * @description How many servers should vote: 3 or 5.
-             * @example 3
+             * @enum {integer}
              */
-            max_voters: number;
+            max_voters: 3 | 5;
         };
         /**
          * @description What a publish does if a subscription's inbox or queue is full. If several subscriptions of one subscriber match,

@@ -49,8 +49,14 @@ pub(super) struct TransferRequest {
 #[serde(deny_unknown_fields)]
 pub(super) struct VotersRequest {
     /// How many servers should vote: 3 or 5.
-    #[cfg_attr(test, schema(minimum = 3, maximum = 5, example = 3))]
+    #[cfg_attr(test, schema(schema_with = voter_counts))]
     max_voters: u64,
+}
+
+#[cfg(test)]
+fn voter_counts() -> utoipa::openapi::ObjectBuilder {
+    let integer = utoipa::openapi::ObjectBuilder::new().schema_type(utoipa::openapi::Type::Integer);
+    integer.enum_values(Some([3, 5])).description(Some("How many servers should vote: 3 or 5."))
 }
 
 /// Adds a server to the cluster. It joins once it is started.
