@@ -63,7 +63,10 @@ fn metrics_documentation_matches_endpoint() {
     ask(&cluster.address(leader), "PUT", "/v1/queues/jobs", Some("{}")).expect_status(201);
     ask(&cluster.address(leader), "PUT", "/v1/topics/orders/retention", Some("{}")).expect_status(200);
     ask(&cluster.address(leader), "PUT", "/v1/topics/orders/cursors/billing", Some("{}")).expect_status(200);
-    let declared = families(&metrics_page(&cluster.address(leader)));
+    // A server declares its zone shortly after its start.
+    let declared = wait_for("a zone", || {
+        Some(families(&metrics_page(&cluster.address(leader)))).filter(|it| it.contains_key("restante_zone_voters"))
+    });
     assert!(declared.len() > 30, "{declared:?}");
     let document =
         std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/metrics.md")).expect("the page");
