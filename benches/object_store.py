@@ -37,6 +37,17 @@ def request(url, method="GET"):
         return response.read()
 
 
+def create_bucket():
+    deadline = time.monotonic() + 30
+    while True:
+        try:
+            return request(BUCKET, "PUT")
+        except OSError:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.2)
+
+
 def downloaded_bytes(cluster):
     pages = "".join(request(f"http://{address}/metrics").decode() for address in cluster.addresses)
     return sum(map(int, re.findall(r'restante_object_store_bytes_total\{direction="downloaded"\} (\d+)', pages)))
@@ -66,8 +77,7 @@ def replay(options, store):
     """Only what the servers download counts for a replay, but the time includes the messages that were still on disk."""
     command = ["weed", "server", f"-dir={store}", "-ip=127.0.0.1", "-s3", "-s3.port=8333", "-volume.max=100"]
     subprocess.Popen([*command, "-master.volumeSizeLimitMB=1024"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    while subprocess.run(["curl", "--silent", "--fail", "--request", "PUT", BUCKET], capture_output=True).returncode:
-        time.sleep(0.2)
+    create_bucket()
     os.environ.update(AWS_ENDPOINT_URL="http://127.0.0.1:8333", AWS_SKIP_SIGNATURE="true")
     rates = []
     for number in range(options.rounds):
