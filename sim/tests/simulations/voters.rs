@@ -17,7 +17,7 @@ fn fifteen_servers_survive_the_loss_of_a_zone() {
 }
 
 #[test]
-fn voter_that_is_lost_for_good_is_replaced() {
+fn permanently_lost_voter_is_replaced() {
     let outcome = passes(&format!("{FOUR}\nvoter-timeout-ms 3000\nduration 4s\ncore a c d\nat 3s for 9s crash b"));
     assert_eq!(voters(&outcome), "a,c,d");
 }
