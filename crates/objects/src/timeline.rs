@@ -25,9 +25,9 @@ pub struct Timeline {
 /// A range of the log in which every point can be restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Window {
-    /// The log index and the UTC of its first point.
+    /// The log index and the timestamp of the earliest state that can be restored.
     pub first: (u64, Timestamp),
-    /// Those of its last point.
+    /// The log index and the timestamp of the latest state that can be restored.
     pub last: (u64, Timestamp),
 }
 

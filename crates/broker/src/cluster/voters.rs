@@ -45,7 +45,7 @@ pub(super) struct Group {
 }
 
 impl Group {
-    /// The most urgent change that can commit, if any is needed.
+    /// The most urgent change of voters that a quorum can commit, or `None` if there is none.
     pub fn next_change(&self) -> Option<Change> {
         self.demote_surplus()
             .or_else(|| self.replace_retired())

@@ -12,7 +12,7 @@ const SNAPSHOT_INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
 /// How a server uses its object store. All servers of a cluster should have the same settings: the leader's apply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObjectStoreSettings {
-    /// The keys with which objects are encrypted, if they are.
+    /// The encryption keys for objects. With `None`, objects are written unencrypted.
     pub keys: Option<Keys>,
     /// The oldest messages of the largest retained topics are tiered while all of them together have more than this many
     /// bytes on disk.

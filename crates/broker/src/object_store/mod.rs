@@ -77,7 +77,7 @@ async fn follow_leadership(
 }
 
 async fn lead(term: &Term<'_>, registry: &SessionRegistry, loader: &Arc<ContentLoader>) {
-    // By then the state has all entries of earlier terms.
+    // Wait for this leader's first commit, after which the state machine has applied all entries of earlier terms.
     while term.replica.leader_time().is_none() {
         runtime::sleep(ESTABLISHED_POLL_INTERVAL).await;
     }
