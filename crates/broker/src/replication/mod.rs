@@ -5,4 +5,5 @@ pub(crate) mod apply;
 pub(crate) mod forwarder;
 pub(crate) mod proposer;
 pub(crate) mod read_index;
+pub(crate) mod resends;
 pub(crate) mod trims;

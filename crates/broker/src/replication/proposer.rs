@@ -25,6 +25,7 @@ use crate::raft::EntryBody;
 use crate::raft::link::Link;
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
+use crate::replication::resends::{LargeSend, shorten_batch};
 use crate::trace;
 
 /// Pause after an entry was lost.
@@ -75,7 +76,16 @@ struct ProposedEntry {
     batches: Vec<(Origin, u64)>,
     bytes: u64,
     commands: u64,
+    large_sends: Vec<LargeSend>,
     stamped_at: Time,
+}
+
+/// Whether one of `sends` repeats one that is in flight, or one of the `earlier` ones in the next entry. Its batch then
+/// waits, so that the copy can be shortened.
+fn repeats_any(sends: &[LargeSend], proposed: &VecDeque<ProposedEntry>, earlier: &[LargeSend]) -> bool {
+    sends
+        .iter()
+        .any(|send| proposed.iter().flat_map(|entry| &entry.large_sends).chain(earlier).any(|it| send.repeats(it)))
 }
 
 /// How many entries may be in flight, given those that are.
@@ -101,7 +111,8 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
     let mut losses = 0;
     let mut stamped_term = None;
     loop {
-        let is_at_limit = in_flight.len() >= in_flight_max(&proposed);
+        let is_at_limit = in_flight.len() >= in_flight_max(&proposed)
+            || left_over.as_ref().is_some_and(|batch| repeats_any(&LargeSend::all_in(batch), &proposed, &[]));
         // Handle results first: after a loss, the queued batches are useless.
         let first = tokio::select! {
             biased;
@@ -128,19 +139,27 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
                 continue;
             }
         };
+        let mut large_sends = LargeSend::all_in(&first);
+        if repeats_any(&large_sends, &proposed, &[]) {
+            left_over = Some(first);
+            continue;
+        }
         let mut bytes = first.frames.len();
         let mut commands = first.header.commands as usize;
         let mut batches = vec![first];
         while let Ok(batch) = queue.try_recv() {
             bytes += batch.frames.len() + 64;
             commands += batch.header.commands as usize;
-            if bytes > limits::COMBINED_ENTRY_BYTES_MAX - 1024 || commands > limits::ENTRY_COMMANDS_MAX {
+            let sends = LargeSend::all_in(&batch);
+            let is_full = bytes > limits::COMBINED_ENTRY_BYTES_MAX - 1024 || commands > limits::ENTRY_COMMANDS_MAX;
+            if is_full || repeats_any(&sends, &proposed, &large_sends) {
                 left_over = Some(batch);
                 break;
             }
+            large_sends.extend(sends);
             batches.push(batch);
         }
-        drop_duplicates(&replica, &proposed, &mut batches);
+        drop_duplicates(&replica, &proposed, &mut batches, &large_sends);
         if batches.is_empty() {
             continue;
         }
@@ -197,6 +216,7 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
             batches: batches.iter().map(id).collect(),
             bytes,
             commands,
+            large_sends,
             stamped_at: time.elapsed,
         });
         in_flight.push_back(async move { matches!(result.await, Ok(Ok(_))) });
@@ -246,8 +266,14 @@ fn id(batch: &Batch) -> (Origin, u64) {
 }
 
 /// Drops batches that are already applied or in flight. Servers resend after a timeout, and logging the duplicates
-/// would worsen the overload that caused it. A dropped batch that turns out to be lost is resent again.
-fn drop_duplicates(replica: &Replica, in_flight: &VecDeque<ProposedEntry>, batches: &mut Vec<Batch>) {
+/// would worsen the overload that caused it. A dropped batch that turns out to be lost is resent again. Also drops the
+/// contents of those of their `large_sends` that clients have resent.
+fn drop_duplicates(
+    replica: &Replica,
+    in_flight: &VecDeque<ProposedEntry>,
+    batches: &mut Vec<Batch>,
+    large_sends: &[LargeSend],
+) {
     let state = replica.store.state_machine.lock();
     let mut taken = Vec::with_capacity(batches.len());
     batches.retain(|batch| {
@@ -261,6 +287,9 @@ fn drop_duplicates(replica: &Replica, in_flight: &VecDeque<ProposedEntry>, batch
         taken.push(id);
         !is_known
     });
+    if large_sends.iter().any(|send| send.has_outcome(&state)) {
+        batches.iter_mut().for_each(|batch| shorten_batch(&state, batch));
+    }
 }
 
 /// Returns the next batch. Cancel-safe.
