@@ -34,12 +34,14 @@ pub(super) struct Campaign {
     pub wait: Duration,
     /// Number of elections that this server has started.
     elections: u32,
+    /// Whether it has hurried after a split vote. It does so once, so that slow disks still get the growing delays.
+    has_hurried: bool,
 }
 
 impl Campaign {
     pub fn new(step: &Step<'_>, verdict: &Verdict, is_first_step: bool, rng: &mut StdRng) -> Self {
         let (view, vote) = (step.view, step.view.raft.vote);
-        let mut campaign = Self { vote, wait: Duration::ZERO, elections: 0 };
+        let mut campaign = Self { vote, wait: Duration::ZERO, elections: 0, has_hurried: false };
         // The followers of a restarted leader would only wait for it. In a new cluster, every server has its own vote.
         let is_unopposed = match vote.leader_id.voted_for == view.me {
             true => is_first_step && view.raft.applied > 0,
@@ -73,6 +75,10 @@ impl Campaign {
             return Some(RaftAction::Elect);
         }
         self.wait = self.wait.saturating_sub(step.elapsed);
+        if !self.has_hurried && leads_split_vote(step) {
+            // If a rival has won after all, its first append arrives within this time.
+            (self.wait, self.has_hurried) = (self.wait.min(RETRY_MIN + step.timing.round_trip / 2), true);
+        }
         self.wait.is_zero().then(|| {
             // A pre-vote disturbs no other server, so it is repeated without backoff.
             self.wait = retry_delay(step, 0, rng);
@@ -120,6 +126,17 @@ fn head_start_of_others(step: &Step<'_>, verdict: &Verdict) -> Duration {
     let is_outranked = ahead.iter().any(|(rank, ..)| *rank < own.0);
     let stagger = (STAGGER_MIN + timing.request()) * ahead.len() as u32;
     if is_outranked { stagger.max(timing.hold()) } else { stagger }
+}
+
+/// Whether other candidates have denied this one their votes, and it is the one of them that should try again first.
+fn leads_split_vote(step: &Step<'_>) -> bool {
+    let view = step.view;
+    let mut rivals = view.peers.iter().filter(|(_, peer)| peer.rival_term == Some(view.term())).peekable();
+    let own = (Some(view.raft.last_log), Reverse(view.me));
+    let is_candidate = view.raft.vote.leader_id.voted_for == view.me && !view.raft.vote.committed;
+    is_candidate
+        && rivals.peek().is_some()
+        && rivals.all(|(id, _)| (step.peer(*id).status.map(|it| it.last_log), Reverse(*id)) < own)
 }
 
 /// A random delay that doubles with each failed election, in case the voters' disks need longer.

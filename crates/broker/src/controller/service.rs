@@ -32,7 +32,9 @@ impl Service {
         let own_rank = if self.has_clients { rank(&step.reasons_to_move(own)) } else { rank(own) };
         // A server that is cut off from the majority must assume that the majority serves.
         let is_outranked = best.is_some_and(|best| best < own_rank) || (!works && own.contains(&NoQuorum));
-        let hold = if own.contains(&Drained) { Duration::ZERO } else { step.timing.hold() };
+        // A link that has failed its probe keeps a server from resuming, however long it waits.
+        let is_lasting = own.contains(&Drained) || (!works && best.is_some() && own.contains(&PoorLinkToLeader));
+        let hold = if is_lasting { Duration::ZERO } else { step.timing.hold() };
         self.must_yield = self.outranked.has_held(is_outranked, hold, step.elapsed);
         // An impaired server gives the others time to resume first.
         let is_best = self.best.has_held(works && !is_outranked, step.timing.hold(), step.elapsed);

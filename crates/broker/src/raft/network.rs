@@ -203,7 +203,13 @@ impl NetVote<TypeConfig> for PeerNetwork {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.request(peer::VOTE, &rpc, peer::VOTE_REPLY, option.hard_ttl()).await
+        let response: VoteResponse<TypeConfig> =
+            self.request(peer::VOTE, &rpc, peer::VOTE_REPLY, option.hard_ttl()).await?;
+        let is_rival = response.vote.leader_id.voted_for == self.target && !response.vote.committed;
+        self.shared
+            .signals
+            .update_peer(self.target, |peer| peer.rival_term = is_rival.then_some(response.vote.leader_id.term));
+        Ok(response)
     }
 
     async fn pre_vote(

@@ -61,6 +61,8 @@ pub struct PeerSignals {
     pub refuses: bool,
     /// The term for which it granted this server's last pre-vote, and when.
     pub pre_vote: Option<(u64, Instant)>,
+    /// The term in which it last denied this server its vote because it was a candidate too.
+    pub rival_term: Option<u64>,
 }
 
 impl PeerSignals {

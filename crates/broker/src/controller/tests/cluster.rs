@@ -51,7 +51,7 @@ impl Faults {
 }
 
 pub(super) struct Server {
-    controller: Controller,
+    pub controller: Controller,
     pub view: View,
     pub verdict: Verdict,
     /// Number of probes that it has sent.

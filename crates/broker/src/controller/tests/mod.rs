@@ -9,7 +9,9 @@ use restante_proto::ReplicaId;
 use restante_proto::health::Impairment::*;
 use restante_proto::health::Reach;
 
-use self::cluster::{Cluster, Fault, Faults, ROUND};
+use self::cluster::{Cluster, Fault, Faults, ROUND, Server};
+use super::RaftAction;
+use crate::raft::Vote;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// A cluster that has not changed for longer than any sequence of timeouts has reached a fixed point.
@@ -237,4 +239,22 @@ fn demoted_leader_hands_over() {
     cluster.servers.iter_mut().for_each(|server| server.view.raft.voters = vec![[1, 2, 3].into()]);
     settle(&mut cluster);
     assert_eq!((cluster.leadership(), cluster.serving()), ((2, 1), vec![0, 1, 2, 3]));
+}
+
+#[test]
+fn one_candidate_of_a_split_vote_tries_again_early() {
+    let mut cluster = cluster_with(&[(0, Fault::Down)]);
+    let mut first_attempt = |id, rival| {
+        let (mut now, Server { controller, view, .. }) = (cluster.now, &mut cluster.servers[id]);
+        view.raft.vote = Vote::new(2, view.me);
+        let peer = view.peers.entry(rival).or_default();
+        (peer.rival_term, peer.round_trips) = (Some(2), [Some(SECOND / 5); 3]);
+        let steps = (1..).find(|_| {
+            now += SECOND / 20;
+            view.peers.entry(rival).and_modify(|peer| (peer.heard_at, peer.answered_at) = (Some(now), Some(now)));
+            controller.step(now, view).raft == Some(RaftAction::PreVote)
+        });
+        SECOND / 20 * steps.expect("an attempt")
+    };
+    assert!(first_attempt(1, 2) < SECOND / 2 && first_attempt(2, 1) > SECOND / 2);
 }
