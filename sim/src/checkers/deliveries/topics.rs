@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use restante_model::{Destination, Event, Removal, Role};
+use restante_model::{Destination, Event, Removal, Role, Stored};
 use restante_proto::{Epoch, Id, Offset};
 
 use super::{Arrival, Owed, owed_to_consumer};
@@ -124,10 +124,18 @@ pub(super) fn follow(audit: &Audit<'_>, record: &Record<'_>) -> Result<Vec<BTree
 pub(super) fn owed<'b, 'a>(audit: &Audit<'_>, record: &'b Record<'a>) -> Vec<Owed<'b, 'a>> {
     let Ok(positions) = follow(audit, record) else { return Vec::new() };
     owed_to_consumer(audit, record, "a message of a topic, or the end of its reader", |index, state| {
+        // A topic keeps a tiered message whose TTL is over, but a read leaves it out.
+        let end = audit.history.ledger.get(state).map_or(audit.end.at, |next| next.at);
+        let lasts_ms = end.saturating_sub(audit.time_of(state)).as_millis() as u64 + audit.clock_error_ms;
+        let is_live = |stored: &Stored| {
+            stored
+                .expires()
+                .filter(|_| stored.is_tiered)
+                .is_none_or(|deadline| deadline.remaining_ms(audit.state(state).now).max(0) as u64 > lasts_ms)
+        };
         positions.get(index).into_iter().flatten().all(|position| {
-            position
-                .log(audit, state)
-                .is_none_or(|log| log.messages.last().is_some_and(|(last, _)| *last > position.after))
+            let is_next = |(offset, stored): (&Offset, &Stored)| *offset > position.after && is_live(stored);
+            position.log(audit, state).is_none_or(|log| log.messages.iter().any(is_next))
         })
     })
 }
