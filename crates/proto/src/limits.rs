@@ -193,6 +193,8 @@ pub const METRIC_LABELS_MAX: usize = 500;
 pub const READ_MESSAGES_MAX: usize = 8192;
 /// Maximum size of the messages in the answer to a query, in bytes. A larger message is returned alone.
 pub const QUERY_BYTES_MAX: usize = 768 << 10;
+/// The same for a native read of a retained topic, if its connection is fast.
+pub const READ_BYTES_MAX: usize = 4 * QUERY_BYTES_MAX;
 /// Maximum duration for which a read of a retained topic waits for a message.
 pub const READ_WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long the result of an operation is remembered under its request id, in milliseconds.
@@ -456,7 +458,7 @@ const _: () = {
         (RESULTS_MAX + 2) * (SPELLED_TOPIC_BYTES_MAX + 64) < COMMAND_HEADER_BYTES_MAX,
         "the results of an ack-and-send must fit a command header"
     );
-    assert!(QUERY_BYTES_MAX + QUERY_RESULTS_MAX * 320 < CLIENT_FRAME_BYTES_MAX, "a page of messages must fit a frame");
+    assert!(READ_BYTES_MAX + READ_MESSAGES_MAX * 320 < CLIENT_FRAME_BYTES_MAX, "a page of messages must fit a frame");
     assert!(
         QUERY_NAMES_MAX * (SPELLED_TOPIC_BYTES_MAX + 1200) < CLIENT_FRAME_BYTES_MAX,
         "a page of topics must fit a frame"

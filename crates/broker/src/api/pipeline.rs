@@ -128,9 +128,10 @@ impl Pipeline {
     /// every operation acked before the last call of [`Self::input_received`].
     pub fn session(&self) -> Session {
         let node = &self.session.node;
-        let last_batch = node.registry.lock().session(self.id).map_or(0, |outbox| outbox.pending.last_batch());
+        let (last_batch, write_allowance) =
+            node.registry.lock().session(self.id).map_or((0, 0), |it| (it.pending.last_batch(), it.pace.allowance()));
         let mut session = Session::new(self.session.caller.clone(), node.clone());
-        session.position = Some(Position { received: *self.received.lock(), last_batch });
+        session.position = Some(Position { received: *self.received.lock(), last_batch, write_allowance });
         session
     }
 

@@ -282,7 +282,14 @@ impl Session {
                 *limit = replica.settings.batch_limits.response_rows.min(*limit as usize) as u32;
             }
         }
-        let (max_bytes, grants) = (max_bytes.min(limits::QUERY_BYTES_MAX), self.grants()?);
+        max_bytes = max_bytes.min(limits::QUERY_BYTES_MAX);
+        if let (Some(position), Query::Read { .. }) = (self.position, query) {
+            // Every page costs a read barrier, so a fast reader gets larger ones. They still fit the reserved memory.
+            let largest = (max_bytes * (limits::READ_BYTES_MAX / limits::QUERY_BYTES_MAX))
+                .min(replica.settings.max_reply() / 4 * 3);
+            max_bytes = position.write_allowance.min(largest).max(max_bytes);
+        }
+        let grants = self.grants()?;
         let without_messages = |answer, permit| QueryResult { answer, runs: Vec::new(), permit };
         match query {
             Query::Overview(query) => {

@@ -37,13 +37,15 @@ pub struct Session {
     deadline: Instant,
 }
 
-/// What a pipelined read must reflect.
+/// What a pipelined read must reflect, and how large its reply should be.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Position {
     /// The request was received before this moment.
     pub received: ReadMark,
     /// The batch that holds the pipeline's last command before the request, or 0.
     pub last_batch: u64,
+    /// How many bytes the pipeline's connection can write soon.
+    pub write_allowance: usize,
 }
 
 impl Caller {

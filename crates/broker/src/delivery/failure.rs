@@ -42,7 +42,7 @@ impl MessageList<'_> {
                 return Ok(status == Some(LeaseStatus::Leased));
             }
             Self::Answer(grants, query) => {
-                return match state.answer(grants, query, state.time(), limits::QUERY_BYTES_MAX) {
+                return match state.answer(grants, query, state.time(), limits::READ_BYTES_MAX) {
                     Ok((_, runs)) => Ok(runs.iter().filter_map(stored).any(|(listed, _)| listed == run)),
                     Err(RequestError::Rejected(_)) => Ok(false),
                     Err(RequestError::Read(error)) => Err(error),

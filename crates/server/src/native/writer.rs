@@ -1,6 +1,7 @@
 //! Encodes a pipeline's events and writes them to the socket.
 
 use std::io;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use restante_broker::raft::link::FrameWriter;
@@ -14,6 +15,8 @@ use crate::native::timeouts::{MIN_PROGRESS_BYTES, WRITE_TIMEOUT};
 const INITIAL_BUFFER_BYTES: usize = 16 << 10;
 /// An empty buffer larger than this is freed, so that idle sessions do not keep the memory of a past burst.
 const RETAINED_BUFFER_BYTES: usize = 64 << 10;
+/// Contents are copied into the buffer, unless their pieces are larger than this on average and so worth a write each.
+const COPIED_PIECE_BYTES: usize = 128 << 10;
 
 /// Writes events until the pipeline closes. Deliveries are pulled only as fast as the socket takes them.
 pub(crate) async fn write_events(pipeline: &Pipeline, mut writer: FrameWriter) -> io::Result<()> {
@@ -36,16 +39,23 @@ pub(crate) async fn write_events(pipeline: &Pipeline, mut writer: FrameWriter) -
                 // The continuation of a replay may name a topic that the client must not know of.
                 copied.next = None;
             }
-            encode(&event, &mut buffer);
+            let SessionEvent { reply, contents } = event;
+            let bytes = contents.iter().map(Bytes::len).sum();
+            frame::put_head(&mut buffer, REPLY_KIND, &reply, bytes);
+            if bytes > contents.len() * COPIED_PIECE_BYTES {
+                // Boxed, so that connections do not pay for the size of this future.
+                let timeout = write_timeout(buffer.len() + bytes);
+                Box::pin(runtime::timeout(timeout, writer.send_with_bodies(&mut buffer, &contents, WRITE_TIMEOUT)))
+                    .await??;
+            } else {
+                buffer.reserve(bytes);
+                contents.iter().for_each(|content| buffer.extend_from_slice(content));
+            }
         }
-        let timeout = WRITE_TIMEOUT * (1 + buffer.len() / MIN_PROGRESS_BYTES) as u32;
-        runtime::timeout(timeout, writer.send_with_timeout(&mut buffer, WRITE_TIMEOUT)).await??;
+        runtime::timeout(write_timeout(buffer.len()), writer.send_with_timeout(&mut buffer, WRITE_TIMEOUT)).await??;
     }
 }
 
-fn encode(SessionEvent { reply, contents }: &SessionEvent, buffer: &mut BytesMut) {
-    let bytes = contents.iter().map(Bytes::len).sum();
-    frame::put_head(buffer, REPLY_KIND, reply, bytes);
-    buffer.reserve(bytes);
-    contents.iter().for_each(|content| buffer.extend_from_slice(content));
+fn write_timeout(bytes: usize) -> Duration {
+    WRITE_TIMEOUT * (1 + bytes / MIN_PROGRESS_BYTES) as u32
 }
