@@ -53,10 +53,10 @@ def downloaded_bytes(cluster):
     return sum(map(int, re.findall(r'restante_object_store_bytes_total\{direction="downloaded"\} (\d+)', pages)))
 
 
-def fill_and_replay(cluster, mib):
+def fill_and_replay(cluster, mib, *more):
     """Publishes that many MiB of incompressible payloads to a new topic, and reads and verifies them."""
     load = ["--payload", PAYLOAD_BYTES, "--backlog", mib * MIB // PAYLOAD_BYTES, "--senders", 4, "--max-in-flight", 8]
-    return result_of(cluster.bench("replay", *load))
+    return result_of(cluster.bench("replay", *load, *more))
 
 
 def spread(values):
@@ -74,16 +74,19 @@ def history(options, store):
 
 
 def replay(options, store):
-    """Only what the servers download counts for a replay, but the time includes the messages that were still on disk."""
+    """The replay starts after a pause in which the topic is tiered. Only what the servers download counts for its rate."""
     command = ["weed", "server", f"-dir={store}", "-ip=127.0.0.1", "-s3", "-s3.port=8333", "-volume.max=100"]
+    # Without its IAM API, SeaweedFS accepts unsigned requests, which the download makes.
+    command.append("-s3.iam=false")
     subprocess.Popen([*command, "-master.volumeSizeLimitMB=1024"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     create_bucket()
     os.environ.update(AWS_ENDPOINT_URL="http://127.0.0.1:8333", AWS_SKIP_SIGNATURE="true")
     rates = []
     for number in range(options.rounds):
-        # The backup keeps the objects after the benchmark has deleted its topic.
-        with Cluster(settings=["--object-store", f"s3://store/{number}", "--local-topic-bytes", "1"]) as cluster:
-            seconds = fill_and_replay(cluster, 1024)["drain_s"]
+        # The benchmark deletes its topic, but the servers are killed before they delete the objects.
+        settings = ["--object-store", f"s3://store/{number}", "--local-topic-bytes", "1", "--backup-retention", "off"]
+        with Cluster(settings=settings) as cluster:
+            seconds = fill_and_replay(cluster, 1024, "--pause", "25s")["drain_s"]
             replayed = downloaded_bytes(cluster) / MIB / seconds
         listing = request(f"{BUCKET}?list-type=2&prefix={number}/").decode()
         objects = [f"{BUCKET}/{key}" for key in re.findall("<Key>(.*?)</Key>", listing)]

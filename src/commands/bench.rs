@@ -126,6 +126,9 @@ pub struct Bench {
     /// Number of messages in w4 and replay [default: 200000], and in w8 and blocked-key [default: 2000000]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), help_heading = "Load")]
     backlog: Option<u64>,
+    /// Wait this long between filling and draining in w4 and replay, such as for a topic to move to the object store
+    #[arg(long, value_name = "DURATION", value_parser = values::duration, help_heading = "Load")]
+    pause: Option<Duration>,
     /// Number of inboxes over which w8 interleaves its messages
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000_000),
           help_heading = "Load")]
@@ -363,6 +366,7 @@ impl Bench {
             singles: self.singles,
             rate: self.rate,
             backlog: self.backlog.unwrap_or(Plan::DEFAULT.backlog),
+            pause: self.pause.unwrap_or_default(),
             deep_backlog: self.backlog.unwrap_or(Plan::DEFAULT.deep_backlog),
             fill_timeout: None,
             inboxes: self.inboxes as usize,

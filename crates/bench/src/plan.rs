@@ -130,6 +130,8 @@ pub struct Plan {
     pub rate: u64,
     /// Number of messages in W4 and the replay workload.
     pub backlog: u64,
+    /// The time between filling and draining in W4 and the replay workload.
+    pub pause: Duration,
     /// Number of messages in W8 and the blocked-key workload.
     pub deep_backlog: u64,
     /// Stops filling a backlog after this long, even if messages remain.
@@ -166,6 +168,7 @@ impl Plan {
         singles: 5000,
         rate: 2000,
         backlog: 200_000,
+        pause: Duration::ZERO,
         deep_backlog: 2_000_000,
         fill_timeout: None,
         inboxes: 1,

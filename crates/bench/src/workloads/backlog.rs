@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use anyhow::Result;
+use restante_runtime as runtime;
 use serde_json::{Value, json};
 
 use super::{Bench, extend, milliseconds, per_second, seconds, tenths};
@@ -21,6 +22,7 @@ impl Bench<'_> {
         // A retained topic has no backlog: reading removes nothing.
         let is_replay = self.workload == Workload::Replay;
         let stored = if is_replay { None } else { Some(self.target.backlog(&to).await?) };
+        runtime::sleep(plan.pause).await;
 
         self.phase(if is_replay { "reading" } else { "draining" });
         let draining = Meter::begin(&self.cluster.pids());
