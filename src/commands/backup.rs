@@ -83,35 +83,42 @@ pub struct StateSummary {
     clients: u64,
     producers: u64,
     queues: u64,
+    topics: u64,
     cursors: u64,
     backlog: u64,
     backlog_bytes: u64,
+    /// Distinct pending, retained and delayed messages on the disks.
+    messages: u64,
     state_digest: String,
 }
 
 impl StateSummary {
     pub fn new(totals: &Totals, state_digest: u64) -> Self {
-        let Totals { clients, producers, queues, cursors, backlog, backlog_bytes, .. } = *totals;
+        let Totals { clients, producers, queues, topics, cursors, backlog, backlog_bytes, messages, .. } = *totals;
         Self {
             clients,
             producers,
             queues,
+            topics,
             cursors,
             backlog,
             backlog_bytes,
+            messages,
             state_digest: format!("{state_digest:016x}"),
         }
     }
 
     pub fn text(&self) -> String {
         format!(
-            "{}, {}, {}, {}, {} ({}); state digest {}",
+            "{}, {}, {}, {}, {}, {} ({}), {} with retained and delayed ones; state digest {}",
             counted(self.clients, "client"),
             counted(self.producers, "producer"),
             counted(self.queues, "queue"),
+            counted(self.topics, "topic"),
             counted(self.cursors, "cursor"),
             counted(self.backlog, "pending message"),
             human_size(self.backlog_bytes),
+            grouped(self.messages),
             self.state_digest
         )
     }

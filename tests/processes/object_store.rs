@@ -168,6 +168,21 @@ async fn limits_remove_single_messages_and_objects_outlive_them_for_the_backup()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn status_shows_the_store_and_a_backup_that_is_turned_off() {
+    let site = Site::new();
+    let mut cluster = site.start(1, &[]);
+    site.wait_for_backup(&cluster);
+    let (store, key, shown) = (site.path("store"), site.path("key"), cluster.run(&["status"]).ok());
+    assert!(shown.contains(&format!("object store {store}; encrypted to age1…")), "{shown}");
+    cluster.wait_until("the backup is up to date", |status| status["object_store"]["backup_lag_ms"] == 0);
+    cluster.kill(0);
+    cluster.set_arguments(&["--object-store", &store, "--encryption-key", &key, "--backup-retention", "off"]);
+    cluster.start_server(0);
+    let status = cluster.wait_until("the problem is reported", |status| problems(status).contains("an earlier backup"));
+    assert_eq!(status["object_store"]["backup_lag_ms"], Value::Null);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn store_alone_restores_the_moment_before_a_purge() {
     let site = Site::new();
     let mut old = site.start(3, &[]);
@@ -180,6 +195,7 @@ async fn store_alone_restores_the_moment_before_a_purge() {
     let (before, bookmark) = (last.timestamp, reader.bookmark());
     first.topic("orders").purge().await.expect("purge");
     site.wait_for_backup(&old);
+    assert!((0..3).any(|index| old.log(index).contains("purge topic orders")), "the purge is not in the audit log");
     old.kill_all();
     let old_objects = site.objects("");
 

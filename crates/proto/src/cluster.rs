@@ -84,6 +84,8 @@ pub struct ClusterView {
     pub totals: Option<ClusterTotals>,
     /// The cluster's limits for inboxes; `None` before a server has loaded its state.
     pub inbox_quota: Option<InboxQuota>,
+    /// The object store of the leader, or of the most current server; `None` if that has none.
+    pub object_store: Option<ObjectStoreStatus>,
     /// All servers, in name order.
     pub servers: Vec<ServerView>,
     /// The recent events of all reachable servers, newest first.
@@ -212,6 +214,20 @@ pub struct ClusterTotals {
     pub backlog_bytes: u64,
 }
 
+/// A server's object store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ObjectStoreStatus {
+    /// Its URL or path.
+    pub location: String,
+    /// The end of the age public key that encrypts new objects, if they are encrypted.
+    pub key_suffix: Option<String>,
+    /// Size of the messages that topics have there, in bytes.
+    pub tiered_bytes: u64,
+    /// Age of the oldest entry that the continuous backup cannot restore yet, in milliseconds, if the backup is on.
+    pub backup_lag_ms: Option<u64>,
+}
+
 /// What a server is doing, in one word.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServerState {
@@ -336,6 +352,8 @@ pub struct Report {
     pub state: ServerState,
     /// The totals of its state, once it has loaded it.
     pub totals: Option<ClusterTotals>,
+    /// Its object store, if it has one and has loaded its state.
+    pub object_store: Option<ObjectStoreStatus>,
     /// The problems that only this server can see.
     pub problems: Vec<Problem>,
     /// What it remembers about the servers in [`Status::servers`].
@@ -347,8 +365,8 @@ pub struct Report {
 impl Report {
     /// The report of a server that has just started, without totals, problems, peers or events.
     pub fn new(status: Status, version: &str, state: ServerState) -> Self {
-        let (problems, peers, events) = Default::default();
-        Self { status, version: version.to_owned(), uptime_ms: 0, state, totals: None, problems, peers, events }
+        let (totals, object_store, problems, peers, events) = Default::default();
+        Self { status, version: version.to_owned(), uptime_ms: 0, state, totals, object_store, problems, peers, events }
     }
 }
 

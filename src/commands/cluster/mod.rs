@@ -32,6 +32,7 @@ Examples:
   restante cluster                      servers a, b and c on ports 8080, 8081 and 8082
   restante cluster --ports 9001,9002,9003,9004,9005 --data /tmp/five
   RESTANTE_VOTERS=3 restante cluster --ports 9001,9002,9003,9004     three voters and a non-voter
+  RESTANTE_OBJECT_STORE=./store restante cluster     the servers take all settings from variables or --config
   restante cluster restart --rolling    from another terminal: restart the servers one at a time"
 )]
 pub struct Cluster {

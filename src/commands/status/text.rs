@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use restante_client::cluster::{
-    ClusterView, Health, Impairment, NamespaceStatus, Problem, ServerDetails, ServerState, ServerView,
+    ClusterView, Health, Impairment, NamespaceStatus, ObjectStoreStatus, Problem, ServerDetails, ServerState,
+    ServerView,
 };
 
 use crate::common::output::{counted, grouped, human_duration, human_size, printable, timestamp};
@@ -61,12 +62,30 @@ fn summary(view: &ClusterView) -> String {
     let mut second = vec![format!("as seen by {}", view.answered_by)];
     second.extend(view.cluster.map(|cluster| format!("cluster {cluster}")));
     second.extend(view.feature_level.map(|level| format!("feature level {level}")));
+    second
+        .extend(view.max_voters.filter(|max| view.servers.len() > max.get()).map(|max| format!("up to {max} voters")));
     second.extend(view.inbox_quota.map(|quota| {
         let messages =
             quota.max_messages.map_or_else(String::new, |count| format!(" or {}", counted(count, "message")));
         format!("inbox quota {}{messages}", human_size(quota.max_bytes))
     }));
-    format!("{}\n{}", first.join("; "), second.join("; "))
+    let store = view.object_store.as_ref().map(object_store_line);
+    Vec::from_iter([first.join("; "), second.join("; ")].into_iter().chain(store)).join("\n")
+}
+
+fn object_store_line(store: &ObjectStoreStatus) -> String {
+    let encryption =
+        store.key_suffix.as_ref().map_or("not encrypted".to_owned(), |end| format!("encrypted to age1…{end}"));
+    let backup = match store.backup_lag_ms {
+        None => "no backup".to_owned(),
+        Some(0) => "backup is up to date".to_owned(),
+        Some(lag) => format!("backup is {} s behind", lag.div_ceil(1000)),
+    };
+    printable(&format!(
+        "object store {}; {encryption}; {} tiered; {backup}",
+        store.location,
+        human_size(store.tiered_bytes)
+    ))
 }
 
 /// A column's title and alignment, and its cell for a server, if the value is known.

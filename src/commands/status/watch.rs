@@ -74,6 +74,9 @@ async fn refresh<L: Future<Output = Result<View, Failure>>>(
 /// Clears the values that change with time alone, which do not make a status new.
 fn without_clocks(mut view: View) -> View {
     let View::Cluster(cluster) = &mut view else { return view };
+    if let Some(store) = &mut cluster.object_store {
+        store.backup_lag_ms = store.backup_lag_ms.map(|_| 0);
+    }
     for server in &mut cluster.servers {
         (server.last_seen, server.clock_skew_ms) = (None, None);
         if let Some(details) = &mut server.details {

@@ -383,6 +383,7 @@ mod tests {
             backlog: n,
             totals: None,
             inbox_quota: None,
+            object_store: None,
             servers: servers.iter().enumerate().map(server).collect(),
             events: Vec::new(),
         };

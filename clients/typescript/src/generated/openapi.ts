@@ -441,6 +441,7 @@ export interface components {
              */
             queue_backlog?: number | null;
             inbox_quota?: components["schemas"]["InboxQuota"] | null;
+            object_store?: components["schemas"]["ObjectStoreStatus"] | null;
             /** @description All servers, in name order. */
             servers: components["schemas"]["ClusterServer"][];
             /** @description Up to 100 events that the reachable servers have recorded since they started, newest first. */
@@ -1718,6 +1719,23 @@ export interface components {
             namespaces: components["schemas"]["Namespace"][];
             /** @description Whether more follow. Pass the last name as `after` to get them. */
             more: boolean;
+        };
+        /** @description A server's object store. */
+        ObjectStoreStatus: {
+            /** @description Its URL or path. */
+            location: string;
+            /** @description The end of the age public key that encrypts new objects, if they are encrypted. */
+            key_suffix?: string | null;
+            /**
+             * Format: int64
+             * @description Size of the messages that topics have there, in bytes.
+             */
+            tiered_bytes: number;
+            /**
+             * Format: int64
+             * @description Age of the oldest entry that the continuous backup cannot restore yet, in milliseconds, if the backup is on.
+             */
+            backup_lag_ms?: number | null;
         };
         /**
          * @description A request to open a producer.

@@ -99,6 +99,10 @@ pub(super) fn describe_administration(command: &Command<'_>) -> Option<String> {
             let owner = user.as_ref().map_or("the namespace".to_owned(), |user| format!("user {}", user.name));
             format!("delete {} {} of {owner}", if key.is_some() { "one of the" } else { "all" }, resource.name())
         }
+        // An operator needs the time of these in order to restore the moment before.
+        Operation::Purge(address) => format!("purge {address}"),
+        Operation::DeleteQueue { queue } => format!("delete queue {queue}"),
+        Operation::DeleteTopic { topic } => format!("delete topic {topic}"),
         Operation::UpdateQuotas(changes) => {
             let values = changes.iter().map(|change| format!(" {}={}", change.flag(), change.flag_value()));
             format!("set the quotas:{}", values.collect::<String>())

@@ -1,14 +1,29 @@
-//! The problems and the metrics of the object store.
+//! The status, the problems and the metrics of the object store.
 
 use std::sync::atomic::Ordering;
 
 use prometheus_client::registry::Unit;
-use restante_proto::cluster::Severity;
+use restante_proto::cluster::{ObjectStoreStatus, Severity};
 use restante_proto::limits::BACKUP_LAG_MAX;
 
 use crate::metrics::page::MetricsPage;
 use crate::replica::Replica;
 use crate::replica::objects::{Failure, Work};
+
+/// The characters shown of a public key. A post-quantum one has about 2,000, and ends with a checksum of them all.
+const KEY_SUFFIX_LENGTH: usize = 12;
+
+pub(super) fn status(replica: &Replica) -> Option<ObjectStoreStatus> {
+    let objects = replica.objects.as_ref()?;
+    let key = replica.settings.object_store.keys.as_ref().and_then(|keys| keys.public().first());
+    let tiered_bytes = replica.store.state_machine.lock().tiered_bytes();
+    Some(ObjectStoreStatus {
+        location: objects.location.clone(),
+        key_suffix: key.map(|key| key.chars().skip(key.len().saturating_sub(KEY_SUFFIX_LENGTH)).collect()),
+        tiered_bytes,
+        backup_lag_ms: replica.backed_up().map(|_| objects.lag().as_millis() as u64),
+    })
+}
 
 /// Calls `add` with the severity, the code, the message and the action of each problem.
 pub(super) fn find_problems(replica: &Replica, add: &mut dyn FnMut(Severity, &'static str, String, &str)) {
@@ -48,6 +63,15 @@ pub(super) fn find_problems(replica: &Replica, add: &mut dyn FnMut(Severity, &'s
         let action = "Check that --object-store is right. If so, put them back from a copy or an earlier version of the \
                       bucket. Reads of their messages fail until then.";
         add(Severity::Critical, "objects_missing", message, action);
+    }
+    if findings.has_unused_backup {
+        let message = format!(
+            "{name} has --backup-retention off, and deletes no objects of topics while {} has an earlier backup that needs them",
+            objects.location
+        );
+        let action =
+            "Turn the backup on again, or delete `manifests`, `snapshots` and `log` in the cluster's folder there.";
+        add(Severity::Warning, "backup_unused", message, action);
     }
     if findings.inherited > 0 {
         let message = format!(

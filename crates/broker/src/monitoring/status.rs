@@ -19,6 +19,7 @@ use restante_storage::{CheckpointUsage, DataDirectory};
 use crate::cluster::bootstrap::BootstrapState;
 use crate::config::settings::Settings;
 use crate::monitoring::health::{local_problems, problem, readiness, state};
+use crate::monitoring::object_store;
 use crate::monitoring::server_limits::reached_server_limits;
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
@@ -260,7 +261,8 @@ fn cached_report(replica: &Replica, registry: &SessionRegistry, disk: Option<Dis
     };
     let (queues, topics, backlog_bytes) = (totals.queues, totals.topics, totals.backlog_bytes);
     let totals = Some(ClusterTotals { queues, topics, queue_backlog: 0, backlog_bytes });
-    Report { totals, peers, ..new_report(status, state(replica, registry), local_problems) }
+    let object_store = object_store::status(replica);
+    Report { totals, object_store, peers, ..new_report(status, state(replica, registry), local_problems) }
 }
 
 fn peer_record(replica: &Replica, row: &ServerInfo) -> Option<PeerRecord> {

@@ -37,6 +37,7 @@ impl Collector {
     pub async fn collect(&mut self, term: &Term<'_>, snapshots: &mut Snapshots) -> Result<usize, Failure> {
         snapshots.refresh(term).await?;
         let has_backup = snapshots.complete().next().is_some() || !snapshots.unreadable.is_empty();
+        term.objects.findings.lock().has_unused_backup = has_backup && term.settings().backup_retention.is_none();
         let base = base_of(term, snapshots).map(|(name, horizon)| (name, horizon.clone()));
         let horizon = match &base {
             Some((_, horizon)) => horizon.clone(),

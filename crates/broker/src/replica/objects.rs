@@ -38,6 +38,8 @@ pub(crate) struct Failure {
 pub(crate) struct Findings {
     /// Since when the backup has needed a snapshot in order to restore its latest entries.
     pub lacks_snapshot_since: Option<Instant>,
+    /// Whether the store has a backup although the backup is off.
+    pub has_unused_backup: bool,
     /// Number of the topics' objects that only another cluster has, and that none has.
     pub inherited: u64,
     pub missing: u64,

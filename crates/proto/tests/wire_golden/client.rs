@@ -265,6 +265,12 @@ mod replies {
             backlog: 22,
             totals: Some(ClusterTotals { queues: 23, topics: 24, queue_backlog: 25, backlog_bytes: 26 }),
             inbox_quota: Some(QUOTA),
+            object_store: Some(restante_proto::cluster::ObjectStoreStatus {
+                location: "s3://b/p".to_owned(),
+                key_suffix: Some("k".to_owned()),
+                tiered_bytes: 27,
+                backup_lag_ms: Some(28),
+            }),
             servers: vec![server],
             events: vec![event],
         }
@@ -274,10 +280,20 @@ mod replies {
     fn reports() {
         use ServerState::*;
         let mut golden = Golden::open("peer-report.hex");
-        let ClusterView { totals, problems, events, .. } = cluster_view();
+        let ClusterView { totals, object_store, problems, events, .. } = cluster_view();
         let peers = vec![PeerRecord { name: name("b"), silent_ms: Some(300), declared_level: Some(FeatureLevel(2)) }];
         let (version, uptime_ms) = ("0.2.0".to_owned(), 1);
-        let report = Report { status: status(), version, uptime_ms, state: Drained, totals, problems, peers, events };
+        let report = Report {
+            status: status(),
+            version,
+            uptime_ms,
+            state: Drained,
+            totals,
+            object_store,
+            problems,
+            peers,
+            events,
+        };
         golden.frame("request", restante_proto::peer::REPORT, &true, b"");
         golden.frame("reply", restante_proto::peer::REPORT_REPLY, &report, b"");
         golden.value(

@@ -59,6 +59,7 @@ impl Survey {
             backlog: newest.status.backlog,
             totals: newest.totals,
             inbox_quota: newest.status.inbox_quota,
+            object_store: newest.object_store.clone(),
             servers,
             events: merge_events(self.reports().flat_map(|report| &report.events)),
         };

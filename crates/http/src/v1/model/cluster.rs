@@ -48,6 +48,8 @@ pub struct Cluster {
     queue_backlog: Option<u64>,
     /// The cluster's limits for inboxes, or null before a server has loaded its state.
     inbox_quota: Option<InboxQuota>,
+    /// The object store of the leader, or of the most current server. Null if that has none.
+    object_store: Option<cluster::ObjectStoreStatus>,
     /// All servers, in name order.
     servers: Vec<ClusterServer>,
     /// Up to 100 events that the reachable servers have recorded since they started, newest first.
@@ -188,6 +190,7 @@ impl From<&ClusterView> for Cluster {
             backlog_bytes: view.totals.map(|totals| totals.backlog_bytes),
             queue_backlog: view.totals.map(|totals| totals.queue_backlog),
             inbox_quota: view.inbox_quota,
+            object_store: view.object_store.clone(),
             servers: view.servers.iter().map(ClusterServer::new).collect(),
             events: view.events.iter().map(|event| ClusterEvent::new(None, event.clone())).collect(),
         }
