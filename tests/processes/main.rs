@@ -50,6 +50,7 @@ mod overview;
 mod permissions;
 mod proxies;
 mod queue_failover;
+mod released_data;
 mod retention;
 mod runs;
 mod rust_examples;
