@@ -32,8 +32,10 @@ impl Service {
         let own_rank = if self.has_clients { rank(&step.reasons_to_move(own)) } else { rank(own) };
         // A server that is cut off from the majority must assume that the majority serves.
         let is_outranked = best.is_some_and(|best| best < own_rank) || (!works && own.contains(&NoQuorum));
-        // A link that has failed its probe keeps a server from resuming, however long it waits.
-        let is_lasting = own.contains(&Drained) || (!works && best.is_some() && own.contains(&PoorLinkToLeader));
+        // A server whose own links have failed their probes cannot resume, however long it waits. If only that to the
+        // leader has failed, the leader may be the one at fault.
+        let is_cut_off = !works && best.is_some() && own.contains(&PoorLinks) && own.contains(&PoorLinkToLeader);
+        let is_lasting = own.contains(&Drained) || is_cut_off;
         let hold = if is_lasting { Duration::ZERO } else { step.timing.hold() };
         self.must_yield = self.outranked.has_held(is_outranked, hold, step.elapsed);
         // An impaired server gives the others time to resume first.
