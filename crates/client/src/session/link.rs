@@ -416,7 +416,21 @@ impl Session {
             ErrorCode::NotFound { kind: AccessKind::Namespace, .. } => {
                 self.fail_permanently(now, error_code.to_string(), |_| error_code.into());
             }
-            error_code => self.drop_link(now, error_code.to_string()),
+            error_code => self.reconnect(now, &error_code),
+        }
+    }
+
+    /// Closes the connection because of `error_code`. If only the user's permissions have changed, the server works, so
+    /// the client returns to it instead of trying others that may not.
+    pub(super) fn reconnect(&mut self, now: Duration, error_code: &ErrorCode) {
+        let working = self.link.server().map(|server| server.name.clone());
+        let working = working.filter(|_| *error_code == ErrorCode::PermissionsChanged);
+        self.drop_link(now, error_code.to_string());
+        if let Phase::Waiting { at } = &mut self.link.phase
+            && working
+                .is_some_and(|name| !self.link.servers.is_behind_balancer(&name) && self.link.servers.choose(&name))
+        {
+            *at = (*at).min(now + self.settings.backoff_min);
         }
     }
 

@@ -469,7 +469,7 @@ impl Session {
             SendFailure::Unavailable(error_code)
                 if matches!(error_code, ErrorCode::NoLeader | ErrorCode::Stopping) || ends_login(&error_code) =>
             {
-                self.drop_link(now, error_code.to_string());
+                self.reconnect(now, &error_code);
             }
             SendFailure::Unavailable(error_code) => {
                 producer.last_error = Some(error_code);

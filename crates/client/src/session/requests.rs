@@ -442,7 +442,7 @@ impl Session {
     /// Handles a rejected request: fails over, retries or reports the error.
     pub(super) fn on_request_rejected(&mut self, now: Duration, request_id: RequestId, error_code: ErrorCode) {
         if ends_login(&error_code) {
-            return self.drop_link(now, error_code.to_string());
+            return self.reconnect(now, &error_code);
         }
         let Some(mut pending) = self.requests.take(request_id) else {
             return self.on_settle_rejected(now, request_id, &error_code);

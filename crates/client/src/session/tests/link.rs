@@ -64,6 +64,14 @@ fn every_connection_failure_moves_to_the_next_server() {
 }
 
 #[test]
+fn changed_permissions_keep_the_server() {
+    let mut harness = Harness::new(settings());
+    assert_eq!(harness.connect(), "a:1");
+    harness.reply(&Reply::Rejected { request_id: None, error_code: ErrorCode::PermissionsChanged });
+    assert_eq!(harness.connect(), "a:1");
+}
+
+#[test]
 fn defaults_skip_silent_servers_and_connect_over_a_slow_link() {
     let mut harness = Harness::new(ClientSettings { timeout: ms(300_000), ..settings() });
     assert_eq!([harness.next_address(), harness.next_address(), harness.next_address()], ["a:1", "b:1", "c:1"]);
