@@ -87,7 +87,7 @@ impl Consumer {
             Some(Source::Topic { topic, cursor, .. }) => model.find(namespace, Role::Topic, topic).is_some_and(|log| {
                 let committed = cursor.as_ref().and_then(|name| log.topic.cursors.get(name)).map(|it| it.position);
                 // A tiered message stays in the model after its TTL, although no read returns it.
-                let lasting = log.messages.iter().filter(|(_, it)| !it.is_tiered || it.expires().is_none()).last();
+                let lasting = log.messages.iter().rfind(|(_, it)| !it.is_tiered || it.expires().is_none());
                 lasting.zip(progress.position.max(committed)).is_some_and(|((last, _), read)| *last > read)
             }),
             Some(Source::Presence) | None => false,
