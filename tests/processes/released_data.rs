@@ -12,7 +12,7 @@ const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
 /// Enough messages for the checkpoint to have files beside its database.
 const BACKLOG: usize = 2000;
 
-/// The commands whose effects the checkpoint has.
+/// CLI commands that run before a clean stop, so that their effects are stored in the checkpoint.
 const CHECKPOINTED: &[&[&str]] = &[
     &["register", "bob", "carol"],
     &["send", "--to", "bob", "hello", "--header", "colour=red"],
@@ -28,7 +28,7 @@ const CHECKPOINTED: &[&[&str]] = &[
     &["namespace", "create", "acme"],
 ];
 
-/// The commands whose effects only the log has.
+/// CLI commands that run just before the server is killed, so that recovery replays them from the WAL.
 const LOGGED: &[&[&str]] = &[
     &["queue", "send", "jobs", "urgent", "--priority", "3"],
     &["publish", "events", "new"],

@@ -37,7 +37,7 @@ pub struct Session {
     deadline: Instant,
 }
 
-/// What a pipelined read must reflect, and how large its reply should be.
+/// The state of a pipeline when it received a read: the earlier writes that the read must see, and the connection's speed.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Position {
     /// The request was received before this moment.

@@ -34,14 +34,15 @@ pub(super) struct Campaign {
     pub wait: Duration,
     /// Number of elections that this server has started.
     elections: u32,
-    /// Whether it has hurried after a split vote. It does so once, so that slow disks still get the growing delays.
-    has_hurried: bool,
+    /// Whether this server has skipped the backoff after a split vote. It does so only once, because elections on slow
+    /// disks need the backoff.
+    has_retried_early: bool,
 }
 
 impl Campaign {
     pub fn new(step: &Step<'_>, verdict: &Verdict, is_first_step: bool, rng: &mut StdRng) -> Self {
         let (view, vote) = (step.view, step.view.raft.vote);
-        let mut campaign = Self { vote, wait: Duration::ZERO, elections: 0, has_hurried: false };
+        let mut campaign = Self { vote, wait: Duration::ZERO, elections: 0, has_retried_early: false };
         // The followers of a restarted leader would only wait for it. In a new cluster, every server has its own vote.
         let is_unopposed = match vote.leader_id.voted_for == view.me {
             true => is_first_step && view.raft.applied > 0,
@@ -75,9 +76,9 @@ impl Campaign {
             return Some(RaftAction::Elect);
         }
         self.wait = self.wait.saturating_sub(step.elapsed);
-        if !self.has_hurried && leads_split_vote(step) {
+        if !self.has_retried_early && leads_split_vote(step) {
             // If a rival has won after all, its first append arrives within this time.
-            (self.wait, self.has_hurried) = (self.wait.min(RETRY_MIN + step.timing.round_trip / 2), true);
+            (self.wait, self.has_retried_early) = (self.wait.min(RETRY_MIN + step.timing.round_trip / 2), true);
         }
         self.wait.is_zero().then(|| {
             // A pre-vote disturbs no other server, so it is repeated without backoff.
@@ -128,7 +129,8 @@ fn head_start_of_others(step: &Step<'_>, verdict: &Verdict) -> Duration {
     if is_outranked { stagger.max(timing.hold()) } else { stagger }
 }
 
-/// Whether other candidates have denied this one their votes, and it is the one of them that should try again first.
+/// Whether the vote is split and this candidate should retry first. The longest log decides, and then the lowest
+/// replica id.
 fn leads_split_vote(step: &Step<'_>) -> bool {
     let view = step.view;
     let mut rivals = view.peers.iter().filter(|(_, peer)| peer.rival_term == Some(view.term())).peekable();

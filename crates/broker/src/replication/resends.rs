@@ -1,8 +1,9 @@
 //! Keeps the contents of a large send out of the log if an earlier copy of it has been applied.
 //!
 //! A client that times out or fails over sends its messages again. On a slow link between servers each copy delays all
-//! other commands, which causes further timeouts and further copies. The client's server shortens what it can before it
-//! forwards it. The leader shortens the rest, after it has waited for an earlier copy that is still being replicated.
+//! other commands, which causes further timeouts and further copies. To *shorten* a resend is to replace it with a
+//! command that has no payload. The client's server does so if it has applied the first copy. Otherwise the leader does,
+//! after it has waited for a first copy that is still being replicated.
 
 use bytes::BytesMut;
 use restante_proto::batch::Batch;
@@ -15,7 +16,7 @@ use restante_state::{StateMachine, check_command};
 
 use crate::message::{first_send, send_count};
 
-/// A smaller command is not worth a look at the state.
+/// Only commands of at least this many bytes are checked for being resends, because the check locks the state machine.
 pub(crate) const LARGE_BYTES: usize = 64 << 10;
 
 /// Returns a command without contents that has the same effect as the `encoded` one, if that is a resend.
@@ -71,7 +72,8 @@ impl LargeSend {
 pub(super) fn shorten_batch(state: &StateMachine, batch: &mut Batch) {
     let mut shortened = BytesMut::new();
     for frame in frames(batch) {
-        // The header's number of ids must stay right, which it would not for an ack-and-send with several results.
+        // The batch header counts the message ids that its commands take. An ack-and-send with several results takes
+        // more ids than its replacement would, so it is left as it is.
         let command = large_command(&frame).filter(|command| command.id_count() == send_count(command));
         match command.and_then(|command| shorten(state, &command, &frame.payload)) {
             Some(short) => frame::put(&mut shortened, frame.kind, &short, &[]),
