@@ -13,6 +13,7 @@ use restante_proto::retention::Start;
 use restante_proto::topic::excess_bytes;
 use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId, RequestId, limits};
 use restante_runtime as runtime;
+use restante_runtime::Instant;
 use restante_state::{ConsumerKind, ConsumerView, PendingRun, Response, StateMachine};
 
 use crate::api::access::Request;
@@ -81,14 +82,31 @@ impl Session {
     pub(crate) async fn peek_any(&self, name: &Name, options: PeekOptions) -> Result<InboxPage, RequestError> {
         let deadline = runtime::now() + options.wait.min(limits::HTTP_WAIT_MAX);
         self.read_barrier(Request::ConsumeInbox(name)).await?;
-        let known = self.state().inbox_of(self.namespace(), name);
-        let known = known.filter(|registration| self.own_inbox(name, *registration).is_some());
-        let registration = match (known, options.registration) {
-            (Some(known), None) => known,
-            (Some(known), Some(page)) if known == page => known,
-            (_, Some(_)) => return Err(RequestError::Rejected(ErrorCode::RegistrationEnded)),
-            (None, None) => return Err(RequestError::Rejected(ErrorCode::NotRegistered)),
-        };
+        let names_registration = options.registration.is_some() || options.consumer.is_some();
+        loop {
+            let known = self.state().inbox_of(self.namespace(), name);
+            let known = known.filter(|registration| self.own_inbox(name, *registration).is_some());
+            let registration = match (known, options.registration) {
+                (Some(known), None) => known,
+                (Some(known), Some(page)) if known == page => known,
+                (_, Some(_)) => return Err(RequestError::Rejected(ErrorCode::RegistrationEnded)),
+                (None, None) => return Err(RequestError::Rejected(ErrorCode::NotRegistered)),
+            };
+            match self.poll_inbox(registration, options, deadline).await {
+                // The caller asked for whichever inbox has the name, so look it up again.
+                Err(RequestError::Rejected(ErrorCode::RegistrationEnded)) if !names_registration => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Reads a page of one registration's inbox, and waits for a message until `deadline`.
+    async fn poll_inbox(
+        &self,
+        registration: RegistrationId,
+        options: PeekOptions,
+        deadline: Instant,
+    ) -> Result<InboxPage, RequestError> {
         let wake = self.node.registry.lock().watchers.watch(registration);
         let _watch = Watch { session: self, id: registration };
         loop {

@@ -19,8 +19,8 @@ use restante_storage::testing::{FaultDisk, TestRuntime};
 
 use crate::task::AbortOnDrop;
 use crate::{
-    AuthSettings, Broker, Caller, OutgoingMessage, Pipeline, Placement, Presented, ReceiveOptions, Received,
-    RequestError, Sent, Session, Settings, anonymous,
+    AuthSettings, Broker, Caller, OutgoingMessage, PeekOptions, Pipeline, Placement, Presented, ReceiveOptions,
+    Received, RequestError, Sent, Session, Settings, anonymous,
 };
 
 pub(super) const LONG: Duration = Duration::from_secs(20);
@@ -202,6 +202,22 @@ async fn waiting_receive_fails_when_its_queue_is_deleted() {
         server.session().operate(Operation::DeleteQueue { queue: name("jobs") }).await.unwrap()
     });
     assert_eq!(received.unwrap_err(), RequestError::Rejected(ErrorCode::NoSuchQueue));
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_peek_reports_an_ended_registration_only_if_it_named_one() {
+    let (server, bob) = (Server::start().await, name("bob"));
+    for (is_named, expected) in [(true, ErrorCode::RegistrationEnded), (false, ErrorCode::NotRegistered)] {
+        let session = server.session();
+        let (client, _) = session.ensure_registered(&bob, None).await.unwrap();
+        let registration = is_named.then_some(client.registration);
+        let options = PeekOptions { wait: LONG, registration, ..PeekOptions::default() };
+        let (peeked, ()) = tokio::join!(session.peek(&bob, options), async {
+            server.polled().await;
+            server.session().deregister(&bob, None).await.unwrap();
+        });
+        assert_eq!(peeked.unwrap_err(), RequestError::Rejected(expected));
+    }
 }
 
 #[tokio::test(start_paused = true)]
