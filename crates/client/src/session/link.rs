@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use super::bandwidth::BandwidthEstimate;
 use super::heartbeat::{Heartbeat, INTERVALS};
 use super::login::Login;
-use super::servers::Servers;
+use super::servers::{Servers, is_revocation};
 use super::{Error, Output, Session};
 use crate::settings::ClientSettings;
 use restante_proto::auth::{AuthFailure, Secret};
@@ -405,9 +405,7 @@ impl Session {
                 }
             }
             ErrorCode::Unauthenticated(failure) => {
-                // Unlike an expiry or a certificate, these do not depend on one server's clock or settings.
-                self.link.servers.is_revoked |=
-                    self.link.is_up() && matches!(failure, AuthFailure::UnknownToken | AuthFailure::WrongPassword);
+                self.link.servers.is_revoked |= self.link.is_up() && is_revocation(&failure);
                 self.fail_permanently(now, failure.to_string(), |address| Error::Unauthenticated { address, failure });
             }
             ErrorCode::TlsRequired => {

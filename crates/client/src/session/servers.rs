@@ -9,6 +9,7 @@ use rand::{Rng, rngs::StdRng};
 
 use self::gateways::{Gateways, REJECTIONS_MAX};
 use crate::error::Error;
+use restante_proto::auth::AuthFailure;
 use restante_proto::{Name, ServerAddress};
 
 /// One server that may be tried.
@@ -122,8 +123,15 @@ struct Round {
     tried: BTreeSet<String>,
     /// The indexes of the candidates that failed permanently.
     failed: BTreeSet<usize>,
+    /// The members among them that found the credential [revoked](is_revocation).
+    confirmed: BTreeSet<usize>,
     /// The number of permanent errors. Each one at a load balancer may come from another server.
     rejections: u32,
+}
+
+/// Whether `failure` follows from the cluster's state. An expiry or a certificate depends on one server's clock or settings.
+pub(super) fn is_revocation(failure: &AuthFailure) -> bool {
+    matches!(failure, AuthFailure::UnknownToken | AuthFailure::WrongPassword)
 }
 
 /// Backoff cap early in an outage, which keeps failovers fast.
@@ -187,9 +195,12 @@ impl Servers {
         if self.round.is_none() && self.reach == Reach::Gateways {
             self.attempts = 0;
         }
-        let (tried, failed) = Default::default();
-        let round = self.round.get_or_insert(Round { error, tried, failed, rejections: 0 });
+        let confirms = self.candidates[self.current].advertised
+            && matches!(&error, Error::Unauthenticated { failure, .. } if is_revocation(failure));
+        let (tried, failed, confirmed) = Default::default();
+        let round = self.round.get_or_insert(Round { error, tried, failed, confirmed, rejections: 0 });
         round.failed.insert(self.current);
+        round.confirmed.extend(confirms.then_some(self.current));
         round.rejections += 1;
     }
 
@@ -198,16 +209,21 @@ impl Servers {
     /// and so it is after a revocation, which it only has to confirm.
     ///
     /// So a lagging or misconfigured server does not end a client that another one accepts, or will accept after an outage.
+    /// Only a revocation that most members confirm ends it at once: a member that still accepts the credential has
+    /// missed that change, and cannot serve the client.
     pub(super) fn conclude_attempt(&mut self) -> Option<Error> {
         let mut round = self.round.take()?;
         round.tried.insert(self.address().to_owned());
         let has_gateways = self.reach == Reach::Gateways;
+        let members = self.candidates.iter().filter(|c| c.advertised).count();
+        if !has_gateways && 2 * round.confirmed.len() > members {
+            return Some(round.error);
+        }
         let is_early = has_gateways && round.rejections < REJECTIONS_MAX;
         if is_early || !self.addresses().all(|address| round.tried.contains(address)) {
             self.round = Some(round);
             return None;
         }
-        let members = self.candidates.iter().filter(|c| c.advertised).count();
         (has_gateways || self.is_revoked || 2 * round.failed.len() > members).then_some(round.error)
     }
 

@@ -105,9 +105,20 @@ fn minority_does_not_end_a_client_during_an_outage() {
         harness.refuse_connection();
     }
     harness.reject_hello(UNKNOWN_TOKEN);
-    harness.reject_hello(UNKNOWN_TOKEN);
+    harness.next_address();
+    harness.session.tls_failed(harness.now, TlsError::NotTls);
     assert_eq!(harness.session.ended, None);
     harness.refuse_connection();
+    assert_eq!(harness.session.ended, Some(unauthenticated("b:1")));
+}
+
+#[test]
+fn revocation_that_a_majority_confirms_is_not_put_to_a_lagging_server() {
+    let mut harness = Harness::up(with_token());
+    harness.session.disconnected(harness.now, "gone");
+    harness.reject_hello(UNKNOWN_TOKEN);
+    assert_eq!(harness.session.ended, None);
+    harness.reject_hello(UNKNOWN_TOKEN);
     assert_eq!(harness.session.ended, Some(unauthenticated("b:1")));
 }
 
@@ -146,7 +157,7 @@ fn revocation_ends_everything_and_leaves_transmitted_changes_unknown() {
     harness.reply(&Reply::Rejected { request_id: None, error_code: UNKNOWN_TOKEN });
     harness.send(producer, "queued");
     harness.session.register(harness.now, &name("carol"), 0);
-    (0..3).for_each(|_| harness.reject_hello(UNKNOWN_TOKEN));
+    (0..2).for_each(|_| harness.reject_hello(UNKNOWN_TOKEN));
 
     let reason = unauthenticated("b:1");
     let (sends, others) = harness.take_outputs().into_iter().partition(|it| matches!(it, Output::PublishAck { .. }));
