@@ -109,10 +109,11 @@ pub(super) fn may_deny(audit: &Audit<'_>, record: &Record<'_>, needs: &[Need], s
 
 /// Why a server may have refused the credential of `record` between two moments.
 pub(super) fn login_errors(audit: &Audit<'_>, record: &Record<'_>, from: Moment, to: Moment) -> Vec<ErrorCode> {
-    let now = Timestamp(utc(to.at).saturating_add(audit.clock_error_ms));
+    // A credential that expires in between gets one error before that, and another after it.
+    let clocks = [utc(from.at).saturating_sub(audit.clock_error_ms), utc(to.at).saturating_add(audit.clock_error_ms)];
     audit
         .access_states(from.everywhere..=to.known)
-        .filter_map(|state| log_in(record.connect, state, now).err())
+        .flat_map(|state| clocks.into_iter().filter_map(|now| log_in(record.connect, state, Timestamp(now)).err()))
         .collect()
 }
 
