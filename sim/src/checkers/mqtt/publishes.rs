@@ -108,7 +108,11 @@ impl<'a> Pair<'a> {
                         details,
                     ));
                 };
-                self.check_send(*publish, logged, sent)?;
+                // A server shortens a large resend to a `DenySends`, which cannot change the outcome of the first copy.
+                let is_decided = outcomes.get(&sequence).is_some_and(|(first, _)| first.position < logged.position);
+                if sent.is_some() || !is_decided {
+                    self.check_send(*publish, logged, sent)?;
+                }
             }
         }
         let (mut previous, mut is_closing) = (self.socket.opened.at, false);
