@@ -227,7 +227,11 @@ impl Task {
         let admin = self.connection(Slot::Admin(home.name), None).await?;
         self.call(&admin, update(ListChange::Remove(held.clone()))).await;
         for _ in 0..DENIED_SETTLEMENTS_MAX {
-            let settle = self.draw(connection.namespace(), |draw| draw.settle());
+            let settle = match self.draw(connection.namespace(), |draw| draw.settle()) {
+                // Another role may still allow the call, and nothing here would resume the consumer.
+                Settle::Return { prefetch: Some(0) } => Settle::Return { prefetch: None },
+                settle => settle,
+            };
             if !self.is_in_faults() || matches!(self.call(connection, action(settle)).await, Some(Ok(_))) {
                 break;
             }
