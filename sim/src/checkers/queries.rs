@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use restante_model::{Event, Messages, Model, Role, normalize};
 use restante_proto::auth::Actor;
-use restante_proto::overview::{OverviewQuery, Sort};
+use restante_proto::overview::{Item, OverviewQuery, Sort};
 use restante_proto::query::{Answer, Query};
 use restante_proto::retention::{Bookmark, Start};
 use restante_proto::sharing::Address;
@@ -172,7 +172,7 @@ impl Read<'_, '_> {
             (Query::Overview(query), Answer::Overview(_))
                 if matches!(query.sort, Sort::Rate | Sort::Stall | Sort::Age) =>
             {
-                return self.is_overview_in_any_order(state, actor, query, answer);
+                return self.is_overview_in_any_order(state, actor, query);
             }
             _ => {}
         }
@@ -181,21 +181,28 @@ impl Read<'_, '_> {
             && self.answer.matches(&normalize(answer))
     }
 
-    /// Servers measure rates and ages, so the model cannot sort by them.
-    fn is_overview_in_any_order(&self, state: &Model, actor: &Actor, query: &OverviewQuery, answer: Answer) -> bool {
-        let all = state.answer(actor, &Query::Overview(OverviewQuery { offset: 0, limit: u32::MAX, ..query.clone() }));
-        let (Answer::Overview(mut page), Ok(Answer::Overview(mut all))) = (answer, all) else { return false };
+    /// Servers measure rates and ages, so the model cannot sort by them. A server chooses and adds up the items, applies
+    /// entries while it reads their ages, and then describes the chosen ones as they are in `state`.
+    fn is_overview_in_any_order(&self, state: &Model, actor: &Actor, query: &OverviewQuery) -> bool {
+        let overview = |state: &Model, query: &OverviewQuery| match state.answer(actor, &Query::Overview(query.clone()))
+        {
+            Ok(Answer::Overview(overview)) => Some(overview),
+            _ => None,
+        };
+        let all_pages = OverviewQuery { offset: 0, limit: u32::MAX, ..query.clone() };
+        let unfiltered = OverviewQuery { has_backlog: false, is_dead_letter_queue: None, ..all_pages.clone() };
+        let Some(described) = overview(state, &unfiltered) else { return false };
+        let describe = |item: &Item| described.items.iter().find(|it| it.name == item.name);
         let seen = self.answer.pattern()["Overview"]["items"].as_array().cloned().unwrap_or_default();
-        all.items.sort_by_key(|item| seen.iter().position(|it| it["name"] == item.name.as_str()).unwrap_or(usize::MAX));
-        all.items.truncate(page.items.len());
-        page.items = all.items;
-        // A server reads the ages after it has added up the items, and applies entries in between.
-        self.audit.states(self.record.window()).any(|summed| {
-            let Ok(Answer::Overview(sums)) = summed.answer(actor, &Query::Overview(query.clone())) else {
+        let position = |item: &Item| seen.iter().position(|it| it["name"] == item.name.as_str()).unwrap_or(usize::MAX);
+        self.audit.states(self.record.window()).skip_while(|later| !std::ptr::eq(*later, state)).any(|scanned| {
+            let (Some(mut page), Some(mut all)) = (overview(scanned, query), overview(scanned, &all_pages)) else {
                 return false;
             };
-            (page.total, page.depth) = (sums.total, sums.depth);
-            self.answer.matches(&normalize(Answer::Overview(page.clone())))
+            // A chosen item is missing from the page only if it was deleted.
+            all.items.sort_by_key(|item| (position(item), describe(item).is_some()));
+            page.items = all.items.iter().take(page.items.len()).filter_map(describe).cloned().collect();
+            self.answer.matches(&normalize(Answer::Overview(page)))
         })
     }
 
