@@ -5,6 +5,7 @@ use std::time::Duration;
 use restante_broker::Settings;
 use restante_client::ClientSettings;
 use restante_proto::Name;
+use restante_runtime::UNSENT_BYTES_MAX;
 
 use super::{PAYLOAD_BYTES_MAX, Plan};
 
@@ -35,17 +36,22 @@ impl Plan {
 
     /// A generous time for one call to a healthy cluster, at the end of a burst of the largest messages.
     pub fn round_trip(&self) -> Duration {
-        self.round_trip_at(self.mix.client_bandwidth.min(self.mix.peer_bandwidth))
+        self.round_trip_of(self.bytes_of(BURST_MESSAGES), self.mix.client_bandwidth.min(self.mix.peer_bandwidth))
+    }
+
+    /// A generous time for which a working connection to a server may carry no bytes, although the client has sent a
+    /// ping. The ping waits only for the bytes that the socket has accepted, however long the burst is.
+    pub fn stall_time(&self) -> Duration {
+        self.round_trip_of(2 * UNSENT_BYTES_MAX as u64, self.mix.client_bandwidth)
     }
 
     /// A generous time until the next bytes of a backup arrive from a healthy server, which first writes a checkpoint.
     pub fn backup_silence(&self) -> Duration {
-        self.round_trip_at(self.mix.peer_bandwidth) + self.checkpoint_time()
+        self.round_trip_of(self.bytes_of(BURST_MESSAGES), self.mix.peer_bandwidth) + self.checkpoint_time()
     }
 
-    fn round_trip_at(&self, bandwidth: u64) -> Duration {
+    fn round_trip_of(&self, bytes: u64, bandwidth: u64) -> Duration {
         let sync = Duration::from(*self.sync_time.end()) + Duration::from(*self.blocking_delay.end());
-        let bytes = self.bytes_of(BURST_MESSAGES);
         // A server commits the burst in parts if its limit on pending bytes is lower.
         let commits = COMMITS_PER_CALL + (bytes / self.mix.max_pending_bytes).min(BURST_MESSAGES) as u32;
         shipped_client().connect_timeout

@@ -49,7 +49,7 @@ impl Native {
         )
         .await
         {
-            Ok(Ok(Ok(frames))) => Ok(Some(Socket::start(frames, round_trip))),
+            Ok(Ok(Ok(frames))) => Ok(Some(Socket::start(frames, &self.ctx.plan))),
             Ok(Ok(Err(code))) if !is_temporary(&code) => {
                 // The waiting calls dial one after another, and must not each wait for a server that is down.
                 self.next_server.store(turn, Relaxed);

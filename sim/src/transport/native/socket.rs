@@ -10,7 +10,8 @@ use restante_broker::raft::link::{FrameReader, FrameWriter};
 use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request};
 use restante_proto::command::Command;
 use restante_proto::{CLIENT_MAGIC, CLIENT_VERSIONS, ErrorCode, Name, frame, limits};
-use restante_runtime::{self as runtime, Host};
+use restante_runtime::{self as runtime, Host, Instant};
+use tokio::io::AsyncWriteExt as _;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::history::Connect;
@@ -52,7 +53,7 @@ impl Frames {
             namespace,
         }));
         writer.send(&mut bytes).await?;
-        match read(&mut reader).await?.0 {
+        match read(&mut reader, drop).await?.0 {
             Reply::Welcome { cluster: Some(_), server, .. } => Ok(Ok(Self { server, writer, reader })),
             Reply::Rejected { error_code, .. } => Ok(Err(error_code)),
             _ => Err(io::ErrorKind::ConnectionRefused.into()),
@@ -61,12 +62,12 @@ impl Frames {
 
     /// Reads the next reply.
     pub async fn next(&mut self) -> io::Result<Reply> {
-        Ok(read(&mut self.reader).await?.0)
+        Ok(read(&mut self.reader, drop).await?.0)
     }
 }
 
-async fn read(reader: &mut FrameReader) -> io::Result<(Reply, Bytes)> {
-    let frame = reader.next().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
+async fn read(reader: &mut FrameReader, on_partial: impl Fn(usize)) -> io::Result<(Reply, Bytes)> {
+    let frame = reader.next_reporting(on_partial).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
     assert_eq!(frame.kind, REPLY_KIND, "a server sends only replies");
     let (reply, content) = frame::take(&frame.payload).expect("a server's reply can be decoded");
     Ok((reply, frame.payload.slice_ref(content)))
@@ -98,15 +99,18 @@ impl Replies {
 }
 
 impl Socket {
-    pub fn start(Frames { server, writer, reader }: Frames, round_trip: Duration) -> Arc<Self> {
+    pub fn start(Frames { server, writer, reader }: Frames, plan: &Plan) -> Arc<Self> {
+        let (silence, stall) = (PING_INTERVAL + plan.round_trip(), PING_INTERVAL + plan.stall_time());
         let (output, frames) = unbounded_channel();
         let socket = Arc::new(Self { server, channels: Mutex::new(Some(Channels { output, listeners: Vec::new() })) });
         let weak = Arc::downgrade(&socket);
         runtime::spawn(async move {
+            let progress = Progress(Mutex::new(runtime::now()));
             tokio::select! {
                 biased;
-                _ = write_frames(writer, frames) => {}
-                _ = read_replies(reader, &weak, PING_INTERVAL + round_trip) => {}
+                _ = write_frames(writer, frames, &progress) => {}
+                _ = read_replies(reader, &weak, silence, &progress) => {}
+                () = progress.stalled(stall) => {}
             }
             weak.upgrade().inspect(|socket| socket.close());
         });
@@ -133,25 +137,61 @@ impl Socket {
     }
 }
 
-async fn write_frames(mut writer: FrameWriter, mut frames: UnboundedReceiver<BytesMut>) -> Option<()> {
+/// When bytes last arrived from the server, or a write that the socket took only in part made progress.
+///
+/// An answer may wait behind a whole burst. Like the client library, this client does not wait that long for a server
+/// whose connection carries nothing.
+struct Progress(Mutex<Instant>);
+
+impl Progress {
+    fn record(&self) {
+        *self.0.lock() = runtime::now();
+    }
+
+    /// Waits until there has been no progress for `limit`.
+    async fn stalled(&self, limit: Duration) {
+        let left = || (*self.0.lock() + limit).saturating_duration_since(runtime::now());
+        while !left().is_zero() {
+            runtime::sleep(left()).await;
+        }
+    }
+}
+
+async fn write(writer: &mut FrameWriter, mut bytes: BytesMut, progress: &Progress) -> Option<()> {
+    while writer.0.write_buf(&mut bytes).await.ok()? > 0 && !bytes.is_empty() {
+        progress.record();
+    }
+    writer.drain(&mut bytes).await.ok()
+}
+
+async fn write_frames(
+    mut writer: FrameWriter,
+    mut frames: UnboundedReceiver<BytesMut>,
+    progress: &Progress,
+) -> Option<()> {
     loop {
         let mut ping = std::pin::pin!(runtime::sleep(PING_INTERVAL));
-        while let Some(mut bytes) =
-            tokio::select! { biased; () = &mut ping => None, bytes = frames.recv() => Some(bytes?) }
+        while let Some(bytes) = tokio::select! { biased; () = &mut ping => None, bytes = frames.recv() => Some(bytes?) }
         {
-            writer.send(&mut bytes).await.ok()?;
+            write(&mut writer, bytes, progress).await?;
         }
         writer.send(&mut request_frame(&Request::Ping(1))).await.ok()?;
     }
 }
 
 /// Passes on replies until none has answered the client for `silence`.
-async fn read_replies(mut reader: FrameReader, socket: &Weak<Socket>, silence: Duration) -> Option<()> {
+async fn read_replies(
+    mut reader: FrameReader,
+    socket: &Weak<Socket>,
+    silence: Duration,
+    progress: &Progress,
+) -> Option<()> {
     use Reply::{Acked, ConsumerDetached, Deliver, DeliveryReceipt, Leased, LeasesExpired, Withdrawn};
     let mut deadline = runtime::now() + silence;
     loop {
         let left = deadline.saturating_duration_since(runtime::now());
-        let next = runtime::timeout(left, read(&mut reader)).await.ok()?.ok()?;
+        let next = runtime::timeout(left, read(&mut reader, |_| progress.record())).await.ok()?.ok()?;
+        progress.record();
         // A server pushes these even if it receives nothing.
         let is_pushed = matches!(next.0, Deliver { .. } | Withdrawn { .. } | Acked { .. } | DeliveryReceipt { .. })
             || matches!(next.0, Leased { .. } | LeasesExpired { .. } | ConsumerDetached(_));
