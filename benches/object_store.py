@@ -25,6 +25,7 @@ from cluster import Cluster, report, result_of
 
 MIB = 1 << 20
 PAYLOAD_BYTES = 256 << 10
+REPLAY_MIB = 1024
 BUCKET = "http://127.0.0.1:8333/store"
 # As many as a server makes for one reader.
 DOWNLOADS = 4
@@ -54,9 +55,24 @@ def downloaded_bytes(cluster):
 
 
 def fill_and_replay(cluster, mib, *more):
-    """Publishes that many MiB of incompressible payloads to a new topic, and reads and verifies them."""
+    """Starts to publish that many MiB of incompressible payloads to a new topic, and to read and verify them."""
     load = ["--payload", PAYLOAD_BYTES, "--backlog", mib * MIB // PAYLOAD_BYTES, "--senders", 4, "--max-in-flight", 8]
-    return result_of(cluster.bench("replay", *load, *more))
+    return cluster.bench("replay", *load, *more)
+
+
+def topic_objects(prefix):
+    """The size of each object of the topics under `prefix`, by its URL."""
+    listing = request(f"{BUCKET}?list-type=2&prefix={prefix}/").decode()
+    objects = re.findall(r"<Key>(.*?)</Key>.*?<Size>(\d+)</Size>", listing, re.DOTALL)
+    return {f"{BUCKET}/{key}": int(size) for key, size in objects if "/topics/" in key}
+
+
+def download(urls):
+    """Downloads the objects, and returns the rate in MiB/s."""
+    start = time.monotonic()
+    with concurrent.futures.ThreadPoolExecutor(DOWNLOADS) as pool:
+        size = sum(pool.map(lambda url: len(request(url)), urls))
+    return size / MIB / (time.monotonic() - start)
 
 
 def spread(values):
@@ -66,7 +82,7 @@ def spread(values):
 def history(options, store):
     settings = ["--object-store", store, "--backup-retention", "off"]
     with Cluster(settings=settings, wrapper=["unshare", "--mount", "sh", "-c", MOUNT_VOLUME, "sh"]) as cluster:
-        result = fill_and_replay(cluster, options.gib << 10)
+        result = result_of(fill_and_replay(cluster, options.gib << 10))
         report("a topic larger than the volumes", gib=result["drained"] * PAYLOAD_BYTES / (1 << 30),
                from_store_gib=downloaded_bytes(cluster) / (1 << 30),
                publish_mib_per_s=result["fill_per_s"] * PAYLOAD_BYTES / MIB,
@@ -74,7 +90,10 @@ def history(options, store):
 
 
 def replay(options, store):
-    """The replay starts after a pause in which the topic is tiered. Only what the servers download counts for its rate."""
+    """The replay starts after a pause in which the topic is tiered. Only what the servers download counts for its rate.
+
+    SeaweedFS serves an object more slowly the first time, so the objects are read once before either side is compared.
+    """
     command = ["weed", "server", f"-dir={store}", "-ip=127.0.0.1", "-s3", "-s3.port=8333", "-volume.max=100"]
     # Without its IAM API, SeaweedFS accepts unsigned requests, which the download makes.
     command.append("-s3.iam=false")
@@ -86,19 +105,22 @@ def replay(options, store):
         # The benchmark deletes its topic, but the servers are killed before they delete the objects.
         settings = ["--object-store", f"s3://store/{number}", "--local-topic-bytes", "1", "--backup-retention", "off"]
         with Cluster(settings=settings) as cluster:
-            seconds = fill_and_replay(cluster, 1024, "--pause", "25s")["drain_s"]
+            bench = fill_and_replay(cluster, REPLAY_MIB, "--pause", "40s")
+            while bench.poll() is None and sum(topic_objects(number).values()) < 0.99 * REPLAY_MIB * MIB:
+                time.sleep(1)
+            first = download(topic_objects(number))
+            before = download(topic_objects(number))
+            if downloaded_bytes(cluster) > MIB:
+                sys.exit("the replay started before the topic was tiered and downloaded; lengthen the pause")
+            seconds = result_of(bench)["drain_s"]
             replayed = downloaded_bytes(cluster) / MIB / seconds
-        listing = request(f"{BUCKET}?list-type=2&prefix={number}/").decode()
-        objects = [f"{BUCKET}/{key}" for key in re.findall("<Key>(.*?)</Key>", listing)]
-        start = time.monotonic()
-        with concurrent.futures.ThreadPoolExecutor(DOWNLOADS) as pool:
-            size = sum(pool.map(lambda url: len(request(url)), [url for url in objects if "/topics/" in url]))
-        rates.append((replayed, size / MIB / (time.monotonic() - start)))
+        objects = topic_objects(number)
+        rates.append((replayed, statistics.mean([before, download(objects)]), first))
         for url in objects:
             request(url, "DELETE")
-    replayed, downloaded = zip(*rates)
+    replayed, downloaded, first = zip(*rates)
     report("replay from the store", replay_mib_per_s=spread(replayed), download_mib_per_s=spread(downloaded),
-           ratio=spread([one / other for one, other in rates]))
+           first_download_mib_per_s=spread(first), ratio=spread([one / other for one, other, _ in rates]))
 
 
 def backup(options, store):
