@@ -7,7 +7,7 @@ use std::time::Duration;
 use mqtt_proto::v5::DisconnectReasonCode as Code;
 use restante_model::{Event, Model, Need};
 use restante_proto::auth::{Actor, Credentials};
-use restante_proto::{ErrorCode, Timestamp};
+use restante_proto::{ErrorCode, NamespaceId, Timestamp};
 
 use super::socket::{Moment, Socket};
 use super::{Checked, Pair};
@@ -22,6 +22,14 @@ const REVOCATION_DELAY: Duration = Duration::from_secs(1);
 
 fn changes_access(entry: &Applied) -> bool {
     entry.steps.iter().flat_map(|step| &step.events).any(|event| matches!(event, Event::AccessChanged))
+}
+
+/// The quota of connections that applies to `actor`. None applies to an administrator of the cluster, for whom anyone in
+/// the default namespace stands while authentication is off.
+fn connection_quota(state: &Model, actor: &Actor) -> Option<u64> {
+    let may_be_admin = actor.subject.is_some() || actor.namespace == NamespaceId::DEFAULT;
+    let quota = state.namespaces.get(&actor.namespace)?.quotas.connections;
+    quota.filter(|_| !(may_be_admin && state.meets(actor, &Need::ClusterAdmin)))
 }
 
 impl<'a> Socket<'a> {
@@ -85,16 +93,11 @@ impl<'a> Socket<'a> {
             })
     }
 
-    /// Whether a quota of connections applied to the CONNECT. None applies to an administrator of the cluster.
+    /// Whether a quota of connections applied to the CONNECT.
     pub(super) fn may_exceed_connections(&self) -> bool {
         let mut logins =
             self.logins(self.applied_by(self.opened.at)..=self.closed.applied, self.opened.at..self.closed.at);
-        logins.any(|(state, login)| {
-            login.is_ok_and(|actor| {
-                state.namespaces[&actor.namespace].quotas.connections.is_some()
-                    && (actor.subject.is_none() || !state.meets(&actor, &Need::ClusterAdmin))
-            })
-        })
+        logins.any(|(state, login)| login.is_ok_and(|actor| connection_quota(state, &actor).is_some()))
     }
 }
 
@@ -112,10 +115,8 @@ impl Pair<'_> {
             })
             .count();
         let is_full = |state: &Model| {
-            let quota = state.namespaces.get(&attach.actor.namespace).and_then(|it| it.quotas.connections);
-            quota.is_some_and(|quota| open as u64 >= quota)
+            connection_quota(state, attach.actor).is_some_and(|quota| open as u64 >= quota)
                 && rivals(socket.audit, attach.actor, attach.at).len() < 2 * (open + 1)
-                && (attach.actor.subject.is_none() || !state.meets(attach.actor, &Need::ClusterAdmin))
         };
         ensure(!socket.states(socket.applied_by(socket.opened.at)..=attach.position).all(is_full), || {
             self.violation(Guarantee::Bounded, attach.at, "a CONNECT exceeds the quota of connections", "")
