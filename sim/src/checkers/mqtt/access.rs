@@ -24,8 +24,8 @@ fn changes_access(entry: &Applied) -> bool {
     entry.steps.iter().flat_map(|step| &step.events).any(|event| matches!(event, Event::AccessChanged))
 }
 
-/// The quota of connections that applies to `actor`. None applies to an administrator of the cluster, for whom anyone in
-/// the default namespace stands while authentication is off.
+/// The connection quota that applies to `actor`. Cluster administrators are exempt. While authentication is off, every
+/// client in the default namespace counts as one.
 fn connection_quota(state: &Model, actor: &Actor) -> Option<u64> {
     let may_be_admin = actor.subject.is_some() || actor.namespace == NamespaceId::DEFAULT;
     let quota = state.namespaces.get(&actor.namespace)?.quotas.connections;

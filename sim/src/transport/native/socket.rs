@@ -137,7 +137,7 @@ impl Socket {
     }
 }
 
-/// When bytes last arrived from the server, or a write that the socket took only in part made progress.
+/// The last time that the connection made progress: bytes arrived from the server, or a partial write completed.
 ///
 /// An answer may wait behind a whole burst. Like the client library, this client does not wait that long for a server
 /// whose connection carries nothing.
