@@ -4,7 +4,7 @@
 //! Running `restante bench` against it shows the limit imposed by the client, the protocol and loopback.
 //!
 //! ```sh
-//! cargo run --release --features answerer --bin answerer -- 127.0.0.1:9900 &
+//! cargo run --release -p restante --features answerer --bin answerer -- 127.0.0.1:9900 &
 //! restante bench --servers 127.0.0.1:9900 w1
 //! ```
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures the costs behind docs/how-to/plan-capacity.md.
 
-    cargo build --release
+    cargo build --release -p restante
     benches/capacity.py devices [--devices N]          an MQTT device, on its own server and on every other
     benches/capacity.py replicas [--servers 3,5,9]     a message, on the leader and on every other server
     benches/capacity.py idle [--servers 3,5,9]         the traffic between servers that have no clients

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Counts the instructions and system calls per message across three servers, and compares them with the recorded ones.
 
-    cargo build --release
+    cargo build --release -p restante
     benches/counts.py [--record]         (set RESTANTE_BINARY to measure another build)
 
 Each count is the median of three runs, because a single one can be 13% off. Exits with 1 if one exceeds that in

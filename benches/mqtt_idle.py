@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures the memory that an idle MQTT connection takes.
 
-    cargo build --release
+    cargo build --release -p restante
     benches/mqtt_idle.py [CONNECTIONS]        (default: as many as the limit of open files allows, up to 25,000)
 
 Every client has a persistent session and one subscription, and has received and published one message at QoS 1. All

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures tiered topics and the continuous backup.
 
-    cargo build --release
+    cargo build --release -p restante
     benches/object_store.py history [--gib N]     three servers with volumes of 1 GiB retain and replay a larger topic
     benches/object_store.py replay [--rounds N]   a replay from SeaweedFS, against downloading the same objects
     benches/object_store.py backup [--rounds N]   W1 with a continuous backup to a directory, against W1 without

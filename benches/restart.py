@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures restart and catch-up times of a cluster with a large backlog.
 
-    cargo build --release
+    cargo build --release -p restante
     benches/restart.py [MESSAGES] [BYTES]        (default: 1,000,000 messages of 1,024 bytes)
 
 Starts three local servers, fills one inbox, and then times:

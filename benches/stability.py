@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Counts the elections of a cluster with default settings under bulk traffic on a busy machine.
 
-    cargo build --release
+    cargo build --release -p restante
     benches/stability.py [SECONDS] [HOGS]        (default: 300 seconds, 4 CPU hogs)
 
 Starts three local servers and the CPU hogs, and sends 10 KB messages as fast as one sender can. Prints one JSON object,

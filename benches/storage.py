@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures the worst cases for storage on three local servers.
 
-    cargo build --release
+    cargo build --release -p restante
     benches/storage.py [--scale FACTOR] [--memory-limit SIZE] [CASE ...]        (default: all cases, at full size)
 
     inboxes         a million inboxes with one message each

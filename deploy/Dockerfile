@@ -9,7 +9,7 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     target="$(rustc --print host-tuple)" \
-    && RUSTFLAGS="-C target-feature=+crt-static" cargo build --profile dist --locked --bin restante --target "$target" \
+    && RUSTFLAGS="-C target-feature=+crt-static" cargo build --profile dist --locked --package restante --target "$target" \
     && install -D "target/$target/dist/restante" /out/restante \
     && mkdir /out/empty
 

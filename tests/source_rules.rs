@@ -29,7 +29,8 @@ const BANNED: &[(&str, &str)] = &[
     ("tokio::sync::watch", "watch"),
 ];
 /// Code that may use [`BANNED`] items: runtime implementations, and the load generator, which is never simulated.
-const EXEMPT: &[&str] = &["crates/runtime/", "crates/object-store/", "crates/bench/", "crates/storage/src/testing.rs"];
+const EXEMPT: &[&str] =
+    &["crates/runtime/", "crates/store-backends/", "crates/bench/", "crates/storage/src/testing.rs"];
 /// The main types of the `state` crate, each with the only folder that may give it methods.
 const STATE_OWNERS: &[(&str, &str)] =
     &[("StateMachine", "machine"), ("Reader", "read"), ("Logs", "logs"), ("Catalog", "catalog"), ("Index", "index")];

@@ -1,7 +1,7 @@
 //! Measures turmoil's own cost for one simulated minute with seven idle hosts, as many as `sim/benches/*.plan` use.
 //! This is a lower bound on the run time of those plans.
 //!
-//! Run with `cargo run --profile sim -p restante-sim --example floor`.
+//! Run with `cargo run --profile sim --example floor`.
 
 use std::time::Duration;
 

@@ -9,7 +9,8 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use restante_broker::backup::{Contents, FileError, Summary, Totals, check};
 use restante_client::{BackupError, Client};
-use restante_objects::{EncryptingDisk, Keys, ObjectErrorKind, open_file};
+use restante_encryption::{AgeKeys, EncryptingDisk, open_file};
+use restante_object_format::ObjectErrorKind;
 use restante_runtime as runtime;
 use restante_runtime::{Disk, File};
 use serde::Serialize;
@@ -209,7 +210,7 @@ impl Backup {
 }
 
 /// Opens a backup file, which may be encrypted.
-pub fn open_backup(path: &Path, keys: Option<&Keys>) -> Result<Arc<dyn File>, Failure> {
+pub fn open_backup(path: &Path, keys: Option<&AgeKeys>) -> Result<Arc<dyn File>, Failure> {
     open_file(Arc::new(files::open_to_read(path)?), &path.display().to_string(), keys).map_err(|error| {
         match error.kind {
             ObjectErrorKind::Damaged => {
@@ -221,7 +222,7 @@ pub fn open_backup(path: &Path, keys: Option<&Keys>) -> Result<Arc<dyn File>, Fa
 }
 
 /// Returns a directory whose new files are encrypted if there are `keys`.
-pub fn encrypting(disk: Arc<dyn Disk>, keys: Option<Keys>) -> Arc<dyn Disk> {
+pub fn encrypting(disk: Arc<dyn Disk>, keys: Option<AgeKeys>) -> Arc<dyn Disk> {
     match keys {
         Some(keys) => Arc::new(EncryptingDisk { disk, keys }),
         None => disk,

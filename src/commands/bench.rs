@@ -16,6 +16,7 @@ use restante_runtime::Instant;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
+use crate::common::build::unoptimized_warning;
 use crate::common::connection::{ConnectArgs, Connection, Security, Token};
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::files;
@@ -181,6 +182,9 @@ impl Bench {
                 Exit::Usage,
                 format!("--payload {} exceeds the maximum payload size of {max}", self.payload),
             ));
+        }
+        if let Some(warning) = unoptimized_warning() {
+            output::print_stderr(&format!("warning: {warning}"));
         }
         let mut cluster = interrupt.race(self.cluster(flags)).await?;
         let measured = self.measure_until_interrupted(&mut interrupt, &mut cluster, &workloads).await;

@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use restante_objects::{Keys, PartName, Store, Timeline, TopicName, Window};
+use restante_encryption::AgeKeys;
+use restante_object_format::{PartName, Store, Timeline, TopicName, Window};
 use serde::Serialize;
 
 use crate::common::failure::{Exit, Failure};
@@ -76,7 +77,8 @@ impl ObjectStoreCommand {
                 let Some(backend) = store.open()? else {
                     return Err(Failure::new(Exit::Usage, "name the store with --object-store"));
                 };
-                let (keys, mut clusters, mut failures) = (key.read()?, Vec::new(), Vec::new());
+                let (keys, mut clusters, mut failures) =
+                    (key.read()?.map(AgeKeys::into_shared), Vec::new(), Vec::new());
                 for cluster in Store::clusters(&*backend).await? {
                     match list(&Store::new(backend.clone(), keys.clone(), cluster)).await {
                         Ok(listing) => clusters.push(listing),
@@ -100,7 +102,7 @@ fn create_key(file: &Path) -> Result<(), Failure> {
         return Err(Failure::new(Exit::Usage, text)
             .hint("What it has encrypted could never be read again. Choose another name."));
     }
-    files::replace(file, &Keys::generate(), Access::Owner)?;
+    files::replace(file, &AgeKeys::generate(), Access::Owner)?;
     let file = file.display();
     print_stderr(&format!("created {file}; pass it to every server as --encryption-key, and keep a copy elsewhere"));
     Ok(())

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use restante_broker::backup::{CopyOnWriteDisk, OfflineRecovery, PartialFile, check};
 use restante_broker::raft::LogId;
 use restante_broker::{RecoveredState, ServerError, Settings, StartError};
-use restante_objects::{Keys, open_file};
+use restante_encryption::{AgeKeys, open_file};
 use restante_runtime as runtime;
 use restante_runtime::{Disk, OpenMode, RealDisk};
 use restante_storage::{DataDirectory, Identity, OpenError};
@@ -38,7 +38,7 @@ pub async fn run(
     file: &Path,
     from: &[PathBuf],
     allow_damaged: bool,
-    keys: Option<Keys>,
+    keys: Option<AgeKeys>,
     output: Output,
 ) -> Result<(), Failure> {
     let (disk, name) = files::directory_of(file)?;
@@ -123,7 +123,7 @@ struct OfflineBackup<'a> {
     file: &'a Path,
     from: &'a [PathBuf],
     allow_damaged: bool,
-    keys: Option<Keys>,
+    keys: Option<AgeKeys>,
     /// The directory of the backup file; `name` is the file name within it.
     disk: Arc<dyn Disk>,
     name: String,

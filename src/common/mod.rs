@@ -1,5 +1,6 @@
 //! Code shared by the subcommands: connecting, argument values, output and errors.
 
+pub mod build;
 pub mod certificates;
 pub mod cluster_directory;
 pub mod confirm;

@@ -4,9 +4,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
-use restante_object_store::RealObjectStore;
-use restante_objects::{Keys, ObjectError, ObjectErrorKind};
+use restante_encryption::AgeKeys;
+use restante_object_format::{ObjectError, ObjectErrorKind};
 use restante_runtime::ObjectStore;
+use restante_store_backends::RealObjectStore;
 
 use crate::common::failure::{Exit, Failure};
 use crate::common::files;
@@ -48,9 +49,9 @@ pub struct KeyArgs {
 
 impl KeyArgs {
     /// Reads the key file, if one is named.
-    pub fn read(&self) -> Result<Option<Keys>, Failure> {
+    pub fn read(&self) -> Result<Option<AgeKeys>, Failure> {
         let Some(path) = &self.encryption_key else { return Ok(None) };
-        Keys::parse(&files::read_text(path)?).map(Some).map_err(|error| {
+        AgeKeys::parse(&files::read_text(path)?).map(Some).map_err(|error| {
             Failure::new(Exit::Usage, format!("{} is not a key file: {error}", path.display()))
                 .hint("Create one with `restante object-store create-key FILE`.")
         })

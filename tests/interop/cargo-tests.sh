@@ -4,8 +4,8 @@ need_chromium
 need_program cc gcc libc6-dev
 need_program script bsdutils
 
-# `--workspace` reuses the build of `cargo test --workspace`. The skipped tests are ignored for other reasons: the damage
-# matrix and the long tests of schedules are slow, those in the determinism suites only run as child processes, and
+# This profile reuses the build of `tests/slow`. The skipped tests are ignored for other reasons: the exhaustive
+# ones and the long tests of schedules are slow, those in the determinism suites only run as child processes, and
 # `tests/upgrade/run` needs an old build.
-cargo test --workspace --test processes --test simulations --no-fail-fast -- \
-    --ignored --skip damage_matrix --skip determinism --skip rolling_upgrade --skip schedules::
+cargo test --profile checked --test processes --test simulations --no-fail-fast -- \
+    --ignored --skip exhaustive_ --skip determinism --skip rolling_upgrade --skip schedules::

@@ -5,6 +5,6 @@ need_python croniter==8.0.1 python-dateutil==4.0.0 tzdata==2026.6
 need_node cron-parser@5.10.7 luxon@3.7.2
 cp tests/interop/cron/next.mjs "$work"
 
-# These options reuse the dependencies that `cargo test --workspace` has built.
-cargo build --quiet --workspace --profile test --example next_occurrences
-python3 tests/interop/cron/compare.py "${CARGO_TARGET_DIR:-target}/debug/examples/next_occurrences" "$work/next.mjs"
+# This profile reuses the dependencies that `tests/slow` has built.
+cargo build --quiet --profile checked --example next_occurrences
+python3 tests/interop/cron/compare.py "${CARGO_TARGET_DIR:-target}/checked/examples/next_occurrences" "$work/next.mjs"

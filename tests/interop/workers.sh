@@ -14,9 +14,9 @@ cp tests/interop/workers/worker.mjs "$work"
 export NODE_WORKER=$work/worker.mjs
 
 if [ -z "${RUST_WORKER:-}" ]; then
-    # These options reuse what `cargo test --workspace` has built.
-    cargo build --quiet --workspace --profile test --example scenario_worker
-    RUST_WORKER=$(realpath "${CARGO_TARGET_DIR:-target}/debug/examples/scenario_worker")
+    # This profile reuses the dependencies that `tests/slow` has built.
+    cargo build --quiet --profile checked --example scenario_worker
+    RUST_WORKER=$(realpath "${CARGO_TARGET_DIR:-target}/checked/examples/scenario_worker")
 fi
 export RUST_WORKER
 

@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::http_api::{call, expect_status, ready_cluster};
+use crate::http_api::ready_cluster;
 use crate::support::Cluster;
+use crate::support::http::{call, expect_status};
 
 /// Fields whose values change between two reads.
 const CHANGING: [&str; 7] =

@@ -4,10 +4,10 @@
 //! The damaged server must recover by itself and keep quarantined files unchanged. Another server is then killed, so
 //! that the recovered one is needed for a quorum.
 //!
-//! `cargo test` runs a sample. To run the full matrix and print it as a table:
+//! `tests/slow` runs a sample. To run the full matrix and print it as a table:
 //!
 //! ```text
-//! cargo test --test processes corruption -- --ignored --nocapture
+//! cargo test --profile checked --test processes corruption -- --ignored --nocapture
 //! ```
 
 use std::collections::BTreeMap;
@@ -458,8 +458,8 @@ async fn damage_matrix_sample() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "several minutes: every kind of file, damaged in every way"]
-async fn damage_matrix_one_of_three() {
+#[ignore = "run by tests/slow --exhaustive"]
+async fn exhaustive_damage_to_one_of_three() {
     for who in [Role::Follower, Role::Leader] {
         let mut matrix = Matrix::new(3).await;
         for (class, kind) in all_cells() {
@@ -471,8 +471,8 @@ async fn damage_matrix_one_of_three() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "several minutes: every kind of file, damaged in every way, on two of five servers at once"]
-async fn damage_matrix_two_of_five() {
+#[ignore = "run by tests/slow --exhaustive"]
+async fn exhaustive_damage_to_two_of_five() {
     let mut matrix = Matrix::new(5).await;
     for (turn, (class, kind)) in all_cells().into_iter().enumerate() {
         // Include the leader on every other turn.

@@ -4,9 +4,9 @@ use restante_client::{Client, Cursor, Error, ErrorCode, Offset};
 use restante_proto::Id;
 use serde_json::{Value, json};
 
-use super::http_api::{call, expect_status, message, ready_cluster};
+use super::http_api::{message, ready_cluster};
 use super::http_inbox::{Events, next_frame, socket};
-use crate::support::http::{ask, post};
+use crate::support::http::{ask, call, expect_status, post};
 use crate::support::{Cluster, wait_for};
 
 /// Everything that clients of one cluster hold.

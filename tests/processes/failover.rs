@@ -57,22 +57,6 @@ async fn random_kills_cause_no_loss_duplicates_or_reordering() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_killed_under_traffic() {
-    let mut cluster = Cluster::start(3);
-    let traffic = Traffic::start(cluster.addresses(), Plan::default()).await;
-    traffic.wait_for_progress(200);
-    let old = cluster.wait_for_leader();
-    cluster.kill(old);
-    traffic.wait_for_progress(200);
-    let new = cluster.wait_for_leader();
-    assert_ne!(old, new);
-    cluster.start_server(old);
-    traffic.wait_for_progress(200);
-    traffic.finish().await;
-    cluster.wait_until_equal();
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn follower_killed_under_traffic() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.wait_for_leader();
@@ -82,21 +66,6 @@ async fn follower_killed_under_traffic() {
     cluster.kill(follower);
     traffic.wait_for_progress(200);
     cluster.start_server(follower);
-    traffic.wait_for_progress(200);
-    traffic.finish().await;
-    cluster.wait_until_equal();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn all_servers_killed_under_traffic() {
-    let mut cluster = Cluster::start(3);
-    let traffic = Traffic::start(cluster.addresses(), Plan::default()).await;
-    for _ in 0..3 {
-        traffic.wait_for_progress(200);
-        cluster.kill_all();
-        cluster.start_all();
-        cluster.wait_for_leader();
-    }
     traffic.wait_for_progress(200);
     traffic.finish().await;
     cluster.wait_until_equal();

@@ -6,9 +6,9 @@ use restante_client::{Error, Message, RequestError, Requester};
 use restante_proto::ErrorCode;
 use serde_json::{Value, json};
 
-use super::http_api::{call, expect_status, message, ready_cluster, request};
+use super::http_api::{message, ready_cluster};
 use super::http_inbox::{Events, next_frame, socket};
-use crate::support::http::{ask, post};
+use crate::support::http::{ask, call, expect_status, post, request};
 use crate::support::mail::{registered, take};
 use crate::support::traffic::within;
 use crate::support::{Cluster, TIMEOUT, run, wait_for};

@@ -12,8 +12,8 @@ use restante_proto::{
 };
 use serde_json::json;
 
-use crate::http_api::{call, expect_status, ready_cluster};
-use crate::support::http::post;
+use crate::http_api::ready_cluster;
+use crate::support::http::{call, expect_status, post};
 use crate::support::mail::{registered, single_server, take};
 use crate::support::traffic::{name, within};
 use crate::support::{Cluster, TIMEOUT, run_briefly};

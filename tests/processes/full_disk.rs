@@ -8,8 +8,8 @@ use restante_proto::command::{self, Command, Headers};
 use restante_proto::{ErrorCode, Offset, Sequence};
 use serde_json::json;
 
-use super::http_api::{call, expect_status, message};
-use crate::support::http::{ask, limit_hits};
+use super::http_api::message;
+use crate::support::http::{ask, call, expect_status, limit_hits};
 use crate::support::raw::Raw;
 use crate::support::traffic::{client, name, within};
 use crate::support::{Cluster, problems, wait_for};

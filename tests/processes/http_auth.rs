@@ -5,9 +5,9 @@ use restante_proto::auth::Secret;
 use serde_json::{Value, json};
 use tungstenite::Message;
 
-use super::http_api::{call, expect_status, field, ready_cluster, request};
+use super::http_api::{field, ready_cluster};
 use super::http_inbox::Events;
-use crate::support::http::{Http, Response};
+use crate::support::http::{Http, Response, call, expect_status, request};
 use crate::support::{Cluster, TIMEOUT, wait_for};
 
 pub(super) const PASSWORD: &str = "correct horse: é";

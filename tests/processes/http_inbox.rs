@@ -7,7 +7,8 @@ use restante_proto::Epoch;
 use serde_json::{Value, json};
 use tungstenite::{Message, WebSocket};
 
-use super::http_api::{Api, call, expect_status, field, message, payloads, ready_cluster, request};
+use super::http_api::{Api, field, message, payloads, ready_cluster};
+use crate::support::http::{call, expect_status, request};
 use crate::support::raw::Raw;
 use crate::support::{TIMEOUT, wait_for};
 

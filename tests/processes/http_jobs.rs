@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::http_api::{Api, call, expect_status, field, payloads, ready_cluster, request};
+use super::http_api::{Api, field, payloads, ready_cluster};
 use super::http_queues::{lease, receive, with_queue};
+use crate::support::http::{call, expect_status, request};
 use crate::support::wait_for;
 
 const HOUR_MS: u64 = 3_600_000;

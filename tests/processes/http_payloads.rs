@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
-use crate::http_api::{Api, expect_status, ready_cluster, request};
+use crate::http_api::{Api, ready_cluster};
 use crate::http_inbox::socket;
 use crate::support::Cluster;
-use crate::support::http::{Response, post};
+use crate::support::http::{Response, expect_status, post, request};
 
 const JSON: (&str, &str) = ("Content-Type", "application/json");
 const TRACE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";

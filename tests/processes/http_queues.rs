@@ -2,7 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::http_api::{Api, call, expect_status, field, payloads, ready_cluster, request, without_id};
+use super::http_api::{Api, field, payloads, ready_cluster, without_id};
+use crate::support::http::{call, expect_status, request};
 use crate::support::{Cluster, wait_for};
 
 /// Starts one server with the queue `jobs`.

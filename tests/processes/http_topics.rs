@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::http_api::{Api, call, field, payloads, ready_cluster, without_id};
+use super::http_api::{Api, field, payloads, ready_cluster, without_id};
 use super::http_inbox::Events;
+use crate::support::http::call;
 use crate::support::wait_for;
 
 #[track_caller]

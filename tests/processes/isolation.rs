@@ -6,8 +6,8 @@ use std::net::{SocketAddr, TcpStream};
 use serde_json::json;
 use socket2::{Domain, Socket, Type};
 
-use super::http_api::{call, expect_status, ready_cluster, request};
-use crate::support::http::limit_hits;
+use super::http_api::ready_cluster;
+use crate::support::http::{call, expect_status, limit_hits, request};
 use crate::support::{TIMEOUT, wait_for};
 
 /// Gives the HTTP responses a pool of [`RESPONSE_POOL_BYTES`], however much memory the machine has.

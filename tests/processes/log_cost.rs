@@ -11,9 +11,9 @@ use restante_proto::query::Query;
 use restante_proto::{Id, frame, samples};
 use serde_json::json;
 
-use crate::http_api::{call, expect_status, message, ready_cluster};
+use crate::http_api::{message, ready_cluster};
 use crate::support::Cluster;
-use crate::support::http::{Http, ask};
+use crate::support::http::{Http, ask, call, expect_status};
 use crate::support::mail::{payloads, take};
 use crate::support::raw::Raw;
 use crate::support::traffic::{client, name};

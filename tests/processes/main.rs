@@ -1,6 +1,7 @@
 //! End-to-end tests that run servers and clients as real processes, with real sockets and disks.
 //!
-//! They form one test binary to save link time. Filter by module, as in `cargo test --test processes corruption`.
+//! `tests/slow` runs them. They form one test binary to save link time. Filter by module, as in
+//! `cargo test --profile checked --test processes corruption`.
 #![expect(clippy::disallowed_methods, reason = "these tests observe real processes in real time")]
 
 mod authentication;
@@ -32,7 +33,6 @@ mod http_api;
 mod http_auth;
 mod http_inbox;
 mod http_jobs;
-mod http_legacy;
 mod http_payloads;
 mod http_queue_socket;
 mod http_queues;
@@ -58,9 +58,12 @@ mod safe_defaults;
 mod schedules;
 mod serve;
 mod space;
+#[path = "../support/mod.rs"]
 mod support;
 mod tls;
 mod topics;
+#[path = "../smoke/unoptimized.rs"]
+mod unoptimized;
 mod upgrade;
 mod usage;
 mod voters;

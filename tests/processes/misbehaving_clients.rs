@@ -14,9 +14,8 @@ use restante_proto::{
     SendRejection, Sequence, frame,
 };
 
-use super::http_api::{call, expect_status};
 use crate::support;
-use crate::support::http::limit_hits;
+use crate::support::http::{call, expect_status, limit_hits};
 use crate::support::mail::{registered, single_server, take};
 use crate::support::raw::Raw;
 use crate::support::traffic::{client, name, within};

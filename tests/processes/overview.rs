@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::http_api::{Api, call, field, ready_cluster};
-use crate::support::http::{Http, ask};
+use super::http_api::{Api, field, ready_cluster};
+use crate::support::http::{Http, ask, call};
 use crate::support::wait_for;
 
 fn sum(series: &Value) -> f64 {

@@ -3,9 +3,9 @@
 use base64::Engine as _;
 use serde_json::Value;
 
-use super::http_api::{expect_status, ready_cluster, request};
+use super::http_api::ready_cluster;
 use super::http_auth::{PASSWORD, admin_token, secured_cluster_with};
-use crate::support::http::{Http, Response};
+use crate::support::http::{Http, Response, expect_status, request};
 use crate::support::traffic::{Plan, Traffic};
 use crate::support::{Cluster, forwarder, run, signal, wait_for};
 

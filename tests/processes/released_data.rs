@@ -1,7 +1,7 @@
 //! Opens what each release has written: a data directory, a backup file and an object store.
 //!
 //! `tests/golden/VERSION` has those files, each compressed with Zstandard. They never change. To add those of the current
-//! version, run `RESTANTE_WRITE_GOLDEN=1 cargo test --test processes released_data`.
+//! version, run `RESTANTE_WRITE_GOLDEN=1 cargo test --profile checked --test processes released_data`.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

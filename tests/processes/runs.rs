@@ -8,9 +8,9 @@ use restante_proto::query::Query;
 use restante_proto::{Epoch, Offset, ProducerId, SendOutcome, SendRejection, Sequence};
 use serde_json::{Value, json};
 
-use super::http_api::{call, expect_status, payloads, ready_cluster, request};
+use super::http_api::{payloads, ready_cluster};
 use super::http_inbox::{Events, next_frame, socket};
-use crate::support::http::ask;
+use crate::support::http::{ask, call, expect_status, request};
 use crate::support::raw::Raw;
 use crate::support::traffic::name;
 use crate::support::{Cluster, row, wait_for};

@@ -1,6 +1,7 @@
 //! Schedules and rate limits over real processes whose leaders are killed.
 //!
-//! The ignored tests are the long versions: `cargo test --test processes schedules -- --ignored --nocapture`.
+//! The ignored tests are the long versions:
+//! `cargo test --profile checked --test processes schedules -- --ignored --nocapture`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,8 +13,8 @@ use restante_proto::Timestamp;
 use restante_proto::schedule::SCHEDULE_TIME;
 use restante_proto::sharing::{Address, Recipients};
 
-use crate::http_api::call;
 use crate::log_cost::{last_index, metric};
+use crate::support::http::call;
 use crate::support::traffic::{client, name, within};
 use crate::support::{Cluster, wait_for};
 

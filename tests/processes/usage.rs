@@ -3,9 +3,10 @@
 use mqtt_proto::{QoS, QosPid, v5};
 use serde_json::{Value, json};
 
-use crate::http_api::{call, payloads, ready_cluster};
+use crate::http_api::{payloads, ready_cluster};
 use crate::http_auth::{Agent, admin_token, secured_cluster, secured_cluster_with};
 use crate::mqtt::client::{Client, message, persistent};
+use crate::support::http::call;
 use crate::support::{Cluster, Ran, problems, run, run_briefly, wait_for};
 
 /// A user who acts through the CLI and over HTTP.

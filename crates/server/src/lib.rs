@@ -24,6 +24,9 @@ use crate::task::AbortOnDrop;
 
 pub use restante_broker::{ServerError, Settings};
 
+/// Whether the server was compiled with optimization.
+pub const IS_OPTIMIZED: bool = !cfg!(unoptimized);
+
 /// How long a stopping server waits for HTTP responses to be read.
 const HTTP_DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 

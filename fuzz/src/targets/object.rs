@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use arbitrary::Unstructured;
-use restante_objects::{
+use restante_object_format::{
     FORMAT, Format, Horizon, LogEntries, LogName, Manifest, ManifestName, ObjectName, PartName, RestorePoint,
     ServerMarker, ServerName, Snapshot, SnapshotPart, Timeline, TopicMessages, TopicName, decode, encode,
 };

@@ -1,6 +1,6 @@
 //! Reads whole listings from a state machine whose records were verified, page by page.
 
-use restante_objects::TopicName;
+use restante_object_format::TopicName;
 use restante_proto::access::AccessQuery;
 use restante_proto::client::{ClientInfo, TopicInfo};
 use restante_proto::permission::Grants;

@@ -7,7 +7,7 @@ use rand::seq::IteratorRandom as _;
 use restante_broker::Settings;
 use restante_broker::backup::{RestoredPoint, restore_point};
 use restante_model::Model;
-use restante_objects::{RestorePoint, Store, Timeline};
+use restante_object_format::{RestorePoint, Store, Timeline};
 use restante_proto::sharing::Address;
 use restante_proto::{Id, Time};
 use restante_runtime as runtime;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::Rng as _;
 use restante_model::{Destination, Model, Role};
-use restante_objects::{ObjectName as _, TopicName};
+use restante_object_format::{ObjectName as _, TopicName};
 
 use super::{Runner, Verdict};
 use crate::env::object_store::SimObjectStore;

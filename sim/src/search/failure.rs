@@ -14,7 +14,7 @@ use crate::search::shrink::{ShrinkProgress, Shrinker, shrink, size};
 use crate::trace::TraceOutput;
 
 /// The command prefix that replays a plan from the workspace root.
-pub const REPLAY_COMMAND: &str = "cargo run --profile sim -p restante-sim -- replay";
+pub const REPLAY_COMMAND: &str = "cargo run --profile sim --bin restante-sim -- replay";
 
 /// A failing plan and its verdict.
 #[derive(Debug, Clone)]

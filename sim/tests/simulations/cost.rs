@@ -1,7 +1,8 @@
 //! Limits the network writes, disk syncs and log appends per message.
 //!
 //! Unlike benchmark timings, these counts are the same on every machine. If a change raises one on purpose, explain why
-//! and update the limit. `cargo test -p restante-sim --test simulations cost -- --nocapture` prints the current values.
+//! and update the limit. `cargo test --profile checked --test simulations cost -- --nocapture` prints the current
+//! values.
 
 use std::time::Duration;
 

@@ -179,9 +179,10 @@ fn cell(servers: &str, victims: &[&str], damage: &str) -> String {
     if rejoined == victims.len() { "rejoined".to_owned() } else { format!("{} continued", victims.len() - rejoined) }
 }
 
-/// Prints the damage matrix with `cargo test -p restante-sim --test simulations damage::matrix -- --nocapture`.
+/// `tests/slow --exhaustive` prints the matrix.
 #[test]
-fn matrix_of_damage_loses_nothing() {
+#[ignore = "run by tests/slow --exhaustive"]
+fn exhaustive_damage_loses_nothing() {
     let columns: Vec<&str> = VICTIMS.iter().map(|(who, ..)| *who).collect();
     println!("| what | {} |", columns.join(" | "));
     println!("|---|{}", "---|".repeat(columns.len()));

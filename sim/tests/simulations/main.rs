@@ -1,7 +1,7 @@
 //! End-to-end simulation tests.
 //!
-//! They share one binary to save link time and to keep all cores busy. `cargo test -p restante-sim --test simulations
-//! damage` runs only those in `damage.rs`.
+//! `tests/slow` runs them. They share one binary to save link time and to keep all cores busy.
+//! `cargo test --profile checked --test simulations damage` runs only those in `damage.rs`.
 
 mod backup;
 mod checkers;
@@ -21,6 +21,7 @@ mod report;
 mod rules;
 mod shrink;
 mod suite;
+#[path = "../support/mod.rs"]
 mod support;
 mod time;
 mod timeline;

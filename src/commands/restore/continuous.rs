@@ -5,7 +5,8 @@ use std::sync::Arc;
 use clap::Args;
 use indicatif::ProgressStyle;
 use restante_broker::backup::{RestoreError, RestoredPoint, restore_point};
-use restante_objects::{Keys, NotRestorable, RestorePlan, RestorePoint, Store, Timeline};
+use restante_encryption::AgeKeys;
+use restante_object_format::{NotRestorable, RestorePlan, RestorePoint, Store, Timeline};
 use restante_proto::Timestamp;
 use restante_runtime::Disk;
 use serde::Serialize;
@@ -57,7 +58,7 @@ pub struct PointInfo {
 
 impl ContinuousArgs {
     /// Finds the objects to restore from, without writing anything.
-    pub async fn choose(&self, keys: Option<Keys>) -> Result<Chosen, Failure> {
+    pub async fn choose(&self, keys: Option<AgeKeys>) -> Result<Chosen, Failure> {
         let Some(backend) = self.store.open()? else {
             return Err(Failure::new(Exit::Usage, "name a backup file, or an object store with --object-store"));
         };
@@ -65,7 +66,7 @@ impl ContinuousArgs {
         let mut clusters = Store::clusters(&*backend).await?;
         clusters.retain(|cluster| cluster.to_string().starts_with(start));
         let store = match clusters[..] {
-            [cluster] => Store::new(backend, keys, cluster),
+            [cluster] => Store::new(backend, keys.map(AgeKeys::into_shared), cluster),
             [] if start.is_empty() => return Err(Failure::new(Exit::BadData, format!("{location} has no cluster"))),
             [] => return Err(Failure::new(Exit::Usage, format!("{location} has no cluster {start}")).hint(LIST_HINT)),
             _ => {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use restante_broker::backup::{CredentialCounts, RestoreError, Restored, restore_with};
-use restante_objects::Keys;
+use restante_encryption::AgeKeys;
 use restante_proto::Name;
 use restante_runtime as runtime;
 use restante_runtime::{Disk, RealDisk};
@@ -147,7 +147,7 @@ impl Restore {
     async fn restore_file(
         &self,
         path: &Path,
-        keys: Option<&Keys>,
+        keys: Option<&AgeKeys>,
         directories: &[PathBuf],
     ) -> Result<RestoreReport, Failure> {
         let (revokes, mut outcome) = (self.revoke_credentials, None);
@@ -171,7 +171,11 @@ impl Restore {
         })
     }
 
-    async fn restore_continuous(&self, keys: Option<Keys>, directories: &[PathBuf]) -> Result<RestoreReport, Failure> {
+    async fn restore_continuous(
+        &self,
+        keys: Option<AgeKeys>,
+        directories: &[PathBuf],
+    ) -> Result<RestoreReport, Failure> {
         let (chosen, mut outcome) = (self.continuous.choose(keys).await?, None);
         for directory in directories {
             let restored = chosen.restore(self.create(directory)?, self.revoke_credentials).await;

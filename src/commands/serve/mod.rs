@@ -33,6 +33,7 @@ use self::object_store::ObjectStoreArgs;
 use self::proxy::ProxyArgs;
 use self::reload::Reloader;
 use self::transport::TransportArgs;
+use crate::common::build::unoptimized_warning;
 use crate::common::failure::{Exit, Failure, with_causes};
 use crate::common::interrupt::{Hangup, Interrupt};
 use crate::common::values::{self, Size};
@@ -254,6 +255,9 @@ impl Serve {
     }
 
     fn log_start(&self, settings: &Settings) {
+        if let Some(warning) = unoptimized_warning() {
+            tracing::warn!("{warning}");
+        }
         let data = std::path::absolute(&self.location.data).unwrap_or_else(|_| self.location.data.clone());
         let scheme = if settings.client_tls().is_some() { "https" } else { "http" };
         let is_local = values::is_loopback(settings.address());

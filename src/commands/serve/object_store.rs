@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use restante_broker::ObjectStoreSettings;
+use restante_encryption::AgeKeys;
 
 use crate::common::failure::Failure;
 use crate::common::object_store::{KeyArgs, StoreArgs};
@@ -45,7 +46,7 @@ impl ObjectStoreArgs {
     /// Applies the flags that were given, and checks the location of the store.
     pub fn apply(&self, settings: &mut ObjectStoreSettings) -> Result<(), Failure> {
         self.store.open()?;
-        settings.keys = self.key.read()?;
+        settings.keys = self.key.read()?.map(AgeKeys::into_shared);
         settings.local_topic_bytes = self.local_topic_bytes.map_or(settings.local_topic_bytes, |size| size.0);
         settings.backup_retention = self.backup_retention.0;
         settings.backup_log_bytes = self.backup_log_bytes.map_or(settings.backup_log_bytes, |size| size.0);

@@ -13,8 +13,9 @@ use mqtt_proto::{QoS, QosPid};
 use serde_json::json;
 
 use self::client::{Client, clean, message, options, persistent, pid, text};
-use super::http_api::{Api, call, ready_cluster};
+use super::http_api::{Api, ready_cluster};
 use super::http_auth::{PASSWORD, secured_cluster};
+use crate::support::http::call;
 use crate::support::{Cluster, free_ports, wait_for};
 
 fn single() -> (Cluster, String) {

@@ -6,8 +6,8 @@ use serde_json::json;
 
 use super::client::{Client, clean, message, options, persistent, pid, text};
 use super::{retained, single, with_will};
-use crate::http_api::{Api, call, ready_cluster};
-use crate::support::http::ask;
+use crate::http_api::{Api, ready_cluster};
+use crate::support::http::{ask, call};
 use crate::support::wait_for;
 
 /// Leaves a persistent session that subscribes to `filter`.

@@ -3,11 +3,10 @@
 use mqtt_proto::{QosPid, v5};
 use serde_json::{Value, json};
 
-use crate::http_api::request;
 use crate::http_auth::{admin_token, secured_cluster};
 use crate::mqtt::client::{Client, message, persistent, pid};
 use crate::support::Cluster;
-use crate::support::http::Response;
+use crate::support::http::{Response, request};
 
 /// The payload of every message in a fixture.
 pub const SECRET: &str = "classified";

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use restante_objects::{ObjectError, ObjectErrorKind, ObjectName as _, TopicMessages, TopicName};
+use restante_object_format::{ObjectError, ObjectErrorKind, ObjectName as _, TopicMessages, TopicName};
 use restante_proto::permission::Grants;
 use restante_proto::query::{Answer, Query};
 use restante_proto::retention::Bookmark;

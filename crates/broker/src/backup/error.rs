@@ -13,7 +13,7 @@ pub enum RestoreError {
     Backup(#[from] InvalidBackup),
     /// An object of the continuous backup cannot be read.
     #[error(transparent)]
-    Object(#[from] restante_objects::ObjectError),
+    Object(#[from] restante_object_format::ObjectError),
     /// An entry of the continuous backup cannot be applied, or the directory has no space for its changes.
     #[error("cannot replay the log: {0}")]
     Replay(#[source] std::io::Error),

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use openraft::EntryPayload;
 use openraft::storage::RaftStateMachine as _;
-use restante_objects::{PartName, RestorePlan, RestorePoint, Store, TopicName};
+use restante_object_format::{PartName, RestorePlan, RestorePoint, Store, TopicName};
 use restante_proto::backup::{Header, InvalidBackup, Parser, Part};
 use restante_proto::batch::EntryHeader;
 use restante_proto::{Timestamp, frame};

@@ -368,6 +368,7 @@ fn restore_requires_empty_directory_and_valid_backup() {
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn interrupted_restore_leaves_no_usable_directory() {
     let backup = file(&encode_parts(sample_state().0).concat());
     let (digest, operations) = {

@@ -1,8 +1,9 @@
 //! The settings of tiered topics and of the continuous backup. They apply if the host has an object store.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use restante_objects::Keys;
+use restante_object_format::Keys;
 use restante_proto::limits;
 
 /// The backup takes this many snapshots per retention period, and at least one a day.
@@ -13,7 +14,7 @@ const SNAPSHOT_INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObjectStoreSettings {
     /// The encryption keys for objects. With `None`, objects are written unencrypted.
-    pub keys: Option<Keys>,
+    pub keys: Option<Arc<dyn Keys>>,
     /// The oldest messages of the largest retained topics are tiered while all of them together have more than this many
     /// bytes on disk.
     pub local_topic_bytes: u64,

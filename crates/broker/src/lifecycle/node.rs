@@ -9,7 +9,7 @@ use openraft::errors::Fatal;
 use openraft_rt::watch::WatchReceiver as _;
 use openraft_rt_sim::SimWatchReceiver as RaftWatchReceiver;
 use parking_lot::Mutex;
-use restante_objects::Store;
+use restante_object_format::Store;
 use restante_proto::{ErrorCode, Origin};
 use restante_runtime as runtime;
 use restante_runtime::{Disk, Event, Host, Probe};

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::Shared;
 use parking_lot::Mutex;
-use restante_objects::{ObjectError, Store, TopicMessages, TopicName, TopicRun};
+use restante_object_format::{ObjectError, Store, TopicMessages, TopicName, TopicRun};
 use restante_proto::client::{Delivery, DeliveryRun};
 use restante_proto::{Id, Offset, Sequence, Tag};
 use restante_runtime as runtime;

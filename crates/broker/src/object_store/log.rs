@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::EntryPayload;
-use restante_objects::{LogEntries, LogName, ManifestName};
+use restante_object_format::{LogEntries, LogName, ManifestName};
 use restante_proto::batch::EntryHeader;
 use restante_proto::cluster::Severity;
 use restante_proto::frame;

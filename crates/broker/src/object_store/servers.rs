@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use restante_objects::{ObjectErrorKind, ServerMarker, ServerName, Store};
+use restante_object_format::{ObjectErrorKind, ServerMarker, ServerName, Store};
 use restante_runtime as runtime;
 
 use super::work::{Backoff, Term, repeat};

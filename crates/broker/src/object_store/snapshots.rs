@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use rand::Rng as _;
-use restante_objects::{
+use restante_object_format::{
     Horizon, LogName, Manifest, ManifestName, ObjectErrorKind, PartName, Snapshot, SnapshotPart, covered_from,
 };
 use restante_proto::Timestamp;

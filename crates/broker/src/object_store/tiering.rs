@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesOrdered, StreamExt as _};
 use rand::Rng as _;
-use restante_objects::{TopicMessages, TopicName, TopicRun};
+use restante_object_format::{TopicMessages, TopicName, TopicRun};
 use restante_proto::command::Command;
 use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
 use restante_proto::retention::TieredObject;

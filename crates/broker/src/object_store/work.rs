@@ -4,7 +4,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use restante_objects::ObjectError;
+use restante_object_format::ObjectError;
 use restante_runtime as runtime;
 use tokio::sync::Notify;
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use restante_objects::Store;
+use restante_object_format::Store;
 use restante_runtime::{self as runtime, Instant};
 
 /// The lag of the backup is measured to within this time while it is short.

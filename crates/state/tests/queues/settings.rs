@@ -249,6 +249,7 @@ fn shortened_idle_timeout_counts_from_the_change() {
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn change_to_many_messages_continues_in_later_entries() {
     let cases: [(Set, Subject, u64); 5] = [
         (|it, ms| set_inbox(it, |inbox| inbox.retain_ms = ms), ACKED, 0),

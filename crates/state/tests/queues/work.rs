@@ -36,6 +36,7 @@ fn large_purge_leases_nothing_meanwhile_and_spares_leased_and_later_messages() {
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn large_deletion_leaves_nothing_behind_and_frees_the_name_at_once() {
     let mut fixture = Fixture::with_queue(&[]);
     fixture.send_runs(JOBS, &["k", "l", ""].repeat(3 * MANY));
@@ -53,6 +54,7 @@ fn large_deletion_leaves_nothing_behind_and_frees_the_name_at_once() {
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn new_limits_apply_to_a_large_backlog() {
     let mut fixture = Fixture::with_queue(&[QueueSetting::Overflow(Overflow::DropOldest)]);
     for _ in 0..3 {
@@ -106,6 +108,7 @@ fn large_redrive_and_cancellation_take_several_requests() {
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn later_key_flows_without_reading_the_chain_of_a_blocked_one() {
     let mut fixture = Fixture::with_queue(&[]);
     fixture.send_runs(JOBS, &["blocked"; 5 * MANY]);
@@ -134,6 +137,7 @@ fn dropping_behind_a_leased_message_does_not_read_the_dropped_ones_again() {
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn keyed_run_counts_against_the_fan_out_budget_once_per_message() {
     let mut fixture = Fixture::new();
     let queues = FANOUT_ENTRY_MAX / RUN_MESSAGES_MAX + 1;
@@ -154,6 +158,7 @@ fn keyed_run_counts_against_the_fan_out_budget_once_per_message() {
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn many_leases_expire_over_several_entries() {
     let mut fixture = Fixture::with_queue(&[QueueSetting::LeaseMs(10)]);
     fixture.send_runs(JOBS, &[""; 2 * MANY]);
@@ -184,6 +189,7 @@ fn responses(fixture: &mut Fixture, commands: impl Iterator<Item = Command<'stat
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn wide_settlements_have_short_answers_and_a_budget_per_entry() {
     let mut fixture = Fixture::with_queue(&[]);
     // Every other message is blocked, so no two leases are stored together.

@@ -177,6 +177,7 @@ fn random_changes(rng: &mut SplitMix64) -> Vec<Change> {
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn flush_is_atomic_across_crashes() {
     for seed in 0..60 {
         let mut rng = SplitMix64(seed);
@@ -305,6 +306,7 @@ fn damaged_missing_or_repeated_chunk_is_rejected() {
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn bit_flips_are_detected_or_harmless() {
     let disk = FaultDisk::new();
     let checkpoint = open(&disk).unwrap();
@@ -517,6 +519,7 @@ fn newer_format_is_reported() {
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn compaction_frees_disk_space() {
     let directory = tempfile::tempdir().unwrap();
     let disk = Arc::new(RealDisk::new(directory.path()).unwrap());

@@ -95,7 +95,8 @@ fn cluster_with(faults: &[(ReplicaId, Fault)]) -> Cluster {
 }
 
 #[test]
-fn every_view_of_three_servers_reaches_a_fixed_point_that_serves_if_any_could() {
+#[ignore = "run by tests/slow --exhaustive"]
+fn exhaustive_views_of_three_servers_reach_a_fixed_point_that_serves_if_any_could() {
     let triples = |base: usize| (0..base.pow(3)).map(move |n| [n % base, n / base % base, n / base / base]);
     for servers in triples(SERVER_STATES.len()) {
         triples(LINK_STATES.len()).for_each(|links| check_fixed_point(3, faults(&servers, &links)));
@@ -112,19 +113,29 @@ fn states(count: usize, healthy: u32, kinds: usize) -> impl Strategy<Value = Vec
     prop::collection::vec(prop_oneof![healthy => Just(0), 1 => 1..kinds], count)
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2000))]
-
-    #[test]
-    fn sampled_views_of_five_servers_do_so_too(
-        servers in states(5, 1, SERVER_STATES.len()),
-        links in states(10, 2, LINK_STATES.len()),
-    ) {
-        check_fixed_point(5, faults(&servers, &links));
+/// Checks `cases` random views of each size of cluster.
+fn check_sampled_views(cases: u32) {
+    for size in [3, 5] {
+        proptest!(ProptestConfig::with_cases(cases), |(
+            servers in states(size, 1, SERVER_STATES.len()),
+            links in states(size * (size - 1) / 2, 2, LINK_STATES.len()),
+        )| check_fixed_point(size as ReplicaId, faults(&servers, &links)));
     }
 }
 
 #[test]
+fn sampled_views_reach_a_fixed_point_that_serves_if_any_could() {
+    check_sampled_views(60);
+}
+
+#[test]
+#[ignore = "slow; run by tests/slow"]
+fn many_sampled_views_reach_a_fixed_point() {
+    check_sampled_views(2000);
+}
+
+#[test]
+#[ignore = "slow; run by tests/slow"]
 fn equals_never_trade_places() {
     for impairment in [Drained, Damaged, DiskFull] {
         let mut cluster = cluster_with(&[0, 1, 2].map(|id| (id, Fault::Has(impairment))));

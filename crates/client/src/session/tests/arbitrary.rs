@@ -331,10 +331,8 @@ impl Checker {
     }
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 2000, ..ProptestConfig::default() })]
-    #[test]
-    fn session_keeps_invariants_against_arbitrary_replies(steps in prop::collection::vec(step(), 1..150)) {
+fn check_arbitrary_replies(cases: u32) {
+    proptest!(ProptestConfig::with_cases(cases), |(steps in prop::collection::vec(step(), 1..150))| {
         let mut small = settings();
         small.max_in_flight = 5;
         let (mut harness, mut checker) = (Harness::up(small), Checker::default());
@@ -348,5 +346,16 @@ proptest! {
         checker.outputs(&mut harness);
         prop_assert_eq!(&checker.waiting, &checker.answered);
         prop_assert_eq!(harness.session.pending_bytes(), 0);
-    }
+    });
+}
+
+#[test]
+fn session_keeps_invariants_against_arbitrary_replies() {
+    check_arbitrary_replies(100);
+}
+
+#[test]
+#[ignore = "slow; run by tests/slow"]
+fn session_keeps_invariants_against_many_arbitrary_replies() {
+    check_arbitrary_replies(2000);
 }

@@ -198,6 +198,7 @@ fn deleting_a_user_ends_what_acts_for_it_and_frees_the_names() {
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn anonymous_producers_are_limited_per_user_and_end_with_it() {
     let mut fixture = Fixture::default();
     let (guest, shop) = (fixture.stored_user("guest", &[]), fixture.stored_user("shop", &[]));
@@ -212,6 +213,7 @@ fn anonymous_producers_are_limited_per_user_and_end_with_it() {
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn namespace_cannot_take_all_topics_and_is_deleted_with_them() {
     let mut fixture = Fixture::with_acme();
     let create = |id: u64| Operation::CreateTopic { topic: name(&id.to_string()) }.command(u128::from(id + 1) << 64);
@@ -225,6 +227,7 @@ fn namespace_cannot_take_all_topics_and_is_deleted_with_them() {
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn user_at_its_share_of_results_can_still_free_space() {
     let mut fixture = Fixture::default();
     let (greedy, modest) = (fixture.stored_user("greedy", &[]), fixture.stored_user("modest", &[]));
@@ -397,6 +400,7 @@ fn due_publish_waits_for_the_share_of_a_subscriber_that_must_get_it() {
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn clients_of_one_user_do_not_get_the_broadcasts_of_another_rejected() {
     let mut fixture = Fixture::default();
     let (greedy, modest) = (fixture.stored_user("greedy", &[]), fixture.stored_user("modest", &[]));

@@ -68,6 +68,7 @@ fn random_flush(rng: &mut SplitMix64) -> Vec<Change> {
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn random_operations_match_a_model() {
     for seed in 0..12 {
         let (mut rng, mut disk, mut state) = (SplitMix64(seed), FaultDisk::new(), State::new());
@@ -193,6 +194,7 @@ fn promised<'a>(checkpoint: &Checkpoint, before: &'a State, after: &'a State) ->
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn crash_at_every_operation_leaves_a_consistent_state() {
     let (files, before) = sample();
     let snapshot = later_snapshot(&files);
@@ -226,6 +228,7 @@ fn crash_at_every_operation_leaves_a_consistent_state() {
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn full_disk_at_every_write_changes_nothing_and_can_be_retried() {
     let (files, before) = sample();
     let snapshot = later_snapshot(&files);

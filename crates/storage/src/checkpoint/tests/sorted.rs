@@ -67,6 +67,7 @@ fn random_flush(rng: &mut SplitMix64, time: u64) -> Vec<Change> {
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn random_operations_match_a_model() {
     for seed in 0..16 {
         let (mut rng, mut disk, mut state) = (SplitMix64(seed), FaultDisk::new(), State::new());
@@ -152,6 +153,7 @@ fn promised(checkpoint: &Checkpoint, before: &State) -> State {
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn crash_at_every_operation_of_a_flush_or_merge_leaves_a_consistent_state() {
     let (files, before) = sample();
     for count in 0.. {
@@ -177,6 +179,7 @@ fn crash_at_every_operation_of_a_flush_or_merge_leaves_a_consistent_state() {
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn full_disk_at_every_write_of_a_flush_or_merge_loses_nothing() {
     let (files, before) = sample();
     for count in 0.. {

@@ -213,9 +213,15 @@ fn run_with_restarts(seed: u64, restarts: u64, faults: &Faults) -> Result<(), St
 #[test]
 fn acked_writes_survive_random_crashes() {
     // Seed 256 kills the process after zeroing a spare's torn batch and before the sync.
-    for seed in (0..100).chain([256]) {
+    for seed in (0..10).chain([256]) {
         run_with_restarts(seed, 60, &Faults::default()).unwrap();
     }
+}
+
+#[test]
+#[ignore = "slow; run by tests/slow"]
+fn acked_writes_survive_many_random_crashes() {
+    (10..100).for_each(|seed| run_with_restarts(seed, 60, &Faults::default()).unwrap());
 }
 
 #[test]

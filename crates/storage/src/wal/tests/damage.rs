@@ -48,6 +48,7 @@ fn written(bytes: &[u8]) -> usize {
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn bit_flips_are_detected_or_harmless() {
     let (files, entries) = sample();
     assert!(files.len() >= 4, "{:?}", files.keys());
@@ -188,6 +189,7 @@ fn missing_last_segments_are_detected() {
 
 /// Includes crashes in the middle of rolling to a new segment.
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn any_file_lost_after_a_crash_is_detected() {
     for (seed, crash_after) in (0..12).flat_map(|seed| (0..110).map(move |after| (seed, after))) {
         TestRuntime::install(seed);
@@ -243,6 +245,7 @@ async fn scrub(log: &Wal) -> io::Result<(u64, u32)> {
 }
 
 #[test]
+#[ignore = "slow; run by tests/slow"]
 fn scrub_detects_bit_flips_in_written_data_only() {
     let (files, entries) = sample();
     run(async {

@@ -1,21 +1,10 @@
-//! Tests of the format, of encryption and of the timeline.
-
-use std::sync::Arc;
+//! Tests of the format and of the timeline.
 
 use bytes::Bytes;
 use restante_proto::retention::TieredObject;
 use restante_proto::{Id, Name, Offset, Sequence, Time, Timestamp};
-use restante_runtime::{Disk, OpenMode};
-use restante_storage::testing::FaultDisk;
 
 use super::*;
-
-/// An X25519 identity whose secret is 32 bytes of 0x42. The specification of age has it as an example.
-const CLASSIC_KEY: &str = "AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX";
-
-fn keys() -> Keys {
-    Keys::parse(&Keys::generate()).unwrap()
-}
 
 fn messages() -> TopicMessages {
     let run = TopicRun {
@@ -72,49 +61,15 @@ fn format_is_frozen() {
 
 #[test]
 fn changed_object_is_rejected_or_decodes_as_before() {
-    for keys in [None, Some(Keys::parse(CLASSIC_KEY).unwrap())] {
-        let (keys, object) = (keys.as_ref(), encode("n", &messages(), keys.as_ref()).unwrap());
-        assert_eq!(decode("n", object.clone(), keys), Ok(messages()));
-        assert_eq!(decode::<TopicMessages>("m", object.clone(), keys).unwrap_err().kind, ObjectErrorKind::Damaged);
-        for at in 0..object.len() {
-            let mut changed = object.clone();
-            changed[at] ^= 1 << (at % 8);
-            assert!(decode::<TopicMessages>("n", changed, keys).ok().is_none_or(|it| it == messages()), "byte {at}");
-            assert!(decode::<TopicMessages>("n", object[..at].to_vec(), keys).is_err(), "truncated at {at}");
-        }
+    let object = encode("n", &messages(), None).unwrap();
+    assert_eq!(decode("n", object.clone(), None), Ok(messages()));
+    assert_eq!(decode::<TopicMessages>("m", object.clone(), None).unwrap_err().kind, ObjectErrorKind::Damaged);
+    for at in 0..object.len() {
+        let mut changed = object.clone();
+        changed[at] ^= 1 << (at % 8);
+        assert!(decode::<TopicMessages>("n", changed, None).ok().is_none_or(|it| it == messages()), "byte {at}");
+        assert!(decode::<TopicMessages>("n", object[..at].to_vec(), None).is_err(), "truncated at {at}");
     }
-}
-
-#[test]
-fn any_key_of_a_file_decrypts_and_no_other() {
-    let (old, new) = (Keys::generate(), Keys::generate());
-    let object = encode("n", &messages(), Some(&Keys::parse(&old).unwrap())).unwrap();
-    assert!(!object.windows(5).any(|bytes| bytes == b"alice"));
-    let read = |text: Option<&str>| {
-        let keys = text.map(|text| Keys::parse(text).unwrap());
-        decode::<TopicMessages>("n", object.clone(), keys.as_ref()).map(drop).map_err(|error| error.kind)
-    };
-    assert_eq!(read(Some(&format!("{new}\n{old}"))), Ok(()));
-    assert_eq!((read(Some(&new)), read(None)), (Err(ObjectErrorKind::WrongKey), Err(ObjectErrorKind::NoKey)));
-    assert_eq!(Keys::parse("# nothing\n"), Err(BadKeys::Empty));
-    assert_eq!(Keys::parse(&format!("{old}age1abc")), Err(BadKeys::Line(3)));
-}
-
-#[test]
-fn encrypted_file_can_restart_and_is_read_at_any_offset() {
-    let (disk, keys) = (Arc::new(FaultDisk::new()), keys());
-    let plain = Vec::from_iter((0..200_000_u32).map(|at| (at % 251) as u8));
-    let file = EncryptingDisk { disk: disk.clone(), keys: keys.clone() }.open("f", OpenMode::CreateNew).unwrap();
-    file.write_at(0, &[0; 100_000]).and_then(|()| file.set_len(0)).unwrap();
-    file.write_at(0, &plain[..70_000]).and_then(|()| file.write_at(70_000, &plain[70_000..])).unwrap();
-    file.sync().unwrap();
-    let stored = disk.open("f", OpenMode::Existing).unwrap();
-    let (opened, mut part) = (open_file(stored.clone(), "f", Some(&keys)).unwrap(), vec![0; 80_000]);
-    opened.read_at(120_000, &mut part).unwrap();
-    assert!(opened.len().unwrap() == 200_000 && part == plain[120_000..]);
-    assert_eq!(open_file(stored.clone(), "f", None).unwrap_err().kind, ObjectErrorKind::NoKey);
-    stored.set_len(stored.len().unwrap() - 1).unwrap();
-    assert_eq!(open_file(stored, "f", Some(&keys)).unwrap_err().kind, ObjectErrorKind::Damaged);
 }
 
 #[test]

@@ -7,21 +7,22 @@ use std::sync::Arc;
 
 use age::stream::{StreamReader, StreamWriter};
 use parking_lot::Mutex;
+use restante_object_format::{AGE_MAGIC, ObjectError, ObjectErrorKind};
 use restante_runtime::{Disk, File, OpenMode};
 
-use crate::error::{ObjectError, ObjectErrorKind};
-use crate::keys::{AGE_MAGIC, Keys, decrypt};
+use crate::keys::AgeKeys;
 
 /// Returns a file from which the contents of `file` are read, decrypted if it is encrypted. Blocks.
 ///
 /// # Errors
 /// The file `name` is encrypted, and `keys` has no key for it or its header is damaged.
-pub fn open_file(file: Arc<dyn File>, name: &str, keys: Option<&Keys>) -> Result<Arc<dyn File>, ObjectError> {
+pub fn open_file(file: Arc<dyn File>, name: &str, keys: Option<&AgeKeys>) -> Result<Arc<dyn File>, ObjectError> {
     let mut start = [0; AGE_MAGIC.len()];
     if file.read_at(0, &mut start).is_err() || start != AGE_MAGIC {
         return Ok(file);
     }
-    let mut reader = decrypt(keys, name, io::BufReader::new(Cursor { file, position: 0 }))?;
+    let keys = keys.ok_or_else(|| ObjectErrorKind::NoKey.of(name, ""))?;
+    let mut reader = keys.reader(name, io::BufReader::new(Cursor { file, position: 0 }))?;
     let len = reader.seek(SeekFrom::End(0));
     let len = len.map_err(|_| ObjectErrorKind::Damaged.of(name, "it is truncated, or its end has changed"))?;
     Ok(Arc::new(DecryptedFile { reader: Mutex::new(reader), len }))
@@ -117,7 +118,7 @@ pub struct EncryptingDisk {
     /// The directory.
     pub disk: Arc<dyn Disk>,
     /// The keys, of which the first is used.
-    pub keys: Keys,
+    pub keys: AgeKeys,
 }
 
 impl Disk for EncryptingDisk {
@@ -168,7 +169,7 @@ impl Disk for EncryptingDisk {
 
 struct EncryptingFile {
     file: Arc<dyn File>,
-    keys: Keys,
+    keys: AgeKeys,
     /// The stream, unless it is complete, and the number of bytes that it has taken.
     stream: Mutex<(Option<StreamWriter<Cursor>>, u64)>,
 }
@@ -203,7 +204,7 @@ impl File for EncryptingFile {
             return unsupported();
         }
         self.file.set_len(0)?;
-        *self.stream.lock() = (Some(self.keys.encrypt(Cursor { file: self.file.clone(), position: 0 })?), 0);
+        *self.stream.lock() = (Some(self.keys.writer(Cursor { file: self.file.clone(), position: 0 })?), 0);
         Ok(())
     }
 

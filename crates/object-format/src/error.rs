@@ -58,7 +58,8 @@ impl ObjectErrorKind {
         }
     }
 
-    pub(crate) fn of(self, name: &str, detail: impl ToString) -> ObjectError {
+    /// An error of this kind for the object or file `name`. `detail` may be empty.
+    pub fn of(self, name: &str, detail: impl ToString) -> ObjectError {
         ObjectError { name: name.to_owned(), kind: self, detail: detail.to_string() }
     }
 }

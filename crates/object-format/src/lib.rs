@@ -8,12 +8,11 @@
 //! | `timeline` | which points in time a backup can restore |
 //! | `store` | [`Store`] reads, writes and lists the objects of one cluster |
 //! | `formats`, `envelope` | what each kind of object holds; its checksum, compression and encryption |
-//! | `files`, `keys` | encrypted backup files, and the operator's keys |
+//! | `keys` | the interface to the operator's encryption keys |
 //! | `names`, `error` | the names of objects, and why a request fails |
 
 mod envelope;
 mod error;
-mod files;
 mod formats;
 mod keys;
 mod names;
@@ -24,11 +23,10 @@ mod timeline;
 
 pub use envelope::{FORMAT, decode, encode};
 pub use error::{ObjectError, ObjectErrorKind};
-pub use files::{EncryptingDisk, open_file};
 pub use formats::{
     Format, Horizon, LogEntries, Manifest, ServerMarker, Snapshot, SnapshotPart, TopicMessages, TopicRun,
 };
-pub use keys::{BadKeys, Keys};
+pub use keys::{AGE_MAGIC, Keys};
 pub use names::{LogName, ManifestName, ObjectName, PartName, ServerName, TopicName};
 pub use store::{Store, Transferred};
 pub use timeline::{NotRestorable, RestorePlan, RestorePoint, Timeline, Window, covered_from};

@@ -3,8 +3,7 @@
 use restante_proto::limits;
 use serde_json::{Value, json};
 
-use super::http_api::{call, expect_status};
-use crate::support::http::{Http, Response, ask, limit_hits, post};
+use crate::support::http::{Http, Response, ask, call, expect_status, limit_hits, post};
 use crate::support::{Cluster, signal, wait_for};
 
 fn port(cluster: &Cluster, number: usize) -> u16 {

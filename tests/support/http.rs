@@ -193,3 +193,45 @@ pub fn limit_hits(address: &str, limit: &str) -> u64 {
     let counted = page.lines().find_map(|line| line.strip_prefix(&sample)?.parse().ok());
     counted.unwrap_or_else(|| panic!("no hits of {limit} in {page}"))
 }
+
+/// Makes one request on a new connection.
+pub fn request(address: &str, method: &str, target: &str, headers: &[(&str, &str)], body: Option<&[u8]>) -> Response {
+    let mut http = Http::connect(address);
+    let mut head = format!("{method} {target} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n");
+    for (name, value) in headers {
+        head += &format!("{name}: {value}\r\n");
+    }
+    if let Some(body) = body {
+        head += &format!("Content-Length: {}\r\n", body.len());
+    }
+    http.write(format!("{head}\r\n").as_bytes());
+    http.write(body.unwrap_or_default());
+    http.read(method != "HEAD").expect("a response")
+}
+
+/// The header of a JSON body.
+pub const JSON: (&str, &str) = ("Content-Type", "application/json");
+
+/// Makes one request to `/v1`.
+#[track_caller]
+pub fn call(address: &str, method: &str, target: &str, body: Option<Value>) -> Response {
+    let text = body.map(|body| body.to_string());
+    request(address, method, &format!("/v1{target}"), &[JSON], text.as_ref().map(|text| text.as_bytes()))
+}
+
+/// Asserts the status and returns the JSON body, which may be a problem document.
+#[track_caller]
+pub fn expect_status(response: &Response, status: u16) -> Value {
+    assert_eq!(response.status, status, "{response:?}");
+    if status == 204 {
+        return Value::Null;
+    }
+    let kind = if status >= 400 { "application/problem+json" } else { "application/json" };
+    assert_eq!(response.header("content-type"), Some(kind), "{response:?}");
+    let value: Value = serde_json::from_str(&response.text).unwrap_or_else(|error| panic!("{error} in {response:?}"));
+    if status >= 400 {
+        assert_eq!(value["status"], status, "{value}");
+        assert!(value["detail"].is_string() && value["type"].is_string() && value["outcome"].is_string(), "{value}");
+    }
+    value
+}

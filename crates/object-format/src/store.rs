@@ -19,7 +19,7 @@ use crate::names::{ObjectName, TopicName};
 #[derive(Debug, Clone)]
 pub struct Store {
     backend: Arc<dyn ObjectStore>,
-    keys: Option<Keys>,
+    keys: Option<Arc<dyn Keys>>,
     cluster: ClusterId,
     transferred: Arc<Transferred>,
 }
@@ -37,7 +37,7 @@ pub struct Transferred {
 
 impl Store {
     /// Opens the objects of `cluster`, without a request. New ones are encrypted if there are `keys`.
-    pub fn new(backend: Arc<dyn ObjectStore>, keys: Option<Keys>, cluster: ClusterId) -> Self {
+    pub fn new(backend: Arc<dyn ObjectStore>, keys: Option<Arc<dyn Keys>>, cluster: ClusterId) -> Self {
         Self { backend, keys, cluster, transferred: Arc::default() }
     }
 
@@ -95,7 +95,7 @@ impl Store {
     ) -> Result<Option<N::Contents>, ObjectError> {
         let (path, keys) = (self.name_of(name), self.keys.clone());
         let own_path = path.clone();
-        let object = runtime::blocking(move || encode(&own_path, &contents, keys.as_ref())).await;
+        let object = runtime::blocking(move || encode(&own_path, &contents, keys.as_deref())).await;
         let object = object.map_err(|error| self.failed(&path, &error))?;
         let bytes = object.len() as u64;
         match self.backend.create(&path, object).await {
@@ -120,7 +120,7 @@ impl Store {
             _ => self.failed(&path, &error),
         })?;
         self.transferred.downloaded.fetch_add(object.len() as u64, Ordering::Relaxed);
-        runtime::blocking(move || decode(&path, object, keys.as_ref())).await
+        runtime::blocking(move || decode(&path, object, keys.as_deref())).await
     }
 
     /// Like [`Self::get`], and falls back on the other clusters. A restored cluster reads the objects of its origin until

@@ -7,15 +7,11 @@ use std::sync::Arc;
 use age::secrecy::ExposeSecret as _;
 use age::stream::{StreamReader, StreamWriter};
 use age::{DecryptError, Decryptor, Encryptor, pq, x25519};
-
-use crate::error::{ObjectError, ObjectErrorKind};
-
-/// The first bytes of everything that age has encrypted.
-pub(crate) const AGE_MAGIC: &[u8] = b"age-encryption.org/";
+use restante_object_format::{Keys, ObjectError, ObjectErrorKind};
 
 /// The identities of a key file. The first one encrypts and all of them decrypt, so that keys can be rotated.
 #[derive(Clone)]
-pub struct Keys(Arc<Inner>);
+pub struct AgeKeys(Arc<Inner>);
 
 struct Inner {
     identities: Vec<Box<dyn age::Identity + Send + Sync>>,
@@ -35,7 +31,7 @@ pub enum BadKeys {
     Line(usize),
 }
 
-impl Keys {
+impl AgeKeys {
     /// Parses an identity file, such as `age-keygen` writes.
     ///
     /// # Errors
@@ -67,37 +63,48 @@ impl Keys {
         )
     }
 
-    /// The public keys, starting with the one that encrypts.
-    pub fn public(&self) -> &[String] {
-        &self.0.public
+    /// Shares these keys with a store or a broker.
+    pub fn into_shared(self) -> Arc<dyn Keys> {
+        Arc::new(self)
     }
 
-    pub(crate) fn encrypt<W: Write>(&self, output: W) -> io::Result<StreamWriter<W>> {
+    /// Starts to encrypt to `output`.
+    pub(crate) fn writer<W: Write>(&self, output: W) -> io::Result<StreamWriter<W>> {
         let recipient: &dyn age::Recipient = &*self.0.recipient;
         Encryptor::with_recipients(std::iter::once(recipient)).map_err(io::Error::other)?.wrap_output(output)
     }
+
+    /// Starts to decrypt the object or file `name`.
+    pub(crate) fn reader<R: Read>(&self, name: &str, input: R) -> Result<StreamReader<R>, ObjectError> {
+        let identities = self.0.identities.iter().map(|identity| &**identity as &dyn age::Identity);
+        Decryptor::new(input).and_then(|decryptor| decryptor.decrypt(identities)).map_err(|error| match error {
+            DecryptError::NoMatchingKeys => ObjectErrorKind::WrongKey.of(name, ""),
+            _ => ObjectErrorKind::Damaged.of(name, "its encryption header is invalid"),
+        })
+    }
 }
 
-/// Starts to decrypt the object or file `name`.
-pub(crate) fn decrypt<R: Read>(keys: Option<&Keys>, name: &str, input: R) -> Result<StreamReader<R>, ObjectError> {
-    let keys = keys.ok_or_else(|| ObjectErrorKind::NoKey.of(name, ""))?;
-    let identities = keys.0.identities.iter().map(|identity| &**identity as &dyn age::Identity);
-    Decryptor::new(input).and_then(|decryptor| decryptor.decrypt(identities)).map_err(|error| match error {
-        DecryptError::NoMatchingKeys => ObjectErrorKind::WrongKey.of(name, ""),
-        _ => ObjectErrorKind::Damaged.of(name, "its encryption header is invalid"),
-    })
+impl Keys for AgeKeys {
+    fn public(&self) -> &[String] {
+        &self.0.public
+    }
+
+    fn encrypt(&self, plain: &[u8]) -> io::Result<Vec<u8>> {
+        // age adds a header of under 2 KiB, and 16 bytes per 64 KiB.
+        let mut writer = self.writer(Vec::with_capacity(2048 + plain.len() + plain.len() / 4096))?;
+        writer.write_all(plain)?;
+        writer.finish()
+    }
+
+    fn decrypt(&self, name: &str, object: &[u8]) -> Result<Vec<u8>, ObjectError> {
+        let mut plain = Vec::with_capacity(object.len());
+        let read = self.reader(name, object)?.read_to_end(&mut plain);
+        read.map(|_| plain).map_err(|_| ObjectErrorKind::Damaged.of(name, "its authentication tag does not match"))
+    }
 }
 
-impl fmt::Debug for Keys {
+impl fmt::Debug for AgeKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Keys").field("count", &self.0.public.len()).finish()
+        f.debug_struct("AgeKeys").field("count", &self.0.public.len()).finish()
     }
 }
-
-impl PartialEq for Keys {
-    fn eq(&self, other: &Self) -> bool {
-        self.public() == other.public()
-    }
-}
-
-impl Eq for Keys {}

@@ -8,15 +8,15 @@
 //!
 //! An object includes its name, so one that was stored under another name counts as damaged.
 
-use std::io::{self, Read as _, Write};
+use std::io::{self, Write as _};
 
 use bytes::Bytes;
 use restante_proto::frame;
 
 use crate::error::ObjectError;
-use crate::error::ObjectErrorKind::{Damaged, NewerFormat};
+use crate::error::ObjectErrorKind::{Damaged, NewerFormat, NoKey};
 use crate::formats::Format;
-use crate::keys::{AGE_MAGIC, Keys, decrypt};
+use crate::keys::{AGE_MAGIC, Keys};
 
 const MAGIC: [u8; 8] = *b"RSTOBJ\r\n";
 /// The version of the format of objects.
@@ -30,21 +30,22 @@ const PLAIN_BYTES_MAX: u64 = 64 << 20;
 ///
 /// # Errors
 /// Fails if memory runs out, or if the object exceeds 64 MiB.
-pub fn encode(name: &str, contents: &impl Format, keys: Option<&Keys>) -> io::Result<Vec<u8>> {
+pub fn encode(name: &str, contents: &impl Format, keys: Option<&dyn Keys>) -> io::Result<Vec<u8>> {
     let head = [&MAGIC[..], &FORMAT.to_le_bytes(), &frame::encode(&(name, contents))].concat();
     let pieces = [vec![&head[..]], contents.data()].concat();
     let bytes = pieces.iter().map(|piece| piece.len()).sum();
     if bytes as u64 > PLAIN_BYTES_MAX {
         return Err(io::Error::other(format!("{bytes} bytes are too many for one object")));
     }
-    let output = Vec::with_capacity(zstd::zstd_safe::compress_bound(bytes));
+    let compressed = compress(&pieces, bytes)?;
     match keys {
-        Some(keys) => compress(&pieces, bytes, keys.encrypt(output)?)?.finish(),
-        None => compress(&pieces, bytes, output),
+        Some(keys) => keys.encrypt(&compressed),
+        None => Ok(compressed),
     }
 }
 
-fn compress<W: Write>(pieces: &[&[u8]], bytes: usize, output: W) -> io::Result<W> {
+fn compress(pieces: &[&[u8]], bytes: usize) -> io::Result<Vec<u8>> {
+    let output = Vec::with_capacity(zstd::zstd_safe::compress_bound(bytes));
     let mut encoder = zstd::Encoder::new(output, COMPRESSION_LEVEL)?;
     encoder.include_checksum(true)?;
     encoder.set_pledged_src_size(Some(bytes as u64))?;
@@ -56,11 +57,9 @@ fn compress<W: Write>(pieces: &[&[u8]], bytes: usize, output: W) -> io::Result<W
 ///
 /// # Errors
 /// [`ObjectError`] if it is damaged, of a newer format, or encrypted for none of `keys`.
-pub fn decode<T: Format>(name: &str, mut object: Vec<u8>, keys: Option<&Keys>) -> Result<T, ObjectError> {
+pub fn decode<T: Format>(name: &str, mut object: Vec<u8>, keys: Option<&dyn Keys>) -> Result<T, ObjectError> {
     if object.starts_with(AGE_MAGIC) {
-        let mut decrypted = Vec::with_capacity(object.len());
-        let read = decrypt(keys, name, &object[..])?.read_to_end(&mut decrypted);
-        object = read.map(|_| decrypted).map_err(|_| Damaged.of(name, "its authentication tag does not match"))?;
+        object = keys.ok_or_else(|| NoKey.of(name, ""))?.decrypt(name, &object)?;
     }
     let bytes =
         zstd::zstd_safe::get_frame_content_size(&object).ok().flatten().filter(|bytes| *bytes <= PLAIN_BYTES_MAX);

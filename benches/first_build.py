@@ -1,0 +1,101 @@
+#!/usr/bin/env python3
+"""Measures the CPU time of the README's two commands, and checks it against their budgets.
+
+    benches/first_build.py [--rounds N] [--baseline-seconds CPU_SECONDS]
+
+Each command runs in a fresh clone of HEAD, after its dependencies are downloaded. Its CPU time is divided by that of
+`cargo build --release` in version 0.2.0:
+
+    cargo run -- demo     at most 0.5
+    cargo test            at most 1.0
+
+`cargo test` runs a second time in the demo's clone, to show how much of the build the two commands share. A round takes about
+half an hour on two cores, and needs an idle machine with ports 8080 to 8082 free.
+
+Needs only Python 3, Git and Rust. Prints one JSON object per measurement, and exits with 1 if a command fails or a median
+exceeds its budget.
+"""
+
+import argparse
+import os
+import resource
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import contextmanager
+
+from cluster import ROOT, report
+
+BASELINE = "653179b7"
+DEMO, TEST, TEST_AFTER_DEMO = "cargo run -- demo", "cargo test", "cargo test after the demo"
+BUDGETS = {DEMO: 0.5, TEST: 1.0}
+
+# These variables would share a build between the clones, or change its profile.
+BUILD_VARIABLES = ("CARGO_TARGET_DIR", "CARGO_BUILD_", "CARGO_INCREMENTAL", "CARGO_PROFILE_", "RUSTC_WRAPPER", "RUSTFLAGS")
+ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(BUILD_VARIABLES)}
+
+
+def run(command, directory):
+    """Runs a command, and returns its CPU and elapsed seconds. Exits with its output if it fails."""
+    before, start = resource.getrusage(resource.RUSAGE_CHILDREN), time.monotonic()
+    ran = subprocess.run(command, cwd=directory, env=ENVIRONMENT, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
+                         stderr=subprocess.STDOUT, text=True)
+    after = resource.getrusage(resource.RUSAGE_CHILDREN)
+    if ran.returncode != 0:
+        sys.exit(f"{ran.stdout}\n`{' '.join(command)}` failed with exit code {ran.returncode}")
+    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime, time.monotonic() - start
+
+
+@contextmanager
+def fresh_clone(commit):
+    with tempfile.TemporaryDirectory(prefix="restante-clone-") as directory:
+        run(["git", "clone", str(ROOT), "."], directory)
+        run(["git", "checkout", "--detach", commit], directory)
+        run(["cargo", "fetch", "--locked"], directory)
+        yield directory
+
+
+def measure(name, command, directory):
+    cpu_seconds, seconds = run(command.split(), directory)
+    report(name, cpu_seconds=cpu_seconds, seconds=seconds)
+    return cpu_seconds
+
+
+def one_round(baseline_seconds):
+    """Returns each command's CPU time as a ratio to the baseline's."""
+    if baseline_seconds is None:
+        with fresh_clone(BASELINE) as clone:
+            baseline_seconds = measure("baseline", "cargo build --release", clone)
+    cpu_seconds = {}
+    with fresh_clone("HEAD") as clone:
+        cpu_seconds[DEMO] = measure(DEMO, DEMO, clone)
+        cpu_seconds[TEST_AFTER_DEMO] = measure(TEST_AFTER_DEMO, TEST, clone)
+    with fresh_clone("HEAD") as clone:
+        cpu_seconds[TEST] = measure(TEST, TEST, clone)
+    return {name: seconds / baseline_seconds for name, seconds in cpu_seconds.items()}
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rounds", type=int, default=1, help="rounds of all measurements, in alternation (default: 1)")
+    parser.add_argument("--baseline-seconds", type=float, metavar="CPU_SECONDS",
+                        help="the baseline's CPU time from an earlier run on this machine, instead of building it")
+    arguments = parser.parse_args()
+    if arguments.rounds < 1 or arguments.baseline_seconds is not None and arguments.baseline_seconds <= 0:
+        parser.error("the rounds and the seconds must be positive")
+    rounds = [one_round(arguments.baseline_seconds) for _ in range(arguments.rounds)]
+    exceeded = []
+    for name in rounds[0]:
+        ratios = [ratios[name] for ratios in rounds]
+        median = statistics.median(ratios)
+        report(name, ratio=median, lowest=min(ratios), highest=max(ratios))
+        if median > BUDGETS.get(name, median):
+            exceeded.append(f"`{name}` takes {median:.2f} of the baseline's CPU time; its budget is {BUDGETS[name]}")
+    if exceeded:
+        sys.exit("\n".join(exceeded))
+
+
+if __name__ == "__main__":
+    main()
