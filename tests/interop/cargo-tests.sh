@@ -4,7 +4,7 @@ need_chromium
 need_program cc gcc libc6-dev
 need_program script bsdutils
 
-# This profile reuses the build of `tests/slow`. The skipped tests are ignored for other reasons: the exhaustive
+# This profile reuses the build of `tests/slow`. Some tests are ignored for other reasons, and are skipped: the exhaustive
 # ones and the long tests of schedules are slow, those in the determinism suites only run as child processes, and
 # `tests/upgrade/run` needs an old build.
 cargo test --profile checked --test processes --test simulations --no-fail-fast -- \

@@ -1,5 +1,5 @@
 //! Disks that hang, fail, fill up or corrupt data under a running server. Faults are injected by intercepting system
-//! calls (`support/disk_faults.c`) or by editing files.
+//! calls (`tests/support/disk_faults.c`) or by editing files.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,10 +1,11 @@
 //! The `/v1` API, tested over real ports with a plain HTTP client.
 
+use restante_proto::limits;
 use serde_json::{Value, json};
 
-use crate::support::http::{Http, JSON, Response, call, expect_status, request};
+use crate::support::http::{Http, JSON, Response, call, expect_status, post, request};
 use crate::support::traffic::{client, name};
-use crate::support::{Cluster, wait_for};
+use crate::support::{Cluster, signal, wait_for};
 
 /// Starts a cluster, waits until every server is ready, and registers `names`.
 pub(super) fn ready_cluster(servers: usize, names: &[&str], arguments: &[&str]) -> Cluster {
@@ -251,7 +252,7 @@ fn sender_is_optional_except_on_the_legacy_route() {
     let with_receipt = call(&address, "POST", "/messages?receipt=delivered", Some(part));
     assert_eq!(expect_status(&with_receipt, 409)["code"], "receipt_without_sender");
     let share = json!({ "sender_id": "anonymous", "receiver_id": "bob", "message": "x" });
-    assert_eq!(crate::support::http::post(&address, "/share", &share).status, 400);
+    assert_eq!(post(&address, "/share", &share).status, 400);
     let inbox = expect_status(&call(&address, "GET", "/clients/bob/inbox", None), 200);
     assert_eq!(field(&inbox["messages"], "from"), json!(["anonymous", "anonymous", "anonymous", "anonymous"]));
 }
@@ -595,4 +596,22 @@ fn backup_downloaded_over_http_passes_verification() {
     std::fs::write(&file, &response[head_end..]).expect("a writable directory");
     let verified = cluster.run(&["backup", "--verify", file.to_str().expect("a UTF-8 path"), "--json"]).json();
     assert_eq!(verified["backlog"], 5);
+}
+
+#[test]
+fn shutdown_waits_until_responses_are_read() {
+    let mut cluster = ready_cluster(3, &["alice", "bob"], &[]);
+    // JSON escaping makes this six times as large, more than the socket buffers hold.
+    let text = "\u{1}".repeat(limits::HTTP_INBOX_BYTES_MAX / 4 - 64);
+    let share = json!({ "sender_id": "alice", "receiver_id": "bob", "message": text });
+    (0..4).for_each(|_| drop(post(&cluster.address(0), "/share", &share).expect_status(200)));
+    let mut http = Http::connect(&cluster.address(1));
+    http.send("GET", "/inbox/bob", None);
+    http.wait();
+    signal(cluster.pid(1), "TERM");
+    wait_for("the server to begin to stop", || cluster.log(1).contains("stopping").then_some(()));
+    let seen = http.read(true).expect("a response").expect_status(200);
+    let messages = seen["messages"].as_array().expect("a list");
+    assert!(messages.len() == 4 && messages.iter().all(|message| message["message"] == text));
+    assert!(http.is_closed() && cluster.wait_for_exit(1).success());
 }

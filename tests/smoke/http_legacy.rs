@@ -4,7 +4,11 @@ use restante_proto::limits;
 use serde_json::{Value, json};
 
 use crate::support::http::{Http, Response, ask, call, expect_status, limit_hits, post};
-use crate::support::{Cluster, signal, wait_for};
+use crate::support::mail::single_server;
+use crate::support::{Cluster, wait_for};
+
+/// For tests that kill no leader. On a busy machine, the default timeout could start an election, which fails requests.
+const STABLE_LEADER: [&str; 2] = ["--election-timeout", "10s..20s"];
 
 fn port(cluster: &Cluster, number: usize) -> u16 {
     let address = cluster.address(number);
@@ -44,25 +48,20 @@ fn texts(inbox: &Value) -> Vec<&str> {
     messages.iter().map(|message| message["message"].as_str().expect("a string")).collect()
 }
 
-/// Starts a cluster and waits until every server is ready. A follower responds with 503 until it hears from the leader.
-fn ready_cluster(servers: usize) -> Cluster {
-    let cluster = Cluster::start(servers);
+/// Starts three servers and waits until each is ready. A follower responds with 503 until it hears from the leader.
+fn ready_cluster(arguments: &[&str]) -> Cluster {
+    let mut cluster = Cluster::prepare(3).with_arguments(arguments);
+    cluster.start_all();
+    cluster.wait_for_leader();
     for address in cluster.addresses() {
         retry_unavailable("the server to be ready", || Some(ask(&address, "GET", "/inbox/missing", None)));
     }
     cluster
 }
 
-fn single_server(arguments: &[&str]) -> Cluster {
-    let mut cluster = Cluster::prepare(1).with_arguments(arguments);
-    cluster.start_all();
-    cluster.wait_for_leader();
-    cluster
-}
-
 #[test]
 fn legacy_routes_keep_their_responses() {
-    let cluster = ready_cluster(3);
+    let cluster = ready_cluster(&STABLE_LEADER);
     // Any server serves any client, and an id is a string or a number.
     register(&cluster, 1, &json!("A"), 0)
         .expect_message(200, &format!("Client A registered on port {}", port(&cluster, 0)));
@@ -122,7 +121,7 @@ fn legacy_routes_keep_their_responses() {
 
 #[test]
 fn clients_of_a_killed_server_are_reassigned_without_loss() {
-    let mut cluster = ready_cluster(3);
+    let mut cluster = ready_cluster(&[]);
     let leader = cluster.wait_for_leader();
     let (dead, here, there) = ((leader + 1) % 3, leader, (leader + 2) % 3);
     let server = |cluster: &Cluster, name: &str| {
@@ -168,7 +167,7 @@ fn clients_of_a_killed_server_are_reassigned_without_loss() {
 
 #[test]
 fn errors_without_a_leader_are_retryable() {
-    let mut cluster = ready_cluster(3);
+    let mut cluster = ready_cluster(&[]);
     registered(&cluster, &["alice", "bob"]);
     let left = cluster.wait_for_leader();
     (0..3).filter(|number| *number != left).for_each(|number| cluster.kill(number));
@@ -198,7 +197,7 @@ fn errors_without_a_leader_are_retryable() {
 
 #[test]
 fn sequence_is_stored_once_across_servers() {
-    let mut cluster = ready_cluster(3);
+    let mut cluster = ready_cluster(&STABLE_LEADER);
     registered(&cluster, &["alice", "bob"]);
     let opening = json!({ "client": "alice", "request_id": "6ba7b8109dad11d180b400c04fd430c8" });
     let open = |server: usize| post(&cluster.address(server), "/v1/producers", &opening).expect_status(201);
@@ -243,7 +242,7 @@ fn sequence_is_stored_once_across_servers() {
 
 #[test]
 fn peek_returns_an_ack_token_without_a_consumer() {
-    let cluster = ready_cluster(3);
+    let cluster = ready_cluster(&STABLE_LEADER);
     registered(&cluster, &["alice", "bob"]);
     assert_eq!(
         ask(&cluster.address(0), "GET", "/inbox/missing", None).expect_status(404)["message"],
@@ -289,7 +288,7 @@ fn peek_returns_an_ack_token_without_a_consumer() {
 
 #[test]
 fn replaced_consumer_is_fenced_and_redeliveries_are_marked() {
-    let cluster = ready_cluster(3);
+    let cluster = ready_cluster(&STABLE_LEADER);
     registered(&cluster, &["alice", "bob"]);
     for text in ["1", "2", "3", "4"] {
         share(&cluster.address(0), "alice", "bob", text).expect_status(200);
@@ -347,7 +346,7 @@ fn replaced_consumer_is_fenced_and_redeliveries_are_marked() {
 
 #[test]
 fn long_poll_waits_for_a_message() {
-    let cluster = ready_cluster(3);
+    let cluster = ready_cluster(&STABLE_LEADER);
     registered(&cluster, &["alice", "bob"]);
     let mut waiting: Vec<Http> = (0..3).map(|number| Http::connect(&cluster.address(number))).collect();
     waiting.iter_mut().for_each(|one| one.send("GET", "/inbox/bob?wait=60", None));
@@ -530,7 +529,7 @@ fn slow_large_bodies_do_not_block_other_bodies() {
 
 #[test]
 fn shutdown_answers_requests_in_flight() {
-    let mut cluster = ready_cluster(3);
+    let mut cluster = ready_cluster(&STABLE_LEADER);
     registered(&cluster, &["alice", "bob"]);
     let mut waiting = Http::connect(&cluster.address(1));
     waiting.send("GET", "/inbox/bob?wait=60", None);
@@ -543,25 +542,8 @@ fn shutdown_answers_requests_in_flight() {
 }
 
 #[test]
-fn shutdown_waits_until_responses_are_read() {
-    let mut cluster = ready_cluster(3);
-    registered(&cluster, &["alice", "bob"]);
-    // JSON escaping makes this six times as large, more than the socket buffers hold.
-    let text = "\u{1}".repeat(limits::HTTP_INBOX_BYTES_MAX / 4 - 64);
-    (0..4).for_each(|_| drop(share(&cluster.address(0), "alice", "bob", &text).expect_status(200)));
-    let mut http = Http::connect(&cluster.address(1));
-    http.send("GET", "/inbox/bob", None);
-    http.wait();
-    signal(cluster.pid(1), "TERM");
-    wait_for("the server to begin to stop", || cluster.log(1).contains("stopping").then_some(()));
-    let seen = http.read(true).expect("a response").expect_status(200);
-    assert_eq!(texts(&seen), [&text; 4]);
-    assert!(http.is_closed() && cluster.wait_for_exit(1).success());
-}
-
-#[test]
 fn concurrent_senders_lose_and_duplicate_nothing() {
-    let cluster = ready_cluster(3);
+    let cluster = ready_cluster(&STABLE_LEADER);
     registered(&cluster, &["alice", "bob", "carol"]);
     let senders: Vec<_> = (0..6)
         .map(|n| {

@@ -22,7 +22,8 @@ class ProgramHook(BuildHookInterface[Any]):
 
 def compile_program(workspace: Path) -> str:
     """Builds the program for this machine, and returns its path."""
-    command = ["cargo", "build", "--release", "--locked", "--bin=restante", "--message-format=json-render-diagnostics"]
+    command = ["cargo", "build", "--release", "--locked", "--package=restante"]
+    command.append("--message-format=json-render-diagnostics")
     try:
         output = subprocess.run(command, cwd=workspace, stdout=subprocess.PIPE, check=True).stdout
     except FileNotFoundError:

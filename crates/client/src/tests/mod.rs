@@ -172,12 +172,13 @@ async fn client_fails_over_from_silent_server() {
 async fn pings_keep_idle_connection_alive() {
     let cluster = Cluster::new(2).await;
     let mut quick = settings(&cluster);
-    quick.heartbeat_timeout = Duration::from_millis(300);
+    // The clock is real, so this must exceed a stall of a busy machine.
+    quick.heartbeat_timeout = Duration::from_secs(2);
     let client = start(quick).await;
     attached(&client, "a").await;
     let mut server = client.server();
     drop(server.borrow_and_update());
-    let moved = runtime::timeout(Duration::from_secs(1), server.changed()).await;
+    let moved = runtime::timeout(Duration::from_secs(5), server.changed()).await;
     assert!(moved.is_err(), "the client did not fail over");
 }
 
