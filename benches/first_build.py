@@ -9,8 +9,7 @@ Each command runs in a fresh clone of HEAD, after its dependencies are downloade
     cargo run -- demo     at most 0.5
     cargo test            at most 1.0
 
-`cargo test` runs a second time in the demo's clone, to show how much of the build the two commands share. A round takes about
-half an hour on two cores, and needs an idle machine with ports 8080 to 8082 free.
+A round takes about 20 minutes on two cores, and needs an idle machine with ports 8080 to 8082 free.
 
 Needs only Python 3, Git and Rust. Prints one JSON object per measurement, and exits with 1 if a command fails or a median
 exceeds its budget.
@@ -24,13 +23,11 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import contextmanager
 
 from cluster import ROOT, report
 
 BASELINE = "653179b7"
-DEMO, TEST, TEST_AFTER_DEMO = "cargo run -- demo", "cargo test", "cargo test after the demo"
-BUDGETS = {DEMO: 0.5, TEST: 1.0}
+BUDGETS = {"cargo run -- demo": 0.5, "cargo test": 1.0}
 
 # These variables would share a build between the clones, or change its profile.
 BUILD_VARIABLES = ("CARGO_TARGET_DIR", "CARGO_BUILD_", "CARGO_INCREMENTAL", "CARGO_PROFILE_", "RUSTC_WRAPPER", "RUSTFLAGS")
@@ -48,33 +45,21 @@ def run(command, directory):
     return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime, time.monotonic() - start
 
 
-@contextmanager
-def fresh_clone(commit):
-    with tempfile.TemporaryDirectory(prefix="restante-clone-") as directory:
-        run(["git", "clone", str(ROOT), "."], directory)
-        run(["git", "checkout", "--detach", commit], directory)
-        run(["cargo", "fetch", "--locked"], directory)
-        yield directory
-
-
-def measure(name, command, directory):
-    cpu_seconds, seconds = run(command.split(), directory)
-    report(name, cpu_seconds=cpu_seconds, seconds=seconds)
+def measure(command, commit):
+    """Runs a command in a fresh clone of `commit`, and returns its CPU seconds."""
+    with tempfile.TemporaryDirectory(prefix="restante-clone-") as clone:
+        run(["git", "clone", str(ROOT), "."], clone)
+        run(["git", "checkout", "--detach", commit], clone)
+        run(["cargo", "fetch", "--locked"], clone)
+        cpu_seconds, seconds = run(command.split(), clone)
+    report(command, commit=commit, cpu_seconds=cpu_seconds, seconds=seconds)
     return cpu_seconds
 
 
 def one_round(baseline_seconds):
     """Returns each command's CPU time as a ratio to the baseline's."""
-    if baseline_seconds is None:
-        with fresh_clone(BASELINE) as clone:
-            baseline_seconds = measure("baseline", "cargo build --release", clone)
-    cpu_seconds = {}
-    with fresh_clone("HEAD") as clone:
-        cpu_seconds[DEMO] = measure(DEMO, DEMO, clone)
-        cpu_seconds[TEST_AFTER_DEMO] = measure(TEST_AFTER_DEMO, TEST, clone)
-    with fresh_clone("HEAD") as clone:
-        cpu_seconds[TEST] = measure(TEST, TEST, clone)
-    return {name: seconds / baseline_seconds for name, seconds in cpu_seconds.items()}
+    baseline_seconds = baseline_seconds or measure("cargo build --release", BASELINE)
+    return {command: measure(command, "HEAD") / baseline_seconds for command in BUDGETS}
 
 
 def main():
@@ -91,7 +76,7 @@ def main():
         ratios = [ratios[name] for ratios in rounds]
         median = statistics.median(ratios)
         report(name, ratio=median, lowest=min(ratios), highest=max(ratios))
-        if median > BUDGETS.get(name, median):
+        if median > BUDGETS[name]:
             exceeded.append(f"`{name}` takes {median:.2f} of the baseline's CPU time; its budget is {BUDGETS[name]}")
     if exceeded:
         sys.exit("\n".join(exceeded))

@@ -3,7 +3,7 @@
 use restante_proto::limits;
 use serde_json::{Value, json};
 
-use crate::support::http::{Http, JSON, Response, call, expect_status, post, request};
+use crate::support::http::{Http, JSON, call, expect_status, post, request};
 use crate::support::traffic::{client, name};
 use crate::support::{Cluster, signal, wait_for};
 

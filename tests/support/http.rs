@@ -79,6 +79,7 @@ impl Http {
     }
 
     /// Shuts down the write half.
+    #[allow(dead_code, reason = "only `tests/smoke` uses it")]
     pub fn half_close(&self) {
         self.stream.shutdown(Shutdown::Write).expect("it can be closed");
     }
