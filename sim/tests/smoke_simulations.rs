@@ -2,7 +2,7 @@
 //! `simulations`.
 //!
 //! An unoptimized run costs about nine times as much as an optimized one, so these plans are short and their traffic is dense.
-//! `sim/injected-bugs/run --smoke` checks that they find bugs.
+//! `sim/injected-bugs/run --smoke` checks that they and the model's histories find bugs.
 
 #[allow(dead_code, reason = "`simulations` uses the rest")]
 mod support;
