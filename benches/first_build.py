@@ -4,7 +4,7 @@
     benches/first_build.py [--rounds N] [--baseline-seconds CPU_SECONDS]
 
 Each command runs in a fresh clone of HEAD, after its dependencies are downloaded. Its CPU time is divided by that of
-`cargo build --release` in version 0.2.0:
+`cargo build --release` in release 0.2.0, commit 653179b7:
 
     cargo run -- demo     at most 0.5
     cargo test            at most 1.0
