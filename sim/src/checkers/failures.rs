@@ -334,13 +334,18 @@ impl Case<'_, '_> {
         error_of(state, actor, operation)
     }
 
-    /// Whether a command opens the producer or the reply inbox that the call needs.
+    /// Whether a command opens the producer or the reply inbox that the call needs, or closes the call's cursor.
     fn is_prepared_by(&self, logged: &Logged<'_>) -> bool {
         self.record.may_cause(logged)
             && match (logged.operation(), self.record.action) {
                 (Some(Operation::OpenProducer { name }), _) => sender_of(self.audit, self.record) == Some(name),
                 (Some(Operation::Register { name, .. }), Action::Request { from, .. }) => {
                     requester_of(name) == Some(from.as_str())
+                }
+                (Some(Operation::CommitCursor { cursor, close: true, .. }), Action::Close(..)) => {
+                    matches!(self.handle.source(), Some(Source::Topic { topic, cursor: Some(name), .. })
+                        if (topic, name) == (&cursor.topic, &cursor.name))
+                        && self.handle.links.iter().any(|link| link.epoch == cursor.epoch)
                 }
                 _ => false,
             }

@@ -57,7 +57,7 @@ pub(super) struct Link {
     preferred_deadline: Option<Duration>,
 }
 
-/// A connection that lasts this long resets the reconnect backoff.
+/// A connection on which the server answers for this long resets the reconnect backoff, and the count of rejections.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
 /// How long the reason for a redirect is reported instead of later connection errors.
 const REDIRECT_CAUSE_LIFETIME: Duration = Duration::from_secs(2);
@@ -304,7 +304,7 @@ impl Session {
             self.link.cause = format!("{}: {cause}", self.link.servers.address());
         }
         if let Phase::Up { since, .. } = self.link.phase {
-            if now.saturating_sub(since) >= STABLE_AFTER {
+            if self.link.alive_at().saturating_sub(since) >= STABLE_AFTER {
                 self.link.servers.settled();
             }
             self.outputs.push_back(Output::Attached(None));

@@ -113,6 +113,8 @@ pub(super) enum Packet {
     /// The last packet of the handshake. Other acknowledgements are not sent as packets.
     Ack,
     Data(Bytes),
+    /// Asks whether a full socket buffer has room again. It is sent only when the answer would be a reset.
+    WindowProbe,
     Fin,
     Reset,
 }

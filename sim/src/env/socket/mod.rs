@@ -320,6 +320,10 @@ impl Sockets {
                 let pipe = &mut connection.pipes[socket.side];
                 pipe.discard_unsent(self.now);
                 pipe.is_abandoned = true;
+                // A peer whose buffer is full writes nothing that could draw a reset, so its kernel probes the window.
+                if connection.pipes[socket.peer().side].buffered_bytes == self.buffer_bytes {
+                    self.send(socket.peer(), Packet::WindowProbe);
+                }
             }
             self.set_state(socket, State::Closed);
         }

@@ -149,6 +149,19 @@ fn host_without_power_is_silent_and_resets_old_connections_later() {
 }
 
 #[test]
+fn blocked_writer_learns_that_its_peer_lost_power() {
+    let mut pair = Pair::new("socket-buffer 4096");
+    let (opener, _) = pair.open(A);
+    assert_eq!((pair.write(opener, 5000), pair.write(opener, 1)), (Poll::Ready(Ok(4096)), Poll::Pending));
+    pair.wait(20);
+    pair.sockets.power_off(B);
+    pair.wait(1000);
+    pair.sockets.power_on(B);
+    pair.wait(1000);
+    assert_eq!(pair.write(opener, 1), Poll::Ready(Err(ErrorKind::ConnectionReset)));
+}
+
+#[test]
 fn data_is_retransmitted_with_backoff_even_after_close() {
     let mut pair = Pair::new("");
     let (opener, acceptor) = pair.open(A);

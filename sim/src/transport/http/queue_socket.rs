@@ -51,8 +51,9 @@ impl QueueSocket {
             .retry(Retry::Never);
         let request = HANDSHAKE.into_iter().fold(request, |request, (name, value)| request.header(name, value));
         let ((frames, requests), (push, pushed)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
-        let (pending, server) = Default::default();
-        let mut driver = Driver { api, request, server, connections: 0, push, last_tag: 0, pending, last_id: 0 };
+        let (pending, server, may_have_attached) = Default::default();
+        let mut driver =
+            Driver { api, request, server, connections: 0, may_have_attached, push, last_tag: 0, pending, last_id: 0 };
         let (socket, consumer) = driver.attach().await?;
         runtime::spawn(driver.run(socket, requests));
         Ok((Self { consumer, frames }, pushed))
@@ -72,6 +73,8 @@ struct Driver {
     /// The server of the current socket.
     server: String,
     connections: u32,
+    /// A server has reported that the outcome of an attach is unknown.
+    may_have_attached: bool,
     push: mpsc::UnboundedSender<Result<Value, Failure>>,
     /// The last lease that was passed on.
     last_tag: u64,
@@ -102,7 +105,7 @@ impl Driver {
                 }
                 Err(defect @ Failure::Malformed(_)) => return Err(defect),
                 Err(failure) if is_temporary(&failure) && runtime::now() < deadline => {}
-                Err(failure) if is_temporary(&failure) || (is_new && !is_first) => {
+                Err(failure) if is_temporary(&failure) || (is_new && (!is_first || self.may_have_attached)) => {
                     return Err(Failure::Unknown(format!("an attach may have been applied before {failure}")));
                 }
                 Err(failure) => return Err(failure),
@@ -126,7 +129,11 @@ impl Driver {
         let frame: Value = serde_json::from_slice(&payload).unwrap_or_default();
         match text(&frame["type"]) {
             "attached" => Ok((socket, parse(&frame["consumer"])?)),
-            "problem" => Err(Problem::parse(frame["problem"].clone())?.cause()),
+            "problem" => {
+                let problem = Problem::parse(frame["problem"].clone())?;
+                self.may_have_attached |= problem.outcome() == "unknown";
+                Err(problem.cause())
+            }
             _ => Err(malformed("the first frame is `attached` or a problem", &frame)),
         }
     }

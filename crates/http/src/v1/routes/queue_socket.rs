@@ -275,11 +275,18 @@ impl<'a> Connection<'a> {
             Reply::Rejected { request_id, error_code } => match request_id.and_then(answered) {
                 Some(id) => Some(ServerFrame::Problem { id, problem: error_code.into() }),
                 None if error_code == ErrorCode::AttachedElsewhere => return Err(must_resume()),
+                None if request_id.is_none() => return Err(self.interruption(error_code)),
                 None => return Err(error_code.into()),
             },
-            Reply::Redirect { reason } => return Err(reason.into()),
+            Reply::Redirect { reason } => return Err(self.interruption(reason)),
             _ => None,
         })
+    }
+
+    /// The problem for a session that the server has ended. An attach that has no answer yet may still be applied.
+    fn interruption(&self, reason: ErrorCode) -> Problem {
+        let problem = Problem::from(reason);
+        if self.consumer.is_none() { problem.after_partial_success() } else { problem }
     }
 }
 
