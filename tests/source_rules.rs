@@ -139,6 +139,22 @@ fn every_select_is_biased() {
 }
 
 #[test]
+fn rules_of_the_previous_release_are_in_one_module() {
+    let names_a_level = |source: &Source| {
+        let is_product = source.path.contains("/src/") && !source.path.contains("/tests/");
+        is_product
+            && ["FeatureLevel::V0_", "FeatureLevel::SESSIONS"].iter().any(|it| source.product_code().contains(it))
+    };
+    let sources = ["crates/state", "crates/model"].into_iter().flat_map(sources);
+    let paths = Vec::from_iter(sources.filter(names_a_level).map(|source| source.path));
+    assert_eq!(
+        paths,
+        ["crates/state/src/entry/previous.rs"],
+        "ask `Catalog::rules` instead of comparing feature levels"
+    );
+}
+
+#[test]
 fn library_crates_use_the_runtime() {
     let simulated =
         |source: &Source| source.path.contains("/src/") && !EXEMPT.iter().any(|path| source.path.starts_with(path));

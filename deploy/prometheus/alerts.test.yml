@@ -194,6 +194,28 @@ tests:
         eval_time: 21m
         exp_samples: []
 
+  - name: RestanteStateDiverged and RestanteStateDisputed fire at once
+    interval: 1m
+    input_series:
+      - { series: 'restante_state_diverged{job="restante", instance="a"}', values: 0+0x10 }
+      - { series: 'restante_state_diverged{job="restante", instance="b"}', values: 0+0x4 1+0x5 }
+      - { series: 'restante_state_disputed{job="restante", instance="a"}', values: 1+0x4 0+0x5 }
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteStateDisputed", alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{job="restante", severity="critical"}', value: 1 }
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteStateDisputed", alertstate="firing"})
+        eval_time: 7m
+        exp_samples: []
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteStateDiverged", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: []
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteStateDiverged", alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - { labels: '{instance="b", job="restante", severity="critical"}', value: 1 }
+
   - name: RestanteUpgradeUnfinished fires for mixed versions or a level that is held back
     interval: 3m
     input_series:

@@ -123,6 +123,22 @@ groups:
           description: The {{ $labels.role }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
           runbook_url: docs/how-to/respond-to-alerts.md#restantecertificateexpiring
 
+      - alert: RestanteStateDiverged
+        expr: max by (job, instance) (restante_state_diverged{job=~"restante.*"}) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: A server's state has diverged
+          description: The state of {{ $labels.instance }} differs from that of a majority, so it has stopped serving.
+          runbook_url: docs/how-to/respond-to-alerts.md#restantestatediverged
+
+      - alert: RestanteStateDisputed
+        expr: max by (job) (restante_state_disputed{job=~"restante.*"}) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: The servers' states differ
+          description: The servers of {{ $labels.job }} have different states, and no majority agrees. All of them keep serving.
+          runbook_url: docs/how-to/respond-to-alerts.md#restantestatedisputed
+
       - alert: RestanteUpgradeUnfinished
         expr: |
           count by (job) (count by (job, version) (restante_server_info{job=~"restante.*"})) > 1

@@ -24,8 +24,8 @@ fn corpus(target: &str) -> Vec<PathBuf> {
 fn goldens() -> Vec<(String, Vec<u8>)> {
     let directories = ["../crates/proto/tests/golden", "../crates/broker/tests/golden"];
     let mut found = Vec::new();
-    for file in directories.iter().flat_map(|directory| fs::read_dir(root().join(directory)).unwrap()) {
-        let path = file.unwrap().path();
+    let files = directories.iter().flat_map(|directory| fs::read_dir(root().join(directory)).unwrap());
+    for path in files.map(|file| file.unwrap().path()).filter(|path| path.extension() == Some("hex".as_ref())) {
         let stem = path.file_stem().unwrap().to_string_lossy().into_owned();
         for line in fs::read_to_string(&path).unwrap().lines().filter(|line| !line.starts_with('#')) {
             let Some((name, hex)) = line.split_once(": ") else { continue };

@@ -1,7 +1,7 @@
 //! `restante quota`: shows and changes the cluster's quotas.
 
 use clap::{Args, Subcommand};
-use restante_client::{Client, ClusterQuota, Error, ErrorCode, Overflow, Quotas};
+use restante_client::{Client, ClusterQuota, Error, Overflow, Quotas};
 
 use crate::common::confirm::{Confirm, Loss, own_or};
 use crate::common::connection::Connection;
@@ -121,16 +121,16 @@ impl Command {
         if let Self::Set { changes, confirm, .. } = self {
             let (changes, cannot) = (changes.given(), "cannot change the quotas");
             changes.iter().try_for_each(|change| change.check()).map_err(Error::Rejected).context(cannot)?;
-            let loss = async { loss(client, &changes).await.map_err(explain).context(cannot) };
+            let loss = async { loss(client, &changes).await.context(cannot) };
             confirm
                 .dropping(
                     "lowering the quota of retained topics and of drop-oldest queues and inboxes".to_owned(),
                     loss,
                 )
                 .await?;
-            client.admin().update_quotas(&changes).await.map_err(explain).context(cannot)?;
+            client.admin().update_quotas(&changes).await.context(cannot)?;
         }
-        let quotas = client.admin().quotas().await.map_err(explain).context("cannot read the quotas")?;
+        let quotas = client.admin().quotas().await.context("cannot read the quotas")?;
         output.print(&quotas, text)
     }
 }
@@ -162,17 +162,6 @@ async fn loss(client: &Client, changes: &[ClusterQuota]) -> Result<Loss, Error> 
         }
     }
     Ok(loss)
-}
-
-fn explain(error: Error) -> Failure {
-    let is_too_old = matches!(error, Error::Rejected(ErrorCode::FeatureLevel { .. } | ErrorCode::Version { .. }));
-    match Failure::from(error) {
-        failure if is_too_old => failure.hint(
-            "The feature level rises once every server has run this version without --max-feature-level; see \
-             `restante status`.",
-        ),
-        failure => failure,
-    }
 }
 
 fn text(quotas: &Quotas) -> String {

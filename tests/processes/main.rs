@@ -25,6 +25,7 @@ mod corruption;
 mod cursors;
 mod data_directory;
 mod disk_faults;
+mod divergence;
 mod failover;
 mod features;
 mod formats;

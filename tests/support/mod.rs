@@ -185,6 +185,8 @@ pub struct Cluster {
     ports: Vec<u16>,
     arguments: Vec<String>,
     environment: Vec<(String, String)>,
+    /// The token with which commands authenticate, if they do.
+    token: Option<String>,
     /// The executable of each server.
     programs: Vec<PathBuf>,
     children: Vec<Option<Child>>,
@@ -215,6 +217,7 @@ impl Cluster {
             ports: free_ports(servers),
             arguments: Vec::new(),
             environment: Vec::new(),
+            token: None,
             programs: vec![RESTANTE.into(); servers],
             children,
             spares: 0,
@@ -243,6 +246,11 @@ impl Cluster {
     /// Sets an environment variable for servers started from now on.
     pub fn set_environment(&mut self, name: &str, value: &str) {
         self.environment.push((name.to_owned(), value.to_owned()));
+    }
+
+    /// Makes the commands that run against this cluster authenticate.
+    pub fn set_token(&mut self, token: &str) {
+        self.token = Some(token.to_owned());
     }
 
     /// Chooses the executable for the next start of server `index`.
@@ -391,7 +399,13 @@ impl Cluster {
 
     /// A `restante` command configured with this cluster's servers and [`TIMEOUT`].
     pub fn restante(&self, arguments: &[&str]) -> Command {
-        let mut command = restante();
+        self.restante_at(Path::new(RESTANTE), arguments)
+    }
+
+    /// Like [`Cluster::restante`], for another build.
+    pub fn restante_at(&self, program: &Path, arguments: &[&str]) -> Command {
+        let mut command = restante_at(program);
+        command.envs(self.token.iter().map(|token| ("RESTANTE_TOKEN", token)));
         command.env("RESTANTE_SERVERS", self.addresses().join(",")).args(arguments);
         command.env("RESTANTE_TIMEOUT", format!("{}s", TIMEOUT.as_secs()));
         command

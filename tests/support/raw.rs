@@ -126,7 +126,7 @@ impl Raw {
         loop {
             if let Some(frame) = frame::split(&mut self.buffer, usize::MAX).expect("servers write whole frames") {
                 assert_eq!(frame.kind, REPLY_KIND);
-                let (reply, rest) = frame::take::<Reply>(&frame.payload).expect("servers write replies");
+                let (reply, rest) = frame::decode::<Reply>(&frame.payload).expect("servers write replies");
                 let rest = frame.payload.slice_ref(rest);
                 return Some((reply, rest));
             }

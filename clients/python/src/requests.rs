@@ -11,6 +11,7 @@ use restante_client::{
     NamespaceQuota, Overflow, OverlapPolicy, QueueOptions, QueuePage, QueueSetting, RateLimit, Recipients,
     Registration, Retention, RetrySetting, Schedule, ScheduleInfo, Start, StatusDetail, Timing, WhenFull,
 };
+use restante_proto::queue::settings::{DECLARATIONS, Kind};
 use serde::Serialize;
 
 use crate::connection::Connection;
@@ -298,19 +299,16 @@ fn rate_limit(value: &Bound<'_, PyAny>) -> PyResult<RateLimit> {
 }
 
 fn queue_setting(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Option<QueueSetting>> {
-    Ok(Some(match name {
-        "lease" => QueueSetting::LeaseMs(milliseconds(value)?),
-        "grace" => QueueSetting::GraceMs(milliseconds(value)?),
-        "ttl" => QueueSetting::TtlMs(optional(value, milliseconds)?),
-        "max_messages" => QueueSetting::MaxMessages(value.extract()?),
-        "max_bytes" => QueueSetting::MaxBytes(value.extract()?),
-        "overflow" => QueueSetting::Overflow(value.extract::<Arg<Overflow>>()?.0),
-        "paused" => QueueSetting::Paused(value.extract()?),
-        "rate_limit" => QueueSetting::RateLimit(optional(value, rate_limit)?),
-        "concurrency_limit" => QueueSetting::ConcurrencyLimit(value.extract()?),
-        "result_ttl" => QueueSetting::ResultTtlMs(optional(value, milliseconds)?),
-        "max_result_bytes" => QueueSetting::MaxResultBytes(value.extract()?),
-        _ => return Ok(retry_setting(name, value)?.map(QueueSetting::Retry)),
+    let Some(declaration) = DECLARATIONS.iter().find(|declaration| declaration.option == name) else {
+        return Ok(retry_setting(name, value)?.map(QueueSetting::Retry));
+    };
+    Ok(Some(match declaration.kind {
+        Kind::Lease(new) | Kind::Delay(new) => new(milliseconds(value)?),
+        Kind::Duration(new) => new(optional(value, milliseconds)?),
+        Kind::Count(new) | Kind::Messages(new) | Kind::Bytes(new) => new(value.extract()?),
+        Kind::Overflow(new) => new(value.extract::<Arg<Overflow>>()?.0),
+        Kind::Switch(new) => new(value.extract()?),
+        Kind::Rate(new) => new(optional(value, rate_limit)?),
     }))
 }
 

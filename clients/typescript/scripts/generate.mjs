@@ -9,7 +9,15 @@ const target = new URL("../src/generated/openapi.ts", import.meta.url);
 const { openapi, info, components } = JSON.parse(readFileSync(source, "utf8"));
 const document = { openapi, info, components: { schemas: components.schemas } };
 const types = astToString(await openapiTS(document, { defaultNonNullable: false }));
-const text = `// Generated from crates/http/openapi.json by \`npm run generate\`. Do not edit.\n\n${types}`;
+const settings = Object.keys(components.schemas.QueueSettingsRequest.properties)
+  .map((name) => `    "${name.replace(/_(.)/g, (_, letter) => letter.toUpperCase())}",\n`)
+  .join("");
+const text = `// Generated from crates/http/openapi.json by \`npm run generate\`. Do not edit.
+
+${types}/** The names of a queue's settings, as the client spells them. */
+export const QUEUE_SETTINGS = [
+${settings}];
+`;
 
 if (!process.argv.includes("--check")) {
   writeFileSync(target, text);

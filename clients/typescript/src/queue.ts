@@ -1,5 +1,6 @@
 import { type CallOptions, checkInteger, checkOptions } from "./arguments.js";
 import { NotFoundError } from "./errors.js";
+import { QUEUE_SETTINGS } from "./generated/openapi.js";
 import { type Context, Recipient } from "./handle.js";
 import { JobHandle } from "./job-handle.js";
 import { type Destination, Message } from "./message.js";
@@ -21,28 +22,8 @@ export interface RedriveOptions extends CallOptions {
 /** A redrive is answered when all messages have moved, which may take this many milliseconds. */
 const REDRIVE_MS = 600_000;
 
-/** The compiler checks that this lists exactly the settings of the OpenAPI document. */
-const SETTINGS = Object.keys({
-  leaseMs: 0,
-  graceMs: 0,
-  maxAttempts: 0,
-  backoffMs: 0,
-  maxBackoffMs: 0,
-  jitterPercent: 0,
-  deadLetterQueue: 0,
-  ttlMs: 0,
-  maxMessages: 0,
-  maxBytes: 0,
-  overflow: 0,
-  paused: 0,
-  rateLimit: 0,
-  concurrencyLimit: 0,
-  resultTtlMs: 0,
-  maxResultBytes: 0,
-} satisfies Record<keyof QueueSettings, 0>);
-
 export function encodeSettings(settings: QueueSettings): object {
-  checkOptions("a queue", settings, SETTINGS);
+  checkOptions("a queue", settings, QUEUE_SETTINGS);
   for (const [name, value] of Object.entries(settings)) {
     // JSON would turn NaN and Infinity into null, which removes a limit.
     if (typeof value === "number") checkInteger(name, value);

@@ -82,14 +82,3 @@ pub(crate) fn send_count(send: &Command<'_>) -> u32 {
         _ => 1,
     }
 }
-
-/// The producer and the first sequence of a command that sends messages, or stands for denied ones.
-pub(crate) fn first_send(command: &Command<'_>) -> Option<(ProducerId, Sequence)> {
-    match *command {
-        Command::Send { producer, sequence, .. }
-        | Command::SendBatch { producer, sequence, .. }
-        | Command::DenySends { producer, sequence, .. }
-        | Command::SendWithOptions { producer, sequence, .. } => Some((producer, sequence)),
-        _ => None,
-    }
-}

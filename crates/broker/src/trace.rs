@@ -10,7 +10,7 @@ use restante_proto::command::Command;
 use restante_proto::{Id, ProducerId, Sequence, frame};
 use restante_state::{PendingRun, check_command};
 
-use crate::message::{first_send, send_count};
+use crate::message::send_count;
 
 /// Identifies a send in log output.
 pub(crate) struct SendId(pub ProducerId, pub Sequence);
@@ -29,7 +29,7 @@ fn is_enabled() -> bool {
 /// The sends that `command` consists of, if any.
 fn sends_of(command: &Command<'_>) -> impl Iterator<Item = SendId> {
     let count = u64::from(send_count(command));
-    first_send(command).into_iter().flat_map(move |(producer, first)| {
+    command.first_send().into_iter().flat_map(move |(producer, first)| {
         (0..count).map(move |index| SendId(producer, Sequence(first.0.saturating_add(index))))
     })
 }

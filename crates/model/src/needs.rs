@@ -265,7 +265,7 @@ pub fn operation(operation: &Operation) -> Vec<Need> {
         | Operation::AssignServer { name, .. }
         | Operation::SetInbox { client: name, .. } => vec![on(Manage, Client, name)],
         Operation::DeleteObjects { .. } => vec![Need::Admin],
-        Operation::UpdateQuotas(_) | Operation::Membership(_) => vec![Need::ClusterAdmin],
+        Operation::UpdateQuotas(_) | Operation::Membership(_) | Operation::TakeDigest => vec![Need::ClusterAdmin],
         Operation::Access(change) => vec![access_change(change)],
     }
 }

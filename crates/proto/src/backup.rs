@@ -51,7 +51,7 @@ pub struct Header {
     pub utc: Timestamp,
     /// Creation time by the server's clock, in Unix milliseconds. Informational.
     pub created_unix_ms: u64,
-    /// The version of the record encoding.
+    /// The highest version that its records may have.
     pub records_version: u32,
     /// The Restante version that wrote the backup. Informational.
     pub software: String,

@@ -1,10 +1,11 @@
 //! Requests and replies between a client and a server. Commands are in [`super::command`].
 //!
 //! A connection starts with [`super::CLIENT_MAGIC`] and a [`Request::Hello`], which the server answers with
-//! [`Reply::Welcome`] or [`Reply::Rejected`]. The order of enum variants is part of the format: only append.
+//! [`Reply::Welcome`] or [`Reply::Rejected`]. [`super::release`] says how to add to these types. A new request starts with its
+//! request id.
 //!
-//! A client ignores a reply that it does not know, and treats an unknown error code as a rejection. Any other new reply
-//! needs a new protocol version. See [`Reply::decode`].
+//! A server sends a client only the fields and variants of its protocol version; see [`super::mismatch`]. The exception is an
+//! error code, which a client that does not know it treats as a rejection; see [`Reply::decode`].
 
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +24,7 @@ use super::types::{
     ClusterId, ConsumerId, Epoch, ErrorCode, Id, MessageId, Name, Offset, ProducerId, RegistrationId, RequestId,
     SendAck, SendOutcome, Sequence, ServerAddress, Tag, Time,
 };
-use super::version::{VersionRange, has_variant};
+use super::version::{VersionRange, variant_name};
 
 /// Frame kind of a [`Request`]. Commands use [`super::command::KIND`].
 pub const REQUEST_KIND: u8 = 2;
@@ -125,29 +126,25 @@ pub enum Request {
     Cluster {
         /// Identifies the request.
         request_id: RequestId,
-        /// Include the digest of each server's state, for which each reads its whole state.
+        /// Compare the digests of the servers' states at one log index, for which each reads its whole state.
         digest: bool,
     },
 }
 
 impl Request {
-    /// The oldest client protocol version that has this request. A server of an earlier one cannot decode it, so a
-    /// client must not send it there.
-    pub fn min_version(&self) -> u16 {
-        match self {
-            Self::Query { query, .. } => query.min_version(),
-            Self::Cluster { .. }
-            | Self::Hello { .. }
-            | Self::Ping(_)
-            | Self::Status { .. }
-            | Self::Goodbye
-            | Self::ChangeMembership { .. }
-            | Self::TransferLeadership { .. }
-            | Self::Backup { .. }
-            | Self::ReadBackup { .. }
-            | Self::Flush
-            | Self::SetPassword { .. }
-            | Self::CreateToken { .. } => 7,
+    /// The id that matches the request to its reply, if it has one.
+    pub fn request_id(&self) -> Option<RequestId> {
+        match *self {
+            Self::Status { request_id, .. }
+            | Self::ChangeMembership { request_id, .. }
+            | Self::TransferLeadership { request_id, .. }
+            | Self::Backup { request_id }
+            | Self::ReadBackup { request_id, .. }
+            | Self::Query { request_id, .. }
+            | Self::SetPassword { request_id, .. }
+            | Self::CreateToken { request_id, .. }
+            | Self::Cluster { request_id, .. } => Some(request_id),
+            Self::Hello { .. } | Self::Ping(_) | Self::Goodbye | Self::Flush => None,
         }
     }
 }
@@ -381,18 +378,52 @@ pub enum Reply {
 }
 
 impl Reply {
+    /// The id of the request that this answers, if it answers one.
+    pub fn request_id(&self) -> Option<RequestId> {
+        match *self {
+            Self::Attached { request_id, .. }
+            | Self::Detached { request_id }
+            | Self::Status { request_id, .. }
+            | Self::Done { request_id }
+            | Self::BackupStarted { request_id }
+            | Self::BackupPart { request_id, .. }
+            | Self::Operated { request_id, .. }
+            | Self::Answer { request_id, .. }
+            | Self::Settled { request_id, .. }
+            | Self::Cluster { request_id, .. }
+            | Self::SessionUpdated { request_id, .. } => Some(request_id),
+            Self::Rejected { request_id, .. } => request_id,
+            Self::Welcome { .. }
+            | Self::Pong(_)
+            | Self::PublishAcks { .. }
+            | Self::SendFailed { .. }
+            | Self::Deliver { .. }
+            | Self::Acked { .. }
+            | Self::Fenced { .. }
+            | Self::Redirect { .. }
+            | Self::Servers { .. }
+            | Self::DeliveryReceipt { .. }
+            | Self::Withdrawn { .. }
+            | Self::Leased { .. }
+            | Self::LeasesExpired { .. }
+            | Self::ConsumerDetached(_)
+            | Self::SendDenied { .. }
+            | Self::AckDenied { .. } => None,
+        }
+    }
+
     /// Decodes a reply and returns it with the bytes that follow, or `None` for a reply that only newer versions know.
     /// An error code that only newer versions know becomes [`ErrorCode::Unrecognized`].
     ///
     /// # Errors
     /// The postcard error if the reply is malformed.
     pub fn decode(payload: &[u8]) -> Result<Option<(Self, &[u8])>, postcard::Error> {
-        let error = match frame::take(payload) {
+        let error = match frame::decode(payload) {
             Ok(decoded) => return Ok(Some(decoded)),
             Err(error) => error,
         };
         let (variant, _) = frame::take::<u32>(payload)?;
-        if !has_variant::<Self>(variant) {
+        if variant_name::<Self>(variant).is_none() {
             return Ok(None);
         }
         Self::with_unknown_code(payload).map(|reply| Some((reply, &[][..]))).ok_or(error)
@@ -405,7 +436,7 @@ impl Reply {
         const REJECTED: u32 = 13;
         const REDIRECT: u32 = 14;
         const UNAVAILABLE: u32 = 5;
-        let unknown = |code| (!has_variant::<ErrorCode>(code)).then_some(ErrorCode::Unrecognized { code });
+        let unknown = |code| variant_name::<ErrorCode>(code).is_none().then_some(ErrorCode::Unrecognized { code });
         match frame::take::<u32>(payload).ok()? {
             (REJECTED, fields) => {
                 let ((request_id, code), _) = frame::take(fields).ok()?;

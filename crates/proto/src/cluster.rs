@@ -1,12 +1,14 @@
 //! The view of a whole cluster that one server assembles from the reports of all: the reply to
 //! [`Request::Cluster`](super::client::Request::Cluster).
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
 pub use super::impairment::{Impairment, Impairments};
+use super::release::v0_3;
 use super::status::{DiskStatus, MemoryStatus, Status};
 use super::time::Timestamp;
 use super::types::{ClusterId, InboxQuota, Name, ReplicaId};
@@ -96,6 +98,39 @@ impl ClusterView {
     /// Returns the server with this name.
     pub fn server(&self, name: &str) -> Option<&ServerView> {
         self.servers.iter().find(|server| server.name.as_str() == name)
+    }
+
+    /// The name, the applied index and the digest of each server that has reported one. A halted server is left out,
+    /// because it counts entries as applied that it has skipped.
+    pub fn digests(&self) -> impl Iterator<Item = (&Name, u64, u64)> {
+        self.servers.iter().filter(|server| !server.impairments.contains(&Impairment::Halted)).filter_map(|server| {
+            let details = server.details.as_ref()?;
+            Some((&server.name, details.applied_index, details.digest?))
+        })
+    }
+
+    /// For a view with digests: names the running servers that could not be compared with the others, if there are any.
+    pub fn uncompared_digests(&self) -> Option<Problem> {
+        let running = Vec::from_iter(self.servers.iter().filter(|it| it.details.is_some()).map(|it| it.name.as_str()));
+        let compared = self.comparable_digests().map(|(_, servers)| servers).filter(|servers| servers.len() > 1);
+        let is_compared = |server: &&str| compared.iter().flatten().any(|(name, _)| name.as_str() == *server);
+        let others = Vec::from_iter(running.iter().copied().filter(|server| !is_compared(server))).join(", ");
+        let action = "Repeat it while the cluster is idle. Under traffic it needs feature level 3, servers that have caught up, \
+                      and fewer than about 100,000 clients, queues and other objects.";
+        (running.len() > 1 && !others.is_empty()).then(|| Problem {
+            severity: Severity::Warning,
+            code: "digests_not_compared".to_owned(),
+            server: None,
+            message: format!("the digests of {others} could not be compared: they are not at one log index"),
+            action: action.to_owned(),
+        })
+    }
+
+    /// The log index at which the most servers have reported a digest, and those servers with their digests.
+    pub fn comparable_digests(&self) -> Option<(u64, Vec<(&Name, u64)>)> {
+        let mut by_index = BTreeMap::<u64, Vec<_>>::new();
+        self.digests().for_each(|(name, index, digest)| by_index.entry(index).or_default().push((name, digest)));
+        by_index.into_iter().max_by_key(|(_, servers)| servers.len())
     }
 
     /// Whether `server` has no vote, and will get one once it has caught up because the cluster has too few voters.
@@ -337,6 +372,9 @@ pub struct ServerDetails {
     pub memory: Option<MemoryStatus>,
     /// Its disk, if it could be inspected.
     pub disk: Option<DiskStatus>,
+    /// See [`Report::verified_index`].
+    #[serde(default, with = "v0_3")]
+    pub verified_index: Option<u64>,
 }
 
 /// One server's contribution to a [`ClusterView`]: the payload of [`REPORT_REPLY`](super::peer::REPORT_REPLY).
@@ -360,13 +398,18 @@ pub struct Report {
     pub peers: Vec<PeerRecord>,
     /// Its most recent events, oldest first.
     pub events: Vec<ClusterEvent>,
+    /// The last log index at which a majority of the voters had the same effect hash as this server. `None` until the first
+    /// comparison since its start, and below feature level 3.
+    #[serde(default, with = "v0_3")]
+    pub verified_index: Option<u64>,
 }
 
 impl Report {
     /// The report of a server that has just started, without totals, problems, peers or events.
     pub fn new(status: Status, version: &str, state: ServerState) -> Self {
-        let (totals, object_store, problems, peers, events) = Default::default();
-        Self { status, version: version.to_owned(), uptime_ms: 0, state, totals, object_store, problems, peers, events }
+        let (uptime_ms, totals, object_store, problems, peers, events, verified_index) = Default::default();
+        let version = version.to_owned();
+        Self { status, version, uptime_ms, state, totals, object_store, problems, peers, events, verified_index }
     }
 }
 

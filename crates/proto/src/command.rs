@@ -3,8 +3,8 @@
 //! A command is a frame of kind [`KIND`] that holds the postcard encoding of a [`Command`]. For sends, the raw message
 //! contents follow. These bytes travel unchanged from the client to every server's log.
 //!
-//! The order of enum variants is part of the format: only append, and give a new command a new
-//! [`FeatureLevel`].
+//! The order of enum variants is part of the format. [`crate::release`] says how to add to it. A new command that a client may
+//! send starts with its request id.
 
 use std::borrow::Cow;
 
@@ -17,6 +17,7 @@ use super::consumer::{Attach, ConsumerLabel, ConsumerSource, Link};
 use super::frame;
 use super::operation::Operation;
 use super::queue::{PrefetchChange, Settlement, Tags};
+use super::release::{Release, split_marker};
 use super::retention::TieredObject;
 use super::run::{SendGroup, deserialize_groups};
 use super::schedule::ScheduleStep;
@@ -269,33 +270,28 @@ impl<'a> Command<'a> {
 
     /// The feature level that the cluster must have reached before this command may enter its log.
     pub fn feature_level(&self) -> FeatureLevel {
-        match self {
+        let uses_sessions = match self {
             Command::Attach(Attach { source: ConsumerSource::Session { .. }, .. }) | Command::UpdateSession { .. } => {
-                FeatureLevel::SESSIONS
+                true
             }
-            Command::SendWithOptions { options, .. } if options.uses_sessions() => FeatureLevel::SESSIONS,
-            Command::Send { .. }
-            | Command::Ack { .. }
-            | Command::Confirm { .. }
-            | Command::Attach(_)
-            | Command::Detach { .. }
-            | Command::Join { .. }
-            | Command::Tick
-            | Command::ConsumerLost { .. }
-            | Command::ReassignClients { .. }
-            | Command::SendWithOptions { .. }
-            | Command::CollectReceipts { .. }
-            | Command::SendBatch { .. }
-            | Command::DeclareFeatureLevel { .. }
-            | Command::DeclareZone { .. }
-            | Command::Operate { .. }
-            | Command::Receive { .. }
-            | Command::Settle { .. }
-            | Command::ActAs(_)
-            | Command::DenySends { .. }
-            | Command::AdvanceSchedule(_)
-            | Command::TierMessages { .. }
-            | Command::RaiseFeatureLevel { .. } => FeatureLevel::INITIAL,
+            Command::SendWithOptions { options, .. } => options.uses_sessions(),
+            _ => false,
+        };
+        Release::of(self).feature_level().max(if uses_sessions {
+            FeatureLevel::SESSIONS
+        } else {
+            FeatureLevel::INITIAL
+        })
+    }
+
+    /// The producer and the first sequence of a command that consumes sequences.
+    pub fn first_send(&self) -> Option<(ProducerId, Sequence)> {
+        match *self {
+            Command::Send { producer, sequence, .. }
+            | Command::SendBatch { producer, sequence, .. }
+            | Command::DenySends { producer, sequence, .. }
+            | Command::SendWithOptions { producer, sequence, .. } => Some((producer, sequence)),
+            _ => None,
         }
     }
 
@@ -319,8 +315,21 @@ impl<'a> Command<'a> {
     /// # Errors
     /// The postcard error if the command is malformed.
     pub fn decode(payload: &'a Bytes) -> Result<(Command<'a>, Bytes), postcard::Error> {
-        let (command, rest) = frame::take::<Command<'a>>(payload)?;
+        let (command, rest) = Self::take(payload)?;
         Ok((command, payload.slice(payload.len() - rest.len()..)))
+    }
+
+    /// Like [`Self::decode`], with the content as a slice.
+    ///
+    /// # Errors
+    /// The postcard error if the command is malformed. That includes a newer layout than it needs: its bytes enter the log
+    /// unchanged, so every build that supports its [feature level](Self::feature_level) must be able to decode them.
+    pub fn take(payload: &'a [u8]) -> Result<(Command<'a>, &'a [u8]), postcard::Error> {
+        let (command, content) = frame::decode::<Self>(payload)?;
+        match split_marker(payload).0 {
+            Some(layout) if layout == Release::V0_2 || layout <= Release::of(&command) => Ok((command, content)),
+            _ => Err(postcard::Error::DeserializeBadEncoding),
+        }
     }
 
     /// The request id that matches the command to its reply, if it has one.

@@ -4,6 +4,8 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use crate::release::{self, Release};
+
 /// Size of the length and kind fields, in bytes.
 pub const HEADER_BYTES: usize = 5;
 
@@ -89,15 +91,30 @@ pub fn put<H: serde::Serialize + ?Sized>(buffer: &mut BytesMut, kind: u8, header
 
 /// Appends a frame without its body, which is `body` bytes long. The caller must write the body next.
 pub fn put_head<H: serde::Serialize + ?Sized>(buffer: &mut BytesMut, kind: u8, header: &H, body: usize) {
+    put_head_for(Release::NEWEST, buffer, kind, header, body);
+}
+
+/// Like [`put_head`], without the fields that `reader` does not know.
+pub fn put_head_for<H: serde::Serialize + ?Sized>(
+    reader: Release,
+    buffer: &mut BytesMut,
+    kind: u8,
+    header: &H,
+    body: usize,
+) {
     let start = buffer.len();
     buffer.extend_from_slice(&[0, 0, 0, 0, kind]);
-    put_postcard(buffer, header);
+    release::put_for(reader, buffer, |buffer| put_unmarked(buffer, header));
     let length = (buffer.len() - start - 4 + body) as u32;
     buffer[start..start + 4].copy_from_slice(&length.to_le_bytes());
 }
 
-/// Appends the postcard encoding of `value`.
+/// Appends the postcard encoding of `value`, in the oldest [layout](release) that keeps all of it.
 pub fn put_postcard<T: serde::Serialize + ?Sized>(buffer: &mut BytesMut, value: &T) {
+    release::put_for(Release::NEWEST, buffer, |buffer| put_unmarked(buffer, value));
+}
+
+fn put_unmarked<T: serde::Serialize + ?Sized>(buffer: &mut BytesMut, value: &T) {
     struct Sink<'a>(&'a mut BytesMut);
     impl postcard::ser_flavors::Flavor for Sink<'_> {
         type Output = ();
@@ -131,7 +148,18 @@ pub fn encode<T: serde::Serialize + ?Sized>(value: &T) -> Bytes {
     bytes.freeze()
 }
 
-/// Decodes the postcard header at the start of `payload` and returns it with the remaining bytes.
+/// Decodes the header at the start of `payload` in the [layout](release) that it is marked with, and returns it with the
+/// remaining bytes.
+///
+/// # Errors
+/// The postcard error if the header is malformed, or has a variant or a layout that this build does not know.
+#[inline]
+pub fn decode<'a, H: serde::Deserialize<'a>>(payload: &'a [u8]) -> Result<(H, &'a [u8]), postcard::Error> {
+    let (layout, encoding) = release::split_marker(payload);
+    release::with_layout(layout.ok_or(postcard::Error::DeserializeBadEncoding)?, || take(encoding)).0
+}
+
+/// Like [`decode`], for what has only one layout, such as the content of a message.
 ///
 /// # Errors
 /// The postcard error if the header is malformed.

@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use super::impairment::{Impairment, Impairments};
+use super::release::v0_3;
 use super::types::{ReplicaId, ServerAddress};
 
 /// Why a server cannot use its leader.
@@ -114,4 +115,16 @@ pub struct StatusFrame {
     /// A third server that the sender hears and the receiver does not reach. Two servers that have both moved find each
     /// other in this way.
     pub referral: Option<ServerAddress>,
+    /// Compares the effect hashes of the two servers.
+    #[serde(default, with = "v0_3")]
+    pub hashes: HashExchange,
+}
+
+/// A step in the comparison of two servers' effect hashes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HashExchange {
+    /// The log index at which the sender wants to know the receiver's hash.
+    pub question: Option<u64>,
+    /// The index that the receiver has last asked about, and the sender's hash there. `None` if the sender does not have it.
+    pub answer: Option<(u64, u64)>,
 }

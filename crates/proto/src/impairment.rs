@@ -40,7 +40,7 @@ pub enum Impairment {
     NoLeader,
     /// A write to its WAL has been pending for the disk stall timeout.
     DiskStalled,
-    /// Its data is so damaged that it applies no entries.
+    /// Its data is so damaged that it applies no entries, or its state has diverged from that of a majority.
     Halted,
     /// It is shutting down.
     Stopping,
@@ -56,7 +56,8 @@ impl fmt::Display for Impairment {
         f.write_str(match self {
             Self::Drained => "it is drained",
             Self::Removed => "it was removed",
-            Self::Damaged | Self::Halted => "its data is damaged",
+            Self::Damaged => "its data is damaged",
+            Self::Halted => "its data is damaged or has diverged",
             Self::DiskFull => "its disk is full",
             Self::Deposed => "it recently failed as the leader",
             Self::PoorLinkToLeader => "large packets or new connections are lost between it and the leader",

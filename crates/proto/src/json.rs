@@ -7,7 +7,6 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::Timestamp;
 use crate::query::{Rates, Stats};
-use crate::queue::{QueueSettings, RetryPolicy};
 
 /// Implements the serde traits for a struct as if the fields of its member `$member` were its own.
 macro_rules! flatten {
@@ -39,12 +38,6 @@ macro_rules! flatten {
 flatten!(Stats {
     ready in_flight blocked retrying delayed bytes oldest_age_ms consumers pollers counters
     [rates: Rates { received_per_minute acked_per_minute }]
-});
-
-flatten!(QueueSettings {
-    lease_ms grace_ms
-    [retry: RetryPolicy { max_attempts backoff_ms max_backoff_ms jitter_percent dead_letter_queue }]
-    ttl_ms max_messages max_bytes overflow paused rate_limit concurrency_limit result_ttl_ms max_result_bytes
 });
 
 /// A [`Timestamp`] that JSON has in RFC 3339.

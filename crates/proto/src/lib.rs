@@ -22,6 +22,7 @@
 //! * [`limits`]: protocol limits and the defaults of quotas and settings.
 //! * [`records`]: changes to a checkpoint, and the chunks in which snapshots carry its records.
 //! * [`backup`]: the backup file format.
+//! * [`release`] and [`mismatch`]: how all of these grow, and what happens when only one side knows something.
 //!
 //! A type that derives `ToSchema` under the feature `openapi` is also served as JSON by `/v1` and the CLI. Its field
 //! names are part of that API, and its doc comments become descriptions in the OpenAPI document, so they have no links.
@@ -43,6 +44,7 @@ pub mod internal;
 pub mod job;
 mod json;
 pub mod limits;
+pub mod mismatch;
 pub mod mqtt_topic;
 pub mod operation;
 pub mod overview;
@@ -52,6 +54,7 @@ pub mod query;
 pub mod queue;
 pub mod quota;
 pub mod records;
+pub mod release;
 pub mod retention;
 pub mod run;
 #[doc(hidden)]
@@ -66,6 +69,7 @@ pub mod types;
 pub mod usage;
 mod version;
 
+pub use release::Release;
 pub use time::{BadTimestamp, Stamp, Timestamp};
 pub use types::*;
 pub use version::{CLIENT_VERSIONS, FeatureLevel, PEER_VERSIONS, VersionRange};

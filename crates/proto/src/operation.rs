@@ -281,6 +281,9 @@ pub enum Operation {
         /// The schedule's name.
         name: Name,
     },
+    /// Changes nothing, and makes every server compute the digest of its state after this log entry, so that they can be
+    /// compared under traffic. Returns [`Outcome::DigestTaken`].
+    TakeDigest,
 }
 
 /// A change to the cluster's servers.
@@ -367,6 +370,11 @@ pub enum Outcome {
     },
     /// The message with this id is stored.
     Sent(MessageId),
+    /// The servers compute their digests.
+    DigestTaken {
+        /// The log index at which they do.
+        index: u64,
+    },
 }
 
 /// How a server admits an operation while sends wait under backpressure.
@@ -395,20 +403,9 @@ impl Operation {
         match self {
             Self::CreateQueue { queue, settings } | Self::UpdateQueue { queue, settings } => {
                 checker.require(manage_queue(queue))?;
-                settings.iter().try_for_each(|setting| match setting {
-                    QueueSetting::Retry(setting) => check_retry_setting(checker, (Kind::Queue, queue), setting),
-                    QueueSetting::LeaseMs(_)
-                    | QueueSetting::GraceMs(_)
-                    | QueueSetting::TtlMs(_)
-                    | QueueSetting::MaxMessages(_)
-                    | QueueSetting::MaxBytes(_)
-                    | QueueSetting::Overflow(_)
-                    | QueueSetting::Paused(_)
-                    | QueueSetting::RateLimit(_)
-                    | QueueSetting::ConcurrencyLimit(_)
-                    | QueueSetting::ResultTtlMs(_)
-                    | QueueSetting::MaxResultBytes(_) => Ok(()),
-                })
+                // No other kind of setting can name anything.
+                let mut retry = settings.iter().filter_map(QueueSetting::as_retry);
+                retry.try_for_each(|setting| check_retry_setting(checker, (Kind::Queue, queue), setting))
             }
             Self::UpdateInboxRetry { client, settings } => {
                 checker.require(Need::On(Action::Manage, Kind::Client, client))?;
@@ -458,7 +455,7 @@ impl Operation {
             | Self::AssignServer { name, .. }
             | Self::EndSession { client: name }
             | Self::SetInbox { client: name, .. } => checker.require(Need::On(Action::Manage, Kind::Client, name)),
-            Self::UpdateQuotas(_) | Self::Membership(_) => checker.require(Need::ClusterAdmin),
+            Self::UpdateQuotas(_) | Self::Membership(_) | Self::TakeDigest => checker.require(Need::ClusterAdmin),
             Self::Access(change) => check_access_change(checker, change),
         }
     }
@@ -566,6 +563,7 @@ impl Operation {
             | Self::CloseProducer { .. }
             | Self::CommitCursor { .. }
             | Self::ReadClock
+            | Self::TakeDigest
             | Self::Access(AccessChange::InstallAdminToken { .. }) => false,
             _ => true,
         }

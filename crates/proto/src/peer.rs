@@ -1,13 +1,14 @@
 //! Frames between servers. Raft's own messages are defined by the broker.
 //!
 //! A connection starts with [`super::PEER_MAGIC`] and a [`Hello`], answered by a [`HelloReply`]. Each connection has a
-//! single [`Purpose`], so a snapshot transfer cannot delay other traffic. The order of enum variants is part of the
-//! format: only append.
+//! single [`Purpose`], so a snapshot transfer cannot delay other traffic. [`super::release`] says how to add to these
+//! types.
 
 use serde::{Deserialize, Serialize};
 
 use super::cluster::VoterCount;
 use super::consumer::ConsumerLabel;
+use super::release::v0_3;
 use super::time::Timestamp;
 use super::types::{ClusterId, ErrorCode, Id, Name, Quotas, ReplicaId, RequestId, ServerAddress, ShardId};
 use super::version::{FeatureLevel, VersionRange};
@@ -70,7 +71,7 @@ pub const READ_INDEX_REPLY: u8 = 50;
 pub const HISTORY: u8 = 60;
 /// Frame kind of a [`HistoryReply`](crate::history::HistoryReply).
 pub const HISTORY_REPLY: u8 = 61;
-/// Frame kind of a request for a report, on a [`Purpose::Bootstrap`] connection. Holds whether to include the digest.
+/// Frame kind of a [`ReportRequest`], on a [`Purpose::Bootstrap`] connection.
 pub const REPORT: u8 = 51;
 /// Frame kind of the reply to [`REPORT`]: a [`super::cluster::Report`].
 pub const REPORT_REPLY: u8 = 52;
@@ -86,6 +87,17 @@ pub const FINISH_INPUT_REPLY: u8 = 63;
 /// Frame kind of a list of [`PollerReport`]s, which replaces the sender's previous list, and of its empty reply. Any server
 /// accepts it on a [`Purpose::LeaderRequest`] connection.
 pub const POLLERS: u8 = 55;
+
+/// Asks a server for its [`Report`](super::cluster::Report).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportRequest {
+    /// Whether to include the digest of its state.
+    pub digest: bool,
+    /// The index of a [`TakeDigest`](super::operation::Operation::TakeDigest) whose digest is wanted. Without that digest, the
+    /// server reports its current one.
+    #[serde(default, with = "v0_3")]
+    pub taken_at: Option<u64>,
+}
 
 /// A worker that has recently polled a queue at the server that reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

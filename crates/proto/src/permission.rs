@@ -15,13 +15,13 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::auth::{Actor, Subject, TokenId};
 use crate::internal::escape_segment;
 use crate::mqtt_topic::bridge_of;
 use crate::queue::kept_prefix;
+use crate::release::Release;
 use crate::session::{group_filter, plain_filters};
 use crate::sharing::{Address, WhenFull};
 use crate::topic;
@@ -229,15 +229,32 @@ fn parse_rule(text: &str) -> Result<Rule, &'static str> {
     })
 }
 
+impl Permission {
+    /// The release that added its words. The schema tests cannot see into the text, so this match has no wildcard.
+    fn since(&self) -> Release {
+        use Action::{Consume, Manage, Monitor, Publish, Send, Subscribe};
+        match self {
+            Self::Admin
+            | Self::MonitorCluster
+            | Self::Rule(Rule {
+                action: Send | Publish | Consume | Subscribe | Manage | Monitor,
+                kind: Kind::Client | Kind::Queue | Kind::Topic,
+                pattern: _,
+                is_prefix: _,
+            }) => Release::V0_2,
+        }
+    }
+}
+
 impl Serialize for Permission {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&self.to_string())
+        serializer.serialize_newtype_struct(self.since().label(), &self.to_string())
     }
 }
 
 impl<'de> Deserialize<'de> for Permission {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
+        String::deserialize(deserializer)?.parse().map_err(crate::release::invalid)
     }
 }
 

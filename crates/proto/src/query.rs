@@ -209,45 +209,6 @@ pub enum Query {
     Schedule(Name),
 }
 
-impl Query {
-    /// The oldest client protocol version that has this query and its answer.
-    pub fn min_version(&self) -> u16 {
-        match self {
-            Self::Queues { .. }
-            | Self::Queue(_)
-            | Self::Consumers { .. }
-            | Self::Peek { .. }
-            | Self::Inbox(_)
-            | Self::Topic(_)
-            | Self::Subscriptions { .. }
-            | Self::Read { .. }
-            | Self::Cursors { .. }
-            | Self::Cursor { .. }
-            | Self::Scheduled { .. }
-            | Self::Clients { .. }
-            | Self::Topics { .. }
-            | Self::Subscribers { .. }
-            | Self::Backlog { .. }
-            | Self::Retained { .. }
-            | Self::Presence { .. }
-            | Self::Totals
-            | Self::Access(_)
-            | Self::Usage(_)
-            | Self::NamespaceStatus
-            | Self::Sessions { .. }
-            | Self::LastValues { .. }
-            | Self::LastValue(_)
-            | Self::Job { .. }
-            | Self::LastWithKey { .. }
-            | Self::Schedules { .. }
-            | Self::Schedule(_)
-            | Self::Overview(_)
-            | Self::History { .. }
-            | Self::Quotas => 7,
-        }
-    }
-}
-
 /// The answer to a [`Query`]. Messages, if it has any, accompany it as a list of runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {

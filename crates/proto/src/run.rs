@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use serde::de::{self, SeqAccess, Visitor};
+use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::command::Command;
@@ -58,7 +58,7 @@ pub(crate) fn deserialize_groups<'de: 'a, 'a, D: Deserializer<'de>>(input: D) ->
             let mut groups = Vec::with_capacity(items.size_hint().unwrap_or(0).min(limits::RUN_MESSAGES_MAX));
             while let Some(group) = items.next_element()? {
                 if groups.len() == limits::RUN_MESSAGES_MAX {
-                    return Err(de::Error::invalid_length(groups.len() + 1, &self));
+                    return Err(crate::release::invalid("the run has too many groups"));
                 }
                 groups.push(group);
             }

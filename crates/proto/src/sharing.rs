@@ -344,7 +344,7 @@ impl<'de> Deserialize<'de> for SendOptions {
                     || (flags & DELAY_FLAG > 0) != (delay_ms > 0)
                     || (flags & PRIORITY_FLAG > 0) != (priority > 0)
                 {
-                    return Err(de::Error::custom("invalid send option flags"));
+                    return Err(crate::release::invalid("invalid send option flags"));
                 }
                 let (receipt, mandatory) = (flags & RECEIPT_FLAG > 0, flags & MANDATORY_FLAG > 0);
                 Ok(SendOptions {

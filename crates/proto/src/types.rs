@@ -5,7 +5,6 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::auth::AuthFailure;
@@ -205,7 +204,7 @@ impl std::str::FromStr for Name {
 impl<'de> Deserialize<'de> for Name {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = <&str>::deserialize(deserializer)?;
-        Self::of_any_kind(text).map_err(D::Error::custom)
+        Self::of_any_kind(text).map_err(crate::release::invalid)
     }
 }
 

@@ -10,10 +10,14 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::release::Release;
+
 /// The versions of the client protocol that this build supports.
-pub const CLIENT_VERSIONS: VersionRange = VersionRange { min: 13, max: 13 };
+pub const CLIENT_VERSIONS: VersionRange =
+    VersionRange { min: Release::V0_2.client_version(), max: Release::NEWEST.client_version() };
 /// The versions of the peer protocol that this build supports.
-pub const PEER_VERSIONS: VersionRange = VersionRange { min: 14, max: 14 };
+pub const PEER_VERSIONS: VersionRange =
+    VersionRange { min: Release::V0_2.peer_version(), max: Release::NEWEST.peer_version() };
 
 /// An inclusive range of protocol versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,10 +51,12 @@ pub struct FeatureLevel(pub u16);
 impl FeatureLevel {
     /// The first level, which every build supports.
     pub const INITIAL: Self = Self(1);
-    /// Adds [sessions](crate::session) and the last values of topics.
+    /// Adds [sessions](crate::session) and the last values of topics. It is the highest level of 0.2.
     pub const SESSIONS: Self = Self(2);
+    /// Adds all that [`Release::V0_3`] changes.
+    pub const V0_3: Self = Self(3);
     /// The highest level that this build supports.
-    pub const SUPPORTED: Self = Self(2);
+    pub const SUPPORTED: Self = Release::NEWEST.feature_level();
 }
 
 impl Default for FeatureLevel {
@@ -65,15 +71,15 @@ impl fmt::Display for FeatureLevel {
     }
 }
 
-/// Whether the enum `T` has a variant with this index on the wire. It tells a newer sender from a faulty one.
-pub(crate) fn has_variant<'de, T: Deserialize<'de>>(index: u32) -> bool {
+/// The name of the variant of the enum `T` that has this index on the wire, if this build knows one.
+pub(crate) fn variant_name<'de, T: Deserialize<'de>>(index: u32) -> Option<&'static str> {
     use serde::de::value::Error;
     use serde::de::{Error as _, Visitor};
 
-    /// Records the number of variants that a derived `Deserialize` announces.
-    struct CountVariants<'a>(&'a mut usize);
+    /// Records the variants that a derived `Deserialize` announces.
+    struct ListVariants<'a>(&'a mut &'static [&'static str]);
 
-    impl<'de> serde::Deserializer<'de> for CountVariants<'_> {
+    impl<'de> serde::Deserializer<'de> for ListVariants<'_> {
         type Error = Error;
 
         fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
@@ -86,7 +92,7 @@ pub(crate) fn has_variant<'de, T: Deserialize<'de>>(index: u32) -> bool {
             variants: &'static [&'static str],
             visitor: V,
         ) -> Result<V::Value, Error> {
-            *self.0 = variants.len();
+            *self.0 = variants;
             self.deserialize_any(visitor)
         }
 
@@ -96,9 +102,9 @@ pub(crate) fn has_variant<'de, T: Deserialize<'de>>(index: u32) -> bool {
         }
     }
 
-    let mut count = 0;
-    let _ = T::deserialize(CountVariants(&mut count));
-    (index as usize) < count
+    let mut variants = &[][..];
+    let _ = T::deserialize(ListVariants(&mut variants));
+    variants.get(index as usize).copied()
 }
 
 #[cfg(test)]

@@ -71,6 +71,8 @@ pub enum Event {
     ScrubFinished { bytes: u64 },
     /// A running server found damaged data.
     DamageFound { reason: String },
+    /// The server's effect hash differs from that of another.
+    StatesDiffer { reason: String },
     /// A server that kept running with damaged data decided that the cluster can spare it.
     QuarantineDecided,
     /// A server is quarantining its data and has no replica id until it rejoins.
@@ -177,6 +179,10 @@ pub struct ServerSet {
     pub zones: std::collections::BTreeMap<String, String>,
     /// The listed servers that are drained.
     pub drained: Vec<String>,
+    /// The cluster's feature level.
+    pub feature_level: u16,
+    /// The highest feature level that all listed servers have declared.
+    pub common_level: u16,
 }
 
 /// An applied entry and its results.
@@ -273,6 +279,7 @@ impl Event {
             Self::DiskStall { .. } => "disk_stall",
             Self::ScrubFinished { .. } => "scrub",
             Self::DamageFound { .. } => "damage",
+            Self::StatesDiffer { .. } => "states_differ",
             Self::QuarantineDecided => "quarantine.decided",
             Self::Quarantining { .. } => "quarantine",
             Self::ConnectionAccepted { .. } => "connection.accepted",
@@ -326,7 +333,9 @@ impl fmt::Display for Event {
             Self::ReadBarrierStarted { id } | Self::ReadBarrierPassed { id } => write!(f, "id={id}"),
             Self::DiskStall { stalled } => write!(f, "stalled={stalled}"),
             Self::ScrubFinished { bytes } => write!(f, "bytes={bytes}"),
-            Self::DamageFound { reason } | Self::Quarantining { reason } => f.write_str(reason),
+            Self::DamageFound { reason } | Self::StatesDiffer { reason } | Self::Quarantining { reason } => {
+                f.write_str(reason)
+            }
             Self::QuarantineDecided => Ok(()),
             Self::ConnectionAccepted { counted } => write!(f, "counted={counted}"),
             Self::ConnectionClosed { connections, http, push, body_bytes } => {

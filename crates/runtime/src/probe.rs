@@ -229,4 +229,10 @@ probes! {
     BackupSnapshotExpired,
     /// The leader deleted a snapshot that an earlier leader had not finished.
     BackupSnapshotAbandoned,
+    /// The cluster's feature level rose.
+    FeatureLevelRaised,
+    /// A command was rejected because the cluster's feature level is too low for it.
+    CommandAboveFeatureLevel,
+    /// A majority of the voters had the same effect hash as a server.
+    EffectHashVerified,
 }

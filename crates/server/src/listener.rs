@@ -130,7 +130,7 @@ impl Accepted {
     ) -> io::Result<Option<BoxFuture<'a, ()>>> {
         let Connection { reader, writer, peer, tls } = connection;
         let mut reader = FrameReader::new(reader, limits::CLIENT_FRAME_BYTES_MAX);
-        let mut writer = FrameWriter(writer);
+        let mut writer = FrameWriter::new(writer);
         let over_limit = self.permit.is_over_limit();
         let timeout = if over_limit && tls.is_none() { DETECT_TIMEOUT / 10 } else { DETECT_TIMEOUT };
         let Ok(first) = runtime::timeout(timeout, reader.magic::<4>()).await else { return Ok(None) };
@@ -167,7 +167,7 @@ impl Accepted {
                     self.rejections.record(&peer, "a PROXY protocol header, but not from one of --trusted-proxies");
                     return Ok(None);
                 }
-                let connection = Connection { reader, writer: writer.0, peer, tls };
+                let connection = Connection { reader, writer: writer.stream, peer, tls };
                 if let (Protocol::Tls, Some(tls)) = (protocol, &broker.settings().tls) {
                     return self.serve_tls(broker, tls, prefix, connection).await.map(|()| None);
                 }

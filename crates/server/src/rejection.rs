@@ -79,7 +79,7 @@ impl Rejection {
     pub async fn send(self, protocol: Protocol, reader: FrameReader, mut writer: FrameWriter) -> io::Result<()> {
         let sent = async {
             writer.send(&mut self.encode(protocol)).await?;
-            writer.0.shutdown().await?;
+            writer.stream.shutdown().await?;
             tokio::io::copy(&mut reader.into_parts().0.take(LINGER_BYTES), &mut tokio::io::sink()).await
         };
         runtime::timeout(LINGER_TIMEOUT, sent).await?.map(drop)

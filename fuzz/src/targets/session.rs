@@ -383,7 +383,7 @@ impl Run {
     }
 
     fn frame(&mut self, frame: &Frame) {
-        if let (REPLY_KIND, Ok((reply, _))) = (frame.kind, frame::take::<Reply>(&frame.payload)) {
+        if let (REPLY_KIND, Ok((reply, _))) = (frame.kind, frame::decode::<Reply>(&frame.payload)) {
             match reply {
                 Reply::PublishAcks { producer, first, outcomes } => {
                     // A run may claim billions of outcomes, far more than the steps can send.
@@ -427,7 +427,7 @@ impl Run {
         while let Some(frame) = frame::split(&mut out, limits::CLIENT_FRAME_BYTES_MAX).expect("well-formed frames") {
             match frame.kind {
                 command::KIND => self.check_command(&frame),
-                REQUEST_KIND => self.check_request(frame::take::<Request>(&frame.payload).expect("a request").0),
+                REQUEST_KIND => self.check_request(frame::decode::<Request>(&frame.payload).expect("a request").0),
                 kind => panic!("unexpected frame kind {kind}"),
             }
         }

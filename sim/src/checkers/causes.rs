@@ -173,6 +173,10 @@ impl<'b, 'a> Suspect<'b, 'a> {
             Operation::Access(AccessChange::RevokeToken { token }) => {
                 before.tokens.get(token).is_none_or(|it| matches!(it.kind, TokenKind::Session(_)))
             }
+            // A status with digests makes the servers take them at one entry.
+            Operation::TakeDigest if *logged.actor == Default::default() => {
+                audit.calls().any(|it| *it.action == Action::Status && it.start.applied < logged.state)
+            }
             Operation::Register { name, .. } | Operation::Deregister { name, .. } => is_reply_name(name),
             Operation::OpenProducer { name } => {
                 logged.command.request_id().is_some_and(restante_proto::internal::is_internal_request_id)

@@ -221,6 +221,7 @@ impl Case<'_, '_> {
         self.errors().any(|error| agrees(code, &error))
             || self.may_refuse_user(code)
             || self.may_exceed_quota(code)
+            || (code.may_be("FeatureLevel") && self.is_above_feature_level())
             || (agrees(code, &ErrorCode::Malformed(String::new())) && self.may_be_invalid())
             || (code.may_be("NoSuchMessage") && self.is_settled())
             || (code.may_be("NoSuchServer") && self.names_unknown_server())
@@ -243,6 +244,12 @@ impl Case<'_, '_> {
             || (code.may_be("NotFound") && record.actors.iter().any(has_lost_namespace))
             || (code.may_be("PermissionDenied")
                 && may_deny(audit, handle, &needs_of(audit, handle), handle.start.applied..=end.known))
+    }
+
+    /// A server compares an operation with the feature level in its own state, which may lag.
+    fn is_above_feature_level(&self) -> bool {
+        let level = self.audit.state(self.record.start.everywhere).feature_level;
+        matches!(self.record.action, Action::Operate(operation) if operation.clone().command(0).feature_level() > level)
     }
 
     /// The state machine assigns a client to any server, but the HTTP API looks it up first.

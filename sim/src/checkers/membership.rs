@@ -36,7 +36,10 @@ impl MembershipChecker {
                 self.installed.remove(host);
                 Ok(())
             }
-            Event::Servers { index, ref servers } => self.servers(host, index, servers),
+            // A declared level is no change of the membership. The digest covers it.
+            Event::Servers { index, ref servers } => {
+                self.servers(host, index, &ServerSet { common_level: 0, ..servers.clone() })
+            }
             Event::Applied { index, .. } => {
                 self.applied = self.applied.max(Some(index));
                 Ok(())

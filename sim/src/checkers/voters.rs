@@ -24,6 +24,9 @@ pub(crate) fn check_settled(plan: &Plan, servers: &ServerSet) -> Result<(), Stri
     if let Some(server) = listed.iter().find(|server| zones.get(*server) != plan.zone_of(server).as_ref()) {
         return Err(format!("a zone is not replicated: that of {server} is {:?}", zones.get(server)));
     }
+    if servers.feature_level < servers.common_level {
+        return Err(format!("the feature level does not rise: all servers support {}", servers.common_level));
+    }
     let votes_in_zone_of = |server: &String| voters.iter().filter(|it| zones.get(*it) == zones.get(server)).count();
     let most = voters.iter().map(votes_in_zone_of).max().unwrap_or(0);
     match learners.iter().find(|it| votes_in_zone_of(it) + 2 <= most && !servers.drained.contains(it)) {

@@ -184,7 +184,7 @@ impl FrameInterpreter {
     }
 
     fn request(&mut self, payload: &Bytes) -> Result<FrameSummary, postcard::Error> {
-        let (request, _) = frame::take::<Request>(payload)?;
+        let (request, _) = frame::decode::<Request>(payload)?;
         Ok(match request {
             Request::Hello { .. } => FrameSummary::new(Traffic::Hello, "Hello"),
             Request::Ping(_) => FrameSummary::new(Traffic::Heartbeat, "Ping"),
@@ -211,7 +211,7 @@ impl FrameInterpreter {
     }
 
     fn reply(&mut self, payload: &Bytes) -> Result<FrameSummary, postcard::Error> {
-        let (reply, content) = frame::take::<Reply>(payload)?;
+        let (reply, content) = frame::decode::<Reply>(payload)?;
         let client = |text: String| FrameSummary::new(Traffic::Client, text);
         Ok(match reply {
             Reply::Welcome { server, .. } => FrameSummary::new(Traffic::Hello, format!("Welcome at {server}")),

@@ -213,6 +213,7 @@ fn members(view: &ClusterView) -> impl Iterator<Item = &String> {
 fn start_server(ctx: ServerContext) -> BoxFuture<'static, Result<(), ExitError>> {
     Box::pin(async move {
         let settings = settings(&ctx.plan, &ctx.name, &ctx.cluster)?;
+        let settings = Settings { max_feature_level: ctx.max_feature_level, ..settings };
         let ServerContext { host, shutdown, start: begin, retired, .. } = ctx;
         let stop = shutdown.clone();
         if let Either::Right(_) = select(Box::pin(begin.raised()), Box::pin(stop.raised())).await {

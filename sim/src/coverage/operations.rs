@@ -123,6 +123,7 @@ operations! {
     Operate(Op::DeleteLastValues { .. }) => "delete last values";
     Operate(Op::UpdateQuotas(_)) => "update quotas";
     Operate(Op::ReadClock) => "read clock", FOR_ANYONE, INFALLIBLE;
+    Operate(Op::TakeDigest) => "take digest";
     Operate(Op::Membership(_)) => "membership", FOR_OPERATOR;
 
     Operate(Op::Access(Change::CreateUser { .. })) => "create user";

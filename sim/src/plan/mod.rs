@@ -37,8 +37,8 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use restante_proto::Quotas;
 use restante_proto::cluster::VoterCount;
+use restante_proto::{FeatureLevel, Quotas};
 
 pub use self::fault::{
     ClockFault, Directory, DiskFault, Fault, Files, FilterAction, Groups, HostFault, Interval, LEADER, MembershipFault,
@@ -183,6 +183,15 @@ impl Plan {
     /// The zone of `server`, if it has one.
     pub fn zone_of(&self, server: &str) -> Option<String> {
         self.zones.iter().position(|zone| zone.iter().any(|it| it == server)).map(|at| format!("zone{}", at + 1))
+    }
+
+    /// The highest feature level that a process of `server` supports if it starts at the time `now`.
+    pub fn max_feature_level(&self, server: &str, now: Duration) -> FeatureLevel {
+        let is_old = self.faults.iter().any(|it| {
+            matches!(&it.fault, Fault::Host(HostFault::OldRelease(name)) if name == server)
+                && (Duration::from(it.at)..it.end().min(self.duration).into()).contains(&now)
+        });
+        if is_old { FeatureLevel(FeatureLevel::SUPPORTED.0 - 1) } else { FeatureLevel::SUPPORTED }
     }
 
     /// The smallest number of voters that the initial servers can have. Any of them may become a voter, so a fault of

@@ -45,6 +45,7 @@ fn host_fault() -> impl Strategy<Value = HostFault> {
         Just(HostFault::PowerCut),
         name().prop_map(HostFault::Pause),
         name().prop_map(HostFault::Ambush),
+        Just(HostFault::OldRelease("a".to_owned())),
     ]
 }
 

@@ -249,6 +249,7 @@ impl Runner<'_> {
                     generation: generation.get(),
                     host,
                     shutdown,
+                    max_feature_level: plan.max_feature_level(&name, context.elapsed()),
                     cluster,
                     start: start.clone(),
                     retired,

@@ -270,6 +270,8 @@ pub struct ServerContext {
     pub host: Host,
     /// Raised to request a graceful shutdown.
     pub shutdown: Signal,
+    /// The highest feature level that the process supports.
+    pub max_feature_level: restante_proto::FeatureLevel,
     /// The servers in its configuration, including itself.
     pub cluster: Vec<String>,
     /// Raised when the process should start. Spares wait for it.

@@ -123,6 +123,10 @@ pub const PROBES: &[Probe] = &[
     inferred("RecoveryDetectedBitFlip", "restart", "bit flip detected"),
     explicit(Explicit::LogRetainedForLaggingReplica).rare(),
     explicit(Explicit::NonVoterLearnedOfRemoval).rare(),
+    // Upgrades.
+    explicit(Explicit::FeatureLevelRaised).rare(),
+    explicit(Explicit::CommandAboveFeatureLevel).rare(),
+    explicit(Explicit::EffectHashVerified),
     // Batch forwarding.
     explicit(Explicit::DuplicateBatchNotProposed),
     explicit(Explicit::DuplicateBatchApplied).rare(),

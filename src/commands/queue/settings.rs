@@ -1,9 +1,11 @@
 //! The flags of `queue create` and `queue set`, and what a change of them drops.
 
-use clap::Args;
+use clap::builder::{BoolValueParser, EnumValueParser, TypedValueParser as _};
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use restante_client::{Client, Overflow};
 use restante_proto::limits;
 use restante_proto::query::QueueInfo;
+use restante_proto::queue::settings::{DECLARATIONS, Declaration, Kind};
 use restante_proto::queue::{QueueSetting, QueueSettings, RateLimit};
 
 use crate::common::confirm::{self, Loss};
@@ -13,71 +15,81 @@ use crate::common::settings::{self, Optional, OverflowPolicy, RetryArgs};
 
 #[derive(Debug, Args)]
 pub struct SettingArgs {
-    /// Start at most this many jobs per period, across all workers, e.g. 50/s or 10/5min, or `none` [initially: none]
-    #[arg(long, value_name = "COUNT/PERIOD", value_parser = settings::rate_or_none)]
-    rate_limit: Option<Optional<RateLimit>>,
+    #[command(flatten)]
+    declared: DeclaredArgs,
     /// Number of jobs that may start at once after an idle time [default: what --rate-limit allows in 200ms, at least 1]
     #[arg(long, value_name = "N", requires = "rate_limit",
           value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::RATE_COUNT_MAX)))]
     burst: Option<u32>,
-    /// Lease at most this many jobs at a time, across all workers, or `none` [initially: none]
-    #[arg(long, value_name = "N", value_parser = settings::number_or_none::<u64>)]
-    concurrency_limit: Option<Optional<u64>>,
-    /// Keep each job's result, and how it ended, for this long, e.g. 1h. `none` deletes them [initially: none]
-    #[arg(long, value_name = "DURATION", value_parser = settings::millis_or_none)]
-    keep_results: Option<Optional<u64>>,
-    /// Start no jobs while the kept results have this size, e.g. 1GiB, or `default` for the cluster's inbox quota
-    #[arg(long, value_name = "SIZE", value_parser = settings::size_or_default)]
-    max_result_bytes: Option<Optional<u64>>,
     #[command(flatten)]
     retry: RetryArgs,
-    /// How long a worker holds a message unless it extends the lease, as `restante work` does [initially: 30s]
-    #[arg(long, value_name = "DURATION", value_parser = settings::millis)]
-    lease: Option<u64>,
-    /// How long a worker keeps its leases after its server has failed [initially: 10s]
-    #[arg(long, value_name = "DURATION", value_parser = settings::millis_or_zero)]
-    grace: Option<u64>,
-    /// Discard a message this long after it entered the queue, or `none` [initially: none]
-    #[arg(long, value_name = "DURATION", value_parser = settings::millis_or_none)]
-    ttl: Option<Optional<u64>>,
-    /// Maximum number of messages, or `default` for the cluster's inbox quota
-    #[arg(long, value_name = "N", value_parser = settings::number_or_default)]
-    max_messages: Option<Optional<u64>>,
-    /// Maximum size of the messages, e.g. 10GiB, or `default` for the cluster's inbox quota
-    #[arg(long, value_name = "SIZE", value_parser = settings::size_or_default)]
-    max_bytes: Option<Optional<u64>>,
-    /// What to do when a message arrives at a full queue [initially: reject]
-    #[arg(long, value_name = "POLICY")]
-    overflow: Option<OverflowPolicy>,
+}
+
+/// The flags that the [`DECLARATIONS`] name, as the changes that were given.
+#[derive(Debug)]
+struct DeclaredArgs(Vec<QueueSetting>);
+
+/// The flag of a setting, which parses its value into a [`QueueSetting`].
+fn flag(declaration: &Declaration) -> Option<Arg> {
+    let (long, help) = declaration.flag?;
+    let flag = |value_name| Arg::new(declaration.field).long(long).help(help).value_name(value_name);
+    let optional = |parse: fn(&str) -> Result<Optional<u64>, String>, new: fn(Option<u64>) -> QueueSetting| {
+        parse.map(move |value| new(value.0))
+    };
+    Some(match declaration.kind {
+        Kind::Lease(new) => flag("DURATION").value_parser(settings::millis.map(new)),
+        Kind::Delay(new) => flag("DURATION").value_parser(settings::millis_or_zero.map(new)),
+        Kind::Duration(new) => flag("DURATION").value_parser(optional(settings::millis_or_none, new)),
+        Kind::Count(new) => flag("N").value_parser(optional(settings::number_or_none, new)),
+        Kind::Messages(new) => flag("N").value_parser(optional(settings::number_or_default, new)),
+        Kind::Bytes(new) => flag("SIZE").value_parser(optional(settings::size_or_default, new)),
+        Kind::Overflow(new) => {
+            flag("POLICY").value_parser(EnumValueParser::<OverflowPolicy>::new().map(move |policy| new(policy.into())))
+        }
+        Kind::Switch(new) => flag("BOOL").value_parser(BoolValueParser::new().map(new)),
+        Kind::Rate(new) => flag("COUNT/PERIOD").value_parser(settings::rate_or_none.map(move |limit| new(limit.0))),
+    })
+}
+
+impl Args for DeclaredArgs {
+    fn augment_args(command: Command) -> Command {
+        command.args(DECLARATIONS.iter().filter_map(flag))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for DeclaredArgs {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let with_flag = DECLARATIONS.iter().filter(|declaration| declaration.flag.is_some());
+        Ok(Self(with_flag.filter_map(|declaration| matches.get_one(declaration.field).cloned()).collect()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|given| self.0.extend(given.0))
+    }
 }
 
 impl SettingArgs {
     /// Rejects flags that contradict each other.
     pub fn check(&self) -> Result<(), Failure> {
-        match (self.rate_limit, self.burst) {
-            (Some(Optional(None)), Some(_)) => {
-                Err(Failure::new(Exit::Usage, "--burst cannot be used with --rate-limit none"))
-            }
-            _ => Ok(()),
+        match self.burst.is_some() && self.declared.0.contains(&QueueSetting::RateLimit(None)) {
+            true => Err(Failure::new(Exit::Usage, "--burst cannot be used with --rate-limit none")),
+            false => Ok(()),
         }
     }
 
     /// One change for each setting that was given.
     pub fn changes(&self) -> Vec<QueueSetting> {
-        let with_burst = |limit: RateLimit| RateLimit { burst: self.burst.unwrap_or(limit.burst), ..limit };
-        let own = [
-            self.lease.map(QueueSetting::LeaseMs),
-            self.grace.map(QueueSetting::GraceMs),
-            self.ttl.map(|ttl| QueueSetting::TtlMs(ttl.0)),
-            self.max_messages.map(|max| QueueSetting::MaxMessages(max.0)),
-            self.max_bytes.map(|max| QueueSetting::MaxBytes(max.0)),
-            self.overflow.map(|policy| QueueSetting::Overflow(policy.into())),
-            self.rate_limit.map(|limit| QueueSetting::RateLimit(limit.0.map(with_burst))),
-            self.concurrency_limit.map(|max| QueueSetting::ConcurrencyLimit(max.0)),
-            self.keep_results.map(|ttl| QueueSetting::ResultTtlMs(ttl.0)),
-            self.max_result_bytes.map(|max| QueueSetting::MaxResultBytes(max.0)),
-        ];
-        own.into_iter().flatten().chain(self.retry.changes().into_iter().map(QueueSetting::Retry)).collect()
+        let declared = self.declared.0.iter().map(|change| match (change, self.burst) {
+            (QueueSetting::RateLimit(Some(limit)), Some(burst)) => {
+                QueueSetting::RateLimit(Some(RateLimit { burst, ..*limit }))
+            }
+            _ => change.clone(),
+        });
+        declared.chain(self.retry.changes().into_iter().map(QueueSetting::Retry)).collect()
     }
 
     /// `old` with these changes, or `None` if the cluster would reject one of them.

@@ -28,7 +28,7 @@ pub use self::text::{role, state};
 Columns:
   CLIENTS   open sessions of the native protocol
   LAG       log entries behind the leader
-  LEVEL     the highest feature level that the server supports
+  LEVEL     the highest feature level that the server supports, or its --max-feature-level
   REPLICA   Raft id of the server's disk; changes when the disk is replaced
 
 Examples:
@@ -51,7 +51,7 @@ pub struct Status {
     /// List all recent events, such as elections. By default only the last few are listed, and none if all is well
     #[arg(long)]
     events: bool,
-    /// Show a digest of each server's state, which is equal at equal applied indexes. Reads the entire state
+    /// Compare the digests of the servers' states at one log index, or say that this failed. Reads the entire state
     #[arg(long)]
     digest: bool,
     #[command(flatten)]

@@ -70,7 +70,15 @@ fn summary(view: &ClusterView) -> String {
         format!("inbox quota {}{messages}", human_size(quota.max_bytes))
     }));
     let store = view.object_store.as_ref().map(object_store_line);
-    Vec::from_iter([first.join("; "), second.join("; ")].into_iter().chain(store)).join("\n")
+    Vec::from_iter([first.join("; "), second.join("; ")].into_iter().chain(store).chain(equal_states(view))).join("\n")
+}
+
+/// Says which servers have the same digest. A difference is among the problems.
+fn equal_states(view: &ClusterView) -> Option<String> {
+    let (index, servers) = view.comparable_digests()?;
+    let names = Vec::from_iter(servers.iter().map(|(name, _)| name.as_str())).join(", ");
+    (servers.len() > 1 && servers.iter().all(|(_, digest)| *digest == servers[0].1))
+        .then(|| format!("the states of {names} are equal at index {index}"))
 }
 
 fn object_store_line(store: &ObjectStoreStatus) -> String {

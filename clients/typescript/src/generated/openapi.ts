@@ -612,6 +612,11 @@ export interface components {
             log_bytes?: number | null;
             /** @description The digest of its state in hexadecimal, if requested. Equal on servers with the same `applied_index`. */
             digest?: string | null;
+            /**
+             * Format: int64
+             * @description The last log index at which a majority of the voters had the same effect hash. Null below feature level 3.
+             */
+            verified_index?: number | null;
             memory?: components["schemas"]["Memory"] | null;
             disk?: components["schemas"]["ClusterDisk"] | null;
         };
@@ -2430,54 +2435,57 @@ export interface components {
             status?: components["schemas"]["LeaseStatus"] | null;
             problem?: components["schemas"]["Problem"] | null;
         };
-        /** @description The settings of a queue. A change applies to the messages that the queue already holds. */
+        /** @description The settings of a queue. Durations are in milliseconds. A change applies to the messages that the queue already holds. */
         QueueSettings: {
             /**
              * Format: int64
-             * @description How long a lease lasts unless the consumer asks for another duration, in milliseconds.
+             * @description How long a lease lasts unless the consumer asks for another duration: at most 12 hours, and 30 s by default.
+             *     A running lease gets a new value at its next extension.
              */
             lease_ms: number;
             /**
              * Format: int64
-             * @description How long a native consumer keeps its leases after its server has failed, in milliseconds. If its own connection
+             * @description How long a consumer keeps its leases after its server has failed: 10 s by default. If its own connection
              *     closes, a short fixed limit applies too.
              */
             grace_ms: number;
             /**
              * Format: int64
-             * @description A message expires this many milliseconds after it entered the queue, or earlier if its own TTL says so.
+             * @description A message expires this long after it entered the queue, or earlier if its own TTL says so. Unset by default.
              */
             ttl_ms?: number | null;
             /**
              * Format: int64
-             * @description Maximum number of messages, including leased and delayed ones, or `null` for the cluster's quota.
+             * @description Maximum number of messages, including leased and delayed ones. If unset, the cluster's quota applies.
              */
             max_messages?: number | null;
             /**
              * Format: int64
-             * @description Maximum size of the messages in bytes, or `null` for the cluster's quota. Each message counts 256 bytes more
-             *     than its content.
+             * @description Maximum size of the messages in bytes. Each counts 256 bytes more than its content. If unset, the cluster's
+             *     quota applies.
              */
             max_bytes?: number | null;
-            /** @description What happens when the queue is full. Leased messages are never dropped. */
+            /** @description What happens when the queue is full. By default it rejects the message. Leased messages are never dropped. */
             overflow: components["schemas"]["Overflow"];
             /** @description A paused queue accepts messages but leases none. Existing leases continue. */
             paused: boolean;
             rate_limit?: components["schemas"]["RateLimit"] | null;
             /**
              * Format: int64
-             * @description Maximum number of messages that are leased at once, across all consumers.
+             * @description Maximum number of messages that are leased at once, across all consumers. Running leases continue if it is
+             *     lowered. Unset by default.
              */
             concurrency_limit?: number | null;
             /**
              * Format: int64
-             * @description How long the queue keeps how a job ended, and its result, in milliseconds. `null` keeps nothing.
+             * @description How long the queue keeps how a job ended, and its result. If unset, as by default, it keeps nothing and
+             *     deletes what it has kept.
              */
             result_ttl_ms?: number | null;
             /**
              * Format: int64
-             * @description The queue leases nothing while its results have this many bytes, or for `null` the cluster's quota for inboxes.
-             *     Each job counts 64 bytes more than its result and its error.
+             * @description The queue leases nothing while its results have this many bytes. Each job counts 64 bytes more than its
+             *     result and its error. If unset, the cluster's quota for inboxes applies.
              */
             max_result_bytes?: number | null;
             /**
@@ -2513,16 +2521,6 @@ export interface components {
         QueueSettingsRequest: {
             /**
              * Format: int64
-             * @description How long a lease lasts unless the consumer asks for another duration, in milliseconds.
-             */
-            lease_ms?: number | null;
-            /**
-             * Format: int64
-             * @description How long a native consumer keeps its leases after its server has failed, in milliseconds.
-             */
-            grace_ms?: number | null;
-            /**
-             * Format: int64
              * @description A message is dead-lettered when this many attempts have failed. Null retries without limit.
              */
             max_attempts?: number | null;
@@ -2545,36 +2543,46 @@ export interface components {
             dead_letter_queue?: string | null;
             /**
              * Format: int64
-             * @description A message expires this many milliseconds after it entered the queue. Null for never.
+             * @description How long a lease lasts unless the consumer asks for another duration: at most 12 hours, and 30 s by default. A running lease gets a new value at its next extension. In milliseconds.
+             */
+            lease_ms?: number | null;
+            /**
+             * Format: int64
+             * @description How long a consumer keeps its leases after its server has failed: 10 s by default. If its own connection closes, a short fixed limit applies too. In milliseconds.
+             */
+            grace_ms?: number | null;
+            /**
+             * Format: int64
+             * @description A message expires this long after it entered the queue, or earlier if its own TTL says so. Unset by default. In milliseconds. Null unsets it.
              */
             ttl_ms?: number | null;
             /**
              * Format: int64
-             * @description Maximum number of messages, including leased and delayed ones. Null for the cluster's quota.
+             * @description Maximum number of messages, including leased and delayed ones. If unset, the cluster's quota applies. Null unsets it.
              */
             max_messages?: number | null;
             /**
              * Format: int64
-             * @description Maximum size of the messages in bytes, each counting 256 more than its content. Null for the cluster's quota.
+             * @description Maximum size of the messages in bytes. Each counts 256 bytes more than its content. If unset, the cluster's quota applies. Null unsets it.
              */
             max_bytes?: number | null;
             overflow?: components["schemas"]["Overflow"] | null;
-            /** @description A paused queue accepts messages but leases none. */
+            /** @description A paused queue accepts messages but leases none. Existing leases continue. */
             paused?: boolean | null;
             rate_limit?: components["schemas"]["RateLimitRequest"] | null;
             /**
              * Format: int64
-             * @description Maximum number of messages that are leased at once, across all consumers. Null for no limit.
+             * @description Maximum number of messages that are leased at once, across all consumers. Running leases continue if it is lowered. Unset by default. Null unsets it.
              */
             concurrency_limit?: number | null;
             /**
              * Format: int64
-             * @description How long the queue keeps how a job ended, and its result, in milliseconds. Null deletes them and keeps none.
+             * @description How long the queue keeps how a job ended, and its result. If unset, as by default, it keeps nothing and deletes what it has kept. In milliseconds. Null unsets it.
              */
             result_ttl_ms?: number | null;
             /**
              * Format: int64
-             * @description The queue leases nothing while its results have this many bytes. Null for the cluster's quota.
+             * @description The queue leases nothing while its results have this many bytes. Each job counts 64 bytes more than its result and its error. If unset, the cluster's quota for inboxes applies. Null unsets it.
              */
             max_result_bytes?: number | null;
         };
@@ -3956,3 +3964,22 @@ export interface components {
 }
 export type $defs = Record<string, never>;
 export type operations = Record<string, never>;
+/** The names of a queue's settings, as the client spells them. */
+export const QUEUE_SETTINGS = [
+    "maxAttempts",
+    "backoffMs",
+    "maxBackoffMs",
+    "jitterPercent",
+    "deadLetterQueue",
+    "leaseMs",
+    "graceMs",
+    "ttlMs",
+    "maxMessages",
+    "maxBytes",
+    "overflow",
+    "paused",
+    "rateLimit",
+    "concurrencyLimit",
+    "resultTtlMs",
+    "maxResultBytes",
+];

@@ -11,15 +11,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use restante_proto::client::{Reply, SendFailure};
-use restante_proto::command::Command;
+use restante_proto::client::Reply;
+use restante_proto::command::{self, Command};
 use restante_proto::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::internal::is_internal_request_id;
 use restante_proto::operation::Operation;
 use restante_proto::permission::not_for_clients;
 use restante_proto::run::SingleSend;
 use restante_proto::sharing::Target;
-use restante_proto::{ErrorCode, ExceededQuota, Id, ProducerId, SendRejection, Sequence, frame};
+use restante_proto::{ErrorCode, ExceededQuota, Id, ProducerId, SendRejection, Sequence, frame, mismatch};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Probe};
 use restante_state::Response;
@@ -30,7 +30,7 @@ use crate::api::checker::Checker;
 use crate::api::pipeline::{Overtake, SubmitError};
 use crate::api::session::Session;
 use crate::api::validate::{decode_command, validate_command};
-use crate::message::{OutgoingMessage, describe, first_send, send_count};
+use crate::message::{OutgoingMessage, describe, send_count};
 use crate::metrics::limits::Limit;
 use crate::registry::SessionId;
 use crate::registry::author::Author;
@@ -107,12 +107,10 @@ fn flow_sample(command: &Command<'_>) -> Option<(ProducerId, String)> {
 
 /// Rejects a command for lack of disk space. That says nothing about an earlier copy of it.
 fn disk_full_reply(command: &Command<'_>) -> Reply {
-    let Some((producer, sequence)) = first_send(command) else {
-        return Reply::Rejected { request_id: command.request_id(), error_code: ErrorCode::DiskFull };
-    };
-    runtime::probe(Probe::DiskFullRejectedSend);
-    // A run fails as a whole, so only its first sequence is reported.
-    Reply::SendFailed { producer, sequence, reason: SendFailure::Unavailable(ErrorCode::DiskFull) }
+    if command.first_send().is_some() {
+        runtime::probe(Probe::DiskFullRejectedSend);
+    }
+    mismatch::reject_command(command, ErrorCode::DiskFull)
 }
 
 /// Whether a repeated command returns the result of its first copy.
@@ -336,7 +334,7 @@ impl Session {
     }
 
     /// Admits the commands at the front of `run` and removes them from it. Stops at one that is too large, has an invalid
-    /// setting or that the caller lacks a permission for, and returns that denial.
+    /// setting, is too new for this server or the cluster, or that the caller lacks a permission for, and returns that denial.
     async fn admit_allowed(
         &self,
         id: SessionId,
@@ -377,15 +375,35 @@ impl Session {
             Err(
                 denial @ (ErrorCode::PermissionDenied { .. }
                 | ErrorCode::PayloadTooLarge(_)
-                | ErrorCode::InvalidSetting(_)),
+                | ErrorCode::InvalidSetting(_)
+                | ErrorCode::FeatureLevel { .. }),
             ) => Ok(Some(denial)),
+            Err(code)
+                if run.first().is_some_and(|it| mismatch::reject_unknown(command::KIND, it.as_ref()).is_some()) =>
+            {
+                Ok(Some(code))
+            }
             Err(code) => Err(SubmitError::Rejected(code)),
         }
     }
 
     /// Answers a command at which [`Self::admit_allowed`] has stopped. The pipeline stays open.
     async fn deny(&self, id: SessionId, encoded: &[u8], denial: ErrorCode) -> Result<(), SubmitError> {
+        if let Some(reply) = mismatch::reject_unknown(command::KIND, encoded) {
+            self.reply(id, reply);
+            return Ok(());
+        }
         let (command, contents) = decode_command(encoded).map_err(SubmitError::Rejected)?;
+        if let ErrorCode::FeatureLevel { .. } = denial {
+            runtime::probe(Probe::CommandAboveFeatureLevel);
+            return match mismatch::reject_command(&command, denial) {
+                Reply::Rejected { request_id: None, error_code } => Err(SubmitError::Rejected(error_code)),
+                reply => {
+                    self.reply(id, reply);
+                    Ok(())
+                }
+            };
+        }
         // A client groups messages into runs at will, so the destination, size or headers of one must not affect the others.
         let may_differ = matches!(&command, Command::SendBatch { groups, .. } if groups.len() > 1)
             || matches!(denial, ErrorCode::PayloadTooLarge(_))
@@ -406,11 +424,7 @@ impl Session {
         if matches!(denial, ErrorCode::PermissionDenied { .. }) {
             self.caller.record_denial(&denial);
         }
-        let reply = |reply| {
-            let mut registry = self.node.registry.lock();
-            registry.reply(id, reply);
-            registry.wake();
-        };
+        let reply = |reply| self.reply(id, reply);
         match (command, denial) {
             (
                 &(Command::Send { producer, sequence, confirmed, .. }
@@ -441,6 +455,12 @@ impl Session {
             }
         }
         Ok(())
+    }
+
+    fn reply(&self, id: SessionId, reply: Reply) {
+        let mut registry = self.node.registry.lock();
+        registry.reply(id, reply);
+        registry.wake();
     }
 
     /// Closes the pipeline `id` because its caller was revoked.

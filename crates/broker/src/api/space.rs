@@ -17,7 +17,6 @@ use restante_proto::sharing::{Address, LastValue, Target};
 use restante_proto::{ProducerId, RegistrationId, limits};
 
 use crate::api::session::Session;
-use crate::message::first_send;
 use crate::metrics::limits::Limit;
 use crate::pool::{Account, Shares};
 use crate::registry::reserve::is_releasing;
@@ -105,6 +104,7 @@ fn is_neutral(operation: &Operation) -> bool {
         operation,
         Operation::OpenProducer { .. }
             | Operation::ReadClock
+            | Operation::TakeDigest
             | Operation::AssignServer { .. }
             | Operation::UpdateQueue { .. }
             | Operation::RunNow { .. }
@@ -236,7 +236,7 @@ impl Session {
 
     /// Whether a command may use the reserve of pending bytes. A large message would fill it, and so waits for its turn.
     pub(super) fn may_skip_backpressure(&self, command: &Command<'_>, bytes: usize) -> bool {
-        (bytes <= limits::FRAME_SMALL_BYTES || first_send(command).is_none())
+        (bytes <= limits::FRAME_SMALL_BYTES || command.first_send().is_none())
             && match self.net_effect(command, bytes) {
                 NetEffect::Frees | NetEffect::Neutral => !self.lacks_space() || self.has_space_for_results(command),
                 // On a full disk, these take the path that charges them.
@@ -248,7 +248,7 @@ impl Session {
 
     /// How many messages a command counts against the rate quota.
     pub(super) fn rated_messages(&self, command: &Command<'_>, bytes: usize) -> u64 {
-        let is_rated = first_send(command).is_some() && self.net_effect(command, bytes) != NetEffect::Frees;
+        let is_rated = command.first_send().is_some() && self.net_effect(command, bytes) != NetEffect::Frees;
         if is_rated { command.id_count().into() } else { 0 }
     }
 }

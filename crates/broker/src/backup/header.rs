@@ -4,8 +4,8 @@ use std::io;
 
 use super::Header;
 use crate::raft::CheckpointMeta;
-use restante_proto::{ClusterId, Name};
-use restante_state::{RECORDS_VERSION, applied_state_key, decode_applied_state};
+use restante_proto::{ClusterId, Name, Release};
+use restante_state::{applied_state_key, decode_applied_state, records_version};
 use restante_storage::{SnapshotReader, StorageError};
 
 /// Builds the header for a backup of `reader`, written by `server`. Returns `None` if the checkpoint is empty. Blocks.
@@ -30,7 +30,7 @@ pub fn read_header(
         time: progress.time,
         utc: progress.utc,
         created_unix_ms,
-        records_version: u32::from(RECORDS_VERSION),
+        records_version: records_version(Release::at_level(progress.feature_level)).into(),
         software: env!("CARGO_PKG_VERSION").to_owned(),
         is_secured,
     }))

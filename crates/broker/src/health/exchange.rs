@@ -241,6 +241,7 @@ fn own_frame(replica: &Replica, to: Option<ReplicaId>) -> StatusFrame {
         status: replica.verdict().status.clone(),
         backed_up: replica.backed_up().unwrap_or(0),
         referral: to.and_then(|to| referral_for(replica, to)),
+        hashes: replica.store.comparison.lock().exchange_for(to),
     }
 }
 
@@ -253,11 +254,12 @@ fn referral_for(replica: &Replica, to: ReplicaId) -> Option<ServerAddress> {
 }
 
 fn receive(replica: &Replica, frame: StatusFrame) {
-    let StatusFrame { server, replica_id, boot, sequence, status, backed_up, referral } = frame;
+    let StatusFrame { server, replica_id, boot, sequence, status, backed_up, referral, hashes } = frame;
     if server.name == replica.me.name || replica_id == replica.me.replica_id || !is_address(&server.address) {
         return;
     }
     replica.objects.iter().for_each(|objects| objects.raise_backed_up(backed_up));
+    replica.store.comparison.lock().receive(replica_id, hashes);
     let mut peers = replica.signals.peers.lock();
     // A replaced disk may still be running at another address.
     let has_successor = peers

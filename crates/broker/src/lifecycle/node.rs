@@ -108,6 +108,7 @@ impl Node {
         let state =
             StateStore::open(checkpoint, state_machine, disk.clone(), Arc::new(listener), settings.unflushed_bytes)?
                 .with_unflushed_max(settings.unflushed_bytes_max());
+        state.halt_if_diverged();
         let index = state.applied().0.map_or(0, |id| id.index);
         runtime::observe(|| Event::StateLoaded { index });
         // An idle cluster may apply no entry after this start, and presence watchers need a cursor nevertheless.

@@ -44,6 +44,7 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
         Ok(hello) => hello,
         Err(rejection) => return link.writer.put(peer::HELLO_REPLY, &HelloReply::Rejected(rejection)).await,
     };
+    link.writer.reader = proto::Release::of_peer_protocol(hello.versions);
     if hello.purpose == Purpose::Bootstrap {
         link.writer.put(peer::HELLO_REPLY, &HelloReply::Welcome { versions: proto::PEER_VERSIONS }).await?;
         let Ok(request) = runtime::timeout(HANDSHAKE_TIMEOUT, link.reader.next()).await else { return Ok(()) };

@@ -8,22 +8,33 @@ use std::time::Duration;
 
 use restante_proto::client::{Status, StatusDetail};
 use restante_proto::cluster::{ClusterView, Report};
-use restante_proto::peer::{self, Hello, Purpose};
+use restante_proto::operation::{Operation, Outcome};
+use restante_proto::peer::{self, Hello, Purpose, ReportRequest};
 use restante_proto::{PEER_VERSIONS, Scope, ServerAddress, Timestamp};
 use restante_runtime as runtime;
+use restante_state::Response;
 
+use crate::lifecycle::node::Node;
 use crate::lifecycle::process::Process;
 use crate::monitoring::status::{member_report, startup_report};
 use crate::monitoring::view::{EVENTS_MAX, Survey, add_problems};
 use crate::raft::link::Link;
+use crate::random::new_request_id;
+use crate::registry::author::Author;
 
 /// How long a server may take to compute the digest of a large state.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the log entry at which the servers take their digests may need to be committed, and to be applied by each.
+const TAKE_DIGEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the view from a survey that starts after this call.
 pub(crate) async fn cluster_view(process: &Process, digest: bool) -> ClusterView {
     // Boxed, so that callers do not pay for the size of this future.
-    let mut view = process.surveys.view(digest, Box::pin(survey(process, digest))).await;
+    let mut view = process.surveys.view(digest, Box::pin(survey_at_one_index(process, digest))).await;
+    if digest {
+        let uncompared = view.uncompared_digests();
+        add_problems(&mut view, uncompared.into_iter().collect());
+    }
     // The accounts are replicated, so only this server reads them.
     if let Some(node) = process.node() {
         add_problems(&mut view, Box::pin(process.account_scans.cluster_problems(&node.replica)).await);
@@ -42,8 +53,16 @@ pub(crate) async fn local_report(process: &Process, detail: StatusDetail) -> Rep
 }
 
 /// This server's contribution to a survey.
-pub(crate) async fn full_report(process: &Process, digest: bool) -> Report {
-    let mut report = local_report(process, StatusDetail { disk: true, digest }).await;
+pub(crate) async fn full_report(process: &Process, request: ReportRequest) -> Report {
+    let taken = match request.taken_at.zip(process.node()) {
+        Some((index, node)) => taken_digest(&node, index).await.map(|digest| (index, digest)),
+        None => None,
+    };
+    let mut report =
+        local_report(process, StatusDetail { disk: true, digest: request.digest && taken.is_none() }).await;
+    if let Some((index, digest)) = taken {
+        (report.status.applied_index, report.status.digest) = (index, Some(digest));
+    }
     // Counting the queues' messages takes time in proportion to their number, so a plain status omits it.
     if let Some((totals, node)) = report.totals.as_mut().zip(process.node()) {
         totals.queue_backlog = node.replica.store.state_machine.lock().queue_backlog();
@@ -53,15 +72,51 @@ pub(crate) async fn full_report(process: &Process, digest: bool) -> Report {
     report
 }
 
-async fn survey(process: &Process, digest: bool) -> Survey {
-    let own = full_report(process, digest).await;
+/// Waits until this server has applied the entry `index`, and returns the digest that it took there.
+async fn taken_digest(node: &Node, index: u64) -> Option<u64> {
+    let applied = node.replica.raft.wait(None);
+    runtime::timeout(TAKE_DIGEST_TIMEOUT, applied.applied_index_at_least(Some(index), "a digest")).await.ok()?.ok()?;
+    node.replica.store.taken_digest(index)
+}
+
+/// Surveys the servers. If their digests are at different indexes, as they are under traffic, it makes them take one at the
+/// same log entry and asks again. So the survey of an idle cluster writes nothing.
+async fn survey_at_one_index(process: &Process, digest: bool) -> Survey {
+    let first = survey(process, ReportRequest { digest, taken_at: None }).await;
+    let index_of = |status: &Status| status.digest.map(|_| status.applied_index);
+    let own = index_of(&first.own.status);
+    if !digest || (own.is_some() && first.others.iter().all(|other| index_of(&other.status) == own)) {
+        return first;
+    }
+    match take_digests(process).await {
+        taken_at @ Some(_) => survey(process, ReportRequest { digest, taken_at }).await,
+        None => first,
+    }
+}
+
+/// Logs a [`Operation::TakeDigest`] and returns its index, if the cluster can do that now.
+async fn take_digests(process: &Process) -> Option<u64> {
+    let (node, command) = (process.node()?, Operation::TakeDigest.command(new_request_id()));
+    node.replica.check_feature_level(command.feature_level()).ok()?;
+    if node.replica.rejects_sends() || node.registry.lock().unavailable.is_some() {
+        return None;
+    }
+    let results = node.registry.propose(Author::SERVER, &command);
+    match runtime::timeout(TAKE_DIGEST_TIMEOUT, results.response()).await.ok()?? {
+        Response::Operated(Outcome::DigestTaken { index }) => Some(index),
+        _ => None,
+    }
+}
+
+async fn survey(process: &Process, request: ReportRequest) -> Survey {
+    let own = full_report(process, request).await;
     let mut asked = BTreeSet::from([own.status.server.clone()]);
     let mut survey = Survey { own, others: Vec::new(), failures: BTreeMap::new(), now: Timestamp(0) };
     // The second round asks the servers that only a more current list has.
     for _ in 0..2 {
         let unasked = survey.listed().iter().filter(|row| asked.insert(row.server.name.clone()));
         let servers: Vec<ServerAddress> = unasked.map(|row| row.server.clone()).collect();
-        let requests = servers.iter().map(|server| request_report(process, &survey.own.status, server, digest));
+        let requests = servers.iter().map(|server| request_report(process, &survey.own.status, server, request));
         let answers = futures::future::join_all(requests).await;
         for (ServerAddress { name, .. }, answer) in servers.into_iter().zip(answers) {
             match answer {
@@ -78,7 +133,7 @@ async fn request_report(
     process: &Process,
     own: &Status,
     ServerAddress { name, address }: &ServerAddress,
-    digest: bool,
+    request: ReportRequest,
 ) -> Result<Report, String> {
     let hello = Hello {
         versions: PEER_VERSIONS,
@@ -93,8 +148,8 @@ async fn request_report(
     let timed_out = |timeout| format!("no response within {timeout:?}");
     let opened = runtime::timeout(timeout, Link::open(&*process.host.network, name, address, &hello)).await;
     let mut link = opened.map_err(|_| timed_out(timeout))?.map_err(|error| error.to_string())?;
-    let timeout = if digest { DIGEST_TIMEOUT } else { timeout };
-    let answer = runtime::timeout(timeout, link.request::<_, Report>(peer::REPORT, &digest, peer::REPORT_REPLY)).await;
+    let timeout = if request.digest { DIGEST_TIMEOUT } else { timeout };
+    let answer = runtime::timeout(timeout, link.request::<_, Report>(peer::REPORT, &request, peer::REPORT_REPLY)).await;
     let report = answer.map_err(|_| timed_out(timeout))?.map_err(|error| error.to_string())?;
     if report.status.server != *name {
         return Err(format!("the server at {address} is {}", report.status.server));

@@ -2,6 +2,7 @@
 
 pub(crate) mod admin_token;
 pub(crate) mod checkpoints;
+mod divergence;
 mod ignored_flags;
 pub(crate) mod reply_inboxes;
 mod schedules;

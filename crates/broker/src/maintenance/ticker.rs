@@ -13,6 +13,7 @@ use restante_runtime::Event;
 use crate::cluster::announcer::{AddressAnnouncer, publish_server_list};
 use crate::cluster::features::FeatureLevelDriver;
 use crate::maintenance::checkpoints::{CheckpointSchedule, LogTruncation, excess_unflushed_bytes};
+use crate::maintenance::divergence::compare_effect_hashes;
 use crate::maintenance::ignored_flags::IgnoredFlags;
 use crate::maintenance::schedules::ScheduleDriver;
 use crate::maintenance::stale_consumers::StaleConsumerReaper;
@@ -47,6 +48,7 @@ pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<Session
         announcer.tick(&replica, &registry);
         feature_level.tick(&replica, &registry);
         ignored_flags.tick(&replica);
+        compare_effect_hashes(&replica).await;
         sample_backup_lag(&replica);
         if replica.verdict().has(Impairment::DiskStalled) {
             // The remaining checks would block on the stalled disk.

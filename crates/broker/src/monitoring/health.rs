@@ -6,6 +6,7 @@ use restante_proto::health::Impairment;
 use restante_proto::{ErrorCode, Name};
 
 use crate::controller::Verdict;
+use crate::raft::Finding;
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 use crate::replica::clock::SKEW_WARNING_MS;
@@ -52,6 +53,9 @@ pub(crate) fn explain(replica: &Replica, verdict: &Verdict, impairment: Impairme
         }
         (Impairment::NoLeader | Impairment::Behind, _) if leads => "it is the leader, but cannot commit".to_owned(),
         (Impairment::NoLeader, Some(suspicion)) => format!("the leader {suspicion}"),
+        (Impairment::Halted, _) if let Some(location) = replica.store.divergence() => {
+            format!("its state has diverged {location}")
+        }
         _ => impairment.to_string(),
     }
 }
@@ -105,6 +109,31 @@ pub(crate) fn local_problems(replica: &Replica, servers: &[ServerInfo], disk: Op
         let action = "Keep the other servers running, and do not restart this one. It quarantines its data and rejoins \
                       once the cluster has a quorum without it.";
         add(Severity::Critical, "disk_damaged", format!("the data of {name} is damaged: {reason}"), action);
+    }
+    let finding = replica.store.comparison.lock().finding().clone();
+    match finding {
+        Finding::None => {}
+        Finding::Diverged(location) => {
+            let message = format!(
+                "the state of {name} has diverged {location}: it differs from that of a majority, so {name} applies no \
+                 entries and serves no clients"
+            );
+            let action = format!(
+                "Stop {name}, move {path} away and keep it for a bug report, then start {name} with an empty data directory."
+            );
+            add(Severity::Critical, "state_diverged", message, &action);
+        }
+        Finding::Disputed { index, others } => {
+            let others = servers.iter().filter(|row| row.replica_id.is_some_and(|id| others.contains(&id)));
+            let others = Vec::from_iter(others.map(|row| row.server.name.as_str())).join(", ");
+            let message = format!(
+                "the state of {name} differs from that of {others}: at log entry {index} no majority of the voters agrees, so \
+                 all keep serving"
+            );
+            let action = "Start any voter that is down, so that a majority can decide. Back up each server, and report this \
+                          as a bug.";
+            add(Severity::Critical, "state_disputed", message, action);
+        }
     }
     if disk.map_or(replica.disk.has_quarantine, |disk| !disk.quarantine.is_empty()) {
         let message = format!("{name} holds quarantined data: damaged data was moved to {path}/quarantine");

@@ -13,6 +13,7 @@ use crate::metrics::page::MetricsPage;
 use crate::monitoring::health::serving;
 use crate::monitoring::resources::put_resources;
 use crate::monitoring::usage::Usage;
+use crate::raft::Finding;
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 
@@ -31,6 +32,7 @@ pub(crate) async fn render_page(
         put_totals(&mut page, replica, grants);
         put_resources(&mut page, replica, &registry.pollers, grants).await;
         put_namespaces(&mut page, replica);
+        put_comparison(&mut page, replica);
         super::object_store::put_metrics(&mut page, replica);
         let help = "Age of the oldest unacked message in the inboxes whose consumers are connected to this server.";
         let age = oldest_unacked_ms(replica, registry) as f64 / 1000.0;
@@ -179,6 +181,16 @@ fn put_mqtt(page: &mut MetricsPage, mqtt: &MqttMetrics) {
     page.counter("mqtt_offline_skipped_messages", help, mqtt.offline_skips.messages.get());
     let help = "MQTT incidents that were not logged, because there were too many.";
     page.counter("mqtt_log_lines_dropped", help, mqtt.log_lines_dropped.get());
+}
+
+fn put_comparison(page: &mut MetricsPage, replica: &Replica) {
+    let comparison = replica.store.comparison.lock();
+    let help = "1 if the server's state differs from that of a majority of the voters, so that it has halted.";
+    page.gauge("state_diverged", help, None, matches!(comparison.finding(), Finding::Diverged(_)).into());
+    let help = "1 if the server's state differs from that of another, and no majority of the voters agrees.";
+    page.gauge("state_disputed", help, None, matches!(comparison.finding(), Finding::Disputed { .. }).into());
+    let help = "The last log index at which a majority of the voters had the server's effect hash, or 0.";
+    page.gauge("verified_index", help, None, comparison.verified().unwrap_or(0));
 }
 
 fn put_membership(page: &mut MetricsPage, status: &Status, is_serving: bool) {

@@ -261,8 +261,14 @@ fn cached_report(replica: &Replica, registry: &SessionRegistry, disk: Option<Dis
     };
     let (queues, topics, backlog_bytes) = (totals.queues, totals.topics, totals.backlog_bytes);
     let totals = Some(ClusterTotals { queues, topics, queue_backlog: 0, backlog_bytes });
-    let object_store = object_store::status(replica);
-    Report { totals, object_store, peers, ..new_report(status, state(replica, registry), local_problems) }
+    let (object_store, verified_index) = (object_store::status(replica), replica.store.comparison.lock().verified());
+    Report {
+        totals,
+        object_store,
+        peers,
+        verified_index,
+        ..new_report(status, state(replica, registry), local_problems)
+    }
 }
 
 fn peer_record(replica: &Replica, row: &ServerInfo) -> Option<PeerRecord> {

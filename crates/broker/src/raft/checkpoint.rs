@@ -18,7 +18,6 @@ use openraft::EntryPayload;
 
 use super::state_machine::{CheckpointMeta, StateStore};
 use super::types::{Entry, EntryBody};
-use crate::message::first_send;
 use restante_proto::batch::decode_entry;
 use restante_proto::command::Command;
 use restante_proto::frame;
@@ -253,9 +252,8 @@ fn has_sends(entry: &Entry) -> bool {
     let EntryPayload::Normal(EntryBody(body)) = &entry.payload else { return false };
     let Ok((_, batches)) = decode_entry(body) else { return false };
     batches.into_iter().any(|mut batch| {
-        std::iter::from_fn(|| frame::split_bytes(&mut batch.frames).ok()?).any(|frame| {
-            frame::take::<Command<'_>>(&frame.payload).is_ok_and(|(command, _)| first_send(&command).is_some())
-        })
+        std::iter::from_fn(|| frame::split_bytes(&mut batch.frames).ok()?)
+            .any(|frame| Command::take(&frame.payload).is_ok_and(|(command, _)| command.first_send().is_some()))
     })
 }
 

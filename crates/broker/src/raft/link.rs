@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
-use restante_proto::{self as proto, Name, peer};
+use restante_proto::{self as proto, Name, Release, peer};
 use restante_runtime as runtime;
 use restante_runtime::{Connection, Network};
 
@@ -141,17 +141,27 @@ pub fn transfer_time(bytes: u64) -> Duration {
 }
 
 /// Writes frames to a connection.
-pub struct FrameWriter(pub Box<dyn AsyncWrite + Send + Sync + Unpin>);
+pub struct FrameWriter {
+    /// The connection's sending half.
+    pub stream: Box<dyn AsyncWrite + Send + Sync + Unpin>,
+    /// The newest release that the other end knows, by the handshake. Before that it is the oldest.
+    pub reader: Release,
+}
 
 impl FrameWriter {
+    /// Creates a writer for a connection that has had no handshake yet.
+    pub fn new(stream: Box<dyn AsyncWrite + Send + Sync + Unpin>) -> Self {
+        Self { stream, reader: Release::default() }
+    }
+
     /// Writes and flushes all of `buffer`, then clears it.
     ///
     /// # Errors
     /// Returns the connection's I/O error.
     pub async fn send(&mut self, buffer: &mut BytesMut) -> io::Result<()> {
-        self.0.write_all(buffer).await?;
+        self.stream.write_all(buffer).await?;
         buffer.clear();
-        self.0.flush().await
+        self.stream.flush().await
     }
 
     /// Like [`Self::send`], but cancel-safe: `buffer` keeps the bytes that are not written yet.
@@ -159,14 +169,14 @@ impl FrameWriter {
     /// # Errors
     /// Returns the connection's I/O error.
     pub async fn drain(&mut self, buffer: &mut BytesMut) -> io::Result<()> {
-        self.0.write_all_buf(buffer).await?;
-        self.0.flush().await
+        self.stream.write_all_buf(buffer).await?;
+        self.stream.flush().await
     }
 
     /// Writes as much of `buffer` as possible without waiting and leaves the rest. Errors surface on a later write.
     pub fn try_send(&mut self, buffer: &mut BytesMut) {
-        let _ = futures::FutureExt::now_or_never(self.0.write_buf(buffer));
-        let _ = futures::FutureExt::now_or_never(self.0.flush());
+        let _ = futures::FutureExt::now_or_never(self.stream.write_buf(buffer));
+        let _ = futures::FutureExt::now_or_never(self.stream.flush());
     }
 
     /// Like [`Self::send`], but fails if the write stops making progress.
@@ -202,12 +212,12 @@ impl FrameWriter {
     }
 
     async fn flush_with_timeout(&mut self, timeout: Duration) -> io::Result<()> {
-        runtime::timeout(timeout, self.0.flush()).await.map_err(|_| write_timed_out())?
+        runtime::timeout(timeout, self.stream.flush()).await.map_err(|_| write_timed_out())?
     }
 
     async fn write_with_timeout(&mut self, bytes: &mut impl Buf, timeout: Duration) -> io::Result<()> {
         while bytes.has_remaining() {
-            match runtime::timeout(timeout, self.0.write_buf(bytes)).await {
+            match runtime::timeout(timeout, self.stream.write_buf(bytes)).await {
                 Ok(Ok(0)) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => drop(written?),
                 Err(_) => return Err(write_timed_out()),
@@ -216,13 +226,21 @@ impl FrameWriter {
         Ok(())
     }
 
-    /// Encodes and sends one frame without a body.
+    /// Encodes and sends one frame without a body, and without the fields that the other end does not know.
     ///
     /// # Errors
-    /// Returns the connection's I/O error.
+    /// [`io::ErrorKind::Unsupported`] if the frame has a variant that it does not know, or the connection's I/O error.
     pub async fn put<H: serde::Serialize>(&mut self, kind: u8, header: &H) -> io::Result<()> {
+        if self.reader < Release::NEWEST
+            && let needed = Release::of_variants(header, self.reader)
+            && needed > self.reader
+        {
+            let text =
+                format!("the frame needs peer protocol version {}; upgrade the other server", needed.peer_version());
+            return Err(io::Error::new(io::ErrorKind::Unsupported, text));
+        }
         let mut buffer = BytesMut::new();
-        frame::put(&mut buffer, kind, header, &[]);
+        frame::put_head_for(self.reader, &mut buffer, kind, header, 0);
         self.send(&mut buffer).await
     }
 }
@@ -296,7 +314,7 @@ impl Link {
         let Connection { reader, writer, .. } = network.connect(address).await?;
         let mut link = Self {
             reader: FrameReader::new(reader, limits::PEER_FRAME_BYTES_MAX),
-            writer: FrameWriter(writer),
+            writer: FrameWriter::new(writer),
             connect_time: Duration::ZERO,
         };
         let mut buffer = BytesMut::from(&proto::PEER_MAGIC[..]);
@@ -305,7 +323,10 @@ impl Link {
         match link.reader.next().await? {
             Some(Frame { kind: peer::HELLO_REPLY, payload }) => match decode_payload(&payload)? {
                 peer::HelloReply::Welcome { versions } => match versions.negotiate(hello.versions) {
-                    Some(_) => Ok(link),
+                    Some(_) => {
+                        link.writer.reader = Release::of_peer_protocol(versions);
+                        Ok(link)
+                    }
                     None => {
                         let reason = peer::PeerRejection::Version { supported: versions, requested: hello.versions };
                         Err(LinkError::Rejected { server: server.clone(), reason })
@@ -364,7 +385,7 @@ impl Link {
 /// # Errors
 /// [`io::ErrorKind::InvalidData`] if the payload is malformed.
 pub fn decode_payload<T: serde::de::DeserializeOwned>(payload: &[u8]) -> io::Result<T> {
-    frame::take::<T>(payload).map(|(value, _)| value).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
+    frame::decode::<T>(payload).map(|(value, _)| value).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
 }
 
 #[cfg(test)]
@@ -401,7 +422,7 @@ mod tests {
     #[tokio::test]
     async fn try_send_does_not_block() {
         let (near, mut far) = tokio::io::duplex(3);
-        let (mut writer, mut buffer) = (FrameWriter(Box::new(near)), BytesMut::from(&b"hello"[..]));
+        let (mut writer, mut buffer) = (FrameWriter::new(Box::new(near)), BytesMut::from(&b"hello"[..]));
         for _ in 0..2 {
             writer.try_send(&mut buffer);
             assert_eq!(&buffer[..], b"lo");
@@ -417,7 +438,7 @@ mod tests {
             let bodies: Vec<Bytes> = (1u8..).zip(&sizes).map(|(byte, size)| vec![byte; *size].into()).collect();
             let expected = [&b"head"[..], &bodies.concat()].concat();
             let (near, mut far) = tokio::io::duplex(1 << 20);
-            let mut writer = FrameWriter(Box::new(near));
+            let mut writer = FrameWriter::new(Box::new(near));
             let mut head = BytesMut::from(&b"head"[..]);
             writer.send_with_bodies(&mut head, &bodies, Duration::from_secs(60)).await.unwrap();
             assert!(head.is_empty(), "{sizes:?}");

@@ -119,13 +119,13 @@ pub(super) fn to_log(entry: &Entry) -> WalEntry {
 
 /// Converts a WAL entry to a Raft entry.
 pub(super) fn from_log(entry: WalEntry) -> Result<Entry, BadMessage> {
-    let (head, _) = frame::take::<EntryHead>(&entry.head)?;
+    let (head, _) = frame::decode::<EntryHead>(&entry.head)?;
     Ok(entry_of(head, entry.body))
 }
 
 /// Decodes only the log id of a WAL entry.
 pub(super) fn log_id_of(entry: &WalEntry) -> Result<LogId, BadMessage> {
-    Ok(frame::take::<EntryHead>(&entry.head)?.0.id)
+    Ok(frame::decode::<EntryHead>(&entry.head)?.0.id)
 }
 
 /// Writes the head of an append frame to `buffer` and returns the entry bodies, which must be sent after it in order.
@@ -149,7 +149,7 @@ fn body_of(frame_bytes: usize, body: Bytes) -> Bytes {
 
 /// Decodes an append request. Large bodies share the buffer of `payload`.
 pub(super) fn take_append(payload: &Bytes) -> Result<AppendEntriesRequest<TypeConfig>, BadMessage> {
-    let (head, rest) = frame::take::<AppendHead>(payload)?;
+    let (head, rest) = frame::decode::<AppendHead>(payload)?;
     let mut rest = payload.slice(payload.len() - rest.len()..);
     let mut entries = Vec::with_capacity(head.entries.len());
     for entry in head.entries {

@@ -6,6 +6,7 @@ mod addresses;
 mod async_runtime;
 mod checkpoint;
 mod clock;
+mod divergence;
 mod failure;
 #[cfg(test)]
 pub(crate) mod fixtures;
@@ -26,6 +27,7 @@ use std::time::Duration;
 
 pub use addresses::AddressBook;
 pub use clock::{ClockReading, LocalClock};
+pub use divergence::{Comparison, Finding, Location};
 pub use failure::{FailureCause, StorageFailure};
 pub use identity::LocalServer;
 pub use log_store::LogStore;

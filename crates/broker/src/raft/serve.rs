@@ -248,6 +248,9 @@ pub async fn serve_snapshot(
 ) -> io::Result<()> {
     let begin: SnapshotBegin = runtime::timeout(CHUNK_TIMEOUT, link.read_response(peer::SNAPSHOT_BEGIN)).await??;
     let (vote, meta) = begin.verify().map_err(invalid)?;
+    if store.divergence().is_some() {
+        return Err(io::Error::other("a snapshot would overwrite the state that has diverged"));
+    }
     let Link { mut reader, mut writer, .. } = link;
     reader.set_max(limits::SNAPSHOT_FRAME_BYTES_MAX);
     // Unsent keepalives. The leader reads nothing until it has sent every chunk, which can take hours, so a blocking

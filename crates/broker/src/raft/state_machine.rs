@@ -4,6 +4,7 @@
 //! are written to the checkpoint in the background. The checkpoint is also the Raft
 //! snapshot: a lagging follower receives a read transaction of it.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,17 +18,22 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::checkpoint::SpaceShortage;
+use super::divergence::{Comparison, Finding, Location};
 use super::failure::StorageFailure;
 use super::records::CheckpointRecords;
 use super::types::{Entry, EntryBody, LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use restante_proto::client::SendFailure;
+use restante_proto::operation::Outcome;
 use restante_proto::peer::InitialSettings;
 use restante_proto::{ErrorCode, Name, ReplicaId, SendAck, SendOutcome, SendRejection, frame};
 use restante_runtime as runtime;
 use restante_runtime::event::{EntryEffects, ServerSet, StateCounters};
 use restante_runtime::{Disk, Event, Instant, Probe};
-use restante_state::{ApplyError, BatchOutcome, Effect, Response, StateMachine};
-use restante_storage::{Checkpoint, SealedSnapshot, SnapshotReader, SnapshotWriter, StorageError, is_full};
+use restante_state::{ApplyError, BatchOutcome, DigestProgress, Effect, Response, StateMachine};
+use restante_storage::{
+    Checkpoint, SealedSnapshot, SnapshotReader, SnapshotWriter, StorageError, is_full, read_divergence,
+    write_divergence,
+};
 
 /// After a snapshot ran out of space, reject new ones for this long, unless free space grows by [`MIN_FREED_BYTES`].
 const NO_SPACE_BACKOFF: Duration = Duration::from_secs(300);
@@ -38,6 +44,10 @@ const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const SPACE_WAIT_TIMEOUT: Duration = Duration::from_secs(8);
 /// Maximum number of effects that are held before they are routed. A fan-out has one for each recipient.
 const EFFECTS_PER_CALL_MAX: usize = 4096;
+/// A digest within apply is given up after this many records, which take a few tens of milliseconds.
+const TAKEN_DIGEST_RECORDS_MAX: usize = 100_000;
+/// Number of such digests that are kept. Each server has at most one comparison in progress.
+const TAKEN_DIGESTS_MAX: usize = 16;
 
 /// Receives the results of applying entries. Called with the state machine lock held, so it may take its own locks but
 /// must not block.
@@ -77,6 +87,10 @@ pub struct StateStore {
     /// Free bytes and time at the last snapshot that ran out of space.
     snapshot_no_space: Mutex<Option<(u64, Instant)>>,
     pub(super) listener: Arc<dyn ApplyListener>,
+    /// Compares the recent effect hashes with those of the other servers. It is locked after `state_machine`.
+    pub comparison: Mutex<Comparison>,
+    /// See [`Self::taken_digest`]. The newest is first.
+    taken_digests: Mutex<VecDeque<(u64, u64)>>,
     /// See [`Self::has_halted`].
     halted: AtomicBool,
     /// See [`crate::Settings::unflushed_bytes`].
@@ -121,7 +135,7 @@ pub enum SnapshotData {
     Reader(SnapshotReader),
     /// A received snapshot that is durable but not yet installed.
     Received(SealedSnapshot),
-    /// No snapshot is available: the checkpoint is damaged or was never written.
+    /// No snapshot is available: the checkpoint is damaged, is in doubt or was never written.
     Missing,
 }
 
@@ -129,7 +143,7 @@ impl StateStore {
     /// Creates a store from `checkpoint` and the state loaded from it. openraft applies later entries.
     ///
     /// # Errors
-    /// Fails if the checkpoint's metadata cannot be read.
+    /// Fails if the checkpoint's metadata or the data directory cannot be read.
     pub fn open(
         checkpoint: Checkpoint,
         state_machine: StateMachine,
@@ -142,7 +156,11 @@ impl StateStore {
             None => CheckpointMeta::default(),
         };
         let applied_state = AppliedState { id: meta.applied, membership: meta.membership.clone() };
+        let diverged = read_divergence(&*disk)?.map(|text| Location::parse(&text, state_machine.applied()));
+        let comparison = diverged.map_or_else(|| Comparison::new(state_machine.effect_hash()), Comparison::diverged);
         Ok(Self {
+            comparison: Mutex::new(comparison),
+            taken_digests: Mutex::default(),
             state_machine: Mutex::new(state_machine),
             applied_state: Mutex::new(applied_state),
             checkpoint,
@@ -187,9 +205,20 @@ impl StateStore {
         let drained = state.servers().filter(|(_, it)| it.drained).map(|(name, _)| name.to_string());
         let (zones, drained, max_voters) = (zones.collect(), drained.collect(), state.max_voters().get());
         let (voters, learners) = (names(true), names(false));
+        let (feature_level, common_level) = (state.feature_level().0, state.common_level().0);
         Event::Servers {
             index: id.index,
-            servers: ServerSet { voters, learners, listed, joint, max_voters, zones, drained },
+            servers: ServerSet {
+                voters,
+                learners,
+                listed,
+                joint,
+                max_voters,
+                zones,
+                drained,
+                feature_level,
+                common_level,
+            },
         }
     }
 
@@ -204,10 +233,45 @@ impl StateStore {
         self.failure.checkpoint_damage().or_else(|| self.checkpoint.damage())
     }
 
-    /// Returns whether an entry could not be applied because the checkpoint is damaged. Later entries are skipped until
-    /// a snapshot replaces the state, so the state is stale although Raft counts them as applied.
+    /// Returns whether an entry could not be applied because the checkpoint is damaged, or the state has diverged. Later
+    /// entries are skipped, so the state is stale although Raft counts them as applied. A snapshot repairs only damage.
     pub fn has_halted(&self) -> bool {
         self.halted.load(Ordering::SeqCst)
+    }
+
+    /// Returns where the state has diverged from that of a majority, if it has.
+    pub fn divergence(&self) -> Option<Location> {
+        if let Finding::Diverged(location) = self.comparison.lock().finding() { Some(*location) } else { None }
+    }
+
+    /// Marks the data directory, so that the server stays halted after a restart.
+    pub async fn mark_diverged(&self, location: Location) {
+        let disk = self.disk.clone();
+        if let Err(error) = runtime::blocking(move || write_divergence(&*disk, &location.to_string())).await {
+            tracing::error!(%error, "cannot record the divergence in the data directory; do not restart this server with it");
+        }
+    }
+
+    /// Stops applying entries if the state has diverged. The checkpoint and the log then stay as they are, as evidence.
+    pub fn halt_if_diverged(&self) {
+        // The lock keeps a snapshot from being installed in between.
+        let _state = self.state_machine.lock();
+        if self.divergence().is_some() {
+            self.halted.store(true, Ordering::SeqCst);
+        }
+    }
+
+    /// Returns the digest after the entry `index`, if that recently asked for one and the state was small enough.
+    pub fn taken_digest(&self, index: u64) -> Option<u64> {
+        self.taken_digests.lock().iter().find(|(at, _)| *at == index).map(|(_, digest)| *digest)
+    }
+
+    fn take_digest(&self, state: &StateMachine, index: u64) {
+        if let Some(digest) = state.digest_step(&mut DigestProgress::default(), index, TAKEN_DIGEST_RECORDS_MAX) {
+            let mut taken = self.taken_digests.lock();
+            taken.truncate(TAKEN_DIGESTS_MAX - 1);
+            taken.push_front((index, digest));
+        }
     }
 
     /// Records the error of a query or of another read of the checkpoint. Records that contradict each other count as
@@ -250,13 +314,18 @@ impl StateStore {
             EntryPayload::Blank => {}
             EntryPayload::Normal(EntryBody(body)) => {
                 let (repeats, server_changes) = (state_machine.duplicates(), state_machine.server_changes());
+                let level = state_machine.feature_level();
                 let mut effect_log = runtime::wants_entry(id.index).then(Vec::new);
-                let mut effects = Vec::new();
+                let (mut effects, mut wants_digest) = (Vec::new(), false);
                 let applied = state_machine.apply_entry(id.index, &body, &mut |effect| {
                     if let Some(effect_log) = &mut effect_log {
                         effect_log.push(format!("{effect:?}"));
                     }
                     probe_of(&effect).into_iter().for_each(runtime::probe);
+                    wants_digest |= matches!(
+                        effect,
+                        Effect::Responded { response: Response::Operated(Outcome::DigestTaken { .. }), .. }
+                    );
                     effects.push(effect);
                     if effects.len() == EFFECTS_PER_CALL_MAX {
                         self.listener.effects(&effects);
@@ -268,10 +337,18 @@ impl StateStore {
                     runtime::observe(|| Event::ApplyFailed { index: id.index });
                     return self.halt(id.index, error).map(|()| 0);
                 }
+                state_machine.effect_hash().into_iter().for_each(|hash| self.comparison.lock().record(hash));
+                if wants_digest {
+                    self.take_digest(&state_machine, id.index);
+                }
                 if let Some(effect_log) = effect_log {
                     runtime::observe(|| describe_entry(&state_machine, &body, effect_log));
                 }
                 servers_changed = state_machine.server_changes() != server_changes;
+                if state_machine.feature_level() != level {
+                    servers_changed = true;
+                    runtime::probe(Probe::FeatureLevelRaised);
+                }
                 if state_machine.duplicates() > repeats {
                     runtime::probe(Probe::SendDeduplicated);
                 }
@@ -453,6 +530,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineHandle {
         let mut applied_state = state.applied_state.lock();
         *state.stored.lock() = stored;
         *current = state_machine;
+        *state.comparison.lock() = Comparison::new(current.effect_hash());
         state.halted.store(false, Ordering::SeqCst);
         *applied_state = AppliedState { id: meta.applied, membership: meta.membership };
         drop(applied_state);
@@ -470,6 +548,9 @@ impl RaftStateMachine<TypeConfig> for StateMachineHandle {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        if self.0.comparison.lock().is_in_doubt() {
+            return Ok(Some(self.0.missing_snapshot()));
+        }
         let current = self.0.failure.track(StateStore::snapshot_of(&self.0.checkpoint));
         // The file is being reopened after a flush ran out of space. openraft will ask again.
         let is_detached = |error: &io::Error| {

@@ -11,7 +11,7 @@ use restante_proto::consumer::{Attach, Transport};
 use restante_proto::{ProducerId, RequestId, SendAck, Sequence};
 use restante_state::{Principal, Response};
 
-use crate::message::{first_send, send_count};
+use crate::message::send_count;
 use crate::registry::author::{ProducerKey, RequestKey};
 use crate::registry::{RegistryState, SessionId};
 
@@ -88,7 +88,7 @@ impl Route {
 impl RegistryState {
     /// Routes the results of the command that was just batched, if it has any.
     pub(super) fn add_route(&mut self, to: ReplyTo, principal: Principal, command: &Command<'_>) {
-        let awaited = match (first_send(command), command.request_id(), command) {
+        let awaited = match (command.first_send(), command.request_id(), command) {
             (Some((producer, sequence)), ..) => Awaited::Send(producer, sequence),
             (_, Some(request_id), _) => Awaited::Request(request_id),
             // A poll has a result only if its producer is closed.

@@ -14,7 +14,7 @@ use restante_runtime as runtime;
 use restante_runtime::Probe;
 use restante_state::{StateMachine, check_command};
 
-use crate::message::{first_send, send_count};
+use crate::message::send_count;
 
 /// Only commands of at least this many bytes are checked for being resends, because the check locks the state machine.
 pub(crate) const LARGE_BYTES: usize = 64 << 10;
@@ -53,7 +53,7 @@ impl LargeSend {
         }
         let id = (batch.header.origin, batch.header.sequence);
         frames(batch)
-            .filter_map(|frame| Some(Self { first: first_send(&large_command(&frame)?)?, batch: id }))
+            .filter_map(|frame| Some(Self { first: large_command(&frame)?.first_send()?, batch: id }))
             .collect()
     }
 

@@ -170,8 +170,7 @@ impl Admin {
     /// drops its oldest messages, shrinks to the new limit.
     ///
     /// # Errors
-    /// [`Error::Rejected`] with `InvalidSetting` if a value is out of range, or with `FeatureLevel` or `Version` until
-    /// all servers are upgraded; or a timeout.
+    /// [`Error::Rejected`] with `InvalidSetting` if a value is out of range; or a timeout.
     pub async fn update_quotas(&self, changes: &[ClusterQuota]) -> Result<(), Error> {
         self.execute(Operation::UpdateQuotas(changes.to_vec())).await
     }

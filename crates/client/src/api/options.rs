@@ -27,6 +27,26 @@ pub struct QueueOptions {
     retry: RetryOptions,
 }
 
+/// Defines a method for each setting, with the argument that suits its kind.
+macro_rules! setters {
+    ($([$($doc:literal)*] $variant:ident $field:ident $kind:ident $option:ident;)*) => {
+        $(setters!($kind [$($doc)*] $variant $option);)*
+    };
+    (Lease $($row:tt)*) => { setters!($($row)* (duration: Duration) millis(duration)); };
+    (Delay $($row:tt)*) => { setters!(Lease $($row)*); };
+    (Duration $($row:tt)*) => { setters!($($row)* (duration: impl Into<Option<Duration>>) duration.into().map(millis)); };
+    (Overflow $($row:tt)*) => { setters!($($row)* (overflow: Overflow) overflow); };
+    (Switch $($row:tt)*) => { setters!($($row)* (is_on: bool) is_on); };
+    (Rate $($row:tt)*) => { setters!($($row)* (limit: impl Into<Option<RateLimit>>) limit.into()); };
+    ($limit:ident $($row:tt)*) => { setters!($($row)* (limit: impl Into<Option<u64>>) limit.into()); };
+    ([$($doc:literal)*] $variant:ident $option:ident ($($argument:tt)*) $value:expr) => {
+        $(#[doc = $doc])*
+        pub fn $option(self, $($argument)*) -> Self {
+            self.with(QueueSetting::$variant($value))
+        }
+    };
+}
+
 impl QueueOptions {
     /// Changes nothing.
     pub fn new() -> Self {
@@ -38,15 +58,7 @@ impl QueueOptions {
         self
     }
 
-    /// How long a lease lasts unless it is extended: at most 12 hours. Default: 30 s.
-    pub fn lease(self, duration: Duration) -> Self {
-        self.with(QueueSetting::LeaseMs(millis(duration)))
-    }
-
-    /// How long a consumer keeps its leases after its server has failed. Default: 10 s.
-    pub fn grace(self, duration: Duration) -> Self {
-        self.with(QueueSetting::GraceMs(millis(duration)))
-    }
+    restante_proto::with_queue_setting_names!(setters);
 
     /// See [`RetryOptions::max_attempts`]. Default: 5.
     pub fn max_attempts(self, attempts: impl Into<Option<u32>>) -> Self {
@@ -71,54 +83,6 @@ impl QueueOptions {
     /// See [`RetryOptions::dead_letter_queue`]. Default: the queue's name followed by `.dlq`.
     pub fn dead_letter_queue<'a>(self, queue: impl Into<Option<&'a str>>) -> Self {
         Self { retry: self.retry.dead_letter_queue(queue), ..self }
-    }
-
-    /// A message expires this long after it entered the queue, or earlier if its own TTL says so. Default: `None`.
-    pub fn ttl(self, duration: impl Into<Option<Duration>>) -> Self {
-        self.with(QueueSetting::TtlMs(duration.into().map(millis)))
-    }
-
-    /// Maximum number of messages, including leased and delayed ones. Default: `None`, the cluster's quota.
-    pub fn max_messages(self, messages: impl Into<Option<u64>>) -> Self {
-        self.with(QueueSetting::MaxMessages(messages.into()))
-    }
-
-    /// Maximum size of the messages in bytes. Each counts 256 bytes more than its content. Default: `None`, the
-    /// cluster's quota.
-    pub fn max_bytes(self, bytes: impl Into<Option<u64>>) -> Self {
-        self.with(QueueSetting::MaxBytes(bytes.into()))
-    }
-
-    /// What happens to a message that is sent to the full queue. Default: [`Overflow::Reject`].
-    pub fn overflow(self, overflow: Overflow) -> Self {
-        self.with(QueueSetting::Overflow(overflow))
-    }
-
-    /// A paused queue accepts messages but leases none. Default: `false`.
-    pub fn paused(self, paused: bool) -> Self {
-        self.with(QueueSetting::Paused(paused))
-    }
-
-    /// Limits how fast jobs are leased, across all consumers. Redeliveries count too. Default: `None`.
-    pub fn rate_limit(self, limit: impl Into<Option<RateLimit>>) -> Self {
-        self.with(QueueSetting::RateLimit(limit.into()))
-    }
-
-    /// Maximum number of jobs that are leased at once, across all consumers. Default: `None`.
-    pub fn concurrency_limit(self, jobs: impl Into<Option<u64>>) -> Self {
-        self.with(QueueSetting::ConcurrencyLimit(jobs.into()))
-    }
-
-    /// How long the queue keeps how each job ended, and its [result](crate::Job::complete). Default: `None`, which keeps
-    /// nothing and deletes what is kept.
-    pub fn result_ttl(self, duration: impl Into<Option<Duration>>) -> Self {
-        self.with(QueueSetting::ResultTtlMs(duration.into().map(millis)))
-    }
-
-    /// The queue leases nothing while its results have this many bytes. Each job counts 64 bytes more than its result and
-    /// its error. Default: `None`, the cluster's quota.
-    pub fn max_result_bytes(self, bytes: impl Into<Option<u64>>) -> Self {
-        self.with(QueueSetting::MaxResultBytes(bytes.into()))
     }
 
     pub(super) fn into_changes(mut self) -> Result<Vec<QueueSetting>, Error> {

@@ -64,7 +64,7 @@ use restante_proto::frame::Frame;
 use restante_proto::operation::Outcome;
 use restante_proto::query::Answer;
 use restante_proto::sharing::DeliveryOutcome;
-use restante_proto::{CLIENT_VERSIONS, ErrorCode, Name, RequestId, Sequence, ServerAddress};
+use restante_proto::{CLIENT_VERSIONS, ErrorCode, Name, Release, RequestId, Sequence, ServerAddress, frame, mismatch};
 
 /// Identifies a waiting future. The session returns it unchanged in an [`Output`].
 pub type Token = usize;
@@ -354,12 +354,34 @@ impl Session {
             self.transmit_settlements(now, out);
             self.transmit_sends(now, out);
         }
+        if self.link.is_up() && Release::of_client_protocol(self.link.server_versions) < Release::NEWEST {
+            self.withhold_unsupported(now, out, before);
+        }
         if out.len() > before {
             self.link.last_activity(now);
             self.link.last_sent(now, out.len() - before);
         }
         if self.link.is_up() {
             self.link.transmit_ping(now, out);
+        }
+    }
+
+    /// Removes the frames from `out[start..]` that the server is too old to decode, and answers each as a newer server would.
+    /// The old one would close the connection.
+    fn withhold_unsupported(&mut self, now: Duration, out: &mut BytesMut, start: usize) {
+        let (mut frames, mut rejections) = (out.split_off(start).freeze(), Vec::new());
+        while let Ok(Some(Frame { kind, payload })) = frame::split_bytes(&mut frames) {
+            match mismatch::reject_unsupported(kind, &payload, self.link.server_versions) {
+                Some(rejection) => rejections.push(rejection),
+                None => frame::put(out, kind, &(), &payload),
+            }
+        }
+        for rejection in rejections {
+            if self.link.is_up()
+                && let Err(reason) = self.on_reply(now, rejection, bytes::Bytes::new())
+            {
+                self.drop_link(now, reason.to_owned());
+            }
         }
     }
 

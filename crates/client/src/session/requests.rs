@@ -11,9 +11,7 @@ use restante_proto::client::{REQUEST_KIND, Request, StatusDetail};
 use restante_proto::command::Command;
 use restante_proto::operation::{MembershipChange, Operation, Outcome};
 use restante_proto::queue::Nack;
-use restante_proto::{
-    CLIENT_VERSIONS, ErrorCode, Id, Name, Offset, ProducerId, RequestId, Timestamp, VersionRange, frame,
-};
+use restante_proto::{ErrorCode, Id, Name, Offset, ProducerId, RequestId, Timestamp, frame};
 
 /// The operation that a request performs.
 #[derive(Debug, Clone)]
@@ -103,6 +101,7 @@ impl RequestKind {
                 Operation::SetInbox { .. } => "changing inbox settings",
                 Operation::Subscribe { .. } | Operation::Unsubscribe { .. } => "changing a subscription",
                 Operation::ReadClock => "reading the cluster's clock",
+                Operation::TakeDigest => "taking the servers' digests",
                 Operation::Membership(MembershipChange::AddServer { .. }) => "adding a server",
                 Operation::Membership(MembershipChange::RemoveServer { .. }) => "removing a server",
                 Operation::Membership(MembershipChange::SetVoters(_)) => "setting the number of voters",
@@ -283,12 +282,8 @@ impl Requests {
     }
 }
 
-/// Appends `request`, unless it is newer than the versions that the server supports.
-fn put_supported(control: &mut bytes::BytesMut, supported: VersionRange, request: &Request) -> Result<(), ErrorCode> {
-    let requested = VersionRange { min: request.min_version(), max: CLIENT_VERSIONS.max };
-    supported.negotiate(requested).ok_or(ErrorCode::Version { supported, requested })?;
+fn put_request(control: &mut bytes::BytesMut, request: &Request) {
     frame::put(control, REQUEST_KIND, request, &[]);
-    Ok(())
 }
 
 impl Session {
@@ -328,7 +323,7 @@ impl Session {
         self.put_request(id);
     }
 
-    /// Encodes a request into the control buffer, if connected. Fails it if it is invalid or the server is too old.
+    /// Encodes a request into the control buffer, if connected. Fails it if it is invalid.
     pub(super) fn put_request(&mut self, id: u64) {
         if let Err(error_code) = self.encode_request(id)
             && let Some(request_id) = self.requests.pending.get(&id).map(|pending| pending.request_id)
@@ -343,7 +338,7 @@ impl Session {
         if !self.link.is_up() || pending.sent || pending.retry.is_some() {
             return Ok(());
         }
-        let (server, versions) = (self.link.server_name(), self.link.server_versions);
+        let server = self.link.server_name();
         let (request_id, control) = (pending.request_id, &mut self.control);
         match &pending.kind {
             RequestKind::Start => return Ok(()),
@@ -376,14 +371,14 @@ impl Session {
                 return Ok(());
             }
             RequestKind::Status(detail) => {
-                put_supported(control, versions, &Request::Status { request_id, detail: *detail })?;
+                put_request(control, &Request::Status { request_id, detail: *detail });
             }
             RequestKind::Cluster { digest } => {
-                put_supported(control, versions, &Request::Cluster { request_id, digest: *digest })?;
+                put_request(control, &Request::Cluster { request_id, digest: *digest });
             }
             RequestKind::Operate(operation) => match Operation::clone(operation) {
                 Operation::Membership(change) => {
-                    put_supported(control, versions, &Request::ChangeMembership { request_id, change })?
+                    put_request(control, &Request::ChangeMembership { request_id, change })
                 }
                 operation => put_valid(control, request_id, operation)?,
             },
@@ -391,12 +386,12 @@ impl Session {
                 // On a new connection, the server's `Welcome` has just arrived.
                 let wait_ms = until.saturating_sub(self.link.alive_at()).min(*wait).as_millis() as u32;
                 let request = Request::Query { request_id, query: (**query).clone(), wait_ms };
-                put_supported(control, versions, &request)?;
+                put_request(control, &request);
             }
-            RequestKind::Backup => put_supported(control, versions, &Request::Backup { request_id })?,
+            RequestKind::Backup => put_request(control, &Request::Backup { request_id }),
             RequestKind::ReadBackup { backup, offset } => {
                 let request = Request::ReadBackup { request_id, backup: *backup, offset: *offset };
-                put_supported(control, versions, &request)?;
+                put_request(control, &request);
             }
             RequestKind::Admin(request) => {
                 let request = match request.clone() {
@@ -406,7 +401,7 @@ impl Session {
                         Request::CreateToken { request_id, user, token, description, expires_at }
                     }
                 };
-                put_supported(control, versions, &request)?;
+                put_request(control, &request);
             }
         }
         pending.sent = true;

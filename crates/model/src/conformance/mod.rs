@@ -17,7 +17,7 @@ use crate::state::valid_name;
 /// If the settings or a name are invalid.
 pub fn bootstrap(id_base: u64, settings: Option<&[u8]>, members: &[(u64, String, String)]) -> Model {
     let mut model = Model::new(IdBase(id_base));
-    let settings = settings.map(|bytes| frame::take(bytes).expect("a server has encoded the settings").0);
+    let settings = settings.map(|bytes| frame::decode(bytes).expect("a server has encoded the settings").0);
     model.bootstrap(members.iter().map(|(id, name, address)| (*id, valid_name(name), address.clone())), settings);
     model
 }

@@ -3,9 +3,11 @@
 use bytes::Bytes;
 use restante_proto::consumer::ConsumerLabel;
 use restante_proto::operation::Operation;
+use restante_proto::queue::settings::{DECLARATIONS, Kind};
 use restante_proto::queue::{QueueSetting, RateLimit, Settlement};
 use restante_proto::schedule::{MissedPolicy, OverlapPolicy, Schedule, ScheduleStep, Timing};
 use restante_proto::sharing::Address;
+use restante_proto::sharing::Overflow;
 use restante_proto::{Id, MessageId, Name, Timestamp, limits};
 
 use super::draw::Draw;
@@ -16,15 +18,22 @@ impl Draw<'_> {
         ConsumerLabel { name: text(), host: text(), pid: self.dice.maybe(|| 7) }
     }
 
-    /// A setting of the limits on leases, or of the results.
+    /// Mostly a setting of the limits on leases, or of the results.
     pub(super) fn job_setting(&self) -> QueueSetting {
         let (dice, is_set) = (self.dice, !self.dice.one_in(4));
         let rate = RateLimit { count: dice.pick(&[1, 1, 3]), per_ms: self.millis(), burst: dice.pick(&[1, 2, 4]) };
-        match dice.below(8) {
-            0 | 1 => QueueSetting::RateLimit(is_set.then_some(rate)),
-            2 => QueueSetting::ConcurrencyLimit(is_set.then(|| dice.below(5))),
-            3 => QueueSetting::MaxResultBytes(is_set.then(|| dice.pick(&[0, 64, 200, 2000]))),
-            _ => QueueSetting::ResultTtlMs(is_set.then(|| self.millis() * 5)),
+        // Drawing by kind includes a new setting from the start.
+        let kinds = DECLARATIONS.iter().map(|declaration| declaration.kind);
+        let limits = kinds.clone().filter(|kind| matches!(kind, Kind::Rate(_) | Kind::Count(_) | Kind::Bytes(_)));
+        match dice.pick(&if dice.one_in(4) { Vec::from_iter(kinds) } else { Vec::from_iter(limits) }) {
+            _ if dice.one_in(3) => QueueSetting::ResultTtlMs(is_set.then(|| self.millis() * 5)),
+            Kind::Lease(new) | Kind::Delay(new) => new(self.millis()),
+            Kind::Duration(new) => new(is_set.then(|| self.millis() * 5)),
+            Kind::Count(new) | Kind::Messages(new) => new(is_set.then(|| dice.below(5))),
+            Kind::Bytes(new) => new(is_set.then(|| dice.pick(&[0, 64, 200, 2000]))),
+            Kind::Overflow(new) => new(dice.pick(&[Overflow::Reject, Overflow::DropOldest])),
+            Kind::Switch(new) => new(!is_set),
+            Kind::Rate(new) => new(is_set.then_some(rate)),
         }
     }
 

@@ -177,7 +177,7 @@ impl Draw<'_> {
             _ => ClusterQuota::IdempotencyWindowMs(self.millis()),
         };
         match dice.below(14) {
-            0 => ReadClock,
+            0 => dice.pick(&[ReadClock, TakeDigest]),
             9.. => {
                 let (user, resource, key) = self.object();
                 DeleteObjects { user, resource, key }

@@ -16,6 +16,42 @@ pub(crate) fn valid_lease(millis: u64) -> Result<u64, ErrorCode> {
     ensure((1..=limits::LEASE_MS_MAX).contains(&millis), invalid("the lease is out of range")).map(|()| millis)
 }
 
+/// The value, if a setting of this kind may have it.
+macro_rules! valid {
+    (Lease, $value:expr) => {
+        valid_lease($value)?
+    };
+    (Rate, $value:expr) => {
+        $value.map(valid_rate).transpose()?
+    };
+    (Delay, $value:expr) => {
+        $value
+    };
+    (Overflow, $value:expr) => {
+        $value
+    };
+    (Switch, $value:expr) => {
+        $value
+    };
+    ($limit:ident, $value:expr) => {
+        positive($value)?
+    };
+}
+
+macro_rules! change_setting {
+    ($($doc:tt $variant:ident $field:ident $kind:ident $option:ident;)*) => {
+        fn change_setting(settings: &mut QueueSettings, change: QueueSetting, is_queue: impl Fn(&Name) -> bool) -> Result<(), ErrorCode> {
+            match change {
+                QueueSetting::Retry(change) => change_retry(&mut settings.retry, change, is_queue)?,
+                $(QueueSetting::$variant(value) => settings.$field = valid!($kind, value),)*
+            }
+            Ok(())
+        }
+    };
+}
+
+restante_proto::with_queue_setting_names!(change_setting);
+
 fn valid_rate(limit @ RateLimit { count, per_ms, burst }: RateLimit) -> Result<RateLimit, ErrorCode> {
     let is_valid = [count, burst].iter().all(|it| (1..=limits::RATE_COUNT_MAX).contains(it))
         && (1..=limits::RATE_PERIOD_MS_MAX).contains(&per_ms);
@@ -88,20 +124,7 @@ impl Model {
     ) -> Result<QueueSettings, ErrorCode> {
         let is_queue = |other: &Name| other == name || self.queue(namespace, other).is_ok();
         for change in changes {
-            match change {
-                QueueSetting::LeaseMs(millis) => settings.lease_ms = valid_lease(millis)?,
-                QueueSetting::GraceMs(millis) => settings.grace_ms = millis,
-                QueueSetting::Retry(change) => change_retry(&mut settings.retry, change, is_queue)?,
-                QueueSetting::TtlMs(millis) => settings.ttl_ms = positive(millis)?,
-                QueueSetting::MaxMessages(count) => settings.max_messages = positive(count)?,
-                QueueSetting::MaxBytes(bytes) => settings.max_bytes = positive(bytes)?,
-                QueueSetting::Overflow(overflow) => settings.overflow = overflow,
-                QueueSetting::Paused(paused) => settings.paused = paused,
-                QueueSetting::RateLimit(limit) => settings.rate_limit = limit.map(valid_rate).transpose()?,
-                QueueSetting::ConcurrencyLimit(count) => settings.concurrency_limit = positive(count)?,
-                QueueSetting::ResultTtlMs(millis) => settings.result_ttl_ms = positive(millis)?,
-                QueueSetting::MaxResultBytes(bytes) => settings.max_result_bytes = positive(bytes)?,
-            }
+            change_setting(&mut settings, change, is_queue)?;
         }
         // Dead letters must not come back, even through default queues that do not exist yet.
         let (mut through, mut chosen) = (name.clone(), settings.retry.dead_letter_queue.clone());

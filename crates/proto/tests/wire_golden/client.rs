@@ -224,6 +224,7 @@ mod replies {
             sessions: 9,
             memory: status().memory,
             disk: Some(disk()),
+            verified_index: None,
         };
         let server = ServerView {
             name: name("a"),
@@ -293,9 +294,19 @@ mod replies {
             problems,
             peers,
             events,
+            verified_index: None,
         };
-        golden.frame("request", restante_proto::peer::REPORT, &true, b"");
+        let request = restante_proto::peer::ReportRequest { digest: true, taken_at: None };
+        golden.frame("request", restante_proto::peer::REPORT, &request, b"");
         golden.frame("reply", restante_proto::peer::REPORT_REPLY, &report, b"");
+        let request = restante_proto::peer::ReportRequest { taken_at: Some(300), ..request };
+        golden.frame("request.taken", restante_proto::peer::REPORT, &request, b"");
+        golden.frame(
+            "reply.verified",
+            restante_proto::peer::REPORT_REPLY,
+            &Report { verified_index: Some(300), ..report },
+            b"",
+        );
         golden.value(
             "states",
             &[Serving, DiskFull, Drained, CatchingUp, NotServing, Starting, Up, Unreachable, NotStarted],

@@ -3,9 +3,9 @@
 //! Different builds talk to each other and replay each other's logs, so encodings must stay stable. These tests encode
 //! fixed values and compare them with files, then decode the files and compare the values.
 //!
-//! **If a golden differs**, the format has changed. If that was accidental, such as a variant inserted in the middle of
-//! an enum, move it to the end. Otherwise extend `CLIENT_VERSIONS` or `PEER_VERSIONS`, or add a feature level for a
-//! command, and keep decoding the old format.
+//! **If a golden differs**, the format has changed. Move a variant that was inserted in the middle of an enum to the end.
+//! A new variant or field must name its release, as `restante_proto::release` describes. The schema test checks that for all
+//! types, including those that have no example here.
 //!
 //! **If a golden is missing**, add an example for the new variant and run:
 //!
@@ -22,6 +22,7 @@ mod entries;
 mod golden;
 mod peer;
 mod queues;
+mod schema;
 
 use std::fmt::Debug;
 
@@ -78,7 +79,7 @@ impl Golden {
     }
 
     fn decodes<T: DeserializeOwned + PartialEq + Debug>(&mut self, name: &str, golden: &[u8], value: &T) {
-        match frame::take::<T>(golden) {
+        match frame::decode::<T>(golden) {
             Ok((decoded, [])) if decoded == *value => {}
             Ok((decoded, rest)) => {
                 self.problem(format!("{name}: decodes as {decoded:?} with {} bytes left", rest.len()));
@@ -86,6 +87,55 @@ impl Golden {
             Err(error) => self.problem(format!("{name}: does not decode: {error}")),
         }
     }
+}
+
+#[test]
+fn every_change_to_a_released_type_names_its_release() {
+    use restante_proto::{backup, batch, client, cluster, command, health, history, peer};
+    schema::Schema::default()
+        .root::<command::Command<'_>>("command")
+        .fixed_root::<batch::EntryHeader>("entry header")
+        .fixed_root::<batch::BatchHeader>("batch header")
+        .root::<client::Request>("request")
+        .root::<client::Reply>("reply")
+        .root::<peer::Hello>("peer hello")
+        .root::<peer::HelloReply>("peer hello reply")
+        .root::<peer::Bootstrap>("bootstrap")
+        .root::<peer::BootstrapReply>("bootstrap reply")
+        .root::<peer::LeaderRequest>("leader request")
+        .root::<peer::LeaderReply>("leader reply")
+        .root::<peer::ReportRequest>("report request")
+        .root::<peer::PollerReport>("poller report")
+        .root::<cluster::Report>("report")
+        .root::<health::StatusFrame>("status")
+        .root::<history::HistoryRequest>("history request")
+        .root::<history::HistoryReply>("history reply")
+        .fixed_root::<backup::Header>("backup header")
+        .check("schema-0.2.0.txt");
+}
+
+#[test]
+fn schema_notices_what_does_not_name_its_release() {
+    #![expect(dead_code, reason = "only the shapes matter")]
+    #[derive(serde::Deserialize)]
+    enum Outer {
+        Kept(Option<Inner>),
+        Grown(u8, #[serde(default, with = "restante_proto::release::v0_3")] u64),
+    }
+    #[derive(serde::Deserialize)]
+    enum Inner {
+        Changed { old: u8, new: u64 },
+        Added,
+    }
+    let released = "root: Outer\nOuter 00 Kept: optional Inner\nOuter 01 Grown: u8\nInner 00 Changed: u8";
+    let problems = schema::Schema::default().root::<Outer>("root").differences(released);
+    let fixed = schema::Schema::default().fixed_root::<Outer>("root").differences(released);
+    assert!(fixed.iter().any(|it| it.starts_with("`Outer 01 Grown` was u8 and is u8 u64")), "{fixed:?}");
+    let starts = ["`Inner 00 Changed` was u8 and is u8 u64", "`Inner 01 Added` is new"];
+    assert!(
+        problems.len() == 2 && problems.iter().zip(starts).all(|(it, start)| it.starts_with(start)),
+        "{problems:?}"
+    );
 }
 
 /// A request id whose bytes are all different.

@@ -34,7 +34,7 @@ mod bootstrap {
 
 mod status {
     use restante_proto::health::Impairment::{self, *};
-    use restante_proto::health::{Condition, LogPosition, PeerStatus, Reach, StatusFrame, Suspicion};
+    use restante_proto::health::{Condition, HashExchange, LogPosition, PeerStatus, Reach, StatusFrame, Suspicion};
 
     use super::*;
     variants!(Impairment: Drained, Removed, Damaged, DiskFull, Deposed, PoorLinkToLeader, PoorLinks, OutOfSpace,
@@ -57,8 +57,14 @@ mod status {
             let last_log = LogPosition { term: 2, index: 300 };
             let status = PeerStatus { condition, last_log, committed: 299, applied: 298, progress: 5 };
             let (server, referral) = (server("a", 8080), Some(server("c", 8082)));
-            let frame = StatusFrame { server, replica_id: 1, boot: 4, sequence: 9, status, backed_up: 297, referral };
+            let hashes = Default::default();
+            let frame =
+                StatusFrame { server, replica_id: 1, boot: 4, sequence: 9, status, backed_up: 297, referral, hashes };
             golden.frame(variant(&impairment), peer::STATUS, &frame, b"");
+            if impairment == Drained {
+                let hashes = HashExchange { question: Some(298), answer: Some((296, u64::MAX)) };
+                golden.frame("hashes", peer::STATUS, &StatusFrame { hashes, ..frame }, b"");
+            }
         }
         golden.complete(VARIANTS);
         golden.finish();

@@ -76,7 +76,7 @@ goldens!(operations, "operations.hex", Operation:
     CreateQueue, UpdateQueue, DeleteQueue, Purge, DeleteMessage, Redrive, Subscribe, Unsubscribe,
     UpdateInboxRetry, NackInbox, SetRetention, MoveCursor, CommitCursor, DeleteCursor, CancelScheduled,
     UpdateQuotas, Access, Register, Deregister, AssignServer, SetInbox, OpenProducer, CloseProducer, CreateTopic,
-    DeleteTopic, ReadClock, Membership, DeleteObjects, EndSession, DeleteLastValues, CancelJob, RunNow, PutSchedule,
+    DeleteTopic, ReadClock, TakeDigest, Membership, DeleteObjects, EndSession, DeleteLastValues, CancelJob, RunNow, PutSchedule,
     PauseSchedule, RunSchedule, DeleteSchedule;
     operation_examples());
 
@@ -128,6 +128,7 @@ fn operation_examples() -> Vec<Operation> {
         Operation::CreateTopic { topic: topic() },
         Operation::DeleteTopic { topic: topic() },
         Operation::ReadClock,
+        Operation::TakeDigest,
         Operation::DeleteObjects {
             user: Some(AccountUser { name: name("alice"), id: Some(300), is_foreign: false }),
             resource: Resource::Cursors,
@@ -153,12 +154,13 @@ fn operation_examples() -> Vec<Operation> {
 }
 
 goldens!(outcomes, "operation-outcomes.hex", Outcome: Done, Created, Removed, Redriven, Nacked, Cursor, Registered,
-    ProducerOpened, Clock, TokenCreated, Readied, Sent; [
+    ProducerOpened, Clock, TokenCreated, Readied, Sent, DigestTaken; [
     Outcome::Readied { jobs: 300 },
     Outcome::Sent(ID),
     Outcome::Registered { registration: ID },
     Outcome::ProducerOpened { producer: ID, registration: restante_proto::Id(7) },
     Outcome::Clock(restante_proto::Time(300)),
+    Outcome::DigestTaken { index: 300 },
     Outcome::TokenCreated(restante_proto::auth::TokenId(300)),
     Outcome::Done,
     Outcome::Created,

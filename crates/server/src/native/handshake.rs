@@ -8,7 +8,7 @@ use restante_broker::{Broker, Caller, NamespacePermit, Presented, RequestError, 
 use restante_proto as proto;
 use restante_proto::auth::Credentials;
 use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request};
-use restante_proto::{ErrorCode, Name, limits};
+use restante_proto::{ErrorCode, Name, VersionRange, limits, mismatch};
 use restante_runtime as runtime;
 use restante_runtime::TlsInfo;
 
@@ -34,11 +34,12 @@ pub(crate) async fn serve_client(
     remote: String,
     tls: Option<TlsInfo>,
 ) -> io::Result<()> {
-    let Hello { cluster, agent, credentials, namespace } = match read_hello(&mut reader).await? {
+    let Hello { versions, cluster, agent, credentials, namespace } = match read_hello(&mut reader).await? {
         None => return Ok(()),
         Some(Err(error_code)) => return reject(&mut writer, error_code).await,
         Some(Ok(hello)) => hello,
     };
+    writer.reader = proto::Release::of_client_protocol(versions);
     let certificate = tls.and_then(|tls| tls.certificate);
     let presented = Presented { credentials, token_use: TokenUse::Api, certificate, namespace, remote };
     // Boxed, so that idle connections do not pay for the size of this future.
@@ -56,11 +57,11 @@ pub(crate) async fn serve_client(
             | ErrorCode::Unauthenticated(_)
             | ErrorCode::PermissionsChanged),
         ) => return reject(&mut writer, error_code).await,
-        Err(reason) => return Box::pin(serve_status_only(&caller, reader, writer, reason)).await,
+        Err(reason) => return Box::pin(serve_status_only(&caller, reader, writer, versions, reason)).await,
     };
     let ended = tokio::select! {
         biased;
-        ended = write_events(&pipeline, writer) => ended,
+        ended = write_events(&pipeline, writer, versions) => ended,
         ended = read_frames(&caller, &pipeline, reader) => ended.inspect(|()| pipeline.closed_by_client()),
         // A revoked pipeline closes itself, but the writer would wait for a client that does not read.
         () = overdue(&caller) => Ok(()),
@@ -97,6 +98,7 @@ async fn serve_status_only(
     caller: &Caller,
     mut reader: FrameReader,
     mut writer: FrameWriter,
+    versions: VersionRange,
     reason: ErrorCode,
 ) -> io::Result<()> {
     writer.put(REPLY_KIND, &caller.broker().welcome()).await?;
@@ -108,7 +110,8 @@ async fn serve_status_only(
         };
         let Ok(frame) = frame else { return Ok(()) };
         let Some(frame) = frame? else { return Ok(()) };
-        let request = (frame.kind == REQUEST_KIND).then(|| decode_payload::<Request>(&frame.payload)).transpose()?;
+        let is_known = frame.kind == REQUEST_KIND && mismatch::reject_unknown(frame.kind, &frame.payload).is_none();
+        let request = is_known.then(|| decode_payload::<Request>(&frame.payload)).transpose()?;
         let reply = match request {
             Some(Request::Status { request_id, detail }) => match caller.status_with(detail).await {
                 Ok(status) => Reply::Status { request_id, status: Box::new(status) },
@@ -129,12 +132,14 @@ async fn serve_status_only(
             Some(Request::Goodbye) => return Ok(()),
             _ => return writer.put(REPLY_KIND, &Reply::Redirect { reason }).await,
         };
+        let reply = mismatch::replace_reply(&reply, versions).unwrap_or(reply);
         // Disconnect a client that sends requests but never reads.
         runtime::timeout(WRITE_TIMEOUT, writer.put(REPLY_KIND, &reply)).await??;
     }
 }
 
 struct Hello {
+    versions: VersionRange,
     cluster: Option<proto::ClusterId>,
     agent: String,
     credentials: Option<Credentials>,
@@ -161,8 +166,8 @@ async fn read_hello(reader: &mut FrameReader) -> io::Result<Option<Result<Hello,
         return Ok(Some(Err(ErrorCode::Version { supported, requested })));
     }
     Ok(Some(match (frame.kind, decode_payload::<Request>(&frame.payload)) {
-        (REQUEST_KIND, Ok(Request::Hello { cluster, agent, credentials, namespace, .. })) => {
-            Ok(Hello { cluster, agent, credentials, namespace })
+        (REQUEST_KIND, Ok(Request::Hello { versions, cluster, agent, credentials, namespace })) => {
+            Ok(Hello { versions, cluster, agent, credentials, namespace })
         }
         _ => Err(ErrorCode::Malformed("the first frame must be a hello".to_owned())),
     }))

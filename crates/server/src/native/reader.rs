@@ -9,7 +9,7 @@ use restante_broker::raft::link::{FrameReader, decode_payload};
 use restante_broker::{Broker, Caller, Pipeline, PoolPermit, Replier, SubmitError};
 use restante_proto::client::{REQUEST_KIND, Reply, Request};
 use restante_proto::frame::Frame;
-use restante_proto::{ErrorCode, command, limits};
+use restante_proto::{ErrorCode, command, limits, mismatch};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 
@@ -118,18 +118,24 @@ impl Reader<'_> {
                 continue;
             };
             let request = match frame.kind {
-                REQUEST_KIND => decode_payload::<Request>(&frame.payload).map_err(malformed)?,
+                REQUEST_KIND => match decode_payload::<Request>(&frame.payload) {
+                    Ok(request) => Ok(request),
+                    Err(error) => {
+                        Err(mismatch::reject_unknown(frame.kind, &frame.payload).ok_or_else(|| malformed(error))?)
+                    }
+                },
                 kind => return Err(malformed(format!("unknown frame kind {kind}"))),
             };
             drop((frame, permit.take()));
             self.with_keepalive(self.pipeline.ready()).await?;
             match request {
-                Request::Ping(sequence) => self.replier.send(Reply::Pong(sequence)),
-                Request::Flush => self.pipeline.flush(),
-                Request::Goodbye => return Err(Stop::Disconnected),
-                Request::Hello { .. } => return Err(malformed("duplicate hello")),
+                Err(rejection) => self.replier.send(rejection),
+                Ok(Request::Ping(sequence)) => self.replier.send(Reply::Pong(sequence)),
+                Ok(Request::Flush) => self.pipeline.flush(),
+                Ok(Request::Goodbye) => return Err(Stop::Disconnected),
+                Ok(Request::Hello { .. }) => return Err(malformed("duplicate hello")),
                 // Boxed, so that idle connections do not pay for the size of this future.
-                request => self.with_keepalive(Box::pin(requests.handle(request))).await,
+                Ok(request) => self.with_keepalive(Box::pin(requests.handle(request))).await,
             }
             next = frames.buffered();
         }

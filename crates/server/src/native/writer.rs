@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use restante_broker::raft::link::FrameWriter;
 use restante_broker::{Pipeline, SessionEvent};
 use restante_proto::client::{REPLY_KIND, Reply};
-use restante_proto::frame;
+use restante_proto::{VersionRange, frame, mismatch};
 use restante_runtime as runtime;
 
 use crate::native::timeouts::{MIN_PROGRESS_BYTES, WRITE_TIMEOUT};
@@ -18,8 +18,9 @@ const RETAINED_BUFFER_BYTES: usize = 64 << 10;
 /// Contents are copied into the buffer, unless their pieces are larger than this on average and so worth a write each.
 const COPIED_PIECE_BYTES: usize = 128 << 10;
 
-/// Writes events until the pipeline closes. Deliveries are pulled only as fast as the socket takes them.
-pub(crate) async fn write_events(pipeline: &Pipeline, mut writer: FrameWriter) -> io::Result<()> {
+/// Writes events until the pipeline closes, for a client that supports the protocol versions `client`. Deliveries are pulled
+/// only as fast as the socket takes them.
+pub(crate) async fn write_events(pipeline: &Pipeline, mut writer: FrameWriter, client: VersionRange) -> io::Result<()> {
     let mut buffer = BytesMut::with_capacity(INITIAL_BUFFER_BYTES);
     loop {
         let mut batch = pipeline.take_events();
@@ -39,9 +40,17 @@ pub(crate) async fn write_events(pipeline: &Pipeline, mut writer: FrameWriter) -
                 // The continuation of a replay may name a topic that the client must not know of.
                 copied.next = None;
             }
-            let SessionEvent { reply, contents } = event;
+            let SessionEvent { mut reply, mut contents } = event;
+            if let Some(rejection) = mismatch::replace_reply(&reply, client) {
+                (reply, contents) = (rejection, Vec::new());
+                if reply.request_id().is_none() {
+                    // The client cannot continue without this event, and must not see the later ones.
+                    frame::put(&mut buffer, REPLY_KIND, &reply, &[]);
+                    return writer.send_with_timeout(&mut buffer, WRITE_TIMEOUT).await;
+                }
+            }
             let bytes = contents.iter().map(Bytes::len).sum();
-            frame::put_head(&mut buffer, REPLY_KIND, &reply, bytes);
+            frame::put_head_for(writer.reader, &mut buffer, REPLY_KIND, &reply, bytes);
             if bytes > contents.len() * COPIED_PIECE_BYTES {
                 // Boxed, so that connections do not pay for the size of this future.
                 let timeout = write_timeout(buffer.len() + bytes);

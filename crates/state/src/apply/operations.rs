@@ -127,6 +127,7 @@ fn apply_operation(
         Operation::RunSchedule { name } => schedules::run_schedule(logs, context, &name, emit),
         Operation::DeleteSchedule { name } => Ok(schedules::delete_schedule(logs, context, &name)?),
         Operation::ReadClock => Ok(Outcome::Clock(logs.catalog.time)),
+        Operation::TakeDigest => Ok(Outcome::DigestTaken { index: logs.catalog.applied }),
         Operation::Membership(change) => Ok(servers::change_membership(logs.catalog, change).map(|()| Outcome::Done)?),
     }
 }

@@ -22,6 +22,7 @@ use super::servers::Servers;
 use super::sessions::Sessions;
 use super::topics::Topics;
 use crate::entry::actor::Principal;
+use crate::entry::previous::Rules;
 use crate::entry::unsupported::Unsupported;
 use crate::index::delays::topic_schedule;
 use crate::index::log::{Log, LogCounters, LogId};
@@ -33,6 +34,8 @@ pub(crate) struct Catalog {
     pub applied: u64,
     pub id_base: IdBase,
     pub feature_level: FeatureLevel,
+    /// See [`crate::StateMachine::effect_hash`].
+    pub effect_hash: u64,
     /// The three parts of the last stamp. See [`Self::stamp`].
     pub time: Time,
     pub utc: Timestamp,
@@ -103,6 +106,11 @@ impl Catalog {
             Address::Topic(name) => Ok(topic_schedule(namespace, Some(name))),
             Address::Broadcast => Ok(topic_schedule(namespace, None)),
         }
+    }
+
+    /// How the cluster's feature level differs from the newest.
+    pub(crate) fn rules(&self) -> Rules {
+        Rules::at(self.feature_level)
     }
 
     /// Raises the level, unless a member was added or downgraded since the leader proposed it.

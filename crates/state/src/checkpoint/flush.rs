@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use restante_proto::records::Change;
-use restante_proto::{ProducerId, RegistrationId};
+use restante_proto::{ProducerId, RegistrationId, Release};
 
 use super::serialize;
 use crate::catalog::Catalog;
@@ -81,6 +81,14 @@ impl Flusher {
         self.pending = Some(taken);
         out.sort_by(|a, b| a.key().cmp(b.key()));
         debug_assert!(out.is_sorted_by(|a, b| a.key() < b.key()), "no key is changed twice");
+        debug_assert!(
+            out.iter().all(|change| match change {
+                Change::Put { key, head, .. } =>
+                    records::is_readable_by(Release::at_level(catalog.feature_level), key, head),
+                _ => true,
+            }),
+            "every release that supports the feature level can read the checkpoint"
+        );
         out
     }
 

@@ -10,7 +10,8 @@ use restante_proto::{BadName, FeatureLevel, Id, IdBase, Name, NamespaceId, Repli
 use rustc_hash::FxHashMap;
 
 use super::values::{
-    InboxRecord, MetaRecord, OwnedProducerRecord, ProgressRecord, RegistrationRecord, ServerRecord, TopicRecord,
+    GlobalsRecord, InboxRecord, MetaRecord, OwnedProducerRecord, ProgressRecord, RegistrationRecord, ServerRecord,
+    TopicRecord,
 };
 use crate::catalog::Catalog;
 use crate::catalog::access::{AccessKey, Namespace, Token};
@@ -270,6 +271,10 @@ impl Loader {
                     return Err(LoadError::Inconsistent("a schedule is invalid, or has the name of another one"));
                 }
                 self.catalog.schedules.insert(self.checked_id(ids, IdBase(0))?, stored);
+            }
+            Kind::Globals => {
+                let GlobalsRecord { effect_hash } = records::decode_all(value).map_err(bad("globals"))?;
+                self.catalog.effect_hash = effect_hash;
             }
             Kind::Messages => self.messages = Some(records::decode_all(value).map_err(bad("messages"))?),
             Kind::Run | Kind::Span | Kind::Retained | Kind::Timer | Kind::Contents => {}

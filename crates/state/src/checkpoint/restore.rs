@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use restante_proto::records::Change;
-use restante_proto::{Id, IdBase, Time, Timestamp};
+use restante_proto::{FeatureLevel, Id, IdBase, Time, Timestamp};
 
 use super::values::{InboxRecord, MetaRecord, OwnedProducerRecord, ProducerRecord};
 use crate::catalog::access::{Summary, User};
@@ -20,6 +20,8 @@ pub struct AppliedState {
     pub time: Time,
     /// UTC at that index.
     pub utc: Timestamp,
+    /// The cluster's feature level at that index.
+    pub feature_level: FeatureLevel,
 }
 
 /// The key of the record that holds the [`AppliedState`].
@@ -32,8 +34,8 @@ pub fn applied_state_key() -> Vec<u8> {
 /// # Errors
 /// [`BadRecord`] if the value is not a valid metadata record.
 pub fn decode_applied_state(value: &[u8]) -> Result<AppliedState, BadRecord> {
-    let record = records::decode_all::<MetaRecord>(value)?;
-    Ok(AppliedState { applied: record.applied, time: record.time.elapsed, utc: record.time.utc })
+    let MetaRecord { applied, time, feature_level, .. } = records::decode_all(value)?;
+    Ok(AppliedState { applied, time: time.elapsed, utc: time.utc, feature_level })
 }
 
 /// Rewrites a record for a new cluster whose log continues after `applied`. Returns `None` if the record is dropped.
@@ -88,6 +90,7 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
         | Kind::Rank
         | Kind::Due
         | Kind::Schedule
+        | Kind::Globals
         | Kind::Late
         | Kind::Ended
         | Kind::EndOrder
@@ -179,7 +182,7 @@ impl IdRenewal {
                 };
                 (Some(0), records::encode(&renewed))
             }
-            Kind::Topic | Kind::Progress | Kind::Disk | Kind::Server | Kind::Retired => return Ok(()),
+            Kind::Topic | Kind::Globals | Kind::Progress | Kind::Disk | Kind::Server | Kind::Retired => return Ok(()),
             Kind::Messages | Kind::Run | Kind::Span | Kind::Retained | Kind::Timer | Kind::Contents => return Ok(()),
             Kind::Account
             | Kind::Consumer

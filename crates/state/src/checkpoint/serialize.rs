@@ -9,7 +9,8 @@ use restante_proto::{NamespaceId, RegistrationId, ReplicaId};
 use serde::Serialize;
 
 use super::values::{
-    InboxRecord, MetaRecord, ProducerRecord, ProgressRecord, RegistrationRecord, ServerRecord, TopicRecord,
+    GlobalsRecord, InboxRecord, MetaRecord, ProducerRecord, ProgressRecord, RegistrationRecord, ServerRecord,
+    TopicRecord,
 };
 use crate::catalog::Catalog;
 use crate::catalog::access::AccessKey;
@@ -64,6 +65,9 @@ pub(crate) fn meta(catalog: &Catalog, to: &mut impl Records) {
         max_voters: catalog.servers.max_voters,
     };
     to.put(Kind::Meta, Id::Numbers(&[]), &record);
+    if catalog.rules().hashes_effects() {
+        to.put(Kind::Globals, Id::Numbers(&[]), &GlobalsRecord { effect_hash: catalog.effect_hash });
+    }
 }
 
 pub(crate) fn progress(replica_id: ReplicaId, progress: &Progress, to: &mut impl Records) {

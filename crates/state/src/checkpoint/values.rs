@@ -15,7 +15,8 @@ use crate::catalog::producers::{PendingReceipt, StoredOutcome};
 use crate::entry::actor::Principal;
 use crate::index::log::LogCounters;
 
-/// The state's global fields.
+/// The state's global fields as of 0.2. It never grows, so that every release can read the feature level, and say that it is
+/// too high. Later fields are in the [`GlobalsRecord`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct MetaRecord {
     pub applied: u64,
@@ -28,6 +29,12 @@ pub(crate) struct MetaRecord {
     pub feature_level: FeatureLevel,
     pub sweep: Option<[u64; 3]>,
     pub max_voters: VoterCount,
+}
+
+/// The state's global fields since 0.3.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct GlobalsRecord {
+    pub effect_hash: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

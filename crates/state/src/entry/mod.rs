@@ -1,7 +1,10 @@
-//! What goes into a log entry and what comes out of it: actors, valid commands, effects and errors.
+//! What goes into a log entry and what comes out of it: actors, valid commands, effects, errors and the rules of
+//! the previous release.
 
 pub(crate) mod actor;
 pub(crate) mod context;
 pub(crate) mod effect;
+pub(crate) mod effect_hash;
+pub(crate) mod previous;
 pub(crate) mod unsupported;
 pub(crate) mod validate;

@@ -1,7 +1,7 @@
 //! The feature level, and what a build does with a log or checkpoint that it does not understand.
 //!
 //! Each server declares the highest level that it supports, and the leader proposes to raise the cluster's level to the
-//! lowest declaration. New behaviour of `apply` must depend on [`crate::StateMachine::feature_level`].
+//! lowest declaration. What `apply` does differently before that is in [`super::previous`].
 
 use std::io;
 
@@ -27,11 +27,13 @@ pub enum Unsupported {
     #[error("found data of {0}, but this version supports only shard {only}; upgrade this server", only = Scope::DEFAULT.shard)]
     Scope(Scope),
     /// The checkpoint's records have another version.
-    #[error("the checkpoint has record version {found}, but this version supports {known}; use the one that wrote it")]
+    #[error(
+        "the checkpoint has record version {found}, but this version supports 13 to {known}; use the one that wrote it"
+    )]
     Records {
         /// The checkpoint's record version.
         found: u8,
-        /// The supported record version.
+        /// The newest supported record version.
         known: u8,
     },
 }

@@ -6,7 +6,7 @@ use restante_proto::queue::{Settlement, Tags};
 use restante_proto::run::SendGroup;
 use restante_proto::session::{SessionChange, Source};
 use restante_proto::sharing::{AckAndSend, SendOptions, Target, is_filter, is_topic};
-use restante_proto::{ErrorCode, Name, frame, limits};
+use restante_proto::{ErrorCode, Name, limits};
 
 /// Maximum number of producers that one tick checks for idleness. If more are due, another tick follows immediately.
 pub(crate) const TICK_PRODUCERS_MAX: usize = 1024;
@@ -33,7 +33,7 @@ pub fn check_command(kind: u8, payload: &[u8]) -> Result<(Command<'_>, &[u8]), M
     if kind != command::KIND {
         return Err(MalformedCommand::UNKNOWN);
     }
-    let (command, content) = frame::take::<Command<'_>>(payload).map_err(|_| MalformedCommand::UNKNOWN)?;
+    let (command, content) = Command::take(payload).map_err(|_| MalformedCommand::UNKNOWN)?;
     match &command {
         Command::Send { .. } if content.len() > limits::CONTENT_BYTES_MAX => {
             return Err(MalformedCommand("the content is too large"));
@@ -219,7 +219,7 @@ mod tests {
 
     use super::*;
     use restante_proto::operation::Operation;
-    use restante_proto::{Epoch, Id, Offset, RequestId, Sequence};
+    use restante_proto::{Epoch, Id, Offset, RequestId, Sequence, frame};
 
     fn payload(command: &Command<'_>, content: &[u8]) -> Vec<u8> {
         let mut buffer = BytesMut::new();

@@ -45,7 +45,7 @@ pub(crate) struct Inline {
 
 /// The stored form of an [`Inline`].
 #[derive(Serialize, Deserialize)]
-pub(super) struct InlineRecord<'a> {
+pub(crate) struct InlineRecord<'a> {
     producer: ProducerId,
     sequence: Sequence,
     timestamp: Timestamp,

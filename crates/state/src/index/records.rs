@@ -1,17 +1,21 @@
 //! The keys and values of checkpoint records.
 //!
 //! A key is `shard (u16) | kind (u8) | ids`, big-endian, so that a record sorts after those it refers to. A value is
-//! `version (u8) | postcard`, except that the contents of a run are stored as they are.
+//! `version (u8) | postcard`, except that the contents of a run are stored as they are. The version is that of the oldest
+//! [release](restante_proto::release) that can read the record, so it differs between records.
 
 use std::ops::Deref;
 
 use restante_proto::records::{BACKLOG_KIND, CONTENT_KIND, EXPIRING_KIND, SORTED_KINDS_START};
-use restante_proto::{MessageId, Scope, ShardId};
+use restante_proto::release::with_layout;
+use restante_proto::{MessageId, Release, Scope, ShardId};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The version of the record format.
-pub const RECORDS_VERSION: u8 = 13;
+/// The version of the records that need `release`.
+pub const fn records_version(release: Release) -> u8 {
+    13 + release as u8
+}
 
 /// The only shard.
 const SHARD: ShardId = Scope::DEFAULT.shard;
@@ -43,6 +47,7 @@ pub(crate) enum Kind {
     LastValue = 26,
     Account = 27,
     Schedule = 28,
+    Globals = 29,
     /// Describes the message state. It is the last kind that a start loads.
     Messages = 31,
     Run = SORTED_KINDS_START,
@@ -64,7 +69,15 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    const ALL: [Self; 40] = [
+    /// The release that added the kind.
+    pub fn since(self) -> Release {
+        match self {
+            Self::Globals => Release::V0_3,
+            _ => Release::V0_2,
+        }
+    }
+
+    pub const ALL: [Self; 41] = [
         Self::Meta,
         Self::Progress,
         Self::Disk,
@@ -88,6 +101,7 @@ impl Kind {
         Self::LastValue,
         Self::Account,
         Self::Schedule,
+        Self::Globals,
         Self::Messages,
         Self::Run,
         Self::Span,
@@ -118,11 +132,11 @@ pub enum BadRecord {
         key: String,
     },
     /// The record has an unsupported version.
-    #[error("the record has version {found}, but this build supports only {known}; use the build that wrote it")]
+    #[error("the record has version {found}, but this build supports 13 to {known}; use the build that wrote it")]
     Version {
         /// The record's version.
         found: u8,
-        /// The supported version.
+        /// The newest supported version.
         known: u8,
     },
     /// The value cannot be decoded.
@@ -191,7 +205,7 @@ pub(crate) fn split_key(key: &[u8]) -> Result<(Kind, &[u8]), BadRecord> {
     let ([a, b, kind], ids) = key.split_first_chunk::<3>().ok_or_else(bad)?;
     let kind = Kind::ALL.into_iter().find(|existing| *existing as u8 == *kind).ok_or_else(bad)?;
     let expected = match kind {
-        Kind::Meta | Kind::Access | Kind::Messages => 0,
+        Kind::Meta | Kind::Access | Kind::Globals | Kind::Messages => 0,
         Kind::Namespace | Kind::Token | Kind::Session | Kind::Schedule => 8,
         Kind::Server => ids.len(),
         Kind::Progress | Kind::Registration | Kind::Inbox | Kind::Producer | Kind::Retired => 8,
@@ -226,6 +240,14 @@ pub fn content_key(run: MessageId) -> Vec<u8> {
     key(Kind::Contents, &[run.0])
 }
 
+/// Whether a build of `release` can read the record that has this key and starts with `head`.
+pub(crate) fn is_readable_by(release: Release, key: &[u8], head: &[u8]) -> bool {
+    split_key(key).is_ok_and(|(kind, _)| {
+        kind.since() <= release
+            && (kind == Kind::Contents || head.first().is_none_or(|it| *it <= records_version(release)))
+    })
+}
+
 /// Hashes a record for the checksum of its table.
 pub(crate) fn hash(key: &[u8], value: &[u8]) -> u64 {
     xxh3_64(value).wrapping_mul(xxh3_64(key) | 1)
@@ -241,18 +263,18 @@ pub(crate) fn encode<T: Serialize>(record: &T) -> Vec<u8> {
 
 /// Appends a record's value.
 pub(crate) fn put<T: Serialize>(buffer: &mut Vec<u8>, record: &T) {
-    buffer.push(RECORDS_VERSION);
+    let release = Release::of(record);
+    buffer.push(records_version(release));
     // Encoding cannot fail: all records have known lengths and the vector grows as needed.
-    *buffer = postcard::to_extend(record, std::mem::take(buffer)).expect("a record encodes");
+    *buffer = with_layout(release, || postcard::to_extend(record, std::mem::take(buffer))).0.expect("a record encodes");
 }
 
 /// Decodes a record and returns it with the trailing bytes.
 fn decode<'a, T: Deserialize<'a>>(value: &'a [u8]) -> Result<(T, &'a [u8]), BadRecord> {
-    match value.split_first() {
-        Some((&RECORDS_VERSION, rest)) => Ok(postcard::take_from_bytes(rest)?),
-        Some((&found, _)) => Err(BadRecord::Version { found, known: RECORDS_VERSION }),
-        None => Err(BadRecord::Value(postcard::Error::DeserializeUnexpectedEnd)),
-    }
+    let (&found, rest) = value.split_first().ok_or(postcard::Error::DeserializeUnexpectedEnd)?;
+    let release = Release::ALL.into_iter().find(|release| records_version(*release) == found);
+    let release = release.ok_or(BadRecord::Version { found, known: records_version(Release::NEWEST) })?;
+    Ok(with_layout(release, || postcard::take_from_bytes(rest)).0?)
 }
 
 /// Decodes a record that must have no trailing bytes.
@@ -267,6 +289,19 @@ pub(crate) fn decode_all<'a, T: Deserialize<'a>>(value: &'a [u8]) -> Result<T, B
 mod tests {
     use super::*;
     use restante_proto::Id;
+
+    #[test]
+    fn record_has_a_later_version_only_while_it_uses_an_added_field() {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        struct Grown(u8, #[serde(default, with = "restante_proto::release::v0_3")] u8);
+        for (record, value) in [(Grown(1, 0), &[13, 1][..]), (Grown(1, 7), &[14, 1, 7])] {
+            assert_eq!(encode(&record), value);
+            assert_eq!(is_readable_by(Release::V0_2, &key(Kind::Meta, &[]), value), record.1 == 0);
+            assert_eq!(decode_all(value), Ok(record));
+        }
+        assert_eq!(decode_all::<Grown>(&[15, 1, 2]), Err(BadRecord::Version { found: 15, known: 14 }));
+        assert!(!is_readable_by(Release::V0_2, &key(Kind::Globals, &[]), &[13]));
+    }
 
     #[test]
     fn keys_sort_by_kind_then_id() {

@@ -16,9 +16,11 @@ use crate::checkpoint::flush::Flusher;
 use crate::checkpoint::load::{LoadError, load};
 use crate::checkpoint::verify::verify;
 use crate::entry::effect::Effect;
+use crate::entry::effect_hash::EffectHasher;
 use crate::entry::unsupported::Unsupported;
 use crate::index::Index;
 use crate::index::store::{RecordStore, SharedStore};
+use crate::index::tables::Counts;
 use crate::logs::Logs;
 use crate::read::Reader;
 
@@ -28,6 +30,7 @@ pub struct StateMachine {
     pub(crate) catalog: Catalog,
     pub(crate) index: Index,
     flusher: Flusher,
+    hasher: EffectHasher,
     store: SharedStore,
     /// See [`Self::has_failed`].
     failed: bool,
@@ -92,12 +95,29 @@ impl StateMachine {
             self.catalog.set_stamp(header.time);
         }
         self.catalog.activity.advance(self.catalog.time);
+        let mut hasher = self.catalog.rules().hashes_effects().then_some(&mut self.hasher);
         let logs = &mut Logs::new(&mut self.catalog, &mut self.index);
-        let applied = batches::apply_batches(logs, entry, &batches, outage_since, effect);
+        let applied = batches::apply_batches(logs, entry, &batches, outage_since, &mut |emitted| {
+            hasher.iter_mut().for_each(|hasher| hasher.add(&emitted));
+            effect(emitted);
+        });
         if applied.is_err() {
             (self.catalog.applied, self.failed) = (previous, true);
+        } else if let Some(hasher) = hasher {
+            let Counts { backlog, backlog_bytes, messages, counters, .. } = self.index.counts;
+            let totals = (backlog, backlog_bytes, messages, counters);
+            self.catalog.effect_hash = hasher.finish(self.catalog.effect_hash, index, &totals);
         }
         applied.map_err(|error| Unsupported::of(&error).map_or(ApplyError::Read(error), ApplyError::Unsupported))
+    }
+
+    /// The last applied index, and a running hash of the effects of all entries up to it. Servers with different hashes at one
+    /// index have diverged. Unlike [`Self::digest`] it is always at hand, but it shows a difference only once that has an effect.
+    ///
+    /// The hash starts at the entry that raises the feature level to 3, or with a new cluster. Before that it is `None`.
+    pub fn effect_hash(&self) -> Option<(u64, u64)> {
+        let Catalog { applied, effect_hash, .. } = self.catalog;
+        (self.catalog.rules().hashes_effects() && applied > 0).then_some((applied, effect_hash))
     }
 
     /// Whether an entry was only partly applied, because it is unsupported or the checkpoint could not be read. The
@@ -153,7 +173,7 @@ impl StateMachine {
     pub fn load(store: Arc<dyn RecordStore>) -> io::Result<Self> {
         let store = SharedStore(store);
         let (catalog, index) = load(&store)?;
-        Ok(Self { flusher: Flusher::stored(catalog.applied), catalog, index, store, failed: false })
+        Ok(Self { flusher: Flusher::stored(catalog.applied), catalog, index, store, ..Self::default() })
     }
 
     /// Calls [`RecordStore::detach`] on the store that the state was loaded from.
@@ -223,7 +243,7 @@ mod tests {
     use super::*;
     use crate::checkpoint::load::Loader;
     use crate::checkpoint::values::MetaRecord;
-    use crate::index::records::{self, Kind, RECORDS_VERSION};
+    use crate::index::records::{self, Kind};
 
     const NEXT: FeatureLevel = FeatureLevel(FeatureLevel::SUPPORTED.0 + 1);
     const DECLARE: Command<'_> = Command::DeclareFeatureLevel { supported: NEXT };
@@ -365,8 +385,8 @@ mod tests {
         };
         assert_eq!(load(&[meta(FeatureLevel(0))]), None);
         assert_eq!(load(&[meta(NEXT)]), Some(Unsupported::FeatureLevel(NEXT)));
-        assert_eq!(load(&[(key.clone(), vec![99])]), Some(Unsupported::Records { found: 99, known: RECORDS_VERSION }));
-        assert_eq!(load(&[(key.clone(), vec![RECORDS_VERSION])]), None);
+        assert_eq!(load(&[(key.clone(), vec![99])]), Some(Unsupported::Records { found: 99, known: 14 }));
+        assert_eq!(load(&[(key.clone(), vec![13])]), None);
         let other_shard = Scope { shard: 1, ..Scope::DEFAULT };
         assert_eq!(load(&[(vec![0, 1, Kind::Meta as u8], vec![])]), Some(Unsupported::Scope(other_shard)));
     }

@@ -6,6 +6,7 @@ mod features;
 mod requests;
 mod rules;
 mod runs;
+mod schema;
 mod sessionless;
 
 use std::sync::Arc;

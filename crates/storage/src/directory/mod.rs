@@ -7,6 +7,7 @@
 //! addresses       the server's name, port and peers at its last start; only a source of defaults
 //! restored        present if the state came from a backup
 //! secured         present if the data must not be served without authentication
+//! diverged        present if the state differs from that of a majority; the server then applies nothing
 //! admin-token     the hash of an admin token, from `restante auth recover` until it is installed
 //! log/            the write-ahead log
 //! checkpoint/     the state: the catalog `state.redb`, sorted files `<number>.sst` and message segments `<number>.msg`
@@ -15,6 +16,7 @@
 //! ```
 
 mod addresses;
+mod diverged;
 mod quarantine;
 mod restore;
 mod secured;
@@ -27,6 +29,7 @@ use rand::Rng as _;
 use serde::{Deserialize, Serialize};
 
 pub use self::addresses::Addresses;
+pub use self::diverged::{read_divergence, write_divergence};
 pub use self::restore::{RestoreGuard, RestoreInfo};
 pub use self::secured::{is_secured, set_secured};
 use crate::small_file::{self, FileKind, ReadError};
@@ -44,10 +47,12 @@ const MANIFEST_KIND: FileKind = FileKind { magic: *b"RSTDATA\n", format: 10 };
 const IDENTITY: &str = "identity";
 const IDENTITY_KIND: FileKind = FileKind { magic: *b"RSTIDEN\n", format: 1 };
 /// The top-level entries of a data directory. Any other entry means that the directory is not one.
-const KNOWN_ENTRIES: [&str; 15] = [
+const KNOWN_ENTRIES: [&str; 17] = [
     addresses::FILE,
     addresses::TEMPORARY_FILE,
     ADMIN_TOKEN_FILE,
+    diverged::FILE,
+    diverged::TEMPORARY_FILE,
     "lock",
     MANIFEST,
     IDENTITY,

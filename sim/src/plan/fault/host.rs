@@ -1,7 +1,7 @@
 //! Process and machine faults.
 
 use super::super::parse::name;
-use super::FaultFamily;
+use super::{FaultFamily, LEADER};
 
 /// A fault that stops a process or machine for the length of its interval.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,6 +19,9 @@ pub enum HostFault {
     /// The machine loses power as soon as any server receives a snapshot, truncates its log or changes the membership.
     /// If none of these happens in the interval, there is no effect. `leader` is resolved when the fault triggers.
     Ambush(String),
+    /// A process that starts in the interval supports only the feature level of the previous release. The fault does not
+    /// restart the server, so an upgrade or a rollback also needs one that does. It cannot name `leader`.
+    OldRelease(String),
 }
 
 impl FaultFamily for HostFault {
@@ -30,14 +33,18 @@ impl FaultFamily for HostFault {
             Self::PowerCut => "power-cut",
             Self::Pause(_) => "pause",
             Self::Ambush(_) => "ambush",
+            Self::OldRelease(_) => "old-release",
         }
     }
 
     fn args(&self) -> String {
         match self {
-            Self::Crash(host) | Self::Bounce(host) | Self::Stop(host) | Self::Pause(host) | Self::Ambush(host) => {
-                host.clone()
-            }
+            Self::Crash(host)
+            | Self::Bounce(host)
+            | Self::Stop(host)
+            | Self::Pause(host)
+            | Self::Ambush(host)
+            | Self::OldRelease(host) => host.clone(),
             Self::PowerCut => String::new(),
         }
     }
@@ -49,6 +56,8 @@ impl FaultFamily for HostFault {
             "stop" => name(args).map(Self::Stop),
             "pause" => name(args).map(Self::Pause),
             "ambush" => name(args).map(Self::Ambush),
+            "old-release" if args == LEADER => Err("`old-release` needs the name of a server".to_owned()),
+            "old-release" => name(args).map(Self::OldRelease),
             "power-cut" if args.is_empty() => Ok(Self::PowerCut),
             "power-cut" => Err("`power-cut` affects all servers and takes no host".to_owned()),
             _ => return None,
@@ -57,7 +66,12 @@ impl FaultFamily for HostFault {
 
     fn visit_names(&mut self, f: &mut dyn FnMut(&mut String)) {
         match self {
-            Self::Crash(host) | Self::Bounce(host) | Self::Stop(host) | Self::Pause(host) | Self::Ambush(host) => {
+            Self::Crash(host)
+            | Self::Bounce(host)
+            | Self::Stop(host)
+            | Self::Pause(host)
+            | Self::Ambush(host)
+            | Self::OldRelease(host) => {
                 f(host);
             }
             Self::PowerCut => {}

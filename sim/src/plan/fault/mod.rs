@@ -145,8 +145,8 @@ impl Fault {
     }
 
     pub(super) fn parse(kind: &str, args: &str) -> Result<Self, String> {
-        const KINDS: &str = "crash bounce stop power-cut pause ambush partition bridge one-way isolate hold loss \
-            delay reset close-port drop reject mtu slow-sync stuck-sync sync-errors io-errors full-disk flip rot \
+        const KINDS: &str = "crash bounce stop power-cut pause ambush old-release partition bridge one-way isolate \
+            hold loss delay reset close-port drop reject mtu slow-sync stuck-sync sync-errors io-errors full-disk flip rot \
             truncate remove-file lost-directory lost-write lost-disk put-back flip-snapshot clock-jump clock-drift \
             add remove transfer drain rolling-restart voters store-down store-full store-slow store-errors";
         HostFault::parse(kind, args)

@@ -44,6 +44,7 @@ const STEPS: &[Step] = &[
     ("late answers", 0.2, situations::late_answers),
     ("disturbed bootstrap", 0.12, situations::disturbed_bootstrap),
     ("lost voter", 0.5, situations::lost_voter),
+    ("upgrade", 0.25, situations::upgrade),
     ("follow-ups", 0.35, situations::follow_ups),
     ("object store", 0.3, object_store::draw),
     ("space", 1.0, settings::space_for_full_disks),
@@ -129,7 +130,8 @@ mod tests {
             }
         }
         let kinds: BTreeSet<_> = faults::FAULT_GENERATORS.iter().map(|(kind, _)| kind).collect();
-        assert_eq!(pairs.len(), (kinds.len() + Feature::VARIANTS.len() + Protocol::VARIANTS.len()).pow(2));
+        // Only a situation draws `old-release`.
+        assert_eq!(pairs.len(), (kinds.len() + 1 + Feature::VARIANTS.len() + Protocol::VARIANTS.len()).pow(2));
         pairs.retain(|_, plans| !(4..800).contains(plans));
         assert!(pairs.is_empty(), "these are too rare or too common: {pairs:?}");
     }

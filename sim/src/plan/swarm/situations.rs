@@ -68,6 +68,29 @@ pub(super) fn damaged_cold_reads(plan: &mut Plan, rng: &mut SeededRng) {
     }
 }
 
+/// Starts the cluster on the previous release, and upgrades its servers one by one. Some are rolled back for a while, before
+/// or after the feature level has risen.
+pub(super) fn upgrade(plan: &mut Plan, rng: &mut SeededRng) {
+    let mut servers = plan.server_hosts();
+    servers.shuffle(rng);
+    let restart = |plan: &mut Plan, rng: &mut SeededRng, at, server: &String| {
+        let fault = pick(rng, &[HostFault::Stop, HostFault::Stop, HostFault::Bounce, HostFault::Crash]);
+        plan.schedule(at, rng.random_range(10..=300), fault(server.clone()));
+    };
+    // A large cluster has been upgraded in part already.
+    for server in servers.iter().take(rng.random_range(1..=5)) {
+        let upgraded = rng.random_range(1000..=6000);
+        plan.schedule(0, upgraded, HostFault::OldRelease(server.clone()));
+        restart(plan, rng, upgraded, server);
+        if rng.random_bool(0.25) {
+            let (at, lasts) = (upgraded + rng.random_range(400..=1500), rng.random_range(500..=1500));
+            plan.schedule(at, lasts, HostFault::OldRelease(server.clone()));
+            restart(plan, rng, at, server);
+            restart(plan, rng, at + lasts, server);
+        }
+    }
+}
+
 /// Fills a disk for several seconds, so that its server rejects sends in the middle of a pipeline.
 pub(super) fn full_disk(plan: &mut Plan, rng: &mut SeededRng) {
     let Some(server) = dispensable(plan, rng) else { return };

@@ -49,6 +49,8 @@ impl Runner<'_> {
             (HostFault::Pause(name), Edge::End) => self.on_host(name, Self::resume),
             // `trigger_ambush` turns an ambush into a crash.
             (HostFault::Ambush(_), _) => {}
+            // A server looks this up in the plan when it starts.
+            (HostFault::OldRelease(_), _) => {}
         }
     }
 

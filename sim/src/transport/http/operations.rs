@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use restante_proto::access::{AccessChange, ListChange, NamespaceQuota};
 use restante_proto::auth::{Credentials, Secret};
 use restante_proto::operation::{MembershipChange, Operation};
+use restante_proto::queue::settings::DECLARATIONS;
 use restante_proto::queue::{Nack, QueueSetting, RetrySetting};
 use restante_proto::quota::ClusterQuota;
 use restante_proto::sharing::{Address, WhenFull};
@@ -23,29 +24,19 @@ use crate::scenario::{self, AdminAction, ClientContext};
 type Field = (u8, &'static str, Value);
 
 fn queue_field(setting: &QueueSetting) -> Field {
-    match setting {
-        QueueSetting::LeaseMs(value) => (0, "lease_ms", json!(value)),
-        QueueSetting::GraceMs(value) => (1, "grace_ms", json!(value)),
-        QueueSetting::TtlMs(value) => (2, "ttl_ms", json!(value)),
-        QueueSetting::MaxMessages(value) => (3, "max_messages", json!(value)),
-        QueueSetting::MaxBytes(value) => (4, "max_bytes", json!(value)),
-        QueueSetting::Overflow(value) => (5, "overflow", json!(value)),
-        QueueSetting::Paused(value) => (6, "paused", json!(value)),
-        QueueSetting::RateLimit(value) => (7, "rate_limit", json!(value)),
-        QueueSetting::ConcurrencyLimit(value) => (8, "concurrency_limit", json!(value)),
-        QueueSetting::ResultTtlMs(value) => (9, "result_ttl_ms", json!(value)),
-        QueueSetting::MaxResultBytes(value) => (10, "max_result_bytes", json!(value)),
-        QueueSetting::Retry(setting) => retry_field(setting),
-    }
+    let place = DECLARATIONS.iter().position(|declaration| declaration.field == setting.field());
+    let value = json!(setting).as_object().and_then(|variant| variant.values().next().cloned());
+    setting.as_retry().map_or((place.unwrap_or(0) as u8, setting.field(), value.unwrap_or_default()), retry_field)
 }
 
+/// These follow all other settings of a queue.
 fn retry_field(setting: &RetrySetting) -> Field {
     match setting {
-        RetrySetting::MaxAttempts(value) => (11, "max_attempts", json!(value)),
-        RetrySetting::BackoffMs(value) => (12, "backoff_ms", json!(value)),
-        RetrySetting::MaxBackoffMs(value) => (13, "max_backoff_ms", json!(value)),
-        RetrySetting::JitterPercent(value) => (14, "jitter_percent", json!(value)),
-        RetrySetting::DeadLetterQueue(value) => (15, "dead_letter_queue", json!(value)),
+        RetrySetting::MaxAttempts(value) => (100, "max_attempts", json!(value)),
+        RetrySetting::BackoffMs(value) => (101, "backoff_ms", json!(value)),
+        RetrySetting::MaxBackoffMs(value) => (102, "max_backoff_ms", json!(value)),
+        RetrySetting::JitterPercent(value) => (103, "jitter_percent", json!(value)),
+        RetrySetting::DeadLetterQueue(value) => (104, "dead_letter_queue", json!(value)),
     }
 }
 
@@ -187,7 +178,7 @@ pub(super) fn request(operation: &Operation, is_terse: bool) -> Option<Request> 
         DeleteTopic { topic } => route!("DELETE /v1/topics/{topic}", topic),
         Membership(MembershipChange::RemoveServer { server, force }) => removal(server, *force),
         Membership(MembershipChange::SetDrained { server, drained }) => drain(server, *drained),
-        Purge(Address::Broadcast) | AssignServer { .. } | ReadClock | Membership(_) => return None,
+        Purge(Address::Broadcast) | AssignServer { .. } | ReadClock | TakeDigest | Membership(_) => return None,
     })
 }
 

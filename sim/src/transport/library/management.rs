@@ -54,6 +54,7 @@ pub(super) async fn operate(client: &Client, operation: Operation) -> Result<Kno
             false => Outcome::Done,
         },
         RunSchedule { name } => Outcome::Sent(client.schedule(&name).run_now().await?),
+        TakeDigest => client.operate(TakeDigest).await?,
         ReadClock => Outcome::Clock(client.elapsed_time().await?),
         DeleteMessage { queue, id: Some(log), offset } => {
             client.queue(&queue).delete_message(Bookmark { log, after: offset }).await?;
@@ -142,26 +143,40 @@ async fn change_access(client: &Client, change: AccessChange) -> Result<(), Erro
     }
 }
 
-fn queue_options(settings: Vec<QueueSetting>) -> QueueOptions {
-    settings.into_iter().fold(QueueOptions::new(), |options, setting| match setting {
-        QueueSetting::LeaseMs(ms) => options.lease(Duration::from_millis(ms)),
-        QueueSetting::GraceMs(ms) => options.grace(Duration::from_millis(ms)),
-        QueueSetting::Retry(RetrySetting::MaxAttempts(attempts)) => options.max_attempts(attempts),
-        QueueSetting::Retry(RetrySetting::BackoffMs(ms)) => options.backoff(Duration::from_millis(ms)),
-        QueueSetting::Retry(RetrySetting::MaxBackoffMs(ms)) => options.max_backoff(Duration::from_millis(ms)),
-        QueueSetting::Retry(RetrySetting::DeadLetterQueue(queue)) => options.dead_letter_queue(queue.as_deref()),
-        QueueSetting::TtlMs(ms) => options.ttl(ms.map(Duration::from_millis)),
-        QueueSetting::MaxMessages(messages) => options.max_messages(messages),
-        QueueSetting::MaxBytes(bytes) => options.max_bytes(bytes),
-        QueueSetting::Overflow(overflow) => options.overflow(overflow),
-        QueueSetting::Paused(paused) => options.paused(paused),
-        QueueSetting::Retry(RetrySetting::JitterPercent(percent)) => options.jitter_percent(percent),
-        QueueSetting::RateLimit(limit) => options.rate_limit(limit),
-        QueueSetting::ConcurrencyLimit(limit) => options.concurrency_limit(limit),
-        QueueSetting::ResultTtlMs(ms) => options.result_ttl(ms.map(Duration::from_millis)),
-        QueueSetting::MaxResultBytes(bytes) => options.max_result_bytes(bytes),
-    })
+/// The argument of a setting's method in [`QueueOptions`], by its kind.
+macro_rules! argument {
+    (Lease, $value:expr) => {
+        Duration::from_millis($value)
+    };
+    (Delay, $value:expr) => {
+        Duration::from_millis($value)
+    };
+    (Duration, $value:expr) => {
+        $value.map(Duration::from_millis)
+    };
+    ($other:ident, $value:expr) => {
+        $value
+    };
 }
+
+macro_rules! queue_options {
+    ($($doc:tt $variant:ident $field:ident $kind:ident $option:ident;)*) => {
+        fn queue_options(settings: Vec<QueueSetting>) -> QueueOptions {
+            settings.into_iter().fold(QueueOptions::new(), |options, setting| match setting {
+                $(QueueSetting::$variant(value) => options.$option(argument!($kind, value)),)*
+                QueueSetting::Retry(setting) => match setting {
+                    RetrySetting::MaxAttempts(attempts) => options.max_attempts(attempts),
+                    RetrySetting::BackoffMs(ms) => options.backoff(Duration::from_millis(ms)),
+                    RetrySetting::MaxBackoffMs(ms) => options.max_backoff(Duration::from_millis(ms)),
+                    RetrySetting::JitterPercent(percent) => options.jitter_percent(percent),
+                    RetrySetting::DeadLetterQueue(queue) => options.dead_letter_queue(queue.as_deref()),
+                },
+            })
+        }
+    };
+}
+
+restante_proto::with_queue_setting_names!(queue_options);
 
 fn retry_options(settings: Vec<RetrySetting>) -> RetryOptions {
     settings.into_iter().fold(RetryOptions::new(), |options, setting| match setting {

@@ -43,7 +43,7 @@ impl Frames {
     pub async fn open(host: &Host, plan: &Plan, address: &str, login: &Connect) -> io::Result<Result<Self, ErrorCode>> {
         let connection = runtime::timeout(plan.connect_time(), host.network.connect(address)).await??;
         let mut reader = FrameReader::new(connection.reader, limits::PEER_FRAME_BYTES_MAX);
-        let (mut writer, mut bytes) = (FrameWriter(connection.writer), BytesMut::from(&CLIENT_MAGIC[..]));
+        let (mut writer, mut bytes) = (FrameWriter::new(connection.writer), BytesMut::from(&CLIENT_MAGIC[..]));
         let (Connect { credentials, namespace, .. }, agent) = (login.clone(), "sim-native".to_owned());
         bytes.unsplit(request_frame(&Request::Hello {
             versions: CLIENT_VERSIONS,
@@ -158,7 +158,7 @@ impl Progress {
 }
 
 async fn write(writer: &mut FrameWriter, mut bytes: BytesMut, progress: &Progress) -> Option<()> {
-    while writer.0.write_buf(&mut bytes).await.ok()? > 0 && !bytes.is_empty() {
+    while writer.stream.write_buf(&mut bytes).await.ok()? > 0 && !bytes.is_empty() {
         progress.record();
     }
     writer.drain(&mut bytes).await.ok()

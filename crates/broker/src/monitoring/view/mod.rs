@@ -155,7 +155,7 @@ fn statement(message: &str) -> &str {
     message.split_once(": ").map_or(message, |(statement, _)| statement)
 }
 
-fn details(Report { status, version, uptime_ms, .. }: &Report) -> ServerDetails {
+fn details(Report { status, version, uptime_ms, verified_index, .. }: &Report) -> ServerDetails {
     ServerDetails {
         version: version.clone(),
         uptime_ms: *uptime_ms,
@@ -172,6 +172,7 @@ fn details(Report { status, version, uptime_ms, .. }: &Report) -> ServerDetails 
         sessions: status.sessions,
         memory: status.memory,
         disk: status.disk.clone(),
+        verified_index: *verified_index,
     }
 }
 

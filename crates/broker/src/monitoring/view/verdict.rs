@@ -147,15 +147,8 @@ fn broken_links(survey: &Survey, view: &ClusterView) -> Vec<Problem> {
 
 /// Compares the digests of the servers that have applied the same entries.
 fn state_mismatch(view: &ClusterView) -> Option<Problem> {
-    let digests = || {
-        view.servers.iter().filter_map(|server| {
-            // A server with damaged data counts entries as applied that it has skipped.
-            let details = server.details.as_ref().filter(|_| server.state != ServerState::NotServing)?;
-            Some((&server.name, details.applied_index, details.digest?))
-        })
-    };
-    digests().find_map(|(one, index, digest)| {
-        let (other, ..) = digests().find(|other| other.1 == index && other.2 != digest)?;
+    view.digests().find_map(|(one, index, digest)| {
+        let (other, ..) = view.digests().find(|other| other.1 == index && other.2 != digest)?;
         let message = format!("the states of {one} and {other} differ: their digests at index {index} are not equal");
         Some(problem(Critical, "state_mismatch", None, message, "Keep the data directories, and report this as a bug."))
     })
@@ -187,7 +180,7 @@ fn mixed_versions(view: &ClusterView) -> Option<Problem> {
     };
     (versions.len() > 1).then(|| {
         let list = versions.iter().map(describe).collect::<Vec<_>>().join("; ");
-        let action = "Finish the rolling upgrade, or roll it back.";
+        let action = "Finish the rolling upgrade, or roll it back. A server with --max-feature-level shows that level.";
         problem(Info, "mixed_versions", None, format!("the servers run different versions: {list}"), action)
     })
 }

@@ -63,7 +63,7 @@ async fn send_snapshot(
 ) -> io::Result<Vote> {
     let SnapshotData::Reader(reader) = snapshot.snapshot else {
         return Err(io::Error::other(
-            "cannot send a snapshot: this server's checkpoint is damaged, so another server must send it",
+            "cannot send a snapshot: this server's checkpoint is damaged, or its state differs from that of another server",
         ));
     };
     link.writer.put(peer::SNAPSHOT_BEGIN, &SnapshotBegin::new(vote, snapshot.meta)).await?;
@@ -86,7 +86,7 @@ async fn send_snapshot(
     }
     link.writer.put(peer::SNAPSHOT_END, &()).await?;
     // If the length of a frame was corrupted, the peer must not wait for more bytes.
-    link.writer.0.shutdown().await?;
+    link.writer.stream.shutdown().await?;
     // Wait for the installation without an overall deadline, since giving up would restart the transfer. Keepalives
     // distinguish a slow installation from a lost reply, which would block all replication to this peer.
     loop {

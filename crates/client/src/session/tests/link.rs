@@ -39,6 +39,26 @@ fn client_needs_a_common_version_and_ignores_unknown_replies() {
 }
 
 #[test]
+fn operation_that_the_server_does_not_know_fails_without_being_sent() {
+    let mut harness = Harness::new(settings());
+    harness.next_address();
+    harness.session.connected(harness.now);
+    let supported = restante_proto::VersionRange { min: 13, max: 13 };
+    harness.reply(&Reply::Welcome { versions: supported, cluster: None, server: name("a"), servers: Vec::new() });
+    harness.sent();
+    harness.session.operate(harness.now, Operation::TakeDigest, 1);
+    harness.session.operate(harness.now, Operation::ReadClock, 2);
+    assert_eq!(harness.sent().len(), 1);
+    let failures = Vec::from_iter(harness.take_outputs().into_iter().filter_map(|output| match output {
+        Output::Response { token, result: Err(Error::Rejected(error_code)) } => Some((token, error_code)),
+        _ => None,
+    }));
+    let requested = restante_proto::VersionRange { min: 14, max: 14 };
+    assert_eq!(failures, [(1, ErrorCode::Version { supported, requested })]);
+    assert!(harness.session.link.is_up());
+}
+
+#[test]
 fn every_connection_failure_moves_to_the_next_server() {
     let mut harness = Harness::new(settings());
     assert_eq!(harness.connect(), "a:1");

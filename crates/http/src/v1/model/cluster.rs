@@ -140,6 +140,8 @@ pub struct ClusterServer {
     log_bytes: Option<u64>,
     /// The digest of its state in hexadecimal, if requested. Equal on servers with the same `applied_index`.
     digest: Option<String>,
+    /// The last log index at which a majority of the voters had the same effect hash. Null below feature level 3.
+    verified_index: Option<u64>,
     /// What it keeps in memory.
     memory: Option<MemoryStatus>,
     /// The state of its disk.
@@ -242,6 +244,7 @@ impl ClusterServer {
             checkpoint_index: own.map(|own| own.checkpoint_index),
             log_bytes: own.map(|own| own.log_bytes),
             digest: own.and_then(|own| own.digest).map(|digest| format!("{digest:016x}")),
+            verified_index: own.and_then(|own| own.verified_index),
             memory: own.and_then(|own| own.memory),
             disk: own.and_then(|own| own.disk.as_ref()).map(ClusterDisk::new),
         }

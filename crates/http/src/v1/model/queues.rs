@@ -10,66 +10,122 @@ use super::{Destination, Message, name, present, within};
 use crate::v1::problem::Problem;
 use crate::v1::query::INTEGER_MAX;
 
-/// Settings for a queue. Omitted ones keep their value, which in a new queue is the default.
-#[derive(Debug, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"max_attempts": 5}))))]
-#[serde(deny_unknown_fields)]
-pub struct QueueSettingsRequest {
-    /// How long a lease lasts unless the consumer asks for another duration, in milliseconds.
-    #[cfg_attr(test, schema(minimum = 1, maximum = 43_200_000))]
-    pub lease_ms: Option<u64>,
-    /// How long a native consumer keeps its leases after its server has failed, in milliseconds.
-    #[cfg_attr(test, schema(minimum = 0))]
-    pub grace_ms: Option<u64>,
-    /// A message is dead-lettered when this many attempts have failed. Null retries without limit.
-    #[serde(default, deserialize_with = "present")]
-    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1, maximum = 2_147_483_647))]
-    pub max_attempts: Option<Option<u64>>,
-    /// The delay after the first failed attempt in milliseconds. It doubles with each further one.
-    #[cfg_attr(test, schema(minimum = 0))]
-    pub backoff_ms: Option<u64>,
-    /// The longest delay that the backoff reaches, in milliseconds.
-    #[cfg_attr(test, schema(minimum = 0))]
-    pub max_backoff_ms: Option<u64>,
-    /// Each delay of the backoff is shortened by a pseudo-random part of up to this many percent.
-    #[cfg_attr(test, schema(minimum = 0, maximum = 100))]
-    pub jitter_percent: Option<u64>,
-    /// An existing queue that takes the dead-lettered messages. Null for a default one, created when first needed.
-    #[serde(default, deserialize_with = "present")]
-    #[cfg_attr(test, schema(value_type = Option<String>, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255))]
-    pub dead_letter_queue: Option<Option<String>>,
-    /// A message expires this many milliseconds after it entered the queue. Null for never.
-    #[serde(default, deserialize_with = "present")]
-    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
-    pub ttl_ms: Option<Option<u64>>,
-    /// Maximum number of messages, including leased and delayed ones. Null for the cluster's quota.
-    #[serde(default, deserialize_with = "present")]
-    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
-    pub max_messages: Option<Option<u64>>,
-    /// Maximum size of the messages in bytes, each counting 256 more than its content. Null for the cluster's quota.
-    #[serde(default, deserialize_with = "present")]
-    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
-    pub max_bytes: Option<Option<u64>>,
-    /// What the queue does when it is full. Leased messages are never dropped.
-    pub overflow: Option<Overflow>,
-    /// A paused queue accepts messages but leases none.
-    pub paused: Option<bool>,
-    /// Limits how fast messages are leased, across all consumers. Null for no limit.
-    #[serde(default, deserialize_with = "present")]
-    #[cfg_attr(test, schema(value_type = Option<RateLimitRequest>))]
-    pub rate_limit: Option<Option<RateLimitRequest>>,
-    /// Maximum number of messages that are leased at once, across all consumers. Null for no limit.
-    #[serde(default, deserialize_with = "present")]
-    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
-    pub concurrency_limit: Option<Option<u64>>,
-    /// How long the queue keeps how a job ended, and its result, in milliseconds. Null deletes them and keeps none.
-    #[serde(default, deserialize_with = "present")]
-    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
-    pub result_ttl_ms: Option<Option<u64>>,
-    /// The queue leases nothing while its results have this many bytes. Null for the cluster's quota.
-    #[serde(default, deserialize_with = "present")]
-    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
-    pub max_result_bytes: Option<Option<u64>>,
+/// The JSON type of a setting's value, by its kind.
+macro_rules! given {
+    (Overflow) => {
+        Overflow
+    };
+    (Switch) => {
+        bool
+    };
+    (Rate) => {
+        RateLimitRequest
+    };
+    ($number:ident) => {
+        u64
+    };
+}
+
+/// Validates a field by the kind of its setting. A null that cannot unset the setting counts as an omission.
+macro_rules! validated {
+    (Lease, $name:expr, $value:expr) => {
+        within($name, $value.flatten(), 1..=limits::LEASE_MS_MAX)?
+    };
+    (Delay, $name:expr, $value:expr) => {
+        $value.flatten()
+    };
+    (Overflow, $name:expr, $value:expr) => {
+        $value.flatten()
+    };
+    (Switch, $name:expr, $value:expr) => {
+        $value.flatten()
+    };
+    (Rate, $name:expr, $value:expr) => {
+        $value.map(|it| it.map(RateLimitRequest::limit).transpose()).transpose()?
+    };
+    ($limit:ident, $name:expr, $value:expr) => {
+        $value.map(|it| within($name, it, 1..=INTEGER_MAX)).transpose()?
+    };
+}
+
+macro_rules! settings_request {
+    ($($doc:tt $variant:ident $field:ident $kind:ident $option:ident;)*) => {
+        /// Settings for a queue. Omitted ones keep their value, which in a new queue is the default.
+        #[derive(Debug, Deserialize)]
+        #[serde(deny_unknown_fields)]
+        pub struct QueueSettingsRequest {
+            $(#[serde(default, deserialize_with = "present")]
+            $field: Option<Option<given!($kind)>>,)*
+            #[serde(default, deserialize_with = "present")]
+            max_attempts: Option<Option<u64>>,
+            backoff_ms: Option<u64>,
+            max_backoff_ms: Option<u64>,
+            jitter_percent: Option<u64>,
+            #[serde(default, deserialize_with = "present")]
+            dead_letter_queue: Option<Option<String>>,
+        }
+
+        impl QueueSettingsRequest {
+            /// Validates the settings.
+            pub fn changes(self) -> Result<Vec<QueueSetting>, Problem> {
+                let Self { max_attempts, backoff_ms, max_backoff_ms, jitter_percent, dead_letter_queue, .. } = self;
+                let retry = RetryPolicyRequest { max_attempts, backoff_ms, max_backoff_ms, jitter_percent, dead_letter_queue };
+                let retry = retry.changes()?.into_iter().map(QueueSetting::Retry);
+                let own = [$(validated!($kind, stringify!($field), self.$field).map(QueueSetting::$variant)),*];
+                Ok(own.into_iter().flatten().chain(retry).collect())
+            }
+        }
+    };
+}
+
+restante_proto::with_queue_setting_names!(settings_request);
+
+#[cfg(test)]
+mod settings_schema {
+    use restante_proto::queue::settings::{DECLARATIONS, Declaration, Kind};
+    use serde_json::{Value, json};
+    use utoipa::openapi::{RefOr, Schema};
+    use utoipa::{PartialSchema, ToSchema};
+
+    use super::*;
+
+    fn property(Declaration { kind, description, .. }: &Declaration) -> Value {
+        let is_duration = matches!(kind, Kind::Lease(_) | Kind::Delay(_) | Kind::Duration(_));
+        let can_be_unset = !matches!(kind, Kind::Lease(_) | Kind::Delay(_) | Kind::Overflow(_) | Kind::Switch(_));
+        let notes = [(is_duration, " In milliseconds."), (can_be_unset, " Null unsets it.")];
+        let description =
+            String::from_iter([description.trim()].into_iter().chain(notes.iter().filter(|it| it.0).map(|it| it.1)));
+        let object = |name: &str| json!({ "oneOf": [{ "$ref": format!("#/components/schemas/{name}"), "description": description }, { "type": "null" }] });
+        let number = |minimum: u64, maximum: Option<u64>| json!({ "type": ["integer", "null"], "format": "int64", "description": description, "minimum": minimum, "maximum": maximum });
+        match kind {
+            Kind::Lease(_) => number(1, Some(limits::LEASE_MS_MAX)),
+            Kind::Delay(_) => number(0, None),
+            Kind::Duration(_) | Kind::Count(_) | Kind::Messages(_) | Kind::Bytes(_) => number(1, None),
+            Kind::Overflow(_) => object("Overflow"),
+            Kind::Switch(_) => json!({ "type": ["boolean", "null"], "description": description }),
+            Kind::Rate(_) => object("RateLimitRequest"),
+        }
+    }
+
+    impl PartialSchema for QueueSettingsRequest {
+        fn schema() -> RefOr<Schema> {
+            let RefOr::T(Schema::Object(mut schema)) = RetryPolicyRequest::schema() else { unreachable!("a struct") };
+            let text = "Settings for a queue. Omitted ones keep their value, which in a new queue is the default.";
+            schema.description = Some(text.to_owned());
+            for declaration in DECLARATIONS {
+                let property = serde_json::from_value(property(declaration)).expect("a schema");
+                schema.properties.insert(declaration.field.to_owned(), property);
+            }
+            schema.into()
+        }
+    }
+
+    impl ToSchema for QueueSettingsRequest {
+        fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
+            schemas.push(("Overflow".to_owned(), Overflow::schema()));
+            schemas.push(("RateLimitRequest".to_owned(), RateLimitRequest::schema()));
+        }
+    }
 }
 
 /// A token bucket: in any period, the queue grants at most `burst` leases more than `count` per `per_ms` allow.
@@ -95,33 +151,6 @@ impl RateLimitRequest {
         let burst = within("rate_limit.burst", self.burst, 1..=limits::RATE_COUNT_MAX.into())?;
         let limit = RateLimit::new(self.count as u32, self.per_ms);
         Ok(RateLimit { burst: burst.map_or(limit.burst, |burst| burst as u32), ..limit })
-    }
-}
-
-impl QueueSettingsRequest {
-    /// Validates the settings.
-    pub fn changes(self) -> Result<Vec<QueueSetting>, Problem> {
-        let Self { max_attempts, backoff_ms, max_backoff_ms, jitter_percent, dead_letter_queue, .. } = self;
-        let retry = RetryPolicyRequest { max_attempts, backoff_ms, max_backoff_ms, jitter_percent, dead_letter_queue }
-            .changes()?;
-        let limit = |field, value: Option<_>| value.map(|value| within(field, value, 1..=INTEGER_MAX)).transpose();
-        let own = [
-            within("lease_ms", self.lease_ms, 1..=limits::LEASE_MS_MAX)?.map(QueueSetting::LeaseMs),
-            self.grace_ms.map(QueueSetting::GraceMs),
-            limit("ttl_ms", self.ttl_ms)?.map(QueueSetting::TtlMs),
-            limit("max_messages", self.max_messages)?.map(QueueSetting::MaxMessages),
-            limit("max_bytes", self.max_bytes)?.map(QueueSetting::MaxBytes),
-            self.overflow.map(QueueSetting::Overflow),
-            self.paused.map(QueueSetting::Paused),
-            self.rate_limit
-                .map(|it| it.map(RateLimitRequest::limit).transpose())
-                .transpose()?
-                .map(QueueSetting::RateLimit),
-            limit("concurrency_limit", self.concurrency_limit)?.map(QueueSetting::ConcurrencyLimit),
-            limit("result_ttl_ms", self.result_ttl_ms)?.map(QueueSetting::ResultTtlMs),
-            limit("max_result_bytes", self.max_result_bytes)?.map(QueueSetting::MaxResultBytes),
-        ];
-        Ok(own.into_iter().flatten().chain(retry.into_iter().map(QueueSetting::Retry)).collect())
     }
 }
 

@@ -22,7 +22,7 @@ use crate::v1::reply::Reply;
 /// hangs delays the response by about 1.5 seconds.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/cluster", tag = "cluster", operation_id = "getCluster",
-    params(("digest" = Option<bool>, Query, description = "Include a digest of each server's state, for which each reads its whole state.")),
+    params(("digest" = Option<bool>, Query, description = "Compare the digests of the servers' states at one log index, for which each reads its whole state.")),
     responses(
         (status = 200, description = "The state of the cluster, whatever its health.", body = Cluster),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),

@@ -3,12 +3,15 @@
 //! A queue leases each message to one consumer at a time. A consumer's leases are numbered by [`Tag`], so an ack or a
 //! nack names one delivery of a message, and not the message itself.
 
+pub mod settings;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+pub use self::settings::{QueueSetting, QueueSettings};
 use crate::limits;
-use crate::sharing::{Address, Overflow};
+use crate::sharing::Address;
 use crate::time::Timestamp;
 use crate::types::{ErrorCode, MessageId, Name, Tag};
 
@@ -159,125 +162,6 @@ impl RateLimit {
             }
             None => Ok(self),
         }
-    }
-}
-
-/// The settings of a queue. A change applies to the messages that the queue already holds.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct QueueSettings {
-    /// How long a lease lasts unless the consumer asks for another duration, in milliseconds.
-    pub lease_ms: u64,
-    /// How long a native consumer keeps its leases after its server has failed, in milliseconds. If its own connection
-    /// closes, a short fixed limit applies too.
-    pub grace_ms: u64,
-    /// Attempts, backoff and the dead-letter queue.
-    pub retry: RetryPolicy,
-    /// A message expires this many milliseconds after it entered the queue, or earlier if its own TTL says so.
-    pub ttl_ms: Option<u64>,
-    /// Maximum number of messages, including leased and delayed ones, or `None` for the cluster's quota.
-    pub max_messages: Option<u64>,
-    /// Maximum size of the messages in bytes, or `None` for the cluster's quota. Each message counts 256 bytes more
-    /// than its content.
-    pub max_bytes: Option<u64>,
-    /// What happens when the queue is full. Leased messages are never dropped.
-    pub overflow: Overflow,
-    /// A paused queue accepts messages but leases none. Existing leases continue.
-    pub paused: bool,
-    /// Limits how fast messages are leased, across all consumers. Redeliveries count too.
-    pub rate_limit: Option<RateLimit>,
-    /// Maximum number of messages that are leased at once, across all consumers.
-    pub concurrency_limit: Option<u64>,
-    /// How long the queue keeps how a job ended, and its result, in milliseconds. `None` keeps nothing.
-    pub result_ttl_ms: Option<u64>,
-    /// The queue leases nothing while its results have this many bytes, or for `None` the cluster's quota for inboxes.
-    /// Each job counts 64 bytes more than its result and its error.
-    pub max_result_bytes: Option<u64>,
-}
-
-impl Default for QueueSettings {
-    fn default() -> Self {
-        Self {
-            lease_ms: limits::LEASE_MS_DEFAULT,
-            grace_ms: limits::GRACE_MS_DEFAULT,
-            retry: RetryPolicy { max_attempts: Some(limits::MAX_ATTEMPTS_DEFAULT), ..RetryPolicy::UNLIMITED },
-            ttl_ms: None,
-            max_messages: None,
-            max_bytes: None,
-            overflow: Overflow::Reject,
-            paused: false,
-            rate_limit: None,
-            concurrency_limit: None,
-            result_ttl_ms: None,
-            max_result_bytes: None,
-        }
-    }
-}
-
-impl QueueSettings {
-    /// Applies a change.
-    ///
-    /// # Errors
-    /// [`ErrorCode::InvalidSetting`] if the value is out of range.
-    pub fn set(&mut self, setting: QueueSetting) -> Result<(), ErrorCode> {
-        match setting {
-            QueueSetting::LeaseMs(millis) => self.lease_ms = check_lease(millis)?,
-            QueueSetting::GraceMs(millis) => self.grace_ms = millis,
-            QueueSetting::Retry(setting) => self.retry.set(setting)?,
-            QueueSetting::TtlMs(millis) => self.ttl_ms = check_positive("ttl_ms", millis)?,
-            QueueSetting::MaxMessages(max) => self.max_messages = check_positive("max_messages", max)?,
-            QueueSetting::MaxBytes(max) => self.max_bytes = check_positive("max_bytes", max)?,
-            QueueSetting::Overflow(overflow) => self.overflow = overflow,
-            QueueSetting::Paused(paused) => self.paused = paused,
-            QueueSetting::RateLimit(limit) => self.rate_limit = limit.map(RateLimit::check).transpose()?,
-            QueueSetting::ConcurrencyLimit(max) => self.concurrency_limit = check_positive("concurrency_limit", max)?,
-            QueueSetting::ResultTtlMs(millis) => self.result_ttl_ms = check_positive("result_ttl_ms", millis)?,
-            QueueSetting::MaxResultBytes(max) => self.max_result_bytes = check_positive("max_result_bytes", max)?,
-        }
-        Ok(())
-    }
-}
-
-/// A change to one field of the [`QueueSettings`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum QueueSetting {
-    /// Sets [`QueueSettings::lease_ms`]: 1 to [`limits::LEASE_MS_MAX`]. A running lease gets it at its next extension.
-    LeaseMs(u64),
-    /// Sets [`QueueSettings::grace_ms`].
-    GraceMs(u64),
-    /// Changes [`QueueSettings::retry`], also for the messages that wait for the end of their backoff.
-    Retry(RetrySetting),
-    /// Sets [`QueueSettings::ttl_ms`]. At least 1.
-    TtlMs(Option<u64>),
-    /// Sets [`QueueSettings::max_messages`]. At least 1.
-    MaxMessages(Option<u64>),
-    /// Sets [`QueueSettings::max_bytes`]. At least 1.
-    MaxBytes(Option<u64>),
-    /// Sets [`QueueSettings::overflow`].
-    Overflow(Overflow),
-    /// Sets [`QueueSettings::paused`].
-    Paused(bool),
-    /// Sets [`QueueSettings::rate_limit`].
-    RateLimit(Option<RateLimit>),
-    /// Sets [`QueueSettings::concurrency_limit`]. At least 1. Running leases continue.
-    ConcurrencyLimit(Option<u64>),
-    /// Sets [`QueueSettings::result_ttl_ms`]. At least 1. `None` deletes the stored results.
-    ResultTtlMs(Option<u64>),
-    /// Sets [`QueueSettings::max_result_bytes`]. At least 1.
-    MaxResultBytes(Option<u64>),
-}
-
-impl QueueSetting {
-    /// The change to the retry policy, if it is one.
-    pub fn as_retry(&self) -> Option<&RetrySetting> {
-        if let Self::Retry(change) = self { Some(change) } else { None }
-    }
-
-    /// Whether both change the same field.
-    pub fn has_field_of(&self, other: &Self) -> bool {
-        use std::mem::discriminant;
-        discriminant(self) == discriminant(other)
-            && self.as_retry().map(discriminant) == other.as_retry().map(discriminant)
     }
 }
 

@@ -1,0 +1,26 @@
+//! What `apply` still does at the feature levels of the previous release, 0.2.
+//!
+//! Until a cluster's level rises, its servers may run 0.2, so this build must reach the same state as that one and store
+//! nothing that it cannot read. Every rule that differs has a method here, and no other module compares feature levels. The
+//! release after 0.3 deletes this module, with the branches that ask it.
+//!
+//! The reference model specifies only the newest level. `tests/corpus` holds these rules in place.
+
+use restante_proto::FeatureLevel;
+
+/// The rules of one feature level, as far as they differ from the newest.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Rules {
+    is_previous: bool,
+}
+
+impl Rules {
+    pub fn at(level: FeatureLevel) -> Self {
+        Self { is_previous: level < FeatureLevel::V0_3 }
+    }
+
+    /// 0.2 has no effect hash, and no record for it.
+    pub fn hashes_effects(self) -> bool {
+        !self.is_previous
+    }
+}

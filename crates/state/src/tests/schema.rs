@@ -1,0 +1,66 @@
+//! Checks that every change to a released record names its release.
+
+#[path = "../../../proto/tests/wire_golden/schema.rs"]
+mod tracer;
+
+use restante_proto::Release;
+use restante_proto::permission::Permission;
+use restante_proto::sharing::InboxSettings;
+
+use self::tracer::Schema;
+use crate::catalog::{access, accounts, consumers, cursors, last_values, schedules, sessions, topics};
+use crate::checkpoint::values;
+use crate::index::records::Kind;
+use crate::index::{
+    annotations, delays, inline, keys, log, ranks, ready, remembered, results, runs, tables, tiered, timers,
+};
+
+#[test]
+fn every_change_to_a_released_record_names_its_release() {
+    let schema = &mut Schema::default();
+    for kind in Kind::ALL.into_iter().filter(|kind| kind.since() == Release::V0_2) {
+        let name = &format!("record {:03}", kind as u8);
+        match kind {
+            Kind::Meta => schema.root::<values::MetaRecord>(name),
+            Kind::Progress => schema.root::<values::ProgressRecord>(name),
+            Kind::Disk => schema.root::<u64>(name),
+            Kind::Registration => schema.root::<values::RegistrationRecord<'_>>(name),
+            Kind::Inbox => schema.root::<values::InboxRecord<'_>>(name),
+            Kind::Producer => schema.root::<values::OwnedProducerRecord>(name),
+            Kind::Server => schema.root::<values::ServerRecord<'_>>(name),
+            Kind::Retired | Kind::Contents => schema.root::<()>(name),
+            Kind::Topic => schema.root::<values::TopicRecord<'_>>(name),
+            Kind::Subscriber | Kind::Subscription => schema.root::<topics::Subscribed>(name),
+            Kind::Settings => schema.root::<InboxSettings>(name),
+            Kind::Consumer => schema.root::<consumers::QueueConsumer>(name),
+            Kind::Cursor => schema.root::<cursors::Cursor>(name),
+            Kind::Access => schema.root::<access::Summary>(name),
+            Kind::Namespace => schema.root::<access::NamespaceRecord>(name),
+            Kind::Role => schema.root::<Vec<Permission>>(name),
+            Kind::User => schema.root::<access::User>(name),
+            Kind::Token => schema.root::<access::Token>(name),
+            Kind::Session => schema.root::<sessions::Session>(name),
+            Kind::LastValue => schema.root::<last_values::StoredValue>(name),
+            Kind::Account => schema.root::<accounts::AccountRecord>(name),
+            Kind::Schedule => schema.root::<schedules::StoredSchedule>(name),
+            Kind::Globals => schema.root::<values::GlobalsRecord>(name),
+            Kind::Messages => schema.root::<tables::IndexRecord>(name),
+            Kind::Run => schema.root::<runs::Run>(name),
+            Kind::Span => schema.root::<(log::Span, Option<inline::InlineRecord<'_>>)>(name),
+            Kind::Retained => schema.root::<tables::RetainedMessage>(name),
+            Kind::Timer => schema.root::<timers::Timer>(name),
+            Kind::Annotation => schema.root::<annotations::Annotation>(name),
+            Kind::Chain => schema.root::<annotations::ChainEnd>(name),
+            Kind::Ready => schema.root::<ready::ReadyRange>(name),
+            Kind::Due => schema.root::<delays::Due>(name),
+            Kind::IdempotencyKey => schema.root::<keys::KeyedSend>(name),
+            Kind::Request => schema.root::<remembered::RequestResult>(name),
+            Kind::Rank => schema.root::<ranks::RankNode>(name),
+            Kind::Late => schema.root::<annotations::LateJob>(name),
+            Kind::Ended => schema.root::<results::EndedJobs>(name),
+            Kind::EndOrder => schema.root::<results::EndOrder>(name),
+            Kind::Tiered => schema.root::<tiered::TieredRow>(name),
+        };
+    }
+    schema.check("schema-0.2.0.txt");
+}
