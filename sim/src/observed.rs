@@ -10,6 +10,8 @@ use restante_runtime::event::{Resources, ServerSet};
 pub struct Observed {
     /// The host that reported the event.
     pub host: Rc<str>,
+    /// The simulated time.
+    pub at: std::time::Duration,
     /// The event.
     pub event: Event,
     /// The host's monotonic clock, including drift.
@@ -76,6 +78,7 @@ pub(crate) fn is_traced(event: &Event) -> bool {
             | Event::MembershipApplying { .. }
             | Event::ConnectionAccepted { .. }
             | Event::ConnectionClosed { .. }
+            | Event::Gate { .. }
             | Event::PendingBytes { .. }
             | Event::Resources(_)
             | Event::PooledProducers(_)

@@ -221,8 +221,10 @@ fn users_roles_and_tokens_are_managed_and_no_secret_is_logged() {
 fn wrong_passwords_are_throttled() {
     let (_cluster, admin) = secured_cluster(1);
     admin.create_user("ann", &[]);
-    let guess = || admin.basic("ann", "wrong password").send("POST", "/v1/auth/session", &Value::Null);
-    let response = wait_for("the logins to be throttled", || Some(guess()).filter(|response| response.status != 401));
+    let guess = |n| admin.basic("ann", &format!("guess {n}")).send("POST", "/v1/auth/session", &Value::Null);
+    // A device that repeats an old password makes only one guess.
+    assert!((0..30).all(|_| guess(0).status == 401));
+    let response = (1..100).map(guess).find(|response| response.status != 401).expect("a throttled login");
     assert_eq!(expect_status(&response, 429)["code"], "throttled");
     assert!(response.header("retry-after").is_some_and(|seconds| seconds.parse::<u64>().is_ok()));
 }

@@ -92,11 +92,11 @@ fn throttle_and_audit_log_see_the_client_behind_a_trusted_proxy() {
     let (cluster, admin) = secured_cluster_with(1, &["--trusted-proxies", "127.0.0.0/8"]);
     admin.create_user("ann", &["manage queue:*"]);
     let address = cluster.address(0);
-    let log_in = |client: &str, password| {
+    let log_in = |client: &str, password: &str| {
         let headers = [("X-Forwarded-For", client), ("Authorization", &basic(password))];
         request(&address, "GET", "/v1/auth/identity", &headers, None).status
     };
-    wait_for("the throttle", || (log_in("203.0.113.7, 192.0.2.1", "a wrong password") == 429).then_some(()));
+    assert!((0..100).any(|n| log_in("203.0.113.7, 192.0.2.1", &format!("guess {n}")) == 429));
     assert_eq!(log_in("192.0.2.2", PASSWORD), 200);
 
     // After a PROXY header the peer is the client, whose own claims do not count.

@@ -72,6 +72,7 @@ pub use api::broker::Broker;
 pub use api::caller::Caller;
 pub use api::clients::{MoveOutcome, ServerSelector};
 pub use api::connections::{ConnectionPermit, Port, PushPermit};
+pub use api::decision::{Decision, Ruling};
 pub use api::inbox::{InboxPage, PeekOptions};
 pub use api::pipeline::{EventBatch, Overtake, Pipeline, Replier, SubmitError};
 pub use api::query::QueryResult;

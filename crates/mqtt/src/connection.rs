@@ -1,6 +1,7 @@
 //! Serves one connection: moves bytes and events between the socket, the pipeline and the [`Session`].
 
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -8,8 +9,11 @@ use mqtt_proto::Protocol;
 use mqtt_proto::v5::{self, DisconnectReasonCode as Code};
 use restante_broker::metrics::limits::Limit;
 use restante_broker::metrics::mqtt::Incident;
-use restante_broker::{Broker, Caller, FinishRequest, Overtake, Pipeline, PoolPermit, Presented, SubmitError};
-use restante_proto::limits;
+use restante_broker::{
+    Broker, Caller, FinishRequest, Overtake, Pipeline, PoolPermit, Presented, RequestError, SubmitError,
+};
+use restante_proto::permission::Grants;
+use restante_proto::{ErrorCode, limits};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Connection, Instant, TlsInfo};
 
@@ -98,6 +102,10 @@ struct Driver<'a> {
     /// Memory for a packet that exceeds the connection's share, with its size. It is held until the packet is answered.
     permit: Option<(PoolPermit, usize)>,
     reserving: Option<BoxFuture<'a, (PoolPermit, usize)>>,
+    /// The wait for the permissions that a SUBSCRIBE needs, and its result. They are current for the input so far, so nothing
+    /// is read meanwhile.
+    catching_up: Option<BoxFuture<'a, Result<Arc<Grants>, RequestError>>>,
+    grants: Option<Arc<Grants>>,
     /// Memory for the large messages that have not been written yet.
     delivery_permits: Vec<PoolPermit>,
     /// The takeovers that wait until the client's input is applied.
@@ -132,6 +140,8 @@ impl<'a> Driver<'a> {
             queued: Vec::new(),
             permit: None,
             reserving: None,
+            catching_up: None,
+            grants: None,
             delivery_permits: Vec::new(),
             finish_requests: Vec::new(),
             last_read: now,
@@ -178,6 +188,10 @@ impl<'a> Driver<'a> {
                     self.session.end(Ending::Failed(code.into()));
                 },
                 permit = finish(&mut self.reserving) => self.permit = Some(permit),
+                grants = finish(&mut self.catching_up) => match grants {
+                    Ok(grants) => self.grants = Some(grants),
+                    Err(_) => self.session.end(Ending::Failed(ErrorCode::NoLeader.into())),
+                },
                 written = output.write(self.session.output()), if writes => {
                     (self.last_written, self.is_output_broken) = (runtime::now(), written.is_err());
                     self.shrink_at = Some(now + IDLE_DELAY);
@@ -223,7 +237,13 @@ impl<'a> Driver<'a> {
     /// them are seen. Beyond that TCP holds the client back, because not all clients honour a Receive Maximum.
     fn take_input(&mut self, input: &mut Input) -> bool {
         let share = self.pipeline.read_ahead_bytes().max(limits::FRAME_SMALL_BYTES);
-        self.session.on_input(&mut input.bytes, share, &|| self.caller.grants());
+        if self.session.on_input(&mut input.bytes, share, self.grants.take().as_deref()) {
+            match self.caller.grants() {
+                // An administrator can gain no permission.
+                grants if grants.is_admin() => _ = self.session.on_input(&mut input.bytes, share, Some(&grants)),
+                _ => _ = self.catching_up.get_or_insert_with(|| Box::pin(self.caller.current_grants())),
+            }
+        }
         let large = self.session.packet_bytes(&input.bytes).filter(|bytes| *bytes > share);
         match (large, &self.permit) {
             // The packet now waits for the cluster, which is no fault of the client.
@@ -241,7 +261,7 @@ impl<'a> Driver<'a> {
                     .get_or_insert_with(|| Box::pin(async move { (broker.reserve_frame(bytes).await, bytes) }));
             }
         }
-        self.session.wants_input(share) && self.reserving.is_none()
+        self.session.wants_input(share) && self.reserving.is_none() && self.catching_up.is_none()
     }
 
     /// Starts to submit the session's commands, unless earlier ones still wait.

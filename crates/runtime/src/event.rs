@@ -83,6 +83,10 @@ pub enum Event {
     /// A connection closed. The counts are what the server still holds: all connections, the HTTP connections among
     /// them, the SSE and WebSocket connections among those, and the bytes of buffered HTTP bodies.
     ConnectionClosed { connections: usize, http: usize, push: usize, body_bytes: usize },
+    /// The gate has made a `decision` about the client at `remote`. It is an encoded `restante_broker::Decision`.
+    Gate { remote: String, decision: Vec<u8> },
+    /// The connection from `remote` must give its place in a namespace's quota to the one from `by`.
+    Evicted { remote: String, by: String },
     /// The size of the commands that are not yet applied, and its limit. Reported periodically.
     PendingBytes { bytes: usize, limit: usize },
     /// What the server holds on behalf of clients. Reported periodically.
@@ -284,6 +288,8 @@ impl Event {
             Self::Quarantining { .. } => "quarantine",
             Self::ConnectionAccepted { .. } => "connection.accepted",
             Self::ConnectionClosed { .. } => "connection.closed",
+            Self::Gate { .. } => "gate",
+            Self::Evicted { .. } => "connection.evicted",
             Self::PendingBytes { .. } => "usage.pending",
             Self::Resources(_) => "usage.resources",
             Self::PooledProducers(_) => "usage.producers",
@@ -341,6 +347,8 @@ impl fmt::Display for Event {
             Self::ConnectionClosed { connections, http, push, body_bytes } => {
                 write!(f, "connections={connections} http={http} push={push} body_bytes={body_bytes}")
             }
+            Self::Gate { remote, .. } => f.write_str(remote),
+            Self::Evicted { remote, by } => write!(f, "{remote} by={by}"),
             Self::PendingBytes { bytes, limit } => write!(f, "bytes={bytes} limit={limit}"),
             Self::Resources(resources) => write!(f, "{resources:?}"),
             Self::PooledProducers(ids) => write!(f, "{ids:?}"),

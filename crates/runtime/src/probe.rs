@@ -203,8 +203,6 @@ probes! {
     SendsThrottled,
     /// A large send that had been applied before was proposed without its contents.
     ResendShortened,
-    /// A password login was rejected unchecked, because of earlier failures.
-    LoginThrottled,
     /// A slow client was evicted because others waited for its memory.
     SlowTransferEvicted,
     /// An inbox was opened over a WebSocket.

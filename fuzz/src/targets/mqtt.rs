@@ -27,7 +27,7 @@ pub fn mqtt(data: &[u8]) {
     let (now, grants) = (restante_runtime::now(), Arc::new(Grants::unrestricted(NamespaceId::DEFAULT)));
     for piece in data.chunks(usize::from(*choice) + 1) {
         input.extend_from_slice(piece);
-        session.on_input(&mut input, usize::MAX, &|| grants.clone());
+        session.on_input(&mut input, usize::MAX, Some(&grants));
         for command in [session.take_acks(), session.take_commands()].concat() {
             answer(&command, &mut last_offset).into_iter().for_each(|event| session.on_event(event, now));
         }

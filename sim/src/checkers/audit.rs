@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
 use restante_model::{Model, Role};
@@ -16,8 +16,8 @@ use super::logins::log_in;
 use super::tolerance::clock_error_ms;
 use crate::guarantee::{Guarantee, Subject, Violation};
 use crate::history::{
-    Action, CallId, Connect, Delivery, DeliveryId, Failure, History, Observation, Outcome, Process, Received, Reply,
-    Sender, Source,
+    Action, CallId, Connect, Decided, Delivery, DeliveryId, Failure, History, Observation, Outcome, Process, Received,
+    Reply, Sender, Source,
 };
 use crate::plan::{Fault, Mix, Plan, Protocol, StoreFault};
 
@@ -28,7 +28,7 @@ const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(super) type Checked = Result<(), Violation>;
 
 /// Fails with `violation` unless the `condition` holds.
-pub(super) fn ensure(condition: bool, violation: impl FnOnce() -> Violation) -> Checked {
+pub(super) fn ensure<E>(condition: bool, violation: impl FnOnce() -> E) -> Result<(), E> {
     if condition { Ok(()) } else { Err(violation()) }
 }
 
@@ -200,6 +200,10 @@ pub(crate) struct Audit<'a> {
     records: BTreeMap<CallId, Record<'a>>,
     /// The calls that may have opened each consumer in the log.
     holders: BTreeMap<(Id, Epoch), Vec<(CallId, Link)>>,
+    /// The decisions about each connection, including the logins for which one of its sockets was evicted.
+    decisions: BTreeMap<CallId, Vec<&'a Decided>>,
+    /// When each client got an answer or a message.
+    progress: BTreeMap<&'a str, Vec<Duration>>,
     initial: Model,
 }
 
@@ -220,8 +224,18 @@ impl<'a> Audit<'a> {
             ),
             records: BTreeMap::new(),
             holders: BTreeMap::new(),
+            decisions: BTreeMap::new(),
+            progress: BTreeMap::new(),
             initial: Model::new(IdBase(0)),
         };
+        for decided in &history.decisions {
+            let victim = decided.evicted.as_ref().and_then(|remote| history.sockets[remote].owner).map(CallId);
+            decided
+                .connection
+                .into_iter()
+                .chain(victim)
+                .for_each(|id| audit.decisions.entry(id).or_default().push(decided));
+        }
         for (order, entry) in history.entries.iter().enumerate() {
             audit.read(Moment::new(history, order, entry.at, entry.applied), &entry.process, &entry.observation);
         }
@@ -244,6 +258,9 @@ impl<'a> Audit<'a> {
 
     fn read(&mut self, now: Moment, process: &'a Process, observation: &'a Observation) {
         let end = self.end;
+        if observation.is_progress() {
+            self.progress.entry(&process.client).or_default().push(now.at);
+        }
         match observation {
             Observation::Called(call) => {
                 let (id, action, connection) = (call.id, &call.action, call.connection);
@@ -325,6 +342,35 @@ impl<'a> Audit<'a> {
     /// The settlements through the consumer that `opener` has opened.
     pub(super) fn settlements_of(&self, opener: &Record<'_>) -> impl Iterator<Item = &Record<'a>> {
         self.calls().filter(|it| matches!(it.action, Action::Settle { consumer, .. } if *consumer == opener.id))
+    }
+
+    /// The decisions about a connection between two times, oldest first.
+    pub(super) fn decisions(
+        &self,
+        connection: CallId,
+        from: Duration,
+        to: Duration,
+    ) -> impl DoubleEndedIterator<Item = &'a Decided> + Clone {
+        let all = self.decisions.get(&connection).map_or(&[][..], Vec::as_slice);
+        let start = all.partition_point(|it| it.at < from);
+        all[start..all.partition_point(|it| it.at <= to).max(start)].iter().copied()
+    }
+
+    /// The number of the state after the log entry `index`.
+    pub(super) fn position_of(&self, index: u64) -> usize {
+        self.history.ledger.partition_point(|entry| entry.index <= index)
+    }
+
+    /// The longest part of a wait in which `client` got no answer and no message.
+    pub(super) fn stall(&self, client: &str, Range { start, end }: Range<Duration>) -> Range<Duration> {
+        let within = self.progress.get(client).into_iter().flatten().copied().filter(|at| (start..end).contains(at));
+        let gaps = [start].into_iter().chain(within.clone()).zip(within.chain([end]));
+        gaps.map(|(from, to)| from..to).max_by_key(|gap| gap.end.saturating_sub(gap.start)).unwrap_or(start..end)
+    }
+
+    /// The part of a wait that has a deadline: all of it on fast links. On others, a client only has to make progress.
+    pub(super) fn timed_part(&self, client: &str, during: Range<Duration>) -> Range<Duration> {
+        if self.plan.has_fast_links() { during } else { self.stall(client, during) }
     }
 
     /// The moment at a simulated time.

@@ -1,7 +1,8 @@
 //! P6 (available): while a client must make progress, nothing keeps it waiting for longer than the liveness bound.
 //!
 //! That holds for its calls and for what its consumers are owed. Calls that end without an answer and follow each other
-//! closely are one wait. Time that a call asks to wait, or that a quota or login throttling imposes, does not count.
+//! closely are one wait. Time that a call asks to wait, or that a quota imposes, does not count. On slow
+//! links, and from a majority that is slow or lossy, a client that waits only needs some answer or message within each bound.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,11 +13,11 @@ use restante_proto::queue::LeaseStatus;
 use restante_runtime::Event;
 
 use super::audit::{Audit, Record};
-use super::authorized::{has_failed_logins, may_be_reached};
+use super::authorized::last_throttled;
 use super::links::{at_tag, commands_of};
 use super::{deliveries, mqtt};
 use crate::guarantee::{Guarantee, Subject, Violation};
-use crate::history::{Action, ActionKind, DeliveryId, Health, Settle, is_answer};
+use crate::history::{Action, ActionKind, DeliveryId, Pace, Settle, is_answer};
 use crate::observed::Observed;
 use crate::plan::Protocol;
 
@@ -36,8 +37,7 @@ pub(crate) struct Wait {
 /// Returns the waits that exceeded the bound, in the order in which they did.
 pub(crate) fn check(audit: &Audit<'_>) -> Vec<Violation> {
     let waits = calls(audit).into_iter().chain(deliveries::waits(audit)).chain(mqtt::waits(audit));
-    let bound = audit.plan.liveness_bound();
-    let mut violations: Vec<_> = waits.filter_map(|wait| overrun(wait, &audit.history.health, bound)).collect();
+    let mut violations: Vec<_> = waits.filter_map(|wait| overrun(audit, wait)).collect();
     violations.sort_by_key(|violation| violation.at);
     violations
 }
@@ -53,15 +53,26 @@ pub(crate) fn read(observed: &Observed) -> Result<(), String> {
     Ok(())
 }
 
-fn overrun(Wait { client, what, during, subjects }: Wait, health: &Health, bound: Duration) -> Option<Violation> {
-    let mut overlaps =
-        health.required(&client).into_iter().map(|it| (it.start.max(during.start), it.end.min(during.end)));
-    let (from, to) = overlaps.find(|(from, to)| to.saturating_sub(*from) > bound)?;
-    let text = format!(
-        "a client waited too long for {what}: {client} could reach a healthy majority from {from:.3?} to {to:.3?}, and \
-         the bound is {bound:.3?}"
-    );
-    Some(Violation { subjects, ..Violation::new(Guarantee::Available, text).at(from + bound) })
+fn overrun(audit: &Audit<'_>, Wait { client, what, during, subjects }: Wait) -> Option<Violation> {
+    let periods = |pace| audit.history.health.required(&client, pace).into_iter().map(move |period| (pace, period));
+    periods(Pace::Fast).chain(periods(Pace::Slow)).find_map(|(pace, period)| {
+        let overlap = period.start.max(during.start)..period.end.min(during.end);
+        let (bound, majority) = match pace {
+            Pace::Fast => (audit.plan.liveness_bound(), "a healthy"),
+            Pace::Slow => (audit.plan.slow_progress_bound(), "a slow"),
+        };
+        let is_long = |part: &Range<Duration>| part.end.saturating_sub(part.start) > bound;
+        let timed = Some(overlap).filter(is_long).map(|overlap| match pace {
+            Pace::Fast => audit.timed_part(&client, overlap),
+            Pace::Slow => audit.stall(&client, overlap),
+        });
+        let Range { start, end } = timed.filter(is_long)?;
+        let text = format!(
+            "a client waited too long for {what}: {client} could reach {majority} majority from {start:.3?} to {end:.3?}, and \
+             the bound is {bound:.3?}"
+        );
+        Some(Violation { subjects: subjects.clone(), ..Violation::new(Guarantee::Available, text).at(start + bound) })
+    })
 }
 
 /// The wait of each call, from the first of the unanswered calls that it continues.
@@ -98,7 +109,8 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
             let before = last_answered.values().filter(|it| it.connection == record.connection && it.id < record.id);
             start = before.map(|it| it.end.at).fold(start, Ord::max);
         }
-        let during = start.max(throttled_until(audit, record)).max(backpressured_until(audit, record));
+        let throttled = last_throttled(audit, record.connection, record.start.at, record.end.at);
+        let during = start.max(throttled.unwrap_or_default()).max(backpressured_until(audit, record));
         let store_outage_end = audit.store_outage_end(record, during, record.end.at);
         let during = store_outage_end.map_or(during, |end| during.max(end.min(record.end.at)))..record.end.at;
         // An MQTT connection ends with its socket, and its own checker demands a cause for that.
@@ -131,22 +143,6 @@ fn backpressured_until(audit: &Audit<'_>, record: &Record<'_>) -> Duration {
     rejections.last().map_or(Duration::ZERO, |logged| logged.at)
 }
 
-/// The last time during a call at which a quota of its namespace may have held it back. A rate quota pauses the reads of
-/// whole connections, and the client library waits for a quota of connections.
-fn throttled_until(audit: &Audit<'_>, record: &Record<'_>) -> Duration {
-    // The client library also waits for as long as its logins are throttled.
-    if record.protocol() == Protocol::Library && has_failed_logins(audit, record, record.end) {
-        return record.end.at;
-    }
-    let is_limited = |state: &usize| {
-        let mut namespaces =
-            record.actors.iter().filter_map(|actor| audit.state(*state).namespaces.get(&actor.namespace));
-        namespaces.any(|namespace| may_be_reached(audit, &namespace.quotas, record.end.at))
-    };
-    let end_of = |state: usize| audit.history.ledger.get(state).map_or(record.end.at, |next| next.at);
-    record.window().rfind(is_limited).map_or(Duration::ZERO, end_of)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -156,7 +152,9 @@ mod tests {
     /// Whether connects pass that last from one second to another, of which only the last succeeds. The bound is 5.6 s.
     fn passes(required: &[(u64, u64)], attempts: &[(u64, u64)]) -> bool {
         let (mut history, second) = (History::default(), Duration::from_secs);
-        required.iter().for_each(|(from, to)| history.health.require("client1", second(*from)..second(*to)));
+        required
+            .iter()
+            .for_each(|(from, to)| history.health.require("client1", Pace::Fast, second(*from)..second(*to)));
         for attempt @ (from, to) in attempts {
             let action = Action::Connect(Connect {
                 protocol: Protocol::Library,

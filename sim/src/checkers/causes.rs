@@ -15,7 +15,7 @@ use restante_proto::queue::{Nack, Settlement};
 use restante_proto::{Epoch, Id, Offset, Tag};
 
 use super::audit::{Audit, Checked, Record, ensure};
-use super::authorized::{check_permitted, may_deny, needs_of};
+use super::authorized::{check_admitted, is_denied, needs_of};
 use super::deliveries::topics::skippable_end;
 use super::failures::{may_be_interrupted, may_change_sockets};
 use super::links::{Link, at_tag, commands_of, highest_received, is_command_of, settles_in};
@@ -87,7 +87,7 @@ impl<'b, 'a> Suspect<'b, 'a> {
                 Action::SetPassword { .. } | Action::CreateToken { .. } => needs_of(audit, record),
                 _ => needs::command(&logged.command, &logged.content),
             };
-            match check_permitted(audit, record, &needs, record.start.everywhere..=logged.state, record.start.at) {
+            match check_admitted(audit, record, &needs, logged.at) {
                 Ok(()) => return Ok(()),
                 Err(violation) => denial = Some(violation),
             }
@@ -387,7 +387,7 @@ _ => false,
             // A server detaches the consumer of a WebSocket that has closed.
             Protocol::WebSocket => self.may_have_left(holder),
             // The client library detaches a consumer that is denied when it resumes.
-            Protocol::Library => may_deny(audit, holder, &needs_of(audit, holder), holder.start.applied..=logged.state),
+            Protocol::Library => is_denied(audit, holder.connection, &needs_of(audit, holder), holder.start, logged.at),
             _ => false,
         }
     }

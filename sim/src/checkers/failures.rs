@@ -1,6 +1,7 @@
 //! P5 (honest): every failure has a cause, and a rejection is what the model says in some state during the call.
 
 use bytes::Bytes;
+use restante_broker::Ruling;
 use restante_model::{Event, Model, Owner, Role, needs};
 use restante_proto::access::{AccessChange, TokenKind};
 use restante_proto::auth::{Actor, TokenHash};
@@ -15,10 +16,7 @@ use restante_proto::sharing::Address;
 use restante_proto::{ErrorCode, ExceededQuota, Id, Sequence, frame, limits};
 
 use super::audit::{Audit, Checked, Moment, Record, ensure};
-use super::authorized::{
-    has_failed_logins, is_throttled, login_errors, may_be_logged_out, may_be_revoked, may_deny, may_reach_rate,
-    needs_of, quotas,
-};
+use super::authorized::{is_denied, is_revoked, last_throttled, needs_of, refusals};
 use super::deliveries::topics::is_skippable;
 use super::links::commands_of;
 use super::log::Logged;
@@ -45,8 +43,8 @@ const TEMPORARY: [&str; 10] = [
 /// Whether the connection of `record` had a reason to break or to stall between two moments.
 pub(super) fn may_be_interrupted(audit: &Audit<'_>, record: &Record<'_>, from: Moment, to: Moment) -> bool {
     audit.is_disturbed(record, from.at, to.at)
-        || may_be_revoked(audit, record, from, to)
-        || is_throttled(audit, record, from, to)
+        || is_revoked(audit, record, from, to)
+        || last_throttled(audit, record.connection, from.at, to.at).is_some()
 }
 
 /// Whether the client of `record` may leave a socket of its own accord.
@@ -219,8 +217,7 @@ struct Case<'b, 'a> {
 impl Case<'_, '_> {
     fn may_reject(&self, code: &Known<ErrorCode>) -> bool {
         self.errors().any(|error| agrees(code, &error))
-            || self.may_refuse_user(code)
-            || self.may_exceed_quota(code)
+            || self.is_refused_by_gate(code)
             || (code.may_be("FeatureLevel") && self.is_above_feature_level())
             || (agrees(code, &ErrorCode::Malformed(String::new())) && self.may_be_invalid())
             || (code.may_be("NoSuchMessage") && self.is_settled())
@@ -229,21 +226,38 @@ impl Case<'_, '_> {
             || (TEMPORARY.iter().any(|name| code.may_be(name)) && self.may_be_unanswered())
     }
 
-    /// A connection or a handle repeats the error with which it has ended. An HTTP request logs in by itself.
-    fn may_refuse_user(&self, code: &Known<ErrorCode>) -> bool {
-        let Self { audit, record, handle, end } = *self;
+    /// How gates have refused or ended the call's login. A connection repeats the error with which it has ended.
+    fn refusals(&self) -> impl Iterator<Item = &ErrorCode> {
+        let Self { audit, record, end, .. } = *self;
         let logs_in = record.is_http() && record.protocol() != Protocol::WebSocket;
         let since = if logs_in { record.start } else { audit.call(record.connection).start };
-        let is_missing = |error: &ErrorCode| matches!(error, ErrorCode::NotFound { .. });
+        refusals(audit, record.connection, since.at, end.at)
+    }
+
+    /// Whether a decision of a gate explains `code`. A handle repeats the denial with which it has ended.
+    fn is_refused_by_gate(&self, code: &Known<ErrorCode>) -> bool {
+        let Self { audit, record, handle, end } = *self;
+        // A status needs no leader, so it has no read barrier.
+        let from =
+            |it: &Record<'_>| if *it.action == Action::Status { Moment { applied: 0, ..it.start } } else { it.start };
+        let is_denied = |it: &Record<'_>| is_denied(audit, it.connection, &needs_of(audit, it), from(it), end.at);
         // A request that had logged in may find its namespace deleted, although its token has gone with that.
         let has_lost_namespace = |actor: &Actor| !audit.state(end.known).namespaces.contains_key(&actor.namespace);
-        let is_throttle = code.pattern().to_string().contains("Throttled");
-        (code.may_be("Unauthenticated") && may_be_logged_out(audit, record, since, end))
-            || (is_throttle && has_failed_logins(audit, record, end))
-            || (code.may_be("NotFound") && login_errors(audit, record, since, end).iter().any(is_missing))
-            || (code.may_be("NotFound") && record.actors.iter().any(has_lost_namespace))
-            || (code.may_be("PermissionDenied")
-                && may_deny(audit, handle, &needs_of(audit, handle), handle.start.applied..=end.known))
+        let mut quotas =
+            audit.decisions(record.connection, record.start.at, end.at).filter_map(|it| match it.decision.ruling {
+                // Only HTTP requests are rejected for their rate. Other sends wait.
+                Ruling::Rate { limit, admitted: 0 } if record.is_http() => {
+                    Some(ExceededQuota::MessagesPerSecond(limit))
+                }
+                Ruling::TooManyConnections(limit) => Some(ExceededQuota::Connections(limit)),
+                _ => None,
+            });
+        self.refusals().any(|error| match error {
+            ErrorCode::Unauthenticated(_) => code.may_be("Unauthenticated"),
+            _ => code.matches(error),
+        }) || (code.may_be("NotFound") && record.actors.iter().any(has_lost_namespace))
+            || (code.may_be("PermissionDenied") && (is_denied(record) || is_denied(handle)))
+            || quotas.any(|quota| code.matches(&ErrorCode::QuotaExceeded(quota)))
     }
 
     /// A server compares an operation with the feature level in its own state, which may lag.
@@ -258,27 +272,14 @@ impl Case<'_, '_> {
             if self.audit.states(self.record.window()).any(|state| !state.servers.members.contains_key(server)))
     }
 
-    /// Only HTTP requests are rejected for their rate. Other sends wait.
-    fn may_exceed_quota(&self, code: &Known<ErrorCode>) -> bool {
-        let Self { audit, record, end, .. } = *self;
-        let is_limited = record.is_http() && !outgoing(record).is_empty() && may_reach_rate(audit, record);
-        let exceeded = quotas(audit, record, record.start, end).into_iter().flat_map(|quotas| {
-            let rate = quotas.messages_per_second.filter(|_| is_limited);
-            [rate.map(ExceededQuota::MessagesPerSecond), quotas.connections.map(ExceededQuota::Connections)]
-        });
-        exceeded.flatten().any(|quota| code.matches(&ErrorCode::QuotaExceeded(quota)))
-    }
-
     /// The errors that the model has for the call: for its commands, or in a state in which it could have had one.
     fn errors(&self) -> impl Iterator<Item = ErrorCode> {
         let &Self { audit, record, end, .. } = self;
         let needs = needs_of(audit, record);
-        // A status needs no leader, so it has no read barrier.
-        let oldest = if *record.action == Action::Status { record.start.everywhere } else { record.start.applied };
-        let predicted = audit.states(oldest..=end.known).filter_map(move |state| {
+        let predicted = audit.states(record.start.applied..=end.known).filter_map(move |state| {
             let actor = record.actor(state)?;
-            let denial = || state.authorize(actor, &needs).err();
-            Some([self.lookup_error(state, actor), denial().or_else(|| self.predict(state, actor))])
+            let error = state.authorize(actor, &needs).ok().and_then(|()| self.predict(state, actor));
+            Some([self.lookup_error(state, actor), error])
         });
         let steps =
             audit.log.between(record.start.applied, end.known).iter().filter(|logged| self.is_prepared_by(logged));
@@ -480,7 +481,7 @@ impl Case<'_, '_> {
         self.is_released()
             || self.endings().next().is_some()
             || self.has_rival()
-            || may_be_logged_out(audit, record, audit.call(record.connection).start, end)
+            || self.refusals().any(|error| *error != ErrorCode::PermissionsChanged)
             || may_be_interrupted(
                 audit,
                 record,

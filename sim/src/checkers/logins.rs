@@ -2,18 +2,14 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use argon2::{Argon2, PasswordVerifier};
 use restante_broker::hash_token;
 use restante_model::{Model, Need};
-use restante_proto::auth::{Actor, AuthFailure, Credentials, Secret};
-use restante_proto::{AccessKind, ErrorCode, Name, NamespaceId, Timestamp};
+use restante_proto::auth::{Actor, AuthFailure, Credentials, Secret, TokenHash};
+use restante_proto::{AccessKind, ErrorCode, NamespaceId, Timestamp};
 
-use super::authorized::utc;
-use super::tolerance::clock_error_ms;
-use crate::history::{Connect, History};
-use crate::plan::{Plan, Protocol};
+use crate::history::Connect;
 
 /// Whether `hash` is that of `password`.
 pub(super) fn is_hash_of(password: &Secret, hash: &str) -> bool {
@@ -25,19 +21,20 @@ pub(super) fn is_hash_of(password: &Secret, hash: &str) -> bool {
     VERIFIED.with_borrow_mut(|known| *known.entry((password.expose().into(), hash.into())).or_insert_with(verify))
 }
 
-/// Whether a session or a ticket has been valid in `namespace` from its creation until `at`, by every server's clock.
-pub(crate) fn has_lasted(history: &History, plan: &Plan, token: Secret, namespace: Option<Name>, at: Duration) -> bool {
-    let (id, now) = (hash_token(&token).id(), Timestamp(utc(at).saturating_add(clock_error_ms(plan))));
-    let credentials = Some(Credentials::Token(token));
-    let connect = Connect { protocol: Protocol::Http, credentials, namespace, session: None };
-    let entries = history.ledger.iter().skip_while(|entry| !entry.state.tokens.contains_key(&id));
-    let mut logins = entries.map(|entry| log_in(&connect, &entry.state, now));
-    logins.next().is_some_and(|first| first.is_ok() && logins.all(|login| login == first))
-}
-
 /// What a server in `state` makes of a connection at the instant `now`.
 pub(crate) fn log_in(connect: &Connect, state: &Model, now: Timestamp) -> Result<Actor, ErrorCode> {
+    log_in_with(connect, None, state, now)
+}
+
+/// Like [`log_in`]. The client may present another `token` in place of its credentials, such as a session.
+pub(super) fn log_in_with(
+    connect: &Connect,
+    token: Option<TokenHash>,
+    state: &Model,
+    now: Timestamp,
+) -> Result<Actor, ErrorCode> {
     let login = match &connect.credentials {
+        _ if let Some(hash) = token => state.login_with_token(hash, now).map(Some),
         None if state.installed_tokens.is_empty() => Ok(None),
         None => Err(AuthFailure::Missing),
         Some(Credentials::Token(token)) => state.login_with_token(hash_token(token), now).map(Some),

@@ -21,6 +21,7 @@ mod end_to_end;
 mod failures;
 #[cfg(test)]
 mod fixtures;
+mod gate;
 mod idle;
 pub(crate) mod isolated;
 mod linearizable;
@@ -65,6 +66,7 @@ pub fn check(history: &History, plan: &Plan) -> Vec<Violation> {
         violations.extend(audit.judged().filter_map(|record| check(audit, record).err()));
     }
     for check in [
+        gate::check,
         receipts::check,
         schedules::check,
         outages::check,

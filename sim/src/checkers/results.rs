@@ -4,7 +4,7 @@ use restante_model::{Event, Model, Owner, Response};
 use restante_proto::operation::Operation;
 
 use super::audit::{Audit, Checked, Record, ensure};
-use super::authorized::may_be_revoked;
+use super::authorized::is_revoked;
 use super::deliveries::Owed;
 use super::failures::{self, has_invalid_arguments};
 use super::links::{Link, at_tag, commands_of, settlement_of};
@@ -131,9 +131,7 @@ pub(super) fn is_attached(record: &Record<'_>, link: &Link, state: &Model) -> bo
 
 /// A handle that was closed is gone from the state, and its acks are applied.
 fn check_close(audit: &Audit<'_>, close: &Record<'_>, handle: &Record<'_>) -> Checked {
-    if handle.ended() < close.start
-        || close.released < close.end
-        || may_be_revoked(audit, handle, handle.start, close.end)
+    if handle.ended() < close.start || close.released < close.end || is_revoked(audit, handle, handle.start, close.end)
     {
         return Ok(());
     }

@@ -10,7 +10,7 @@ use restante_proto::sharing::{Recipients, SendOptions, Target};
 use restante_proto::{Name, ProducerId, SendAck, SendOutcome, SendRejection};
 
 use super::audit::{Audit, Checked, Record, ensure};
-use super::authorized::{check_permitted, may_deny, needs_of, needs_of_message};
+use super::authorized::{check_admitted, is_denied, needs_of, needs_of_message};
 use super::deliveries::shows;
 use super::failures::{self, may_be_interrupted};
 use super::links::settles;
@@ -225,15 +225,8 @@ fn check_cause(audit: &Audit<'_>, sent: &Sent<'_>, calls: &[Asked<'_, '_>], earl
             sent.violation(Guarantee::Deduplicated, "a send was stored twice")
         })?;
     }
-    let permitted = causes.iter().map(|Asked { record, .. }| {
-        check_permitted(
-            audit,
-            record,
-            &causes[0].needs(audit),
-            record.start.everywhere..=sent.logged.state,
-            record.start.at,
-        )
-    });
+    let needs = causes[0].needs(audit);
+    let permitted = causes.iter().map(|asked| check_admitted(audit, asked.record, &needs, sent.logged.at));
     permitted.reduce(Result::or).unwrap_or(Ok(()))?;
     check_deadline(audit, causes[0], sent)
 }
@@ -284,7 +277,7 @@ fn check_outcome(audit: &Audit<'_>, asked: &Asked<'_, '_>, sends: &[Sent<'_>]) -
         {
             // Over HTTP, one denied message rejects its whole batch.
             let needs = if record.is_http() { needs_of(audit, record) } else { asked.needs(audit) };
-            return ensure(may_deny(audit, record, &needs, record.window()), || {
+            return ensure(is_denied(audit, record.connection, &needs, record.start, record.end.at), || {
                 asked.violation(Guarantee::Authorized, "a send was denied to a user with every permission")
             });
         }

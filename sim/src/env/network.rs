@@ -8,6 +8,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, ready};
+use std::time::Duration;
 
 use rand::RngExt;
 use restante_runtime as runtime;
@@ -23,9 +24,20 @@ use crate::trace::Event;
 /// Probability that `accept` fails for an incoming connection.
 const ACCEPT_ERROR_RATE: f64 = 0.005;
 
-/// The network of this thread's simulation run.
+/// The network of this thread's simulation run. It notes the call that has opened a socket, if it is given one.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct SimNetwork;
+pub struct SimNetwork(pub Option<u64>);
+
+/// What the simulator knows about a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SocketRecord {
+    /// The call whose connection has opened it.
+    pub owner: Option<u64>,
+    /// When it was dialed.
+    pub opened: Duration,
+    /// When the server closed it, or [`Duration::MAX`].
+    pub closed: Duration,
+}
 
 impl Network for SimNetwork {
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
@@ -48,6 +60,10 @@ impl Network for SimNetwork {
             let failed = |error| with_context(error, "connect to", address);
             let (id, label) = sockets(|sockets| sockets.connect(index, name, port)).map_err(failed)?;
             let socket = Socket { id, label, host };
+            context::expect(|run| {
+                let record = SocketRecord { owner: self.0, opened: run.elapsed(), closed: Duration::MAX };
+                run.socket_records.borrow_mut().insert(socket.opener().to_owned(), record);
+            });
             if let Err(error) = poll_fn(|task| sockets(|sockets| sockets.poll_connected(id, task.waker()))).await {
                 let kind = if error.kind() == io::ErrorKind::TimedOut { "net.timed_out" } else { "net.refused" };
                 trace(&socket.host, &Event::new(kind, address, &[]));
@@ -76,7 +92,7 @@ impl Listener for SimListener {
                 context::expect(|run| run.failed_accepts.borrow_mut().push(opener.to_owned()));
                 return Err(io::ErrorKind::ConnectionAborted.into());
             }
-            let peer = socket.label.split('>').next().unwrap_or_default().to_owned();
+            let peer = socket.opener().to_owned();
             Ok(socket.into_connection("net.accept", peer))
         })
     }
@@ -100,6 +116,11 @@ struct Socket {
 }
 
 impl Socket {
+    /// The address of the end that has connected.
+    fn opener(&self) -> &str {
+        self.label.split('>').next().unwrap_or_default()
+    }
+
     fn into_connection(self, event_kind: &str, peer: String) -> Connection {
         trace(&self.host, &Event::new(event_kind, &self.label, &[]));
         let socket = Arc::new(self);
@@ -110,7 +131,15 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        context::with(|run| run.sockets(|sockets| sockets.close(self.id)));
+        context::with(|run| {
+            run.sockets(|sockets| sockets.close(self.id));
+            if self.opener().split(':').next() != Some(&self.host) {
+                run.socket_records
+                    .borrow_mut()
+                    .entry(self.opener().to_owned())
+                    .and_modify(|it| it.closed = run.elapsed());
+            }
+        });
     }
 }
 

@@ -175,7 +175,14 @@ impl Run<'_> {
             involved.extend(later.take(if rank == 0 { LATER_LINES } else { 0 }));
             about.push(name);
         }
-        let shown = with_parents(self.lines, involved.iter().copied().chain(self.context(at, &involved)));
+        // A failure of the servers themselves has no subjects, or is a disagreement. Its sentence names the servers.
+        let mut events = Vec::new();
+        if subjects.is_empty() || kind == "agreement" {
+            let words = BTreeSet::from_iter(sentence.split([' ', ',', ':']).map(|word| Tag::Server(word.to_owned())));
+            involved.extend(self.last(at, SUBJECT_LINES, |line| !line.tags.is_disjoint(&words)));
+            events = self.last(at, SUBJECT_LINES / 2, |line| matches!(line.tags.first(), Some(Tag::Server(_))));
+        }
+        let shown = with_parents(self.lines, involved.iter().copied().chain(events).chain(self.context(at, &involved)));
         let mut facts = vec![("About", about.join("; ")), ("Faults", self.faults_at(at))];
         facts.retain(|(_, text)| !text.is_empty());
         Finding { kind: kind.to_owned(), sentence, at, facts, involved, shown }
@@ -185,7 +192,13 @@ impl Run<'_> {
     fn context(&self, at: Duration, involved: &BTreeSet<usize>) -> Vec<usize> {
         let names = names_in(self.lines, involved);
         let is_related = |line: &Line| line.origin == Origin::Ledger && !line.tags.is_disjoint(&names);
+        // The decisions about a call are tagged with its connection.
+        let calls = BTreeSet::from_iter(
+            with_parents(self.lines, involved.iter().copied()).into_iter().flat_map(|n| self.lines[n].tags.clone()),
+        );
+        let is_decision = |line: &Line| matches!(line.tags.first(), Some(tag @ Tag::Call(_)) if line.origin == Origin::Server && calls.contains(tag));
         let parts = [
+            self.last(at, CONTEXT_LINES, is_decision),
             self.last(at, CONTEXT_LINES, |line| line.origin == Origin::Runner),
             self.last(at, CONTEXT_LINES, |line| is_related(line) && line.labels().next().is_none()),
             self.last(at, CONTEXT_LINES, is_related),

@@ -29,6 +29,8 @@ pub(super) enum Tag {
     /// A user or a role that a command changes.
     Access(NamespaceId, String),
     Entry(u64),
+    /// The storage, the role or the membership of a server.
+    Server(String),
 }
 
 /// Where a line comes from.
@@ -40,6 +42,8 @@ pub enum Origin {
     Ledger,
     /// A fault or a stage.
     Runner,
+    /// An event of a server, or a decision of its gate.
+    Server,
 }
 
 /// One thing that happened.
@@ -217,7 +221,7 @@ impl fmt::Display for Transcript {
     }
 }
 
-/// The starts and ends of faults, and the stages, latest first.
+/// The starts and ends of faults, the stages and what the servers report, latest first.
 fn runner_lines(history: &History) -> Vec<Line> {
     let mut lines = Vec::new();
     let mut add = |at, text| lines.push(Line::new(at, Origin::Runner, "-", text));
@@ -228,6 +232,14 @@ fn runner_lines(history: &History) -> Vec<Line> {
         }
     }
     history.stages.iter().for_each(|(at, stage)| add(*at, format!("stage {stage:?} begins")));
+    let mut add =
+        |at, server: &str, text, tags| lines.push(Line { tags, ..Line::new(at, Origin::Server, server, text) });
+    for (at, server, event) in &history.server_events {
+        add(*at, server, format!("{} {event}", event.kind()), [Tag::Server(server.clone())].into());
+    }
+    for decided in history.decisions.iter().filter(|it| !it.is_consent()) {
+        add(decided.at, &decided.server, decided.to_string(), decided.connection.map(Tag::Call).into_iter().collect());
+    }
     lines.sort_by_key(|line| line.at);
     lines.reverse();
     lines

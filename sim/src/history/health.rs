@@ -16,10 +16,19 @@ pub struct StartedFault {
     pub during: Range<Duration>,
 }
 
+/// What is required of a majority.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Pace {
+    /// It is healthy, so the liveness bound applies.
+    Fast,
+    /// Its links or disks may be slow or lossy, and it must still make progress.
+    Slow,
+}
+
 /// The conditions under which each client ran, as the runner has recorded them.
 #[derive(Debug, Clone, Default)]
 pub struct Health {
-    required: BTreeMap<String, Vec<Range<Duration>>>,
+    required: BTreeMap<(Pace, String), Vec<Range<Duration>>>,
     disturbed: BTreeMap<String, Vec<Range<Duration>>>,
     /// The end of the run.
     pub end: Duration,
@@ -28,8 +37,8 @@ pub struct Health {
 impl Health {
     /// The periods in which `client` had to make progress, oldest first. Throughout each, it could reach one and the same
     /// healthy majority. The liveness bound applies to each period separately, even if the next follows at once.
-    pub fn required(&self, client: &str) -> Vec<Range<Duration>> {
-        self.required.get(client).cloned().unwrap_or_default()
+    pub fn required(&self, client: &str, pace: Pace) -> Vec<Range<Duration>> {
+        self.required.get(&(pace, client.to_owned())).cloned().unwrap_or_default()
     }
 
     /// Whether a fault, an election, an admin operation or their aftermath may have broken or delayed a connection of
@@ -41,7 +50,8 @@ impl Health {
     /// How much of the time up to `until` required progress, summed over the clients.
     pub fn required_time(&self, plan: &Plan, until: Duration) -> RequiredTime {
         let (until, bound) = (until.min(self.end), plan.liveness_bound());
-        let lengths = self.required.values().flatten().map(|it| it.end.min(until).saturating_sub(it.start));
+        let fast = self.required.iter().filter(|((pace, _), _)| *pace == Pace::Fast).flat_map(|(_, periods)| periods);
+        let lengths = fast.map(|it| it.end.min(until).saturating_sub(it.start));
         RequiredTime {
             total: until * plan.clients,
             required: lengths.clone().sum(),
@@ -50,8 +60,8 @@ impl Health {
     }
 
     /// Records a period in which `client` had to make progress.
-    pub(crate) fn require(&mut self, client: &str, during: Range<Duration>) {
-        self.required.entry(client.to_owned()).or_default().push(during);
+    pub(crate) fn require(&mut self, client: &str, pace: Pace, during: Range<Duration>) {
+        self.required.entry((pace, client.to_owned())).or_default().push(during);
     }
 
     /// Records a period in which `client` was disturbed.

@@ -7,6 +7,7 @@ mod backup;
 mod brief;
 mod call;
 mod display;
+mod gate;
 mod health;
 mod ledger;
 mod reply;
@@ -26,12 +27,15 @@ pub use self::call::{
     Action, ActionKind, Call, CallId, Closing, Connect, DROPPED, Label, Message, Sender, SessionOptions, Settle,
     Source, SubscribeOptions,
 };
-pub use self::health::{Health, RequiredTime, StartedFault};
+pub use self::gate::Decided;
+pub use self::health::{Health, Pace, RequiredTime, StartedFault};
 pub use self::ledger::Applied;
 pub use self::reply::{Delivery, DeliveryId, Failure, Known, Outcome, Received, Reply, is_answer};
 pub use self::stage::Stage;
 pub use self::wire::{Hangup, Wire};
 use crate::env::context;
+use crate::env::network::SocketRecord;
+use crate::observed::Observed;
 use crate::trace::Event;
 
 /// One process of a client, from start to exit or crash.
@@ -83,6 +87,17 @@ pub enum Observation {
     Died,
 }
 
+impl Observation {
+    /// Whether the cluster has done something useful for the client: it has answered a call, or delivered a message.
+    pub fn is_progress(&self) -> bool {
+        match self {
+            Self::Returned(_, Ok(Reply::Unconfirmed) | Err(Failure::Closed(_) | Failure::Invalid(_))) => false,
+            Self::Returned(_, outcome) => is_answer(outcome),
+            other => matches!(other, Self::Received(_, Received::Message(..))),
+        }
+    }
+}
+
 /// One journal entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
@@ -106,6 +121,12 @@ pub struct History {
     pub ledger: Vec<Arc<Applied>>,
     /// When the last server applied each entry of the ledger. It ends before the first that some server lacks.
     pub applied_everywhere: Vec<Duration>,
+    /// What the gates have decided, oldest first.
+    pub decisions: Vec<Decided>,
+    /// Every socket, by the address of its client. It is filled at the end of the run.
+    pub sockets: std::collections::BTreeMap<String, SocketRecord>,
+    /// What happened to the servers' storage, roles and membership: the time, the server and the event.
+    pub server_events: Vec<(Duration, String, restante_runtime::Event)>,
     /// The index of the first committed entry of each term.
     pub terms: std::collections::BTreeMap<u64, u64>,
     /// Whether the run reached its end, so that nothing is still in flight.
@@ -157,6 +178,41 @@ impl Journal {
     /// Appends a committed log entry.
     pub(crate) fn record_applied(&self, applied: Applied) {
         self.0.lock().history.ledger.push(Arc::new(applied));
+    }
+
+    /// Records a decision of a gate, or an event that may explain a failure of the servers.
+    pub(crate) fn record_event(&self, Observed { host, at, event, local_ms, .. }: &Observed) {
+        use restante_runtime::Event as E;
+        let (History { decisions, server_events, .. }, server) = (&mut self.0.lock().history, host.to_string());
+        match event {
+            E::Gate { remote, decision } => {
+                let owner = context::expect(|run| run.socket_records.borrow()[remote].owner);
+                let (decision, _) = restante_proto::frame::decode(decision).expect("a server has encoded it");
+                let (remote, connection) = (remote.clone(), owner.map(CallId));
+                decisions.push(Decided {
+                    at: *at,
+                    server,
+                    local_ms: *local_ms,
+                    remote,
+                    connection,
+                    evicted: None,
+                    decision,
+                });
+            }
+            E::Evicted { remote, by } => {
+                let login = decisions.iter_mut().rfind(|it| it.remote == *by).expect("a login comes first");
+                login.evicted = Some(remote.clone());
+            }
+            E::Applied { .. }
+            | E::LogAppended(_)
+            | E::LogSynced { .. }
+            | E::ReadBarrierStarted { .. }
+            | E::ReadBarrierPassed { .. } => {}
+            _ if host.starts_with("client") || !crate::observed::is_traced(event) => {}
+            // Repetitions would crowd out the other events.
+            _ if server_events.iter().rev().take(8).any(|it| (&it.1, &it.2) == (&server, event)) => {}
+            _ => server_events.push((*at, server, event.clone())),
+        }
     }
 
     /// Records that every server has applied the log up to `index`.

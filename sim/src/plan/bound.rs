@@ -7,7 +7,7 @@ use restante_client::ClientSettings;
 use restante_proto::Name;
 use restante_runtime::UNSENT_BYTES_MAX;
 
-use super::{PAYLOAD_BYTES_MAX, Plan};
+use super::{DiskFault, Fault, Millis, NetworkFault, PAYLOAD_BYTES_MAX, Plan, Rate};
 
 /// One-way trips of a commit through a follower: forward, append, reply and commit notice.
 const TRIPS_PER_COMMIT: u32 = 4;
@@ -17,6 +17,10 @@ const COMMITS_PER_CALL: u32 = 6;
 const BURST_MESSAGES: u64 = 24;
 /// Number of checkpoint syncs in the installation of a snapshot.
 const SYNCS_PER_SNAPSHOT: u32 = 32;
+/// The highest loss, latency and extra time per sync with which a majority counts as slow, and not as failed.
+pub(super) const SLOW_LOSS_MAX: Rate = Rate(1000);
+pub(super) const SLOW_LATENCY_MAX: Millis = Millis(150);
+pub(super) const SLOW_SYNC_MAX: Millis = Millis(300);
 
 impl Plan {
     /// The longest that anything may wait while progress is required. It is the time to recover from one fault:
@@ -32,6 +36,28 @@ impl Plan {
         let dispensable = self.servers.len() - self.voters.get().min(self.servers.len()).div_ceil(2);
         let failover = client.heartbeat_timeout + client.connect_timeout * dispensable as u32;
         detection + election + self.snapshot_time() + failover + self.round_trip()
+    }
+
+    /// Whether deadlines apply. On other links, the time of a call depends on all that is queued ahead of it.
+    pub fn has_fast_links(&self) -> bool {
+        let bandwidth = self.mix.client_bandwidth.min(self.mix.peer_bandwidth);
+        bandwidth == u64::MAX && self.bytes_of(1) <= self.mix.socket_buffer / 4
+    }
+
+    /// Whether a majority must make progress despite `fault`. Timeouts that a plan has shortened need not allow for it.
+    pub fn is_mere_slowness(&self, fault: &Fault) -> bool {
+        self.election_timeout.is_none()
+            && match fault {
+                Fault::Network(NetworkFault::Loss(rate, _)) => *rate <= SLOW_LOSS_MAX,
+                Fault::Network(NetworkFault::Delay(latency, _)) => *latency.end() <= SLOW_LATENCY_MAX,
+                Fault::Disk(DiskFault::SlowSync(_, delay)) => *delay <= SLOW_SYNC_MAX,
+                _ => false,
+            }
+    }
+
+    /// The longest that a client which waits may go without any answer or message from a slow majority.
+    pub fn slow_progress_bound(&self) -> Duration {
+        2 * self.liveness_bound()
     }
 
     /// A generous time for one call to a healthy cluster, at the end of a burst of the largest messages.

@@ -35,6 +35,8 @@ mix! {
     /// If 1, the servers' memory pools are small, and after the faults the first client fills those of one server with
     /// stalled connections. Needs a `socket_buffer` of at most 32 KiB.
     slow_clients = 0, 0..=1;
+    /// If 1, the clients share very few names, and their timers are short, so that operations on one object coincide.
+    dense = 0, 0..=1;
     /// Percentage of connections with unusual settings: small in-flight limits, small buffers, short timeouts.
     odd_settings = 0, 0..=100;
     /// Sends per thousand with a payload near the maximum size.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use restante_runtime::{Event, Probe};
 
-use crate::history::{Health, StartedFault};
+use crate::history::{Health, Pace, StartedFault};
 use crate::plan::{Fault, MembershipFault, Plan};
 
 type Servers = BTreeSet<String>;
@@ -49,7 +49,7 @@ pub(super) struct HealthRecorder {
     applied: Option<u64>,
     /// The latest term that had a leader, and that leader.
     leader: Option<(u64, String)>,
-    periods: BTreeMap<String, Period>,
+    periods: BTreeMap<(Pace, String), Period>,
 }
 
 impl HealthRecorder {
@@ -119,20 +119,20 @@ impl HealthRecorder {
     }
 
     /// Ends the periods whose majorities have all failed or lost the leader, and starts those that are possible.
-    pub(super) fn update(&mut self, impaired: &Impairments, now: Duration) {
+    pub(super) fn update(&mut self, pace: Pace, impaired: &Impairments, now: Duration) {
         self.is_stale = false;
         for client in &self.clients {
-            if let Some(Period { since, majorities: before }) = self.periods.remove(client) {
+            if let Some(Period { since, majorities: before }) = self.periods.remove(&(pace, client.clone())) {
                 let majorities = self.narrow(before.clone(), client, impaired);
                 if !majorities.is_empty() && self.has_leader(&majorities) == self.has_leader(&before) {
-                    self.periods.insert(client.clone(), Period { since, majorities });
+                    self.periods.insert((pace, client.clone()), Period { since, majorities });
                     continue;
                 }
-                self.health.require(client, since..now);
+                self.health.require(client, pace, since..now);
             }
             let majorities = self.narrow([self.servers.clone()].into(), client, impaired);
             if !majorities.is_empty() {
-                self.periods.insert(client.clone(), Period { since: now, majorities });
+                self.periods.insert((pace, client.clone()), Period { since: now, majorities });
             }
         }
     }
@@ -171,8 +171,8 @@ impl HealthRecorder {
 
     /// Ends the recording of a run that had `faults`. `is_drained` says whether a server still is.
     pub(super) fn finish(mut self, faults: &[StartedFault], is_drained: bool, now: Duration) -> Health {
-        for (client, period) in &self.periods {
-            self.health.require(client, period.since..now);
+        for ((pace, client), period) in &self.periods {
+            self.health.require(client, *pace, period.since..now);
         }
         for StartedFault { fault, during } in faults {
             let aftermath = match fault {
@@ -213,10 +213,10 @@ mod tests {
         for (second, words) in (0..).zip(impairments) {
             let links = words.split(' ').filter_map(|it| it.split_once('-')).map(|(from, to)| (from.into(), to.into()));
             let impaired = Impairments { hosts: words.split(' ').map(String::from).collect(), links: links.collect() };
-            recorder.update(&impaired, Duration::from_secs(second));
+            recorder.update(Pace::Fast, &impaired, Duration::from_secs(second));
         }
         let health = recorder.finish(&[], false, Duration::from_secs(impairments.len() as u64));
-        health.required("client1").iter().map(|it| (it.start.as_secs(), it.end.as_secs())).collect()
+        health.required("client1", Pace::Fast).iter().map(|it| (it.start.as_secs(), it.end.as_secs())).collect()
     }
 
     #[test]

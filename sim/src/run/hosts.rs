@@ -229,7 +229,7 @@ impl Runner<'_> {
             context.trace_as(&name, &Event::new("host.start", "", &[("life", u64::from(generation.get()))]));
             let disk = drive.as_ref().map(|drive| Arc::new(drive.attach()) as Arc<dyn Disk>);
             let object_store = store.clone().map(|store| Arc::new(store) as _);
-            let host = Host { network: Arc::new(SimNetwork), disk, object_store };
+            let host = Host { network: Arc::new(SimNetwork(None)), disk, object_store };
             let is_server = host.disk.is_some();
             if is_server && generation.get() > 1 {
                 let mut rng = seeded_rng(plan.seed, &format!("address of {name}, life {}", generation.get()));

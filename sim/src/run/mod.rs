@@ -34,7 +34,7 @@ use crate::env::disk::Drive;
 use crate::env::runtime::SimRuntime;
 use crate::env::socket::Sockets;
 use crate::guarantee::{Guarantee, Violation};
-use crate::history::{History, Journal};
+use crate::history::{History, Journal, Pace};
 use crate::plan::{EPOCH_MS, Plan};
 use crate::rng::seeded_rng;
 use crate::scenario::{AdminQueue, ClusterView, EventContext, Oracle, Scenario, Stage, Stages};
@@ -106,7 +106,8 @@ pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: TraceOutput) -> Outcome 
     let (faults, simulated) = (runner.faults.started(), runner.sim.elapsed());
     let is_drained = journal.last_applied().is_some_and(|it| it.state.servers.members.values().any(|it| it.drained));
     let health = std::mem::take(&mut runner.health).finish(&faults, is_drained, simulated);
-    let history = History { faults, health, ..journal.history(ended.is_ok()) };
+    let sockets = context.socket_records.take();
+    let history = History { faults, health, sockets, ..journal.history(ended.is_ok()) };
     let verdict = final_verdict(context, ended, &history, &*runner.oracle);
     // End the trace before dropping the hosts, whose destructors are not part of the run.
     let trace = context.take_trace();
@@ -267,6 +268,7 @@ impl Runner<'_> {
     fn check_events(&mut self) -> Result<(), Verdict> {
         for observed in self.context.take_unread_events() {
             let host = self.hosts.find(&observed.host);
+            self.journal.record_event(&observed);
             self.faults.on_event(&observed.event);
             self.health.on_event(&observed.host, &observed.event, self.sim.elapsed());
             self.progress.on_event(&observed.event, self.sim.elapsed());
@@ -297,7 +299,9 @@ impl Runner<'_> {
             self.health.on_failed_accept(&host, self.sim.elapsed());
         }
         if self.health.is_stale {
-            self.health.update(&self.impairments(), self.sim.elapsed());
+            for pace in [Pace::Fast, Pace::Slow] {
+                self.health.update(pace, &self.impairments(pace), self.sim.elapsed());
+            }
         }
     }
 

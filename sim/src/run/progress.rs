@@ -69,8 +69,6 @@ impl Progress {
             | Event::Probe(Probe::MessageSegmentCompacted | Probe::MessageSegmentRemoved | Probe::SortedFilesMerged) => {
                 self.servers_advanced = now
             }
-            // Throttling is documented backpressure, and may last longer than the bound.
-            Event::Probe(Probe::LoginThrottled) => self.clients_advanced = now,
             _ => {}
         }
     }

@@ -23,7 +23,7 @@ pub(super) fn moments(lanes: &[Lane], history: &History, transcript: &Transcript
             Origin::Ledger => {
                 Moment::new(line.at, preceding, None, Kind::Detail, format!("{}: {}", line.who, line.text))
             }
-            Origin::Runner => continue,
+            Origin::Runner | Origin::Server => continue,
         };
         moments.push(Moment { send: line.labels().next(), line: Some(n), ..moment });
     }

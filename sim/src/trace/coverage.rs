@@ -183,7 +183,6 @@ pub const PROBES: &[Probe] = &[
     explicit(Explicit::BackupSnapshotExpired).rare(),
     explicit(Explicit::BackupSnapshotAbandoned).rare(),
     explicit(Explicit::ResendShortened).rare(),
-    explicit(Explicit::LoginThrottled).rare(),
     explicit(Explicit::SlowTransferEvicted).rare(),
     explicit(Explicit::DiskFullRejectedHttpSend).rare(),
     explicit(Explicit::InboxWebSocketOpened).rare(),

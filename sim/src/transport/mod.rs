@@ -8,6 +8,7 @@ pub(crate) mod http;
 mod library;
 mod mqtt;
 mod native;
+mod retry;
 mod turns;
 
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use restante_runtime::BoxFuture;
 pub use self::http::options as http_options;
 pub(crate) use self::library::client_settings;
 pub(crate) use self::native::{Frames, command_frame, request_frame};
+use crate::env::network::SimNetwork;
 use crate::history::{
     Action, CallId, Connect, Delivery, Failure, Known, Outcome, Received, Reply, Sender, Settle, Source,
 };
@@ -71,7 +73,8 @@ pub(crate) struct Connector {
 
 impl Connector {
     /// Opens the connection `id`. It draws its servers, settings and encodings from the RNG of `ctx`.
-    pub(crate) async fn connect(&self, ctx: ClientContext, id: CallId, connect: Connect) -> Connected {
+    pub(crate) async fn connect(&self, mut ctx: ClientContext, id: CallId, connect: Connect) -> Connected {
+        ctx.host.network = Arc::new(SimNetwork(Some(id.0)));
         match connect.protocol {
             Protocol::Library => library::connect(ctx, id, connect).await,
             Protocol::Native => native::connect(ctx, id, connect).await,

@@ -7,26 +7,24 @@ use bytes::Bytes;
 use rand::RngExt as _;
 use restante_model::{Destination, Event, Model, Response, Role};
 use restante_proto::access::{AccessChange, NamespaceQuota, NamespaceQuotas};
-use restante_proto::auth::{Credentials, DEFAULT_NAMESPACE};
+use restante_proto::auth::DEFAULT_NAMESPACE;
 use restante_proto::operation::Operation;
 use restante_proto::query::{Query, QueueLimit};
 use restante_proto::queue::{LeaseStatus, QueueSetting};
 use restante_proto::retention::Start;
-use restante_proto::usage::UsageQuery;
 use restante_proto::{Name, NamespaceId, Offset, Quotas, limits};
 use restante_runtime as runtime;
 
 use super::connection::Connection;
 use super::task::{POLL_INTERVAL, Task, until};
 use super::{admin_login, is_mqtt, name};
-use crate::checkers::logins::log_in;
 use crate::checkers::schedules::Occurrences;
-use crate::history::{
-    Action, Closing, Connect, Failure, Message, Observation, Outcome, Reply, SessionOptions, Source, Stage,
-};
+use crate::history::{Action, Closing, Failure, Message, Observation, Outcome, Reply, SessionOptions, Source, Stage};
 use crate::plan::{Feature, Protocol};
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Number of queries that the final comparison asks at once.
+const QUERIES_IN_FLIGHT: usize = 16;
 /// A queue whose rate limit allows fewer leases per second could not be drained within a stage.
 const DRAINING_RATE_MIN: u64 = 20;
 
@@ -69,7 +67,6 @@ impl Task {
         };
         loop {
             let model = self.model();
-            self.close_locked_out(&model);
             let is_throttled =
                 model.namespaces.values().any(|it| it.quotas.connections.or(it.quotas.messages_per_second).is_some());
             if is_throttled || self.is_result_waiting(&model) {
@@ -135,18 +132,6 @@ impl Task {
                 self.administer(&model.namespaces[&stored.owner.namespace].name, stop).await;
             }
         }
-    }
-
-    /// A client library whose password was changed may be throttled for a long time before it learns that.
-    fn close_locked_out(&mut self, model: &Model) {
-        let is_locked_out = |it: &mut Arc<Connection>| {
-            matches!(
-                it.connect,
-                Connect { protocol: Protocol::Library, credentials: Some(Credentials::Password { .. }), .. }
-            ) && log_in(&it.connect, model, model.now.utc).is_err()
-        };
-        let connections: Vec<_> = self.client.connections.lock().extract_if(.., is_locked_out).collect();
-        connections.iter().for_each(|it| self.start_call(it, Action::Close(it.id, Closing::Graceful)));
     }
 
     /// A producer that waits for a receipt polls through the log, so the cluster would never be idle.
@@ -276,8 +261,7 @@ impl Task {
 
     async fn read_namespace(mut self, namespace: Name, deletes: bool) {
         let (admin, model) = (self.admin(&namespace).await, self.model());
-        let accounts = Query::Usage(UsageQuery::Accounts { after: None, limit: limits::QUERY_RESULTS_MAX as u32 });
-        self.start_call(&admin, Action::Query { query: accounts, wait_ms: 0 });
+        self.query_everything(&namespace).await;
         for destination in model.destinations.values().filter(|it| it.namespace == admin.namespace()) {
             self.spawn(|task| task.read_destination(namespace.clone(), destination.clone(), deletes));
         }
@@ -285,6 +269,19 @@ impl Task {
         for topic in topics.filter(|topic| deletes && model.find(admin.namespace(), Role::Topic, topic).is_none()) {
             self.start_call(&admin, Action::Operate(Operation::DeleteTopic { topic: topic.clone() }));
         }
+    }
+
+    /// Asks every query about every object, over native frames because they show the whole answer.
+    async fn query_everything(&mut self, namespace: &Name) -> Option<()> {
+        let admin = &self.connect(admin_login(self.plan(), Protocol::Native, namespace), None).await?;
+        for queries in self.draw(admin.namespace(), |draw| draw.every_query()).chunks(QUERIES_IN_FLIGHT) {
+            let ask = |query: &Query| {
+                let (mut task, action) = (self.fork(), Action::Query { query: query.clone(), wait_ms: 0 });
+                async move { task.call(admin, action).await }
+            };
+            futures::future::join_all(queries.iter().map(ask)).await;
+        }
+        Some(())
     }
 
     /// Reads with queries, because no consumer would get the messages that are leased, paused or retrying.

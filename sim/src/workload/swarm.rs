@@ -35,13 +35,16 @@ pub(super) struct Swarm {
     pub option_share: f64,
     /// Number of operations that start at about the same time.
     burst: u32,
+    /// Whether few operations go to inboxes, which every plan has.
+    avoids_inboxes: bool,
 }
 
 impl Swarm {
     pub fn new(plan: &Plan) -> Self {
         let mut rng = seeded_rng(plan.seed, "workload");
-        let mut pool = |names: &[&str], sizes| {
-            let size = rng.random_range(sizes);
+        let is_dense = plan.mix.dense > 0;
+        let mut pool = |names: &[&str], sizes: std::ops::RangeInclusive<usize>| {
+            let size = if is_dense { *sizes.start() } else { rng.random_range(sizes) };
             names.sample(&mut rng, size).map(|text| name(text)).collect::<Vec<_>>()
         };
         let mut namespaces = pool(&[DEFAULT_NAMESPACE, "red", "blue"], 2..=2);
@@ -61,12 +64,16 @@ impl Swarm {
             odd_share: rng.random_range(0.0..0.05),
             option_share: rng.random_range(0.08..0.4),
             burst: rng.random_range(1..=12),
+            avoids_inboxes: is_dense && (plan.has(Feature::Queues) || plan.has(Feature::Topics)),
         }
     }
 
     /// The factor by which this seed multiplies the weight of a variant.
     pub fn emphasis(&self, variant: &str) -> u32 {
+        let is_avoided =
+            self.avoids_inboxes && ["Client", "Inbox", "AssignServer"].iter().any(|it| variant.ends_with(it));
         [1, 2, 3, 3, 3, 3, 4, 8][xxh3_64_with_seed(variant.as_bytes(), self.seed) as usize % 8]
+            * if is_avoided { 1 } else { 6 }
     }
 
     /// Draws a namespace. One gets most of the traffic, so that operations still collide.

@@ -29,7 +29,11 @@ fn replacement_lets_the_cluster_survive_a_second_loss() {
     ));
     assert!(lines_with(&outcome, "ReplaceLost") > 0);
     assert!(
-        outcome.history.health.required("client1").iter().any(|it| it.start.as_secs() <= 7 && it.end.as_secs() >= 16)
+        outcome.history.health.required("client1", restante_sim::history::Pace::Fast).iter().any(|it| it
+            .start
+            .as_secs()
+            <= 7
+            && it.end.as_secs() >= 16)
     );
 }
 

@@ -8,18 +8,19 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use restante_proto::access::NamespaceQuotas;
-use restante_proto::auth::{AuthFailure, DEFAULT_NAMESPACE, Login};
+use restante_proto::auth::{AuthFailure, Credentials, DEFAULT_NAMESPACE, Login};
 use restante_proto::permission::Grants;
 use restante_proto::{AccessKind, ErrorCode, ExceededQuota, Id, Name, NamespaceId, RequestId, Timestamp};
 use restante_runtime as runtime;
 use restante_state::{StateMachine, TokenUse};
 
-use crate::api::access::{Request, check_request};
+use crate::api::access::Request;
 use crate::api::broker::Broker;
 use crate::api::checker::Checker;
+use crate::api::decision::{self, Ruling, applied_index};
 use crate::api::quotas::NamespacePermit;
 use crate::auth::audit::{Audit, Who};
-use crate::auth::{Presented, catch_up, renew_claims};
+use crate::auth::{Presented, catch_up, hash_token, renew_claims};
 use crate::lifecycle::node::Node;
 use crate::metrics::limits::Limit;
 use crate::registry::author::Author;
@@ -66,9 +67,10 @@ pub(crate) struct Standing {
 
 struct Current {
     standing: Standing,
-    /// The node whose state `standing` was read from, and that state's access revision.
+    /// The node whose state `standing` was read from, and that state's access revision and applied index.
     node: Weak<Node>,
     revision: u64,
+    index: u64,
     revoked: Option<ErrorCode>,
 }
 
@@ -88,29 +90,23 @@ impl Broker {
     /// that does not exist. [`RequestError::Unavailable`] or [`RequestError::Busy`] if this server cannot decide now.
     pub async fn authenticate(&self, presented: Presented) -> Result<Caller, RequestError> {
         let node = self.0.process.node();
-        let login = match self.settings().auth {
-            Some(_) => Some(Box::pin(self.0.authenticator.login(node.as_deref(), &presented)).await?),
-            None => None,
+        let since = applied_index(node.as_deref());
+        let report = |login: Option<&Login>, namespace: NamespaceId, refusal: Option<&ErrorCode>| {
+            decision::report(&presented.remote, node.as_deref(), || {
+                let token = match &presented.credentials {
+                    Some(Credentials::Token(token)) => Some((hash_token(token), presented.token_use)),
+                    _ => None,
+                };
+                let ruling = Ruling::Login { token, since, refusal: refusal.cloned() };
+                (login.cloned(), namespace, ruling)
+            });
         };
-        let namespace = presented.namespace.as_ref();
-        let (current, who) = match &node {
-            Some(node) => match enter(node, login.as_ref(), namespace, &presented.remote) {
-                Ok(entered) => entered,
-                // The namespace or the role that allows choosing it may have been created a moment ago.
-                Err(_) => {
-                    catch_up(node).await?;
-                    enter(node, login.as_ref(), namespace, &presented.remote).map_err(RequestError::Rejected)?
-                }
-            },
-            // A server that belongs to no cluster can still report its status.
-            None if login.is_none() && namespace.is_none_or(|name| name.as_str() == DEFAULT_NAMESPACE) => {
-                let grants = Arc::new(Grants::unrestricted(NamespaceId::DEFAULT));
-                let standing = Standing { grants, quotas: NamespaceQuotas::default() };
-                let who = Who { user: None, namespace: None, remote: presented.remote };
-                (Current { standing, node: Weak::new(), revision: 0, revoked: None }, who)
+        let (login, current, who) = self.log_in(node.as_ref(), &presented).await.inspect_err(|error| {
+            if let RequestError::Rejected(code) = error {
+                report(None, NamespaceId::DEFAULT, Some(code));
             }
-            None => return Err(RequestError::Unavailable(ErrorCode::NoLeader)),
-        };
+        })?;
+        report(login.as_ref(), current.standing.grants.namespace(), None);
         let author = Author::new(current.standing.grants.actor());
         if login.is_some() {
             self.holder().set_account(author.account());
@@ -130,6 +126,37 @@ impl Broker {
             unanswered: Mutex::default(),
             is_revocation_audited: AtomicBool::new(false),
         })))
+    }
+
+    async fn log_in(
+        &self,
+        node: Option<&Arc<Node>>,
+        presented: &Presented,
+    ) -> Result<(Option<Login>, Current, Who), RequestError> {
+        let login = match self.settings().auth {
+            Some(_) => Some(Box::pin(self.0.authenticator.login(node.map(Arc::as_ref), presented)).await?),
+            None => None,
+        };
+        let namespace = presented.namespace.as_ref();
+        let (current, who) = match node {
+            Some(node) => match enter(node, login.as_ref(), namespace, &presented.remote) {
+                Ok(entered) => entered,
+                // The namespace or the role that allows choosing it may have been created a moment ago.
+                Err(_) => {
+                    catch_up(node).await?;
+                    enter(node, login.as_ref(), namespace, &presented.remote).map_err(RequestError::Rejected)?
+                }
+            },
+            // A server that belongs to no cluster can still report its status.
+            None if login.is_none() && namespace.is_none_or(|name| name.as_str() == DEFAULT_NAMESPACE) => {
+                let grants = Arc::new(Grants::unrestricted(NamespaceId::DEFAULT));
+                let standing = Standing { grants, quotas: NamespaceQuotas::default() };
+                let who = Who { user: None, namespace: None, remote: presented.remote.clone() };
+                (Current { standing, node: Weak::new(), revision: 0, index: 0, revoked: None }, who)
+            }
+            None => return Err(RequestError::Unavailable(ErrorCode::NoLeader)),
+        };
+        Ok((login, current, who))
     }
 }
 
@@ -154,7 +181,8 @@ fn enter(
         Some(Err(_)) => return Err(ErrorCode::Unauthenticated(AuthFailure::OtherNamespace)),
     };
     let who = Who::new(&state, standing.grants.actor(), remote);
-    Ok((Current { standing, node: Arc::downgrade(node), revision: state.access_revision(), revoked: None }, who))
+    let (revision, index) = (state.access_revision(), state.applied());
+    Ok((Current { standing, node: Arc::downgrade(node), revision, index, revoked: None }, who))
 }
 
 impl Caller {
@@ -227,7 +255,9 @@ impl Caller {
         permit.iter().filter(|_| is_exempt).for_each(NamespacePermit::pin);
         permit.ok_or_else(|| {
             self.broker().metrics().limits.hit_in(Limit::NamespaceConnections, Some(grants.namespace()));
-            RequestError::Rejected(ErrorCode::QuotaExceeded(ExceededQuota::Connections(limit.unwrap_or_default())))
+            let limit = limit.unwrap_or_default();
+            self.report(self.broker().0.process.node().as_deref(), || Ruling::TooManyConnections(limit));
+            RequestError::Rejected(ErrorCode::QuotaExceeded(ExceededQuota::Connections(limit)))
         })
     }
 
@@ -274,11 +304,15 @@ impl Caller {
             let state = node.replica.store.state_machine.lock();
             let standing = Standing::read(&state, self.login(), self.0.author.namespace(), now);
             (current.node, current.revision) = (Arc::downgrade(node), state.access_revision());
+            let since = std::mem::replace(&mut current.index, state.applied());
             drop(state);
             match standing {
                 Ok(standing) if standing.grants.includes_all(&current.standing.grants) => current.standing = standing,
-                Ok(_) => return Err(current.revoked.insert(ErrorCode::PermissionsChanged).clone()),
-                Err(failure) => return Err(current.revoked.insert(ErrorCode::Unauthenticated(failure)).clone()),
+                lost => {
+                    let reason = lost.map_or_else(ErrorCode::Unauthenticated, |_| ErrorCode::PermissionsChanged);
+                    self.report(Some(node), || Ruling::Revoked { since, reason: reason.clone() });
+                    return Err(current.revoked.insert(reason).clone());
+                }
             }
         }
         Ok(current.standing.clone())
@@ -292,7 +326,13 @@ impl Caller {
         is_current: bool,
     ) -> Result<(), ErrorCode> {
         let grants = self.standing(node)?.grants;
-        check_request(&mut Checker::new(self, grants, node.map(|node| &**node), is_current), request)
+        Checker::new(self, grants, node.map(|node| &**node), is_current).check(request)
+    }
+
+    /// Reports what `node` has just decided about the caller.
+    #[inline]
+    pub(crate) fn report(&self, node: Option<&Node>, ruling: impl FnOnce() -> Ruling) {
+        decision::report(&self.0.who.remote, node, || (self.0.login.clone(), self.0.author.namespace(), ruling()));
     }
 
     /// Turns an error of [`Self::check`] into that of the request, and records a denial.

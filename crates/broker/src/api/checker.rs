@@ -15,7 +15,9 @@ use restante_proto::sharing::Address;
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, frame};
 use restante_state::StateMachine;
 
+use crate::api::access::{Request, check_request};
 use crate::api::caller::Caller;
+use crate::api::decision::Ruling;
 use crate::lifecycle::node::Node;
 
 /// Checks any number of operations against the permissions that a caller had at one moment.
@@ -113,6 +115,20 @@ impl<'a> Checker<'a> {
         Self { caller, grants, node, is_current, last_producer: None }
     }
 
+    /// Checks everything that `request` needs, and reports the decision. A denial in a state that may be stale is none yet.
+    #[inline]
+    pub fn check(&mut self, request: Request<'_>) -> Result<(), ErrorCode> {
+        let checked = check_request(self, request);
+        match checked {
+            Ok(()) => self.caller.report(self.node, || Ruling::Admitted),
+            Err(ErrorCode::PermissionDenied { .. }) if self.is_current => {
+                self.caller.report(self.node, || Ruling::Denied)
+            }
+            Err(_) => {}
+        }
+        checked
+    }
+
     /// Checks the reply addresses of the messages in `contents`, which have these `sizes` and are well formed. A responder
     /// sends to whatever a request names, so the sender needs a permission on that destination.
     #[inline]
@@ -186,11 +202,12 @@ impl<'a> Checker<'a> {
         resolve: impl FnOnce(&StateMachine) -> Option<Name>,
         check: impl FnOnce(&str) -> Result<(), ErrorCode>,
     ) -> Result<(), ErrorCode> {
-        if !self.caller.is_checked(id)
-            && let Some(name) = self.read(resolve)
-        {
-            check(&name)?;
-            self.caller.set_checked(id);
+        if self.caller.is_checked(id) {
+            return Ok(());
+        }
+        match self.read(resolve) {
+            Some(name) => check(&name).map(|()| self.caller.set_checked(id))?,
+            None => self.caller.report(self.node, || Ruling::Deferred),
         }
         Ok(())
     }

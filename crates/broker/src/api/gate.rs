@@ -27,6 +27,7 @@ use restante_state::Response;
 use crate::api::access::{Request, check_request};
 use crate::api::admin::describe_administration;
 use crate::api::checker::Checker;
+use crate::api::decision::Ruling;
 use crate::api::pipeline::{Overtake, SubmitError};
 use crate::api::session::Session;
 use crate::api::validate::{decode_command, validate_command};
@@ -135,7 +136,7 @@ impl Session {
         let (command, content) =
             validate_encoded(encoded, &self.node.replica.me.name, self.node.replica.settings.max_payload)?;
         self.node.replica.check_feature_level(command.feature_level())?;
-        check_request(checker, Request::Command(&command, content)).map(|()| command)
+        checker.check(Request::Command(&command, content)).map(|()| command)
     }
 
     fn checker(&self, is_current: bool) -> Result<Checker<'_>, ErrorCode> {
@@ -272,10 +273,12 @@ impl Session {
     }
 
     fn try_send(&self, rate: u64, messages: u64) -> Result<(), Duration> {
-        match messages {
-            0 => Ok(()),
-            _ => self.broker().0.namespaces.try_send(self.author().account(), rate, messages, runtime::now()),
+        if messages == 0 {
+            return Ok(());
         }
+        let taken = self.broker().0.namespaces.try_send(self.author().account(), rate, messages, runtime::now());
+        self.caller.report(Some(&self.node), || Ruling::Rate { limit: rate, admitted: taken.map_or(0, |()| messages) });
+        taken
     }
 
     /// Admits the checked messages of one command.

@@ -15,6 +15,7 @@ pub(crate) mod checker;
 pub(crate) mod clients;
 pub(crate) mod connections;
 pub(crate) mod credentials;
+pub(crate) mod decision;
 pub(crate) mod gate;
 pub(crate) mod inbox;
 pub(crate) mod monitoring;

@@ -20,6 +20,8 @@ use crate::request_error::RequestError;
 const QUEUE_MAX: usize = 64;
 /// With a memory limit of at least this many bytes, two passwords are hashed at a time instead of one.
 const TWO_WORKERS_BYTES_MIN: u64 = 512 << 20;
+/// Number of wrong passwords per user and address whose repetitions count as no further guess.
+const FAILED_PASSWORDS_KEPT: usize = 8;
 
 pub(super) struct Passwords {
     cost: PasswordCost,
@@ -32,8 +34,8 @@ struct History {
     throttle: Throttle,
     /// The last right password per user and address, so that HTTP Basic needs no slow hash per request.
     verified: Recent<Verified>,
-    /// The last password per user and address that this server could not judge, because its state may be stale.
-    undecided: Recent<Digest>,
+    /// The last passwords per user and address that were not accepted, newest first.
+    failed: Recent<Vec<Failed>>,
 }
 
 struct Verified {
@@ -60,54 +62,62 @@ impl Digest {
     }
 }
 
-/// One login. If its password was compared with anything and did not turn out right, it counts as a failure, even if
-/// the client does not wait for the answer.
-struct Guess<'a> {
-    history: &'a Mutex<History>,
-    attempt: Attempt,
-    is_counted: bool,
-    is_being_hashed: bool,
+/// A password that has counted as a guess.
+struct Failed {
+    password: Digest,
+    /// What it has proved wrong for: a generation of the user's password, or none. `None` until it has been hashed.
+    wrong_for: Option<Option<Proof>>,
 }
 
-impl Guess<'_> {
-    /// Applies the throttle, and returns whether the password is known to be right for `login`.
-    fn check_history(&mut self, login: Option<&Login>, password: &Secret) -> Result<bool, AuthFailure> {
-        if self.is_counted {
-            return Ok(false);
+impl History {
+    fn find_failed(&mut self, attempt: &Attempt, password: &Secret) -> Option<&mut Failed> {
+        self.failed.get_mut(&attempt.pair)?.iter_mut().find(|it| it.password.matches(password))
+    }
+
+    /// Counts a failure, unless this user has recently failed with the same password from this address. A repetition tells
+    /// an attacker nothing, and devices that have missed a change of password repeat theirs for ever.
+    fn count_failure(&mut self, attempt: &Attempt, password: &Secret) {
+        let mut failed = self.failed.remove(&attempt.pair).unwrap_or_default();
+        let known = failed.iter().position(|it| it.password.matches(password)).map(|at| failed.remove(at));
+        if known.is_none() {
+            self.throttle.count_failure(attempt, runtime::now());
+            failed.truncate(FAILED_PASSWORDS_KEPT - 1);
         }
-        let (History { throttle, verified, undecided }, now) = (&mut *self.history.lock(), runtime::now());
-        let verified = verified.get(&self.attempt.pair);
+        failed.insert(0, known.unwrap_or_else(|| Failed { password: Digest::new(password), wrong_for: None }));
+        self.failed.insert(attempt.pair, failed);
+    }
+
+    /// Applies the throttle, and returns whether the password is known to be right for `login`.
+    fn check(&mut self, attempt: &Attempt, login: Option<&Login>, password: &Secret) -> Result<bool, AuthFailure> {
+        let verified = self.verified.get(&attempt.pair);
         // The throttle comes first. Otherwise a cached password could be guessed at any rate.
-        let delay = throttle.delay(&self.attempt, verified.is_some(), now);
+        let delay = self.throttle.delay(attempt, verified.is_some(), runtime::now());
         if !delay.is_zero() {
-            runtime::probe(runtime::Probe::LoginThrottled);
             return Err(AuthFailure::Throttled { retry_after_ms: delay.as_millis() as u64 + 1 });
         }
         let Some(verified) = verified.filter(|known| login.is_some_and(|login| login.proof == known.proof)) else {
             return Ok(false);
         };
         let is_right = verified.password.matches(password);
-        // The cached password may be stale too. The retry of an undecided one counts only once it proves wrong.
-        if !is_right && !undecided.get(&self.attempt.pair).is_some_and(|last| last.matches(password)) {
-            throttle.count_failure(&self.attempt, now);
-            self.is_counted = true;
+        if !is_right {
+            self.count_failure(attempt, password);
         }
         Ok(is_right)
     }
+}
 
-    /// Counts consecutive logins with `password` as one. A stale server tells its clients to retry, and their password
-    /// may be right.
-    fn count_once(&mut self, password: &Secret) {
-        let undecided = &mut self.history.lock().undecided;
-        self.is_counted |= undecided.get(&self.attempt.pair).is_some_and(|last| last.matches(password));
-        undecided.insert(self.attempt.pair, Digest::new(password));
-    }
+/// A password that is being hashed. Unless it turns out right, it counts as a failure, even if the client does not wait.
+struct Guess<'a> {
+    history: &'a Mutex<History>,
+    attempt: Attempt,
+    password: &'a Secret,
+    is_right: bool,
 }
 
 impl Drop for Guess<'_> {
     fn drop(&mut self) {
-        if self.is_being_hashed && !self.is_counted {
-            self.history.lock().throttle.count_failure(&self.attempt, runtime::now());
+        if !self.is_right {
+            self.history.lock().count_failure(&self.attempt, self.password);
         }
     }
 }
@@ -148,36 +158,45 @@ impl Passwords {
         attempt: Attempt,
         password: &Secret,
     ) -> Result<Login, RequestError> {
-        let mut guess = Guess { history: &self.history, attempt, is_counted: false, is_being_hashed: false };
-        let mut known_login = || {
+        let known_login = || {
             let login = stored().map(|(_, login)| login);
-            guess.check_history(login.as_ref(), password).map(|is_right| login.filter(|_| is_right)).map_err(rejected)
+            let is_right = self.history.lock().check(&attempt, login.as_ref(), password).map_err(rejected)?;
+            Ok::<_, RequestError>(login.filter(|_| is_right))
         };
         if let Some(login) = known_login()? {
             return Ok(login);
         }
-        let caught_up = catch_up.await;
+        let failure = catch_up.await.err().unwrap_or(rejected(AuthFailure::WrongPassword));
+        // Repetitions are not throttled, so they must not cost a hash.
+        let is_known_wrong = || {
+            let proof = stored().map(|(_, login)| login.proof);
+            self.history.lock().find_failed(&attempt, password).is_some_and(|it| it.wrong_for == Some(proof))
+        };
+        if is_known_wrong() {
+            return Err(failure);
+        }
         let has_failed_often = self.history.lock().throttle.has_failed_often(&attempt, runtime::now());
         let worker = self.workers.acquire(has_failed_often).await?;
-        // The logins ahead in the queue may have verified this password, or used up the attempts.
+        // The logins ahead in the queue may have judged this password, or used up the attempts.
+        if is_known_wrong() {
+            return Err(failure);
+        }
         if let Some(login) = known_login()? {
             return Ok(login);
         }
-        guess.is_being_hashed = true;
-        if caught_up.is_err() {
-            guess.count_once(password);
-        }
+        let mut guess = Guess { history: &self.history, attempt, password, is_right: false };
         let (stored_hash, login) = stored().unzip();
-        let (cost, given) = (self.cost, password.clone());
-        let is_right = worker.run(move || is_right(cost, &given, stored_hash.as_deref())).await;
-        let Some(login) = login.filter(|_| is_right) else {
-            // Count the failure before the next login gets the worker.
-            drop(guess);
-            return Err(caught_up.err().unwrap_or(rejected(AuthFailure::WrongPassword)));
+        let (cost, given, proof) = (self.cost, password.clone(), login.as_ref().map(|login| login.proof));
+        guess.is_right = worker.run(move || is_right(cost, &given, stored_hash.as_deref())).await;
+        let login = login.filter(|_| guess.is_right);
+        // Count a failure before the next login gets the worker.
+        drop(guess);
+        let mut history = self.history.lock();
+        let Some(login) = login else {
+            history.find_failed(&attempt, password).into_iter().for_each(|it| it.wrong_for = Some(proof));
+            return Err(failure);
         };
-        guess.is_being_hashed = false;
-        let verified = Verified { proof: login.proof, password: Digest::new(password) };
-        self.history.lock().verified.insert(attempt.pair, verified);
+        history.verified.insert(attempt.pair, Verified { proof: login.proof, password: Digest::new(password) });
         Ok(login)
     }
 }
@@ -311,17 +330,33 @@ mod tests {
         assert!(join_all((0..40).map(|_| check(&passwords, RIGHT, "cached:1"))).await.iter().all(Result::is_ok));
         check(&passwords, RIGHT, "owner:1").await.unwrap();
         for remote in ["cached:1", "stranger:1"] {
-            let results = join_all((0..40).map(|_| check(&passwords, "wrong", remote))).await;
+            let results = join_all((0..40).map(async |n| check(&passwords, &format!("guess {n}"), remote).await)).await;
             assert!(results.iter().filter(|result| is_throttled(result)).count() >= 25, "{remote}");
         }
         assert!(check(&passwords, RIGHT, "owner:1").await.is_ok());
     }
 
+    #[tokio::test]
+    async fn repeated_wrong_passwords_count_once_and_cost_no_hash() {
+        let (passwords, wrong) = (passwords(), Err(rejected(AuthFailure::WrongPassword)));
+        for _ in 0..20 {
+            assert_eq!(check(&passwords, "the old password", "h:1").await, wrong);
+            assert_eq!(check(&passwords, "an older one", "h:2").await, wrong);
+            assert!(check(&passwords, RIGHT, "h:3").await.is_ok());
+        }
+        let worker = passwords.workers.acquire(false).await.unwrap();
+        assert_eq!(check(&passwords, "the old password", "h:1").now_or_never(), Some(wrong));
+        drop(worker);
+        let old = Secret::new("the old password");
+        let set_again = passwords.check(|| stored(old.expose(), 2), ready(Ok(())), from("h:1"), &old).await;
+        assert!(set_again.is_ok());
+    }
+
     #[tokio::test(start_paused = true)]
     async fn abandoned_guesses_at_a_cached_password_count() {
-        let (passwords, wrong) = (passwords(), Secret::new("wrong"));
+        let passwords = passwords();
         check(&passwords, RIGHT, "h:1").await.unwrap();
-        for _ in 0..10 {
+        for wrong in (0..10).map(|n| Secret::new(format!("guess {n}"))) {
             assert!(passwords.check(|| stored(RIGHT, 1), pending(), from("h:1"), &wrong).now_or_never().is_none());
         }
         assert!(is_throttled(&check(&passwords, RIGHT, "h:1").await));

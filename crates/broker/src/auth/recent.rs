@@ -33,6 +33,14 @@ impl<V> Recent<V> {
         self.new.get(key).or_else(|| self.old.get(key))
     }
 
+    pub fn get_mut(&mut self, key: &Key) -> Option<&mut V> {
+        self.new.get_mut(key).or_else(|| self.old.get_mut(key))
+    }
+
+    pub fn remove(&mut self, key: &Key) -> Option<V> {
+        self.new.remove(key).or(self.old.remove(key))
+    }
+
     pub fn insert(&mut self, key: Key, value: V) {
         self.new.insert(key, value);
         if self.new.len() >= ENTRIES_KEPT {

@@ -43,6 +43,7 @@ pub struct Holder(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
+    peer: Box<str>,
     address: Arc<str>,
     account: Mutex<Option<Account>>,
     is_evicted: AtomicBool,
@@ -53,7 +54,7 @@ impl Holder {
     /// Creates the holder for a connection from `peer` (`host:port`). Connections from one host share an address.
     pub(crate) fn new(peer: &str) -> Self {
         let address = peer.rsplit_once(':').map_or(peer, |(host, _)| host);
-        Self(Arc::new(Shared { address: address.into(), ..Shared::default() }))
+        Self(Arc::new(Shared { peer: peer.into(), address: address.into(), ..Shared::default() }))
     }
 
     /// Charges later permits to `account`. Behind a proxy, each HTTP request may come from another user.
@@ -64,6 +65,10 @@ impl Holder {
     /// The user who authenticated last on this connection.
     pub(crate) fn account(&self) -> Option<Account> {
         *self.0.account.lock()
+    }
+
+    pub(super) fn peer(&self) -> &str {
+        &self.0.peer
     }
 
     pub(super) fn groups(&self) -> Groups {

@@ -142,19 +142,27 @@ impl FairPool {
     /// provided that this is at least twice what the caller's group would hold. The factor keeps similar groups from
     /// evicting each other in turn.
     pub fn try_acquire_slot(&self, holder: &Holder) -> Option<PoolPermit> {
-        self.take_slot(&mut self.0.lock(), holder, holder.groups())
+        self.take_slot(&mut self.0.lock(), holder, holder.groups(), |_| {})
     }
 
     /// Like [`Self::try_acquire_slot`], for a quota whose `capacity` can change and that ignores addresses.
     pub fn try_acquire_user_slot(&self, holder: &Holder, account: Account, capacity: usize) -> Option<PoolPermit> {
         let mut state = self.0.lock();
         state.capacity = capacity;
-        self.take_slot(&mut state, holder, groups_of(Some(account), Arc::default()))
+        self.take_slot(&mut state, holder, groups_of(Some(account), Arc::default()), |victim| {
+            runtime::observe(|| runtime::Event::Evicted { remote: victim.peer().into(), by: holder.peer().into() });
+        })
     }
 
-    fn take_slot(&self, state: &mut State, holder: &Holder, groups: Groups) -> Option<PoolPermit> {
+    fn take_slot(
+        &self,
+        state: &mut State,
+        holder: &Holder,
+        groups: Groups,
+        report: impl FnOnce(&Holder),
+    ) -> Option<PoolPermit> {
         if state.free() == 0 {
-            state.slot_victim(&groups)?.evict();
+            state.slot_victim(&groups).inspect(|victim| report(victim))?.evict();
         }
         Some(self.take(state, holder, groups, 1))
     }

@@ -186,6 +186,11 @@ impl StateStore {
         (applied_state.id, applied_state.membership.clone())
     }
 
+    /// Returns the last applied entry.
+    pub fn applied_id(&self) -> Option<LogId> {
+        self.applied_state.lock().id
+    }
+
     /// Describes the applied index and state digest for the simulator. Scans the whole catalog.
     fn describe(&self, id: LogId) -> Event {
         let digest = self.state_machine.lock().digest();
@@ -314,7 +319,7 @@ impl StateStore {
             EntryPayload::Blank => {}
             EntryPayload::Normal(EntryBody(body)) => {
                 let (repeats, server_changes) = (state_machine.duplicates(), state_machine.server_changes());
-                let level = state_machine.feature_level();
+                let (level, common_level) = (state_machine.feature_level(), state_machine.common_level());
                 let mut effect_log = runtime::wants_entry(id.index).then(Vec::new);
                 let (mut effects, mut wants_digest) = (Vec::new(), false);
                 let applied = state_machine.apply_entry(id.index, &body, &mut |effect| {
@@ -344,7 +349,8 @@ impl StateStore {
                 if let Some(effect_log) = effect_log {
                     runtime::observe(|| describe_entry(&state_machine, &body, effect_log));
                 }
-                servers_changed = state_machine.server_changes() != server_changes;
+                servers_changed =
+                    state_machine.server_changes() != server_changes || state_machine.common_level() != common_level;
                 if state_machine.feature_level() != level {
                     servers_changed = true;
                     runtime::probe(Probe::FeatureLevelRaised);

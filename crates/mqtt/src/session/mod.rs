@@ -40,6 +40,8 @@ use crate::failure::Failure;
 const RESEND_DELAY: Duration = Duration::from_millis(100);
 /// No more input is read while this many commands await their replies.
 const REQUESTS_MAX: usize = 256;
+/// The type of a SUBSCRIBE, in the upper half of its first byte.
+const SUBSCRIBE_TYPE: u8 = 8;
 
 /// What the handshake has settled.
 #[derive(Debug, Clone)]
@@ -208,12 +210,18 @@ impl Session {
     }
 
     /// Removes and handles the complete packets in `input`, while the session [wants them](Self::wants_input).
-    /// `grants` returns the client's current permissions.
-    pub fn on_input(&mut self, input: &mut BytesMut, budget_bytes: usize, grants: &dyn Fn() -> std::sync::Arc<Grants>) {
+    ///
+    /// The settings of a subscription follow from the client's permissions, so `grants` must include all that was granted
+    /// before the input arrived. Without them it stops at a SUBSCRIBE, and returns `true`.
+    pub fn on_input(&mut self, input: &mut BytesMut, budget_bytes: usize, grants: Option<&Grants>) -> bool {
         while self.wants_input(budget_bytes) {
             let before = input.len();
+            let is_complete = || self.packet_bytes(input).is_some_and(|bytes| bytes <= before);
+            if grants.is_none() && input.first().is_some_and(|first| first >> 4 == SUBSCRIBE_TYPE) && is_complete() {
+                return true;
+            }
             match codec::decode(self.output.protocol, input, self.packet_bytes_max).transpose() {
-                None => return,
+                None => break,
                 Some(packet) => {
                     self.received.add(matches!(packet, Ok(Packet::Publish(_))), before - input.len());
                     if let Err(failure) = packet.and_then(|packet| self.on_packet(packet, grants)) {
@@ -222,9 +230,10 @@ impl Session {
                 }
             }
         }
+        false
     }
 
-    fn on_packet(&mut self, packet: Packet, grants: &dyn Fn() -> std::sync::Arc<Grants>) -> Result<(), Failure> {
+    fn on_packet(&mut self, packet: Packet, grants: Option<&Grants>) -> Result<(), Failure> {
         match packet {
             Packet::Publish(publish) => self.inbound.on_publish(publish, &mut self.output)?,
             Packet::Pubrel(release) => {
@@ -234,7 +243,7 @@ impl Session {
             Packet::Puback(ack) => self.outbound.on_puback(&ack),
             Packet::Pubrec(ack) => self.outbound.on_pubrec(&ack, &mut self.output),
             Packet::Pubcomp(ack) => self.outbound.on_pubcomp(ack.pid),
-            Packet::Subscribe(subscribe) => self.on_subscribe(subscribe, &grants())?,
+            Packet::Subscribe(subscribe) => self.on_subscribe(subscribe, grants.expect("`on_input` has the grants"))?,
             Packet::Unsubscribe(unsubscribe) => self.on_unsubscribe(unsubscribe.pid, &unsubscribe.topics)?,
             Packet::Pingreq => self.send_pingresp(),
             Packet::Disconnect(v5::Disconnect { reason_code, properties }) => {

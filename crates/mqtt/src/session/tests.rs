@@ -48,7 +48,7 @@ fn session() -> Session {
 impl Session {
     fn receive(&mut self, packet: impl Into<Packet>) {
         let mut input = packet.into().encode().unwrap().as_ref().into();
-        self.on_input(&mut input, usize::MAX, &|| Arc::new(Grants::unrestricted(NamespaceId::DEFAULT)));
+        self.on_input(&mut input, usize::MAX, Some(&Grants::unrestricted(NamespaceId::DEFAULT)));
     }
 
     fn reply(&mut self, reply: Reply) {

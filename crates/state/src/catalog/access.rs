@@ -246,7 +246,7 @@ pub(crate) fn not_found(kind: AccessKind, name: impl Display) -> ErrorCode {
 }
 
 /// Where a token is accepted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TokenUse {
     /// In a hello or an `Authorization` header.
     Api,

@@ -15,7 +15,7 @@ use restante_proto::client;
 use restante_proto::command::{Headers, decode_content};
 
 use super::audit::{Audit, Checked, Moment, Record, ensure};
-use super::authorized::{REVOCATION_TIME, check_permitted, is_logged_out, is_throttled, may_be_revoked, needs_of};
+use super::authorized::{REVOCATION_TIME, check_permitted, is_logged_out, is_revoked, last_throttled, needs_of};
 use super::available::Wait;
 use super::{failures, queries, receipts, results, schedules};
 use crate::guarantee::{Guarantee, Subject, Violation};
@@ -87,7 +87,7 @@ impl Arrival<'_, '_> {
                 .answers(format!("{expected:?}"), format!("{seen:?}"))
         })?;
         let ready_at = audit.time_of(since).max(record.start.at);
-        check_permitted(audit, record, &needs_of(audit, record), since..=at.known, ready_at)?;
+        check_permitted(audit, record, since..=at.known, ready_at)?;
         let left_ms = stored.expires().map(|deadline| deadline.remaining_ms(audit.state(since).now).max(0) as u64);
         let most_ms = left_ms
             .map(|left| left.saturating_add(audit.clock_error_ms).saturating_add(audit.round_trip.as_millis() as u64));
@@ -157,10 +157,14 @@ fn all_owed<'b, 'a>(audit: &'b Audit<'a>) -> Vec<Owed<'b, 'a>> {
             Some(_) => (audit.moment(during.start), during.start + audit.round_trip),
             None => (audit.call(record.handle()).start, during.end),
         };
-        !may_be_revoked(audit, record, from, audit.moment(to))
+        !is_revoked(audit, record, from, audit.moment(to))
     });
     owed.extend(audit.judged().flat_map(|record| owed_revocations(audit, record)));
-    owed.retain(|it| !is_throttled(audit, it.record, audit.moment(it.during.start), audit.moment(it.during.end)));
+    for Owed { record, during, .. } in &mut owed {
+        let throttled = last_throttled(audit, record.connection, during.start, during.end).unwrap_or_default();
+        *during = audit.timed_part(&record.process.client, during.start.max(throttled)..during.end);
+    }
+    owed.retain(|it| it.during.start + audit.round_trip < it.during.end);
     owed.extend(owed_timers(audit));
     let step = |during| Some(Owed { record: audit.calls().next()?, what: "an occurrence of a schedule", during });
     owed.extend(schedules::overdue(audit).into_iter().filter_map(step));
@@ -187,7 +191,6 @@ fn owed_revocations<'b, 'a>(audit: &Audit<'_>, record: &'b Record<'a>) -> Vec<Ow
             || record.actor(state).is_some_and(|actor| state.authorize(actor, &needs_of(audit, record)).is_err())
     });
     owed.iter_mut().for_each(|it| it.during.start += REVOCATION_TIME);
-    owed.retain(|it| it.during.start + audit.round_trip < it.during.end);
     owed
 }
 

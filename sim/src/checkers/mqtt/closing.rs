@@ -61,7 +61,7 @@ impl Pair<'_> {
     fn codes(&self, applied: usize, at: Duration) -> Vec<Code> {
         let socket = self.socket;
         let mut codes: Vec<_> = self.reasons(applied).into_iter().map(|(code, _)| code).collect();
-        codes.extend(socket.revocations(applied, at));
+        codes.extend(socket.revocations(at));
         let commands = self.stay.commands.iter().filter(|logged| logged.position < applied);
         // The queue of a subscription was deleted before its consumer could start.
         let failed = commands.filter(|logged| matches!(logged.command, Command::Attach(_)) && logged.error().is_some());

@@ -1,9 +1,10 @@
 //! CONNECT and CONNACK: a session is opened with the client's options, or refused for a reason that the model has too.
 
 use bytes::Bytes;
-use mqtt_proto::v5::{ConnectReasonCode as Code, DisconnectReasonCode};
+use mqtt_proto::v5::ConnectReasonCode as Code;
+use restante_broker::Ruling;
 use restante_model::{Model, Need, needs};
-use restante_proto::auth::{Actor, AuthFailure, Credentials};
+use restante_proto::auth::{Actor, AuthFailure};
 use restante_proto::command::{Command, decode_content, encode_content};
 use restante_proto::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::permission::{Action, Kind};
@@ -15,7 +16,6 @@ use super::mapping::topic_of;
 use super::socket::Socket;
 use super::stay::Logged;
 use super::{Checked, Pair};
-use crate::checkers::authorized::has_failed_logins;
 use crate::guarantee::Guarantee::{Authorized, Available, Honest};
 use crate::history::{Hangup, Label, brief};
 
@@ -86,27 +86,20 @@ impl Socket<'_> {
 
     /// The reason codes with which the server may have refused the CONNECT.
     fn rejections(&self) -> Vec<Code> {
-        let (opened, closed, mut codes) = (self.opened, self.closed, Vec::new());
-        for (state, login) in self.logins(opened.applied..=closed.applied, opened.at..closed.at) {
-            let error = login.and_then(|actor| state.authorize(&actor, &self.needs(state, &actor))).err();
-            codes.extend(error.as_ref().and_then(code_of));
-        }
+        let (opened, closed) = (self.opened, self.closed);
+        let decided = self.decisions(closed.at).filter_map(|(it, state)| match &it.decision.ruling {
+            Ruling::Login { refusal: Some(error), .. } | Ruling::Revoked { reason: error, .. } => code_of(error),
+            Ruling::Denied if state.applied >= self.audit.state(opened.applied).applied => {
+                let actor = it.decision.actor();
+                code_of(&state.authorize(&actor, &self.needs(state, &actor)).err()?)
+            }
+            Ruling::TooManyConnections(_) => Some(Code::QuotaExceeded),
+            _ => None,
+        });
         let commands = Logged::since(&self.audit.history.ledger[..closed.applied], opened.applied);
-        codes
-            .extend(commands.filter(|logged| self.may_have_sent(logged)).filter_map(|logged| code_of(logged.error()?)));
-        codes.extend(self.may_exceed_connections().then_some(Code::QuotaExceeded));
-        // The login may have ended just after it was accepted.
-        let is_unknown = self
-            .logins(self.applied_by(opened.at)..=closed.applied, opened.at..closed.at)
-            .all(|(_, login)| login.is_err_and(|error| code_of(&error) == Some(Code::BadUserNameOrPassword)));
-        let is_revoked =
-            !is_unknown && self.revocations(closed.applied, closed.at).contains(&DisconnectReasonCode::NotAuthorized);
-        let record = self.audit.call(self.call);
-        let has_password = matches!(self.connect.credentials, Some(Credentials::Password { .. }));
-        let is_throttled = has_password && has_failed_logins(self.audit, record, record.end);
-        codes.extend((is_revoked || is_throttled).then_some(Code::NotAuthorized));
-        codes.dedup();
-        codes
+        let applied =
+            commands.filter(|logged| self.may_have_sent(logged)).filter_map(|logged| code_of(logged.error()?));
+        decided.chain(applied).collect()
     }
 
     /// MQTT 3 has no reason code for a quota, so a server refuses such a CONNECT by closing the socket.
@@ -130,12 +123,9 @@ impl Socket<'_> {
                 let serves =
                     |state: &Model| state.servers.members.get(self.server).is_some_and(|server| !server.drained);
                 // If a login ends while its attach may still be applied, a CONNACK with an error would be untrue (P5).
-                let mut logins = self.logins(self.applied_by(self.opened.at)..=applied, self.opened.at..at);
-                let is_revoked = logins.any(|(_, login)| login.is_ok()) && !self.revocations(applied, at).is_empty();
                 let has_cause = self.is_disturbed(self.opened.at..at)
-                    || is_revoked
+                    || self.revocations(at).next().is_some()
                     || !self.states(self.opened.applied..=applied).all(serves)
-                    || self.revocations(applied, at).contains(&DisconnectReasonCode::AdministrativeAction)
                     || self.is_closed_for_quota();
                 if has_cause { Ok(()) } else { Err(self.violation(Available, at, "a CONNECT got no CONNACK", "")) }
             }
@@ -149,8 +139,10 @@ impl Pair<'_> {
         let (socket, logged) = (self.socket, &self.stay.attach);
         let Command::Attach(attach) = &logged.command else { unreachable!("a stay starts with an attach") };
         let fail = |guarantee, rule| self.violation(guarantee, logged.at, rule, brief(logged.actor));
-        let logins = socket.logins(socket.applied_by(socket.opened.at)..=logged.position, socket.opened.at..logged.at);
-        let mut states = logins.filter(|(_, login)| login.as_ref() == Ok(logged.actor)).map(|(state, _)| state);
+        let decisions = socket.decisions(logged.at).filter(|(it, _)| it.decision.actor() == *logged.actor);
+        // The server reads the permissions for the name and the expiry between its login and its admission.
+        let first = decisions.map(|(it, _)| socket.audit.position_of(it.decision.index)).min().unwrap_or(usize::MAX);
+        let states = socket.audit.states(first..=logged.position);
         let Some(latest) = states.clone().next() else {
             return Err(fail(Authorized, "a session was opened for another login than that of its CONNECT"));
         };
@@ -170,7 +162,7 @@ impl Pair<'_> {
                 violation.answers(describe(socket.request(latest, logged.actor, attach.name)), describe(actual))
             );
         }
-        if !states.any(|state| state.authorize(logged.actor, &needs::attach(attach, &logged.content)).is_ok()) {
+        if !self.is_admitted(&needs::attach(attach, &logged.content), socket.opened, logged.at) {
             return Err(fail(Authorized, "a forbidden CONNECT was admitted"));
         }
         self.check_connack()

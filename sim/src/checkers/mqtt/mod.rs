@@ -25,6 +25,7 @@ use self::deliveries::Sent;
 use self::socket::Socket;
 use self::stay::Stay;
 use super::audit::Audit;
+use super::authorized::last_throttled;
 use super::available::Wait;
 use crate::guarantee::{Guarantee, Subject, Violation};
 use crate::history::{CallId, Wire};
@@ -129,7 +130,7 @@ fn assign(
 struct Pair<'a> {
     socket: &'a Socket<'a>,
     stay: &'a Stay<'a>,
-    /// Whether its namespace has a rate quota, which may hold its commands back for any time.
+    /// Whether a quota of its namespace has held it back.
     is_throttled: bool,
     waits: Vec<Wait>,
     /// The packet id under which each copy of a message of the inbox arrived, and when.
@@ -138,10 +139,7 @@ struct Pair<'a> {
 
 impl<'a> Pair<'a> {
     fn check(socket: &'a Socket<'a>, stay: &'a Stay<'a>) -> Checked<Self> {
-        let mut states = socket.states(stay.attach.position..=socket.closed.applied.max(stay.attach.position));
-        let is_throttled = states.any(|state| {
-            state.namespaces.get(&stay.attach.actor.namespace).is_some_and(|it| it.quotas.messages_per_second.is_some())
-        });
+        let is_throttled = last_throttled(socket.audit, socket.call, stay.attach.at, Duration::MAX).is_some();
         let mut pair = Self { socket, stay, is_throttled, waits: Vec::new(), packet_ids: Vec::new() };
         pair.check_connect()?;
         pair.check_publishes()?;
@@ -163,8 +161,14 @@ impl<'a> Pair<'a> {
 
     /// Records a wait. Only a fault can make it last longer than a round trip.
     fn wait(&mut self, what: &str, since: Duration, until: Duration) -> Checked {
-        let due = since + self.socket.round_trip;
-        if until <= due || self.is_throttled {
+        let Socket { audit, call, process, round_trip, .. } = self.socket;
+        if until <= since + *round_trip {
+            return Ok(());
+        }
+        let since = since.max(last_throttled(audit, *call, since, until).unwrap_or_default());
+        let std::ops::Range { start: since, end: until } = audit.timed_part(&process.client, since..until);
+        let due = since + *round_trip;
+        if until <= due {
             return Ok(());
         }
         let details = format!("it waited for {:?}", until - since);

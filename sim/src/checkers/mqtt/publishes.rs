@@ -151,13 +151,11 @@ impl<'a> Pair<'a> {
         let expected = (to.target(), SendOptions { packet_id, ..options_of(publish) }, content);
         let fail = |guarantee, rule| Err(self.violation(guarantee, logged.at, rule, describe(&expected)));
         match sent {
-            None if !self.may_deny(&needs, moment, logged.position) => {
-                fail(Authorized, "a permitted PUBLISH was denied")
-            }
+            None if !self.is_denied(&needs, moment, logged.at) => fail(Authorized, "a permitted PUBLISH was denied"),
             Some(sent) if sent != expected => {
                 fail(Honest, "a send is not its PUBLISH").map_err(|it| it.answers(describe(&expected), describe(&sent)))
             }
-            Some(_) if !self.may_admit(&needs, moment, logged.position) => {
+            Some(_) if !self.is_admitted(&needs, moment, logged.at) => {
                 fail(Authorized, "a forbidden PUBLISH was admitted")
             }
             _ => Ok(()),

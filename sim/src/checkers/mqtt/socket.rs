@@ -116,7 +116,7 @@ impl<'a> Socket<'a> {
 
     /// Whether a fault or an eviction may have broken or delayed the socket in this period.
     pub fn is_disturbed(&self, during: Range<Duration>) -> bool {
-        self.has_met_fault(during.clone()) || self.may_be_evicted(during.end)
+        self.has_met_fault(during.clone()) || self.is_evicted(during.end)
     }
 
     /// Like [`Self::is_disturbed`], for faults alone.

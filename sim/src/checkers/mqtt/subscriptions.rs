@@ -8,6 +8,7 @@ use restante_proto::ErrorCode;
 use restante_proto::permission::{Action, Kind};
 use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source};
 use restante_proto::sharing::WhenFull;
+use std::time::Duration;
 
 use super::mapping::source_of;
 use super::socket::{Moment, first_after};
@@ -190,8 +191,8 @@ impl<'a> Pair<'a> {
 
     /// Checks a request that is not in the log, where `next` follows instead.
     fn check_denied(&mut self, request: &Request, next: Option<&SessionChange>) -> Checked {
-        let until = request.answer.map_or(self.socket.audit.history.ledger.len(), |(moment, _)| moment.applied);
-        if self.may_deny(&needs::session_change(&request.change), request.sent, until) {
+        let until = request.answer.map_or(Duration::MAX, |(moment, _)| moment.at);
+        if self.is_denied(&needs::session_change(&request.change), request.sent, until) {
             return self.check_code(request, self.failure_code(0x87));
         }
         if request.answer.is_none() && next.is_none() {
@@ -204,7 +205,7 @@ impl<'a> Pair<'a> {
 
     /// `a/#` includes `a`, and a full subscriber at QoS 1 or 2 rejects publishes, exactly if the user may ask for that.
     fn check_admitted(&self, request: &Request, logged: &Logged<'_>, change: &SessionChange) -> Checked {
-        if !self.may_admit(&needs::session_change(change), request.sent, logged.position) {
+        if !self.is_admitted(&needs::session_change(change), request.sent, logged.at) {
             return Err(self.violation(Authorized, logged.at, "a forbidden SUBSCRIBE was admitted", brief(change)));
         }
         let SessionChange::Subscribe { source, subscription, .. } = change else { return Ok(()) };
@@ -224,13 +225,13 @@ impl<'a> Pair<'a> {
                 (need, _) => need,
             });
             let includes_parent = state.authorize(logged.actor, &Vec::from_iter(for_parent)).is_ok();
-            // The permission to subscribe may have been granted only by the time of the admission.
+            // The permission to subscribe may have been granted only after the packet had arrived.
             let mut to_reject = needs(includes_parent, WhenFull::Reject);
             to_reject.retain(|need| !needs(includes_parent, WhenFull::Skip).contains(need));
             let rejects = Options::of(subscription).qos > 0 && state.authorize(logged.actor, &to_reject).is_ok();
             (includes_parent, rejects) == (subscription.includes_parent, subscription.when_full == WhenFull::Reject)
         };
-        if !self.socket.states(self.applied_by(request.sent.at)..=logged.position).any(has_settings) {
+        if !self.socket.states(request.sent.applied..=logged.position).any(has_settings) {
             let rule = "the settings of a subscription do not follow from the permissions";
             return Err(self.violation(Honest, logged.at, rule, brief(change)));
         }

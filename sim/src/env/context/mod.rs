@@ -16,6 +16,7 @@ use std::time::Duration;
 use rand::RngExt;
 
 use self::clock::Clock;
+use crate::env::network::SocketRecord;
 use crate::env::signal::Signal;
 use crate::env::socket::Sockets;
 use crate::guarantee::Violation;
@@ -121,6 +122,8 @@ pub(crate) struct Context {
     unread_events: RefCell<Vec<Observed>>,
     /// The hosts whose connections a server failed to accept in this step.
     pub(crate) failed_accepts: RefCell<Vec<String>>,
+    /// Every connection, by the address of the end that has opened it.
+    pub(crate) socket_records: RefCell<BTreeMap<String, SocketRecord>>,
 }
 
 thread_local! {
@@ -192,6 +195,7 @@ impl Context {
             last_reported_entry: Cell::new(0),
             unread_events: RefCell::default(),
             failed_accepts: RefCell::default(),
+            socket_records: RefCell::default(),
         });
         let runner = context.add_host("-");
         assert_eq!(runner, RUNNER);
@@ -475,6 +479,7 @@ impl Context {
         let (ahead, _) = self.clock_drift();
         let observed = Observed {
             host: self.current_name(),
+            at: self.elapsed(),
             event,
             local_ms: ((self.elapsed().as_secs_f64() + ahead) * 1000.0).round() as u64,
             slow_disk: self.is_disk_slow(),

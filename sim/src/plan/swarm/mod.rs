@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use rand::RngExt;
 use strum::VariantArray;
 
-use super::{Fault, Interval, Millis, Plan, Protocol};
+use super::{Fault, Feature, Interval, Millis, Plan, Protocol};
 use crate::rng::{SeededRng, seeded_rng};
 
 /// The length of the part of the fault phase in which faults overlap freely.
@@ -28,6 +28,7 @@ const STEPS: &[Step] = &[
     ("cluster", 1.0, settings::cluster),
     ("non-voters", 0.2, settings::non_voters),
     ("workload", 1.0, workload),
+    ("dense traffic", 0.2, dense_traffic),
     ("delays", 1.0, settings::delays),
     ("short timeouts", 0.25, settings::short_timeouts),
     ("storage", 1.0, settings::storage),
@@ -95,6 +96,29 @@ fn workload(plan: &mut Plan, rng: &mut SeededRng) {
     plan.payload = rng.random_range(0..=64)..=pick(rng, &[64, 400, 400, 400, 2000, 4000, 20_000]);
 }
 
+/// Spends many operations, about 5 ms apart, on one feature and the few that it needs or meets.
+fn dense_traffic(plan: &mut Plan, rng: &mut SeededRng) {
+    use Feature::{
+        AccessChanges, Families, Groups, Jobs, LastValues, MessageGroups, QueueLimits, Queues, Retention, Topics,
+        Users, Wills, Workers,
+    };
+    let focus = pick(rng, Feature::VARIANTS);
+    let needed: &[Feature] = match focus {
+        Jobs | QueueLimits | MessageGroups | Workers => &[Queues],
+        Families | Retention => &[Topics, Retention],
+        Wills | LastValues | Groups => &[Topics],
+        AccessChanges => &[Users, Queues],
+        _ => pick(rng, &[&[][..], &[Queues], &[Queues, Jobs], &[Topics, Retention]]),
+    };
+    plan.features.retain(|_| rng.random_bool(0.25));
+    plan.features.extend(needed.iter().chain([&focus]));
+    let is_mqtt = matches!(focus, Wills | LastValues | Groups);
+    plan.protocols.retain(|_| rng.random_bool(0.4));
+    plan.protocols.insert(if is_mqtt { pick(rng, &[Protocol::Mqtt3, Protocol::Mqtt5]) } else { Protocol::Library });
+    (plan.mix.dense, plan.clients, plan.operations) = (1, 4, rng.random_range(300..=500));
+    (plan.duration, plan.payload) = (Millis(1000 + 5 * u64::from(plan.operations)), 0..=400.min(*plan.payload.end()));
+}
+
 /// Includes each variant with the same probability, which is one of `densities`.
 fn subset<T: VariantArray + Copy + Ord>(rng: &mut SeededRng, densities: &[f64]) -> BTreeSet<T> {
     let density = pick(rng, densities);
@@ -110,7 +134,6 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::plan::Feature;
 
     #[test]
     fn a_thousand_seeds_plan_every_pair_several_times() {

@@ -81,7 +81,8 @@ pub(super) fn limits(plan: &mut Plan, rng: &mut SeededRng) {
     vary(rng, &mut mix.snapshot_chunk, 0.5, &[256, 4 << 10, 64 << 10]);
     vary(rng, &mut mix.read_batch_bytes, 0.5, &[1, 512, 4 << 10, 64 << 10]);
     vary(rng, &mut mix.max_batch, 0.4, &[1, 2, 3, 8]);
-    vary(rng, &mut mix.max_pending_bytes, 0.2, &[1, 1 << 10, 16 << 10, 256 << 10]);
+    // Dense traffic exceeds what one command at a time can carry.
+    vary(rng, &mut mix.max_pending_bytes, 0.2, &[1, 1 << 10, 16 << 10, 256 << 10][2 * mix.dense as usize..]);
     vary(rng, &mut mix.max_in_flight, 0.25, &[2, 4, 16, 64]);
     vary(rng, &mut mix.producer_idle_ms, 0.25, &[400, 1000, 3000]);
     vary(rng, &mut mix.idempotency_window_ms, 0.3, &[1, 300, 1000, 3000]);
@@ -100,6 +101,9 @@ pub(super) fn quotas(plan: &mut Plan, rng: &mut SeededRng) {
 
 /// Draws one way in which the network differs from a LAN with small messages, and a load that it can carry.
 pub(super) fn unusual_network(plan: &mut Plan, rng: &mut SeededRng) {
+    if plan.mix.dense > 0 {
+        return;
+    }
     let Mix { socket_buffer, max_pending_bytes, producer_idle_ms, inbox_bytes, .. } = Mix::default();
     // On a slow network, a short idle timeout would close the producer during every send.
     plan.mix = Mix { socket_buffer, max_pending_bytes, producer_idle_ms, inbox_bytes, ..plan.mix.clone() };

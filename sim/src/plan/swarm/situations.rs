@@ -5,6 +5,7 @@ use rand::seq::SliceRandom;
 
 use super::faults::{partial_failure, victim};
 use super::pick;
+use crate::plan::bound::{SLOW_LATENCY_MAX, SLOW_LOSS_MAX, SLOW_SYNC_MAX};
 use crate::plan::{
     DiskFault, Fault, Files, HostFault, LEADER, MembershipFault, Millis, NetworkFault, Operation, Plan, Rate,
 };
@@ -237,7 +238,13 @@ pub(super) fn follow_ups(plan: &mut Plan, rng: &mut SeededRng) {
 /// Extends the fault phase by one fault that outlasts the liveness bound, so that waiting for its end fails the run.
 pub(super) fn outage(plan: &mut Plan, rng: &mut SeededRng) {
     let bound = plan.liveness_bound().as_millis() as u64;
-    let Some(server) = dispensable(plan, rng).filter(|_| bound <= OUTAGE_BOUND_MAX_MS) else { return };
+    if bound > OUTAGE_BOUND_MAX_MS || plan.mix.dense > 0 {
+        return;
+    }
+    if plan.election_timeout.is_none() && rng.random_bool(0.2) {
+        return slow_majority(plan, rng);
+    }
+    let Some(server) = dispensable(plan, rng) else { return };
     let server = if rng.random_bool(0.6) { LEADER.into() } else { server };
     let fault =
         if rng.random_bool(0.2) { cut(rng, server, plan.client_names()) } else { lasting_failure(plan, rng, server) };
@@ -249,6 +256,27 @@ pub(super) fn outage(plan: &mut Plan, rng: &mut SeededRng) {
     if rng.random_bool(0.3) {
         plan.schedule(at, rng.random_range(1..=1000), HostFault::Crash(pick(rng, &plan.client_names())));
     }
+}
+
+/// Makes all links or all disks slow, or the links lossy, for longer than a client may go without progress.
+fn slow_majority(plan: &mut Plan, rng: &mut SeededRng) {
+    let (at, lasts) = (plan.duration.0 + 1000, plan.slow_progress_bound().as_millis() as u64 + 3000);
+    plan.duration.0 = at + lasts + 1;
+    let clients = plan.client_names().into_iter().filter(|_| rng.random());
+    let hosts = Vec::from_iter(plan.server_hosts().into_iter().chain(clients).map(|host| vec![host]));
+    let mut up_to = |max: u64| rng.random_range(max / 3..=max);
+    let faults: Vec<Fault> = match up_to(4) {
+        1 | 2 if hosts.len() > 1 => vec![NetworkFault::Loss(Rate(up_to(SLOW_LOSS_MAX.0.into()) as u32), hosts).into()],
+        3 if hosts.len() > 1 => {
+            vec![NetworkFault::Delay(Millis(SLOW_LATENCY_MAX.0 / 3)..=SLOW_LATENCY_MAX, hosts).into()]
+        }
+        _ => plan
+            .servers
+            .iter()
+            .map(|it| DiskFault::SlowSync(it.clone(), Millis(up_to(SLOW_SYNC_MAX.0))).into())
+            .collect(),
+    };
+    faults.into_iter().for_each(|fault| plan.schedule(at, lasts, fault));
 }
 
 /// Picks a core that must serve and converge after the fault phase, while the other servers stay faulty.

@@ -12,7 +12,7 @@ use std::time::Duration;
 pub(super) use self::host::PendingPowerCuts;
 use super::Runner;
 use super::health::Impairments;
-use crate::history::StartedFault;
+use crate::history::{Pace, StartedFault};
 use crate::plan::{Fault, HostFault, Interval, LEADER, Millis, NetworkFault, Plan};
 use crate::scenario::ClusterView;
 use crate::trace::Event;
@@ -92,14 +92,15 @@ impl Faults {
 
 impl Runner<'_> {
     /// What the active faults do to the hosts and links.
-    pub(super) fn impairments(&self) -> Impairments {
+    pub(super) fn impairments(&self, pace: Pace) -> Impairments {
         let disks = self
             .faults
             .active()
+            .filter(|fault| pace == Pace::Fast || !self.plan.is_mere_slowness(fault))
             .filter_map(|fault| if let Fault::Disk(fault) = fault { Some(fault.host()) } else { None });
         Impairments {
             hosts: self.hosts.halted().chain(disks).map(str::to_owned).collect(),
-            links: self.impaired_links(),
+            links: self.impaired_links(pace),
         }
     }
 

@@ -4,6 +4,7 @@ use super::super::Runner;
 use super::Edge;
 use crate::env::context::HostIndex;
 use crate::env::socket::{Link, Links};
+use crate::history::Pace;
 use crate::plan::{Fault, FilterAction, Groups, Interval, NetworkFault, Selector};
 use crate::rng::seeded_rng;
 
@@ -71,14 +72,14 @@ impl Runner<'_> {
 
     /// Applies the active faults to all links.
     pub(super) fn update_links(&mut self) {
-        let links = self.faulty_links();
+        let links = self.faulty_links(Pace::Fast);
         self.context.sockets(|sockets| sockets.set_links(links));
         self.health.is_stale = true;
     }
 
     /// The pairs of hosts between which even a new connection may fail or be slow.
-    pub(super) fn impaired_links(&self) -> Vec<(String, String)> {
-        let (links, names) = (self.faulty_links(), self.hosts.names());
+    pub(super) fn impaired_links(&self, pace: Pace) -> Vec<(String, String)> {
+        let (links, names) = (self.faulty_links(pace), self.hosts.names());
         let is_faulty = |from, to| {
             self.hosts.index_of(from).zip(self.hosts.index_of(to)).is_some_and(|pair| links.contains_key(&pair))
         };
@@ -86,10 +87,10 @@ impl Runner<'_> {
         faulty.map(|(from, to)| (from.clone(), to.clone())).collect()
     }
 
-    fn faulty_links(&self) -> Links {
+    fn faulty_links(&self, pace: Pace) -> Links {
         let mut links = Links::new();
         let (names, healed) = (self.hosts.names(), &self.faults.healed);
-        for fault in self.faults.active() {
+        for fault in self.faults.active().filter(|fault| pace == Pace::Fast || !self.plan.is_mere_slowness(fault)) {
             let Fault::Network(fault) = fault else { continue };
             for (from, to) in links_of(fault, &names) {
                 if from != to

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use parking_lot::Mutex;
 use rand::RngExt;
 use restante_proto::Name;
-use restante_proto::auth::{Credentials, Secret};
+use restante_proto::auth::Credentials;
 use restante_runtime::{self as runtime, BoxFuture, Instant};
 use serde_json::{Value, json};
 
@@ -18,15 +18,13 @@ use super::problem::{Error, Problem};
 use super::request::{Request, Retry, route};
 use super::socket::{Response, Socket};
 use super::{document, legacy};
-use crate::checkers::logins::has_lasted;
 use crate::env::context;
-use crate::history::{Failure, Stage};
+use crate::history::{CallId, Failure, Stage};
 use crate::rng::SeededRng;
 use crate::scenario::ClientContext;
 use crate::transport::discovery::first_alive;
+use crate::transport::retry::Attempts;
 
-/// The pause before a retry.
-pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long after the start of a request its socket may be used again. A server closes an idle socket 500 ms after a
 /// revocation, and a request that crossed that would be lost without a fault.
 const REUSE_WINDOW: Duration = Duration::from_millis(250);
@@ -57,6 +55,8 @@ impl Success {
 /// The HTTP API, as one user sees it.
 pub(super) struct Api {
     pub ctx: ClientContext,
+    /// The connection, unless the user is the operator.
+    id: Option<CallId>,
     pub credentials: Option<Credentials>,
     pub namespace: Option<Name>,
     rng: Mutex<SeededRng>,
@@ -68,9 +68,9 @@ pub(super) struct Api {
 }
 
 impl Api {
-    pub fn new(mut ctx: ClientContext, credentials: Option<Credentials>, namespace: Option<Name>) -> Self {
+    pub fn new(mut ctx: ClientContext, id: Option<CallId>, credentials: Option<Credentials>, namespace: Option<Name>) -> Self {
         let (suspects, idle, cookie) = Default::default();
-        Self { rng: ctx.fork().rng.into(), ctx, credentials, namespace, suspects, idle, cookie }
+        Self { rng: ctx.fork().rng.into(), ctx, id, credentials, namespace, suspects, idle, cookie }
     }
 
     pub fn chance(&self, probability: f64) -> bool {
@@ -136,11 +136,10 @@ impl Api {
     pub fn send(&self, mut request: Request) -> BoxFuture<'_, Result<Success, Error>> {
         Box::pin(async move {
             let until = runtime::now() + request.wait;
-            let deadline = runtime::now() + self.ctx.plan.liveness_bound() * 5 / 4 + request.wait;
-            let (mut follows_unknown, mut pause) = (false, RETRY_DELAY / 16);
+            let mut attempts = Attempts::new(&self.ctx.plan, request.wait);
             let (mut server, mut has_timed_out) = (self.choose_server(), false);
             loop {
-                let started = runtime::now();
+                let (started, follows_unknown) = (runtime::now(), attempts.is_uncertain);
                 let (is_unknown, reason) = match self.attempt(&server, &request).await {
                     Ok(success) => return Ok(Success { follows_unknown, ..success }),
                     Err(Error::Problem(it)) if it.is_transient() => (false, it.to_string()),
@@ -152,12 +151,10 @@ impl Api {
                 };
                 let reason = format!("{} at {server}: {reason}", request.route);
                 self.suspects.lock().insert(server);
-                follows_unknown |= is_unknown && request.retry != Retry::Freely;
-                if runtime::now() >= deadline || (follows_unknown && request.retry == Retry::Never) {
-                    return Err(if follows_unknown { Failure::Unknown } else { Failure::Unavailable }(reason).into());
+                if is_unknown && request.retry == Retry::Never {
+                    return Err(Failure::Unknown(reason).into());
                 }
-                runtime::sleep(pause).await;
-                pause = RETRY_DELAY.min(pause * 2);
+                attempts.retry(is_unknown && request.retry == Retry::Idempotent, reason).await?;
                 has_timed_out |= runtime::now() >= started + self.ctx.plan.connect_time();
                 server = if has_timed_out { self.find_server().await } else { self.choose_server() };
                 // A long poll waits only for what is left, as the client libraries do.
@@ -214,10 +211,11 @@ impl Api {
     /// Sends `request` to one server, with a ticket, a cookie or the user's own credentials.
     pub async fn attempt(&self, server: &str, request: &Request) -> Result<Success, Error> {
         if let Some(derived) = self.with_derived_login(server, request).await? {
-            match self.exchange(server, derived.clone()).await {
+            let since = context::expect(|run| run.elapsed());
+            match self.exchange(server, derived).await {
                 // A session or a ticket can end before the credentials do.
                 Err(Error::Problem(it)) if it.status() == 401 && it.outcome() != "unknown" => {
-                    require(self.may_be_refused(&derived), "a valid session or ticket is accepted", &it.json)?;
+                    require(self.was_refused(since), "only the gate refuses a session or a ticket", &it.json)?;
                     *self.cookie.lock() = None;
                 }
                 result => return result,
@@ -226,12 +224,12 @@ impl Api {
         self.exchange(server, self.with_credentials(request.clone())).await
     }
 
-    /// Whether the session or the ticket of `request` may have ended. The journal has neither, so no checker can tell.
-    fn may_be_refused(&self, request: &Request) -> bool {
-        let cookie = request.headers.iter().find(|(name, _)| name == "cookie").and_then(|it| it.1.rsplit('=').next());
-        let token = Secret::new(request.query.get("ticket").map(text).or(cookie).unwrap_or_default());
-        let (namespace, now) = (self.namespace.clone(), context::expect(|run| run.elapsed()));
-        !self.ctx.journal.read(|history| has_lasted(history, &self.ctx.plan, token, namespace, now))
+    /// Whether a gate has refused or ended a login of this connection since a time. No checker sees the response.
+    fn was_refused(&self, since: Duration) -> bool {
+        self.ctx.journal.read(|history| {
+            let mut recent = history.decisions.iter().rev().take_while(|it| it.at >= since);
+            recent.any(|it| it.connection == self.id && !it.is_consent())
+        })
     }
 
     async fn with_derived_login(&self, server: &str, request: &Request) -> Decoded<Option<Request>> {

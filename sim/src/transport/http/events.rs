@@ -6,13 +6,14 @@ use std::time::Duration;
 use restante_runtime as runtime;
 use serde_json::{Value, json};
 
-use super::api::{Api, RETRY_DELAY, lost};
+use super::api::{Api, lost};
 use super::decode::{parse, require};
 use super::problem::Problem;
 use super::request::{Request, route};
 use super::socket::{Event, Events};
 use crate::history::{Failure, Stage};
 use crate::plan::Feature;
+use crate::transport::retry::RETRY_DELAY;
 
 /// How often an idle stream sends a comment.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);

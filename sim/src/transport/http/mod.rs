@@ -151,7 +151,7 @@ fn restrict_to_legacy(action: &mut Action) -> Option<()> {
 
 /// Opens the connection `id`. Every request logs in by itself, so this confirms nothing.
 pub(super) async fn connect(ctx: ClientContext, id: CallId, connect: Connect) -> Connected {
-    let api = Arc::new(Api::new(ctx, connect.credentials, connect.namespace));
+    let api = Arc::new(Api::new(ctx, Some(id), connect.credentials, connect.namespace));
     if api.credentials.is_some() && api.chance(0.3) {
         api.log_in().await?;
     }

@@ -319,6 +319,6 @@ pub(crate) async fn administer(
         AdminAction::SetVoters(count) => route!("PUT /v1/voters").body(json!({ "max_voters": count.get() })),
     };
     request.wait = ctx.plan.liveness_bound();
-    Api::new(ctx, credentials, None).send(request).await?;
+    Api::new(ctx, None, credentials, None).send(request).await?;
     Ok(())
 }

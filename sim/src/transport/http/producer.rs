@@ -11,13 +11,14 @@ use restante_runtime::{self as runtime, BoxFuture};
 use serde_json::json;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::api::{Api, RETRY_DELAY};
+use super::api::Api;
 use super::decode::{self, Decoded, items, malformed, parse, require};
 use super::problem::{Error, Problem};
 use super::request::{Request, Retry, merge, route};
 use super::sending::{self, Sent};
 use super::{closed, messages};
 use crate::history::{CallId, Closing, Failure, Label, Message, Observation, Outcome, Reply};
+use crate::transport::retry::RETRY_DELAY;
 
 /// The most messages in a batch. A low limit of sends in flight makes it take several requests.
 pub(super) const BATCH_MAX: usize = 6;

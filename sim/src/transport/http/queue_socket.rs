@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use restante_proto::consumer::ConsumerLabel;
 use restante_proto::{Id, Name};
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 use tungstenite::protocol::frame::coding::{Control, Data, OpCode};
 
-use super::api::{Api, RETRY_DELAY, lost, within};
+use super::api::{Api, lost, within};
 use super::decode::{items, malformed, parse, require, text, variant};
 use super::document;
 use super::frames::Pushed;
@@ -18,6 +19,7 @@ use super::problem::{Error, Problem};
 use super::request::{Request, Retry, compact, merge, route};
 use super::websocket::{HANDSHAKE, WebSocket};
 use crate::history::Failure;
+use crate::transport::retry::Attempts;
 
 /// What became of a frame.
 pub(super) enum Exchanged {
@@ -94,25 +96,23 @@ fn is_temporary(failure: &Failure) -> bool {
 impl Driver {
     /// Attaches or resumes. It gives up after the liveness bound.
     async fn attach(&mut self) -> Result<(WebSocket, Id), Failure> {
-        let (deadline, mut pause) = (runtime::now() + self.api.ctx.plan.liveness_bound() * 5 / 4, RETRY_DELAY / 16);
+        let mut attempts = Attempts::new(&self.api.ctx.plan, Duration::ZERO);
         let is_new = !self.request.query.contains_key("consumer");
         loop {
-            let is_first = self.connections == 0;
             match self.connect().await {
                 Ok((socket, consumer)) => {
                     self.request.query.insert("consumer".to_owned(), json!(consumer));
                     return Ok((socket, consumer));
                 }
-                Err(defect @ Failure::Malformed(_)) => return Err(defect),
-                Err(failure) if is_temporary(&failure) && runtime::now() < deadline => {}
-                Err(failure) if is_temporary(&failure) || (is_new && (!is_first || self.may_have_attached)) => {
-                    return Err(Failure::Unknown(format!("an attach may have been applied before {failure}")));
+                Err(failure) if is_temporary(&failure) => {
+                    self.api.suspect(&self.server);
+                    attempts.retry(true, failure.to_string()).await?;
                 }
-                Err(failure) => return Err(failure),
+                Err(failure) => {
+                    attempts.is_uncertain = is_new && (attempts.is_uncertain || self.may_have_attached);
+                    return Err(attempts.doubt(failure));
+                }
             }
-            self.api.suspect(&self.server);
-            runtime::sleep(pause).await;
-            pause = RETRY_DELAY.min(pause * 2);
         }
     }
 

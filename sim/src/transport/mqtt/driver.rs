@@ -19,9 +19,10 @@ use crate::history::{CallId, Connect, Failure, Hangup, Outcome, Received, Reply,
 use crate::plan::Feature;
 use crate::scenario::ClientContext;
 use crate::transport::discovery::first_alive;
+use crate::transport::retry::Attempts;
 
 /// The pause after every server was tried.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
+const NO_SERVER: &str = "no server accepts a connection";
 
 /// What the application asks of its connection.
 pub(super) enum Command {
@@ -94,9 +95,8 @@ impl Driver {
     async fn find_server(&mut self, connect: &v5::Connect, is_bridge: bool) -> Result<(Socket, v5::Connack), Failure> {
         let round_trip = self.ctx.plan.round_trip();
         let started = runtime::now();
-        let deadline = started + self.ctx.plan.liveness_bound() + round_trip;
-        let (mut unknown, mut is_refused) = (None, false);
-        while runtime::now() < deadline && !self.commands.is_closed() && !is_refused {
+        let (mut attempts, mut is_refused) = (Attempts::new(&self.ctx.plan, Duration::ZERO), false);
+        while !self.commands.is_closed() && !is_refused {
             let mut addresses = self.ctx.addresses();
             addresses.shuffle(&mut self.ctx.rng);
             // MQTT 3 has no code for a quota. If every server closes the socket, the application decides what to do.
@@ -111,16 +111,16 @@ impl Driver {
                     Ok(Packet::Connack(connack)) if connack.reason_code as u8 == 0 => return Ok((socket, connack)),
                     Ok(Packet::Connack(connack)) => {
                         socket.close(Hangup::Client);
-                        return Err(unknown.unwrap_or_else(|| packets::failure(connack.reason_code as u8)));
+                        return Err(attempts.doubt(packets::failure(connack.reason_code as u8)));
                     }
                     Ok(_) => socket.close(Hangup::Malformed("the first packet is not a CONNACK".to_owned())),
                     Err(hangup) => socket.close(hangup),
                 }
-                unknown = Some(Failure::Unknown("a CONNECT got no CONNACK".to_owned()));
+                attempts.is_uncertain = true;
             }
-            runtime::sleep(RETRY_DELAY).await;
+            attempts.retry(false, NO_SERVER).await?;
         }
-        Err(unknown.unwrap_or_else(|| Failure::Unavailable("no server accepts a connection".to_owned())))
+        Err(attempts.doubt(Failure::Unavailable(NO_SERVER.to_owned())))
     }
 
     /// Moves packets until the socket must be closed.

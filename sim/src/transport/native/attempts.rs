@@ -7,14 +7,13 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use restante_proto::client::{Reply, SendFailure};
 use restante_proto::{AccessKind, ErrorCode, RequestId};
-use restante_runtime::{self as runtime, Instant};
+use restante_runtime as runtime;
 
 use super::Native;
 use super::socket::{Frames, Replies, Socket};
 use crate::history::Failure;
+use crate::transport::retry::{Attempts, RETRY_DELAY};
 use crate::transport::{closed, rejected};
-
-const RETRY_DELAY: Duration = Duration::from_millis(40);
 
 /// Recognizes the reply that completes an exchange.
 pub(super) type Matcher<'a> = &'a mut (dyn FnMut(&Reply) -> bool + Send);
@@ -69,7 +68,7 @@ impl Native {
             }
             match self.dial().await? {
                 Some(socket) => *self.current.lock().as_mut().map_err(|_| closed())? = Some(socket),
-                None => runtime::sleep(RETRY_DELAY).await,
+                None => runtime::sleep(RETRY_DELAY / 2).await,
             }
         }
     }
@@ -86,9 +85,8 @@ impl Native {
         runtime::timeout(self.ctx.plan.round_trip(), repeated).await.ok()?
     }
 
-    pub(super) fn attempts(&self) -> Attempts<'_> {
-        let deadline = runtime::now() + 2 * self.ctx.plan.liveness_bound();
-        Attempts { native: self, deadline, is_uncertain: false }
+    pub(super) fn attempts(&self) -> Exchange<'_> {
+        Exchange { native: self, attempts: Attempts::new(&self.ctx.plan, Duration::ZERO) }
     }
 }
 
@@ -100,32 +98,22 @@ pub(super) async fn find(replies: &mut Replies, is_answer: Matcher<'_>) -> Optio
     }
 }
 
-/// The attempts of one call.
-pub(super) struct Attempts<'a> {
+/// The frames and replies of one call.
+pub(super) struct Exchange<'a> {
     native: &'a Native,
-    deadline: Instant,
-    /// Whether a copy without an answer may have been applied.
-    pub is_uncertain: bool,
+    pub attempts: Attempts,
 }
 
-impl Attempts<'_> {
-    /// What to report for a failure that says nothing about earlier copies.
+impl Exchange<'_> {
     pub fn doubt(&self, failure: Failure) -> Failure {
-        if self.is_uncertain {
-            Failure::Unknown(format!("a copy got no answer, and the next {failure:?}"))
-        } else {
-            failure
-        }
-    }
-
-    fn time_left(&self) -> Duration {
-        self.deadline.saturating_duration_since(runtime::now())
+        self.attempts.doubt(failure)
     }
 
     pub async fn socket(&self) -> Result<Arc<Socket>, Failure> {
-        let socket =
-            runtime::timeout(self.time_left(), self.native.socket()).await.ok().filter(|_| !self.time_left().is_zero());
-        socket.unwrap_or_else(|| Err(Failure::Unavailable("no server answers".to_owned()))).map_err(|it| self.doubt(it))
+        let socket = runtime::timeout(self.attempts.time_left(), self.native.socket()).await;
+        socket
+            .unwrap_or_else(|_| Err(Failure::Unavailable("no server answers".to_owned())))
+            .map_err(|it| self.doubt(it))
     }
 
     /// Sends what `frame` builds for each socket, until the answer is final. Also returns the replies after it.
@@ -137,14 +125,13 @@ impl Attempts<'_> {
         loop {
             let socket = self.socket().await?;
             let mut replies = socket.send(frame(&socket));
-            match runtime::timeout(self.time_left(), find(&mut replies, is_answer)).await.ok().flatten() {
+            match runtime::timeout(self.attempts.time_left(), find(&mut replies, is_answer)).await.ok().flatten() {
                 Some((Reply::SendFailed { reason: SendFailure::Unavailable(_), .. }, _)) | None => {}
                 Some((Reply::Rejected { error_code, .. }, _)) if is_temporary(&error_code) => {}
                 Some((reply, contents)) => return Ok((reply, contents, replies)),
             }
-            self.is_uncertain = true;
             socket.close();
-            runtime::sleep(RETRY_DELAY).await;
+            self.attempts.retry(true, "no server answers").await?;
         }
     }
 

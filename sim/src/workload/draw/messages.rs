@@ -15,6 +15,8 @@ use crate::plan::Feature::{
 };
 use crate::workload::elapsed;
 
+pub(super) const KEYS: [&str; 3] = ["k1", "k2", "k/3 é"];
+
 /// Headers that the cluster passes on. Most become properties in MQTT 5.
 const HEADERS: [(&str, &str); 17] = [
     ("color", "red"),
@@ -128,7 +130,7 @@ impl Draw<'_> {
     }
 
     pub(super) fn key(&mut self) -> &'static str {
-        self.pick(&["k1", "k1", "k2", "k/3 é"])
+        KEYS[self.pick(&[0, 0, 1, 2])]
     }
 
     fn headers(&mut self) -> Headers {

@@ -132,6 +132,7 @@ impl<'a> Draw<'a> {
         match self.between(0..=9) {
             _ if self.is_odd() => self.pick(&[0, 1]),
             0 => self.between(2..=50),
+            1..=6 if self.plan.mix.dense > 0 => self.between(10..=300),
             1..=4 => self.between(50..=600),
             5..=6 => self.between(600..=4000),
             7..=8 => 1000 * self.between(1..=3),

@@ -1,15 +1,20 @@
 //! Queries, with their pages and filters.
 
-use restante_model::Role;
+use std::collections::BTreeSet;
+
+use restante_model::{Place, Role};
 use restante_proto::access::AccessQuery;
 use restante_proto::auth::Actor;
 use restante_proto::history::Subject;
 use restante_proto::overview::{Listing, OverviewQuery, Sort};
 use restante_proto::query::{Answer, Query};
+use restante_proto::retention::Start;
+use restante_proto::sharing::Address;
 use restante_proto::usage::UsageQuery;
-use restante_proto::{Name, limits};
+use restante_proto::{Name, Offset, limits};
 
 use super::Draw;
+use super::messages::KEYS;
 use crate::plan::Feature::{self, AccessChanges, Delays, Jobs, Namespaces, Ordering, Retention, Schedules, Users};
 use crate::workload::name;
 
@@ -77,6 +82,83 @@ impl Draw<'_> {
             2 => Retained { after: self.page_start(self.find(Role::Client, &retaining)), client: retaining, limit },
             3 => Presence { since: self.maybe(0.8, Self::presence_cursor) },
         })
+    }
+
+    /// The first page of every query, for everything in the namespace and every job that it ever had.
+    pub(in crate::workload) fn every_query(&self) -> Vec<Query> {
+        let (model, limit, mut all) = (self.model, limits::QUERY_RESULTS_MAX as u32, Vec::new());
+        let Some(tenant) = model.namespaces.get(&self.namespace) else { return all };
+        let names = |role| self.all(role).map(|it| it.name.clone());
+        let topics = || tenant.topics.keys().chain(&self.swarm.topics).cloned().collect::<BTreeSet<_>>();
+        let cursors =
+            self.all(Role::Topic).flat_map(|log| log.topic.cursors.keys().map(|it| (log.name.clone(), it.clone())));
+        let events = self.history.ledger.iter().flat_map(|it| &it.steps).flat_map(|it| &it.events);
+        let jobs = BTreeSet::from_iter(events.filter_map(|event| match event.place()? {
+            Place { address: Address::Queue(queue), namespace, .. } if *namespace == self.namespace => {
+                Some((queue.clone(), event.message()?.id))
+            }
+            _ => None,
+        }));
+        let schedules = model.schedules.values().filter(|it| it.owner.namespace == self.namespace);
+        let subscribers = self.all(Role::Client).chain(self.all(Role::Queue)).map(|it| it.place().address);
+        let overviews = [Listing::Queues, Listing::Topics, Listing::Clients].map(|listing| OverviewQuery {
+            listing,
+            name: None,
+            search: String::new(),
+            has_backlog: false,
+            is_dead_letter_queue: None,
+            sort: Sort::Name,
+            descending: false,
+            offset: 0,
+            limit,
+        });
+        let access = [
+            AccessQuery::Users { after: None, limit },
+            AccessQuery::Roles { after: None, limit },
+            AccessQuery::Tokens { user: None, after: None, limit },
+            AccessQuery::Namespaces { after: None, limit },
+        ];
+        /// Each arm is `item in items => Variant fields`, and every variant needs one.
+        macro_rules! every {
+            ($($($item:pat in $items:expr)? => $variant:ident $({ $($named:tt)* })? $(( $($unnamed:tt)* ))?,)+) => {
+                $($(for $item in $items)? { all.push(Query::$variant $({ $($named)* })? $(( $($unnamed)* ))?) };)+
+                let _ = |query: Query| match query { $(Query::$variant { .. })|+ => () };
+            };
+        }
+        every! {
+            => Queues { after: None, limit },
+            queue in names(Role::Queue) => Queue(queue),
+            queue in names(Role::Queue) => Consumers { queue, after: None, limit },
+            queue in names(Role::Queue) => Peek { queue, after: Offset(0), limit: 1 },
+            (queue, id) in jobs => Job { queue, id },
+            => Schedules { after: None, limit },
+            schedule in schedules => Schedule(schedule.name.clone()),
+            => Scheduled { to: None, after: None, limit },
+            => Clients { after: None, limit },
+            client in names(Role::Client) => Inbox(client),
+            client in names(Role::Client) => Backlog { client, after: Offset(0), limit: 1 },
+            client in names(Role::Client) => Retained { client, after: Offset(0), limit },
+            of in subscribers => Subscriptions { of, after: None, limit },
+            => Presence { since: None },
+            => Sessions { after: None, limit },
+            => Topics { after: None, limit },
+            topic in topics() => Topic(topic),
+            topic in topics() => Subscribers { topic, after: None, limit },
+            topic in tenant.last_values.keys() => LastValue(topic.clone()),
+            => LastValues { branch: name(">"), recursive: true, after: None, limit },
+            topic in names(Role::Topic) => Read { topic, start: Start::Earliest, cursor: None, limit: 1 },
+            (topic, key) in names(Role::Topic).flat_map(|it| KEYS.map(|key| (it.clone(), key.to_owned()))) => LastWithKey { topic, key },
+            topic in names(Role::Topic) => Cursors { topic, after: None, limit },
+            (topic, name) in cursors => Cursor { topic, name },
+            query in overviews => Overview(query),
+            query in access => Access(query),
+            query in [UsageQuery::Namespace, UsageQuery::Accounts { after: None, limit }] => Usage(query),
+            => History { subject: Subject::Namespace, points: 1 },
+            => NamespaceStatus,
+            => Quotas,
+            => Totals,
+        }
+        all
     }
 
     /// Where a page starts. Most are first pages.

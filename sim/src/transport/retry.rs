@@ -1,0 +1,55 @@
+//! When and for how long a transport repeats a call, and what it reports when it gives up.
+
+use std::time::Duration;
+
+use restante_runtime::{self as runtime, Instant};
+
+use crate::history::Failure;
+use crate::plan::Plan;
+
+/// The longest pause before a retry. The first is a sixteenth of it.
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The attempts of one call.
+pub(super) struct Attempts {
+    deadline: Instant,
+    pause: Duration,
+    /// Whether an attempt without an answer may have taken effect.
+    pub is_uncertain: bool,
+}
+
+impl Attempts {
+    /// The attempts last longer than the liveness bound, plus the time that the call asks to `wait`.
+    pub fn new(plan: &Plan, wait: Duration) -> Self {
+        let deadline = runtime::now() + plan.liveness_bound() * 3 / 2 + wait;
+        Self { deadline, pause: RETRY_DELAY / 16, is_uncertain: false }
+    }
+
+    /// The time until the call is given up.
+    pub fn time_left(&self) -> Duration {
+        self.deadline.saturating_duration_since(runtime::now())
+    }
+
+    /// Records that an attempt got no answer, and pauses before the next.
+    ///
+    /// # Errors
+    /// The outcome of the call, once its time is up.
+    pub async fn retry(&mut self, may_have_effect: bool, reason: impl Into<String>) -> Result<(), Failure> {
+        self.is_uncertain |= may_have_effect;
+        if self.time_left().is_zero() {
+            return Err(self.doubt(Failure::Unavailable(reason.into())));
+        }
+        runtime::sleep(self.pause).await;
+        self.pause = RETRY_DELAY.min(2 * self.pause);
+        Ok(())
+    }
+
+    /// What to report for a failure that says nothing about earlier attempts.
+    pub fn doubt(&self, failure: Failure) -> Failure {
+        match failure {
+            Failure::Malformed(_) => failure,
+            _ if self.is_uncertain => Failure::Unknown(format!("an attempt may have taken effect before {failure}")),
+            _ => failure,
+        }
+    }
+}
