@@ -162,6 +162,17 @@ fn library_crates_use_the_runtime() {
     report("these bypass the runtime, so a simulation could not reproduce them", &problems);
 }
 
+/// `Sleep::reset` bypasses the runtime, so the timer would not follow a server's simulated clock.
+#[test]
+fn servers_do_not_reset_timers() {
+    let mut problems = Vec::new();
+    for source in ["broker", "http", "mqtt", "server"].iter().flat_map(|it| sources(&format!("crates/{it}/src"))) {
+        let resets = source.code().filter(|(_, line)| line.contains(".as_mut().reset("));
+        problems.extend(resets.map(|(number, _)| format!("{}:{number}", source.path)));
+    }
+    report("replace the timer with a new `restante_runtime::sleep_until`", &problems);
+}
+
 #[test]
 fn production_code_does_not_reference_the_simulator() {
     let problems: Vec<_> =

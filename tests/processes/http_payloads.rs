@@ -174,4 +174,6 @@ fn legacy_routes_take_any_name() {
         post(&api.0, "/check_and_move", &json!({ "client_id": id, "new_port": port }))
             .expect_message(200, "Port is working");
     }
+    // A client would retry a 503 for ever.
+    post(&api.0, "/register", &json!({ "client_id": "$auto-1", "port": port })).expect_status(400);
 }

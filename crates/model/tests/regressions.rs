@@ -12,7 +12,9 @@ use restante_proto::operation::Operation;
 use restante_proto::permission::Grants;
 use restante_proto::query::{Answer, Query};
 use restante_proto::queue::{Nack, QueueSetting, Settlement};
+use restante_proto::quota::ClusterQuota;
 use restante_proto::retention::Retention;
+use restante_proto::run::RunBuilder;
 use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source};
 use restante_proto::sharing::{Address, LastValue, SendOptions, Target, WhenFull};
 use restante_proto::{
@@ -251,4 +253,95 @@ fn receipt_that_an_unsubscribe_causes_is_not_a_copy() {
         Command::UpdateSession { request_id: 5, producer: session, change: SessionChange::Unsubscribe(source) },
     ]);
     assert_eq!((model.destinations[&session].messages.size(), model.sessions[&session].copies.len()), (1, 0));
+}
+
+/// A run of `count` empty publishes to `topic`.
+fn publishes(producer: Id, topic: &str, count: usize) -> Command<'_> {
+    let mut run = RunBuilder::new(usize::MAX);
+    (0..count).for_each(|_| assert!(run.try_push(Target::Topic(topic), None, 0)));
+    run.finish(producer, Sequence(1), Sequence(0))
+}
+
+/// Opens a persistent session, whose id and producer are those of its entry.
+fn open_session(request_id: u128, client: &str) -> Command<'_> {
+    let source = ConsumerSource::Session { is_clean: true, expiry_ms: None, will: None };
+    Attach::new(request_id, client, source, Transport::Push("a"), 5).at(Epoch(0))
+}
+
+fn subscribe_session(request_id: u128, producer: Id, options: u64, replay: Replay) -> Command<'static> {
+    let subscription =
+        SessionSubscription { includes_parent: false, when_full: WhenFull::Skip, is_at_most_once: false, options };
+    let change = SessionChange::Subscribe { source: Source::Topics(name("news")), subscription, replay };
+    Command::UpdateSession { request_id, producer, change }
+}
+
+#[test]
+fn retention_counts_the_excess_of_a_long_topic() {
+    let topic = "t".repeat(1000);
+    let retain = |max_bytes| Operation::SetRetention {
+        topic: Name::filter(&topic).unwrap(),
+        retention: Some(Retention { max_bytes, ..Retention::default() }),
+    };
+    let both = check(&[
+        retain(None).command(1),
+        samples::open_producer(2, "anonymous"),
+        publishes(Id::at(2, 0), &topic, 6),
+        retain(Some(4000)).command(3),
+    ]);
+    answer(&both, &Query::Topic(Name::filter(&topic).unwrap()));
+    assert_eq!(both.1.destinations.values().map(|it| it.messages.size()).sum::<usize>(), 3);
+}
+
+#[test]
+fn run_of_publishes_keeps_to_the_offline_quota_that_another_subscription_uses() {
+    let (level, limited, unlimited) = (FeatureLevel::SESSIONS, Id::at(3, 0), Id::at(4, 0));
+    let close = |request_id, producer| {
+        let change = SessionChange::Close { expiry_ms: None, publishes_will: false, delivered: Offset(0) };
+        Command::UpdateSession { request_id, producer, change }
+    };
+    let (_, model) = check(&[
+        Command::DeclareFeatureLevel { supported: level },
+        Command::RaiseFeatureLevel { level },
+        open_session(1, "bob"),
+        open_session(2, "eve"),
+        subscribe_session(3, limited, 0, Replay::Never),
+        samples::subscribe(4, "eve", "*", WhenFull::Skip),
+        close(5, limited),
+        close(6, unlimited),
+        samples::open_producer(7, "anonymous"),
+        Operation::UpdateQuotas(vec![ClusterQuota::OfflineBytes(3000)]).command(8),
+        publishes(Id::at(9, 0), "news", 6),
+    ]);
+    assert!((1..6).contains(&model.destinations[&limited].messages.size()));
+}
+
+#[test]
+fn forgotten_subscriptions_do_not_count_against_the_quota_of_a_replay() {
+    let (level, id) = (FeatureLevel::SESSIONS, Id::at(3, 0));
+    let replayed = |quota| {
+        let (to, options) =
+            (Target::Topic("news"), SendOptions { last_value: Some(LastValue::Set), ..SendOptions::default() });
+        let (_, model) = check(&[
+            Command::DeclareFeatureLevel { supported: level },
+            Command::RaiseFeatureLevel { level },
+            open_session(1, "bob"),
+            subscribe_session(2, id, 0, Replay::Never),
+            Command::SendWithOptions { producer: id, sequence: Sequence(1), confirmed: Sequence(0), to, options },
+            // The session remembers the first subscription until the message is acked.
+            subscribe_session(3, id, 1, Replay::Never),
+            Command::Ack {
+                registration: id,
+                epoch: Epoch(1),
+                up_to: Offset(1),
+                ranges: Vec::new(),
+                request_id: None,
+                name: None,
+            },
+            Operation::UpdateQuotas(vec![ClusterQuota::StorageBytes(Some(quota))]).command(4),
+            subscribe_session(5, id, 1, Replay::Always),
+        ]);
+        model.destinations[&id].messages.size()
+    };
+    let counts = Vec::from_iter((1000..8000).step_by(50).map(replayed));
+    assert!(counts.contains(&0) && counts.contains(&1), "the quotas must lie on both sides of the limit");
 }

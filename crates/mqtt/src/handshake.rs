@@ -14,6 +14,7 @@ use restante_proto::session::{ASSIGNED_PREFIX, SessionState, Will, is_assigned_n
 use restante_proto::sharing::{Address, Recipients};
 use restante_proto::{Epoch, ErrorCode, Name, frame};
 use restante_runtime as runtime;
+use restante_runtime::Probe;
 
 use crate::codec::{self, Encoder};
 use crate::failure::{Failure, reason_string};
@@ -127,6 +128,7 @@ pub(crate) async fn accept(
     loop {
         match open(broker, &hello, presented.clone(), &client, will.as_ref()).await {
             Err(Refused::Temporarily(reason)) if broker.is_outranked() => {
+                runtime::probe(Probe::MqttConnectTurnedAway);
                 return Err(Refused::Silently(reason.to_string()));
             }
             Err(Refused::Temporarily(reason)) => tracing::debug!(%client, %reason, "holding an MQTT CONNECT"),

@@ -57,6 +57,38 @@ probes! {
     NonVoterLearnedOfRemoval,
     /// Uncommitted entries were truncated.
     LogTruncated,
+    /// Recovery read a further piece of the tail of a WAL segment.
+    WalScanContinued,
+    /// The entries to apply were read in several pieces.
+    LogReadContinued,
+    /// Effects of an entry were routed before it had been applied in full.
+    EffectsRoutedInParts,
+    /// Records were written to a file before its last one was appended.
+    RecordsWrittenInParts,
+    /// A sorted file was written with several index blocks.
+    SortedIndexHasSeveralBlocks,
+    /// A sorted file was written with several filter pages.
+    SortedFilterHasSeveralPages,
+    /// A merge of sorted files needs a further step.
+    MergeContinued,
+    /// A merge kept a tombstone because of a level below its inputs.
+    TombstoneKeptForOlderLevel,
+    /// A rewrite of the catalog filled a transaction.
+    CatalogRewriteContinued,
+    /// A snapshot for a peer had a further chunk.
+    SnapshotContinued,
+    /// A backup had a further block of records.
+    BackupContinued,
+    /// The records of a snapshot were uploaded in several parts.
+    BackupSnapshotContinued,
+    /// The runs of one object were read under several holds of the state's lock.
+    TieredReadContinued,
+    /// A scan for an overview or for metrics needed a further step.
+    ScanContinued,
+    /// A response had only the first of the presence events after its cursor.
+    PresenceEventsPaged,
+    /// The journal of presence events was full, and dropped its oldest.
+    PresenceEventEvicted,
     /// Recovery removed a partially written WAL tail.
     TornTailTruncated,
     /// A WAL segment was created in the file of an obsolete one.
@@ -213,6 +245,56 @@ probes! {
     HttpBatchOutOfCapacity,
     /// The remainder of an HTTP batch was submitted again.
     HttpBatchRemainderResent,
+    /// A server without a cluster reached a peer at the address that the peer had announced.
+    AnnouncedAddressAnswered,
+    /// A peer's status had an address that the replicated state does not list.
+    MovedPeerReportedItself,
+    /// A referral had an address that the replicated state does not list.
+    MovedPeerReferred,
+    /// A heartbeat timed out, and its connection was kept for the next one.
+    CancelledHeartbeatKeptConnection,
+    /// A connection to a peer was dropped because an append got no reply.
+    AppendTimedOut,
+    /// openraft confirmed a read before a quorum had acked an append that was sent after it.
+    ReadAwaitedLaterAcks,
+    /// A follower could not open its connection for ReadIndex.
+    ReadIndexDialFailed,
+    /// A follower could not open the connection for a request to the leader.
+    LeaderRequestDialFailed,
+    /// Raft did not answer the controller in time, because it waits for the disk.
+    RaftBlocked,
+    /// A stopping server gave up waiting for Raft.
+    RaftShutdownTimedOut,
+    /// A voter that seemed caught up did not count for a quarantine, because it lacks entries.
+    QuarantineAwaitedCatchUp,
+    /// openraft cancelled a snapshot transfer, for example because its leader was deposed.
+    SnapshotCancelled,
+    /// The stream of a snapshot ended before its last frame.
+    SnapshotCutShort,
+    /// Neither a reply nor a keepalive followed a snapshot that was sent in full.
+    SnapshotReplyTimedOut,
+    /// A received snapshot ended at an entry that this server's log has.
+    SnapshotAlreadyInLog,
+    /// The clients of a server that is up, but does not serve, were reassigned.
+    ClientsReassignedFromUnservingServer,
+    /// A server that has not been added to the cluster sent a client elsewhere.
+    OutrankedOutsideCluster,
+    /// A CONNECT was not held, because its client is better off at another server.
+    MqttConnectTurnedAway,
+    /// Deliveries waited until a session's link had taken the earlier ones.
+    DeliveriesPaced,
+    /// A registration found its client, which was then deregistered before the lookup.
+    RegistrationRaced,
+    /// A server ended a queue's WebSocket whose attach had no answer yet.
+    QueueSocketAttachInterrupted,
+    /// A revocation interrupted the handshake of a stream that attaches a consumer.
+    AttachingHandshakeRevoked,
+    /// The consumer of a reply inbox failed after its request was stored.
+    ReplyWaitFailed,
+    /// A server that cannot serve had no cursor for a new watcher of presence.
+    PresenceCursorUnavailable,
+    /// A watcher's listing of all clients was continued after a cancellation.
+    PresenceListingResumed,
     /// The leader uploaded messages of a retained topic.
     MessagesUploaded,
     /// A read was answered from the object store.

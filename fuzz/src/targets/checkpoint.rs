@@ -114,6 +114,8 @@ pub fn open(disk: &FaultDisk) -> Result<Checkpoint, StorageError> {
         segment_bytes: 600,
         compaction_step_bytes: 250,
         block_bytes: 64,
+        filter_page_bytes: 512,
+        batch_bytes: 1 << 20,
         sorted_file_bytes: 400,
         open_files: 2,
     };

@@ -140,7 +140,7 @@ pub(super) fn has_invalid_arguments(audit: &Audit<'_>, record: &Record<'_>) -> b
             let (producer, sequence, confirmed) = (Id(0), Sequence(1), Sequence(0));
             let send =
                 Command::SendWithOptions { producer, sequence, confirmed, to: to.target(), options: message.options };
-            message.payload.len() > crate::plan::PAYLOAD_BYTES_MAX
+            message.payload.len() as u64 > audit.plan.mix.max_payload
                 || encode_content(&message.headers, &Bytes::new()).len() > limits::HEADERS_BYTES_MAX
                 || audit.state(0).dry_run(&Actor::default(), &frame::encode(&send)).is_none()
         }),
@@ -148,8 +148,8 @@ pub(super) fn has_invalid_arguments(audit: &Audit<'_>, record: &Record<'_>) -> b
 }
 
 /// Whether the call of `record` sends a payload that exceeds the servers' limit.
-pub(super) fn is_too_large(record: &Record<'_>) -> bool {
-    outgoing(record).iter().any(|(_, message)| message.payload.len() > crate::plan::PAYLOAD_BYTES_MAX)
+pub(super) fn is_too_large(audit: &Audit<'_>, record: &Record<'_>) -> bool {
+    outgoing(record).iter().any(|(_, message)| message.payload.len() as u64 > audit.plan.mix.max_payload)
 }
 
 /// The errors that tell a consumer that its source was deleted.

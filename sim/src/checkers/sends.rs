@@ -267,6 +267,7 @@ fn check_outcome(audit: &Audit<'_>, asked: &Asked<'_, '_>, sends: &[Sent<'_>]) -
     let Some(Ok(reply)) = record.outcome else { return Ok(()) };
     let own = Vec::from_iter(sends.iter().filter(|sent| record.spans(sent.logged) && asked.is(audit, sent)));
     let accepted = own.iter().find(|sent| !matches!(sent.ack.outcome, SendOutcome::Rejected(_)));
+    let too_large = restante_proto::PayloadTooLarge { limit: audit.plan.mix.max_payload as u32 };
     let is_right = match (reply, asked.outcome()) {
         (_, Some(Err(failure))) => return failures::check(audit, record, failure, record.end),
         (_, Some(Ok(outcome))) if own.iter().any(|sent| outcome.matches(&sent.ack) && !is_denial(sent.ack.outcome)) => {
@@ -282,9 +283,9 @@ fn check_outcome(audit: &Audit<'_>, asked: &Asked<'_, '_>, sends: &[Sent<'_>]) -
             });
         }
         (_, Some(Ok(outcome)))
-            if outcome.outcome().matches(&SendOutcome::Rejected(SendRejection::PayloadTooLarge(TOO_LARGE))) =>
+            if outcome.outcome().matches(&SendOutcome::Rejected(SendRejection::PayloadTooLarge(too_large))) =>
         {
-            super::failures::is_too_large(record)
+            super::failures::is_too_large(audit, record)
         }
         (Reply::Replied(reply), _) if let Some(sent) = accepted => {
             return check_reply(audit, asked, sent, reply.as_ref());
@@ -316,10 +317,6 @@ fn check_outcome(audit: &Audit<'_>, asked: &Asked<'_, '_>, sends: &[Sent<'_>]) -
             .answers("no outcome", reply.to_string()),
     })
 }
-
-/// How the simulated servers reject a payload.
-const TOO_LARGE: restante_proto::PayloadTooLarge =
-    restante_proto::PayloadTooLarge { limit: crate::plan::PAYLOAD_BYTES_MAX as u32 };
 
 /// Whether a server has rejected a send before the log.
 fn is_denial(outcome: SendOutcome) -> bool {

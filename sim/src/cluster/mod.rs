@@ -249,7 +249,7 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
     settings.zone = plan.zone_of(name).map(|zone| Name::server(&zone)).transpose().map_err(bad)?;
     settings.max_voters = Some(plan.voters);
     settings.voter_timeout = Duration::from_millis(plan.mix.voter_timeout_ms);
-    settings.max_payload = crate::plan::PAYLOAD_BYTES_MAX;
+    settings.max_payload = plan.mix.max_payload as usize;
     settings.segment_bytes = plan.segment_bytes;
     settings.checkpoint_interval_bytes = plan.segment_bytes * 2;
     settings.log_entries_kept = plan.retain_entries;
@@ -271,12 +271,15 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
         settings.checkpoint.open_files = 2;
         // A block holds a few records, and a merge takes several steps.
         (settings.checkpoint.block_bytes, settings.checkpoint.sorted_file_bytes) = plan.sorted_sizes();
+        (settings.checkpoint.filter_page_bytes, settings.checkpoint.batch_bytes) = (32, plan.sorted_sizes().0 * 8);
     }
     settings.max_pending_bytes = usize::try_from(plan.mix.max_pending_bytes).unwrap_or(usize::MAX);
     settings.batch_commands = usize::try_from(plan.mix.max_batch).unwrap_or(usize::MAX);
     settings.quotas = plan.quotas();
     settings.connections = usize::try_from(plan.mix.max_connections).unwrap_or(usize::MAX);
     settings.snapshot_chunk_bytes = usize::try_from(plan.mix.snapshot_chunk).unwrap_or(usize::MAX);
+    // Each block of a backup takes a round trip, so a backup must have only a few.
+    settings.backup_chunk_bytes = plan.mix.snapshot_chunk.max(16 * plan.payload.end()).clamp(2048, 256 << 10) as usize;
     settings.batch_limits = BatchLimits::capped_at(usize::try_from(plan.mix.read_batch_bytes).unwrap_or(usize::MAX));
     if plan.mix.slow_clients > 0 {
         settings.batch_limits.pools = PoolSizes::capped_at(workload::POOL_BYTES);

@@ -108,7 +108,8 @@ impl runtime::Runtime for OfflineRuntime {
         });
     }
 
-    fn probe(&self, _: Probe) {
-        ambush::on_probe();
+    fn probe(&self, probe: Probe) {
+        // Every recovery begins with a scan, which would use up the ambush.
+        (probe != Probe::WalScanContinued).then(ambush::on_probe);
     }
 }

@@ -7,7 +7,7 @@ use restante_client::ClientSettings;
 use restante_proto::Name;
 use restante_runtime::UNSENT_BYTES_MAX;
 
-use super::{DiskFault, Fault, Millis, NetworkFault, PAYLOAD_BYTES_MAX, Plan, Rate};
+use super::{DiskFault, Fault, Millis, NetworkFault, Plan, Rate};
 
 /// One-way trips of a commit through a follower: forward, append, reply and commit notice.
 const TRIPS_PER_COMMIT: u32 = 4;
@@ -118,7 +118,7 @@ impl Plan {
     /// forwarded in full before it is replicated.
     fn bytes_of(&self, messages: u64) -> u64 {
         let large = (messages * self.mix.large_payloads).div_ceil(1000);
-        messages * (*self.payload.end()).min(PAYLOAD_BYTES_MAX as u64) + 2 * large * PAYLOAD_BYTES_MAX as u64
+        messages * (*self.payload.end()).min(self.mix.max_payload) + 2 * large * self.mix.max_payload
     }
 
     /// The time to send `bytes` at `bandwidth` bytes per second, and one socket buffer per trip.

@@ -41,6 +41,8 @@ mix! {
     odd_settings = 0, 0..=100;
     /// Sends per thousand with a payload near the maximum size.
     large_payloads = 0, 0..=1000;
+    /// The payload limit of the servers, in bytes. The default already exceeds their batches and most of their segments.
+    max_payload = 1 << 20, 1 << 20..=limits::PAYLOAD_BYTES_MAX as u64;
     /// Maximum backlog of an inbox, in messages.
     inbox_messages = limits::INBOX_MESSAGES_DEFAULT, 1..=u64::MAX;
     /// Maximum backlog of an inbox, in bytes.

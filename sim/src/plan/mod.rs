@@ -52,9 +52,6 @@ pub use self::parse::ParsePlanError;
 /// True UTC at the start of every run, in Unix milliseconds: 2026-01-01T00:00:00Z.
 pub const EPOCH_MS: u64 = 1_767_225_600_000;
 
-/// The payload limit of the simulated servers, in bytes. It already exceeds their batches and most of their segments.
-pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
-
 /// A simulated duration in milliseconds, the resolution of turmoil's timers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Millis(pub u64);

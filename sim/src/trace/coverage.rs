@@ -2,10 +2,10 @@
 //!
 //! A passing suite says nothing about code that it never ran. Every run counts the [`PROBES`] that its events match,
 //! without affecting the trace hash. `search` reports the counts, and the fixed-seed suite fails if it misses a required
-//! probe. Rare probes have plans in `sim/coverage/` that must reach them.
+//! probe. Rare probes have saved plans that must reach them.
 //!
-//! To add a probe, add a line to [`PROBES`]. If no existing event reveals the situation, call `restante_runtime::probe`
-//! in the product code and list it with [`explicit`].
+//! To add a probe, call `restante_runtime::probe` in the product code. Add it to `LISTED` if the fixed seeds must reach it.
+//! If an existing event reveals the situation, a line in `LISTED` is enough.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -56,8 +56,13 @@ impl Probe {
     }
 }
 
-/// All coverage probes.
-pub const PROBES: &[Probe] = &[
+/// All coverage probes. A probe of the product that is not in `LISTED` is rare.
+pub static PROBES: LazyLock<Vec<Probe>> = LazyLock::new(|| {
+    let unlisted = Explicit::ALL.iter().filter(|probe| LISTED.iter().all(|listed| listed.name != probe.name()));
+    LISTED.iter().copied().chain(unlisted.map(|probe| explicit(*probe).rare())).collect()
+});
+
+const LISTED: &[Probe] = &[
     // Bootstrap, joins and elections.
     explicit(Explicit::ClusterBootstrapped),
     explicit(Explicit::ClusterRestored).rare(),
@@ -105,6 +110,22 @@ pub const PROBES: &[Probe] = &[
     explicit(Explicit::PayloadsLoaded),
     explicit(Explicit::LoadedPayloadObsolete).rare(),
     explicit(Explicit::PayloadReadFailed).rare(),
+    // Several pages, blocks, parts or levels.
+    explicit(Explicit::WalScanContinued),
+    explicit(Explicit::LogReadContinued),
+    explicit(Explicit::EffectsRoutedInParts),
+    explicit(Explicit::RecordsWrittenInParts),
+    explicit(Explicit::SortedIndexHasSeveralBlocks),
+    explicit(Explicit::SortedFilterHasSeveralPages),
+    explicit(Explicit::MergeContinued),
+    explicit(Explicit::TombstoneKeptForOlderLevel),
+    explicit(Explicit::CatalogRewriteContinued),
+    explicit(Explicit::SnapshotContinued),
+    explicit(Explicit::BackupContinued),
+    explicit(Explicit::BackupSnapshotContinued),
+    explicit(Explicit::TieredReadContinued),
+    explicit(Explicit::ScanContinued),
+    explicit(Explicit::PresenceEventEvicted),
     // Disks.
     explicit(Explicit::WalWriteFailed).rare(),
     explicit(Explicit::DiskFull).rare(),
@@ -284,13 +305,6 @@ mod tests {
         assert_eq!(both.hits("DuplicateBatchApplied"), 4);
         assert!(!both.missed().contains(&"DuplicateBatchApplied"));
         assert!(both.missed().contains(&"SnapshotSent"));
-    }
-
-    #[test]
-    fn every_probe_of_the_product_is_listed() {
-        for explicit in Explicit::ALL {
-            assert!(PROBES.iter().any(|probe| probe.name == explicit.name()), "{explicit:?} is missing from PROBES");
-        }
     }
 
     #[test]

@@ -96,12 +96,25 @@ fn coverage_plans_hit_their_probes() {
     check_plans_in("coverage");
 }
 
+/// A plan that shows neither may have stopped reaching its fault without anyone noticing.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "patches are read from the real file system")]
+fn every_regression_plan_has_a_probe_or_an_injected_bug() {
+    let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("injected-bugs").read_dir().expect("the patches");
+    let patches: String = files.flatten().flat_map(|file| std::fs::read_to_string(file.path())).collect();
+    let named = Vec::from_iter(patches.lines().filter_map(|line| line.strip_prefix("Plan: sim/")));
+    for SavedPlan { path, reaches, .. } in plans_in("regressions") {
+        let has_bug = named.iter().any(|plan| path.ends_with(plan));
+        assert!(has_bug || !reaches.is_empty(), "{} needs a `# Reaches:` line or an injected bug", path.display());
+    }
+}
+
 #[test]
 fn every_rare_probe_has_a_plan() {
     let plans = ["coverage", "regressions"].into_iter().flat_map(plans_in);
     let mut named: BTreeSet<String> = plans.flat_map(|saved| saved.reaches).collect();
     named.extend(UNREACHABLE_PROBES.iter().map(|(probe, _)| (*probe).to_owned()));
-    for probe in PROBES {
+    for probe in PROBES.iter() {
         let is_named = named.remove(probe.name);
         assert!(is_named || probe.required, "{} needs a plan or an entry in UNREACHABLE_PROBES", probe.name);
     }

@@ -5,6 +5,8 @@ use restante_proto::internal::{ANONYMOUS, is_reply_name};
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::peer::LeaderRequest;
 use restante_proto::{ErrorCode, Name, RegistrationId, ServerAddress};
+use restante_runtime as runtime;
+use restante_runtime::Probe;
 use restante_state::RegistrationView;
 
 use crate::api::access::Request;
@@ -58,7 +60,7 @@ impl Session {
             }
             match self.client(name).await {
                 // The client was deregistered in between.
-                Err(RequestError::Rejected(ErrorCode::NotRegistered)) => {}
+                Err(RequestError::Rejected(ErrorCode::NotRegistered)) => runtime::probe(Probe::RegistrationRaced),
                 client => return Ok((client.map_err(RequestError::after_partial_success)?, false)),
             }
         }

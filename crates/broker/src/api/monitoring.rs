@@ -24,7 +24,11 @@ impl Broker {
         // may never be added to it.
         let is_outside = || {
             let age = restante_runtime::now().saturating_duration_since(process.started_at);
-            process.bootstrapper.state().is_some() && age > process.settings.election_timeout.1
+            let is_outside = process.bootstrapper.state().is_some() && age > process.settings.election_timeout.1;
+            if is_outside {
+                restante_runtime::probe(restante_runtime::Probe::OutrankedOutsideCluster);
+            }
+            is_outside
         };
         process.node().map_or_else(is_outside, |node| node.replica.verdict().is_outranked)
     }

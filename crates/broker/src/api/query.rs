@@ -16,7 +16,7 @@ use restante_proto::query::{Answer, Query, Stats};
 use restante_proto::retention::Start;
 use restante_proto::{ErrorCode, MessageId, RequestId, Time, Timestamp, limits};
 use restante_runtime as runtime;
-use restante_runtime::{BoxFuture, Instant};
+use restante_runtime::{BoxFuture, Instant, Probe};
 use restante_state::{PendingRun, Response, StateMachine};
 
 use crate::api::access::Request;
@@ -159,6 +159,7 @@ impl Session {
             // A server that cannot serve repeats the cursor that it was given, and so has none for a new watcher.
             if since.is_none() && changes.events.is_some() {
                 self.grants()?;
+                runtime::probe(Probe::PresenceCursorUnavailable);
                 return Err(RequestError::Unavailable(ErrorCode::NoLeader));
             }
             let answer = Answer::Presence(changes);

@@ -150,8 +150,9 @@ impl Export {
             return Ok(());
         }
         let (reader, checkpoint, after) = (self.reader.clone(), self.checkpoint.clone(), self.after.take());
+        let chunk_bytes = replica.settings.backup_chunk_bytes;
         let chunk = runtime::blocking(move || {
-            let chunk = reader.chunk(after.as_deref(), limits::BACKUP_CHUNK_BYTES)?;
+            let chunk = reader.chunk(after.as_deref(), chunk_bytes)?;
             Ok((chunk, checkpoint.bytes_on_disk()?))
         });
         let (chunk, size) = chunk.await.map_err(|error| read_failed(replica, error))?;
@@ -170,6 +171,9 @@ impl Export {
             return Err(aborted(reason));
         }
         self.ready = encoder.chunk(&chunk);
+        if !chunk.end {
+            runtime::probe(Probe::BackupContinued);
+        }
         self.complete = chunk.end;
         self.after = chunk.last_key;
         Ok(())

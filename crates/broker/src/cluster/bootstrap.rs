@@ -136,9 +136,12 @@ pub(crate) async fn find_identity(
             server.known_servers.lock().iter().filter(|known| !others.contains(known)).cloned().collect();
         others.extend(known);
         let probe = Bootstrap::Probe { disk, servers: servers.clone(), is_secured: server.settings.auth.is_some() };
-        let probe = &probe;
+        let (probe, servers) = (&probe, &servers);
         let probes = others.iter().enumerate().map(|(at, other)| async move {
             let answer = call_peer(&server.host, name, other, probe, server.settings.request_timeout()).await;
+            if at < configured && answer.is_ok() && !servers.contains(other) {
+                runtime::probe(Probe::AnnouncedAddressAnswered);
+            }
             let counts = at < configured || matches!(answer, Ok(BootstrapReply::Member { .. }));
             counts.then_some((other, answer))
         });
@@ -148,7 +151,7 @@ pub(crate) async fn find_identity(
             return Err(ServerError::AuthenticationRequired { peer: other.name.to_string() });
         }
         let mut problems = Vec::new();
-        let decided = decide(name, &me, &servers, &answers, rounds, &mut problems);
+        let decided = decide(name, &me, servers, &answers, rounds, &mut problems);
         if !matches!(decided, Decision::Bootstrap(_)) {
             unused_since = None;
         }
@@ -526,6 +529,19 @@ mod tests {
         );
         assert_eq!(decide(vec![empty(8), empty(10)]), Decision::Wait, "c may have lost a disk that adopted the record");
         assert_eq!(decide(vec![empty(8), Err(io::ErrorKind::ConnectionRefused.into())]), Decision::Wait);
+    }
+
+    #[test]
+    fn half_of_the_original_disks_prove_that_a_record_was_never_adopted() {
+        let disks: Vec<_> = ["a", "b", "c", "d", "e"].map(|it| Name::new(it).unwrap()).into_iter().zip(1..).collect();
+        let member = |(name, disk): &(Name, RequestId)| {
+            let server = ServerAddress { name: name.clone(), address: String::new() };
+            BootstrapMember { server, replica_id: 1, disk: *disk }
+        };
+        let members = disks.iter().map(member).collect();
+        let record = BootstrapRecord { members, settings: Default::default(), created_at: Default::default() };
+        assert!(was_never_adopted(&record, &disks[0].0, &disks[2..]));
+        assert!(!was_never_adopted(&record, &disks[0].0, &disks[3..]));
     }
 
     #[test]

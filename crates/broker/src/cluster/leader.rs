@@ -8,6 +8,7 @@ use restante_proto::health::Impairment;
 use restante_proto::peer::{LeaderRequest, Purpose};
 use restante_proto::{ErrorCode, Name, ReplicaId, peer};
 use restante_runtime as runtime;
+use restante_runtime::Probe;
 
 use crate::cluster::reassignment::is_down;
 use crate::controller::{ACK_LAG_ENTRIES, STATUS_INTERVAL, Verdict};
@@ -33,7 +34,9 @@ pub(crate) async fn ask_leader(replica: &Replica, request: LeaderRequest) -> Res
     let call = async {
         let mut link = tokio::select! {
             biased;
-            link = replica.addresses.dial(&*replica.host.network, &member, &hello) => link.ok()?,
+            link = replica.addresses.dial(&*replica.host.network, &member, &hello) => {
+                link.inspect_err(|_| runtime::probe(Probe::LeaderRequestDialFailed)).ok()?
+            }
             _ = watch.changed() => return None,
         };
         link.request::<_, peer::LeaderReply>(peer::LEADER_REQUEST, &request, peer::LEADER_REPLY).await.ok()
@@ -99,7 +102,11 @@ async fn check_quarantine(replica: &Replica, server: &Name) -> Result<(), ErrorC
     // The verdict also calls a follower caught up that has missed a short outage, however much was committed in it.
     let has_log = |id: &ReplicaId| {
         let acked = metrics.replication.as_ref().and_then(|it| *it.get(id)?).map_or(0, |it| it.index);
-        *id == replica.me.replica_id || acked + ACK_LAG_ENTRIES >= metrics.last_log_index.unwrap_or(0)
+        let has_log = *id == replica.me.replica_id || acked + ACK_LAG_ENTRIES >= metrics.last_log_index.unwrap_or(0);
+        if !has_log {
+            runtime::probe(Probe::QuarantineAwaitedCatchUp);
+        }
+        has_log
     };
     let others = replica.caught_up_voters_except(server).into_iter().filter_map(|row| row.replica_id).filter(has_log);
     let answers = futures::future::join_all(others.map(|id| is_available(replica, id))).await;

@@ -50,6 +50,11 @@ pub(crate) async fn reassign_clients(replica: Arc<Replica>, registry: Arc<Sessio
                 false => (Probe::ClientsReassignedFromDownServer, "it is down or out of service"),
             };
             runtime::probe(probe);
+            if !up.contains(server)
+                && servers_without(&replica, |peer| peer.is_down).is_some_and(|it| it.contains(server))
+            {
+                runtime::probe(Probe::ClientsReassignedFromUnservingServer);
+            }
             if logged.insert(server.clone()) {
                 let message = format!("the clients of {server} were reassigned to other servers: {cause}");
                 replica.record(Severity::Info, "clients_reassigned", server, message);

@@ -22,8 +22,18 @@ pub struct BatchLimits {
     pub frame_bytes: usize,
     /// Maximum content bytes per response, unless it holds a single message.
     pub response_bytes: usize,
-    /// Maximum clients, topics or subscribers per response.
+    /// Maximum clients, topics or subscribers per response, and the soft limit on its presence events.
     pub response_rows: usize,
+    /// Queues, topics or clients that an overview or a scrape examines under one hold of the state's lock.
+    pub scanned_rows: usize,
+    /// Runs that are read for an object under one hold of the state's lock.
+    pub tiered_runs: usize,
+    /// Effects of an entry that are held before they are routed. A fan-out has one for each recipient.
+    pub routed_effects: usize,
+    /// Recent presence events that are buffered for watchers.
+    pub presence_events: usize,
+    /// Entries are read for replication and for apply in pieces of this many bytes, or of one larger entry.
+    pub log_read_bytes: u64,
     /// Bytes read per scrub step.
     pub scrub_bytes: u64,
     /// Producers kept open for senders that do not manage their own. More are opened only while all are busy.
@@ -72,6 +82,11 @@ impl Default for BatchLimits {
             frame_bytes: 256 << 10,
             response_bytes: limits::HTTP_INBOX_BYTES_MAX,
             response_rows: 1000,
+            scanned_rows: 2048,
+            tiered_runs: 256,
+            routed_effects: 4096,
+            presence_events: limits::PRESENCE_EVENTS_MAX,
+            log_read_bytes: limits::BATCH_BYTES_MAX as u64,
             scrub_bytes: 256 << 10,
             pooled_producers: limits::HTTP_PRODUCERS_MAX,
             presence_batching_sessions: 1000,
@@ -90,6 +105,11 @@ impl BatchLimits {
             frame_bytes: defaults.frame_bytes.min(bytes),
             response_bytes: defaults.response_bytes.min(bytes),
             response_rows: defaults.response_rows.min(count),
+            scanned_rows: defaults.scanned_rows.min(count),
+            tiered_runs: defaults.tiered_runs.min(count),
+            routed_effects: defaults.routed_effects.min(count),
+            presence_events: defaults.presence_events.min(4 * count),
+            log_read_bytes: defaults.log_read_bytes.min(bytes as u64),
             scrub_bytes: defaults.scrub_bytes.min((bytes as u64).max(SCRUB_BYTES_MIN)),
             // There are fewer senders than messages.
             pooled_producers: defaults.pooled_producers.min((count / 16).max(1)),

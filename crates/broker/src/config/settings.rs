@@ -99,6 +99,8 @@ pub struct Settings {
     pub log_entries_kept: u64,
     /// Size of a snapshot chunk sent to a peer, in bytes.
     pub snapshot_chunk_bytes: usize,
+    /// Target size of a block of a backup, in bytes.
+    pub backup_chunk_bytes: usize,
     /// Internal batch and buffer sizes.
     pub batch_limits: BatchLimits,
     /// Size of a WAL segment, in bytes.
@@ -238,6 +240,7 @@ impl Settings {
             log_bytes_kept: limits::SEGMENT_BYTES_DEFAULT / 2,
             log_entries_kept: u64::MAX,
             snapshot_chunk_bytes: limits::SNAPSHOT_CHUNK_BYTES,
+            backup_chunk_bytes: limits::BACKUP_CHUNK_BYTES,
             batch_limits: BatchLimits::default(),
             segment_bytes: limits::SEGMENT_BYTES_DEFAULT,
             run_cache_bytes: 0,

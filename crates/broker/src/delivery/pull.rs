@@ -5,6 +5,8 @@ use std::io;
 use restante_proto::client::Reply;
 use restante_proto::consumer::Link;
 use restante_proto::{Id, Offset, Tag, Time};
+use restante_runtime as runtime;
+use restante_runtime::Probe;
 use restante_state::{PendingRun, StateMachine};
 
 use crate::delivery::contents::{count_messages, into_contents, stored};
@@ -131,6 +133,9 @@ fn next_frame(source: &Source<'_>, registry: &mut RegistryState, key: Id, stats:
     let is_full = room == 0 || outbox.bytes() > sizes.outbox_bytes || outbox.fetches >= FETCHES_PER_SESSION;
     // Skip this check when holding a permit, or the consumer would have to wait for a new one.
     if is_full && permit.is_none() {
+        if room == 0 {
+            runtime::probe(Probe::DeliveriesPaced);
+        }
         return Some(Step::OutboxFull);
     }
     let max_bytes = sizes.frame_bytes.min(room).max(1);

@@ -273,9 +273,11 @@ fn receive(replica: &Replica, frame: StatusFrame) {
     if peer.status.as_ref().is_none_or(|known| known.condition != status.condition) {
         replica.signals.changed.notify_one();
     }
-    let own = (!has_successor).then_some(&server);
-    own.into_iter()
-        .chain(referral.iter().filter(|it| is_address(&it.address)))
-        .for_each(|server| replica.addresses.set_reported(server));
+    if !has_successor && replica.addresses.set_reported(&server) {
+        runtime::probe(Probe::MovedPeerReportedItself);
+    }
+    if referral.is_some_and(|it| is_address(&it.address) && replica.addresses.set_reported(&it)) {
+        runtime::probe(Probe::MovedPeerReferred);
+    }
     (peer.server, peer.status, peer.version) = (Some(server), Some(Arc::new(status)), (boot, sequence));
 }

@@ -78,7 +78,10 @@ async fn control(
                 reading.set(read_raft(replica));
                 observe(replica, raft?, false, &view.impairments)
             }
-            Err(_) => observe(replica, view.raft, true, &view.impairments),
+            Err(_) => {
+                runtime::probe(Probe::RaftBlocked);
+                observe(replica, view.raft, true, &view.impairments)
+            }
         };
     }
 }

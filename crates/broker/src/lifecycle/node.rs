@@ -107,7 +107,8 @@ impl Node {
         let listener = EffectRouter::new(origin, registry.clone(), clock.clone(), metrics.clone());
         let state =
             StateStore::open(checkpoint, state_machine, disk.clone(), Arc::new(listener), settings.unflushed_bytes)?
-                .with_unflushed_max(settings.unflushed_bytes_max());
+                .with_unflushed_max(settings.unflushed_bytes_max())
+                .with_routed_effects(settings.batch_limits.routed_effects);
         state.halt_if_diverged();
         let index = state.applied().0.map_or(0, |id| id.index);
         runtime::observe(|| Event::StateLoaded { index });
@@ -130,7 +131,8 @@ impl Node {
         let NetworkFactory { addresses, signals, overdue_purge_index, .. } = network.clone();
         let config = raft::config(settings.election_timeout)
             .map_err(|e| StartError::Other(io::Error::new(io::ErrorKind::InvalidInput, e).into()))?;
-        let mut store = LogStore::new(log.clone(), storage_failure.clone())?;
+        let mut store =
+            LogStore::new(log.clone(), storage_failure.clone())?.with_read_bytes(settings.batch_limits.log_read_bytes);
         let state_machine = StateMachineHandle(state.clone());
         let raft = match store.replay_committed(&state).await {
             Ok(()) => {

@@ -5,13 +5,15 @@ use std::ops::Bound;
 use restante_proto::overview::Listing;
 use restante_proto::permission::Grants;
 use restante_proto::{Name, Time};
+use restante_runtime as runtime;
+use restante_runtime::Probe;
 use restante_state::Summary;
 
 use crate::delivery::failure::ReadFailure;
 use crate::replica::Replica;
 
-/// Number of items that are examined under one hold of the lock, which takes well under a millisecond.
-const SCANNED_PER_STEP: usize = 2048;
+/// A scan lets other tasks run after this many items, which take well under a millisecond. By default that is one step.
+const SCANNED_PER_YIELD: usize = 2048;
 /// Number of items whose age may be read from the checkpoint under one hold of the lock.
 pub(crate) const READ_PER_STEP: usize = 16;
 
@@ -24,13 +26,19 @@ pub(crate) async fn scan_all(
     visit: &mut (dyn FnMut(Summary<'_>) + Send),
 ) -> Result<(), ReadFailure> {
     let mut after: Option<Name> = None;
+    let (rows, mut scanned) = (replica.settings.batch_limits.scanned_rows, 0);
     loop {
         let from = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-        after = scan_step(replica, grants, listing, from, SCANNED_PER_STEP, now, visit)?;
+        after = scan_step(replica, grants, listing, from, rows, now, visit)?;
         if after.is_none() {
             return Ok(());
         }
-        tokio::task::yield_now().await;
+        runtime::probe(Probe::ScanContinued);
+        scanned += rows;
+        if scanned >= SCANNED_PER_YIELD {
+            scanned = 0;
+            tokio::task::yield_now().await;
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use restante_object_format::{
 };
 use restante_proto::Timestamp;
 use restante_runtime as runtime;
+use restante_runtime::Probe;
 use restante_state::StateMachine;
 
 use super::work::Term;
@@ -114,6 +115,10 @@ impl Snapshots {
             }
             store.create(PartName { snapshot, part: parts }, part).await?;
             parts += 1;
+            // The second part may hold nothing but the trailer.
+            if parts > 2 {
+                runtime::probe(Probe::BackupSnapshotContinued);
+            }
             if is_complete {
                 break (snapshot, utc);
             }

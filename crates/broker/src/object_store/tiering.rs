@@ -27,8 +27,6 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const UPLOADS_MAX: usize = 4;
 /// Maximum number of runs in one object, counting each message with a key as one. Applying its entry removes them all.
 const OBJECT_WORK_MAX: usize = 4096;
-/// Number of runs that are read while the state is locked.
-const RUNS_PER_LOCK: usize = 256;
 
 /// Keeps the topics within their limit on disk. Never returns.
 pub(super) async fn run(term: &Term<'_>, registry: &SessionRegistry, loader: &Arc<ContentLoader>) {
@@ -89,6 +87,9 @@ async fn read_runs(term: &Term<'_>, topic: &mut TopicStorage) -> Result<Vec<Pend
         if read.is_empty() {
             break;
         }
+        if !runs.is_empty() {
+            runtime::probe(Probe::TieredReadContinued);
+        }
         for run in read {
             let count = run.deliveries.count();
             let bytes = run.deliveries.content_bytes() + count as u64 * MESSAGE_OVERHEAD_BYTES;
@@ -108,7 +109,7 @@ async fn read_runs(term: &Term<'_>, topic: &mut TopicStorage) -> Result<Vec<Pend
 
 fn local_runs(term: &Term<'_>, log: Id, after: Offset, max_bytes: u64) -> std::io::Result<(Vec<PendingRun>, bool)> {
     let state = term.replica.store.state_machine.lock();
-    Ok((state.local_runs(log, after, RUNS_PER_LOCK, max_bytes)?, state.has_keys(log)))
+    Ok((state.local_runs(log, after, term.replica.settings.batch_limits.tiered_runs, max_bytes)?, state.has_keys(log)))
 }
 
 /// Loads and uploads the messages of one object. Returns `None` if one of them was removed meanwhile.

@@ -67,9 +67,14 @@ impl AddressBook {
         self.set(server, |known| &mut known.listed);
     }
 
-    /// Records the address in a status or a referral.
-    pub fn set_reported(&self, server: &ServerAddress) {
+    /// Records the address in a status or a referral. Returns whether it reveals a move that the replicated state lacks.
+    pub fn set_reported(&self, server: &ServerAddress) -> bool {
+        let has_moved = self.known.lock().get(&server.name).is_some_and(|known| {
+            let listed = known.listed.as_ref().or(known.configured.as_ref());
+            known.reported.as_ref() != Some(&server.address) && listed.is_some_and(|it| *it != server.address)
+        });
         self.set(server, |known| &mut known.reported);
+        has_moved
     }
 
     fn set(&self, server: &ServerAddress, candidate: fn(&mut Candidates) -> &mut Option<String>) {

@@ -339,6 +339,17 @@ mod tests {
         assert!(store.stored() == 4 && !store.is_waiting_for_space());
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn space_that_is_freed_as_a_snapshot_fails_ends_the_backoff() {
+        let (disk, store) = store_on_full_disk(u64::MAX).await;
+        let free_at_start = store.wait_for_space().await.unwrap();
+        store.give_up_receiving(free_at_start).await;
+        assert!(store.wait_for_space().await.is_err());
+        disk.faults(|faults| faults.capacity = Some(1 << 30));
+        store.give_up_receiving(free_at_start).await;
+        assert!(store.wait_for_space().await.is_ok());
+    }
+
     #[tokio::test]
     async fn checkpoint_is_postponed_until_the_disk_has_space() {
         TestRuntime::install(1);

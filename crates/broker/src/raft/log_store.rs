@@ -14,28 +14,22 @@ use super::failure::StorageFailure;
 use super::messages;
 use super::state_machine::{StateMachineHandle, StateStore};
 use super::types::{Entry, LogId, TypeConfig, Vote};
+use crate::config::batch_limits::BatchLimits;
 use restante_proto::frame::encode;
-use restante_proto::limits;
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 use restante_runtime::event::{self, EntryRun, Event};
 use restante_storage::{MetaKey, Wal};
 
-/// Entries are read for replication and for apply in pieces of this many bytes, or of one larger entry.
-const READ_BYTES: u64 = limits::BATCH_BYTES_MAX as u64;
-
 /// Implements openraft's log storage over the WAL. Clones share the same WAL.
+#[derive(Clone)]
 pub struct LogStore {
     log: Wal,
     /// Cached because replication checks the vote before and after every read.
     vote: Arc<Mutex<Option<Vote>>>,
     failure: StorageFailure,
-}
-
-impl Clone for LogStore {
-    fn clone(&self) -> Self {
-        Self { log: self.log.clone(), vote: self.vote.clone(), failure: self.failure.clone() }
-    }
+    /// See [`BatchLimits::log_read_bytes`].
+    read_bytes: u64,
 }
 
 impl LogStore {
@@ -45,7 +39,13 @@ impl LogStore {
     /// [`io::ErrorKind::InvalidData`] if the stored vote cannot be decoded.
     pub fn new(log: Wal, failure: StorageFailure) -> io::Result<Self> {
         let vote = get(&log, MetaKey::Vote)?;
-        Ok(Self { log, vote: Arc::new(Mutex::new(vote)), failure })
+        Ok(Self { log, vote: Arc::new(Mutex::new(vote)), failure, read_bytes: BatchLimits::default().log_read_bytes })
+    }
+
+    /// Reads entries for replication and for apply in pieces of `read_bytes`, or of one larger entry.
+    #[must_use]
+    pub fn with_read_bytes(self, read_bytes: u64) -> Self {
+        Self { read_bytes, ..self }
     }
 
     /// Applies the entries that are known to be committed to `store`. openraft would do so at startup, but it reads 64
@@ -148,7 +148,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let entries = self.failure.track(self.log.read(start..end, READ_BYTES).await)?;
+        let entries = self.failure.track(self.log.read(start..end, self.read_bytes).await)?;
         entries.into_iter().map(|e| messages::from_log(e).map_err(invalid)).collect()
     }
 
@@ -168,6 +168,9 @@ impl RaftLogReader<TypeConfig> for LogStore {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             }
             let next = next + entries.len() as u64;
+            if next < to {
+                runtime::probe(Probe::LogReadContinued);
+            }
             Ok(Some((stream::iter(entries).map(Ok::<_, io::Error>), (log, next))))
         });
         pieces.try_flatten()

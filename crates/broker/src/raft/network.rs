@@ -34,7 +34,7 @@ use restante_proto::ReplicaId;
 use restante_proto::frame::Frame;
 use restante_proto::peer::{self, Purpose};
 use restante_runtime as runtime;
-use restante_runtime::{BoxFuture, Host, Instant};
+use restante_runtime::{BoxFuture, Host, Instant, Probe};
 
 /// With this many appends in flight, commit-only updates are deferred until a reply arrives or more entries are sent.
 /// Below it they go out at once, since clients on the follower may be waiting.
@@ -369,6 +369,7 @@ where
                     }
                 }
                 () = runtime::sleep_until(deadline) => {
+                    runtime::probe(Probe::AppendTimedOut);
                     let problem = io::Error::new(io::ErrorKind::TimedOut, "append timed out");
                     return Some(Err(network(&problem)));
                 }
@@ -471,6 +472,7 @@ impl<S> Drop for AppendStream<'_, S> {
         match since {
             None => self.network.link = Some(link),
             Some(since) if !self.has_sent_entries && may_still_respond(&link, since) => {
+                runtime::probe(Probe::CancelledHeartbeatKeptConnection);
                 (self.network.link, self.network.abandoned) =
                     (Some(link), Some(AbandonedRequests { responses, since }));
             }

@@ -322,6 +322,9 @@ async fn receive_and_install(
             return Err(error);
         }
         Err(error) => {
+            if error.kind() == io::ErrorKind::UnexpectedEof {
+                runtime::probe(Probe::SnapshotCutShort);
+            }
             // Free the space now: the next leader may have the entries and never send another snapshot.
             store.remove_received().await;
             return Err(error);
@@ -346,6 +349,7 @@ async fn install_unless_in_log(raft: &Raft, gate: &SnapshotGate, vote: Vote, sna
     let last = snapshot.meta.last_log_id;
     let is_in_log = raft.with_raft_state(move |state| last.is_some_and(|id| state.log_ids.get(id.index) == last));
     if is_in_log.await.map_err(io::Error::other)? {
+        runtime::probe(Probe::SnapshotAlreadyInLog);
         // An empty append checks the leader's vote, and is answered only once the entries are durable.
         let commit = AppendEntriesRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit: last };
         match raft.append_entries(commit).await.map_err(io::Error::other)? {

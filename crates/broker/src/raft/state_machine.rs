@@ -22,6 +22,7 @@ use super::divergence::{Comparison, Finding, Location};
 use super::failure::StorageFailure;
 use super::records::CheckpointRecords;
 use super::types::{Entry, EntryBody, LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::config::batch_limits::BatchLimits;
 use restante_proto::client::SendFailure;
 use restante_proto::operation::Outcome;
 use restante_proto::peer::InitialSettings;
@@ -42,8 +43,6 @@ const MIN_FREED_BYTES: u64 = 1 << 20;
 /// timeout.
 const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const SPACE_WAIT_TIMEOUT: Duration = Duration::from_secs(8);
-/// Maximum number of effects that are held before they are routed. A fan-out has one for each recipient.
-const EFFECTS_PER_CALL_MAX: usize = 4096;
 /// A digest within apply is given up after this many records, which take a few tens of milliseconds.
 const TAKEN_DIGEST_RECORDS_MAX: usize = 100_000;
 /// Number of such digests that are kept. Each server has at most one comparison in progress.
@@ -97,6 +96,8 @@ pub struct StateStore {
     pub(super) unflushed_limit: u64,
     /// See [`Self::with_unflushed_max`].
     pub(super) unflushed_max: u64,
+    /// See [`BatchLimits::routed_effects`].
+    routed_effects: usize,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -177,7 +178,14 @@ impl StateStore {
             halted: AtomicBool::new(false),
             unflushed_limit,
             unflushed_max: u64::MAX,
+            routed_effects: BatchLimits::default().routed_effects,
         })
+    }
+
+    /// Routes the effects of an entry whenever it has produced this many.
+    #[must_use]
+    pub fn with_routed_effects(self, routed_effects: usize) -> Self {
+        Self { routed_effects, ..self }
     }
 
     /// Returns the last applied entry and the membership at that entry.
@@ -332,7 +340,8 @@ impl StateStore {
                         Effect::Responded { response: Response::Operated(Outcome::DigestTaken { .. }), .. }
                     );
                     effects.push(effect);
-                    if effects.len() == EFFECTS_PER_CALL_MAX {
+                    if effects.len() == self.routed_effects {
+                        runtime::probe(Probe::EffectsRoutedInParts);
                         self.listener.effects(&effects);
                         effects.clear();
                     }

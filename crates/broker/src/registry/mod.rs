@@ -142,8 +142,7 @@ impl SessionRegistry {
             consumers: FxHashMap::default(),
             streams: BTreeMap::new(),
             watchers: Watchers::default(),
-            journal: PresenceJournal::default(),
-
+            journal: PresenceJournal::new(&batch_limits),
             batch_limits,
             outbox_pool: FairPool::new(batch_limits.pools.outbox_bytes),
             send_window: SendWindow::default(),

@@ -8,12 +8,13 @@ use std::collections::VecDeque;
 
 use restante_proto::NamespaceId;
 use restante_proto::client::{PresenceChange, PresenceEvent};
-use restante_proto::limits::{HTTP_INBOX_BYTES_MAX, PRESENCE_EVENTS_MAX};
+use restante_proto::limits::HTTP_INBOX_BYTES_MAX;
 use restante_proto::permission::{Action, Grants, Kind};
 use restante_proto::query::PresenceChanges;
+use restante_runtime as runtime;
+use restante_runtime::Probe;
 
-/// Soft limit on events per response. The events of one entry are never split.
-const EVENTS_PER_RESPONSE: usize = 1000;
+use crate::config::batch_limits::BatchLimits;
 
 /// Upper bound on the encoded size of an event, in bytes.
 fn encoded_bytes(event: &PresenceEvent) -> usize {
@@ -22,8 +23,12 @@ fn encoded_bytes(event: &PresenceEvent) -> usize {
 }
 
 /// A bounded journal of recent presence changes.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct PresenceJournal {
+    /// Maximum number of events.
+    capacity: usize,
+    /// Soft limit on events per response. The events of one entry are never split.
+    response_events: usize,
     events: VecDeque<(NamespaceId, PresenceEvent)>,
     /// The journal holds every event after this index. `None` before the first entry.
     complete_after: Option<u64>,
@@ -32,6 +37,11 @@ pub(crate) struct PresenceJournal {
 }
 
 impl PresenceJournal {
+    pub fn new(limits: &BatchLimits) -> Self {
+        let (capacity, response_events) = (limits.presence_events, limits.response_rows);
+        Self { capacity, response_events, events: VecDeque::new(), complete_after: None, applied: 0 }
+    }
+
     /// Index of the last applied entry.
     pub fn last_index(&self) -> u64 {
         self.applied
@@ -40,7 +50,8 @@ impl PresenceJournal {
     pub fn record(&mut self, namespace: NamespaceId, event: &PresenceEvent) {
         self.complete_after.get_or_insert(event.index.saturating_sub(1));
         self.events.push_back((namespace, event.clone()));
-        if self.events.len() > PRESENCE_EVENTS_MAX {
+        if self.events.len() > self.capacity {
+            runtime::probe(Probe::PresenceEventEvicted);
             self.complete_after = self.events.pop_front().map(|(_, oldest)| oldest.index);
         }
     }
@@ -55,7 +66,7 @@ impl PresenceJournal {
     /// Resets the journal after the state at `index` was loaded from a checkpoint or snapshot. `index` is Raft's applied
     /// index. The state machine's own can be lower, because it skips blank and membership entries.
     pub fn installed(&mut self, index: u64) {
-        *self = Self { events: VecDeque::new(), complete_after: Some(index), applied: index };
+        *self = Self { events: VecDeque::new(), complete_after: Some(index), applied: index, ..*self };
     }
 
     /// Returns the changes after an index that `grants` may see, or `None` if there are none yet.
@@ -72,7 +83,8 @@ impl PresenceJournal {
             if *namespace != grants.namespace() || !grants.allows(Action::Monitor, Kind::Client, &event.client.name) {
                 continue;
             }
-            if events.len() >= EVENTS_PER_RESPONSE && events.last().is_some_and(|last| last.index != event.index) {
+            if events.len() >= self.response_events && events.last().is_some_and(|last| last.index != event.index) {
+                runtime::probe(Probe::PresenceEventsPaged);
                 let up_to = events.last().map_or(up_to, |last| last.index);
                 return Some(PresenceChanges { up_to, events: Some(events) });
             }
@@ -94,9 +106,12 @@ impl PresenceJournal {
 mod tests {
     use restante_proto::NamespaceId;
     use restante_proto::client::ClientInfo;
+    use restante_proto::limits::PRESENCE_EVENTS_MAX;
     use restante_proto::{Id, Name, Time};
 
     use super::*;
+
+    const EVENTS_PER_RESPONSE: usize = 1000;
 
     fn event(index: u64) -> PresenceEvent {
         let name = Name::new("a").expect("a name");
@@ -120,7 +135,7 @@ mod tests {
 
     #[test]
     fn returns_events_after_an_index_or_asks_for_a_resync() {
-        let mut journal = PresenceJournal::default();
+        let mut journal = PresenceJournal::new(&BatchLimits::default());
         assert_eq!(
             journal.since(&Grants::unrestricted(NamespaceId::DEFAULT), Some(0)),
             Some(PresenceChanges { up_to: 0, events: None }),
@@ -141,7 +156,7 @@ mod tests {
 
     #[test]
     fn journal_is_bounded_and_never_splits_an_entry() {
-        let mut journal = PresenceJournal::default();
+        let mut journal = PresenceJournal::new(&BatchLimits::default());
         for index in 1..=PRESENCE_EVENTS_MAX as u64 + 5 {
             journal.record(NamespaceId::DEFAULT, &event(index));
             journal.applied(index);
@@ -153,7 +168,7 @@ mod tests {
             (up_to, events.map(|events| events.len())),
             (5 + EVENTS_PER_RESPONSE as u64, Some(EVENTS_PER_RESPONSE))
         );
-        let mut journal = PresenceJournal::default();
+        let mut journal = PresenceJournal::new(&BatchLimits::default());
         (0..2 * EVENTS_PER_RESPONSE).for_each(|_| journal.record(NamespaceId::DEFAULT, &event(3)));
         journal.record(NamespaceId::DEFAULT, &event(4));
         journal.applied(4);
@@ -163,7 +178,7 @@ mod tests {
 
     #[test]
     fn entry_whose_events_exceed_a_frame_causes_a_resync() {
-        let mut journal = PresenceJournal::default();
+        let mut journal = PresenceJournal::new(&BatchLimits::default());
         let mut wide = event(4);
         wide.client.name = Name::new(&"x".repeat(255)).expect("a name");
         journal.record(NamespaceId::DEFAULT, &event(3));
@@ -175,7 +190,7 @@ mod tests {
 
     #[test]
     fn events_are_visible_once_their_entry_is_applied() {
-        let mut journal = PresenceJournal::default();
+        let mut journal = PresenceJournal::new(&BatchLimits::default());
         assert!(!journal.applied(7));
         journal.record(NamespaceId::DEFAULT, &event(8));
         assert_eq!(indexes(&journal, 7), None, "entry 8 is not fully applied");

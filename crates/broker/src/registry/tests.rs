@@ -405,3 +405,14 @@ fn only_delivered_leases_get_a_notice_of_their_expiry() {
         [Reply::LeasesExpired { consumer: CONSUMER, tags: Tags::from(Tag(1)), cancelled: false }]
     );
 }
+
+/// A client that remembered the id of a cluster which never formed would reject the one that does.
+#[test]
+fn cluster_id_is_reported_only_with_a_leader() {
+    let registry = SessionRegistry::new(ORIGIN, name("a"), 1 << 20, usize::MAX, BatchLimits::default());
+    for (unavailable, expected) in [(Some(ErrorCode::NoLeader), None), (None, Some(ClusterId(1)))] {
+        let mut registry = registry.lock();
+        registry.unavailable = unavailable;
+        assert!(matches!(registry.welcome(ClusterId(1)), Reply::Welcome { cluster, .. } if cluster == expected));
+    }
+}

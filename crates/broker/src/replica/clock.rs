@@ -129,3 +129,23 @@ impl Replica {
         Some(read(clock))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    /// Otherwise an expired credential would be valid again.
+    #[tokio::test(start_paused = true)]
+    async fn entry_that_is_applied_late_does_not_set_utc_back() {
+        // Only the monotonic clock is paused, so the first stamp lies 2.5 s before the wall clock.
+        let stamp = Stamp { elapsed: Time(1), utc: Timestamp(runtime::unix_millis() - 2500), utc_error_ms: 0 };
+        let clock = ClusterClock::new(Arc::new(LocalClock::new(1, stamp)));
+        clock.set_synchronized();
+        runtime::sleep(Duration::from_millis(2500)).await;
+        let before = clock.utc();
+        clock.local.record_applied(stamp.plus_ms(1), 1);
+        assert!(clock.utc().plus_ms(10) >= before, "{:?} after {before:?}", clock.utc());
+    }
+}

@@ -20,7 +20,7 @@ use restante_proto::health::Impairment;
 use restante_proto::peer::{BootstrapMember, BootstrapRecord, Hello, PeerRejection, Purpose};
 use restante_proto::{Name, ReplicaId};
 use restante_runtime as runtime;
-use restante_runtime::Host;
+use restante_runtime::{Host, Probe};
 use restante_storage::Wal;
 
 use crate::config::settings::Settings;
@@ -106,8 +106,10 @@ impl Replica {
         let raft = self.raft.clone();
         // Spawned because `shutdown` is not cancel-safe: later calls into Raft would panic.
         let stopping = runtime::spawn(async move { raft.shutdown().await });
-        // An error means that Raft has already stopped.
-        let _ = runtime::timeout(SHUTDOWN_TIMEOUT, stopping).await;
+        // An error of the task means that Raft has already stopped.
+        if runtime::timeout(SHUTDOWN_TIMEOUT, stopping).await.is_err() {
+            runtime::probe(Probe::RaftShutdownTimedOut);
+        }
     }
 
     /// The last log index that the continuous backup does not need any more. `None` if there is no such backup.

@@ -20,7 +20,7 @@ use openraft_rt::watch::WatchReceiver as _;
 use restante_proto::ReplicaId;
 use restante_proto::peer::{self, Purpose};
 use restante_runtime as runtime;
-use restante_runtime::{BoxFuture, Event, Instant};
+use restante_runtime::{BoxFuture, Event, Instant, Probe};
 use tokio::sync::Notify;
 
 use crate::raft::link::Link;
@@ -130,7 +130,7 @@ async fn run_rounds(replica: &Arc<Replica>, reads: &ReadIndex, leader: ReplicaId
     let connected = Leader::connect(replica, leader).await;
     // A leader that accepts no new connections may still answer on the existing ones.
     replica.signals.update_leader(term, |signals| signals.read_dial_failed = connected.is_err());
-    let mut leader = connected?;
+    let mut leader = connected.inspect_err(|_| runtime::probe(Probe::ReadIndexDialFailed))?;
     // The unfinished rounds in order, each with its last read. First come those with an index, then those with a
     // deadline for getting one.
     let mut confirmed: VecDeque<(u64, u64)> = VecDeque::new();
@@ -210,6 +210,7 @@ async fn wait_for_acks(replica: &Replica, term: u64, since: Instant) {
         if configs.iter().all(|voters| voters.iter().filter(|id| has_acked(**id)).count() > voters.len() / 2) {
             return;
         }
+        runtime::probe(Probe::ReadAwaitedLaterAcks);
         acked.await;
     }
 }

@@ -14,7 +14,8 @@ use restante_proto::client::ClientInfo;
 use restante_proto::client::{self as wire, PresenceEvent};
 use restante_proto::query::{Answer, PresenceChanges, Query};
 use restante_proto::{Name, RegistrationId};
-use restante_runtime::BoxFuture;
+use restante_runtime as runtime;
+use restante_runtime::{BoxFuture, Probe};
 
 /// A change in a client's presence.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,6 +94,9 @@ impl Presence {
     /// # Errors
     /// A timeout. Calling this again resumes where it left off.
     pub async fn next(&mut self) -> Result<PresenceChange, Error> {
+        if self.resync.is_some() {
+            runtime::probe(Probe::PresenceListingResumed);
+        }
         loop {
             if let Some(change) = self.changes.pop_front() {
                 return Ok(change);

@@ -151,6 +151,7 @@ impl Requester {
             accepted = true;
             loop {
                 let Some(next) = consumer.next().await else { return Err(Error::Closed.into()) };
+                let next = next.inspect_err(|_| runtime::probe(Probe::ReplyWaitFailed));
                 // The request is stored, so the error must not say that it had no effect.
                 let reply = next.map_err(|error| error.for_step("waiting for the reply", true))?;
                 consumer.ack_up_to(reply.offset);

@@ -11,6 +11,8 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use restante_broker::Caller;
 use restante_broker::metrics::page;
+use restante_runtime as runtime;
+use restante_runtime::Probe;
 
 use super::problem::{Outcome, Problem};
 use super::query::Query;
@@ -68,7 +70,12 @@ pub(super) async fn authenticate(request: Request, next: Next) -> Response {
     let response = tokio::select! {
         biased;
         response = next.run(Request::from_parts(head, body)) => response,
-        reason = caller.revoked(), if is_interruptible => revoked(reason.into(), outcome).into_response(),
+        reason = caller.revoked(), if is_interruptible => {
+            if attaches {
+                runtime::probe(Probe::AttachingHandshakeRevoked);
+            }
+            revoked(reason.into(), outcome).into_response()
+        }
     };
     link.set_recipient(Some(caller.clone()));
     let has_events = is_stream && response.headers().get(CONTENT_TYPE).is_some_and(is_event_stream);

@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 
-use mqtt_proto::{Pid, QosPid};
+use mqtt_proto::{Pid, QoS, QosPid};
 use restante_proto::client::{Delivery, OutcomeRun};
 use restante_proto::command::{Command, encode_content};
+use restante_proto::consumer::{Attached, Link};
 use restante_proto::session::SessionSubscription;
 use restante_proto::sharing::WhenFull;
 use restante_proto::{Epoch, Id, NamespaceId, Offset, SendAck, SendOutcome, Sequence, Timestamp};
 
 use super::*;
+
+const GROUP: &str = "$share/g/t";
 
 fn name(text: &str) -> Name {
     Name::new(text).unwrap()
@@ -155,4 +158,37 @@ fn failed_send_is_resent_under_its_sequence_and_a_duplicate_is_not() {
     assert_eq!(session.sent(), [], "after an early PUBCOMP, a failover would drop the next message with this id");
     session.confirm_progress();
     assert_eq!(session.sent(), [v5::Pubcomp::new_success(id).into()]);
+}
+
+/// Subscribes to a group, and returns the request id of its consumer's attach.
+fn join_group(session: &mut Session) -> RequestId {
+    let request_id = |session: &mut Session| {
+        let [command] = &std::mem::take(&mut session.commands)[..] else { panic!("expected one command") };
+        Command::decode(command).unwrap().0.request_id().unwrap()
+    };
+    let topics = vec![(GROUP.try_into().unwrap(), v5::SubscriptionOptions::new(QoS::Level1))];
+    session.receive(v5::Subscribe::new(Pid::default(), topics));
+    let subscribe = request_id(session);
+    session.reply(Reply::SessionUpdated { request_id: subscribe, copied: Box::default() });
+    request_id(session)
+}
+
+#[test]
+fn unsubscribe_that_deletes_the_queue_of_a_starting_consumer_keeps_the_connection() {
+    let (mut session, attached) = (session(), Attached::queue(Id(9), 0, 1000));
+    let (request_id, link) = (join_group(&mut session), attached.link);
+    session.receive(v5::Unsubscribe::new(Pid::default(), vec![GROUP.try_into().unwrap()]));
+    session.reply(Reply::Attached { request_id, attached });
+    session.reply(Reply::ConsumerDetached(link));
+    assert_eq!(session.ending, None);
+}
+
+#[test]
+fn session_that_loses_its_server_is_not_told_that_its_queue_was_deleted() {
+    let (mut session, attached) = (session(), Attached::queue(Id(9), 0, 1000));
+    let (request_id, link) = (join_group(&mut session), attached.link);
+    session.reply(Reply::Attached { request_id, attached });
+    session.reply(Reply::ConsumerDetached(link));
+    session.reply(Reply::ConsumerDetached(Link { consumer: Id(1), epoch: Epoch(1), connection: 0 }));
+    assert_eq!(session.ending, Some(Ending::Failed(session_lost())));
 }

@@ -107,7 +107,7 @@ impl Appender {
                 let files = &self.new.files;
                 let file = files.open_file(FileId::Segment(number)).map_err(|error| files.track(error))?;
                 self.continued = Some(number);
-                RecordWriter::new(number, file, length)
+                RecordWriter::new(number, file, length, &files.settings)
             }
             (None, None) => self.new.create(FileId::Segment)?,
         };

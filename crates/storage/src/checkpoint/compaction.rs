@@ -30,8 +30,6 @@ use restante_runtime::Probe;
 const MOVE_SPARE_BYTES: u64 = SPARE_BYTES / 4;
 /// The catalog file is rewritten when it is this many times larger than its records.
 const REWRITE_RATIO: u64 = 4;
-/// Bytes of records written per transaction of a rewrite.
-const WRITE_BATCH_BYTES: usize = 1 << 20;
 
 /// The progress and the earlier outcomes of compaction.
 #[derive(Debug, Default)]
@@ -295,7 +293,8 @@ impl Inner {
                 let entry = entry?;
                 bytes += entry.0.len() + entry.1.len();
                 batch.push(entry);
-                if bytes >= WRITE_BATCH_BYTES {
+                if bytes >= self.settings.batch_bytes {
+                    runtime::probe(Probe::CatalogRewriteContinued);
                     break;
                 }
             }

@@ -356,7 +356,7 @@ impl NewFiles {
         names.next += 1;
         let file = self.files.disk.open(&id.path(), OpenMode::CreateNew)?;
         self.created.push(id);
-        Ok(RecordWriter::new(id.number(), file, 0))
+        Ok(RecordWriter::new(id.number(), file, 0, self.settings()))
     }
 
     pub fn sync_names(&self) -> io::Result<()> {

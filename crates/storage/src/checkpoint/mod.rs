@@ -87,12 +87,18 @@ pub struct CheckpointSettings {
     pub cache_bytes: usize,
     /// The size at which a block of a sorted file is full, in bytes. Its last record may extend beyond it.
     pub block_bytes: usize,
+    /// The size of a page of a sorted file's filter, in bytes. With pages of one block, finding a page in the cache would
+    /// cost more than probing it.
+    pub filter_page_bytes: usize,
     /// The size at which a sorted file is full, in bytes. One step of a merge writes about as much.
     pub sorted_file_bytes: u64,
     /// The size at which a message segment is full, in bytes. Its last record may extend beyond it.
     pub segment_bytes: u64,
     /// How much one step of [`Checkpoint::compact`] reads of a segment, in bytes. A step reads at least one record.
     pub compaction_step_bytes: u64,
+    /// Bytes of records that an iterator reads ahead, and that one transaction copies when the catalog is rewritten.
+    /// Records are collected into writes of half this size.
+    pub batch_bytes: usize,
     /// How many message segments and sorted files stay open for reading.
     pub open_files: usize,
 }
@@ -109,9 +115,11 @@ impl Default for CheckpointSettings {
         Self {
             cache_bytes: limits::CHECKPOINT_CACHE_BYTES_DEFAULT,
             block_bytes: 4096,
+            filter_page_bytes: 32 << 10,
             sorted_file_bytes: 8 << 20,
             segment_bytes: 64 << 20,
             compaction_step_bytes: 4 << 20,
+            batch_bytes: 1 << 20,
             open_files: 64,
         }
     }

@@ -15,13 +15,12 @@ use bytes::Bytes;
 use crc32c::crc32c_append;
 use serde::{Deserialize, Serialize};
 
-use super::DIRECTORY;
 use super::error::StorageError;
-use restante_runtime::File;
+use super::{CheckpointSettings, DIRECTORY};
+use restante_runtime as runtime;
+use restante_runtime::{File, Probe};
 
 pub const HEADER_BYTES: usize = 12;
-/// Records are collected into writes of about this size.
-const WRITE_BYTES: usize = 512 << 10;
 /// Contents of this size are written from where they are, because copying them costs more than another write.
 const UNCOPIED_BYTES_MIN: usize = 64 << 10;
 
@@ -175,12 +174,15 @@ pub struct RecordWriter {
     /// The offset up to which the OS was asked to start writing to the device.
     written_back: u64,
     buffer: Vec<u8>,
+    /// Records are collected into writes of about this size.
+    write_bytes: usize,
 }
 
 impl RecordWriter {
     /// Continues a file of `length` bytes.
-    pub fn new(number: u64, file: Arc<dyn File>, length: u64) -> Self {
-        Self { number, file, written: length, written_back: length, buffer: Vec::new() }
+    pub fn new(number: u64, file: Arc<dyn File>, length: u64, settings: &CheckpointSettings) -> Self {
+        let write_bytes = settings.batch_bytes / 2;
+        Self { number, file, written: length, written_back: length, buffer: Vec::new(), write_bytes }
     }
 
     pub fn len(&self) -> u64 {
@@ -206,7 +208,8 @@ impl RecordWriter {
             crc = crc32c_append(crc, uncopied);
         }
         self.buffer[start..start + 4].copy_from_slice(&crc.to_le_bytes());
-        if !uncopied.is_empty() || self.buffer.len() >= WRITE_BYTES {
+        if !uncopied.is_empty() || self.buffer.len() >= self.write_bytes {
+            runtime::probe(Probe::RecordsWrittenInParts);
             self.write(uncopied)?;
         }
         Ok(Pointer { file: self.number, offset, length, crc })

@@ -11,7 +11,7 @@ use restante_runtime as runtime;
 use restante_runtime::Probe;
 
 /// Adjacent records are read together up to this size.
-pub const READ_BYTES: u64 = 1 << 20;
+const READ_BYTES: u64 = 1 << 20;
 
 /// Returns the values that `wanted` points to, in the same order. Adjacent records share one read and one buffer.
 pub fn read_values(files: &Files, wanted: &[(&[u8], Pointer)]) -> Vec<Result<Bytes, StorageError>> {

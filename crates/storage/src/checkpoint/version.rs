@@ -16,7 +16,7 @@ use super::error::StorageError;
 use super::files::Files;
 use super::inventory::Inventory;
 use super::record::{HEADER_BYTES, Pointer};
-use super::segments::{READ_BYTES, read_values};
+use super::segments::read_values;
 use super::sorted::cursor::Cursor;
 use super::sorted::reader::{BlockReader, Caching};
 use super::sorted::tree::{Level, Tree, TreeKind};
@@ -280,7 +280,8 @@ impl Records {
     /// Reads the next record, or the next consecutive records that hold contents.
     fn fill(&mut self) {
         let (mut pointers, mut bytes, mut other) = (Vec::new(), 0, None);
-        while other.is_none() && pointers.len() < BATCH_RECORDS_MAX && bytes < READ_BYTES {
+        let batch_bytes = self.entries.version.files.settings.batch_bytes as u64;
+        while other.is_none() && pointers.len() < BATCH_RECORDS_MAX && bytes < batch_bytes {
             match self.entries.next() {
                 Some(Ok((key, stored))) if holds_contents(&key) => match Pointer::decode(&key, &stored) {
                     Ok(pointer) => {

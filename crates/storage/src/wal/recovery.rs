@@ -24,9 +24,11 @@ use super::record::{self, Record, Start, read_entry, take_record};
 use super::segment::{self, EntryName, FIRST_BATCH, Segment};
 use super::{MetaKey, WalEntry, WalError, newest};
 use restante_proto::ShardId;
-use restante_runtime::Disk;
+use restante_runtime as runtime;
+use restante_runtime::{Disk, Probe};
 
-const SCAN_BYTES: usize = 1 << 20;
+/// A scan reads this much at a time, or a quarter of a small segment.
+const SCAN_BYTES: u64 = 1 << 20;
 
 /// The result of recovery.
 #[derive(Debug)]
@@ -352,10 +354,14 @@ fn zero_tail(segment: &Segment, from: u64) -> io::Result<()> {
 
 /// Passes the segment from offset `from` to `each` in pieces, until it returns `false`. Stale sectors are zeros.
 fn scan(segment: &Segment, from: u64, each: &mut dyn FnMut(u64, &[u8]) -> io::Result<bool>) -> io::Result<()> {
-    let mut buffer = vec![0; SCAN_BYTES];
+    let piece_bytes = segment.bytes.div_ceil(4).next_multiple_of(SECTOR as u64).min(SCAN_BYTES);
+    let mut buffer = vec![0; piece_bytes as usize];
     let mut at = from;
     while at < segment.bytes {
-        let length = (segment.bytes - at).min(SCAN_BYTES as u64) as usize;
+        let length = (segment.bytes - at).min(piece_bytes) as usize;
+        if at > from {
+            runtime::probe(Probe::WalScanContinued);
+        }
         segment.file.read_at(at, &mut buffer[..length])?;
         segment.clear_stale(at, &mut buffer[..length])?;
         if !each(at, &buffer[..length])? {

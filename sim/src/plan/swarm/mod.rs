@@ -35,6 +35,7 @@ const STEPS: &[Step] = &[
     ("limits", 1.0, settings::limits),
     ("quotas", 0.7, settings::quotas),
     ("unusual network", 0.25, settings::unusual_network),
+    ("largest payloads", 0.01, settings::largest_payloads),
     ("idle period", 0.02, settings::idle_period),
     ("faults", 1.0, faults::draw),
     ("damaged cold reads", 0.14, situations::damaged_cold_reads),

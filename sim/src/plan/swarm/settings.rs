@@ -2,9 +2,10 @@
 
 use rand::RngExt;
 use restante_proto::cluster::VoterCount;
+use restante_proto::limits::{PAYLOAD_BYTES_DEFAULT, PAYLOAD_BYTES_MAX};
 
 use super::pick;
-use crate::plan::{Feature, Millis, Mix, PAYLOAD_BYTES_MAX, Plan};
+use crate::plan::{Feature, Millis, Mix, Plan};
 use crate::rng::SeededRng;
 
 /// Sets `setting` to one of `values`, with the probability `chance`.
@@ -127,6 +128,14 @@ pub(super) fn unusual_network(plan: &mut Plan, rng: &mut SeededRng) {
     }
 }
 
+/// Sends a few payloads at the default or the highest limit of the product. Each is expensive, so there are few operations.
+pub(super) fn largest_payloads(plan: &mut Plan, rng: &mut SeededRng) {
+    plan.mix.max_payload = pick(rng, &[PAYLOAD_BYTES_DEFAULT as u64, PAYLOAD_BYTES_MAX as u64]);
+    let Mix { socket_buffer, client_bandwidth, slow_clients, .. } = Mix::default();
+    plan.mix = Mix { socket_buffer, client_bandwidth, slow_clients, large_payloads: 150, ..plan.mix.clone() };
+    plan.operations = 40;
+}
+
 /// Idles for over a minute, after which idle connections are handled differently.
 pub(super) fn idle_period(plan: &mut Plan, rng: &mut SeededRng) {
     (plan.mix.idle_period_ms, plan.tick) = (rng.random_range(65_000..=75_000), Millis(5));
@@ -137,9 +146,9 @@ pub(super) fn idle_period(plan: &mut Plan, rng: &mut SeededRng) {
 pub(super) fn space_for_full_disks(plan: &mut Plan, _: &mut SeededRng) {
     if plan.fills_disks() {
         plan.mix.max_pending_bytes = plan.mix.max_pending_bytes.min(16 << 10);
-        let largest = if plan.mix.large_payloads > 0 { PAYLOAD_BYTES_MAX as u64 } else { *plan.payload.end() };
+        let largest = if plan.mix.large_payloads > 0 { plan.mix.max_payload } else { *plan.payload.end() };
         let frames = u64::from(plan.clients) * 5 * (largest + 500);
         let in_flight = plan.server_hosts().len() as u64 * plan.mix.max_pending_bytes + frames;
-        plan.segment_bytes = (in_flight * 2).next_power_of_two().min(16 << 20);
+        plan.segment_bytes = (in_flight * 2).next_power_of_two().min((4 * largest).max(16 << 20));
     }
 }

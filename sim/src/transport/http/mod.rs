@@ -104,7 +104,7 @@ fn fitting<'a>(messages: impl Iterator<Item = &'a Message>) -> usize {
     let mut bytes = 0;
     let fits = |message: &&Message| {
         bytes += message.payload.len() + 1024;
-        bytes <= crate::plan::PAYLOAD_BYTES_MAX
+        bytes <= restante_proto::limits::HTTP_BODY_BYTES_MIN / 2
     };
     messages.take_while(fits).count().max(1)
 }

@@ -81,7 +81,7 @@ impl Draw<'_> {
     /// A message without options.
     pub(super) fn plain_message(&mut self) -> Message {
         let bytes = match self.between(0..=999) < self.plan.mix.large_payloads {
-            true => crate::plan::PAYLOAD_BYTES_MAX + 1 - self.pick(&[0, 1, 2, 1000, 800_000]),
+            true => self.plan.mix.max_payload as usize + 1 - self.pick(&[0, 1, 2, 1000, 800_000]),
             false => self.between(self.plan.payload.clone()) as usize,
         };
         Message {
@@ -89,7 +89,8 @@ impl Draw<'_> {
             payload: self.label().payload(bytes),
             options: SendOptions::default(),
             idempotency_key: None,
-            qos: Some(self.qos()),
+            // MQTT sends no large payload without a QoS. An oversized one would close its connection.
+            qos: Some(self.qos()).filter(|_| bytes as u64 <= self.plan.mix.max_payload),
         }
     }
 
@@ -147,7 +148,7 @@ impl Draw<'_> {
         let mut message = self.message(matches!(to, Address::Topic(_)));
         (message.idempotency_key, message.options.idempotency_key) = (None, None);
         (message.options.receipt, message.options.last_value) = (false, None);
-        message.payload.truncate(crate::plan::PAYLOAD_BYTES_MAX / 4);
+        message.payload.truncate(self.plan.mix.max_payload as usize / 4);
         message
     }
 

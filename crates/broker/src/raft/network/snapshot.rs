@@ -49,7 +49,10 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
                 tracing::info!("sent {} a snapshot up to entry {index}", self.member.name);
                 Ok(SnapshotResponse::new(vote))
             }
-            futures::future::Either::Right((closed, _)) => Err(closed.into()),
+            futures::future::Either::Right((closed, _)) => {
+                runtime::probe(Probe::SnapshotCancelled);
+                Err(closed.into())
+            }
         }
     }
 }
@@ -76,6 +79,9 @@ async fn send_snapshot(
     let mut next = Some(read(None).await?);
     let (mut head, mut timeout) = (BytesMut::new(), CHUNK_TIMEOUT);
     while let Some(Chunk { bytes, last_key, end, .. }) = next {
+        if !end {
+            runtime::probe(Probe::SnapshotContinued);
+        }
         frame::put_head(&mut head, peer::SNAPSHOT_CHUNK, &(), bytes.len());
         // An oversized chunk takes longer to transfer, and the peer writes it to disk before reading far beyond it.
         timeout = timeout.max(CHUNK_TIMEOUT + transfer_time(bytes.len().saturating_sub(chunk_bytes) as u64));
@@ -90,7 +96,8 @@ async fn send_snapshot(
     // Wait for the installation without an overall deadline, since giving up would restart the transfer. Keepalives
     // distinguish a slow installation from a lost reply, which would block all replication to this peer.
     loop {
-        let frame = runtime::timeout(KEEPALIVE_TIMEOUT, link.reader.next()).await??;
+        let frame = runtime::timeout(KEEPALIVE_TIMEOUT, link.reader.next()).await;
+        let frame = frame.inspect_err(|_| runtime::probe(Probe::SnapshotReplyTimedOut))??;
         match frame.ok_or(io::ErrorKind::UnexpectedEof)? {
             frame if frame.kind == peer::SNAPSHOT_KEEPALIVE => {}
             frame if frame.kind == peer::SNAPSHOT_REPLY => return decode_payload(&frame.payload),

@@ -1,5 +1,6 @@
 //! Tests of logins, denials and revocations.
 
+use restante_proto::AccessKind;
 use restante_proto::auth::{AuthFailure, Secret};
 use restante_proto::client::{OutcomeRun, SendFailure};
 use restante_proto::operation::{Operation, Outcome};
@@ -186,6 +187,43 @@ fn denial_of_a_resent_request_is_unknown() {
     assert!(
         matches!(&harness.failures()[..], [Error::Unknown { cause: Some(cause), .. }] if **cause == denied().into())
     );
+}
+
+/// The first copy may have deleted the client's own namespace.
+#[test]
+fn missing_namespace_after_a_resend_is_unknown() {
+    let mut harness = Harness::up(with_token());
+    harness.delete_queue();
+    harness.session.disconnected(harness.now, "gone");
+    for _ in 0..3 {
+        harness.reject_hello(ErrorCode::NotFound { kind: AccessKind::Namespace, name: "own".into() });
+    }
+    assert!(matches!(harness.failures()[..], [Error::Unknown { .. }]));
+}
+
+/// A delayed first copy may still attach once the name is registered.
+#[test]
+fn rejection_of_a_resent_attach_is_unknown() {
+    for is_resent in [false, true] {
+        let mut harness = Harness::up(settings());
+        harness.session.attach(harness.now, &name("bob"), 10, 0);
+        let [Sent::Attach { request_id, .. }] = harness.commands()[..] else { panic!("one command") };
+        if is_resent {
+            harness.reconnect();
+        }
+        harness.reply(&Reply::Rejected { request_id: Some(request_id), error_code: ErrorCode::NotRegistered });
+        let errors = harness.failures();
+        assert_eq!((errors.len(), matches!(errors[0], Error::Unknown { .. })), (1, is_resent), "{errors:?}");
+    }
+}
+
+/// A server would close the connection for it, and again after each reconnect.
+#[test]
+fn invalid_operation_fails_without_being_sent() {
+    let mut harness = Harness::up(settings());
+    harness.session.operate(harness.now, Operation::Register { name: name("$auto-1"), server: name("a") }, 0);
+    assert_eq!(harness.commands(), []);
+    assert!(matches!(harness.failures()[..], [Error::Rejected(ErrorCode::InvalidSetting(_))]));
 }
 
 #[test]

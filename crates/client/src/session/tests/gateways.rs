@@ -168,3 +168,42 @@ fn isolated_server_does_not_hide_a_revocation() {
         assert!(matches!(harness.session.ended, Some(Error::Unauthenticated { .. })));
     }
 }
+
+#[test]
+fn server_that_welcomes_and_falls_silent_does_not_hide_a_revocation() {
+    let (mut harness, mut turns) = (Harness::new(through_gateway()), ["b", "c", "a"].into_iter().cycle());
+    harness.forward_to("a");
+    let rejected = Reply::Rejected { request_id: None, error_code: ErrorCode::Unauthenticated(AuthFailure::Revoked) };
+    harness.reply(&rejected);
+    while let Some(dialed) = harness.try_next_address() {
+        assert!(harness.now < ms(20_000), "the client keeps trying");
+        if dialed == GATEWAY {
+            harness.session.connected(harness.now);
+            let (server, servers) = (name("a"), ["a", "b", "c"].map(address).into());
+            let welcome = Reply::Welcome { versions: CLIENT_VERSIONS, cluster: None, server, servers };
+            if turns.next() == Some("a") {
+                harness.reply(&welcome);
+                harness.now += ms(1000);
+                harness.session.disconnected(harness.now, "silent");
+            } else {
+                harness.reply(&rejected);
+            }
+        }
+    }
+    assert!(matches!(harness.session.ended, Some(Error::Unauthenticated { .. })));
+}
+
+/// The gateway may be another name of that server, but each detour would delay the error by a connect timeout.
+#[test]
+fn client_that_has_seen_one_server_makes_no_detour_between_rejections() {
+    let mut harness = Harness::new(through_gateway());
+    harness.forward_to("a");
+    let rejected = Reply::Rejected { request_id: None, error_code: ErrorCode::Unauthenticated(AuthFailure::Revoked) };
+    harness.reply(&rejected);
+    for _ in 0..6 {
+        assert_eq!(harness.next_address(), GATEWAY);
+        harness.advance(ms(100));
+        harness.session.connected(harness.now);
+        harness.reply(&rejected);
+    }
+}

@@ -533,23 +533,16 @@ pub(super) async fn put(
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
     let given = query.integer("confirmed")?.map(Sequence);
-    let mut confirmed = given.unwrap_or(Sequence(0));
-    check_confirmed(confirmed, sequence)?;
+    check_confirmed(given.unwrap_or(Sequence(0)), sequence)?;
     let posted = Posted::parse(&head, &query, &body, None)?;
     posted.message.without_sender()?;
     let mut outgoing = posted.encode(Headers::new())?;
     outgoing.options.receipt = wants_receipt(&query)?;
-    let mut sent = session.send((producer, sequence, confirmed), &outgoing).await;
-    // For a caller that does not confirm, discard the older half of the outcomes. This waits for the failure, because
-    // only the next sequence gets it: confirming in advance would let a mistyped sequence discard them all.
-    // It is repeated if the quota was lowered meanwhile.
-    while let (None, Err(RequestError::Producer(SendFailure::TooManyInFlight { max_in_flight }))) = (given, &sent)
-        && let needed = Sequence(sequence.0.saturating_sub(1 + u64::from(max_in_flight / 2)))
-        && needed > confirmed
-    {
-        confirmed = needed;
-        sent = session.send((producer, sequence, confirmed), &outgoing).await;
-    }
+    let send = |confirmed| session.send((producer, sequence, confirmed), &outgoing);
+    let sent = match given {
+        Some(confirmed) => send(confirmed).await,
+        None => send_confirming_as_needed(sequence, send).await,
+    };
     let PublishAck { message_id, duplicate, offset, inboxes, matched, full, deliver_at, .. } =
         publish_ack(sent, &outgoing.to)?;
     let ack = ProducerAck {
@@ -564,6 +557,26 @@ pub(super) async fn put(
         deliver_at,
     };
     Ok(Reply::json(StatusCode::OK, &ack))
+}
+
+/// Sends for a caller that does not confirm, and discards the older half of the outcomes if too many are in flight.
+///
+/// This waits for the failure, because only the next sequence gets it: confirming in advance would let a mistyped sequence
+/// discard them all. It is repeated if the quota was lowered meanwhile.
+async fn send_confirming_as_needed<T, F: Future<Output = Result<T, RequestError>>>(
+    sequence: Sequence,
+    send: impl Fn(Sequence) -> F,
+) -> Result<T, RequestError> {
+    let mut confirmed = Sequence(0);
+    loop {
+        let sent = send(confirmed).await;
+        let Err(RequestError::Producer(SendFailure::TooManyInFlight { max_in_flight })) = sent else { return sent };
+        let needed = Sequence(sequence.0.saturating_sub(1 + u64::from(max_in_flight / 2)));
+        if needed <= confirmed {
+            return sent;
+        }
+        confirmed = needed;
+    }
 }
 
 fn check_confirmed(confirmed: Sequence, sequence: Sequence) -> Result<(), Problem> {
@@ -694,4 +707,22 @@ pub(super) fn request_id(operation: &str, client: &Name, given: Option<&str>) ->
 /// Whether the query asks for a delivery receipt.
 fn wants_receipt(query: &Query) -> Result<bool, Problem> {
     Ok(query.choice("receipt", &["accepted", "delivered"])? == Some("delivered"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn server_confirms_more_if_the_quota_falls_between_two_attempts() {
+        let quota = Cell::new(64);
+        let send = |confirmed: Sequence| {
+            let max_in_flight = quota.replace(4);
+            let failure = RequestError::Producer(SendFailure::TooManyInFlight { max_in_flight });
+            std::future::ready(if 100 - confirmed.0 > max_in_flight.into() { Err(failure) } else { Ok(confirmed) })
+        };
+        assert_eq!(send_confirming_as_needed(Sequence(100), send).await.ok(), Some(Sequence(97)));
+    }
 }

@@ -22,6 +22,7 @@ use restante_proto::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::queue::LeaseStatus;
 use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Name, RequestId, Tag, frame, limits};
 use restante_runtime as runtime;
+use restante_runtime::Probe;
 use serde::{Deserialize, Serialize};
 
 use super::events::push_permit;
@@ -286,7 +287,11 @@ impl<'a> Connection<'a> {
     /// The problem for a session that the server has ended. An attach that has no answer yet may still be applied.
     fn interruption(&self, reason: ErrorCode) -> Problem {
         let problem = Problem::from(reason);
-        if self.consumer.is_none() { problem.after_partial_success() } else { problem }
+        if self.consumer.is_some() {
+            return problem;
+        }
+        runtime::probe(Probe::QueueSocketAttachInterrupted);
+        problem.after_partial_success()
     }
 }
 

@@ -6,6 +6,9 @@
 
 use std::collections::BTreeSet;
 
+use restante_runtime as runtime;
+use restante_runtime::Probe;
+
 use super::cursor::Cursor;
 use super::reader::{BlockReader, Caching};
 use super::tree::{Level, SortedFile, Tree, TreeKind};
@@ -137,12 +140,18 @@ pub fn step(
     {
         read += key.len() as u64 + value.map_or(entry_bytes, |value| value.len() as u64);
         match value {
-            None if older.iter().any(|level| level.file_with(key).is_some()) => writer.add(new, key, None)?,
+            None if older.iter().any(|level| level.file_with(key).is_some()) => {
+                runtime::probe(Probe::TombstoneKeptForOlderLevel);
+                writer.add(new, key, None)?;
+            }
             _ => tree.live(value).map_or(Ok(()), |value| writer.add(new, key, Some([value, &[]])))?,
         }
         cursor.advance(reader, levels)?;
     }
     let next = cursor.entry().map(|(key, _)| key);
+    if next.is_some() {
+        runtime::probe(Probe::MergeContinued);
+    }
     for level in &mut tree.levels[inputs] {
         level.files.drain(..next.map_or(level.files.len(), |next| level.position_of(next)));
         level.start = next.unwrap_or_default().max(&level.start).to_vec();

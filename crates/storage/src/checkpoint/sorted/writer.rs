@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use restante_proto::Time;
 use restante_proto::records::stored_at;
+use restante_runtime as runtime;
+use restante_runtime::Probe;
 
 use super::block::BlockBuilder;
 use super::filter::{FilterPage, FilterPages, KeyHash};
@@ -12,9 +14,6 @@ use super::tree::{SortedFile, TreeKind};
 use crate::checkpoint::error::StorageError;
 use crate::checkpoint::files::NewFiles;
 use crate::checkpoint::record::{FileId, RecordWriter};
-
-/// The size of a filter page, in blocks. With smaller pages, finding one in the cache would cost more than probing it.
-const FILTER_PAGE_BLOCKS: usize = 8;
 
 /// A file that has at least one entry.
 #[derive(Debug)]
@@ -45,11 +44,18 @@ impl FileWriter {
     }
 
     /// Completes the file and makes its data durable.
-    fn finish(mut self, block_bytes: usize) -> io::Result<SortedFile> {
+    fn finish(mut self, filter_page_bytes: usize) -> io::Result<SortedFile> {
+        // The footer already points to an index block, and another one follows.
+        if self.blocks.iter().skip(1).all(|block| !block.bytes().is_empty()) {
+            runtime::probe(Probe::SortedIndexHasSeveralBlocks);
+        }
         self.write_blocks(1)?;
         let mut filter = FilterPages { offset: self.out.len() as u32, ..FilterPages::default() };
-        for page in FilterPage::build(&self.hashes, FILTER_PAGE_BLOCKS * block_bytes) {
+        for page in FilterPage::build(&self.hashes, filter_page_bytes) {
             (filter.length, filter.count) = (self.out.append(&[], page.bytes(), &[])?.length, filter.count + 1);
+        }
+        if filter.count > 1 {
+            runtime::probe(Probe::SortedFilterHasSeveralPages);
         }
         let footer = self.out.append(&[], self.blocks[2].bytes(), &[])?;
         let Self { out, first_key, last_key, values, tombstones, stored, .. } = self;
@@ -104,7 +110,7 @@ impl LevelWriter {
         }
         file.write_blocks(block_bytes)?;
         if let Some(full) = self.open.take_if(|file| file.out.len() >= file_bytes) {
-            self.finished.push(Arc::new(full.finish(block_bytes)?));
+            self.finished.push(Arc::new(full.finish(new.settings().filter_page_bytes)?));
         }
         Ok(())
     }
@@ -117,7 +123,7 @@ impl LevelWriter {
     /// Makes the data of all files durable, and returns them.
     pub fn finish(&mut self, new: &NewFiles) -> Result<Vec<Arc<SortedFile>>, StorageError> {
         if let Some(file) = self.open.take() {
-            self.finished.push(Arc::new(file.finish(new.settings().block_bytes)?));
+            self.finished.push(Arc::new(file.finish(new.settings().filter_page_bytes)?));
         }
         Ok(std::mem::take(&mut self.finished))
     }

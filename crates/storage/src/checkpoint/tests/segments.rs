@@ -11,6 +11,8 @@ const SETTINGS: CheckpointSettings = CheckpointSettings {
     compaction_step_bytes: 1500,
     block_bytes: 4096,
     sorted_file_bytes: 1 << 20,
+    filter_page_bytes: 32 << 10,
+    batch_bytes: 1 << 20,
     open_files: 3,
 };
 

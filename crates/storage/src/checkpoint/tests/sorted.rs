@@ -8,6 +8,8 @@ use restante_proto::{Time, frame};
 const SETTINGS: CheckpointSettings = CheckpointSettings {
     cache_bytes: 1 << 20,
     block_bytes: 100,
+    filter_page_bytes: 800,
+    batch_bytes: 1 << 20,
     sorted_file_bytes: 1500,
     segment_bytes: 4096,
     compaction_step_bytes: 1500,
@@ -342,7 +344,8 @@ fn scans_that_pass_many_tombstones_cause_a_merge() {
 /// logs has rows. Log 7 has nearly all rows, and they are empty.
 fn nearly_full(free: u64) -> (FaultDisk, Checkpoint, State) {
     let (disk, mut state) = (FaultDisk::new(), State::new());
-    let settings = CheckpointSettings { block_bytes: 4096, sorted_file_bytes: 256 << 10, ..SETTINGS };
+    let settings =
+        CheckpointSettings { block_bytes: 4096, filter_page_bytes: 32 << 10, sorted_file_bytes: 256 << 10, ..SETTINGS };
     let checkpoint = Checkpoint::open_with(Arc::new(disk.clone()), settings).unwrap();
     for level in 0..16 {
         let of_log = |log| {
