@@ -104,5 +104,5 @@ pub use pool::{Holder, PoolPermit};
 pub use recovery::RecoveredState;
 pub use registry::outbox::{FinishRequest, Permit, SessionEvent};
 pub use request_error::RequestError;
-pub use restante_state::TokenUse;
+pub use restante_state::{TokenUse, WorkLimits};
 pub use restante_storage::ADMIN_TOKEN_FILE;

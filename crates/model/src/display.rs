@@ -160,6 +160,7 @@ impl fmt::Display for Event {
             }
             Self::Session { place, change } => write!(f, "the session of {place} {change}"),
             Self::Presence { event, .. } => f.write_str(&describe_presence(event)),
+            Self::Stopped { work } => write!(f, "work is left for later: {work:?}"),
             Self::AccessChanged => f.write_str("logins, permissions or quotas changed"),
         }
     }

@@ -18,7 +18,7 @@ use restante_proto::{
     ReplicaId, RequestId, SendOutcome, SendRejection, Sequence, Tag, Timestamp,
 };
 
-use crate::{Cursor, Delayed, Lease, Message, Owner, Stored, Tracked};
+use crate::{Cursor, Delayed, Lease, Message, Owner, Stored, Tracked, Work};
 
 /// One part of applying an entry.
 #[derive(Debug, Clone)]
@@ -287,6 +287,8 @@ pub enum Event {
     Presence { namespace: NamespaceId, event: PresenceEvent },
     /// A login may have ended, or permissions or quotas have changed.
     AccessChanged,
+    /// Some due work was left to later entries, or to further commands.
+    Stopped { work: Work },
 }
 
 impl Event {

@@ -9,7 +9,7 @@ use restante_proto::usage::{LimitScope, ObjectKey, Resource, StoredObject};
 use restante_proto::{Id, Name, NamespaceId};
 
 use crate::permissions::is_built_in;
-use crate::state::{Binding, Destination, Model, Owner, Role};
+use crate::state::{Binding, Destination, Model, Namespace, Owner, Role};
 
 /// Something that is charged to an account.
 #[derive(Debug, Clone)]
@@ -182,15 +182,15 @@ impl Model {
                 Holding::named(&Owner::of_namespace(it.subject.namespace), id.0, &it.subject.name, OBJECT_COST_BYTES)
             })),
             Resource::Topics | Resource::LastValues | Resource::Users | Resource::Roles => {
-                self.namespaces.keys().for_each(|id| self.holdings_in_namespace(*id, kind, &mut all))
+                self.all_contents().for_each(|(id, it)| self.holdings_in_namespace(*id, it, kind, &mut all))
             }
             _ => self.destinations.values().for_each(|it| self.holdings_in_destination(it, kind, &mut all)),
         }
         all
     }
 
-    fn holdings_in_namespace(&self, id: NamespaceId, kind: Resource, all: &mut Vec<Holding>) {
-        let (namespace, own) = (&self.namespaces[&id], Owner::of_namespace(id));
+    fn holdings_in_namespace(&self, id: NamespaceId, namespace: &Namespace, kind: Resource, all: &mut Vec<Holding>) {
+        let own = Owner::of_namespace(id);
         match kind {
             Resource::Topics => all.extend(namespace.topics.iter().map(|(name, id)| {
                 Holding::named(&namespace.topic_owners[name], self.id_base.strip(*id).0, name, named_cost(name))

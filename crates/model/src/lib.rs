@@ -15,12 +15,18 @@
 //! | [`conformance`] | compares the state machine with the model |
 //! | [`differential`] | generates histories for that comparison |
 //!
+//! # Work that spans entries
+//!
+//! The state machine reports where it has stopped and resumed each kind of [`Work`], and [`Model::apply_reported`] does
+//! exactly that part of it. `rules/work.rs` has the rules that those reports must keep.
+//!
 //! # What is not modelled
 //!
-//! - **Work limits and large capacity limits.** The state machine spreads work on many objects over several entries
-//!   or steps: from 512 last values in a replay, 1,024 producers or clients, or 2,048 messages. The model does it at
-//!   once, and knows no fixed limit of 4,096 objects or more. A log that reaches one is reported as a mismatch.
-//!   `crates/state/tests` covers them by example.
+//! - **Work limits that are never lowered, and large capacity limits.** These are: an ack of more than a prefetch window,
+//!   1,024 idle producers or reassigned clients per command, 20,000 forgotten results per entry, and the limits on
+//!   settlements, resent receipts and fan-out. The model does all that at once, and knows no fixed limit of 4,096 objects
+//!   or more. A log that reaches one, or a shipped limit on work, is reported as a mismatch. `crates/state/tests` covers
+//!   them by example.
 //! - **What a server measures or buffers**: rates, histories, the window of presence events, and the size of a page in
 //!   bytes. See [`normalize`].
 

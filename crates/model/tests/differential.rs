@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use restante_model::differential::check;
-use restante_model::{Event, Occurrence, Response};
+use restante_model::{Event, Occurrence, Response, Work};
 use restante_proto::queue::LeaseStatus;
 
 proptest! {
@@ -43,6 +43,24 @@ fn histories_reach_every_cause() {
     assert_eq!(Vec::from_iter(sessions), restante_model::SessionEvent::ALL);
     let all = ["backpressure", "blocked", "group", "known key", "late", "long error", "overlap", "schedule", "suspect"];
     assert_eq!(Vec::from_iter(features), all);
+}
+
+#[test]
+fn histories_stop_every_kind_of_work() {
+    // The model never stops these two itself.
+    let mut missing =
+        BTreeSet::from_iter(Work::ALL.iter().filter(|work| ![Work::Review, Work::Cleanup].contains(work)));
+    for mix in 0..500 {
+        for event in check(mix, &Vec::from_iter((mix * 1000..).take(300))).into_iter().flat_map(|step| step.events) {
+            if let Event::Stopped { work } = event {
+                missing.remove(&work);
+            }
+        }
+        if missing.is_empty() {
+            return;
+        }
+    }
+    panic!("no history has stopped {missing:?}");
 }
 
 /// The feature of jobs or schedules that an event shows.

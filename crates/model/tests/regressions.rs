@@ -2,10 +2,10 @@
 
 use bytes::BytesMut;
 use restante_model::conformance::follow;
-use restante_model::{Model, normalize};
+use restante_model::{Model, Work, WorkReport, WorkReports, normalize};
 use restante_proto::auth::Actor;
 use restante_proto::batch::{Batch, BatchHeader, encode_entry_with};
-use restante_proto::command::Command;
+use restante_proto::command::{Command, encode_content};
 use restante_proto::consumer::{Attach, ConsumerLabel, ConsumerSource, Link, Transport};
 use restante_proto::job::{JobInfo, JobState};
 use restante_proto::operation::Operation;
@@ -15,12 +15,13 @@ use restante_proto::queue::{Nack, QueueSetting, Settlement};
 use restante_proto::quota::ClusterQuota;
 use restante_proto::retention::Retention;
 use restante_proto::run::RunBuilder;
-use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source};
+use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source, Will};
 use restante_proto::sharing::{Address, LastValue, SendOptions, Target, WhenFull};
+use restante_proto::usage::Resource;
 use restante_proto::{
     Epoch, ErrorCode, FeatureLevel, Id, IdBase, Name, NamespaceId, Offset, Origin, Scope, Sequence, Tag, Time, samples,
 };
-use restante_state::{MemoryStore, StateMachine};
+use restante_state::{MemoryStore, StateMachine, WorkLimits};
 
 fn name(text: &str) -> Name {
     Name::new(text).unwrap()
@@ -33,13 +34,28 @@ fn check(commands: &[Command<'_>]) -> (StateMachine, Model) {
 
 /// An entry without commands follows an outage.
 fn check_entries<'a>(entries: impl IntoIterator<Item = &'a [Command<'a>]>) -> (StateMachine, Model) {
+    check_with_limits(WorkLimits::default(), entries)
+}
+
+fn check_with_limits<'a>(
+    limits: WorkLimits,
+    entries: impl IntoIterator<Item = &'a [Command<'a>]>,
+) -> (StateMachine, Model) {
     let (mut state, mut model) = (StateMachine::new(), Model::new(IdBase(0)));
+    state.set_work_limits(limits);
+    model.has_small_budget = limits != WorkLimits::default();
     let members = [(1, name("a"), "a:1".to_owned())];
     model.bootstrap(members.clone(), None);
     state.bootstrap(members.into_iter(), None);
     for (index, commands) in (1..).zip(entries) {
         let (mut frames, mut effects) = (BytesMut::new(), Vec::new());
-        commands.iter().for_each(|command| command.put(&mut frames, &[]));
+        for command in commands {
+            let has_will = matches!(
+                command,
+                Command::Attach(Attach { source: ConsumerSource::Session { will: Some(_), .. }, .. })
+            );
+            command.put(&mut frames, &if has_will { encode_content(&Vec::new(), b"gone") } else { Default::default() });
+        }
         let commands = commands.iter().map(Command::id_count).sum();
         let (origin, bytes, formed_at) = (Origin { replica_id: 1, boot: 1 }, frames.len() as u32, Some(Time(0)));
         let header = BatchHeader { scope: Scope::DEFAULT, origin, sequence: index, bytes, commands, formed_at };
@@ -344,4 +360,125 @@ fn forgotten_subscriptions_do_not_count_against_the_quota_of_a_replay() {
     };
     let counts = Vec::from_iter((1000..8000).step_by(50).map(replayed));
     assert!(counts.contains(&0) && counts.contains(&1), "the quotas must lie on both sides of the limit");
+}
+
+/// Applies entries with a budget of one unit. The first one creates the queue `jobs` and a producer, and precedes these.
+fn check_with_small_budget(entries: &[&[Command<'_>]]) -> (StateMachine, Model) {
+    let level = FeatureLevel::SUPPORTED;
+    let first = [
+        samples::open_producer(1, "anonymous"),
+        Operation::CreateQueue { queue: name("jobs"), settings: Vec::new() }.command(2),
+        Command::DeclareFeatureLevel { supported: level },
+        Command::RaiseFeatureLevel { level },
+    ];
+    check_with_limits(WorkLimits::capped_at(1), [&first[..]].into_iter().chain(entries.iter().copied()))
+}
+
+fn sends(sequences: std::ops::Range<u64>, to: Target<'static>, options: SendOptions) -> Vec<Command<'static>> {
+    let (producer, confirmed) = (Id::at(1, 0), Sequence(0));
+    let send = |it| Command::SendWithOptions { producer, sequence: Sequence(it), confirmed, to: to.clone(), options };
+    sequences.map(send).collect()
+}
+
+const JOBS: Target<'static> = Target::Queue("jobs");
+const TICK: &[Command<'static>] = &[Command::Tick];
+
+fn receive_jobs() -> Command<'static> {
+    let (lease_ms, label) = (None, ConsumerLabel::default());
+    Command::Receive { request_id: 9, queue: "jobs", max_messages: 9, max_bytes: 999, lease_ms, label }
+}
+
+fn delayed(delay_ms: u64) -> SendOptions {
+    SendOptions { delay_ms, ..SendOptions::default() }
+}
+
+fn delete_delayed() -> Command<'static> {
+    Operation::DeleteObjects { user: None, resource: Resource::DelayedMessages, key: None }.command(3)
+}
+
+#[test]
+fn expired_message_is_not_leased_while_it_awaits_removal() {
+    let with_ttl = sends(1..6, JOBS, SendOptions { ttl_ms: 5, ..SendOptions::default() });
+    let mut with_max_age = sends(1..6, JOBS, SendOptions::default());
+    with_max_age
+        .push(Operation::UpdateQueue { queue: name("jobs"), settings: vec![QueueSetting::TtlMs(Some(5))] }.command(3));
+    for first in [with_ttl, with_max_age] {
+        let (state, _) = check_with_small_budget(&[&first, &[receive_jobs()]]);
+        assert!(state.totals().backlog > 0 && !state.has_leases());
+    }
+}
+
+#[test]
+fn purged_message_is_not_redriven_while_it_awaits_removal() {
+    let other = Operation::CreateQueue { queue: name("other"), settings: Vec::new() }.command(3);
+    let purge = Operation::Purge(Address::Queue(name("jobs"))).command(4);
+    let redrive = Operation::Redrive { queue: name("jobs"), to: Some(name("other")), from: Offset(0), up_to: None };
+    let jobs = sends(1..6, JOBS, SendOptions::default());
+    let (state, model) = check_with_small_budget(&[&jobs, &[other, purge, redrive.command(5)]]);
+    assert_eq!((state.totals().backlog, model.counters.redriven), (4, 0));
+}
+
+#[test]
+fn delayed_publish_of_a_deleted_topic_is_not_delivered_while_it_awaits_removal() {
+    let (subscriber, when_full) = (Address::Queue(name("jobs")), WhenFull::Skip);
+    let subscribe = Operation::Subscribe { subscriber, filter: Name::filter(">").unwrap(), when_full }.command(3);
+    let delete = Operation::DeleteTopic { topic: name("news") }.command(4);
+    let publishes = sends(1..4, Target::Topic("news"), delayed(15));
+    let (state, _) = check_with_small_budget(&[&publishes, &[subscribe, delete], TICK]);
+    assert_eq!((state.totals().backlog, state.totals().scheduled), (0, 0));
+}
+
+#[test]
+fn deleted_job_is_not_revived_by_running_it_now() {
+    let run = Operation::RunNow { queue: name("jobs"), job: Some(Id::at(2, 1)) }.command(4);
+    let (state, _) = check_with_small_budget(&[&sends(1..3, JOBS, delayed(1000)), &[delete_delayed(), run], TICK]);
+    assert_eq!((state.totals().backlog, state.totals().scheduled), (0, 0));
+}
+
+#[test]
+fn deletion_of_delayed_messages_does_not_cancel_a_will_after_it_has_finished() {
+    let will = Some(Will { topic: name("news"), last_value: Some(LastValue::Set), ttl_ms: 0, delay_ms: 0 }.into());
+    let session = ConsumerSource::Session { is_clean: true, expiry_ms: None, will };
+    let open = Attach::new(5, "bob", session, Transport::Push("a"), 5).at(Epoch(0));
+    let (old, mut new) = (sends(1..3, JOBS, delayed(1000)), sends(3..4, JOBS, delayed(1000)));
+    new.insert(0, delete_delayed());
+    let end = Operation::EndSession { client: name("bob") }.command(6);
+    let (state, model) = check_with_small_budget(&[&[open], &old, &new, TICK, TICK, TICK, &[end], TICK]);
+    assert!(model.namespaces[&NamespaceId::DEFAULT].last_values.contains_key("news"));
+    assert_eq!(state.totals().messages, 2, "the last value and the new delayed message");
+}
+
+#[test]
+fn checkpoint_is_consistent_after_a_backoff_ends_in_a_deleted_queue() {
+    let nack = Settlement::Nack(Nack::Retry { delay_ms: Some(15), error: None });
+    // The last job is the last to be removed.
+    let settlements = vec![(Tag(5).into(), nack)];
+    let settle =
+        Command::Settle { request_id: 3, consumer: Id::at(3, 0), started: Tag(5), settlements, prefetch: None };
+    let (jobs, delete) = (sends(1..6, JOBS, SendOptions::default()), Operation::DeleteQueue { queue: name("jobs") });
+    let (mut state, _) = check_with_small_budget(&[&jobs, &[receive_jobs(), settle, delete.command(4)], TICK, TICK]);
+    let store = MemoryStore::default();
+    store.apply(&state.take_changes().unwrap());
+    assert!(state.is_trimming());
+    StateMachine::verify(store.records().into_iter()).unwrap();
+}
+
+#[test]
+fn reports_of_unfinished_work_must_keep_the_rules() {
+    let jobs = sends(1..6, JOBS, SendOptions { ttl_ms: 15, ..SendOptions::default() });
+    let (_, start) = check_with_small_budget(&[&jobs]);
+    let broken_rule = |model: &mut Model, stopped: &[WorkReport]| {
+        let reports = WorkReports { stopped: stopped.to_vec(), resumed: Vec::new() };
+        model.apply_reported(model.applied + 1, &encode_entry_with(Time(50).into(), false, &[]), reports).1
+    };
+    let stop = [WorkReport { step: 0, work: Work::Expiry, log: 0, position: (35, Id::at(2, 1).0, 0) }];
+    let mut model = start.clone();
+    assert_eq!((broken_rule(&mut model, &stop), model.counters.expired), (None, 1));
+    assert_eq!(broken_rule(&mut model, &stop), Some("every entry makes progress"));
+    model = start;
+    model.has_small_budget = false;
+    assert_eq!(broken_rule(&mut model, &stop), Some("work stops only under a small budget"));
+    let (_, mut model) =
+        check_with_small_budget(&[&jobs, &[Operation::Purge(Address::Queue(name("jobs"))).command(3)]]);
+    assert_eq!(broken_rule(&mut model, &[]), Some("every entry resumes unfinished work"));
 }

@@ -169,6 +169,8 @@ probes! {
     BatchesResentAfterTimeout,
     /// A resent message got its original outcome.
     SendDeduplicated,
+    /// An entry reached a limit on its work, and left the rest to later entries or commands.
+    WorkSpansEntries,
     /// A send was rejected because its recipient is not registered.
     SendToUnknownClient,
     /// A send skipped a sequence.

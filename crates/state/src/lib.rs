@@ -24,7 +24,7 @@
 //! | `logs` | `Logs` appends, leases, retries and removes messages, within the budget of one entry |
 //! | `catalog` | `Catalog` owns the objects in memory |
 //! | `index` | `Index` owns the message state |
-//! | `entry` | actors, validation, effects and their hash, errors, and the rules of the previous release |
+//! | `entry` | actors, validation, effects and their hash, errors, the limits on work, and the rules of the previous release |
 
 mod apply;
 mod catalog;
@@ -49,6 +49,7 @@ pub use entry::context::RequestError;
 pub use entry::effect::{BatchOutcome, Effect, Response};
 pub use entry::unsupported::Unsupported;
 pub use entry::validate::{MalformedCommand, check_command};
+pub use entry::work::{Position, Work, WorkLimits, WorkReport};
 pub use index::records::{BadRecord, content_key, last_catalog_key, records_version};
 pub use index::store::{MemoryStore, RecordStore, RecordVisitor};
 pub use machine::access::CredentialCounts;

@@ -151,10 +151,12 @@ mod tests {
 
     /// Whether connects pass that last from one second to another, of which only the last succeeds. The bound is 5.6 s.
     fn passes(required: &[(u64, u64)], attempts: &[(u64, u64)]) -> bool {
+        passes_at(Pace::Fast, required, attempts)
+    }
+
+    fn passes_at(pace: Pace, required: &[(u64, u64)], attempts: &[(u64, u64)]) -> bool {
         let (mut history, second) = (History::default(), Duration::from_secs);
-        required
-            .iter()
-            .for_each(|(from, to)| history.health.require("client1", Pace::Fast, second(*from)..second(*to)));
+        required.iter().for_each(|(from, to)| history.health.require("client1", pace, second(*from)..second(*to)));
         for attempt @ (from, to) in attempts {
             let action = Action::Connect(Connect {
                 protocol: Protocol::Library,
@@ -181,6 +183,11 @@ mod tests {
     fn bound_applies_within_each_period() {
         assert!(passes(&[(0, 30)], &[(1, 6)]) && !passes(&[(0, 30)], &[(1, 7)]));
         assert!(passes(&[(0, 5), (5, 10), (20, 30)], &[(1, 25)]) && !passes(&[(0, 5), (20, 30)], &[(1, 26)]));
+    }
+
+    #[test]
+    fn slow_majority_has_twice_the_bound() {
+        assert!(passes_at(Pace::Slow, &[(0, 30)], &[(1, 12)]) && !passes_at(Pace::Slow, &[(0, 30)], &[(1, 13)]));
     }
 
     #[test]

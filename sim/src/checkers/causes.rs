@@ -10,7 +10,7 @@ use restante_model::{Ending, Event, Need, Removal, needs};
 use restante_proto::access::{AccessChange, TokenKind};
 use restante_proto::command::Command;
 use restante_proto::internal::is_reply_name;
-use restante_proto::operation::Operation;
+use restante_proto::operation::{Operation, Outcome};
 use restante_proto::queue::{Nack, Settlement};
 use restante_proto::{Epoch, Id, Offset, Tag};
 
@@ -142,7 +142,11 @@ impl<'b, 'a> Suspect<'b, 'a> {
         let is_repeated = logged.step.events.iter().any(|event| matches!(event, Event::Repeated));
         // A registration over HTTP assigns a client that exists, and reports that it did.
         let is_assignment = matches!(operation, Operation::AssignServer { .. });
-        if logged.error().is_some() || is_repeated || is_assignment || !operation.is_remembered() {
+        let is_idle_step = matches!(
+            logged.partial_outcome(),
+            Some(Outcome::Removed { messages: 0, .. } | Outcome::Redriven { moved: 0, .. })
+        );
+        if logged.error().is_some() || is_repeated || is_assignment || is_idle_step || !operation.is_remembered() {
             return Ok(());
         }
         // Giving the command to the call that ends first leaves the most for later commands.
@@ -152,7 +156,8 @@ impl<'b, 'a> Suspect<'b, 'a> {
         };
         let free = calls.iter().filter(|it| !it.has_failed() && !used.contains(&it.id) && logged.state <= deadline(it));
         let cause = free.min_by_key(|record| deadline(record));
-        used.extend(cause.map(|record| record.id));
+        // Only the last step of an operation uses its call up.
+        used.extend(cause.filter(|_| logged.partial_outcome().is_none()).map(|record| record.id));
         self.require(cause.is_some(), Guarantee::Deduplicated, "an operation took effect twice, or although it failed")
             .map_err(|violation| {
                 calls.iter().rev().take(2).fold(violation, |violation, it| violation.about(Subject::Call(it.id.0)))

@@ -89,5 +89,5 @@ pub(super) fn three_voters() -> Vec<Step> {
 
 /// An event from host `a`, which has a fast disk and two open connections.
 pub(super) fn observed(event: Event) -> Observed {
-    Observed { host: "a".into(), event, local_ms: 0, slow_disk: false, open_connections: 2 }
+    Observed { at: Default::default(), host: "a".into(), event, local_ms: 0, slow_disk: false, open_connections: 2 }
 }

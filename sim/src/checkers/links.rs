@@ -10,7 +10,7 @@ use restante_proto::access::{AccessChange, TokenKind};
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, ConsumerLabel, ConsumerSource};
 use restante_proto::limits::{ERROR_BYTES_MAX, SHORT_ERROR_BYTES};
-use restante_proto::operation::Operation;
+use restante_proto::operation::{Operation, Outcome};
 use restante_proto::queue::{Nack, Settlement, Tags};
 use restante_proto::retention::Start;
 use restante_proto::sharing::Delivered;
@@ -105,13 +105,29 @@ pub(super) fn commands_of<'b, 'a>(
 pub(super) fn is_command_of(audit: &Audit<'_>, record: &Record<'_>, logged: &Logged<'_>) -> bool {
     record.may_cause(logged)
         && match (record.action, logged.operation()) {
-            (Action::Operate(asked), Some(applied)) => is_same_operation(record, asked, applied),
+            (Action::Operate(asked), Some(applied)) => {
+                is_same_operation(record, asked, applied) || continues_redrive(audit, record, logged)
+            }
             (Action::OpenProducer(asked), Some(Operation::OpenProducer { name })) => asked == name,
             (Action::Consume(source), None) => is_attach_of(audit, record, source, logged),
             (Action::Settle { delivery, settle, .. }, _) => is_settlement_of(audit, record, *delivery, settle, logged),
             (_, Some(Operation::Access(change))) => is_credential_of(record, change),
             _ => false,
         }
+}
+
+/// Whether a redrive starts where an earlier step of the call has stopped.
+fn continues_redrive(audit: &Audit<'_>, record: &Record<'_>, logged: &Logged<'_>) -> bool {
+    let (
+        Action::Operate(Operation::Redrive { queue: asked, to: target, .. }),
+        Some(Operation::Redrive { queue, to, from, up_to }),
+    ) = (record.action, logged.operation())
+    else {
+        return false;
+    };
+    let stops_here = |it: &&Logged<'_>| matches!(it.partial_outcome(), Some(Outcome::Redriven { next, .. }) if *next == Some(*from).zip(*up_to));
+    let mut earlier = audit.log.between(record.start.applied, logged.state - 1).iter().filter(stops_here);
+    (asked, target) == (queue, to) && earlier.any(|it| is_command_of(audit, record, it))
 }
 
 fn is_same_operation(record: &Record<'_>, asked: &Operation, applied: &Operation) -> bool {

@@ -58,6 +58,13 @@ impl<'a> Logged<'a> {
         self.result()?.as_ref().err()
     }
 
+    /// The outcome of an operation that has stopped at a limit on work, and that its caller continues.
+    pub fn partial_outcome(&self) -> Option<&'a Outcome> {
+        let Ok(Response::Operated(outcome)) = self.result()? else { return None };
+        matches!(outcome, Outcome::Removed { more: true, .. } | Outcome::Redriven { next: Some(_), .. })
+            .then_some(outcome)
+    }
+
     pub fn attached(&self) -> Option<&'a Attached> {
         if let Ok(Response::Attached(attached)) = self.result()? { Some(attached) } else { None }
     }

@@ -27,6 +27,7 @@ pub(super) struct ModelChecker {
     journal: Journal,
     /// `None` before bootstrap.
     model: Option<Model>,
+    has_small_budget: bool,
     /// When a server failed in the middle of the next entry. Its clients may know of that entry since then.
     partly_applied_at: Option<Duration>,
     /// The highest index that each server has applied.
@@ -44,14 +45,14 @@ impl ModelChecker {
         let Some(state) = entry.as_ref().map(|entry| &entry.state) else { return Ok(()) };
         let is_due =
             state.sessions.values().any(|it| it.is_connected) || state.consumers.values().any(|it| !it.has_ended());
-        match is_due == restored.is_due {
+        match is_due == restored.is_due || (restored.is_due && state.may_have_unfinished_work()) {
             true => Ok(()),
             false => Err(format!("the first timer after a restore is wrong: due at once should be {is_due}")),
         }
     }
 
-    pub fn new(journal: &Journal) -> Self {
-        Self { journal: journal.clone(), ..Self::default() }
+    pub fn new(journal: &Journal, has_small_budget: bool) -> Self {
+        Self { journal: journal.clone(), has_small_budget, ..Self::default() }
     }
 
     /// Whether a lease or a grace period runs after the last entry.
@@ -65,7 +66,9 @@ impl ModelChecker {
         match event {
             // A cluster that has applied nothing may be replaced by a second bootstrap.
             Event::MembershipApplying { applied: 0, id_base, settings, members } if last == 0 => {
-                let state = self.model.insert(conformance::bootstrap(*id_base, settings.as_deref(), members)).clone();
+                let mut state = conformance::bootstrap(*id_base, settings.as_deref(), members);
+                state.has_small_budget = self.has_small_budget;
+                self.model = Some(state.clone());
                 self.journal.record_applied(Applied {
                     index: 0,
                     at: now,

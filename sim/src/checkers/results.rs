@@ -1,7 +1,7 @@
 //! P1 and P5: a call that succeeds has a command that was applied during the call, and returns the model's result.
 
 use restante_model::{Event, Model, Owner, Response};
-use restante_proto::operation::Operation;
+use restante_proto::operation::{Operation, Outcome};
 
 use super::audit::{Audit, Checked, Record, ensure};
 use super::authorized::is_revoked;
@@ -32,7 +32,7 @@ pub(super) fn check(audit: &Audit<'_>, record: &Record<'_>) -> Checked {
         }
         (Action::Close(handle, Closing::Graceful), _) => return check_close(audit, record, audit.call(*handle)),
         (_, Reply::Operated(outcome)) => {
-            results.any(|result| matches!(result, Ok(Response::Operated(it)) if outcome.matches(it)))
+            results.any(|result| matches!(result, Ok(Response::Operated(it)) if totals(audit, record, it).iter().any(|it| outcome.matches(it))))
         }
         // The HTTP API treats the producers of servers as closed.
         (Action::Operate(Operation::CloseProducer { producer }), _) if record.is_http() && expected.is_none() => audit
@@ -64,6 +64,26 @@ pub(super) fn check(audit: &Audit<'_>, record: &Record<'_>) -> Checked {
         }
         None => record.violation(Guarantee::Durable, "a call succeeded, but the log has no such command"),
     })
+}
+
+/// What a call can return that ends with the step `last`. Some of the earlier steps may belong to an equal call.
+fn totals(audit: &Audit<'_>, record: &Record<'_>, last: &Outcome) -> Vec<Outcome> {
+    let mut totals = vec![*last];
+    for step in commands_of(audit, record).filter_map(Logged::partial_outcome) {
+        for mut total in totals.clone() {
+            match (&mut total, step) {
+                (Outcome::Removed { messages, more: false }, Outcome::Removed { messages: count, .. }) => {
+                    *messages += count
+                }
+                (Outcome::Redriven { moved, skipped, next: None }, Outcome::Redriven { moved: a, skipped: b, .. }) => {
+                    (*moved, *skipped) = (*moved + a, *skipped + b)
+                }
+                _ => {}
+            }
+            totals.extend((!totals.contains(&total)).then_some(total));
+        }
+    }
+    totals
 }
 
 /// Whether the client library may have replaced a report of progress by a later one before it was sent.

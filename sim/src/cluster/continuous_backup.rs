@@ -47,11 +47,11 @@ pub(super) async fn restore_points(
 ) -> Result<Vec<Restored>, String> {
     let Some(last) = ledger.last().filter(|last| last.index > 0) else { return Ok(Vec::new()) };
     let (store, timeline) = open(objects.clone(), &last.state).await?;
-    let (point, drive) = restore(&store, &timeline, RestorePoint::Latest).await?;
+    let (point, drive) = restore(&store, &timeline, RestorePoint::Latest, settings).await?;
     if let Some(name) = point.missing_objects.first() {
         return Err(format!("the latest point needs the missing object {name}"));
     }
-    check_damage_is_noticed(objects, &last.state, &point).await?;
+    check_damage_is_noticed(objects, &last.state, &point, settings).await?;
     let mut restored = vec![read_back(&store, &point, &drive, settings).await?];
     let windows = timeline.windows();
     let within =
@@ -61,7 +61,7 @@ pub(super) async fn restore_points(
         let is_ordered = ledger.is_sorted_by_key(|it| it.state.now.utc) && windows[0].first.1 <= entry.state.now.utc;
         let by_time = is_ordered && runtime::rng().random();
         let wanted = if by_time { RestorePoint::Time(entry.state.now.utc) } else { RestorePoint::Index(entry.index) };
-        let (point, drive) = restore(&store, &timeline, wanted).await?;
+        let (point, drive) = restore(&store, &timeline, wanted, settings).await?;
         let reached = ledger.iter().rfind(|it| it.index <= point.index).map(|it| it.index);
         let expected =
             ledger.iter().rfind(|it| by_time && it.state.now.utc == entry.state.now.utc).unwrap_or(entry).index;
@@ -73,10 +73,16 @@ pub(super) async fn restore_points(
     Ok(restored)
 }
 
-async fn restore(store: &Store, timeline: &Timeline, point: RestorePoint) -> Result<(RestoredPoint, Drive), String> {
+async fn restore(
+    store: &Store,
+    timeline: &Timeline,
+    point: RestorePoint,
+    settings: &Settings,
+) -> Result<(RestoredPoint, Drive), String> {
     let (plan, drive) =
         (timeline.plan(point).map_err(to_message)?, Drive::new("a restored server", runtime::rng().random(), 0..=0));
-    let restored = restore_point(store, (point, &plan), Arc::new(drive.attach()), false, &mut |_| {}).await;
+    let restored =
+        restore_point(store, (point, &plan), Arc::new(drive.attach()), false, settings.work_limits, &mut |_| {}).await;
     Ok((restored.map_err(|error| format!("cannot restore {point:?}: {error}"))?, drive))
 }
 
@@ -118,7 +124,12 @@ async fn tiered_contents(store: &Store, state: &StateMachine) -> Result<Vec<Stor
 }
 
 /// Flips a bit in an object or removes it. A restore of `intact` must then fail, or yield the same state.
-async fn check_damage_is_noticed(mut objects: Objects, state: &Model, intact: &RestoredPoint) -> Result<(), String> {
+async fn check_damage_is_noticed(
+    mut objects: Objects,
+    state: &Model,
+    intact: &RestoredPoint,
+    settings: &Settings,
+) -> Result<(), String> {
     let mut random = runtime::rng();
     let Some((name, bytes)) = objects.keys().choose(&mut random).cloned().and_then(|name| objects.remove_entry(&name))
     else {
@@ -130,7 +141,7 @@ async fn check_damage_is_noticed(mut objects: Objects, state: &Model, intact: &R
         objects.insert(name.clone(), damaged.into());
     }
     let Ok((store, timeline)) = open(objects, state).await else { return Ok(()) };
-    match restore(&store, &timeline, RestorePoint::Index(intact.index)).await {
+    match restore(&store, &timeline, RestorePoint::Index(intact.index), settings).await {
         Ok((point, _)) if point.state_digest != intact.state_digest => {
             Err(format!("damage to {name} has changed the state"))
         }

@@ -281,6 +281,9 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
     // Each block of a backup takes a round trip, so a backup must have only a few.
     settings.backup_chunk_bytes = plan.mix.snapshot_chunk.max(16 * plan.payload.end()).clamp(2048, 256 << 10) as usize;
     settings.batch_limits = BatchLimits::capped_at(usize::try_from(plan.mix.read_batch_bytes).unwrap_or(usize::MAX));
+    if plan.mix.work_limit > 0 {
+        settings.work_limits = restante_broker::WorkLimits::capped_at(plan.mix.work_limit);
+    }
     if plan.mix.slow_clients > 0 {
         settings.batch_limits.pools = PoolSizes::capped_at(workload::POOL_BYTES);
     }

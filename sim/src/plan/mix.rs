@@ -82,6 +82,8 @@ mix! {
     snapshot_chunk = limits::SNAPSHOT_CHUNK_BYTES as u64, 1..=1 << 30;
     /// Bytes that a server delivers, peeks or scrubs in one step.
     read_batch_bytes = 1 << 20, 1..=1 << 20;
+    /// Units of each kind of work that one log entry does. With 0, the shipped limits apply.
+    work_limit = 0, 0..=u64::MAX;
     /// Period in which a server scrubs all its data.
     scrub_ms = limits::SCRUB_PERIOD_DEFAULT.as_millis() as u64, 1..=u64::MAX;
     /// Socket buffer size per direction, in bytes. The default is the most that Linux gives a socket.

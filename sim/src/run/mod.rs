@@ -197,6 +197,11 @@ impl Runner<'_> {
         self.run_stage(Stage::Service, "fresh sends are due", &all)?;
         self.enter_stage(Stage::Stop, "stop");
         self.step_until("the clients are told to stop", |runner| {
+            // The model requires each entry to advance such work.
+            if let Some(last) = runner.journal.last_applied().filter(|it| it.state.has_unfinished_work()) {
+                let violation = Violation::new(Guarantee::Bounded, "work that spans entries does not finish");
+                return Err(Pending { violation, advanced: last.at });
+            }
             runner.check_cleaned_up(&all).map_err(|text| runner.progress.for_servers(text))
         })?;
         self.check_final_disk()?;

@@ -65,7 +65,12 @@ impl Task {
         let has_work = |connection: &Connection, model: &Model| {
             connection.consumers.lock().iter().any(|it| it.has_work(model, connection.namespace()))
         };
+        let patient_until = super::elapsed() + self.plan().liveness_bound();
         loop {
+            // A schedule may send faster than a distant consumer with a prefetch of 1 can ack.
+            if super::elapsed() > patient_until {
+                self.stop_schedules().await;
+            }
             let model = self.model();
             let is_throttled =
                 model.namespaces.values().any(|it| it.quotas.connections.or(it.quotas.messages_per_second).is_some());

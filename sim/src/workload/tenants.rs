@@ -211,7 +211,9 @@ impl Task {
                 owners.retain(|owner| owner.namespace == admin.namespace());
                 for owner in owners {
                     let delete = Operation::DeleteObjects { user: owner.user, resource, key: None };
-                    self.insist(&admin, Action::Operate(delete)).await;
+                    while let Some(Ok(Reply::Operated(it))) = self.insist(&admin, Action::Operate(delete.clone())).await
+                        && it.pattern()["Removed"]["more"] == true
+                    {}
                 }
             }
             self.insist(&admin, usage(UsageQuery::Namespace)).await;

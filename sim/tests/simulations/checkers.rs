@@ -3,13 +3,15 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use restante_proto::auth::Credentials;
+use restante_broker::Ruling;
+use restante_proto::auth::{AuthFailure, Credentials};
 use restante_proto::queue::Nack;
 use restante_proto::{ErrorCode, Offset, SendOutcome, SendRejection};
 use restante_sim::checkers::check;
 use restante_sim::history::Observation::{Called, Receipt, Returned};
 use restante_sim::history::{
-    Action, DeliveryId, Failure, Health, History, Known, Observation, Outcome, Received, Reply, Settle, Source, Stage,
+    Action, Decided, DeliveryId, Failure, Health, History, Known, Observation, Outcome, Received, Reply, Settle,
+    Source, Stage,
 };
 use restante_sim::plan::Plan;
 use serde_json::json;
@@ -169,6 +171,37 @@ fn success_needs_a_login_and_denial_a_missing_permission() {
     rejects!("a send was denied", outcome, Ok(Reply::Sent(all)) => all[0] = Ok(denied.clone().into()));
     rejects!("a rejection is not", outcome, it @ Ok(Reply::Answer(..)) => *it = rejection("PermissionDenied"));
     rejects!("a rejection is not", outcome, it @ Ok(Reply::Answer(..)) => *it = rejection("Unauthenticated"));
+}
+
+/// Asserts that the first history violates `rule` once `corrupt` has changed its decisions.
+#[track_caller]
+fn rejects_decisions(rule: &str, corrupt: impl Fn(&mut Vec<Decided>)) {
+    let (plan, mut history) = RUNS[0].clone();
+    corrupt(&mut history.decisions);
+    assert!(check(&history, &plan).iter().any(|it| it.text.starts_with(rule)), "no checker reports that {rule}");
+}
+
+#[test]
+fn decision_is_that_of_the_model() {
+    let refusal = |failure| Some(ErrorCode::Unauthenticated(failure));
+    let login = |failure| Ruling::Login { token: None, since: 0, refusal: refusal(failure) };
+    for (rule, ruling) in [
+        ("a login was refused", login(AuthFailure::Revoked)),
+        ("a login was refused", login(AuthFailure::Throttled { retry_after_ms: 1 })),
+        ("a valid login was revoked", Ruling::Revoked { since: 0, reason: ErrorCode::NoLeader }),
+        ("a revocation has no cause", Ruling::Revoked { since: u64::MAX, reason: ErrorCode::PermissionsChanged }),
+        ("a rate is not the namespace's", Ruling::Rate { limit: 5, admitted: 0 }),
+        ("a connection was refused below", Ruling::TooManyConnections(1)),
+    ] {
+        rejects_decisions(rule, |all| all.last_mut().expect("a decision").decision.ruling = ruling.clone());
+    }
+    rejects_decisions("a gate goes by a wrong clock", |all| all[0].decision.now.0 += 60_000);
+}
+
+#[test]
+fn success_and_denial_need_a_decision() {
+    rejects_decisions("a call was served without", |all| all.retain(|it| it.decision.ruling != Ruling::Admitted));
+    rejects_decisions("a rejection is not", |all| all.retain(Decided::is_consent));
 }
 
 #[test]

@@ -140,3 +140,14 @@ fn explanation_opens_with_the_history_of_the_message() {
         rest = rest.split_once(part).unwrap_or_else(|| panic!("{part:?} is missing or out of order in\n{opening}")).1;
     }
 }
+
+#[test]
+fn explanation_of_a_server_failure_shows_its_storage_and_membership() {
+    let mut outcome = run(&PLAN.parse().unwrap(), &Cluster, TraceOutput::Discard);
+    (outcome.verdict, outcome.simulated) =
+        (Verdict::Disagreement("a has lost an entry".into()), Duration::from_millis(2700));
+    let text = restante_sim::explanation::Explanation::new(&outcome).to_string();
+    for event in ["state_loaded", "log.opened", "member_status"] {
+        assert!(text.lines().any(|line| line.starts_with('!') && line.contains(event)), "no {event} in {text}");
+    }
+}

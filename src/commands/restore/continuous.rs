@@ -96,7 +96,8 @@ impl Chosen {
             bar.set_style(style);
         }
         let mut progress = |index: u64| bar.set_position(index - self.plan.snapshot.0.index);
-        restore_point(&self.store, (self.point, &self.plan), disk, revokes_credentials, &mut progress).await
+        let limits = restante_broker::WorkLimits::default();
+        restore_point(&self.store, (self.point, &self.plan), disk, revokes_credentials, limits, &mut progress).await
     }
 
     pub fn describe(&self, restored: RestoredPoint) -> PointInfo {

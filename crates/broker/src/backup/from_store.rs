@@ -18,7 +18,7 @@ use restante_proto::batch::EntryHeader;
 use restante_proto::{Timestamp, frame};
 use restante_runtime as runtime;
 use restante_runtime::Disk;
-use restante_state::{Change, CredentialCounts, StateMachine, Totals, last_catalog_key, restored_record};
+use restante_state::{Change, CredentialCounts, StateMachine, Totals, WorkLimits, last_catalog_key, restored_record};
 use restante_storage::{Checkpoint, RestoreGuard, RestoreInfo, StorageError, set_secured};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -55,6 +55,7 @@ pub struct RestoredPoint {
 
 /// Restores `point` into an empty data directory, from the objects that `plan` has chosen for it. The store is only read.
 /// Servers bootstrap together if they were restored to the same log index, and agree on `revokes_credentials`.
+/// `work_limits` are those of the cluster that wrote the log.
 ///
 /// `progress` gets the log index that the restore has reached. If it fails or is killed partway, servers reject the directory
 /// with `OpenError::IncompleteRestore`.
@@ -66,6 +67,7 @@ pub async fn restore_point(
     (point, plan): (RestorePoint, &RestorePlan),
     disk: Arc<dyn Disk>,
     revokes_credentials: bool,
+    work_limits: WorkLimits,
     progress: &mut (dyn FnMut(u64) + Send),
 ) -> Result<RestoredPoint, RestoreError> {
     let files = disk.clone();
@@ -76,7 +78,8 @@ pub async fn restore_point(
     let header = write_snapshot(store, plan, &checkpoint).await?;
     // Authentication may have been turned on between the snapshot and the point.
     let (is_secured, loading) = (header.is_secured || plan.is_secured, checkpoint.clone());
-    let state = runtime::blocking(move || load(&loading)).await.map_err(RestoreError::Replay)?;
+    let mut state = runtime::blocking(move || load(&loading)).await.map_err(RestoreError::Replay)?;
+    state.set_work_limits(work_limits);
     let state = StateStore::open(checkpoint.clone(), state, disk.clone(), Arc::new(NoopListener), UNFLUSHED_BYTES);
     let state = Arc::new(state.map_err(RestoreError::Replay)?);
     let index = replay(store, (point, plan), &state, progress).await?;

@@ -7,6 +7,7 @@ use restante_proto::cluster::VoterCount;
 use restante_proto::quota::ClusterQuota;
 use restante_proto::{BadName, FeatureLevel, Name, NameKind, Quotas, ServerAddress, limits};
 use restante_runtime::tls::ServerTls;
+use restante_state::WorkLimits;
 use restante_storage::CheckpointSettings;
 
 use crate::config::auth::AuthSettings;
@@ -103,6 +104,8 @@ pub struct Settings {
     pub backup_chunk_bytes: usize,
     /// Internal batch and buffer sizes.
     pub batch_limits: BatchLimits,
+    /// The limits on the work of one entry. All servers of a cluster need the same, so only the simulator lowers them.
+    pub work_limits: WorkLimits,
     /// Size of a WAL segment, in bytes.
     pub segment_bytes: u64,
     /// Memory for the runs that were recently read from the checkpoint for delivery, in bytes.
@@ -242,6 +245,7 @@ impl Settings {
             snapshot_chunk_bytes: limits::SNAPSHOT_CHUNK_BYTES,
             backup_chunk_bytes: limits::BACKUP_CHUNK_BYTES,
             batch_limits: BatchLimits::default(),
+            work_limits: WorkLimits::default(),
             segment_bytes: limits::SEGMENT_BYTES_DEFAULT,
             run_cache_bytes: 0,
             log_cache_bytes: 0,

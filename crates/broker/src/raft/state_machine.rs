@@ -540,8 +540,9 @@ impl RaftStateMachine<TypeConfig> for StateMachineHandle {
             sealed.install()?;
             load(&checkpoint)
         });
-        let state_machine = state.failure.track(installed.await)?;
+        let mut state_machine = state.failure.track(installed.await)?;
         let mut current = state.state_machine.lock();
+        state_machine.set_work_limits(current.work_limits());
         let mut applied_state = state.applied_state.lock();
         *state.stored.lock() = stored;
         *current = state_machine;
@@ -620,6 +621,7 @@ fn probe_of(effect: &Effect) -> Option<Probe> {
         Effect::Fenced { by: Some(_), .. } => Probe::ConsumerFenced,
         Effect::Fenced { by: None, .. } => Probe::ConsumerDeregistered,
         Effect::ProducerClosed { .. } => Probe::ProducerClosed,
+        Effect::Stopped(_) => Probe::WorkSpansEntries,
         Effect::Sent { result: Ok(SendAck { outcome: SendOutcome::Reached { full: 1.., .. }, .. }), .. } => {
             Probe::FanoutSkippedFullInbox
         }

@@ -55,13 +55,15 @@ impl RecoveredState {
             None => 1,
         };
         log.put(MetaKey::Boot, frame::encode(&boot)).await?;
-        let (checkpoint_settings, identity) = (settings.checkpoint, identity.clone());
+        let (checkpoint_settings, work_limits, identity) =
+            (settings.checkpoint, settings.work_limits, identity.clone());
         let revokes_credentials = restore_info.is_some_and(|info| info.revokes_credentials);
         let loaded = runtime::blocking(move || {
             let checkpoint = Checkpoint::open_with(disk, checkpoint_settings)?;
             bootstrap_restored(&checkpoint, &identity, revokes_credentials)?;
             let mut state_machine = raft::load(&checkpoint)?;
             state_machine.init_id_base(identity.cluster.id_base());
+            state_machine.set_work_limits(work_limits);
             Ok::<_, StartError>((checkpoint, state_machine))
         });
         let loaded = loaded.await.and_then(|(checkpoint, state_machine)| {

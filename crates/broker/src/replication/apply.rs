@@ -65,6 +65,10 @@ impl crate::raft::ApplyListener for EffectRouter {
     fn effects(&self, effects: &[Effect]) {
         effects.iter().for_each(|effect| self.record_effect(effect));
         self.registry.effects(effects);
+        // Overdue timers continue at once, like other unfinished work.
+        if effects.iter().any(|effect| matches!(effect, Effect::Stopped(_))) {
+            self.registry.trim_unfinished.notify_one();
+        }
     }
 
     fn applied(&self, state: &StateMachine, id: LogId) {

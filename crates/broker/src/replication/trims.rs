@@ -7,7 +7,7 @@ use restante_proto::command::Command;
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 
-/// Makes the leader propose one tick after another while a trim is unfinished. Every entry continues it, but the ticks
+/// Makes the leader propose one tick after another while work is unfinished. Every entry continues it, but the ticks
 /// for timers are too far apart. Runs until the task is aborted.
 pub(crate) async fn run_trims(replica: Arc<Replica>, registry: Arc<SessionRegistry>) {
     let mut last_batch = 0;

@@ -116,7 +116,8 @@ impl Client {
             let outcome = outcome.map_err(|error| error.for_step("removing messages", total > 0))?;
             let Outcome::Removed { messages, more } = outcome else { return Err(mismatch(&outcome)) };
             total = total.saturating_add(messages);
-            if !more || messages == 0 {
+            // A step removes nothing if other commands have used up the budget of its log entry.
+            if !more {
                 return Ok(total);
             }
         }

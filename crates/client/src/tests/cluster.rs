@@ -29,6 +29,8 @@ pub(super) struct Replica {
     producers: Vec<ProducerId>,
     /// The number of send commands to fail with `DiskFull` before accepting any.
     pub(super) disk_full_for: usize,
+    /// The number of `DeleteLastValues` steps to answer as if their entries had no budget left.
+    pub(super) no_budget_for: usize,
     /// The number of `Ack` commands received.
     pub(super) acks: usize,
     /// The number of `Query` requests received.
@@ -318,6 +320,13 @@ impl Handler {
                 replica.disk_full_for -= 1;
                 let reason = SendFailure::Unavailable(ErrorCode::DiskFull);
                 return self.reply(&Reply::SendFailed { producer, sequence, reason });
+            }
+            Command::Operate { request_id, operation: Operation::DeleteLastValues { .. } }
+                if replica.no_budget_for > 0 =>
+            {
+                replica.no_budget_for -= 1;
+                let outcome = Outcome::Removed { messages: 0, more: true };
+                return self.reply(&Reply::Operated { request_id, outcome });
             }
             Command::Send { .. } | Command::SendBatch { .. } => {
                 let mut faults = self.faults.lock();

@@ -68,6 +68,16 @@ async fn send_all(producer: &Producer, to: &Name, payloads: &[String]) -> Vec<Pu
 }
 
 #[tokio::test]
+async fn deletion_continues_after_a_step_that_removed_nothing() {
+    let cluster = Cluster::new(1).await;
+    let client = start(settings(&cluster)).await;
+    cluster.replica.lock().no_budget_for = 2;
+    // The last step reaches the state machine, whose answer does not matter here.
+    let _ = within(client.delete_last_values(">")).await;
+    assert_eq!(cluster.replica.lock().no_budget_for, 0);
+}
+
+#[tokio::test]
 async fn messages_arrive_in_order_with_headers() {
     let cluster = Cluster::new(1).await;
     let client = start(settings(&cluster)).await;

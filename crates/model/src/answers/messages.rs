@@ -83,7 +83,9 @@ impl Model {
             it.namespace == actor.namespace
                 && to.is_none_or(|to| *to == it.to)
                 && start.is_none_or(|(group, id)| position(it) >= (group.min(PUBLISHES), id))
-                && it.destination.is_none_or(|id| self.is_visible(actor, &self.destinations[&id]))
+                && it
+                    .destination
+                    .is_none_or(|id| self.destinations.get(&id).is_some_and(|of| self.is_visible(actor, of)))
                 && self.meets(actor, &needs::on_address(Action::Consume, &it.to))
         }));
         listed.sort_by_key(|delayed| position(delayed));

@@ -42,7 +42,7 @@ pub fn check_counts(model: &Model, actual: Counts, next_timer_ms: Option<u64>) -
     for (name, actual, expected) in [
         ("clients", actual.clients, exactly(model.destinations.values().filter(|it| it.is_inbox()).count())),
         ("producers", actual.producers, exactly(model.producers.size())),
-        ("topics", actual.topics, exactly(model.namespaces.values().map(|it| it.topics.size()).sum())),
+        ("topics", actual.topics, exactly(model.all_contents().map(|(_, it)| it.topics.size()).sum())),
         ("pending messages", actual.backlog, exactly(backlog().count())),
         ("pending bytes", actual.backlog_bytes, exactly(backlog().sum())),
         ("stored messages", actual.messages, stored_messages(model)),
@@ -70,6 +70,7 @@ fn copies(model: &Model) -> impl Iterator<Item = &Arc<Message>> {
     model
         .pending()
         .map(|(.., stored)| stored)
+        .chain(model.remains.values())
         .filter(|stored| !stored.is_tiered)
         .chain(model.scheduled.values().map(|it| &it.stored))
         .map(|it| &it.message)

@@ -2,7 +2,7 @@
 //!
 //! Every effect is compared. A run counts as its single messages, and the wording of errors is ignored. The effects in
 //! [`UNORDERED`] may come anywhere in their entry; all others must come in the model's order. `JobsEnded`
-//! may name more jobs than have ended, but must name all of those.
+//! may name more jobs than have ended, but must name all of those. `Stopped` and `Resumed` are inputs of the model.
 
 use std::fmt;
 use std::ops::Range;
@@ -17,7 +17,7 @@ use restante_state::{self as actual, Effect, Principal};
 
 use crate::{
     BatchOutcome, Cause, Delayed, Destination, Ending, Event, Message, Model, Owner, Place, Removal, Response, Step,
-    Tracked,
+    Tracked, Work, WorkReport, WorkReports,
 };
 
 /// Stands for one of the jobs that a `JobsEnded` effect must name.
@@ -26,6 +26,9 @@ const JOB_ENDED: &str = "JobEnded";
 /// Effects that carry their own position, such as an offset, or whose order no client can observe.
 const UNORDERED: [&str; 7] =
     [JOB_ENDED, "Appended", "Withdrawn", "DeliveryReceipt", "LeasesExpired", "ProducerClosed", "Changed"];
+
+/// The effects that report work which spans entries.
+const WORK: [&str; 2] = ["Stopped", "Resumed"];
 
 /// The first difference between the effects of the state machine and those of the model.
 #[derive(Debug, Clone)]
@@ -70,13 +73,23 @@ struct Predicted<'a> {
 /// The first difference. The model has applied the entry nevertheless.
 pub fn follow(model: &mut Model, index: u64, entry: &Bytes, effects: &[String]) -> Result<Vec<Step>, Box<Mismatch>> {
     let before = model.destinations.clone();
-    let steps = model.apply(index, entry);
-    let predicted = Vec::from_iter(steps.iter().flat_map(predict));
+    let reports = WorkReports { stopped: work_reports(effects, "Stopped"), resumed: work_reports(effects, "Resumed") };
+    let (steps, broken_rule) = model.apply_reported(index, entry, reports);
+    if let Some(rule) = broken_rule {
+        let reports = Vec::from_iter(effects.iter().filter(|it| WORK.contains(&kind(it))).map(String::as_str));
+        let (expected, actual) = (Some(rule.to_owned()), Some(format!("the reports [{}]", reports.join(", "))));
+        return Err(Box::new(Mismatch { index, expected, actual, cause: None, message: None, place: None, steps }));
+    }
+    // The jobs of a queue that an earlier entry has deleted ended then, even if some were still scheduled.
+    let was_deleted = |id: Id| !before.contains_key(&id) && model.id_base.strip(id).index() < index;
+    let has_ended = |event: &Event| matches!(event, Event::Unscheduled { delayed, .. } if delayed.destination.is_some_and(was_deleted));
+    let predicted = Vec::from_iter(steps.iter().flat_map(predict).filter(|it| !it.event.is_some_and(has_ended)));
     // That effect only feeds the log. The skips themselves are compared through the counters.
     let others = effects.iter().filter(|effect| !["OfflineSkipped", "JobsEnded"].contains(&kind(effect)));
+    let others = others.filter(|effect| !WORK.contains(&kind(effect)));
     let mut reported = Vec::from_iter(others.flat_map(|effect| single_effects(effect)).map(without_wording));
     let ranges = ended_ranges(effects);
-    let ended = steps.iter().flat_map(|step| &step.events).filter_map(ended_job);
+    let ended = steps.iter().flat_map(|step| &step.events).filter(|event| !has_ended(event)).filter_map(ended_job);
     reported.extend(ended.filter(|id| ranges.iter().any(|range| range.contains(&id.0))).map(describe_end));
     let Some((expected, actual)) = first_difference(&predicted, &reported) else { return Ok(steps) };
     let events = || expected.iter().flat_map(|it| it.event.into_iter().chain(&it.step.events));
@@ -96,6 +109,17 @@ pub fn follow(model: &mut Model, index: u64, entry: &Bytes, effects: &[String]) 
         place: named.first().copied().map(Destination::place).or_else(|| events().find_map(Event::place).cloned()),
         steps: steps.clone(),
     }))
+}
+
+/// The reports in the effects called `name`. One about work that the model does not know is left out.
+fn work_reports(effects: &[String], name: &str) -> Vec<WorkReport> {
+    let parse = |effect: &String| {
+        let work = *Work::ALL.iter().find(|work| effect.contains(&format!("work: {work:?},")))?;
+        let mut parts = effect.split_once("position: (")?.1.split_once(')')?.0.split(", ");
+        let position = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        Some(WorkReport { step: number(effect, "step: ")? as u32, work, log: number(effect, "log: ")?, position })
+    };
+    effects.iter().filter(|effect| kind(effect) == name).filter_map(parse).collect()
 }
 
 /// The job that an event ends.

@@ -49,12 +49,12 @@ pub(super) const KINDS: [(usize, DrawCommand); 24] = [
     (4, |draw| draw.operate(Operation::Access(draw.access_change()))),
 ];
 
-fn encode(command: Command<'_>, contents: &[Bytes]) -> Option<Bytes> {
+pub(super) fn encode(command: Command<'_>, contents: &[Bytes]) -> Option<Bytes> {
     Some([&frame::encode(&command)[..], &contents.concat()].concat().into())
 }
 
 impl Draw<'_> {
-    fn operate(&self, operation: Operation) -> Option<Bytes> {
+    pub(super) fn operate(&self, operation: Operation) -> Option<Bytes> {
         let id = self.request_id();
         encode(operation.command(if self.dice.one_in(5) { internal_request_id(id) } else { id }), &[])
     }
@@ -76,7 +76,7 @@ impl Draw<'_> {
         headers.into_iter().flatten().collect()
     }
 
-    fn content(&self) -> Bytes {
+    pub(super) fn content(&self) -> Bytes {
         encode_content(&self.headers(), self.dice.pick(&["1", "1", "22"]).as_bytes())
     }
 
@@ -103,7 +103,7 @@ impl Draw<'_> {
     }
 
     /// A producer with a sequence to send and one to confirm.
-    fn numbering(&self) -> Option<(ProducerId, Sequence, Sequence)> {
+    pub(super) fn numbering(&self) -> Option<(ProducerId, Sequence, Sequence)> {
         let (id, Producer { last, .. }) = self.producer()?;
         Some((id, Sequence(self.dice.mostly(last.0 + 1)), Sequence(last.0.saturating_sub(self.dice.below(4)))))
     }

@@ -3,6 +3,7 @@
 //! A history is a list of seeds. Each becomes a log entry, a flush, a restart or a restore, drawn to suit the state at
 //! that point, so any part of a history is one too.
 
+mod bulk;
 mod commands;
 mod draw;
 mod jobs;
@@ -22,6 +23,7 @@ use restante_proto::permission::Grants;
 use restante_proto::quota::ClusterQuota;
 use restante_proto::sharing::Address;
 use restante_proto::{FeatureLevel, IdBase, NamespaceId, Origin, ReplicaId, Scope, Stamp, Time, Timestamp, frame};
+use restante_state::WorkLimits;
 
 use self::commands::KINDS;
 use self::draw::{Dice, Draw, distort};
@@ -33,18 +35,24 @@ use crate::{Destination, Event, Message, Model, Place, Step};
 /// A command's payload, and on whose behalf it is applied.
 type Submitted = (Actor, Bytes);
 
-/// Runs a history, and returns what the model did. `mix` decides how often each kind of command is drawn.
+/// Runs a history, and returns what the model did. `mix` decides how often each kind of command is drawn, and gives
+/// half of the histories a budget of 1 to 8 units of work.
 ///
 /// # Panics
 /// If the state machine differs from the model, loses state in a restart, panics on a corrupt checkpoint, or keeps data
 /// after everything was deleted.
 pub fn check(mix: u64, history: &[u64]) -> Vec<Step> {
     let dice = Dice::new(mix);
-    let mut run = Run::new(&dice);
+    let mut run = Run::new(&dice, budget(mix));
     history.iter().for_each(|seed| run.step(&Dice::new(*seed)));
     run.use_corrupt_checkpoints(&dice);
     run.delete_everything(&dice);
     run.steps
+}
+
+fn budget(mix: u64) -> Option<u64> {
+    let dice = Dice::new(!mix);
+    dice.maybe(|| dice.pick(&[1, 1, 1, 1, 2, 2, 3, 8]))
 }
 
 struct Run {
@@ -61,12 +69,14 @@ struct Run {
 }
 
 impl Run {
-    fn new(dice: &Dice) -> Self {
+    fn new(dice: &Dice, budget: Option<u64>) -> Self {
         let (id_base, actors) = (IdBase(dice.below(1 << 48)), draw::actors(dice));
         let weighted =
             KINDS.iter().enumerate().flat_map(|(kind, (weight, _))| vec![kind; weight * dice.pick(&[0, 1, 1, 3])]);
         let (earlier, submitted, steps) = Default::default();
-        let (replica, model, kinds) = (Replica::new(id_base), Model::new(id_base), weighted.chain([0]).collect());
+        let replica = Replica::new(id_base, budget.map(WorkLimits::capped_at).unwrap_or_default());
+        let (model, kinds) =
+            (Model { has_small_budget: budget.is_some(), ..Model::new(id_base) }, weighted.chain([0]).collect());
         let mut run = Self { replica, model, earlier, submitted, actors, kinds, steps };
         run.bootstrap();
         for actor in [0, 1].map(|id| Actor { namespace: NamespaceId(id), subject: None }) {
@@ -115,6 +125,11 @@ impl Run {
             _ => {
                 let entry = self.draw_entry(dice);
                 self.apply(&entry);
+                // Unfinished work lasts only a few entries, so the steps above would rarely meet it.
+                if !self.model.last_reports.stopped.is_empty() && dice.one_in(4) {
+                    self.replica.flush();
+                    self.replica.restart();
+                }
             }
         }
         let actor = draw::logged_in(dice, &self.model, &self.actors);
@@ -165,6 +180,7 @@ impl Run {
             0 | 1 => dice.choose(self.submitted.iter().rev().take(dice.pick(&[3, 100])))?.clone(),
             2 => (actor.clone(), draw(dice.choose(&self.earlier)?)?),
             3 => (actor.clone(), distort(&draw(model)?, dice)),
+            4..10 if model.has_small_budget => (actor.clone(), Draw { dice, model, actor: &actor }.bulk_command()?),
             _ => (actor.clone(), draw(model)?),
         };
         // A leader admits no command that would halt the state machine. Long runs would only be slow.
@@ -226,8 +242,18 @@ impl Run {
         }
     }
 
+    /// Applies empty entries until no work is left. This also bounds the work that the model cannot see.
+    fn finish_work(&mut self) {
+        let mut entries = 0..10_000;
+        while self.replica.state.is_trimming() || !self.model.last_reports.stopped.is_empty() {
+            entries.next().expect("unfinished work must end");
+            self.apply(&encode_entry(self.model.now, &[]));
+        }
+    }
+
     /// Deletes all destinations and lets all timers fire. Only last values, which belong to none, may remain.
     fn delete_everything(&mut self, dice: &Dice) {
+        self.finish_work();
         for Place { namespace, address, .. } in self.model.destinations.clone().values().map(Destination::place) {
             let operation = match address {
                 Address::Inbox(name) => Operation::Deregister { name, registration: None },
@@ -238,6 +264,7 @@ impl Run {
             self.operate(dice, &Actor { namespace, subject: None }, vec![operation]);
         }
         self.apply(&encode_entry(self.model.now.plus_ms(1 << 40), &[]));
+        self.finish_work();
         self.replica.flush();
         self.replica.restart();
         if self.model.kept().next().is_none() && self.model.scheduled.is_empty() && self.model.keys.is_empty() {

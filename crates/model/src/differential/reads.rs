@@ -100,6 +100,8 @@ fn compare_totals(replica: &Replica, model: &Model) {
     let (totals, all) = (replica.state.visible_totals(), || model.destinations.values());
     let with_role = |role: Role| all().filter(move |it| it.role == role);
     let counted = || with_role(Role::Client).chain(with_role(Role::Queue));
+    // The status sums the queues by namespace, so those of a deleted one stop counting at once.
+    let queues = with_role(Role::Queue).filter(|it| model.namespaces.contains_key(&it.namespace));
     for (name, actual, expected) in [
         ("clients", totals.clients, with_role(Role::Client).count()),
         ("queues", totals.queues, with_role(Role::Queue).count()),
@@ -108,7 +110,7 @@ fn compare_totals(replica: &Replica, model: &Model) {
         ("cursors", totals.cursors, all().map(|it| it.topic.cursors.size()).sum()),
         ("backlog", totals.backlog, counted().map(|it| it.messages.size()).sum()),
         ("backlog bytes", totals.backlog_bytes, counted().map(|it| it.content_bytes() as usize).sum()),
-        ("queue backlog", replica.state.queue_backlog(), with_role(Role::Queue).map(|it| it.messages.size()).sum()),
+        ("queue backlog", replica.state.queue_backlog(), queues.map(|it| it.messages.size()).sum()),
     ] {
         assert_eq!(actual, expected as u64, "{name}: the model's total is on the right");
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use restante_proto::{IdBase, Timestamp};
 use restante_state::{
     ApplyError, Change, Content, IdRenewal, MemoryStore, PendingRun, RecordStore, RecordVisitor, StateMachine,
-    content_key, last_catalog_key, restored_record,
+    WorkLimits, content_key, last_catalog_key, restored_record,
 };
 
 use super::draw::{Dice, distort};
@@ -51,15 +51,16 @@ pub(super) struct Replica {
 }
 
 impl Replica {
-    pub fn new(id_base: IdBase) -> Self {
-        let mut replica = Self::load(MemoryStore::default());
+    pub fn new(id_base: IdBase, limits: WorkLimits) -> Self {
+        let mut replica = Self::load(MemoryStore::default(), limits);
         replica.state.init_id_base(id_base);
         replica
     }
 
-    fn load(records: MemoryStore) -> Self {
+    fn load(records: MemoryStore, limits: WorkLimits) -> Self {
         let disk = Arc::new(Disk { records, ..Disk::default() });
-        let state = StateMachine::load(disk.clone()).expect("a consistent checkpoint");
+        let mut state = StateMachine::load(disk.clone()).expect("a consistent checkpoint");
+        state.set_work_limits(limits);
         Self { state, failing_read: 0, disk, log: BTreeMap::new(), flushing: None }
     }
 
@@ -111,7 +112,9 @@ impl Replica {
 
     fn replay(&mut self) {
         self.flushing = None;
+        let limits = self.state.work_limits();
         self.state = StateMachine::load(self.disk.clone()).expect("a consistent checkpoint");
+        self.state.set_work_limits(limits);
         for (index, entry) in self.log.range(self.state.applied() + 1..) {
             self.state.apply_entry(*index, entry, &mut |_| {}).expect("the entry was applied before");
         }
@@ -127,7 +130,7 @@ impl Replica {
         backup.records().iter().for_each(|(key, value)| renewal.record(key, value).expect("a valid record"));
         backup.apply(&renewal.finish());
         StateMachine::verify(backup.records().into_iter()).expect("a consistent backup");
-        *self = Self::load(backup);
+        *self = Self::load(backup, self.state.work_limits());
     }
 
     /// Loads the checkpoint with an extreme number in one record, unless that is detected.
@@ -138,7 +141,9 @@ impl Replica {
         let (_, value) = dice.choose(records.iter_mut().filter(|(key, _)| key[2] == kind))?;
         *value = distort(value, dice);
         let _ = StateMachine::verify(records.clone().into_iter());
-        StateMachine::load(Arc::new(MemoryStore::from_iter(records))).ok()
+        let mut state = StateMachine::load(Arc::new(MemoryStore::from_iter(records))).ok()?;
+        state.set_work_limits(self.state.work_limits());
+        Some(state)
     }
 
     pub fn assert_no_message_state(&self) {

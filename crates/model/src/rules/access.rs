@@ -117,7 +117,7 @@ impl Model {
                 own.deleted_users.all.push((user.clone(), self.now.utc));
                 self.tokens.remove_where(|token| token.is_of(id, &user));
                 self.emit(Event::AccessChanged);
-                self.end_deleted(None);
+                self.end_deleted();
                 return Ok(());
             }
             CreateRole { role, permissions } => {
@@ -265,7 +265,9 @@ impl Model {
         self.tokens.remove_where(|token| token.subject.namespace == id);
         // Its users lose their permissions at once, before their objects are deleted.
         (self.namespaces[&id].users, self.namespaces[&id].roles) = Default::default();
-        self.end_deleted(Some(id));
+        self.ending_namespaces.put(id, self.namespaces[&id].clone());
+        self.namespaces.take(&id);
+        self.end_deleted();
         Ok(())
     }
 }

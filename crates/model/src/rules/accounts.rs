@@ -8,7 +8,7 @@ use restante_proto::{ErrorCode, ExceededQuota, Id, NamespaceId};
 
 use crate::event::{Applied, Ending, SessionEvent};
 use crate::holdings::{Budget, three_quarters};
-use crate::state::{Binding, Model, Owner, RequestKey, Role, ensure, invalid};
+use crate::state::{Binding, Model, Owner, RequestKey, Role, Work, ensure, invalid};
 
 impl Budget {
     /// The namespace's own limit, if it is reached. Unlike a share, the last command may overshoot it.
@@ -128,28 +128,40 @@ impl Model {
         key: Option<ObjectKey>,
     ) -> Result<Outcome, ErrorCode> {
         ensure(kind.is_deletable(), invalid("this kind is not deleted by account"))?;
-        let messages = match (kind, key) {
-            (Resource::DelayedMessages, None) if self.accounts.contains_key(owner) => self.sweep_delayed(Some(owner)),
+        let (messages, more) = match (kind, key) {
+            (Resource::DelayedMessages, None) if self.accounts.contains_key(owner) => {
+                (self.cancel_all_of(owner), false)
+            }
             (_, key) => self.delete_matching(owner, kind, key.as_ref()),
         };
-        Ok(Outcome::Removed { messages, more: false })
+        Ok(Outcome::Removed { messages, more })
     }
 
-    /// Deletes what acts for a deleted user, and everything in the namespace that is being deleted.
-    pub(super) fn end_deleted(&mut self, deleting: Option<NamespaceId>) {
-        for owner in self.accounts.keys_where(|actor| self.is_deleted(actor) || Some(actor.namespace) == deleting) {
-            let ends_all = Some(owner.namespace) == deleting;
-            for kind in Resource::ALL.into_iter().filter(|it| it.is_deletable() && (ends_all || it.ends_with_user())) {
-                self.delete_matching(&owner, kind, None);
-            }
-        }
-        deleting.map(|id| self.namespaces.take(&id));
-        self.sweep_delayed(None);
+    /// Deletes what acts for a deleted user, and everything in a deleted namespace. What is left has no permissions.
+    pub(super) fn end_deleted(&mut self) {
+        let is_stopped = self.accounts.keys_where(|actor| self.is_deleted(actor)).iter().any(|owner| {
+            let ends_all = !self.namespaces.contains_key(&owner.namespace);
+            let mut kinds =
+                Resource::ALL.into_iter().filter(|it| it.is_deletable() && (ends_all || it.ends_with_user()));
+            kinds.any(|kind| self.delete_matching(owner, kind, None).1)
+        });
+        self.ending_namespaces.remove_where(|it| it.topics.is_empty() && it.last_values.is_empty());
+        self.is_ending_accounts = !self.sweep_delayed() || is_stopped;
     }
 
-    /// Closes the accounts that hold nothing, with their anonymous senders. That of an existing namespace stays.
+    /// Whether the entry deletes one more object or last value.
+    pub(super) fn reaches_deletion(&mut self) -> bool {
+        let is_reached = self.reaches(Work::Deletion, 0, (0, self.entry.work.deleted, 0));
+        self.entry.work.deleted += u64::from(is_reached);
+        is_reached
+    }
+
+    /// Closes the accounts that hold nothing, with their anonymous senders. That of a namespace lasts as long as
+    /// the namespace and its last values.
     pub(super) fn close_empty_accounts(&mut self) {
-        for owner in self.accounts.keys_where(|actor| actor.subject.is_some() || self.is_deleted(actor)) {
+        let has_ended =
+            |id| !self.namespaces.contains_key(&id) && self.contents(id).is_none_or(|it| it.last_values.is_empty());
+        for owner in self.accounts.keys_where(|actor| actor.subject.is_some() || has_ended(actor.namespace)) {
             // Most accounts have the result of an operation, which is quick to find.
             let next_result = self.requests.range(RequestKey { owner: owner.clone(), source: None, id: 0 }..).next();
             let holds = |kind| self.holdings(kind).iter().any(|it| it.owner == owner);
@@ -174,14 +186,18 @@ impl Model {
         self.disconnect_session(id);
     }
 
-    fn delete_matching(&mut self, owner: &Owner, kind: Resource, only: Option<&ObjectKey>) -> u64 {
+    /// Returns the number of deleted objects, and whether any are left.
+    fn delete_matching(&mut self, owner: &Owner, kind: Resource, only: Option<&ObjectKey>) -> (u64, bool) {
         let mut deleted = 0;
         while let Some(object) = self.objects(owner, kind).into_iter().find(|it| only.is_none_or(|key| *key == it.key))
         {
+            if only.is_none() && !self.reaches_deletion() {
+                return (deleted, true);
+            }
             self.delete_object(owner, kind, object);
             deleted += 1;
         }
-        deleted
+        (deleted, false)
     }
 
     fn delete_object(&mut self, owner: &Owner, kind: Resource, StoredObject { key, name, detail, .. }: StoredObject) {

@@ -7,8 +7,8 @@ use restante_proto::quota::ClusterQuota;
 use restante_proto::sharing::Overflow;
 use restante_proto::{ErrorCode, Id, Offset, RegistrationId, Time, limits};
 
-use crate::state::{ensure, invalid, later};
-use crate::{Destination, IdempotencyKey, Message, Model, Removal, Role};
+use crate::state::{Rest, ensure, invalid, later};
+use crate::{Destination, IdempotencyKey, Message, Model, Removal, Role, Work};
 
 /// A number of messages, and their size in bytes including their overhead.
 #[derive(Debug, Clone, Copy, Default)]
@@ -51,7 +51,7 @@ impl Destination {
     }
 
     /// The offset of the oldest message that is not leased, and when it entered.
-    fn oldest(&self) -> Option<(Offset, Time)> {
+    pub(super) fn oldest(&self) -> Option<(Offset, Time)> {
         self.messages.iter().find(|(_, it)| !it.is_leased()).map(|(offset, it)| (*offset, it.entered_at))
     }
 
@@ -105,50 +105,77 @@ impl Model {
         oldest.filter(|stored| !stored.is_tiered).map_or(0, |stored| stored.message.cost())
     }
 
-    /// Drops the oldest messages until `more` fits, if that is the policy. Leased messages are never dropped.
+    /// Drops the oldest messages until `more` fits, if that is the policy. Leased messages are never dropped. The work
+    /// may stop once `more` no longer makes the destination grow.
     pub(super) fn free_capacity(&mut self, id: Id, more: Load) {
+        let mut before = None;
         while self.can_free_capacity(id, more)
             && !self.has_capacity(id, more)
             && let Some((offset, _)) = self.destinations[&id].oldest()
         {
+            let used = self.used(id);
+            if (used + more).fits(*before.get_or_insert(used))
+                && self.stops_at(Work::Overflow, self.log_of(id), (0, offset.0, 0))
+            {
+                return;
+            }
+            self.entry.work.has_progressed = true;
             self.withdraw(id, offset, Removal::Dropped);
         }
     }
 
-    /// Removes the messages of a queue or a topic that are replaced, too old or too many.
+    /// Continues a purge, and removes the messages of a queue or a topic that are replaced, too old or too many.
     pub(super) fn enforce_limits(&mut self, id: Id) {
-        let before = self.destinations[&id].clone();
-        if before.is_inbox() {
-            return;
+        let is_inbox = self.destinations[&id].is_inbox();
+        if !(self.continue_purge(id) && (is_inbox || (self.compact(id) && self.remove_oldest(id)))) {
+            self.leave(Work::Review, self.log_of(id), Some(Rest::All));
         }
-        self.compact(&before);
-        let max_age_ms = before.queue.settings.ttl_ms.or(before.topic.retention.max_age_ms);
-        let mut next_check = before.age_check.filter(|_| max_age_ms.is_some());
-        while let Some((offset, entered_at)) = self.destinations[&id].oldest() {
-            let expires_at = max_age_ms.map(|age_ms| later(entered_at, age_ms));
-            if expires_at.is_some_and(|at| at <= self.now.elapsed) {
-                self.trim(id, offset, Removal::Expired);
-            } else if before.drops_oldest() && !self.has_capacity(id, Load::default()) {
-                self.trim(id, offset, Removal::Dropped);
-            } else {
-                next_check = next_check.into_iter().chain(expires_at).min();
-                break;
-            }
-        }
-        self.destinations[&id].age_check = next_check;
         self.issue_receipts();
     }
 
-    fn compact(&mut self, topic: &Destination) {
-        if !topic.topic.retention.last_per_key {
-            return;
+    /// Returns whether the work is complete.
+    fn remove_oldest(&mut self, id: Id) -> bool {
+        let before = self.destinations[&id].clone();
+        let max_age_ms = before.queue.settings.ttl_ms.or(before.topic.retention.max_age_ms);
+        let (mut next_check, mut is_complete) = (before.age_check.filter(|_| max_age_ms.is_some()), true);
+        while let Some((offset, entered_at)) = self.destinations[&id].oldest() {
+            let expires_at = max_age_ms.map(|age_ms| later(entered_at, age_ms));
+            let cause = if expires_at.is_some_and(|at| at <= self.now.elapsed) {
+                Removal::Expired
+            } else if before.drops_oldest() && !self.has_capacity(id, Load::default()) {
+                Removal::Dropped
+            } else {
+                next_check = next_check.into_iter().chain(expires_at).min();
+                break;
+            };
+            if !self.reaches_in(Work::Limits, id, offset.0) {
+                is_complete = false;
+                if before.messages[&offset].is_tiered {
+                    next_check = before.age_check;
+                }
+                break;
+            }
+            self.trim(id, offset, cause);
         }
-        let mut later_keys = BTreeSet::new();
-        for (offset, stored) in topic.messages.iter().rev() {
-            if stored.key.is_some() && !later_keys.insert(&stored.key) {
-                self.remove(topic.id, *offset, Removal::Replaced);
+        self.destinations[&id].age_check = next_check;
+        is_complete
+    }
+
+    /// Returns whether the work is complete.
+    fn compact(&mut self, id: Id) -> bool {
+        if !self.destinations[&id].topic.retention.last_per_key {
+            return true;
+        }
+        let (messages, mut later_keys) = (self.destinations[&id].messages.clone(), BTreeSet::new());
+        for (offset, stored) in messages.iter().rev() {
+            if stored.key.is_some()
+                && !later_keys.insert(&stored.key)
+                && self.reaches_in(Work::Compaction, id, offset.0)
+            {
+                self.remove(id, *offset, Removal::Replaced);
             }
         }
+        self.stop_of(Work::Compaction, self.log_of(id)).is_none()
     }
 
     pub(crate) fn key_count(&self, sender: RegistrationId) -> u64 {

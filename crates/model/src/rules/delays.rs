@@ -11,8 +11,8 @@ use restante_proto::{ErrorCode, Id, NamespaceId, Sequence, Timestamp, limits};
 use crate::needs::to_send;
 use crate::rules::capacity::Load;
 use crate::rules::sends::Route;
-use crate::state::{Deadline, Message, Owner, Stored, ensure, later};
-use crate::{Arrival, Delayed, Event, Model, Removal};
+use crate::state::{Cancellation, Deadline, Message, Owner, Rest, Stored, ensure, later};
+use crate::{Arrival, Delayed, Event, Model, Position, Removal, Work};
 
 /// The due time of a message whose sender lacks the permission for it.
 const NEVER: Deadline = Deadline::Utc(Timestamp(u64::MAX));
@@ -37,12 +37,22 @@ impl Model {
     /// Delivers by due time, and then in the order of acceptance.
     pub(super) fn deliver_due(&mut self) {
         let mut due = self.scheduled.keys_where(|delayed| delayed.due.is_due(self.now));
-        due.sort_by_key(|key| (self.scheduled[key].due.remaining_ms(self.now), self.scheduled[key].stored.message.id));
+        due.sort_by_key(|key| self.position_of(&self.scheduled[key], self.time_of(self.scheduled[key].due)));
         for key in due {
+            let position = self.position_of(&self.scheduled[&key], self.time_of(self.scheduled[&key].due));
+            if !self.reaches(Work::Delays, 0, position) {
+                break;
+            }
             let delayed = &self.scheduled[&key];
             let is_will = delayed.destination.is_none() && delayed.stored.message.sequence == Sequence(0);
-            if is_will && (!self.is_permitted(delayed) || self.is_overdrawn(delayed)) {
+            if self.is_cancelled(delayed) || (is_will && (!self.is_permitted(delayed) || self.is_overdrawn(delayed))) {
                 self.unschedule_copy(key, Removal::Cancelled);
+            } else if self
+                .unfinished
+                .values()
+                .any(|it| matches!(it, Rest::Cancellation(it) if self.covers(it, delayed)))
+            {
+                self.unschedule_copy(key, Removal::Deleted);
             } else if self.is_permitted(delayed) {
                 self.deliver(key);
             } else {
@@ -52,9 +62,22 @@ impl Model {
         }
     }
 
+    fn position_of(&self, delayed: &Delayed, time: i128) -> Position {
+        (time, delayed.stored.message.id.0, delayed.destination.map_or(0, |id| self.log_of(id)))
+    }
+
+    /// Whether the copy ends with its sender's account, or with the other delayed messages of that account.
+    fn is_cancelled(&self, delayed: &Delayed) -> bool {
+        delayed.owner.as_ref().is_some_and(|owner| {
+            self.cancelled_below.get(owner).is_some_and(|id| delayed.stored.message.id < *id)
+                || self.is_deleted(&self.accounts[owner])
+        })
+    }
+
     /// Whether the sender could send the message now. That its credential has expired does not count.
     fn is_permitted(&self, delayed: &Delayed) -> bool {
-        delayed.owner.as_ref().is_none_or(|owner| self.meets(&self.accounts[owner], &to_send(&delayed.to)))
+        delayed.destination.is_some_and(|id| !self.destinations.contains_key(&id))
+            || delayed.owner.as_ref().is_none_or(|owner| self.meets(&self.accounts[owner], &to_send(&delayed.to)))
     }
 
     fn is_overdrawn(&self, will: &Delayed) -> bool {
@@ -63,24 +86,49 @@ impl Model {
             .is_some_and(|(mut it, owner)| !it.claim_with_reserve(self, owner, 0))
     }
 
-    /// Cancels the messages of deleted users and of `cancelling`, and resumes the suspended ones that are permitted
-    /// again. Returns how many `cancelling` had.
-    pub(super) fn sweep_delayed(&mut self, cancelling: Option<&Owner>) -> u64 {
-        let (mut keys, mut count) = (self.scheduled.keys_where(|delayed| delayed.owner.is_some()), 0);
-        keys.sort_by_key(|key| {
-            let Delayed { due, stored, .. } = &self.scheduled[key];
-            (matches!(due, Deadline::Utc(_)), due.remaining_ms(self.now), stored.message.id)
-        });
-        for key in keys {
-            let (delayed, owner) = (&self.scheduled[&key], self.scheduled[&key].owner.as_ref());
-            count += u64::from(owner == cancelling);
-            if owner == cancelling || owner.is_some_and(|owner| self.is_deleted(&self.accounts[owner])) {
-                self.unschedule_copy(key, Removal::Cancelled);
-            } else if let Some(due) = delayed.was_due.filter(|_| delayed.due == NEVER && self.is_permitted(delayed)) {
+    /// Cancels the delayed messages of an account, and returns their number. A will that is scheduled while that is
+    /// unfinished is cancelled too.
+    pub(super) fn cancel_all_of(&mut self, owner: &Owner) -> u64 {
+        let count = self.scheduled.keys_where(|it| it.owner.as_ref() == Some(owner)).len() as u64;
+        if count > 0 {
+            self.cancelled_below.put(owner.clone(), self.entry.work.command);
+        }
+        self.sweep_delayed();
+        count
+    }
+
+    /// Ends the cancelled messages, and resumes the suspended ones that are permitted again. Returns whether none is left.
+    pub(super) fn sweep_delayed(&mut self) -> bool {
+        let own = &self.entry.work;
+        let resumed = own.reports.resumed.iter().find(|it| (it.step, it.work) == (own.step, Work::DelayedSweep));
+        let (from, mut is_complete) = (resumed.map(|it| it.position), true);
+        let time = |due| match due {
+            Deadline::Elapsed(time) => i128::from(time.0.min(i64::MAX as u64)),
+            Deadline::Utc(instant) => (1 << 63) + i128::from(instant.0.min(i64::MAX as u64)),
+        };
+        let mut copies =
+            Vec::from_iter(self.scheduled.iter().map(|(key, it)| (self.position_of(it, time(it.due)), *key)));
+        copies.sort();
+        for (position, key) in copies {
+            let delayed = &self.scheduled[&key];
+            let is_cancelled = self.is_cancelled(delayed);
+            let resumes_at =
+                delayed.was_due.filter(|_| !is_cancelled && delayed.due == NEVER && self.is_permitted(delayed));
+            if Some(position) < from || !self.reaches(Work::DelayedSweep, 0, position) {
+                is_complete &= !is_cancelled && resumes_at.is_none();
+            } else if let Some(due) = resumes_at {
                 (self.scheduled[&key].due, self.scheduled[&key].was_due) = (due, None);
+            } else if is_cancelled {
+                self.unschedule_copy(key, Removal::Cancelled);
             }
         }
-        count
+        if self.stop_of(Work::DelayedSweep, 0).is_none() {
+            for (owner, id) in std::mem::take(&mut self.cancelled_below).iter() {
+                let is_left = |it: &Delayed| it.owner.as_ref() == Some(owner) && it.stored.message.id < *id;
+                self.require(!self.scheduled.values().any(is_left), "a sweep ends only after all cancelled messages");
+            }
+        }
+        is_complete
     }
 
     pub(super) fn deliver(&mut self, key: u64) {
@@ -155,8 +203,50 @@ impl Model {
         keys.len() as u64
     }
 
+    /// Like [`Self::unschedule`], for the copies of one destination or topic. Also returns the first copy that is left.
+    fn unschedule_some(&mut self, cause: Removal, mut keys: Vec<u64>) -> (u64, Option<(u64, Id)>) {
+        keys.sort_by_key(|key| self.scheduled[key].stored.message.id);
+        for (count, key) in (0..).zip(&keys) {
+            let (destination, id) = (self.scheduled[key].destination, self.scheduled[key].stored.message.id);
+            let log = destination.map_or(id.0, |it| self.log_of(it));
+            if !self.reaches(Work::Cancellation, log, (0, id.0, 0)) {
+                return (count, Some((log, id)));
+            }
+            self.unschedule_copy(*key, cause);
+        }
+        (keys.len() as u64, None)
+    }
+
+    fn covers(&self, cancellation: &Cancellation, delayed: &Delayed) -> bool {
+        let Cancellation { namespace, to, log, ids } = cancellation;
+        (delayed.namespace, &delayed.to, delayed.destination.map(|id| self.log_of(id))) == (*namespace, to, *log)
+            && ids.contains(&delayed.stored.message.id)
+    }
+
+    /// Ends the copies of a deleted destination or topic, and returns how many the entry has ended. None of the others
+    /// is delivered.
+    pub(super) fn drop_scheduled(&mut self, of: Cancellation) -> u64 {
+        let (count, left) =
+            self.unschedule_some(Removal::Deleted, self.scheduled.keys_where(|it| self.covers(&of, it)));
+        if let Some((log, next)) = left {
+            let is_same = |it: &Cancellation| (it.namespace, &it.to, it.log) == (of.namespace, &of.to, of.log);
+            self.unfinished.remove_where(|rest| matches!(rest, Rest::Cancellation(it) if is_same(it)));
+            self.leave(
+                Work::Cancellation,
+                log,
+                Some(Rest::Cancellation(Cancellation { ids: next..=*of.ids.end(), ..of })),
+            );
+        }
+        count
+    }
+
     fn unschedule_copy(&mut self, key: u64, cause: Removal) {
         let delayed = self.scheduled.take(&key).expect("the copy is scheduled");
+        if let Some(owner) = delayed.owner.as_ref().filter(|it| self.cancelled_below.contains_key(it))
+            && !self.scheduled.values().any(|it| it.owner == delayed.owner)
+        {
+            self.cancelled_below.take(owner);
+        }
         let count = |counters: &mut Counters| {
             counters.received += u64::from(!delayed.is_retry());
             cause.count_in(counters);
@@ -179,13 +269,16 @@ impl Model {
         to: &Address,
         id: Option<Id>,
     ) -> Result<Outcome, ErrorCode> {
-        if let Address::Inbox(_) | Address::Queue(_) = to {
-            self.resolve(namespace, to)?;
-        }
-        let messages = self.unschedule(Removal::Cancelled, |it| {
-            it.namespace == namespace && it.to == *to && id.is_none_or(|id| id == it.stored.message.id)
+        let destination = match to {
+            Address::Inbox(_) | Address::Queue(_) => Some(self.resolve(namespace, to)?.id),
+            Address::Topic(_) | Address::Broadcast => None,
+        };
+        let keys = self.scheduled.keys_where(|it| {
+            (it.namespace, &it.to, it.destination) == (namespace, to, destination)
+                && id.is_none_or(|id| id == it.stored.message.id)
         });
+        let (messages, left) = self.unschedule_some(Removal::Cancelled, keys);
         ensure(messages > 0 || id.is_none(), ErrorCode::NoSuchMessage)?;
-        Ok(Outcome::Removed { messages, more: false })
+        Ok(Outcome::Removed { messages, more: left.is_some() })
     }
 }

@@ -30,7 +30,7 @@ impl Model {
 
     /// Like [`Self::leasable`], without the first `held_back` ready messages.
     pub(super) fn leasable_from(&self, of: &Destination, held_back: usize) -> Vec<Offset> {
-        let allowed = if of.queue.settings.paused { 0 } else { self.allowance(of).0 };
+        let allowed = if of.queue.settings.paused || of.purge.is_some() { 0 } else { self.allowance(of).0 };
         of.ready().into_iter().skip(held_back).take(allowed as usize).collect()
     }
 
@@ -41,12 +41,17 @@ impl Model {
         let held_back = self.isolation_deadline(of).map_or(0, |_| of.suspects().len());
         let draining = self.consumer_to_drain(queue).filter(|_| held_back > 0 && !of.is_turn_of_others());
         let mut ready = self.leasable_from(of, held_back).into_iter();
-        loop {
+        'rounds: loop {
             let others = self.in_turn(queue).into_iter().filter(|id| Some(*id) != draining);
             let takers = Vec::from_iter(others.take(ready.len()));
             let Some(share) = ready.len().checked_div(takers.len()) else { break };
             for id in takers {
-                ready.by_ref().take(share.min(self.consumers[&id].credit())).for_each(|offset| self.lease(id, offset));
+                for offset in ready.by_ref().take(share.min(self.consumers[&id].credit())) {
+                    if self.withholds(queue, offset) {
+                        break 'rounds;
+                    }
+                    self.lease(id, offset);
+                }
                 self.destinations[&queue].queue.last_served = Some(id);
             }
         }
@@ -78,6 +83,7 @@ impl Model {
     pub(super) fn isolate_suspect(&mut self, id: ConsumerId) -> bool {
         let of = &self.destinations[&self.consumers[&id].queue.id];
         let (queue, suspect) = (of.id, of.suspects().first().copied().filter(|_| !self.leasable(of).is_empty()));
+        let suspect = suspect.filter(|offset| !self.withholds(queue, *offset));
         if let Some(offset) = suspect {
             self.lease(id, offset);
             self.consumers[&id].is_isolating = true;
@@ -105,8 +111,7 @@ impl Model {
             let missing = limit.per_ms.saturating_sub(queue.bucket.units(limit, self.now.elapsed));
             (missing > 0).then(|| later(self.now.elapsed, missing.div_ceil(limit.count.into())))
         });
-        let expiry =
-            queue.records.values().next().zip(queue.settings.result_ttl_ms).map(|(it, ms)| later(it.since, ms));
+        let expiry = queue.records.values().next().map(|it| later(it.since, queue.settings.result_ttl_ms.unwrap_or(0)));
         [token, self.isolation_deadline(of), expiry].into_iter().flatten().min()
     }
 

@@ -11,17 +11,30 @@ use restante_proto::{Id, frame};
 use crate::rules::leases::ConsumerOptions;
 use crate::rules::producers::Numbering;
 use crate::rules::validation::is_well_formed;
-use crate::state::CurrentEntry;
-use crate::{Applied, Attachment, BatchOutcome, Cause, Model, Response, Role, Step};
+use crate::{Applied, Attachment, BatchOutcome, Cause, Model, Response, Role, Step, WorkReports};
 
 impl Model {
-    /// Applies the log entry at `index`.
+    /// Applies the log entry at `index`, for a state machine that neither stops nor resumes any work.
     ///
     /// # Panics
     /// If the headers of the entry cannot be decoded.
     pub fn apply(&mut self, index: u64, entry: &Bytes) -> Vec<Step> {
+        self.apply_reported(index, entry, WorkReports::default()).0
+    }
+
+    /// Like [`Self::apply`], but stops and resumes work where the state machine did. Also returns the first rule for such
+    /// work that the reports break.
+    ///
+    /// # Panics
+    /// If the headers of the entry cannot be decoded.
+    pub fn apply_reported(
+        &mut self,
+        index: u64,
+        entry: &Bytes,
+        reports: WorkReports,
+    ) -> (Vec<Step>, Option<&'static str>) {
         let (header, batches) = decode_entry(entry).expect("a committed entry can be decoded");
-        self.applied = index;
+        (self.applied, self.entry.work.reports) = (index, reports);
         let previous = self.now.elapsed;
         if header.time.elapsed >= previous {
             self.now = header.time;
@@ -29,6 +42,7 @@ impl Model {
         if header.follows_outage {
             self.extend_after_outage(previous);
         }
+        self.resume_work();
         self.fire_timers();
         let (mut steps, mut next_id) = (vec![self.step(Cause::Timers)], Id::at(index, 0).0);
         for batch in batches {
@@ -39,14 +53,15 @@ impl Model {
             }
             next_id += u64::from(header.commands);
         }
+        self.entry.work.step = u32::MAX;
         self.expire_sessions();
-        self.end_deleted(None);
+        self.end_deleted();
         self.review();
         self.close_empty_accounts();
         steps.push(self.step(Cause::EndOfEntry));
         steps.retain(|step| !step.events.is_empty() || !matches!(step.cause, Cause::Timers | Cause::EndOfEntry));
-        self.entry = CurrentEntry::default();
-        steps
+        self.check_progress();
+        (steps, std::mem::take(&mut self.entry).work.broken_rule)
     }
 
     /// What the command with this frame payload would do in the current state, or `None` if it is malformed.
@@ -104,6 +119,7 @@ impl Model {
     }
 
     fn apply_command(&mut self, call: &Applied, command: Command<'_>, content: Bytes) {
+        (self.entry.work.step, self.entry.work.command) = (self.entry.work.step + 1, call.id);
         self.open_account(&call.actor);
         match command {
             Command::Send { producer, sequence, confirmed, to } => {
@@ -173,6 +189,7 @@ impl Model {
             let Some(role) = self.destinations.get(&id).map(|it| it.role) else { continue };
             self.enforce_limits(id);
             if role == Role::Queue {
+                self.expire_results(id);
                 self.dispatch(id);
             }
         }

@@ -156,14 +156,18 @@ impl Model {
         self.issue_receipts();
     }
 
-    pub(super) fn trim_retained(&mut self, id: RegistrationId) {
-        let (max_bytes, client) = (self.limit(id).bytes, &mut self.destinations[&id]);
-        while let Some((&oldest, _)) = client.inbox.retained.first()
-            && (client.inbox.retained.count() > client.inbox.settings.retain_messages.into()
-                || client.retained_bytes() > max_bytes)
-        {
-            client.inbox.retained.take(&oldest);
+    fn trim_retained(&mut self, id: RegistrationId) {
+        while let Some(oldest) = self.excess_retained(id) {
+            self.destinations[&id].inbox.retained.take(&oldest);
         }
+    }
+
+    /// The oldest acked message of an inbox that retains too much.
+    pub(super) fn excess_retained(&self, id: RegistrationId) -> Option<Offset> {
+        let client = &self.destinations[&id];
+        let (&oldest, _) = client.inbox.retained.first()?;
+        let is_too_many = client.inbox.retained.count() > client.inbox.settings.retain_messages.into();
+        (is_too_many || client.retained_bytes() > self.limit(id).bytes).then_some(oldest)
     }
 
     pub(super) fn nack_inbox(
@@ -187,8 +191,11 @@ impl Model {
 
     pub(super) fn set_inbox(&mut self, id: RegistrationId, settings: InboxSettings) -> Result<(), ErrorCode> {
         ensure(settings.retain_messages <= limits::RETAINED_MESSAGES_MAX, malformed("too many retained messages"))?;
-        self.destinations[&id].inbox.settings = settings;
-        self.apply_inbox_settings(id);
+        let old = std::mem::replace(&mut self.destinations[&id].inbox.settings, settings);
+        if settings.retain_ms != old.retain_ms {
+            self.apply_retention_time(id, Offset(0));
+        }
+        self.apply_inbox_limits(id);
         Ok(())
     }
 

@@ -1,5 +1,7 @@
 //! Jobs: the messages of a queue, followed by id. A queue that keeps results records how each of them ends.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use restante_proto::job::{JobInfo, JobState};
 use restante_proto::operation::Outcome;
@@ -7,8 +9,8 @@ use restante_proto::sharing::Address;
 use restante_proto::{ErrorCode, Id, MessageId, Offset, limits};
 
 use crate::rules::retries::shortened;
-use crate::state::{ensure, later};
-use crate::{Deadline, Delayed, Destination, JobRecord, Model, Queue, Removal, Status, Stored};
+use crate::state::{Rest, ensure, later};
+use crate::{Deadline, Delayed, Destination, JobRecord, Model, Queue, Removal, Status, Stored, Work};
 
 impl Queue {
     pub(super) fn add_job(&mut self, id: MessageId) {
@@ -110,15 +112,24 @@ impl Model {
     /// Adds a result to the record of the job that was just acked, if the queue keeps results.
     pub(super) fn store_result(&mut self, id: Id, result: &Bytes) {
         let queue = &mut self.destinations[&id].queue;
-        if let Some((&last, _)) = queue.records.last() {
+        if let Some((&last, _)) = queue.records.last().filter(|_| queue.settings.result_ttl_ms.is_some()) {
             queue.records[&last].job.result = Some(result.clone());
         }
     }
 
     pub(super) fn expire_results(&mut self, id: Id) {
-        let (now, queue) = (self.now.elapsed, &mut self.destinations[&id].queue);
-        let ttl_ms = queue.settings.result_ttl_ms;
-        queue.records.remove_where(|record| ttl_ms.is_none_or(|millis| later(record.since, millis) <= now));
+        loop {
+            let queue = &self.destinations[&id].queue;
+            let Some((&oldest, &JobRecord { since, .. })) = queue.records.first() else { return };
+            if later(since, queue.settings.result_ttl_ms.unwrap_or(0)) > self.now.elapsed {
+                return;
+            }
+            let position = (since.0.into(), u64::MAX - queue.results().count() as u64, 0);
+            if !self.reaches(Work::Results, self.log_of(id), position) {
+                return;
+            }
+            self.destinations[&id].queue.records.take(&oldest);
+        }
     }
 
     pub(super) fn cancel_job(&mut self, queue: Id, id: MessageId) -> Result<(), ErrorCode> {
@@ -137,18 +148,33 @@ impl Model {
     /// A retrying job is ready at once. A delayed one is due now, so the next entry delivers it.
     pub(super) fn run_now(&mut self, queue: Id, only: Option<MessageId>) -> Result<Outcome, ErrorCode> {
         let of = &self.destinations[&queue];
-        let (mut retrying, mut delayed) =
-            (of.messages.keys_where(|it| matches!(it.status, Status::Retrying(_))), vec![]);
-        if let Some(id) = only {
-            let state = self.job(of, id)?.state;
-            ensure(!state.has_ended(), ErrorCode::WrongJobState { id, state })?;
-            retrying.retain(|offset| of.copy_of(id).is_some_and(|(first, _)| first == *offset));
-            delayed = self.scheduled.keys_where(|it| it.destination == Some(queue) && it.stored.message.id == id);
-        }
+        let mut retrying = of.messages.keys_where(|it| matches!(it.status, Status::Retrying(_)));
+        let Some(id) = only else {
+            // Jobs that fail while the work is unfinished are included, up to an offset that the state machine chooses.
+            let end = Offset(self.stop_of(Work::RetryNow, self.log_of(queue)).map_or(u64::MAX, |(.., end)| end));
+            self.require(retrying.iter().all(|offset| *offset < end), "running a queue now covers all retrying jobs");
+            self.retry_now(queue, Offset(0)..end);
+            return Ok(Outcome::Readied { jobs: retrying.len() as u64 });
+        };
+        let state = self.job(of, id)?.state;
+        ensure(!state.has_ended(), ErrorCode::WrongJobState { id, state })?;
+        retrying.retain(|offset| of.copy_of(id).is_some_and(|(first, _)| first == *offset));
+        let delayed = self.scheduled.keys_where(|it| it.destination == Some(queue) && it.stored.message.id == id);
         retrying.iter().for_each(|offset| self.end_backoff(queue, *offset));
         for key in &delayed {
             (self.scheduled[key].due, self.scheduled[key].was_due) = (Deadline::Elapsed(self.now.elapsed), None);
         }
         Ok(Outcome::Readied { jobs: (retrying.len() + delayed.len()) as u64 })
+    }
+
+    pub(super) fn retry_now(&mut self, queue: Id, offsets: Range<Offset>) {
+        let log = self.log_of(queue);
+        for offset in self.destinations[&queue].messages.keys_where(|it| matches!(it.status, Status::Retrying(_))) {
+            if offsets.contains(&offset) && self.reaches(Work::RetryNow, log, (0, offset.0, u64::MAX)) {
+                self.end_backoff(queue, offset);
+            }
+        }
+        let rest = self.stop_of(Work::RetryNow, log).map(|(_, from, _)| Rest::Offsets(Offset(from)..offsets.end));
+        self.leave(Work::RetryNow, log, rest);
     }
 }

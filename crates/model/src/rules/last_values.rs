@@ -3,17 +3,21 @@
 use std::sync::Arc;
 
 use restante_proto::auth::Actor;
+use restante_proto::operation::Outcome;
 use restante_proto::permission::{Action, Kind};
 use restante_proto::sharing::LastValue;
 use restante_proto::{Name, NamespaceId, RegistrationId};
 
 use crate::rules::capacity::Load;
 use crate::state::Owner;
-use crate::{Arrival, Destination, Event, Kept, Message, Model, Stored, covers};
+use crate::{Arrival, Destination, Event, Kept, Message, Model, Role, Stored, Work, covers};
 
 impl Model {
     pub(super) fn change_last_value(&mut self, owner: Owner, message: &Arc<Message>, change: Option<LastValue>) {
         let (namespace, Some(change), Some(topic)) = (owner.namespace, change, &message.topic) else { return };
+        if !self.namespaces.contains_key(&namespace) {
+            return;
+        }
         // The namespace's own anonymous sender stores the last values.
         let holder = self.namespace_account(namespace);
         self.ensure_anonymous(holder);
@@ -22,40 +26,58 @@ impl Model {
     }
 
     pub(super) fn set_last_value(&mut self, namespace: NamespaceId, topic: Name, message: Option<Arc<Message>>) {
-        let values = &mut self.namespaces[&namespace].last_values;
+        let now = self.now;
+        let values = &mut self.contents_mut(namespace).last_values;
         match message.clone() {
             Some(message) => values.put(
                 topic.clone(),
-                Kept { since: self.now.elapsed, until: message.expires.map(|it| it.elapsed(self.now)), message },
+                Kept { since: now.elapsed, until: message.expires.map(|it| it.elapsed(now)), message },
             ),
             None => _ = values.take(&topic),
         }
         self.emit(Event::LastValue { namespace, topic, message });
     }
 
-    /// Removes the last values that `filter` matches, and returns their number.
-    pub(super) fn delete_last_values(&mut self, namespace: NamespaceId, filter: &str) -> u64 {
-        let topics =
-            Vec::from_iter(self.namespaces[&namespace].last_values.keys().filter(|it| covers(filter, it)).cloned());
-        topics.iter().for_each(|topic| self.set_last_value(namespace, topic.clone(), None));
-        topics.len() as u64
+    /// Removes the last values that `filter` matches, in the order of their topics.
+    pub(super) fn delete_last_values(&mut self, namespace: NamespaceId, filter: &str) -> Outcome {
+        let mut messages = 0;
+        for topic in self.namespaces[&namespace].last_values.clone().keys().filter(|it| covers(filter, it)) {
+            if !self.reaches_deletion() {
+                return Outcome::Removed { messages, more: true };
+            }
+            self.set_last_value(namespace, topic.clone(), None);
+            messages += 1;
+        }
+        Outcome::Removed { messages, more: false }
     }
 
     pub(super) fn expire_last_values(&mut self) {
-        for (id, namespace) in self.namespaces.clone().iter() {
-            for topic in namespace.last_values.keys_where(|kept| kept.until.is_some_and(|at| at <= self.now.elapsed)) {
-                self.set_last_value(*id, topic, None);
+        for (id, values) in Vec::from_iter(self.all_contents().map(|(id, it)| (*id, it.last_values.clone()))) {
+            for (topic, kept) in values.iter() {
+                let Some(until) = kept.until.filter(|at| *at <= self.now.elapsed) else { continue };
+                let holder = self.all(id, Role::Anonymous).find(|it| it.account == Owner::of_namespace(id));
+                let log = self.log_of(holder.expect("the namespace's sender stores its last values").id);
+                if self.reaches(Work::Retention, 0, (until.0.into(), log, kept.message.id.0)) {
+                    self.set_last_value(id, topic.clone(), None);
+                }
             }
         }
     }
 
     /// Copies the last values that match and that `reader` may subscribe to into an inbox, in the order of their topics
-    /// from `from` on. No message is dropped for them, and they may use the reserve of the inbox's owner.
-    pub(super) fn replay(&mut self, id: RegistrationId, reader: &Actor, filters: &[&str], from: &str) {
+    /// from `from` on. No message is dropped for them, and they may use the reserve of the inbox's owner. Returns the topic
+    /// from which a further command continues.
+    pub(super) fn replay(&mut self, id: RegistrationId, reader: &Actor, filters: &[&str], from: &str) -> Option<Name> {
         let values = self.namespaces[&self.destinations[&id].namespace].last_values.clone();
-        let matches = |topic: &str| topic >= from && filters.iter().any(|filter| covers(filter, topic));
-        for (topic, Kept { message, .. }) in values.iter().filter(|(topic, _)| matches(topic)) {
-            if !self.permits(reader, Action::Subscribe, Kind::Topic, topic) {
+        for (topic, Kept { message, .. }) in values.iter().filter(|(topic, _)| ***topic >= *from) {
+            if self.stops_at(Work::Replay, self.log_of(id), (0, message.id.0, 0)) {
+                self.require(**topic != *from, "every step of a replay makes progress");
+                return Some(topic.clone());
+            }
+            self.entry.work.has_progressed = true;
+            if !filters.iter().any(|filter| covers(filter, topic))
+                || !self.permits(reader, Action::Subscribe, Kind::Topic, topic)
+            {
                 continue;
             }
             let Destination { namespace, account, .. } = &self.destinations[&id];
@@ -68,5 +90,6 @@ impl Model {
                 self.skip(id, message);
             }
         }
+        None
     }
 }

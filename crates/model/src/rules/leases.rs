@@ -8,7 +8,7 @@ use crate::rules::queues::valid_lease;
 use crate::rules::timers::due_in_order;
 use crate::state::{ensure, later};
 use crate::{
-    Applied, Attachment, Consumer, Ending, Event, Lease, Life, Model, Owner, Removal, Response, Status, Table,
+    Applied, Attachment, Consumer, Ending, Event, Lease, Life, Model, Owner, Removal, Response, Status, Table, Work,
 };
 
 /// How long an ended consumer is remembered at least, in milliseconds.
@@ -194,9 +194,10 @@ impl Model {
         self.entry.to_review.insert(queue);
         for (index, offset) in (0..max_messages).zip(others) {
             bytes += self.destinations[&queue].messages[&offset].message.bytes() as usize;
-            if index == 0 || bytes <= max_bytes as usize {
-                self.lease(id, offset);
+            if (index > 0 && bytes > max_bytes as usize) || self.withholds(queue, offset) {
+                break;
             }
+            self.lease(id, offset);
         }
         self.consumer_changed(id);
         Ok(Response::Attached(self.consuming(id)))
@@ -375,6 +376,9 @@ impl Model {
     pub(super) fn expire_leases(&mut self) {
         let now = self.now.elapsed;
         for id in due_in_order(&self.consumers, now, Consumer::next_check) {
+            if !self.fires(Work::Leases, self.consumers[&id].next_check(), id) {
+                break;
+            }
             if matches!(self.consumers[&id].life, Life::Lost { until, .. } if until <= now) {
                 self.end_consumer(id, Ending::Died);
                 continue;

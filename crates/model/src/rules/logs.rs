@@ -6,8 +6,8 @@ use restante_proto::operation::Outcome;
 use restante_proto::query::Counters;
 use restante_proto::{Id, Name, Offset};
 
-use crate::state::Owner;
-use crate::{Arrival, Destination, Event, Message, Model, Removal, Role, Status, Stored};
+use crate::state::{Cancellation, Owner, Rest};
+use crate::{Arrival, Destination, Event, Message, Model, Removal, Role, Status, Stored, Work};
 
 impl Removal {
     pub(super) fn count_in(self, counters: &mut Counters) {
@@ -27,7 +27,7 @@ impl Removal {
 
 impl Destination {
     pub(crate) fn new(id: Id, account: Owner, role: Role, name: Name) -> Self {
-        let (messages, end, counters, subscriptions, age_check, inbox, queue, topic) = Default::default();
+        let (messages, end, counters, subscriptions, age_check, purge, inbox, queue, topic) = Default::default();
         Self {
             id,
             namespace: account.namespace,
@@ -40,6 +40,7 @@ impl Destination {
             counters,
             subscriptions,
             age_check,
+            purge,
             inbox,
             queue,
             topic,
@@ -58,7 +59,10 @@ impl Model {
     pub(super) fn delete(&mut self, id: Id) {
         let deleted = self.destinations[&id].clone();
         self.emit(Event::Deleted { place: deleted.place() });
-        for offset in deleted.messages.keys() {
+        for (offset, stored) in deleted.messages.iter() {
+            // The copy of a topic has no part in a receipt.
+            let is_claimed = stored.is_claimed || deleted.role == Role::Topic;
+            self.remains.put((self.log_of(id), *offset), Stored { is_claimed, ..stored.clone() });
             self.remove(id, *offset, Removal::Deleted);
         }
         self.destinations.take(&id);
@@ -67,8 +71,23 @@ impl Model {
             true => Event::Fenced { place: deleted.place(), epoch: deleted.inbox.epoch, by: None },
             false => Event::Woken { place: deleted.place() },
         });
+        self.release_remains(id);
+        let (to, log) = (deleted.place().address, Some(self.log_of(id)));
+        self.drop_scheduled(Cancellation { namespace: deleted.namespace, to, log, ids: Id(0)..=Id(u64::MAX) });
+    }
+
+    /// Counts the messages of a deleted destination in their receipts.
+    pub(super) fn release_remains(&mut self, id: Id) {
+        let log = self.log_of(id);
+        for (key, stored) in self.remains.clone().iter().filter(|((of, _), _)| *of == log) {
+            if self.reaches_in(Work::Release, id, key.1.0) {
+                self.remains.take(key);
+                self.record_outcome(stored, Removal::Deleted);
+            }
+        }
         self.issue_receipts();
-        self.unschedule(Removal::Deleted, |delayed| delayed.destination == Some(id));
+        let rest = self.stop_of(Work::Release, log).map(|_| Rest::All);
+        self.leave(Work::Release, log, rest);
     }
 
     /// Changes the counters of a destination, and those of the cluster if it is a client or a queue.
@@ -132,7 +151,7 @@ impl Model {
         if destination.role == Role::Queue && (unblocks || frees_consumer) {
             self.entry.to_review.insert(id);
         }
-        if destination.role != Role::Topic {
+        if destination.role != Role::Topic && cause != Removal::Deleted {
             self.record_outcome(&stored, cause);
             self.record_end(id, &stored, cause);
         }
@@ -159,19 +178,36 @@ impl Model {
 
     /// Removes all messages that are not leased or scheduled.
     pub(super) fn purge(&mut self, id: Id) -> Outcome {
+        let of = &mut self.destinations[&id];
+        let messages = of.messages.values().filter(|stored| !stored.is_leased()).count() as u64;
+        of.purge = Some(Offset(0)..=of.end);
+        self.enforce_limits(id);
+        self.entry.to_review.insert(id);
+        Outcome::Removed { messages, more: false }
+    }
+
+    /// Returns whether no purge is left.
+    pub(super) fn continue_purge(&mut self, id: Id) -> bool {
+        let Some(offsets) = self.destinations[&id].purge.clone() else { return true };
         let window_end = self.destinations[&id].window_end();
-        let offsets = self.destinations[&id].messages.keys_where(|stored| !stored.is_leased());
-        for &offset in &offsets {
-            self.trim(id, offset, Removal::Purged);
-            if offset <= window_end {
-                self.emit(Event::Withdrawn { place: self.place(id), offset, cause: Removal::Purged });
+        for offset in self.destinations[&id].messages.keys_where(|stored| !stored.is_leased()) {
+            if offsets.contains(&offset) && self.reaches_in(Work::Purge, id, offset.0) {
+                self.trim(id, offset, Removal::Purged);
+                if offset <= window_end {
+                    self.emit(Event::Withdrawn { place: self.place(id), offset, cause: Removal::Purged });
+                }
             }
         }
+        let stop = self.stop_of(Work::Purge, self.log_of(id));
+        self.destinations[&id].purge = stop.map(|(_, from, _)| Offset(from)..=*offsets.end());
         if self.destinations[&id].is_inbox() {
             self.report_floor(id);
         }
-        self.enforce_limits(id);
-        self.entry.to_review.insert(id);
-        Outcome::Removed { messages: offsets.len() as u64, more: false }
+        stop.is_none()
+    }
+
+    /// Whether an unfinished purge covers a message, which then moves to no other destination.
+    pub(super) fn awaits_purge(&self, id: Id, offset: Offset) -> bool {
+        self.destinations[&id].purge.as_ref().is_some_and(|offsets| offsets.contains(&offset))
     }
 }

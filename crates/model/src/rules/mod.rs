@@ -30,3 +30,4 @@ mod settings;
 mod timers;
 mod topics;
 mod validation;
+mod work;

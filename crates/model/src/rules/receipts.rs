@@ -37,6 +37,7 @@ impl Model {
         let is_copy = |stored: &Stored| stored.message.id == id && !stored.is_moved && !stored.is_claimed;
         if self.tracked.contains_key(&id)
             && !self.scheduled.values().any(|delayed| is_copy(&delayed.stored))
+            && !self.remains.values().any(is_copy)
             && !self.pending().any(|(destination, _, stored)| destination.role != Role::Topic && is_copy(stored))
         {
             self.entry.due_receipts.extend(self.tracked.take(&id));

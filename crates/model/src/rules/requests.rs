@@ -8,7 +8,7 @@ use restante_proto::sharing::Address;
 use restante_proto::{AccessKind, ErrorCode, Name, RequestId, limits};
 
 use crate::state::{Owner, later, malformed, not_found};
-use crate::{Applied, Event, Model, RequestKey, Response};
+use crate::{Applied, Event, Model, RequestKey, Response, Work};
 
 /// Whether a late copy of the operation could do harm, so that its result must be remembered.
 fn is_remembered(operation: &Operation) -> bool {
@@ -76,7 +76,11 @@ impl Model {
             }
         }
         if let Some(cutoff) = self.now.elapsed.0.checked_sub(self.quotas.idempotency_window_ms) {
-            self.keys.remove_where(|(at, _)| at.0 <= cutoff);
+            for key in self.keys.keys_where(|(at, _)| at.0 <= cutoff) {
+                if self.reaches(Work::Keys, 0, (self.keys[&key].0.0.into(), 0, 0)) {
+                    self.keys.take(&key);
+                }
+            }
         }
     }
 
@@ -109,9 +113,7 @@ impl Model {
             DeleteObjects { user, resource, key } => {
                 return self.delete_objects(&Owner { namespace, user }, resource, key);
             }
-            DeleteLastValues { filter } => {
-                return Ok(Outcome::Removed { messages: self.delete_last_values(namespace, &filter), more: false });
-            }
+            DeleteLastValues { filter } => return Ok(self.delete_last_values(namespace, &filter)),
             RunNow { queue, job } => return self.run_now(self.queue(namespace, &queue)?.id, job),
             PutSchedule { name, schedule } => return self.put_schedule(call, name, *schedule),
             RunSchedule { name } => return self.run_schedule(self.changeable_schedule(&call.actor, &name)?, call.id),

@@ -54,7 +54,9 @@ impl Model {
             [id, &mut producer.sender].into_iter().for_each(renew);
             producer.receipts.rewrite(|_, tracked| renew_receipt(tracked));
         });
-        self.namespaces.rewrite(|_, namespace| namespace.topics.rewrite(|_, id| renew(id)));
+        for namespaces in [&mut self.namespaces, &mut self.ending_namespaces] {
+            namespaces.rewrite(|_, namespace| namespace.topics.rewrite(|_, id| renew(id)));
+        }
         self.consumers.rewrite(|id, consumer| [id, &mut consumer.queue.id].into_iter().for_each(renew));
         self.sessions.rewrite(|id, session| [id, &mut session.producer].into_iter().for_each(renew));
         self.scheduled.rewrite(|_, delayed| delayed.destination = delayed.destination.map(renewed));

@@ -7,7 +7,7 @@ use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, RegistrationId, l
 use crate::rules::capacity::Load;
 use crate::rules::settings::is_exhausted;
 use crate::state::{ensure, invalid, later};
-use crate::{Arrival, Deadline, Delayed, Event, Model, Place, Removal, Role, Status, Stored};
+use crate::{Arrival, Deadline, Delayed, Event, Model, Place, Removal, Role, Status, Stored, Work};
 
 pub(crate) fn change_retry(
     policy: &mut RetryPolicy,
@@ -221,11 +221,15 @@ impl Model {
         let (mut moved, mut skipped, offsets) = (0, 0, from..=up_to.unwrap_or(queue.end));
         for (offset, stored) in queue.messages.iter().filter(|(offset, it)| offsets.contains(offset) && !it.is_leased())
         {
+            if !self.reaches_in(Work::Redrive, queue.id, offset.0) {
+                break;
+            }
             let origin = stored.history.dead_letter.as_ref().and_then(|it| self.resolve(namespace, &it.origin).ok());
             let load = Load::of(&stored.message);
             match to.or(origin.map(|origin| origin.id)) {
                 Some(target)
                     if target != queue.id
+                        && !self.awaits_purge(queue.id, *offset)
                         && !self.is_full(target, load)
                         && self.admits_move(queue.id, target, load.bytes) =>
                 {
@@ -236,6 +240,8 @@ impl Model {
                 _ => skipped += 1,
             }
         }
-        Ok(Outcome::Redriven { moved, skipped, next: None })
+        let stop = self.stop_of(Work::Redrive, self.log_of(queue.id));
+        let next = stop.map(|(_, next, _)| (Offset(next).max(from), queue.end.min(*offsets.end())));
+        Ok(Outcome::Redriven { moved, skipped, next })
     }
 }

@@ -236,12 +236,8 @@ impl Model {
             );
             others.extend(it.options.receipt.then(|| (owner(it.sender), Load::receipts(1).bytes)));
             copies += cost * route.recipients.iter().chain(&route.logs).count() as u64;
-            let previous = it
-                .stored
-                .message
-                .topic
-                .as_ref()
-                .and_then(|topic| self.namespaces[&it.namespace].last_values.get(topic));
+            let previous =
+                it.stored.message.topic.as_ref().and_then(|topic| self.contents(it.namespace)?.last_values.get(topic));
             freed += previous.filter(|_| it.due.is_none() && change.is_some()).map_or(0, |kept| kept.message.cost());
         }
         others.extend(keyed_sender.map(|id| (owner(id), limits::IDEMPOTENCY_KEY_COST_BYTES)));

@@ -4,7 +4,7 @@ use restante_proto::permission::{Action, Kind};
 use restante_proto::queue::{QueueSetting, RetrySetting};
 use restante_proto::session::{Copied, Copies, Replay, SessionChange, SessionSubscription, Source, Superseded};
 use restante_proto::sharing::WhenFull;
-use restante_proto::{ConsumerId, ErrorCode, Id, NamespaceId, Offset, ProducerId, RegistrationId, Tag, limits};
+use restante_proto::{ConsumerId, ErrorCode, Id, Name, NamespaceId, Offset, ProducerId, RegistrationId, Tag, limits};
 
 use crate::filters::with_parent;
 use crate::state::{ensure, malformed, valid_name};
@@ -40,22 +40,24 @@ impl Model {
             }
             _ => None,
         };
-        let source = self.change_session(call, id, change)?;
+        let mut next = None;
+        let source = self.change_session(call, id, change, &mut next)?;
         let superseded =
             before.filter(|it| it.subscription.as_ref() != self.sessions[&id].subscriptions.get(&it.source));
         self.sessions[&id].superseded.extend(superseded.clone());
         let last = self.destinations[&id].end;
         let copies = source.filter(|_| first <= last).map(|source| Copies { first, last, source });
         self.sessions[&id].copies.extend(copies.clone());
-        Ok(Copied { copies, superseded, next: None })
+        Ok(Copied { copies, superseded, next })
     }
 
-    /// Returns the subscription for which messages may have been copied into the inbox.
+    /// Returns the subscription for which messages may have been copied into the inbox. A replay that stops sets `next`.
     fn change_session(
         &mut self,
         call: &Applied,
         id: RegistrationId,
         change: SessionChange,
+        next: &mut Option<Name>,
     ) -> Result<Option<Source>, ErrorCode> {
         match change {
             SessionChange::Subscribe { source, subscription, replay } => {
@@ -64,14 +66,14 @@ impl Model {
                 if let (Source::Topics(filter), (Replay::Always, _) | (Replay::IfNew, true)) =
                     (&source, (replay, is_new))
                 {
-                    self.replay(id, &call.actor, &with_parent(filter, subscription.includes_parent), "");
+                    *next = self.replay(id, &call.actor, &with_parent(filter, subscription.includes_parent), "");
                 }
                 return Ok(Some(source));
             }
             SessionChange::ContinueReplay { filter, includes_parent, from } => {
                 let source = Source::Topics(filter.clone());
                 if self.sessions[&id].subscriptions.contains_key(&source) {
-                    self.replay(id, &call.actor, &with_parent(&filter, includes_parent), &from);
+                    *next = self.replay(id, &call.actor, &with_parent(&filter, includes_parent), &from);
                 }
                 return Ok(Some(source));
             }

@@ -11,7 +11,9 @@ use restante_proto::{Epoch, ErrorCode, Name, RegistrationId, limits};
 
 use crate::rules::timers::due_in_order;
 use crate::state::{Binding, Owner, ensure, later, malformed};
-use crate::{Applied, Attachment, Deadline, Delayed, Event, Message, Model, Removal, Session, SessionEvent, Stored};
+use crate::{
+    Applied, Attachment, Deadline, Delayed, Event, Message, Model, Removal, Session, SessionEvent, Stored, Work,
+};
 
 impl Model {
     fn report_session(&mut self, id: RegistrationId, change: SessionEvent) {
@@ -194,7 +196,9 @@ impl Model {
     }
 
     pub(super) fn expire_sessions(&mut self) {
-        while let Some(&id) = due_in_order(&self.sessions, self.now.elapsed, |session| session.due).first() {
+        while let Some(&id) = due_in_order(&self.sessions, self.now.elapsed, |session| session.due).first()
+            && self.fires(Work::Sessions, self.sessions[&id].due, id)
+        {
             if self.sessions[&id].is_connected {
                 self.disconnect_session(id);
             } else {

@@ -1,11 +1,11 @@
 //! A changed setting applies to what is already stored. Only a delivery in progress keeps its lease and its attempt.
 
 use restante_proto::queue::{QueueSettings, RetryPolicy};
-use restante_proto::{Id, Quotas, RegistrationId, Time};
+use restante_proto::{Id, Name, NamespaceId, Offset, Quotas, RegistrationId, Time};
 
 use super::capacity::Load;
-use crate::state::later;
-use crate::{Deadline, Life, Model, Removal, Role, Status, Stored};
+use crate::state::{Rest, later};
+use crate::{Deadline, Life, Model, Removal, Role, Status, Stored, Work};
 
 pub(super) fn is_exhausted(policy: &RetryPolicy, attempts: u32) -> bool {
     policy.max_attempts.is_some_and(|max| attempts >= max)
@@ -17,41 +17,78 @@ impl Model {
         if new.producer_idle_ms < old.producer_idle_ms {
             self.idle_from = self.now.elapsed;
         }
-        if new.inbox_bytes == old.inbox_bytes && new.inbox_messages >= old.inbox_messages {
-            return;
+        if new.inbox_bytes != old.inbox_bytes || new.inbox_messages < old.inbox_messages {
+            self.apply_quotas(0, None);
         }
-        let mut ids = self.destinations.keys_where(|_| true);
-        ids.sort_by_key(|id| (self.destinations[id].namespace, self.destinations[id].name.clone()));
-        for id in ids {
-            match self.destinations[&id].role {
-                Role::Client => self.shrink_inbox(id),
+    }
+
+    /// Applies the quotas by role, namespace and name. It skips the first `roles`, and the next one up to `after`.
+    pub(super) fn apply_quotas(&mut self, roles: usize, mut after: Option<(NamespaceId, Name)>) {
+        for (done, role) in [Role::Client, Role::Queue, Role::Topic].into_iter().enumerate().skip(roles) {
+            let of_role = self.destinations.values().filter(|it| it.role == role);
+            let mut named = Vec::from_iter(of_role.map(|it| (Some((it.namespace, it.name.clone())), it.id)));
+            named.retain(|(name, _)| *name > after);
+            named.sort();
+            for (name, id) in named {
+                if !self.reaches_in(Work::Quotas, id, 0) || (role == Role::Client && !self.shrink_inbox(id)) {
+                    return self.leave(Work::Quotas, 0, Some(Rest::After(done, after)));
+                }
                 // The quota is also the default limit on results.
-                Role::Queue if !self.destinations[&id].queue.records.is_empty() => _ = self.entry.to_review.insert(id),
-                Role::Queue | Role::Topic if self.has_excess(id) => _ = self.entry.to_review.insert(id),
-                _ => {}
+                if role != Role::Client && (self.has_excess(id) || !self.destinations[&id].queue.records.is_empty()) {
+                    self.entry.to_review.insert(id);
+                }
+                after = name;
             }
+            after = None;
         }
+        self.leave(Work::Quotas, 0, None);
     }
 
     fn has_excess(&self, id: Id) -> bool {
         self.destinations[&id].drops_oldest() && !self.has_capacity(id, Load::default())
     }
 
-    pub(super) fn apply_inbox_settings(&mut self, id: RegistrationId) {
-        let (now, inbox) = (self.now.elapsed, &mut self.destinations[&id].inbox);
-        let retain_ms = inbox.settings.retain_ms;
-        inbox.retained.rewrite(|_, kept| kept.until = (retain_ms > 0).then_some(later(kept.since, retain_ms)));
-        inbox.retained.remove_where(|kept| kept.until.is_some_and(|until| until <= now));
-        self.shrink_inbox(id);
+    pub(super) fn apply_retention_time(&mut self, id: RegistrationId, from: Offset) {
+        for (offset, _) in self.destinations[&id].inbox.retained.clone().range(from..) {
+            if self.reaches_in(Work::RetentionTime, id, offset.0) {
+                self.update_retained(id, *offset);
+            }
+        }
+        self.leave_from_stop(Work::RetentionTime, id);
     }
 
-    fn shrink_inbox(&mut self, id: RegistrationId) {
-        self.trim_retained(id);
+    /// Applies the current retention time to an acked message.
+    pub(super) fn update_retained(&mut self, id: RegistrationId, offset: Offset) {
+        let inbox = &mut self.destinations[&id].inbox;
+        let (retain_ms, kept) = (inbox.settings.retain_ms, &mut inbox.retained[&offset]);
+        kept.until = (retain_ms > 0).then_some(later(kept.since, retain_ms));
+        if kept.until.is_some_and(|until| until <= self.now.elapsed) {
+            inbox.retained.take(&offset);
+        }
+    }
+
+    pub(super) fn apply_inbox_limits(&mut self, id: RegistrationId) {
+        let rest = (!self.shrink_inbox(id)).then_some(Rest::All);
+        self.leave(Work::InboxSize, self.log_of(id), rest);
+    }
+
+    /// Returns whether the work is complete.
+    fn shrink_inbox(&mut self, id: RegistrationId) -> bool {
+        while let Some(oldest) = self.excess_retained(id) {
+            if !self.reaches_in(Work::InboxSize, id, u64::MAX - self.destinations[&id].inbox.retained.count()) {
+                return false;
+            }
+            self.destinations[&id].inbox.retained.take(&oldest);
+        }
         while self.has_excess(id)
             && let Some((&oldest, _)) = self.destinations[&id].messages.first()
         {
+            if !self.reaches(Work::InboxSize, self.log_of(id), (0, u64::MAX, oldest.0)) {
+                return false;
+            }
             self.withdraw(id, oldest, Removal::Dropped);
         }
+        true
     }
 
     pub(super) fn apply_queue_settings(&mut self, id: Id, old: &QueueSettings) {
@@ -67,19 +104,28 @@ impl Model {
         self.apply_retry_policy(id, &old.retry);
     }
 
-    /// Dead-letters the waiting messages that have no attempt left, and moves the ends of backoffs.
     pub(super) fn apply_retry_policy(&mut self, id: Id, old: &RetryPolicy) {
-        let before = self.destinations[&id].clone();
         let limits = |it: &RetryPolicy| (it.max_attempts, it.backoff_ms, it.max_backoff_ms, it.jitter_percent);
-        if limits(before.retry()) == limits(old) {
-            return;
+        if limits(self.destinations[&id].retry()) != limits(old) {
+            self.apply_retry_policy_from(id, 0);
         }
+    }
+
+    /// Dead-letters the waiting messages that have no attempt left, and moves the ends of backoffs. `from` is an offset in
+    /// a queue, and a message id in an inbox.
+    pub(super) fn apply_retry_policy_from(&mut self, id: Id, from: u64) {
+        let before = self.destinations[&id].clone();
         let backoff = |model: &Self, stored: &Stored| {
             let ends = is_exhausted(before.retry(), stored.history.attempts) && model.can_dead_letter(id, stored);
             let millis = before.retry().backoff_after(stored.message.id, stored.history.attempts);
             ((!ends).then_some(millis), stored.backoff_from)
         };
-        for (offset, stored) in before.messages.iter().filter(|(_, it)| !before.is_inbox() && !it.is_leased()) {
+        for (offset, stored) in
+            before.messages.range(Offset(from)..).filter(|(_, it)| !before.is_inbox() && !it.is_leased())
+        {
+            if !self.reaches_in(Work::RetryPolicy, id, offset.0) || self.awaits_purge(id, *offset) {
+                continue;
+            }
             match backoff(self, stored) {
                 (None, _) => self.dead_letter(id, *offset),
                 (Some(millis), Some(since)) if stored.status != Status::Waiting => {
@@ -91,6 +137,10 @@ impl Model {
         let mut retries = self.scheduled.keys_where(|it| it.destination == Some(id) && it.is_retry());
         retries.sort_by_key(|key| self.scheduled[key].stored.message.id);
         for key in retries {
+            let Id(message) = self.scheduled[&key].stored.message.id;
+            if message < from || !self.reaches_in(Work::RetryPolicy, id, message) {
+                continue;
+            }
             match backoff(self, &self.scheduled[&key].stored) {
                 (None, _) => {
                     self.deliver(key);
@@ -100,6 +150,7 @@ impl Model {
                 _ => {}
             }
         }
+        self.leave_from_stop(Work::RetryPolicy, id);
     }
 
     /// The end of a period, or the current time if it has ended.

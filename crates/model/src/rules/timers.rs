@@ -1,11 +1,11 @@
-//! Timers. Each fires in the first entry whose stamp has reached its deadline.
+//! Timers. Each fires in the first entry whose stamp has reached its deadline, and that has the budget for it.
 
 use std::collections::BTreeSet;
 
 use restante_proto::{Id, Offset, Time, limits};
 
 use crate::state::later;
-use crate::{Consumer, Destination, Kept, Model, Removal, Status, Stored, Table};
+use crate::{Consumer, Destination, Kept, Model, Removal, Status, Stored, Table, Work};
 
 impl Model {
     /// Sessions expire at the end of an entry instead, and idle producers by a `Tick`.
@@ -29,7 +29,8 @@ impl Model {
         let sessions = self.sessions.values().filter_map(|session| session.due);
         let requests = self.requests.values().map(|(at, _)| later(*at, limits::REQUEST_WINDOW_MS));
         let keys = self.keys.values().map(|(at, _)| later(*at, self.quotas.idempotency_window_ms));
-        producers.chain(sessions).chain(requests).chain(keys).chain(self.next_message_timer()).min()
+        let unfinished = self.has_unfinished_work().then_some(self.now.elapsed);
+        producers.chain(sessions).chain(requests).chain(keys).chain(unfinished).chain(self.next_message_timer()).min()
     }
 
     fn next_message_timer(&self) -> Option<Time> {
@@ -51,7 +52,7 @@ impl Model {
     /// All last values, and all acked messages that inboxes retain.
     pub(crate) fn kept(&self) -> impl Iterator<Item = &Kept> {
         let retained = self.destinations.values().flat_map(|it| it.inbox.retained.values());
-        retained.chain(self.namespaces.values().flat_map(|it| it.last_values.values()))
+        retained.chain(self.all_contents().flat_map(|(_, it)| it.last_values.values()))
     }
 
     /// Every pending message, with its destination and offset.
@@ -63,39 +64,61 @@ impl Model {
     pub(super) fn expire_messages(&mut self) {
         let expired = BTreeSet::from_iter(self.pending().filter_map(|(destination, offset, stored)| {
             let deadline = stored.expires().filter(|deadline| deadline.is_due(self.now) && stored.can_expire())?;
-            Some((deadline.remaining_ms(self.now), stored.message.id, destination.id, offset))
+            Some((self.time_of(deadline), stored.message.id, destination.id, offset))
         }));
-        for (_, _, id, offset) in expired {
-            self.withdraw(id, offset, Removal::Expired);
+        for (time, message, id, offset) in expired {
+            if self.reaches(Work::Expiry, 0, (time, message.0, 0)) {
+                self.withdraw(id, offset, Removal::Expired);
+            }
         }
     }
 
     fn expire_retained(&mut self) {
-        let is_due = |kept: &Kept| kept.until.is_some_and(|until| until <= self.now.elapsed);
-        for id in self.destinations.keys_where(|it| it.inbox.retained.values().any(is_due)) {
-            self.destinations[&id].inbox.retained.remove_where(is_due);
+        for (id, of) in self.destinations.clone().iter() {
+            for (offset, kept) in of.inbox.retained.iter() {
+                if let Some(until) = kept.until.filter(|until| *until <= self.now.elapsed)
+                    && self.reaches(Work::Retention, 0, (until.0.into(), self.log_of(*id), offset.0))
+                {
+                    // A longer retention time may not have reached the message yet.
+                    self.update_retained(*id, *offset);
+                }
+            }
         }
     }
 
     fn end_backoffs(&mut self) {
-        let due = self.pending().filter(|(.., it)| matches!(it.status, Status::Retrying(at) if at <= self.now.elapsed));
-        for (id, offset) in Vec::from_iter(due.map(|(queue, offset, _)| (queue.id, offset))) {
-            self.end_backoff(id, offset);
+        let due = self.pending().filter_map(|(queue, offset, it)| match it.status {
+            Status::Retrying(at) if at <= self.now.elapsed => Some((at, queue.id, offset)),
+            _ => None,
+        });
+        for (at, id, offset) in Vec::from_iter(due) {
+            if self.reaches(Work::Backoffs, 0, (at.0.into(), self.log_of(id), offset.0)) {
+                self.end_backoff(id, offset);
+            }
         }
     }
 
     fn wake_queues(&mut self) {
         for id in due_in_order(&self.destinations, self.now.elapsed, |it| it.queue.review_at) {
-            self.expire_results(id);
-            self.entry.to_review.insert(id);
+            if self.fires(Work::QueueTimers, self.destinations[&id].queue.review_at, id) {
+                self.expire_results(id);
+                self.entry.to_review.insert(id);
+            }
         }
     }
 
     fn check_ages(&mut self) {
         for id in due_in_order(&self.destinations, self.now.elapsed, |it| it.age_check) {
-            self.destinations[&id].age_check = None;
-            self.enforce_limits(id);
+            if self.fires(Work::AgeChecks, self.destinations[&id].age_check, id) {
+                self.destinations[&id].age_check = None;
+                self.enforce_limits(id);
+            }
         }
+    }
+
+    /// Whether the entry reaches the due timer of a destination or a consumer.
+    pub(super) fn fires(&mut self, work: Work, deadline: Option<Time>, id: Id) -> bool {
+        self.reaches(work, 0, (deadline.expect("the timer is due").0.into(), self.log_of(id), 0))
     }
 }
 

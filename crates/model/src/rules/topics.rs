@@ -6,8 +6,8 @@ use restante_proto::topic::is_topic;
 use restante_proto::{ErrorCode, Id, Name, NameKind, NamespaceId, Offset, limits};
 
 use crate::rules::capacity::positive;
-use crate::state::{ensure, invalid, malformed};
-use crate::{Applied, Binding, Destination, Model, Removal, Role, Subscribed};
+use crate::state::{Cancellation, ensure, invalid, malformed};
+use crate::{Applied, Binding, Destination, Model, Role, Subscribed};
 
 impl Destination {
     /// Checks that it can have `count` more subscriptions.
@@ -30,10 +30,11 @@ impl Model {
 
     /// Also cancels the delayed publishes, which a topic can have without existing. Filter subscriptions stay.
     pub(super) fn delete_topic(&mut self, namespace: NamespaceId, name: &Name) -> Result<(), ErrorCode> {
-        let to = Address::Topic(name.clone());
-        let cancelled = self.unschedule(Removal::Deleted, |delayed| delayed.namespace == namespace && delayed.to == to);
+        let last = if self.namespaces.contains_key(&namespace) { self.entry.work.command } else { Id(u64::MAX) };
+        let (to, ids) = (Address::Topic(name.clone()), Id(0)..=last);
+        let cancelled = self.drop_scheduled(Cancellation { namespace, to, log: None, ids });
         self.stop_retaining(namespace, name).or_else(|missing| ensure(cancelled > 0, missing))?;
-        self.namespaces[&namespace].topics.take(name);
+        self.contents_mut(namespace).topics.take(name);
         let key = (name.clone(), Binding::Topic);
         for id in self.destinations.keys_where(|it| it.namespace == namespace && it.subscriptions.contains_key(&key)) {
             self.destinations[&id].subscriptions.take(&key);

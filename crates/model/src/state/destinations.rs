@@ -54,6 +54,8 @@ pub struct Destination {
     pub subscriptions: Table<(Name, Binding), Subscribed>,
     /// When its limits are next enforced, unless it changes before.
     pub age_check: Option<Time>,
+    /// The offsets that an unfinished purge has yet to remove, unless they are leased by then.
+    pub purge: Option<RangeInclusive<Offset>>,
     /// The part for an inbox.
     pub inbox: Inbox,
     /// The part for a queue.

@@ -5,8 +5,10 @@ mod clients;
 mod destinations;
 mod jobs;
 mod messages;
+mod work;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use restante_proto::auth::{Actor, DEFAULT_NAMESPACE, TokenId};
 use restante_proto::cluster::VoterCount;
@@ -15,8 +17,8 @@ use restante_proto::operation::Outcome;
 use restante_proto::query::Counters;
 use restante_proto::sharing::Address;
 use restante_proto::{
-    AccessKind, ConsumerId, ErrorCode, FeatureLevel, Id, IdBase, MessageId, Name, NamespaceId, ProducerId, Quotas,
-    RegistrationId, ReplicaId, RequestId, Stamp, Time,
+    AccessKind, ConsumerId, ErrorCode, FeatureLevel, Id, IdBase, MessageId, Name, NamespaceId, Offset, ProducerId,
+    Quotas, RegistrationId, ReplicaId, RequestId, Stamp, Time,
 };
 
 pub use self::access::*;
@@ -24,6 +26,7 @@ pub use self::clients::*;
 pub use self::destinations::*;
 pub use self::jobs::*;
 pub use self::messages::*;
+pub use self::work::*;
 use crate::{Event, Place, Table};
 
 /// The replicated state of a cluster.
@@ -79,6 +82,20 @@ pub struct Model {
     pub idle_from: Time,
     /// The sums over all clients and queues, including deleted ones.
     pub counters: Counters,
+    /// Whether the state machine has limits on work that a generated history can reach.
+    pub has_small_budget: bool,
+    /// The work that is left, by kind and log.
+    pub(crate) unfinished: Table<(Work, u64), Rest>,
+    /// Whether objects or delayed messages are left that must end with their accounts, or must be resumed.
+    pub(crate) is_ending_accounts: bool,
+    /// The deleted namespaces whose topics or last values are left.
+    pub(crate) ending_namespaces: Table<NamespaceId, Namespace>,
+    /// The accounts whose delayed messages are being deleted, each with the command that deletes them.
+    pub(crate) cancelled_below: Table<Owner, MessageId>,
+    /// The messages of deleted logs that are not released yet. Only their receipts can show them.
+    pub(crate) remains: Table<(u64, Offset), Stored>,
+    /// The reports of the last entry.
+    pub(crate) last_reports: Arc<WorkReports>,
     pub(crate) entry: CurrentEntry,
 }
 
@@ -94,6 +111,7 @@ pub(crate) struct CurrentEntry {
     pub due_receipts: Vec<Tracked>,
     /// Number of destinations that were created on demand.
     pub spare_ids: u16,
+    pub work: EntryWork,
 }
 
 /// The members of the cluster and their disks.
@@ -192,7 +210,20 @@ impl Model {
     }
 
     pub(crate) fn topic_id(&self, namespace: NamespaceId, name: &str) -> Result<Id, ErrorCode> {
-        self.namespaces[&namespace].topics.get(name).copied().ok_or(ErrorCode::NoSuchTopic)
+        self.contents(namespace).and_then(|it| it.topics.get(name)).copied().ok_or(ErrorCode::NoSuchTopic)
+    }
+
+    /// A namespace, even if it was deleted, for its topics and last values.
+    pub(crate) fn contents(&self, id: NamespaceId) -> Option<&Namespace> {
+        self.namespaces.get(&id).or(self.ending_namespaces.get(&id))
+    }
+
+    pub(crate) fn contents_mut(&mut self, id: NamespaceId) -> &mut Namespace {
+        if self.namespaces.contains_key(&id) { &mut self.namespaces[&id] } else { &mut self.ending_namespaces[&id] }
+    }
+
+    pub(crate) fn all_contents(&self) -> impl Iterator<Item = (&NamespaceId, &Namespace)> {
+        self.namespaces.iter().chain(self.ending_namespaces.iter())
     }
 
     pub(crate) fn place(&self, id: Id) -> Place {

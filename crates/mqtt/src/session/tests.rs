@@ -1,7 +1,5 @@
 //! Tests of the orderings that keep QoS 2 exactly once. `tests/processes/mqtt` covers the rest over real connections.
 
-use std::sync::Arc;
-
 use mqtt_proto::{Pid, QoS, QosPid};
 use restante_proto::client::{Delivery, OutcomeRun};
 use restante_proto::command::{Command, encode_content};

@@ -18,7 +18,6 @@ use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::index::deadline::Deadline;
 use crate::index::log::LogId;
 use crate::logs::Logs;
-use crate::logs::work::DELETED_PER_ENTRY_MAX;
 
 /// Applies `Operation::DeleteObjects`.
 pub(super) fn delete_objects(
@@ -39,7 +38,7 @@ pub(super) fn delete_objects(
         (Some(owner), None) if resource == Resource::DelayedMessages => {
             logs.catalog.update_account(owner, |record| {
                 messages = record.delayed.count;
-                // The mark is cleared with the last message. Left in place, it would cancel the wills of older sessions.
+                // The mark is cleared with the last message or the sweep, or it would cancel the wills of older sessions.
                 record.cancelled_below = if messages > 0 { context.id } else { Id(0) };
             });
             logs.catalog.sweep_from(Deadline(0));
@@ -130,9 +129,7 @@ fn delete_all(
         logs.catalog.measure();
         let next = logs.catalog.accounts.objects(owner, resource, None).next().map(|(key, _)| key.clone());
         match next {
-            Some(key) if logs.work.deleted < DELETED_PER_ENTRY_MAX => {
-                delete_object(logs, account, resource, &key, by, emit)?
-            }
+            Some(key) if logs.admit_deletion() => delete_object(logs, account, resource, &key, by, emit)?,
             next => return Ok((deleted, next.is_some())),
         }
         deleted += 1;

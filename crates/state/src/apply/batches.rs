@@ -56,6 +56,7 @@ pub(crate) fn apply_batches(
         }
         first = first.saturating_add(header.commands);
     }
+    logs.step = u32::MAX;
     sessions::expire_sessions(logs, effect)?;
     accounts::end_deleted(logs, effect)?;
     logs.review_logs(effect)?;
@@ -92,6 +93,7 @@ fn apply_batch(logs: &mut Logs<'_>, entry: &Bytes, batch: &Batch, first: u32, em
                 }
                 let id = Id::at(logs.catalog.applied, ordinal as u16);
                 let context = CommandContext { entry, origin, id, acting: &acting, is_stale };
+                logs.step += 1;
                 apply_command(logs, context, command, content, emit)?;
             }
             Err(MalformedCommand(reason)) => {

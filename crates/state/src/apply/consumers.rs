@@ -5,9 +5,7 @@ use std::ops::Range;
 
 use rangemap::RangeMap;
 use restante_proto::consumer::{Attach, Attached, ConsumerLabel};
-use restante_proto::limits::{
-    CLOSED_GRACE_MS, CONSUMERS_MAX, IN_FLIGHT_MAX, LEASE_MS_MAX, PREFETCH_MAX, SHORT_ERROR_BYTES,
-};
+use restante_proto::limits::{CLOSED_GRACE_MS, CONSUMERS_MAX, LEASE_MS_MAX, PREFETCH_MAX, SHORT_ERROR_BYTES};
 use restante_proto::queue::{LeaseStatus, Nack, PrefetchChange, Settlement, Tags, check_lease};
 use restante_proto::usage::Resource;
 use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Tag, Time};
@@ -18,13 +16,10 @@ use crate::catalog::consumers::{Lease, Life, QueueConsumer, Taken};
 use crate::entry::actor::Principal;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::effect::Response;
+use crate::entry::work::SETTLED_PER_ENTRY_MAX;
 use crate::index::store::inconsistent;
 use crate::logs::Logs;
 use crate::logs::leases::{Ending, tags_of};
-
-/// After the settlements of one entry have covered this many ranges of leases, further `Settle` commands are rejected
-/// with `Busy`, unless they name single tags. A range of a few bytes can cover all that a consumer holds and remembers.
-const SETTLED_PER_ENTRY_MAX: u64 = 2 * IN_FLIGHT_MAX;
 
 fn range_of(tags: Tags) -> Range<u64> {
     tags.first.0..tags.last.0.saturating_add(1)
@@ -83,7 +78,7 @@ pub(super) fn receive(
     let (key, mut taken) = new_consumer(logs, context, queue, new, options)?;
     let (mut wanted, mut bytes) = (logs.catalog.leasable(key)?.min(taken.consumer.attachment.prefetch.into()), 0);
     let suspects = logs.catalog.queue(key)?.suspects;
-    if wanted > 0 && suspects > 0 && !logs.is_turn_of_others(key)? {
+    if wanted > 0 && suspects > 0 && !logs.is_turn_of_others(key)? && !logs.withholds_suspect(key)? {
         logs.grant_alone(key, &mut taken, emit)?;
         wanted = 0;
     } else {
@@ -93,7 +88,7 @@ pub(super) fn receive(
     for _ in 0..wanted {
         let (lane, offsets) = logs.first_ready(key, false)?;
         bytes += logs.index.bytes_of(&logs.message_at(key, offsets.start)?)?;
-        if bytes > max_bytes.into() && taken.consumer.held > 0 {
+        if (bytes > max_bytes.into() && taken.consumer.held > 0) || logs.withholds(key, offsets.start)? {
             break;
         }
         logs.grant(key, &mut taken, lane, offsets.start..offsets.start + 1, emit)?;

@@ -16,9 +16,9 @@ use crate::catalog::destination::{Accounted, Destination, Role};
 use crate::catalog::sessions::Session;
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
+use crate::entry::work::RELEASED_PER_DELETION_MAX;
 use crate::index::reason::ReleaseReason;
 use crate::logs::Logs;
-use crate::logs::release::COMMAND_WORK_MAX;
 
 /// Deregisters a client or a reply inbox.
 pub(super) fn remove_client(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
@@ -54,7 +54,7 @@ pub(super) fn remove_destination(logs: &mut Logs<'_>, key: u32, emit: EffectSink
     if role.is_counted() {
         ReleaseReason::Deregistered.add_to(&mut logs.index.counts.counters, inbox.backlog());
     }
-    logs.index.drop_range(log, floor + 1, inbox.end(), &mut { COMMAND_WORK_MAX })?;
+    logs.release_deleted(log, floor + 1, inbox.end(), &mut logs.limit(RELEASED_PER_DELETION_MAX))?;
     emit(match role.is_inbox() {
         true => Effect::Fenced { registration: *id, epoch: inbox.epoch(), by: None },
         false => Effect::Changed { id: *id },

@@ -12,11 +12,8 @@ use crate::catalog::producers::PendingReceipt;
 use crate::entry::context::{CommandContext, EffectSink};
 use crate::entry::effect::Effect;
 use crate::entry::validate::TICK_PRODUCERS_MAX;
+use crate::entry::work::RESENT_PER_ENTRY_MAX;
 use crate::logs::Logs;
-
-/// Maximum number of receipts that one entry resends in total, since a tiny request can trigger thousands. A client
-/// that gets none asks again.
-const RESENT_PER_ENTRY_MAX: usize = 16 * RECEIPTS_RESENT_MAX;
 
 pub(super) fn tick(logs: &mut Logs<'_>, emit: EffectSink<'_>) {
     let mut with_receipts = Vec::new();

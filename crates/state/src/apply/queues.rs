@@ -7,11 +7,9 @@ use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset};
 use super::deletion;
 use crate::catalog::destination::counted_bytes;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
+use crate::entry::work::{REDRIVEN_PER_ENTRY_MAX, Work};
 use crate::index::reason::ReleaseReason;
 use crate::logs::Logs;
-
-/// Maximum number of messages that the redrives of one entry examine. Their callers continue with further steps.
-const REDRIVEN_PER_ENTRY_MAX: usize = 2048;
 
 /// Creates a queue, or applies those of `settings` that differ from their last declaration.
 pub(super) fn declare_queue(
@@ -118,7 +116,7 @@ pub(super) fn redrive(
     }
     let up_to = up_to.map_or(u64::MAX, |offset| offset.0).min(logs.catalog.destinations.get(key).inbox.end());
     let (mut moved, mut skipped) = (0, 0);
-    while logs.work.redriven < REDRIVEN_PER_ENTRY_MAX {
+    while logs.work.redriven < logs.limit(REDRIVEN_PER_ENTRY_MAX) {
         let Some(found) = logs.first_unleased(key, from, up_to)?.map(|found| found.head()) else {
             return Ok(Outcome::Redriven { moved, skipped, next: None });
         };
@@ -128,6 +126,7 @@ pub(super) fn redrive(
         let origin = || logs.catalog.destinations.resolve(namespace, &history.dead_letter.as_ref()?.origin);
         let bytes = logs.index.bytes_of(&found)?;
         let target = to.or_else(origin).filter(|to| *to != key && !logs.catalog.is_full(*to, bytes, 0));
+        let target = target.filter(|_| !logs.awaits_purge(key, found.first));
         let Some(target) = target.filter(|to| logs.catalog.admits_move(key, *to, counted_bytes(1, bytes))) else {
             skipped += 1;
             continue;
@@ -137,5 +136,6 @@ pub(super) fn redrive(
         logs.move_message(key, found, target, ReleaseReason::Redriven, history, emit)?;
         moved += 1;
     }
+    logs.report_stop_in(Work::Redrive, key, from);
     Ok(Outcome::Redriven { moved, skipped, next: Some((Offset(from), Offset(up_to))) })
 }

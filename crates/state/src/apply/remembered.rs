@@ -10,13 +10,11 @@ use restante_proto::{ErrorCode, RequestId, Time};
 
 use crate::entry::actor::{Acting, Principal};
 use crate::entry::context::RequestError;
+use crate::entry::work::FORGOTTEN_PER_ENTRY_MAX;
 use crate::index::deadline::Deadline;
 use crate::index::remembered::RequestResult;
 use crate::index::timers::{Timer, TimerKey, TimerKind};
 use crate::logs::Logs;
-
-/// Maximum number of results that one entry forgets. It exceeds the number that an entry can add.
-const FORGOTTEN_PER_ENTRY_MAX: usize = 20_000;
 
 fn halves(value: u128) -> [u64; 2] {
     [(value >> 64) as u64, value as u64]

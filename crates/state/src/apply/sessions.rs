@@ -15,12 +15,10 @@ use crate::catalog::topics::Subscribed;
 use crate::entry::actor::{Principal, secure_hash};
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::validate::checked_name;
+use crate::entry::work::{ENDED_PER_ENTRY_MAX, Work};
 use crate::index::reason::ReleaseReason;
 use crate::index::store::inconsistent;
 use crate::logs::Logs;
-
-/// Approximate limit on the messages and subscriptions that one entry removes with sessions that have expired.
-const ENDED_PER_ENTRY_MAX: u64 = 4096;
 
 /// A `ConsumerSource::Session`.
 pub(crate) struct NewSession<'a> {
@@ -166,9 +164,11 @@ pub(super) fn end_session(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -
 /// Ends the sessions that have expired, and disconnects those that were restored.
 pub(super) fn expire_sessions(logs: &mut Logs<'_>, emit: EffectSink<'_>) -> io::Result<()> {
     let mut work = 0;
-    while work < ENDED_PER_ENTRY_MAX
-        && let Some((_, log)) = logs.catalog.sessions.next_due().filter(|(due, _)| *due <= logs.catalog.time)
-    {
+    while let Some((due, log)) = logs.catalog.sessions.next_due().filter(|(due, _)| *due <= logs.catalog.time) {
+        if work >= logs.limit(ENDED_PER_ENTRY_MAX) {
+            logs.report_stop(Work::Sessions, 0, (due.0.into(), log.0, 0));
+            break;
+        }
         let key = logs.catalog.owner_of(log).ok_or_else(|| inconsistent("a session has no client"))?;
         let session = logs.catalog.session(key).ok_or_else(|| inconsistent("a session is missing"))?;
         work += 1 + logs.catalog.destinations.get(key).inbox.backlog() + session.subscriptions.len() as u64;

@@ -141,6 +141,8 @@ impl Verifier {
                         self.subtract(Relation::Keys, id, *count);
                         self.subtract(Relation::Keys, !id, *checksum);
                     }
+                    // The timers of a deleted queue still fire, while its annotations wait for their removal.
+                    Timer::Retry { .. } if !self.is_live(third) => {}
                     Timer::Retry { .. } | Timer::Request { .. } => {
                         self.subtract(Relation::Timers, timed(timer.kind(), third, fourth), 1);
                     }
@@ -153,7 +155,7 @@ impl Verifier {
                 self.add(
                     Relation::Timers,
                     timed(TimerKind::Retry, first, second),
-                    annotation.retry_at.is_some().into(),
+                    (annotation.retry_at.is_some() && self.is_live(first)).into(),
                 );
                 annotation.late.into_iter().for_each(|late| self.add(Relation::Late, first ^ late.id.0, second));
                 if let Some(link) = annotation.link.filter(|link| link.next == 0) {

@@ -12,6 +12,7 @@ use restante_proto::{
 };
 
 use super::actor::Principal;
+use super::work::WorkReport;
 
 /// Something that happened while an entry was applied. Effects are emitted in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -184,6 +185,10 @@ pub enum Effect {
         /// What is wrong with the command.
         reason: &'static str,
     },
+    /// Work has reached a limit, and is left to later entries or to further commands. It is emitted at the end of the entry.
+    Stopped(Box<WorkReport>),
+    /// Work that an earlier entry has left was resumed. Timers that are overdue need no such report.
+    Resumed(Box<WorkReport>),
 }
 
 /// The result of deduplicating a batch.

@@ -54,6 +54,7 @@ impl EffectHasher {
             }
             Effect::Skipped { origin, .. } => self.add_one(&(14, origin)),
             Effect::JobsEnded(_) | Effect::Changed { .. } | Effect::AccessChanged | Effect::OfflineSkipped { .. } => {}
+            Effect::Stopped(_) | Effect::Resumed(_) => {}
         }
     }
 

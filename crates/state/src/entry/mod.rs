@@ -8,3 +8,4 @@ pub(crate) mod effect_hash;
 pub(crate) mod previous;
 pub(crate) mod unsupported;
 pub(crate) mod validate;
+pub(crate) mod work;

@@ -23,4 +23,15 @@ impl Rules {
     pub fn hashes_effects(self) -> bool {
         !self.is_previous
     }
+
+    /// 0.2 leases, moves and delivers messages that unfinished work is about to remove.
+    pub fn withholds_removed_messages(self) -> bool {
+        !self.is_previous
+    }
+
+    /// 0.2 ends the deletion of an account's delayed messages whenever it has none, even while its last one is being
+    /// rescheduled, and at no other time.
+    pub fn ends_cancellation_with_sweep(self) -> bool {
+        !self.is_previous
+    }
 }

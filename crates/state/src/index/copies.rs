@@ -167,11 +167,17 @@ impl Index {
         Ok(bytes)
     }
 
-    /// Removes the rows of a deleted log's messages within `from..=to`.
-    pub(crate) fn drop_range(&mut self, log: LogId, mut from: u64, to: u64, work_left: &mut u64) -> io::Result<()> {
+    /// Removes the rows of a deleted log's messages within `from..=to`. Returns the next offset if the work runs out.
+    pub(crate) fn drop_range(
+        &mut self,
+        log: LogId,
+        mut from: u64,
+        to: u64,
+        work_left: &mut u64,
+    ) -> io::Result<Option<u64>> {
         while from <= to {
             if *work_left == 0 {
-                return self.trim_later(log, from, to);
+                return self.trim_later(log, from, to).map(|()| Some(from));
             }
             *work_left -= 1;
             if let Some((row, _)) = self.ready.first_in([log.0, 0, 0], [log.0, u64::MAX, u64::MAX])? {
@@ -191,7 +197,7 @@ impl Index {
             self.release_removed(&removed, Some(ReleaseReason::Deregistered))?;
             from = removed.last() + 1;
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Leaves the removal of the offsets `from..=to` to later entries.

@@ -60,7 +60,7 @@ impl DelayedTo {
     }
 
     /// The number under which the schedule lists the message.
-    pub(super) fn schedule(self) -> u64 {
+    pub(crate) fn schedule(self) -> u64 {
         match self {
             Self::Log(LogId(schedule)) | Self::Subscribers { schedule, .. } | Self::LastValue { schedule, .. } => {
                 schedule
@@ -81,4 +81,9 @@ pub(crate) struct Due(pub Deadline);
 
 impl Row for Due {
     const KIND: Kind = Kind::Due;
+}
+
+/// The log that a number in the schedule stands for, unless it stands for a topic or for broadcasts.
+pub(crate) fn scheduled_log(schedule: u64) -> Option<LogId> {
+    (schedule < 1 << 63).then_some(LogId(schedule))
 }

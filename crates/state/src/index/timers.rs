@@ -238,11 +238,17 @@ impl Timers {
         Ok(Some(timer))
     }
 
+    /// The first timer of a kind, if its deadline has passed.
+    pub fn first_due(&self, kind: TimerKind, now: Stamp) -> Option<TimerKey> {
+        let first = self.first[kind as usize].into_iter().flatten();
+        first
+            .min_by_key(|key| (key.deadline.remaining_ms(now), key.ids))
+            .filter(|key| key.deadline.remaining_ms(now) <= 0)
+    }
+
     /// Removes the first timer of a kind, if its deadline has passed.
     pub fn pop_due(&mut self, kind: TimerKind, now: Stamp) -> io::Result<Option<(TimerKey, Timer)>> {
-        let first = self.first[kind as usize].into_iter().flatten();
-        let first = first.min_by_key(|key| (key.deadline.remaining_ms(now), key.ids));
-        let Some(key) = first.filter(|key| key.deadline.remaining_ms(now) <= 0) else { return Ok(None) };
+        let Some(key) = self.first_due(kind, now) else { return Ok(None) };
         Ok(Some((key, self.remove(key)?.ok_or_else(|| inconsistent("a timer is missing"))?)))
     }
 

@@ -14,6 +14,7 @@
 //! delivered before an entry's commands, ordered by due time and then by acceptance.
 
 use std::io;
+use std::ops::Bound;
 
 use restante_proto::limits::{FANOUT_MAX, POSTPONE_MS};
 use restante_proto::operation::Outcome;
@@ -23,27 +24,26 @@ use restante_proto::sharing::{Address, WhenFull};
 use restante_proto::{ErrorCode, Id, NamespaceId, Offset, Sequence};
 
 use super::append::{Arrival, Route};
-use super::work::Logs;
+use super::work::{Logs, log_or_zero};
 use crate::catalog::destination::{Role, counted_bytes};
 use crate::entry::context::{EffectSink, RequestError};
+use crate::entry::work::{
+    CANCELLED_PER_COMMAND_MAX, DELIVERED_PER_ENTRY_MAX, END, Position, SWEPT_PER_ENTRY_MAX, Work,
+};
 use crate::index::deadline::Deadline;
-use crate::index::delays::{Delayed, DelayedTo};
+use crate::index::delays::{Delayed, DelayedTo, scheduled_log};
 use crate::index::log::{CopyKind, Span};
 use crate::index::reason::ReleaseReason;
 use crate::index::store::inconsistent;
 use crate::index::timers::{Timer, TimerKey, TimerKind, delay_key};
 
-/// Approximate limit on the slots that one entry fills with due messages. The next entry continues with the rest.
-const DELIVERED_PER_ENTRY_MAX: usize = 16_384;
-
-/// Maximum number of delayed messages that one command cancels.
-const CANCELLED_PER_COMMAND_MAX: u64 = 8192;
-/// Maximum number of delayed messages that the sweep visits in one entry.
-const SWEPT_PER_ENTRY_MAX: usize = 8192;
-
 impl Logs<'_> {
     /// Counts a delayed copy against its destination, or against its sender if it has no single destination.
     pub(crate) fn reserve_for(&mut self, delayed: &Delayed) -> io::Result<()> {
+        if self.catalog.rules().ends_cancellation_with_sweep() && self.is_marked(delayed) {
+            // The sweep may have passed the copy's new deadline.
+            self.catalog.sweep_from(Deadline(0));
+        }
         self.change_reservation(delayed, 1)
     }
 
@@ -55,11 +55,12 @@ impl Logs<'_> {
         if let Some(owner) = delayed.owner {
             let counted = delayed.to.namespace().map_or(0, |_| counted_bytes(1, bytes.into()));
             let add = |sum: &mut u64, amount: u64| *sum = sum.saturating_add_signed(amount as i64 * i64::from(by));
+            let keeps_mark = self.catalog.rules().ends_cancellation_with_sweep();
             self.catalog.update_account(owner, |record| {
                 add(&mut record.delayed.count, 1);
                 add(&mut record.delayed.bytes, counted);
                 add(&mut record.suspended, delayed.was_due.is_some().into());
-                if record.delayed.count == 0 {
+                if record.delayed.count == 0 && !keeps_mark {
                     record.cancelled_below = Id(0);
                 }
             });
@@ -86,7 +87,7 @@ impl Logs<'_> {
     /// Moves the delayed messages that are due into their destinations.
     pub(crate) fn deliver_due(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
         let mut work = 0;
-        while work < DELIVERED_PER_ENTRY_MAX
+        while (work as u64) < self.limit(DELIVERED_PER_ENTRY_MAX)
             && let Some((TimerKey { ids: [message, schedule], deadline, .. }, Timer::Delay(delayed))) =
                 self.index.timers.pop_due(TimerKind::Delay, self.catalog.stamp())?
         {
@@ -102,6 +103,8 @@ impl Logs<'_> {
             self.change_reservation(&delayed, -1)?;
             if is_cancelled {
                 self.end_delayed(&delayed, ReleaseReason::Cancelled, emit)?;
+            } else if self.awaits_dropping(schedule, message)? {
+                self.end_delayed(&delayed, ReleaseReason::Deregistered, emit)?;
             } else if !is_permitted {
                 self.reschedule(Deadline::NEVER, Delayed { was_due: Some(was_due), ..delayed })?;
             } else if let Some(route) = self.late_route(&delayed, is_will, &mut work)? {
@@ -112,7 +115,17 @@ impl Logs<'_> {
                 self.reschedule(due, Delayed { was_due: Some(was_due), ..delayed })?;
             }
         }
+        self.report_overdue(Work::Delays, TimerKind::Delay);
         Ok(())
+    }
+
+    /// Whether the unfinished deletion of a destination or a topic covers a delayed copy.
+    fn awaits_dropping(&self, schedule: u64, message: u64) -> io::Result<bool> {
+        if !self.is_behind || !self.catalog.rules().withholds_removed_messages() {
+            return Ok(false);
+        }
+        let timer = self.index.timers.get(TimerKey::cancel(schedule))?;
+        Ok(matches!(timer.as_deref(), Some(Timer::Cancel { from, to }) if (from..=to).contains(&&message)))
     }
 
     fn reschedule(&mut self, due: Deadline, delayed: Delayed) -> io::Result<()> {
@@ -129,9 +142,12 @@ impl Logs<'_> {
     /// Whether the message was deleted with the other objects of its account.
     fn is_cancelled(&self, delayed: &Delayed) -> bool {
         let account = delayed.owner.and_then(|owner| self.catalog.accounts.get(owner));
-        account.is_some_and(|it| {
-            delayed.span.run < it.record.cancelled_below || self.catalog.access.is_deleted(&it.record.actor)
-        })
+        self.is_marked(delayed) || account.is_some_and(|it| self.catalog.access.is_deleted(&it.record.actor))
+    }
+
+    fn is_marked(&self, delayed: &Delayed) -> bool {
+        let account = delayed.owner.and_then(|owner| self.catalog.accounts.get(owner));
+        account.is_some_and(|it| delayed.span.run < it.record.cancelled_below)
     }
 
     /// Whether the sender could send the message now. That its credential has expired does not count.
@@ -160,16 +176,14 @@ impl Logs<'_> {
 
     /// Continues the sweep, if one was started. The next entry delivers the messages that it resumes.
     pub(crate) fn sweep_delayed(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
-        let kind = TimerKind::Delay as u64;
-        while self.work.swept < SWEPT_PER_ENTRY_MAX
-            && let Some([deadline, message, schedule]) = self.catalog.sweep.take()
-            && let Some(([_, deadline, message, schedule], timer)) = self
-                .index
-                .timers
-                .table
-                .first([kind, deadline, message, schedule], [kind, u64::MAX, u64::MAX, u64::MAX])?
-                .map(|(row, timer)| (row, timer.into_owned()))
-            && let Timer::Delay(delayed) = timer
+        if self.is_behind {
+            let position = self.sweep_position()?;
+            self.report_resumed(Work::DelayedSweep, 0, position);
+        }
+        let was_sweeping = self.catalog.sweep.is_some();
+        while self.work.swept < self.limit(SWEPT_PER_ENTRY_MAX)
+            && let Some(from) = self.catalog.sweep.take()
+            && let Some(([deadline, message, schedule], delayed)) = self.first_delayed(from)?
         {
             self.work.swept += 1;
             let next = schedule.checked_add(1);
@@ -186,7 +200,38 @@ impl Logs<'_> {
                 self.reschedule(due, Delayed { was_due: None, ..delayed })?;
             }
         }
+        if self.catalog.sweep.is_some() {
+            let position = self.sweep_position()?;
+            self.report_stop(Work::DelayedSweep, 0, position);
+        } else if was_sweeping && self.is_behind && self.catalog.rules().ends_cancellation_with_sweep() {
+            self.clear_marks();
+        }
         Ok(())
+    }
+
+    /// The first delayed copy from this deadline, message and schedule on.
+    fn first_delayed(&self, [deadline, message, schedule]: [u64; 3]) -> io::Result<Option<([u64; 3], Delayed)>> {
+        let kind = TimerKind::Delay as u64;
+        let found =
+            self.index.timers.table.first([kind, deadline, message, schedule], [kind, u64::MAX, u64::MAX, u64::MAX])?;
+        Ok(match found.map(|(row, timer)| (row, timer.into_owned())) {
+            Some(([_, row @ ..], Timer::Delay(delayed))) => Some((row, delayed)),
+            _ => None,
+        })
+    }
+
+    fn sweep_position(&self) -> io::Result<Position> {
+        let next = self.catalog.sweep.map(|from| self.first_delayed(from)).transpose()?.flatten();
+        Ok(next.map_or(END, |([deadline, message, schedule], _)| (deadline.into(), message, log_or_zero(schedule))))
+    }
+
+    /// Clears the marks of the accounts that have delayed further messages during the sweep. Left in place, a mark would
+    /// cancel the wills of older sessions.
+    fn clear_marks(&mut self) {
+        let marked = self.catalog.accounts.range(Bound::Unbounded).filter(|(_, it)| it.record.cancelled_below > Id(0));
+        for owner in Vec::from_iter(marked.map(|(owner, _)| owner)) {
+            self.catalog.update_account(owner, |record| record.cancelled_below = Id(0));
+        }
     }
 
     /// Returns a nacked message that is not in the schedule to its inbox.
@@ -277,6 +322,11 @@ impl Logs<'_> {
 
     /// Counts and releases a delayed copy that will not be delivered.
     fn end_delayed(&mut self, delayed: &Delayed, reason: ReleaseReason, emit: EffectSink<'_>) -> io::Result<()> {
+        if let Some(owner) =
+            delayed.owner.filter(|it| self.catalog.accounts.get(*it).is_some_and(|it| it.record.delayed.count == 0))
+        {
+            self.catalog.update_account(owner, |record| record.cancelled_below = Id(0));
+        }
         let received = u64::from(delayed.history.is_none());
         match Some(delayed.to)
             .and_then(|to| if let DelayedTo::Log(log) = to { self.catalog.owner_of(log) } else { None })
@@ -308,9 +358,9 @@ impl Logs<'_> {
     ) -> Result<Outcome, RequestError> {
         let schedule = self.catalog.schedule_of(namespace, to)?;
         let ids = id.map_or((0, u64::MAX), |Id(id)| (id, id));
-        let mut work_left = CANCELLED_PER_COMMAND_MAX;
+        let mut work_left = self.limit(CANCELLED_PER_COMMAND_MAX);
         let rest = self.cancel(schedule, ids, ReleaseReason::Cancelled, &mut work_left, emit)?;
-        match CANCELLED_PER_COMMAND_MAX - work_left {
+        match self.limit(CANCELLED_PER_COMMAND_MAX) - work_left {
             0 if id.is_some() => Err(ErrorCode::NoSuchMessage.into()),
             messages => Ok(Outcome::Removed { messages, more: rest.is_some() }),
         }
@@ -319,9 +369,9 @@ impl Logs<'_> {
     /// Cancels all delayed messages of a destination that was deleted by the command `by`, and returns whether it had
     /// any. What exceeds the limit of work is left to later entries.
     pub(crate) fn drop_scheduled(&mut self, schedule: u64, by: Id, emit: EffectSink<'_>) -> io::Result<bool> {
-        let mut work_left = CANCELLED_PER_COMMAND_MAX;
+        let mut work_left = self.limit(CANCELLED_PER_COMMAND_MAX);
         self.continue_dropping(schedule, (0, by.0), &mut work_left, emit)?;
-        Ok(work_left < CANCELLED_PER_COMMAND_MAX)
+        Ok(work_left < self.limit(CANCELLED_PER_COMMAND_MAX))
     }
 
     pub(super) fn continue_dropping(
@@ -350,6 +400,7 @@ impl Logs<'_> {
     ) -> io::Result<Option<u64>> {
         while let Some((row @ [_, id], _)) = self.index.due.first([schedule, from], [schedule, to])? {
             if *work_left == 0 {
+                self.report_stop(Work::Cancellation, scheduled_log(schedule).map_or(id, |log| log.0), (0, id, 0));
                 return Ok(Some(id));
             }
             let delayed = self.unschedule(row)?.ok_or_else(|| inconsistent("a scheduled message is missing"))?;

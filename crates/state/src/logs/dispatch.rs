@@ -17,12 +17,10 @@ use super::work::Logs;
 use crate::catalog::consumers::Taken;
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
+use crate::entry::work::{WOKEN_PER_ENTRY_MAX, Work};
 use crate::index::log::LogId;
 use crate::index::store::inconsistent;
 use crate::index::timers::{Timer, TimerKey, TimerKind};
-
-/// Maximum number of queues that one entry reviews for their timers. The next entry continues with the rest.
-const WOKEN_PER_ENTRY_MAX: usize = 4096;
 
 impl Logs<'_> {
     /// Shares a queue's ready messages equally among its consumers that have credit, in turn.
@@ -30,26 +28,32 @@ impl Logs<'_> {
         self.isolate_suspects(key, emit)?;
         let holds_back = self.isolation_deadline(key)?.is_some();
         let draining = (holds_back && !self.is_turn_of_others(key)?).then(|| self.consumer_to_drain(key)).flatten();
-        loop {
+        'rounds: loop {
             let (destination, queue) = (self.catalog.destinations.get(key), self.catalog.queue(key)?);
             let (leasable, held_back) = (self.catalog.leasable(key)?, if holds_back { queue.suspects } else { 0 });
             let available = leasable.min(destination.ready().saturating_sub(held_back));
             let in_turn = self.catalog.consumers.in_turn(destination.log_id(), queue.last_served);
             let takers: Vec<Id> = in_turn.filter(|id| Some(*id) != draining).take(available as usize).collect();
-            let Some(&last) = takers.last() else { break };
+            if takers.is_empty() {
+                break;
+            }
             let share = available / takers.len() as u64;
             for id in takers {
                 let mut taken = self.take_consumer(id)?;
                 let mut wanted = share.min(taken.consumer.credit());
                 while wanted > 0 {
                     let (lane, offsets) = self.first_ready(key, !holds_back)?;
-                    let count = wanted.min(offsets.end - offsets.start);
+                    if self.withholds(key, offsets.start)? {
+                        self.put_consumer(taken);
+                        break 'rounds;
+                    }
+                    let count = if self.is_expiry_overdue() { 1 } else { wanted.min(offsets.end - offsets.start) };
                     self.grant(key, &mut taken, lane, offsets.start..offsets.start + count, emit)?;
                     wanted -= count;
                 }
                 self.put_consumer(taken);
+                self.catalog.queue_mut(key)?.last_served = id;
             }
-            self.catalog.queue_mut(key)?.last_served = last;
         }
         // The other messages may have had their turn without keeping every consumer busy.
         self.isolate_suspects(key, emit)?;
@@ -57,6 +61,45 @@ impl Logs<'_> {
             emit(Effect::Changed { id: self.catalog.destinations.get(key).id });
         }
         self.set_queue_timer(key, self.next_review(key)?)
+    }
+
+    /// Whether the queue at `key` must stop leasing at `offset`, because it has expired messages that are yet to be
+    /// removed. The next entry then reviews the queue again.
+    pub(crate) fn withholds(&mut self, key: u32, offset: u64) -> io::Result<bool> {
+        if !self.is_behind || !self.catalog.rules().withholds_removed_messages() {
+            return Ok(false);
+        }
+        if !self.exceeds_max_age(key)? && !self.awaits_expiry(key, offset)? {
+            return Ok(false);
+        }
+        self.report_stop_in(Work::Leasing, key, offset);
+        self.review_in_next_entry(key).map(|()| true)
+    }
+
+    /// Like [`Self::withholds`], for the first suspect.
+    pub(crate) fn withholds_suspect(&mut self, key: u32) -> io::Result<bool> {
+        let (_, offsets) = self.first_ready(key, true)?;
+        self.withholds(key, offsets.start)
+    }
+
+    fn exceeds_max_age(&mut self, key: u32) -> io::Result<bool> {
+        let Some(age_ms) = self.catalog.queue(key)?.settings.ttl_ms else { return Ok(false) };
+        let Some(oldest) = self.oldest_unleased(key)? else { return Ok(false) };
+        let entered_at = self.catalog.destinations.get(key).entered_at(self.index, &oldest)?;
+        Ok(entered_at.0.saturating_add(age_ms) <= self.catalog.time.0)
+    }
+
+    fn is_expiry_overdue(&self) -> bool {
+        self.is_behind && self.index.timers.first_due(TimerKind::Expiry, self.catalog.stamp()).is_some()
+    }
+
+    fn awaits_expiry(&self, key: u32, offset: u64) -> io::Result<bool> {
+        if !self.is_expiry_overdue() {
+            return Ok(false);
+        }
+        let found = self.message_at(key, offset)?;
+        let deadline = self.index.run_of(&found)?.expiry_of(found.span);
+        Ok(deadline.is_some_and(|deadline| deadline.remaining_ms(self.catalog.stamp()) <= 0))
     }
 
     /// Whether messages that are not suspects are ready, and go before the next suspect.
@@ -79,6 +122,9 @@ impl Logs<'_> {
         let idle =
             consumers.in_turn(log, queue.last_served).filter(|id| consumers.get(*id).is_some_and(|it| it.held == 0));
         for id in Vec::from_iter(idle.take(queue.suspects.min(self.catalog.leasable(key)?) as usize)) {
+            if self.withholds_suspect(key)? {
+                break;
+            }
             let mut taken = self.take_consumer(id)?;
             self.grant_alone(key, &mut taken, emit)?;
             self.put_consumer(taken);
@@ -132,7 +178,7 @@ impl Logs<'_> {
 
     /// Removes the expired results of the queues whose timer is due, and has those reviewed at the end of the entry.
     pub(crate) fn wake_queues(&mut self) -> io::Result<()> {
-        for _ in 0..WOKEN_PER_ENTRY_MAX {
+        for _ in 0..self.limit(WOKEN_PER_ENTRY_MAX) {
             let due = self.index.timers.pop_due(TimerKind::Queue, self.catalog.stamp())?;
             let Some((TimerKey { ids: [log, _], .. }, _)) = due else { break };
             if let Some(key) = self.catalog.owner_of(LogId(log)) {
@@ -141,6 +187,7 @@ impl Logs<'_> {
                 self.review_later(key);
             }
         }
+        self.report_overdue(Work::QueueTimers, TimerKind::Queue);
         Ok(())
     }
 }

@@ -6,13 +6,11 @@ use restante_proto::limits::IDEMPOTENCY_KEY_COST_BYTES;
 use restante_proto::{SendAck, Stamp, Time};
 
 use super::work::Logs;
+use crate::entry::work::{KEYS_PER_ENTRY_MAX, Work};
 use crate::index::keys::{KeyId, KeyedSend};
 use crate::index::log::LogId;
 use crate::index::store::inconsistent;
 use crate::index::timers::{Timer, TimerKey, TimerKind};
-
-/// Number of timers after which one entry expires no further millisecond. It exceeds the number that an entry can add.
-const EXPIRED_PER_ENTRY_MAX: usize = 20_000;
 
 impl Logs<'_> {
     /// The id of a key of the sender at `sender`. `hash` covers the destination and the key.
@@ -52,8 +50,9 @@ impl Logs<'_> {
         let Some(mut up_to) = self.catalog.time.0.checked_sub(self.catalog.quotas.idempotency_window_ms) else {
             return Ok(());
         };
+        let cutoff = Stamp { elapsed: Time(up_to), ..self.catalog.stamp() };
         for expired in 1.. {
-            let due = Stamp { elapsed: Time(up_to), ..self.catalog.stamp() };
+            let due = Stamp { elapsed: Time(up_to), ..cutoff };
             let Some((timer, Timer::IdempotencyKeys { count, .. })) =
                 self.index.timers.pop_due(TimerKind::IdempotencyKeys, due)?
             else {
@@ -67,9 +66,12 @@ impl Logs<'_> {
                 let details = self.catalog.destination_mut(key).details_mut();
                 details.idempotency_keys = details.idempotency_keys.saturating_sub(count);
             }
-            if expired == EXPIRED_PER_ENTRY_MAX {
+            if expired == self.limit(KEYS_PER_ENTRY_MAX) {
                 up_to = stored_at.0;
             }
+        }
+        if let Some(left) = self.index.timers.first_due(TimerKind::IdempotencyKeys, cutoff) {
+            self.report_stop(Work::Keys, 0, (left.deadline.0.into(), 0, 0));
         }
         Ok(())
     }

@@ -14,22 +14,17 @@ use restante_proto::sharing::LastValue;
 use restante_proto::{Name, NamespaceId, Offset};
 
 use super::append::Arrival;
-use super::work::{DELETED_PER_ENTRY_MAX, Logs};
+use super::work::Logs;
 use crate::catalog::changes::DirtyKey;
 use crate::catalog::destination::counted_bytes;
 use crate::catalog::last_values::StoredValue;
 use crate::catalog::shares::Budget;
 use crate::entry::actor::Principal;
+use crate::entry::work::{COPIED_PER_STEP_MAX, EXAMINED_PER_STEP_MAX, Work};
 use crate::index::log::Span;
 use crate::index::reason::ReleaseReason;
 use crate::index::tables::RetainedMessage;
 use crate::index::timers::{Timer, retention_key};
-
-/// Maximum number of topics that one step of a replay examines.
-const EXAMINED_PER_STEP_MAX: usize = 4096;
-
-/// Maximum number of last values that one step of a replay copies.
-const COPIED_PER_STEP_MAX: usize = 512;
 
 impl Logs<'_> {
     /// Changes the last value of the topic that the message in `span` is published to. The caller must hold a copy of it.
@@ -86,9 +81,7 @@ impl Logs<'_> {
         loop {
             let next = self.catalog.last_values.within(namespace, filter, Bound::Unbounded).next();
             match next.map(|(topic, _)| topic.clone()) {
-                Some(topic) if self.work.deleted < DELETED_PER_ENTRY_MAX => {
-                    self.remove_last_value(namespace, &topic)?
-                }
+                Some(topic) if self.admit_deletion() => self.remove_last_value(namespace, &topic)?,
                 next => return Ok(Outcome::Removed { messages, more: next.is_some() }),
             }
             (messages, self.work.deleted) = (messages + 1, self.work.deleted + 1);
@@ -113,8 +106,10 @@ impl Logs<'_> {
         let candidates = topics.range::<str, _>((Bound::Included(start), Bound::Unbounded));
         let (mut matching, mut next, grants) = (Vec::new(), None, self.catalog.access.grants_of_actor(reader));
         for (examined, (topic, value)) in candidates.take_while(|(topic, _)| is_candidate(topic)).enumerate() {
-            if examined == EXAMINED_PER_STEP_MAX || matching.len() == COPIED_PER_STEP_MAX {
-                next = Some(topic.clone());
+            if examined as u64 == self.limit(EXAMINED_PER_STEP_MAX)
+                || matching.len() as u64 == self.limit(COPIED_PER_STEP_MAX)
+            {
+                next = Some((topic.clone(), value.message));
                 break;
             }
             self.work.lookups += 1;
@@ -128,7 +123,8 @@ impl Logs<'_> {
         for span in matching {
             self.copy_last_value(key, span, &mut budget)?;
         }
-        Ok(next)
+        next.iter().for_each(|(_, message)| self.report_stop_in(Work::Replay, key, message.0));
+        Ok(next.map(|(topic, _)| topic))
     }
 
     fn copy_last_value(&mut self, key: u32, span: Span, budget: &mut Option<Budget>) -> io::Result<()> {

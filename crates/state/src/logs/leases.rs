@@ -13,12 +13,11 @@ use crate::catalog::changes::DirtyKey;
 use crate::catalog::consumers::{Lease, Life, Taken};
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
+use crate::entry::work::{CHECKED_PER_ENTRY_MAX, Work};
 use crate::index::ready::Lane;
 use crate::index::reason::ReleaseReason;
 use crate::index::store::inconsistent;
 
-/// Approximate limit on the leases that one entry examines for expiry. The next entry continues with the rest.
-const CHECKED_PER_ENTRY_MAX: u64 = 8192;
 /// The error that is recorded for the started messages of a consumer that ends without closing.
 const CONSUMER_DIED: &str = "the consumer died or lost its connection";
 
@@ -251,7 +250,7 @@ impl Logs<'_> {
     /// Ends the leases that have reached their deadline, and the consumers whose grace period is over.
     pub(crate) fn expire_leases(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
         let mut work = 0;
-        while work < CHECKED_PER_ENTRY_MAX
+        while work < self.limit(CHECKED_PER_ENTRY_MAX)
             && let Some((_, id)) = self.catalog.consumers.next_due().filter(|(due, _)| *due <= self.catalog.time)
             && let Some(mut taken) = self.catalog.consumers.take(id)
         {
@@ -268,6 +267,9 @@ impl Logs<'_> {
             }
             taken.consumer.check_at = taken.consumer.leases.iter().map(|(_, lease)| lease.deadline).min();
             self.put_consumer(taken);
+        }
+        if let Some((due, id)) = self.catalog.consumers.next_due().filter(|(due, _)| *due <= self.catalog.time) {
+            self.report_stop(Work::Leases, 0, (due.0.into(), id.0, 0));
         }
         Ok(())
     }

@@ -10,23 +10,15 @@
 use std::io;
 
 use restante_proto::Offset;
-use restante_proto::limits::PREFETCH_MAX;
 
 use super::work::Logs;
 use crate::catalog::destination::{Destination, Role, counted_bytes};
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
-use crate::index::log::Located;
+use crate::entry::work::{COMMAND_WORK_MAX, DROPPED_PER_ENTRY_MAX, EXPIRED_PER_ENTRY_MAX, Work};
+use crate::index::log::{Located, LogId};
 use crate::index::reason::ReleaseReason;
 use crate::index::timers::{Timer, TimerKind};
-
-/// Work that one command may do. It covers a full prefetch window, so a consumer's ack is never continued later.
-pub(crate) const COMMAND_WORK_MAX: u64 = PREFETCH_MAX as u64;
-/// After an entry has dropped this many messages, each further send drops only enough to keep its inbox from growing.
-/// An inbox whose limit was lowered thus shrinks over several entries.
-const DROPPED_PER_ENTRY_MAX: usize = 16_384;
-/// Approximate limit on the inbox slots that one entry expires. The next entry continues with the rest.
-const EXPIRED_PER_ENTRY_MAX: usize = 16_384;
 
 impl Logs<'_> {
     /// Acks all offsets up to `up_to` and those in `ranges`, ignoring offsets that do not exist. The caller must have
@@ -166,8 +158,12 @@ impl Logs<'_> {
         {
             let (before, after) = (*before.get_or_insert(used(self, 0, 0)), used(self, 1 + extra_slots, bytes));
             let has_dropped_enough =
-                self.work.dropped >= DROPPED_PER_ENTRY_MAX && after.0 <= before.0 && after.1 <= before.1;
-            let Some(oldest) = self.oldest_unleased(key)?.filter(|_| !has_dropped_enough) else { break };
+                self.work.dropped >= self.limit(DROPPED_PER_ENTRY_MAX) && after.0 <= before.0 && after.1 <= before.1;
+            let Some(oldest) = self.oldest_unleased(key)? else { break };
+            if has_dropped_enough {
+                self.report_stop_in(Work::Overflow, key, oldest.first);
+                break;
+            }
             self.withdraw(key, oldest.first, ReleaseReason::Dropped, emit)?;
             self.work.dropped += 1;
             self.issue_due_receipts(emit);
@@ -178,17 +174,29 @@ impl Logs<'_> {
     /// Withdraws the messages whose TTL has elapsed.
     pub(crate) fn expire(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
         let mut work = 0;
-        while work < EXPIRED_PER_ENTRY_MAX
+        while work < self.limit(EXPIRED_PER_ENTRY_MAX)
             && let Some((_, Timer::Expiry { slots })) =
                 self.index.timers.pop_due(TimerKind::Expiry, self.catalog.stamp())?
         {
-            work += 1 + slots.len();
+            work += 1 + slots.len() as u64;
             for (log, offset) in slots {
                 if let Some(key) = self.catalog.owner_of(log) {
                     self.withdraw(key, offset, ReleaseReason::Expired, emit)?;
                 }
             }
             self.issue_due_receipts(emit);
+        }
+        self.report_overdue(Work::Expiry, TimerKind::Expiry);
+        Ok(())
+    }
+
+    /// Releases the messages of a deleted log within `from..=to`, as far as `work_left` allows.
+    pub(crate) fn release_deleted(&mut self, log: LogId, from: u64, to: u64, work_left: &mut u64) -> io::Result<()> {
+        let Some(next) = self.index.drop_range(log, from, to, work_left)? else { return Ok(()) };
+        self.report_stop(Work::Release, log.0, (0, next, 0));
+        if next == from {
+            // The rows of the ready sets and of the tier go first.
+            self.report_stop(Work::Cleanup, log.0, (0, 0, 0));
         }
         Ok(())
     }

@@ -11,13 +11,11 @@ use restante_proto::{NamespaceId, Time};
 use super::work::Logs;
 use crate::catalog::changes::DirtyKey;
 use crate::catalog::destination::{Role, counted_bytes};
+use crate::entry::work::{EVICTED_PER_ENTRY_MAX, Work};
 use crate::index::log::{Located, LogId, Span};
 use crate::index::store::inconsistent;
 use crate::index::tables::RetainedMessage;
 use crate::index::timers::{Timer, TimerKey, TimerKind, retention_key};
-
-/// Maximum number of retained messages that one entry evicts by age. The next entry continues with the rest.
-const EVICTED_PER_ENTRY_MAX: usize = 16_384;
 
 impl Logs<'_> {
     /// Adds just-acked messages to an inbox's retained ones. Their pending copies must not be released yet.
@@ -92,7 +90,7 @@ impl Logs<'_> {
 
     /// Evicts the retained messages whose retention time has ended.
     pub(crate) fn evict_expired_retained(&mut self) -> io::Result<()> {
-        for _ in 0..EVICTED_PER_ENTRY_MAX {
+        for _ in 0..self.limit(EVICTED_PER_ENTRY_MAX) {
             let due = self.index.timers.pop_due(TimerKind::Retention, self.catalog.stamp())?;
             let Some((TimerKey { ids: [log, offset], .. }, _)) = due else { break };
             let Some(key) = self.catalog.owner_of(LogId(log)) else { continue };
@@ -102,6 +100,7 @@ impl Logs<'_> {
                 _ => self.evict_retained(key, offset)?,
             }
         }
+        self.report_overdue(Work::Retention, TimerKind::Retention);
         Ok(())
     }
 

@@ -13,6 +13,7 @@ use super::append::Arrival;
 use super::work::Logs;
 use crate::catalog::destination::{Role, counted_bytes};
 use crate::entry::context::EffectSink;
+use crate::entry::work::{RETRIED_PER_ENTRY_MAX, Work};
 use crate::index::annotations::Labels;
 use crate::index::deadline::Deadline;
 use crate::index::delays::{Delayed, DelayedTo};
@@ -20,9 +21,6 @@ use crate::index::log::{CopyKind, Located, LogId, Span};
 use crate::index::reason::ReleaseReason;
 use crate::index::store::inconsistent;
 use crate::index::timers::{Timer, TimerKey, TimerKind};
-
-/// Maximum number of messages whose backoff one entry ends. The next entry continues with the rest.
-const RETRIED_PER_ENTRY_MAX: usize = 16_384;
 
 impl Logs<'_> {
     /// Applies a nack to a message in an inbox, or to one whose lease has just been removed.
@@ -233,12 +231,13 @@ impl Logs<'_> {
 
     /// Makes the messages whose backoff has ended ready.
     pub(crate) fn retry_due(&mut self) -> io::Result<()> {
-        for _ in 0..RETRIED_PER_ENTRY_MAX {
+        for _ in 0..self.limit(RETRIED_PER_ENTRY_MAX) {
             let due = self.index.timers.pop_due(TimerKind::Retry, self.catalog.stamp())?;
             let Some((TimerKey { ids: [log, offset], .. }, Timer::Retry { priority })) = due else { break };
             let Some(key) = self.catalog.owner_of(LogId(log)) else { continue };
             self.end_backoff(key, offset, priority)?;
         }
+        self.report_overdue(Work::Backoffs, TimerKind::Retry);
         Ok(())
     }
 

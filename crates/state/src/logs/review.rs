@@ -9,16 +9,16 @@ use restante_proto::operation::Outcome;
 use restante_proto::sharing::Address;
 use restante_proto::{ErrorCode, NamespaceId, Offset, Time};
 
+use super::settings::work_of;
 use super::work::Logs;
 use crate::catalog::destination::{Destination, Role, counted_bytes};
 use crate::entry::context::{EffectSink, RequestError};
 use crate::entry::effect::Effect;
+use crate::entry::work::{TRIM_WORK_MAX, Work};
+use crate::index::delays::scheduled_log;
 use crate::index::log::{Located, LogId};
 use crate::index::reason::ReleaseReason;
 use crate::index::timers::{Timer, TimerKey, TimerKind};
-
-/// Work that one entry spends on earlier commands. It is lower, so that other traffic keeps its latency.
-const TRIM_WORK_MAX: u64 = 4096;
 
 impl Logs<'_> {
     pub(crate) fn review_logs(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
@@ -50,6 +50,7 @@ impl Logs<'_> {
                 self.enforce_limits(key, emit)?;
             }
         }
+        self.report_overdue(Work::AgeChecks, TimerKind::Age);
         Ok(())
     }
 
@@ -80,12 +81,7 @@ impl Logs<'_> {
             && self.remove_replaced(key)?
             && self.remove_oldest(key)?;
         self.issue_due_receipts(emit);
-        if !is_complete {
-            let timer = TimerKey::review(self.catalog.destinations.get(key).log_id());
-            self.index.timers.remove(timer)?;
-            self.index.timers.insert(timer, Timer::Review);
-        }
-        Ok(())
+        if is_complete { Ok(()) } else { self.review_in_next_entry(key) }
     }
 
     /// Removes the first messages of `found`, which are the oldest that are not leased, and returns them.
@@ -112,6 +108,9 @@ impl Logs<'_> {
         let rest = loop {
             let Some(found) = self.first_unleased(key, from, to)? else { break None };
             if !self.has_budget() {
+                // The tier was purged first.
+                let after_tier = self.catalog.destinations.get(key).tier().end.saturating_add(1);
+                self.report_stop_in(Work::Purge, key, from.max(after_tier));
                 break Some((from, to));
             }
             let removed = self.trim(key, found, ReleaseReason::Purged)?;
@@ -137,6 +136,7 @@ impl Logs<'_> {
             let destination = self.catalog.destinations.get(key);
             let Some(found) = self.first_unleased(key, from, destination.details().annotated.last)? else { break None };
             if !self.has_budget() {
+                self.report_stop_in(Work::Compaction, key, from);
                 break Some(from);
             }
             let link = destination.annotation(self.index, found.first)?.and_then(|annotation| annotation.link);
@@ -182,6 +182,7 @@ impl Logs<'_> {
                 return self.check_age_by(key, expires_at).map(|()| true);
             };
             if !self.has_budget() {
+                self.report_stop_in(Work::Limits, key, found.first);
                 return Ok(false);
             }
             self.trim(key, found, reason)?;
@@ -221,19 +222,27 @@ impl Logs<'_> {
 
     /// Continues the removals that earlier entries did not finish.
     pub(crate) fn continue_trims(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
-        let mut work_left = TRIM_WORK_MAX;
+        let mut work_left = self.limit(TRIM_WORK_MAX);
         while work_left > 0
             && !self.is_sweep_budget_spent()
             && let Some((TimerKey { ids: [log, to], .. }, timer)) =
                 self.index.timers.pop_due(TimerKind::Trim, self.catalog.stamp())?
         {
-            match (timer, self.catalog.owner_of(LogId(log))) {
+            let owner = self.catalog.owner_of(LogId(log));
+            let (work, subject) = match &timer {
+                Timer::Trim { .. } => (owner.map_or(Work::Release, |_| Work::Ack), log),
+                Timer::Sweep(sweep) => (work_of(sweep), log),
+                Timer::Cancel { from, .. } => (Work::Cancellation, scheduled_log(log).map_or(*from, |log| log.0)),
+                _ => (Work::Review, log),
+            };
+            self.report_resumed(work, subject, (0, 0, 0));
+            match (timer, owner) {
                 (Timer::Trim { from }, Some(key)) => {
                     self.ack_range(key, from, to, &mut work_left)?;
                     self.finish_ack(key, emit)?;
                 }
                 (Timer::Trim { from }, None) => {
-                    self.index.drop_range(LogId(log), from, to, &mut work_left)?;
+                    self.release_deleted(LogId(log), from, to, &mut work_left)?;
                     self.issue_due_receipts(emit);
                 }
                 (Timer::Sweep(sweep), _) => self.sweep(LogId(log), sweep, emit)?,

@@ -15,16 +15,26 @@ use super::work::Logs;
 use crate::catalog::consumers::Life;
 use crate::catalog::destination::Role;
 use crate::entry::context::EffectSink;
+use crate::entry::work::{RECONFIGURED_PER_ENTRY_MAX, Work};
 use crate::index::deadline::Deadline;
 use crate::index::log::{Located, LogId};
 use crate::index::reason::ReleaseReason;
 use crate::index::store::inconsistent;
 use crate::index::timers::{Sweep, Timer, TimerKey, delay_key};
 
-/// Maximum number of destinations and messages that the sweeps of one entry examine.
-const SWEPT_PER_ENTRY_MAX: u64 = 8192;
 /// The destinations that the cluster's quotas shrink, in the order of the sweep.
 const LIMITED_ROLES: [Role; 3] = [Role::Client, Role::Queue, Role::Topic];
+
+pub(super) fn work_of(sweep: &Sweep) -> Work {
+    match sweep {
+        Sweep::Quotas { .. } => Work::Quotas,
+        Sweep::InboxSize => Work::InboxSize,
+        Sweep::RetentionTime { .. } => Work::RetentionTime,
+        Sweep::Retries { .. } => Work::RetryPolicy,
+        Sweep::RetryNow { .. } => Work::RetryNow,
+        Sweep::DeletedKeys { .. } | Sweep::DeletedResults { .. } => Work::Cleanup,
+    }
+}
 
 impl Logs<'_> {
     /// Replaces the cluster's quotas.
@@ -112,6 +122,14 @@ impl Logs<'_> {
             },
         };
         if let Some(rest) = rest {
+            let position = match &rest {
+                // These have reported the inbox at which they stopped.
+                Sweep::Quotas { .. } | Sweep::InboxSize => None,
+                Sweep::RetentionTime { from } | Sweep::Retries { from } => Some((0, *from, 0)),
+                Sweep::RetryNow { offsets } => Some((0, offsets.start, offsets.end)),
+                Sweep::DeletedKeys { .. } | Sweep::DeletedResults { .. } => Some((0, 0, 0)),
+            };
+            position.into_iter().for_each(|position| self.report_stop(work_of(&rest), log.0, position));
             self.index.timers.insert(timer, Timer::Sweep(rest));
         }
         Ok(())
@@ -119,7 +137,7 @@ impl Logs<'_> {
 
     /// Whether a sweep has asked for more than the entry's budget.
     pub(super) fn is_sweep_budget_spent(&self) -> bool {
-        self.work.reconfigured > SWEPT_PER_ENTRY_MAX
+        self.work.reconfigured > self.limit(RECONFIGURED_PER_ENTRY_MAX)
     }
 
     fn take_sweep_budget(&mut self) -> bool {
@@ -143,7 +161,11 @@ impl Logs<'_> {
                 (role, after) = (role + 1, None);
                 continue;
             };
-            if !self.take_sweep_budget() || (current == Role::Client && !self.shrink_inbox(key, emit)?) {
+            if !self.take_sweep_budget() {
+                self.report_stop_in(Work::Quotas, key, 0);
+                return Ok(Some(Sweep::Quotas { role, after }));
+            }
+            if current == Role::Client && !self.shrink_inbox(key, emit)? {
                 return Ok(Some(Sweep::Quotas { role, after }));
             }
             let has_results = self.catalog.destinations.get(key).queue().is_some_and(|queue| queue.results.jobs > 0);
@@ -159,8 +181,11 @@ impl Logs<'_> {
     /// Removes an inbox's acked messages beyond its limits, and its pending ones if it drops the oldest. Returns whether
     /// none is left.
     fn shrink_inbox(&mut self, key: u32, emit: EffectSink<'_>) -> io::Result<bool> {
+        let LogId(log) = self.catalog.destinations.get(key).log_id();
         while self.retains_too_much(key) {
             if !self.take_sweep_budget() {
+                let left = self.catalog.destinations.get(key).inbox.retained.messages;
+                self.report_stop(Work::InboxSize, log, (0, u64::MAX - left, 0));
                 return Ok(false);
             }
             self.evict_oldest_retained(key)?;
@@ -169,6 +194,7 @@ impl Logs<'_> {
             && let Some(oldest) = self.oldest_unleased(key)?
         {
             if !self.take_sweep_budget() {
+                self.report_stop(Work::InboxSize, log, (0, u64::MAX, oldest.first));
                 return Ok(false);
             }
             self.withdraw(key, oldest.first, ReleaseReason::Dropped, emit)?;
@@ -255,6 +281,9 @@ impl Logs<'_> {
                 return Ok(Some(Sweep::Retries { from }));
             }
             from = found.first + 1;
+            if self.awaits_purge(key, found.first) {
+                continue;
+            }
             let annotation = self.index.annotations.get([log.0, found.first])?.unwrap_or_default().into_owned();
             let attempts = annotation.history.map_or(0, |history| history.attempts);
             if policy.is_exhausted(attempts) && self.can_dead_letter(key, self.index.bytes_of(&found)?) {

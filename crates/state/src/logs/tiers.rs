@@ -10,6 +10,7 @@ use restante_proto::retention::TieredObject;
 
 use super::work::Logs;
 use crate::catalog::destination::{Tier, counted_bytes};
+use crate::entry::work::Work;
 use crate::index::log::{Located, LogId};
 use crate::index::reason::ReleaseReason;
 use crate::index::tiered::{TieredRun, missing_row};
@@ -81,6 +82,8 @@ impl Logs<'_> {
     pub(super) fn trim_tier(&mut self, key: u32) -> io::Result<bool> {
         while let Some(reason) = self.reason_to_trim(key) {
             if !self.has_budget() {
+                let work = if reason == ReleaseReason::Purged { Work::Purge } else { Work::Limits };
+                self.report_stop_in(work, key, self.catalog.destinations.get(key).tier().floor.saturating_add(1));
                 return Ok(false);
             }
             self.work.removed += 1;

@@ -1,6 +1,7 @@
 //! The [`Logs`] type, the work budget of an entry, and the counters that follow every message.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::ops::Range;
 
 use restante_proto::internal::ANONYMOUS;
@@ -13,19 +14,16 @@ use crate::catalog::destination::Role;
 use crate::entry::actor::Principal;
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
+use crate::entry::work::{DELETED_PER_ENTRY_MAX, Limit, Position, REMOVED_PER_ENTRY_MAX, Work, WorkLimits, WorkReport};
 use crate::index::Index;
+use crate::index::delays::scheduled_log;
 use crate::index::inline::Inline;
 use crate::index::log::{Located, LogId, Span};
 use crate::index::reason::ReleaseReason;
+use crate::index::timers::{Timer, TimerKey, TimerKind};
 
 /// Number of ids that the commands of one entry may take. The other half of the ordinals is for delivery receipts.
 pub(crate) const ENTRY_IDS_MAX: u32 = 1 << 15;
-
-/// Approximate limit on the objects that one entry deletes, counting 16 of their messages as one.
-pub(crate) const DELETED_PER_ENTRY_MAX: u64 = 4096;
-
-/// Spans or annotated messages that one entry removes by limits and purges, in addition to one per message that it appended.
-const REMOVED_PER_ENTRY_MAX: u64 = 4096;
 
 /// The work that the current entry has done, by kind. Each kind has a limit.
 #[derive(Debug, Default)]
@@ -36,7 +34,7 @@ pub(crate) struct EntryWork {
     pub lookups: usize,
     pub receipts_resent: usize,
     /// Messages dropped to make room for new ones.
-    pub dropped: usize,
+    pub dropped: u64,
     /// Messages appended to queues and retained topics.
     pub appended: u64,
     /// Removals by purges and by limits on age and size.
@@ -44,11 +42,13 @@ pub(crate) struct EntryWork {
     /// Ranges of leases that settlements have covered.
     pub settled: u64,
     /// Messages that redrives have moved or skipped.
-    pub redriven: usize,
-    /// Objects deleted from accounts.
+    pub redriven: u64,
+    /// The cost of the objects deleted from accounts.
     pub deleted: u64,
+    /// The number of those objects.
+    pub deleted_objects: u64,
     /// Delayed messages that the sweep has visited.
-    pub swept: usize,
+    pub swept: u64,
     /// Destinations and messages that changed settings were applied to.
     pub reconfigured: u64,
     /// Calls of `Logs::spare_id`.
@@ -63,6 +63,13 @@ pub(crate) struct Logs<'a> {
     pub catalog: &'a mut Catalog,
     pub index: &'a mut Index,
     pub work: EntryWork,
+    limits: WorkLimits,
+    /// See [`WorkReport::step`].
+    pub step: u32,
+    /// Whether the entry began with unfinished work, or has stopped some.
+    pub(super) is_behind: bool,
+    /// Where the entry has stopped and resumed work.
+    reports: Vec<Effect>,
     /// The logs to review at the end of the entry.
     pub(super) to_review: BTreeSet<LogId>,
     /// The id of each destination that the entry has appended to, with the first offset and the number of messages.
@@ -83,9 +90,39 @@ pub(super) struct OpenRow {
 
 impl<'a> Logs<'a> {
     /// Starts an entry with its full budget.
-    pub(crate) fn new(catalog: &'a mut Catalog, index: &'a mut Index) -> Self {
-        let (work, to_review) = (EntryWork::default(), BTreeSet::new());
-        Self { catalog, index, work, to_review, appended: Vec::new(), ended: Vec::new(), open_row: None }
+    pub(crate) fn new(catalog: &'a mut Catalog, index: &'a mut Index, limits: WorkLimits, is_behind: bool) -> Self {
+        let (work, step, reports, to_review, appended, ended, open_row) = Default::default();
+        Self { catalog, index, work, limits, step, is_behind, reports, to_review, appended, ended, open_row }
+    }
+
+    pub(crate) fn limit(&self, limit: Limit) -> u64 {
+        self.limits.of(limit)
+    }
+
+    /// Reports that work on `log`, or on the cluster for 0, is left from `position` on.
+    pub(crate) fn report_stop(&mut self, work: Work, log: u64, position: Position) {
+        self.is_behind = true;
+        self.reports.push(Effect::Stopped(Box::new(WorkReport { step: self.step, work, log, position })));
+    }
+
+    /// Reports that work on the log at `key` is left from the offset or message `next` on.
+    pub(crate) fn report_stop_in(&mut self, work: Work, key: u32, next: u64) {
+        self.report_stop(work, self.catalog.destinations.get(key).log_id().0, (0, next, 0));
+    }
+
+    /// Reports the first timer of a kind, if it is due but the entry has left it.
+    pub(super) fn report_overdue(&mut self, work: Work, kind: TimerKind) {
+        if let Some(TimerKey { deadline, ids: [first, second], .. }) =
+            self.index.timers.first_due(kind, self.catalog.stamp())
+        {
+            // Unlike a `Time`, this also orders the instants in UTC that precede the cluster.
+            let due = i128::from(self.catalog.time.0) + i128::from(deadline.remaining_ms(self.catalog.stamp()));
+            self.report_stop(work, 0, (due, first, if work == Work::Delays { log_or_zero(second) } else { second }));
+        }
+    }
+
+    pub(super) fn report_resumed(&mut self, work: Work, log: u64, position: Position) {
+        self.reports.push(Effect::Resumed(Box::new(WorkReport { step: self.step, work, log, position })));
     }
 
     /// An id for a destination that is created on demand, by a timer or in the course of another command. No command has
@@ -127,12 +164,38 @@ impl<'a> Logs<'a> {
 
     /// Whether the entry may remove more by limits and purges.
     pub(super) fn has_budget(&self) -> bool {
-        self.work.removed < REMOVED_PER_ENTRY_MAX + self.work.appended
+        self.work.removed < self.limit(REMOVED_PER_ENTRY_MAX) + self.work.appended
+    }
+
+    /// Whether the entry may delete one more object or last value. The caller adds its cost.
+    pub(crate) fn admit_deletion(&mut self) -> bool {
+        let has_budget = self.work.deleted < self.limit(DELETED_PER_ENTRY_MAX);
+        if has_budget {
+            self.work.deleted_objects += 1;
+        } else {
+            self.report_stop(Work::Deletion, 0, (0, self.work.deleted_objects, 0));
+        }
+        has_budget
     }
 
     /// Has a log reviewed at the end of the entry.
     pub(crate) fn review_later(&mut self, key: u32) {
         self.to_review.insert(self.catalog.destinations.get(key).log_id());
+    }
+
+    /// Has a log reviewed in the next entry that has the budget for it.
+    pub(super) fn review_in_next_entry(&mut self, key: u32) -> io::Result<()> {
+        let timer = TimerKey::review(self.catalog.destinations.get(key).log_id());
+        self.index.timers.remove(timer)?;
+        self.index.timers.insert(timer, Timer::Review);
+        Ok(())
+    }
+
+    /// Whether an unfinished purge covers the message at `offset`, which must then not move to another log.
+    pub(crate) fn awaits_purge(&self, key: u32, offset: u64) -> bool {
+        let purge = self.catalog.destinations.get(key).details().purge;
+        self.catalog.rules().withholds_removed_messages()
+            && purge.is_some_and(|(from, to)| (from..=to).contains(&offset))
     }
 
     /// The part of [`Self::append`] that all logs have in common, which is all that an inbox needs.
@@ -168,7 +231,8 @@ impl<'a> Logs<'a> {
         }
     }
 
-    /// Reports the jobs that the entry has ended, and what it has appended with one effect for each destination.
+    /// Reports the jobs that the entry has ended, what it has appended with one effect for each destination, and the
+    /// work that spans entries.
     pub(crate) fn report_changes(&mut self, emit: EffectSink<'_>) {
         if !self.ended.is_empty() {
             emit(Effect::JobsEnded(std::mem::take(&mut self.ended)));
@@ -176,5 +240,11 @@ impl<'a> Logs<'a> {
         for (registration, offset, count) in std::mem::take(&mut self.appended) {
             emit(Effect::Appended { registration, offset, count });
         }
+        std::mem::take(&mut self.reports).into_iter().for_each(emit);
     }
+}
+
+/// How a number in the schedule appears in a [`Position`].
+pub(super) fn log_or_zero(schedule: u64) -> u64 {
+    scheduled_log(schedule).map_or(0, |log| log.0)
 }

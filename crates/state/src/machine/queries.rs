@@ -24,7 +24,6 @@ use crate::catalog::servers::ServerEntry;
 use crate::entry::actor::Principal;
 use crate::entry::context::RequestError;
 use crate::index::log::LogId;
-use crate::index::timers::TimerKind;
 use crate::read::tiers::{TieredPage, TopicStorage};
 use crate::read::views::{
     ConsumerKind, ConsumerView, DueSchedule, PendingRun, ProducerView, QueueConsumerView, RegistrationView, Sweep,
@@ -89,13 +88,6 @@ impl StateMachine {
             missed_after_ms: stored.schedule.missed_after_ms,
             handled_up_to: stored.status.handled_up_to,
         })
-    }
-
-    /// Whether an ack, purge, deletion or trim is unfinished. Every further entry continues it.
-    pub fn is_trimming(&self) -> bool {
-        self.index.timers.count(TimerKind::Trim) > 0
-            || self.catalog.sweep.is_some()
-            || !self.catalog.accounts.ending.is_empty()
     }
 
     /// The next timer in elapsed time. `now` converts the deadlines that are in UTC.

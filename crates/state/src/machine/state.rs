@@ -18,9 +18,11 @@ use crate::checkpoint::verify::verify;
 use crate::entry::effect::Effect;
 use crate::entry::effect_hash::EffectHasher;
 use crate::entry::unsupported::Unsupported;
+use crate::entry::work::WorkLimits;
 use crate::index::Index;
 use crate::index::store::{RecordStore, SharedStore};
 use crate::index::tables::Counts;
+use crate::index::timers::TimerKind;
 use crate::logs::Logs;
 use crate::read::Reader;
 
@@ -32,6 +34,7 @@ pub struct StateMachine {
     flusher: Flusher,
     hasher: EffectHasher,
     store: SharedStore,
+    work_limits: WorkLimits,
     /// See [`Self::has_failed`].
     failed: bool,
 }
@@ -71,6 +74,16 @@ impl StateMachine {
         self.catalog.id_base
     }
 
+    /// Replaces the limits on the work of an entry. They are not stored, so set them after each [`Self::load`].
+    pub fn set_work_limits(&mut self, limits: WorkLimits) {
+        self.work_limits = limits;
+    }
+
+    /// The limits on the work of an entry.
+    pub fn work_limits(&self) -> WorkLimits {
+        self.work_limits
+    }
+
     /// Applies one log entry and passes each resulting effect to `effect`, in order.
     ///
     /// Due timers fire before the entry's commands. A known command with invalid arguments is counted and skipped,
@@ -95,8 +108,9 @@ impl StateMachine {
             self.catalog.set_stamp(header.time);
         }
         self.catalog.activity.advance(self.catalog.time);
+        let is_behind = self.is_trimming();
         let mut hasher = self.catalog.rules().hashes_effects().then_some(&mut self.hasher);
-        let logs = &mut Logs::new(&mut self.catalog, &mut self.index);
+        let logs = &mut Logs::new(&mut self.catalog, &mut self.index, self.work_limits, is_behind);
         let applied = batches::apply_batches(logs, entry, &batches, outage_since, &mut |emitted| {
             hasher.iter_mut().for_each(|hasher| hasher.add(&emitted));
             effect(emitted);
@@ -124,6 +138,13 @@ impl StateMachine {
     /// state machine then applies no more entries, yields no changes and returns no messages. Load it again or replace it.
     pub fn has_failed(&self) -> bool {
         self.failed
+    }
+
+    /// Whether an ack, purge, deletion or trim is unfinished. Every further entry continues it.
+    pub fn is_trimming(&self) -> bool {
+        self.index.timers.count(TimerKind::Trim) > 0
+            || self.catalog.sweep.is_some()
+            || !self.catalog.accounts.ending.is_empty()
     }
 
     pub(super) fn reader(&self) -> Reader<'_> {

@@ -47,6 +47,7 @@ const STEPS: &[Step] = &[
     ("disturbed bootstrap", 0.12, situations::disturbed_bootstrap),
     ("lost voter", 0.5, situations::lost_voter),
     ("upgrade", 0.25, situations::upgrade),
+    ("work limit", 0.33, settings::work_limit),
     ("follow-ups", 0.35, situations::follow_ups),
     ("object store", 0.3, object_store::draw),
     ("space", 1.0, settings::space_for_full_disks),

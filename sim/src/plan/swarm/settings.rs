@@ -5,7 +5,7 @@ use restante_proto::cluster::VoterCount;
 use restante_proto::limits::{PAYLOAD_BYTES_DEFAULT, PAYLOAD_BYTES_MAX};
 
 use super::pick;
-use crate::plan::{Feature, Millis, Mix, Plan};
+use crate::plan::{Fault, Feature, HostFault, Millis, Mix, Plan};
 use crate::rng::SeededRng;
 
 /// Sets `setting` to one of `values`, with the probability `chance`.
@@ -90,6 +90,13 @@ pub(super) fn limits(plan: &mut Plan, rng: &mut SeededRng) {
     vary(rng, &mut mix.socket_buffer, 0.4, &[buffer, buffer * 4, buffer * 16]);
 }
 
+/// Makes work span entries. The model has only the newest rules for that, so no server may be of the old release.
+pub(super) fn work_limit(plan: &mut Plan, rng: &mut SeededRng) {
+    if !plan.faults.iter().any(|it| matches!(it.fault, Fault::Host(HostFault::OldRelease(_)))) {
+        plan.mix.work_limit = pick(rng, &[1, 1, 1, 2, 3, 8]);
+    }
+}
+
 pub(super) fn quotas(plan: &mut Plan, rng: &mut SeededRng) {
     if plan.has(Feature::Quotas) {
         let (mix, bytes) = (&mut plan.mix, plan.payload.end() * 2 + 2000);
@@ -130,6 +137,7 @@ pub(super) fn unusual_network(plan: &mut Plan, rng: &mut SeededRng) {
 
 /// Sends a few payloads at the default or the highest limit of the product. Each is expensive, so there are few operations.
 pub(super) fn largest_payloads(plan: &mut Plan, rng: &mut SeededRng) {
+    plan.mix.dense = 0;
     plan.mix.max_payload = pick(rng, &[PAYLOAD_BYTES_DEFAULT as u64, PAYLOAD_BYTES_MAX as u64]);
     let Mix { socket_buffer, client_bandwidth, slow_clients, .. } = Mix::default();
     plan.mix = Mix { socket_buffer, client_bandwidth, slow_clients, large_payloads: 150, ..plan.mix.clone() };

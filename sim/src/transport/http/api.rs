@@ -68,7 +68,12 @@ pub(super) struct Api {
 }
 
 impl Api {
-    pub fn new(mut ctx: ClientContext, id: Option<CallId>, credentials: Option<Credentials>, namespace: Option<Name>) -> Self {
+    pub fn new(
+        mut ctx: ClientContext,
+        id: Option<CallId>,
+        credentials: Option<Credentials>,
+        namespace: Option<Name>,
+    ) -> Self {
         let (suspects, idle, cookie) = Default::default();
         Self { rng: ctx.fork().rng.into(), ctx, id, credentials, namespace, suspects, idle, cookie }
     }

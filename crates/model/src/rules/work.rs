@@ -1,0 +1,140 @@
+//! Work that spans entries.
+//!
+//! The model does not know what work costs. A state machine reports where it has stopped, and the model does exactly the
+//! due work that precedes that position. The reports must keep these rules:
+//!
+//! 1. Work stops only under a [small budget](Model::has_small_budget).
+//! 2. While work is left, [`Model::next_timer`] is due, and every entry makes progress.
+//! 3. A queue leases no expired message that is yet to be removed, and stops leasing for no other reason. While it is
+//!    being purged, it is like a paused one.
+//!
+//! What is left stays in the state, so every other rule and every answer applies to it as usual.
+
+use restante_proto::{Id, Offset};
+
+use crate::state::{Rest, later};
+use crate::{Deadline, Event, Model, Position, Work, WorkReport, WorkReports};
+
+impl Model {
+    /// Whether a command or a limit has left work that the next entry must continue. Overdue timers do not count.
+    pub fn has_unfinished_work(&self) -> bool {
+        !self.unfinished.is_empty() || self.is_ending_accounts
+    }
+
+    /// Whether the last entry has stopped or resumed any work, including work on data that the model does not have.
+    pub fn may_have_unfinished_work(&self) -> bool {
+        *self.last_reports != WorkReports::default()
+    }
+
+    /// How reports name a destination or a consumer. A restore does not change it.
+    pub(super) fn log_of(&self, id: Id) -> u64 {
+        self.id_base.strip(id).0
+    }
+
+    /// The time of a deadline in a [`Position`].
+    pub(super) fn time_of(&self, deadline: Deadline) -> i128 {
+        i128::from(self.now.elapsed.0) + i128::from(deadline.remaining_ms(self.now))
+    }
+
+    fn take_stop(&mut self, work: Work, log: u64, condition: impl Fn(Position) -> bool) -> Option<Position> {
+        let own = &self.entry.work;
+        let applies = |it: &&WorkReport| (it.step, it.work, it.log) == (own.step, work, log) && condition(it.position);
+        let position = own.reports.stopped.iter().find(applies)?.position;
+        self.entry.work.is_behind = true;
+        if !self.entry.events.iter().any(|event| matches!(event, Event::Stopped { work: it } if *it == work)) {
+            self.emit(Event::Stopped { work });
+        }
+        Some(position)
+    }
+
+    /// Where the current step stops some work, if it does.
+    pub(super) fn stop_of(&mut self, work: Work, log: u64) -> Option<Position> {
+        self.take_stop(work, log, |_| true)
+    }
+
+    /// Whether the current step stops some work exactly at `position`.
+    pub(super) fn stops_at(&mut self, work: Work, log: u64, position: Position) -> bool {
+        self.take_stop(work, log, |stop| stop == position).is_some()
+    }
+
+    /// Whether the current step does the item at `position`. Otherwise it is left for later.
+    pub(super) fn reaches(&mut self, work: Work, log: u64, position: Position) -> bool {
+        let is_reached = self.take_stop(work, log, |stop| stop <= position).is_none();
+        self.entry.work.has_progressed |= is_reached;
+        is_reached
+    }
+
+    /// Like [`Self::reaches`], for an offset or a message of a destination.
+    pub(super) fn reaches_in(&mut self, work: Work, id: Id, number: u64) -> bool {
+        self.reaches(work, self.log_of(id), (0, number, 0))
+    }
+
+    /// Replaces what is left of some work.
+    pub(super) fn leave(&mut self, work: Work, log: u64, rest: Option<Rest>) {
+        match rest {
+            Some(rest) => self.unfinished.put((work, log), rest),
+            None => _ = self.unfinished.take(&(work, log)),
+        }
+    }
+
+    /// Leaves the work on a destination from where the current step stops it, if it does.
+    pub(super) fn leave_from_stop(&mut self, work: Work, id: Id) {
+        let stop = self.stop_of(work, self.log_of(id));
+        self.leave(work, self.log_of(id), stop.map(|(_, from, _)| Rest::From(from)));
+    }
+
+    pub(super) fn require(&mut self, condition: bool, rule: &'static str) {
+        self.entry.work.broken_rule = self.entry.work.broken_rule.or((!condition).then_some(rule));
+    }
+
+    /// Continues the unfinished work that the state machine has resumed, in its order.
+    pub(super) fn resume_work(&mut self) {
+        let mut resumed = self.entry.work.reports.resumed.clone();
+        resumed.retain(|it| it.work != Work::DelayedSweep);
+        self.entry.work.is_behind = !self.unfinished.is_empty();
+        self.require(self.unfinished.is_empty() || !resumed.is_empty(), "every entry resumes unfinished work");
+        for WorkReport { work, log, .. } in resumed {
+            let id = self.id_base.apply(Id(log));
+            match (work, self.unfinished.take(&(work, log))) {
+                (_, None) => self.require(work == Work::Cleanup, "only unfinished work is resumed"),
+                (Work::Review, _) => _ = self.entry.to_review.insert(id),
+                (Work::Release, _) => self.release_remains(id),
+                (_, Some(Rest::Cancellation(rest))) => _ = self.drop_scheduled(rest),
+                (_, Some(Rest::After(roles, after))) => self.apply_quotas(roles, after),
+                _ if !self.destinations.contains_key(&id) => {}
+                (Work::RetentionTime, Some(Rest::From(from))) => self.apply_retention_time(id, Offset(from)),
+                (_, Some(Rest::From(from))) => self.apply_retry_policy_from(id, from),
+                (_, Some(Rest::Offsets(offsets))) => self.retry_now(id, offsets),
+                (_, Some(Rest::All)) => self.apply_inbox_limits(id),
+            }
+        }
+    }
+
+    /// Whether a queue stops leasing at `offset`. It then tries again in a later entry.
+    pub(super) fn withholds(&mut self, id: Id, offset: Offset) -> bool {
+        let is_stopped = self.stops_at(Work::Leasing, self.log_of(id), (0, offset.0, 0));
+        if is_stopped || self.entry.work.is_behind {
+            let of = &self.destinations[&id];
+            let oldest = of.oldest().zip(of.queue.settings.ttl_ms);
+            let is_due = oldest.is_some_and(|((_, entered_at), ttl_ms)| later(entered_at, ttl_ms) <= self.now.elapsed)
+                || of.messages[&offset].expires().is_some_and(|deadline| deadline.is_due(self.now));
+            self.require(is_stopped || !is_due, "an expired message is not leased");
+            self.require(is_due || !is_stopped, "a queue stops leasing only for an expired message");
+        }
+        if is_stopped {
+            self.leave(Work::Review, self.log_of(id), Some(Rest::All));
+        }
+        is_stopped
+    }
+
+    /// Checks the reports of the entry as a whole. Work on data that the model does not have shows as another position.
+    pub(super) fn check_progress(&mut self) {
+        let own = &self.entry.work;
+        let (has_stopped, is_cleaning) =
+            (!own.reports.stopped.is_empty(), own.reports.stopped.iter().any(|it| it.work == Work::Cleanup));
+        let has_progressed = own.has_progressed || is_cleaning || own.reports != *self.last_reports;
+        self.require(!has_stopped || self.has_small_budget, "work stops only under a small budget");
+        self.require(!has_stopped || has_progressed, "every entry makes progress");
+        self.last_reports = std::mem::take(&mut self.entry.work.reports).into();
+    }
+}

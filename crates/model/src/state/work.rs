@@ -1,0 +1,146 @@
+//! Work that spans entries: what a state machine reports about it, and what the model remembers.
+
+use std::ops::{Range, RangeInclusive};
+
+use restante_proto::sharing::Address;
+use restante_proto::{Id, MessageId, Name, NamespaceId, Offset};
+
+macro_rules! work {
+    ($($(#[$doc:meta])+ $name:ident,)+) => {
+        /// The kinds of work that can span entries, each with the parts of its [`Position`]. Unused parts are 0.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Work {
+            $($(#[$doc])+ $name,)+
+        }
+
+        impl Work {
+            /// All kinds, in order.
+            pub const ALL: &[Self] = &[$(Self::$name),+];
+        }
+    };
+}
+
+work! {
+    /// Delivers delayed messages: due time, message, log.
+    Delays,
+    /// Removes messages whose TTL has ended: deadline, message.
+    Expiry,
+    /// Evicts acked messages and last values: deadline, log, offset or message.
+    Retention,
+    /// Ends leases and grace periods: deadline, consumer.
+    Leases,
+    /// Ends backoffs: deadline, log, offset.
+    Backoffs,
+    /// Fires the timers of queues: deadline, log.
+    QueueTimers,
+    /// Checks the ages of logs: deadline, log.
+    AgeChecks,
+    /// Expires idempotency keys: the time at which they were stored.
+    Keys,
+    /// Ends sessions: deadline, log.
+    Sessions,
+    /// Removes a queue's records of ended jobs: the time at which they ended, `u64::MAX` minus the number that are left.
+    Results,
+    /// Purges a log: offset.
+    Purge,
+    /// Removes the replaced messages of a topic: offset.
+    Compaction,
+    /// Enforces a log's limits on age and size: offset.
+    Limits,
+    /// Resumes the three above, and leases messages.
+    Review,
+    /// Leases a queue's messages. It stops while expired ones are in the way: offset.
+    Leasing,
+    /// Drops messages for a send: offset.
+    Overflow,
+    /// Applies the cluster's quotas. It stops before the log.
+    Quotas,
+    /// Shrinks an inbox: `u64::MAX` minus the number of acked messages that are left, or else `u64::MAX` and an offset.
+    InboxSize,
+    /// Applies an inbox's retention time: offset.
+    RetentionTime,
+    /// Applies a retry policy: the offset in a queue, or the message in an inbox.
+    RetryPolicy,
+    /// Ends all backoffs of a queue: offset, and the offset at which the work ends.
+    RetryNow,
+    /// Redrives a queue: offset.
+    Redrive,
+    /// Replays last values. It stops before the message.
+    Replay,
+    /// Cancels the delayed messages of one destination: message. For a topic, that message also stands for the log.
+    Cancellation,
+    /// Cancels or resumes delayed messages for their senders: deadline, plus 2^63 if it is in UTC, message, log.
+    DelayedSweep,
+    /// Deletes objects of accounts, or last values: the number that the entry has deleted.
+    Deletion,
+    /// Releases the messages of a deleted log: offset.
+    Release,
+    /// Removes data that the model does not have.
+    Cleanup,
+}
+
+/// A place in the order of some [`Work`]: a time in milliseconds or 0, and two numbers that break ties.
+pub type Position = (i128, u64, u64);
+
+/// Where a state machine has stopped or resumed some work.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WorkReport {
+    /// The part of the entry: 0 for its timers, `n` for its `n`th applied command, and `u32::MAX` for its end.
+    pub step: u32,
+    /// The kind of work.
+    pub work: Work,
+    /// The id of the destination without the cluster's base, or 0 for work on the whole cluster.
+    pub log: u64,
+    /// What is left starts here.
+    pub position: Position,
+}
+
+/// What a state machine reports about one entry.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct WorkReports {
+    /// The work that it has left.
+    pub stopped: Vec<WorkReport>,
+    /// The work that it has resumed, in order.
+    pub resumed: Vec<WorkReport>,
+}
+
+/// What is left of some work that no deadline describes.
+#[derive(Debug, Clone)]
+pub(crate) enum Rest {
+    /// All that is due when the work resumes.
+    All,
+    /// The offsets or messages from this one on.
+    From(u64),
+    Offsets(Range<Offset>),
+    /// The destinations after this one. The first number counts the roles that are done.
+    After(usize, Option<(NamespaceId, Name)>),
+    Cancellation(Cancellation),
+}
+
+/// The delayed messages that end with a destination or a topic.
+#[derive(Debug, Clone)]
+pub(crate) struct Cancellation {
+    pub namespace: NamespaceId,
+    pub to: Address,
+    /// The log of an inbox or a queue.
+    pub log: Option<u64>,
+    pub ids: RangeInclusive<MessageId>,
+}
+
+/// The work of the entry that is being applied.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct EntryWork {
+    pub reports: WorkReports,
+    /// See [`WorkReport::step`].
+    pub step: u32,
+    /// The id of the current command.
+    pub command: Id,
+    /// Whether the entry began with unfinished work, or has stopped some.
+    pub is_behind: bool,
+    /// Whether the entry has done any work that a limit could have stopped.
+    pub has_progressed: bool,
+    /// See [`Work::Deletion`].
+    pub deleted: u64,
+    /// The first rule that the reports have broken.
+    pub broken_rule: Option<&'static str>,
+}

@@ -1,0 +1,176 @@
+//! The limits on the work of one entry, and the reports of work that spans entries.
+
+use restante_proto::limits::{IN_FLIGHT_MAX, PREFETCH_MAX, RECEIPTS_RESENT_MAX};
+
+/// How much work an entry does before it leaves the rest to later entries or to further commands.
+///
+/// The limits change what `apply` does, and are not stored. Every state machine that applies a cluster's log must have
+/// the same ones, so only tests and simulations use others than the default.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WorkLimits {
+    cap: u64,
+}
+
+impl Default for WorkLimits {
+    fn default() -> Self {
+        Self { cap: u64::MAX }
+    }
+}
+
+impl WorkLimits {
+    /// Lowers each limit to `units`, or to the least with which its work makes progress. What is atomic stays so.
+    pub fn capped_at(units: u64) -> Self {
+        Self { cap: units }
+    }
+
+    pub(crate) fn of(self, limit: Limit) -> u64 {
+        self.cap.clamp(limit.least, limit.shipped)
+    }
+}
+
+/// A limit that [`WorkLimits`] can lower.
+#[derive(Clone, Copy)]
+pub(crate) struct Limit {
+    least: u64,
+    shipped: u64,
+}
+
+const fn limit(shipped: u64) -> Limit {
+    Limit { least: 1, shipped }
+}
+
+/// Approximate limit on the slots that one entry fills with due messages.
+pub(crate) const DELIVERED_PER_ENTRY_MAX: Limit = limit(16_384);
+/// Approximate limit on the slots that one pass over the TTL timers expires.
+pub(crate) const EXPIRED_PER_ENTRY_MAX: Limit = limit(16_384);
+/// Retained messages and last values that one entry evicts by age.
+pub(crate) const EVICTED_PER_ENTRY_MAX: Limit = limit(16_384);
+/// Approximate limit on the leases that one entry examines for expiry.
+pub(crate) const CHECKED_PER_ENTRY_MAX: Limit = limit(8192);
+/// Messages whose backoff one entry ends.
+pub(crate) const RETRIED_PER_ENTRY_MAX: Limit = limit(16_384);
+/// Queues that one entry reviews for their timers.
+pub(crate) const WOKEN_PER_ENTRY_MAX: Limit = limit(4096);
+/// Timers of idempotency keys after which one entry expires no further millisecond. An entry can add fewer.
+pub(crate) const KEYS_PER_ENTRY_MAX: Limit = limit(20_000);
+/// Approximate limit on the messages and subscriptions that one entry removes with sessions that have expired.
+pub(crate) const ENDED_PER_ENTRY_MAX: Limit = limit(4096);
+/// Spans or annotated messages that one entry removes by limits and purges, in addition to one per message that it appended.
+pub(crate) const REMOVED_PER_ENTRY_MAX: Limit = limit(4096);
+/// After an entry has dropped this many messages, each further send drops only enough to keep its inbox from growing.
+/// An inbox whose limit was lowered thus shrinks over several entries.
+pub(crate) const DROPPED_PER_ENTRY_MAX: Limit = limit(16_384);
+/// Destinations and messages that one entry applies changed settings to. An inbox and its first message take one each.
+pub(crate) const RECONFIGURED_PER_ENTRY_MAX: Limit = Limit { least: 2, shipped: 8192 };
+/// Delayed messages that the sweep visits in one entry.
+pub(crate) const SWEPT_PER_ENTRY_MAX: Limit = limit(8192);
+/// Approximate limit on the objects that one entry deletes, counting 16 of their messages as one.
+pub(crate) const DELETED_PER_ENTRY_MAX: Limit = limit(4096);
+/// Messages that the redrives of one entry examine. Their callers continue with further steps.
+pub(crate) const REDRIVEN_PER_ENTRY_MAX: Limit = limit(2048);
+/// Work that one entry spends on earlier commands. It is low, so that other traffic keeps its latency.
+pub(crate) const TRIM_WORK_MAX: Limit = limit(4096);
+/// Delayed messages that one command cancels.
+pub(crate) const CANCELLED_PER_COMMAND_MAX: Limit = limit(8192);
+/// Rows of a destination that its deletion removes at once.
+pub(crate) const RELEASED_PER_DELETION_MAX: Limit = limit(PREFETCH_MAX as u64);
+/// Topics that one step of a replay examines.
+pub(crate) const EXAMINED_PER_STEP_MAX: Limit = limit(4096);
+/// Last values that one step of a replay copies.
+pub(crate) const COPIED_PER_STEP_MAX: Limit = limit(512);
+
+// The remaining limits are never lowered.
+
+/// Work that one ack may do. It covers a full prefetch window, so a consumer's ack is never continued later.
+pub(crate) const COMMAND_WORK_MAX: u64 = PREFETCH_MAX as u64;
+/// After the settlements of one entry have covered this many ranges of leases, further `Settle` commands are rejected
+/// with `Busy`, unless they name single tags. A range of a few bytes can cover all that a consumer holds and remembers.
+pub(crate) const SETTLED_PER_ENTRY_MAX: u64 = 2 * IN_FLIGHT_MAX;
+/// Receipts that one entry resends in total, since a tiny request can trigger thousands. A client that gets none asks
+/// again.
+pub(crate) const RESENT_PER_ENTRY_MAX: usize = 16 * RECEIPTS_RESENT_MAX;
+/// Results of operations that one entry forgets. It exceeds the number that an entry can add.
+pub(crate) const FORGOTTEN_PER_ENTRY_MAX: usize = 20_000;
+
+/// Says where an entry has stopped or resumed work. The reference model follows these reports, so it needs no knowledge
+/// of what the work costs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WorkReport {
+    /// The part of the entry: 0 for its timers, `n` for its `n`th applied command, and `u32::MAX` for its end.
+    pub step: u32,
+    /// The kind of work.
+    pub work: Work,
+    /// The log that the work is on, or 0 if it is on the whole cluster.
+    pub log: u64,
+    /// What is left starts here.
+    pub position: Position,
+}
+
+/// A place in the order of some [`Work`]: a time in milliseconds or 0, and two numbers that break ties.
+pub type Position = (i128, u64, u64);
+
+/// The position after all others.
+pub(crate) const END: Position = (i128::MAX, 0, 0);
+
+/// The kinds of work that can span entries, each with the parts of its [`Position`]. Unused parts are 0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Work {
+    /// Delivers delayed messages: due time, message, log.
+    Delays,
+    /// Removes messages whose TTL has ended: deadline, message.
+    Expiry,
+    /// Evicts acked messages and last values: deadline, log, offset or message.
+    Retention,
+    /// Ends leases and grace periods: deadline, consumer.
+    Leases,
+    /// Ends backoffs: deadline, log, offset.
+    Backoffs,
+    /// Fires the timers of queues: deadline, log.
+    QueueTimers,
+    /// Checks the ages of logs: deadline, log.
+    AgeChecks,
+    /// Expires idempotency keys: the time at which they were stored.
+    Keys,
+    /// Ends sessions: deadline, log.
+    Sessions,
+    /// Removes a queue's records of ended jobs: the time at which they ended, `u64::MAX` minus the number that are left.
+    Results,
+    /// Purges a log: offset.
+    Purge,
+    /// Removes the replaced messages of a topic: offset.
+    Compaction,
+    /// Enforces a log's limits on age and size: offset.
+    Limits,
+    /// Resumes the three above, and leases messages.
+    Review,
+    /// Leases a queue's messages. It stops while expired ones are in the way: offset.
+    Leasing,
+    /// Drops messages for a send: offset.
+    Overflow,
+    /// Applies the cluster's quotas. It stops before the log.
+    Quotas,
+    /// Shrinks an inbox: `u64::MAX` minus the number of acked messages that are left, or else `u64::MAX` and an offset.
+    InboxSize,
+    /// Applies an inbox's retention time: offset.
+    RetentionTime,
+    /// Applies a retry policy: the offset in a queue, or the message in an inbox.
+    RetryPolicy,
+    /// Ends all backoffs of a queue: offset, and the offset at which the work ends.
+    RetryNow,
+    /// Redrives a queue: offset.
+    Redrive,
+    /// Replays last values. It stops before the message.
+    Replay,
+    /// Cancels the delayed messages of one destination: message. For a topic, that message also stands for the log.
+    Cancellation,
+    /// Cancels or resumes delayed messages for their senders: deadline, plus 2^63 if it is in UTC, message, log.
+    DelayedSweep,
+    /// Deletes objects of accounts, or last values: the number that the entry has deleted.
+    Deletion,
+    /// Releases the messages of a deleted log: offset.
+    Release,
+    /// Removes rows that no client can observe.
+    Cleanup,
+    /// Applies an ack of more than a prefetch window. Only its resumption is reported.
+    Ack,
+}
