@@ -62,8 +62,7 @@ impl runtime::Runtime for SimRuntime {
     }
 
     fn now(&self) -> Instant {
-        let now = Instant::now();
-        let (ahead, _) = context::expect(Context::clock_drift);
+        let (now, (ahead, _)) = context::expect(|run| (run.instant(), run.clock_drift()));
         if ahead == 0.0 {
             return now;
         }

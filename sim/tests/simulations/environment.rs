@@ -337,6 +337,27 @@ fn the_wall_clock_is_the_plans_and_moves_with_simulated_time() {
 }
 
 #[test]
+fn destructors_of_a_killed_host_do_not_read_the_real_clock() {
+    struct Uptime(runtime::Instant);
+    impl Drop for Uptime {
+        fn drop(&mut self) {
+            restante_sim::env::runtime::trace("uptime", &format!("{:?}", runtime::now() - self.0));
+        }
+    }
+    let server = |_| -> BoxFuture<'static, Result<(), String>> {
+        Box::pin(async {
+            let uptime = Uptime(runtime::now());
+            runtime::sleep(Duration::from_millis(250)).await;
+            assert_eq!(runtime::now() - uptime.0, Duration::from_millis(250));
+            std::future::pending().await
+        })
+    };
+    let plan: Plan = "clients 1\nduration 1s\nat 500ms for 100ms bounce a".parse().unwrap();
+    let lines = run(&plan, &Two(server, idle_client), TraceOutput::ring(usize::MAX)).lines;
+    assert!(lines.iter().find(|line| line.contains("uptime")).unwrap().ends_with("250ms"), "{lines:?}");
+}
+
+#[test]
 fn clocks_jump_and_drift_and_are_right_again() {
     let reads_clocks = |ctx: ServerContext| -> BoxFuture<'static, Result<(), String>> {
         Box::pin(async move {

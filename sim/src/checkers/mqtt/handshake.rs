@@ -90,8 +90,10 @@ impl Socket<'_> {
         let decided = self.decisions(closed.at).filter_map(|(it, state)| match &it.decision.ruling {
             Ruling::Login { refusal: Some(error), .. } | Ruling::Revoked { reason: error, .. } => code_of(error),
             Ruling::Denied if state.applied >= self.audit.state(opened.applied).applied => {
-                let actor = it.decision.actor();
-                code_of(&state.authorize(&actor, &self.needs(state, &actor)).err()?)
+                // A takeover names the session that an earlier attempt has found, which may have ended since.
+                let (actor, last) = (it.decision.actor(), self.audit.position_of(it.decision.index));
+                let mut found = self.audit.states(opened.applied..=last);
+                code_of(&found.find_map(|found| state.authorize(&actor, &self.needs(found, &actor)).err())?)
             }
             Ruling::TooManyConnections(_) => Some(Code::QuotaExceeded),
             _ => None,

@@ -14,6 +14,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use rand::RngExt;
+use restante_runtime::Instant;
 
 use self::clock::Clock;
 use crate::env::network::SocketRecord;
@@ -49,6 +50,8 @@ struct HostState {
     delay_rng: SeededRng,
     gate: Gate,
     clock: Clock,
+    /// The last reading of tokio's clock on this host.
+    last_instant: Instant,
     /// Set while incoming snapshots are corrupted; picks the bit to flip.
     snapshot_flip_rng: Option<SeededRng>,
     /// Raised and replaced whenever the disk's sync delay decreases.
@@ -206,6 +209,7 @@ impl Context {
         ContextGuard(context)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "the host's first reading replaces this one")]
     pub(crate) fn add_host(&self, name: &str) -> HostIndex {
         self.sockets.borrow_mut().add_host(name);
         let mut hosts = self.hosts.borrow_mut();
@@ -215,6 +219,7 @@ impl Context {
             delay_rng: seeded_rng(self.seed, &format!("delays of {name}")),
             gate: Gate::default(),
             clock: Clock::ACCURATE,
+            last_instant: Instant::now(),
             snapshot_flip_rng: None,
             disk_speedup: Signal::default(),
             disk_slow_until: Duration::ZERO,
@@ -255,6 +260,16 @@ impl Context {
         let now = self.between_steps.get().or_else(turmoil::sim_elapsed).unwrap_or(self.last_time.get());
         self.last_time.set(now);
         now
+    }
+
+    /// Reads tokio's clock on the current host. Between steps that would be real time, so the last reading is repeated.
+    #[expect(clippy::disallowed_methods, reason = "this implements the runtime")]
+    pub(crate) fn instant(&self) -> Instant {
+        let last = &mut self.hosts.borrow_mut()[self.current.get()].last_instant;
+        if self.between_steps.get().is_none() {
+            *last = Instant::now();
+        }
+        *last
     }
 
     /// Turns corruption of the snapshots that `host` receives on or off.
