@@ -1,12 +1,12 @@
 //! The guarantees that a run is checked against.
 
-use std::fmt;
 use std::time::Duration;
 
 use restante_proto::{Id, Name, NamespaceId};
 
 /// A guarantee that the oracle checks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Guarantee {
     /// P1: every accepted message is delivered.
     Durable,
@@ -28,39 +28,9 @@ pub enum Guarantee {
     Authorized,
 }
 
-impl Guarantee {
-    /// All guarantees, in order.
-    pub const ALL: [Self; 9] = [
-        Self::Durable,
-        Self::Deduplicated,
-        Self::Ordered,
-        Self::Exclusive,
-        Self::Honest,
-        Self::Available,
-        Self::Bounded,
-        Self::OnTime,
-        Self::Authorized,
-    ];
-}
-
-impl fmt::Display for Guarantee {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Durable => "durable",
-            Self::Deduplicated => "deduplicated",
-            Self::Ordered => "ordered",
-            Self::Exclusive => "exclusive",
-            Self::Honest => "honest",
-            Self::Available => "available",
-            Self::Bounded => "bounded",
-            Self::OnTime => "on-time",
-            Self::Authorized => "authorized",
-        })
-    }
-}
-
 /// A violated guarantee.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{guarantee}: {text}")]
 pub struct Violation {
     /// The guarantee that was violated.
     pub guarantee: Guarantee,
@@ -112,11 +82,5 @@ impl Violation {
     #[must_use]
     pub fn answers(self, model: impl Into<String>, actual: impl Into<String>) -> Self {
         Self { answers: Some(Box::new((model.into(), actual.into()))), ..self }
-    }
-}
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.guarantee, self.text)
     }
 }

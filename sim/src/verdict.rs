@@ -49,6 +49,6 @@ impl std::fmt::Display for Verdict {
 }
 
 /// A count with its noun, such as `1 server` or `3 servers`.
-pub(crate) fn counted(count: impl std::fmt::Display, noun: &str) -> String {
+pub fn counted(count: impl std::fmt::Display, noun: &str) -> String {
     format!("{count} {noun}{}", if count.to_string() == "1" { "" } else { "s" })
 }

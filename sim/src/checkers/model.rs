@@ -16,9 +16,8 @@ use restante_runtime::Event;
 use restante_runtime::event::EntryEffects;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::sends::label_of;
 use crate::guarantee::{Guarantee, Subject, Violation};
-use crate::history::{Applied, Journal};
+use crate::history::{Applied, Journal, Label};
 use crate::scenario::StoredMessage;
 
 /// Checks applied entries against the reference model.
@@ -170,7 +169,7 @@ fn describe(mismatch: &Mismatch) -> Violation {
     let cause = mismatch.cause.as_ref().map(|cause| format!(", {cause}")).unwrap_or_default();
     let text = format!("an entry has other effects than in the model: entry {}{cause}", mismatch.index);
     let mut violation = Violation::new(guarantee_of(expected, actual), text).answers(expected, actual);
-    let label = mismatch.message.as_ref().and_then(|message| label_of(&message.content));
+    let label = mismatch.message.as_ref().and_then(|message| Label::of_content(&message.content));
     violation.subjects.extend(label.map(|label| Subject::Message(label.0)));
     violation.subjects.extend(mismatch.place.as_ref().map(|place| Subject::Object(place.id)));
     violation

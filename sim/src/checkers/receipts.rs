@@ -6,14 +6,14 @@ use restante_model::{Event, Tracked};
 
 use super::audit::{Audit, Checked, ensure};
 use super::deliveries::Owed;
-use super::sends::{label_of, outgoing};
+use super::sends::outgoing;
 use crate::guarantee::{Guarantee, Subject, Violation};
 use crate::history::{Action, Label, Observation, Reply, Sender, brief};
 
 /// The first state in which each receipt was given to its producer.
 fn issued<'a>(audit: &Audit<'a>) -> BTreeMap<Label, (usize, &'a Tracked)> {
     let receipts = audit.log.events.iter().rev().filter_map(|&(state, event)| match event {
-        Event::Receipt { tracked, .. } => Some((label_of(&tracked.message.content)?, (state, tracked))),
+        Event::Receipt { tracked, .. } => Some((Label::of_content(&tracked.message.content)?, (state, tracked))),
         _ => None,
     });
     receipts.collect()

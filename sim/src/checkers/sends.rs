@@ -44,10 +44,6 @@ pub(super) fn sender_of<'a>(audit: &Audit<'a>, record: &Record<'a>) -> Option<&'
     }
 }
 
-pub(super) fn label_of(content: &Bytes) -> Option<Label> {
-    Label::of(&decode_content(content).ok()?.1)
-}
-
 /// One send in the log that has an outcome: a message, or an ack-and-send.
 struct Sent<'a> {
     logged: &'a Logged<'a>,
@@ -81,7 +77,7 @@ impl<'a> Sent<'a> {
 
     fn violation(&self, guarantee: Guarantee, rule: &str) -> Violation {
         let mut violation = self.logged.violation(guarantee, rule);
-        violation.subjects.splice(0..0, label_of(&self.content).map(|label| Subject::Message(label.0)));
+        violation.subjects.splice(0..0, Label::of_content(&self.content).map(|label| Subject::Message(label.0)));
         violation
     }
 }
@@ -190,7 +186,7 @@ pub(super) fn check(audit: &Audit<'_>) -> Vec<Violation> {
     }
     let (mut results, mut latest) = (Vec::new(), BTreeMap::new());
     for sent in audit.log.commands.iter().filter(|logged| !logged.is_forged).flat_map(Sent::all_of) {
-        let (calls, earlier) = by_label.entry(label_of(&sent.content)).or_default();
+        let (calls, earlier) = by_label.entry(Label::of_content(&sent.content)).or_default();
         results.push(check_cause(audit, &sent, calls, earlier).and_then(|()| check_order(&sent, calls, &mut latest)));
         earlier.push(sent);
     }
@@ -201,7 +197,7 @@ pub(super) fn check(audit: &Audit<'_>) -> Vec<Violation> {
 }
 
 fn check_cause(audit: &Audit<'_>, sent: &Sent<'_>, calls: &[Asked<'_, '_>], earlier: &[Sent<'_>]) -> Checked {
-    let is_labelled = label_of(&sent.content).is_some();
+    let is_labelled = Label::of_content(&sent.content).is_some();
     if !is_labelled && !sent.is_stored() {
         return Ok(());
     }

@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, Result, anyhow};
 use clap::{Args, Parser, Subcommand};
 use restante_sim::plan::{ParsePlanError, Plan};
 use restante_sim::run::Verdict;
@@ -63,15 +64,17 @@ pub(crate) fn main() -> ExitCode {
     match execute(arguments.command) {
         Ok(code) => ExitCode::from(code),
         // The output was piped to a program that exited early, such as `head`.
-        Err(error) if error.io_kind == Some(io::ErrorKind::BrokenPipe) => ExitCode::SUCCESS,
+        Err(error) if error.downcast_ref().is_some_and(|it: &io::Error| it.kind() == io::ErrorKind::BrokenPipe) => {
+            ExitCode::SUCCESS
+        }
         Err(error) => {
-            eprintln!("restante-sim: {}", error.message);
+            eprintln!("restante-sim: {error:#}");
             ExitCode::from(Verdict::Harness(String::new()).exit_code())
         }
     }
 }
 
-fn execute(command: Command) -> Result<u8, CommandError> {
+fn execute(command: Command) -> Result<u8> {
     match command {
         Command::Run(run) => run.execute(),
         Command::Replay(replay) => replay.execute(),
@@ -79,26 +82,6 @@ fn execute(command: Command) -> Result<u8, CommandError> {
         Command::Report(report) => report.execute(),
         Command::Search(search) => search.execute(),
         Command::Shrink(shrink) => shrink.execute(),
-    }
-}
-
-/// An error that aborts a subcommand.
-#[derive(Debug)]
-struct CommandError {
-    message: String,
-    /// Set for I/O errors.
-    io_kind: Option<io::ErrorKind>,
-}
-
-impl From<io::Error> for CommandError {
-    fn from(error: io::Error) -> Self {
-        Self { message: error.to_string(), io_kind: Some(error.kind()) }
-    }
-}
-
-impl CommandError {
-    fn for_path(path: &Path, error: &io::Error) -> Self {
-        Self { message: format!("{}: {error}", path.display()), io_kind: Some(error.kind()) }
     }
 }
 
@@ -114,32 +97,27 @@ struct Overrides {
 }
 
 impl Overrides {
-    fn apply(&self, plan: &Plan) -> Result<Plan, CommandError> {
+    fn apply(&self, plan: &Plan) -> Result<Plan> {
         let is_replaced = |line: &str| match line.split(' ').next() {
             Some("at") => self.no_faults,
             keyword => self.set.iter().any(|line| line.split(' ').next() == keyword),
         };
         let (text, added) = (plan.to_string(), self.set.iter().map(String::as_str).filter(|line| line.contains(' ')));
         let lines: Vec<&str> = text.lines().filter(|line| !is_replaced(line)).chain(added).collect();
-        lines.join("\n").parse().map_err(|ParsePlanError { text, reason, .. }| CommandError {
-            message: format!("--set {text:?}: {reason}"),
-            io_kind: None,
-        })
+        lines.join("\n").parse().map_err(|ParsePlanError { text, reason, .. }| anyhow!("--set {text:?}: {reason}"))
     }
 }
 
 #[expect(clippy::disallowed_methods, reason = "this command runs on the real machine")]
-fn write_file(path: &Path, text: &str) -> Result<(), CommandError> {
-    fs::write(path, text).map_err(|error| CommandError::for_path(path, &error))
+fn write_file(path: &Path, text: &str) -> Result<()> {
+    fs::write(path, text).with_context(|| path.display().to_string())
 }
 
 /// Reads a plan file and prints a warning for each line that will have no effect.
 #[expect(clippy::disallowed_methods, reason = "this command runs on the real machine")]
-fn read_plan(path: &Path) -> Result<Plan, CommandError> {
-    let text = fs::read_to_string(path).map_err(|error| CommandError::for_path(path, &error))?;
-    let invalid =
-        |error: ParsePlanError| CommandError { message: format!("{}: {error}", path.display()), io_kind: None };
-    let plan: Plan = text.parse().map_err(invalid)?;
+fn read_plan(path: &Path) -> Result<Plan> {
+    let text = fs::read_to_string(path).with_context(|| path.display().to_string())?;
+    let plan: Plan = text.parse().with_context(|| path.display().to_string())?;
     for warning in plan.warnings() {
         eprintln!("restante-sim: warning: {warning}");
     }
@@ -147,9 +125,9 @@ fn read_plan(path: &Path) -> Result<Plan, CommandError> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "this command runs on the real machine")]
-fn trace_output(trace: Option<&Path>) -> Result<TraceOutput, CommandError> {
+fn trace_output(trace: Option<&Path>) -> Result<TraceOutput> {
     let Some(path) = trace else { return Ok(TraceOutput::Discard) };
-    let file = fs::File::create(path).map_err(|error| CommandError::for_path(path, &error))?;
+    let file = fs::File::create(path).with_context(|| path.display().to_string())?;
     Ok(TraceOutput::Writer(Box::new(BufWriter::new(file))))
 }
 

@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
+use anyhow::Result;
 use clap::Args;
 
 use super::run::{Outputs, run_one};
-use super::{CommandError, Overrides, read_plan};
+use super::{Overrides, read_plan};
 
 /// Run a plan from a file.
 #[derive(Debug, Args)]
@@ -19,7 +20,7 @@ pub(super) struct Replay {
 }
 
 impl Replay {
-    pub(super) fn execute(self) -> Result<u8, CommandError> {
+    pub(super) fn execute(self) -> Result<u8> {
         run_one(&self.overrides.apply(&read_plan(&self.plan)?)?, &self.outputs)
     }
 }

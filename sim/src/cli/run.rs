@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 use std::path::PathBuf;
 
+use anyhow::Result;
 use clap::Args;
 use restante_sim::cluster::Cluster;
 use restante_sim::explanation::Explanation;
@@ -11,7 +12,7 @@ use restante_sim::run::run;
 use restante_sim::search::failure_kind::symptom;
 use restante_sim::search::stats::cpu_time;
 
-use super::{CommandError, Overrides, now, trace_output, write_file};
+use super::{Overrides, now, trace_output, write_file};
 
 /// Generate a plan from a seed and run it.
 #[derive(Debug, Args)]
@@ -40,7 +41,7 @@ pub(super) struct Outputs {
 }
 
 impl Run {
-    pub(super) fn execute(self) -> Result<u8, CommandError> {
+    pub(super) fn execute(self) -> Result<u8> {
         let plan = self.overrides.apply(&Plan::from_seed(self.seed))?;
         if self.plan {
             write!(io::stdout().lock(), "{plan}")?;
@@ -51,7 +52,7 @@ impl Run {
 }
 
 /// Runs a plan, prints its explanation and statistics, and returns the exit code.
-pub(super) fn run_one(plan: &Plan, outputs: &Outputs) -> Result<u8, CommandError> {
+pub(super) fn run_one(plan: &Plan, outputs: &Outputs) -> Result<u8> {
     let lines = trace_output(outputs.trace.as_deref())?;
     let (start, cpu) = (now(), cpu_time());
     let outcome = run(plan, &Cluster, lines);

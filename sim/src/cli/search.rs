@@ -1,12 +1,12 @@
 //! The `search` subcommand.
 
-use std::fmt;
 use std::io::{self, Write};
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Instant;
 
+use anyhow::Result;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use restante_sim::cluster::Cluster;
@@ -15,8 +15,9 @@ use restante_sim::search::failure::Failure;
 use restante_sim::search::parallel::{Observer, all_cores, run_ordered};
 use restante_sim::search::stats::{RunSummary, SearchStats};
 use restante_sim::trace::coverage::PROBES;
+use restante_sim::verdict::counted;
 
-use super::{CommandError, Interrupt, Overrides, deadline, now, read_plan, write_file};
+use super::{Interrupt, Overrides, deadline, now, read_plan, write_file};
 
 /// Run many seeds in parallel and stop at the first failure.
 ///
@@ -85,7 +86,7 @@ impl Seeds {
 }
 
 impl Search {
-    pub(super) fn execute(self) -> Result<u8, CommandError> {
+    pub(super) fn execute(self) -> Result<u8> {
         let jobs = self.jobs.unwrap_or_else(all_cores);
         let start = now();
         let mut observer = Progress {
@@ -121,17 +122,9 @@ impl Search {
         write!(out, "{report}{stats}")?;
         match first_exit_code {
             None => writeln!(out, "all passed")?,
-            Some(_) => writeln!(out, "{} failed", SeedCount(stats.failed.values().map(Vec::len).sum()))?,
+            Some(_) => writeln!(out, "{} failed", counted(stats.failed.values().map(Vec::len).sum::<usize>(), "seed"))?,
         }
         Ok(first_exit_code.unwrap_or_default())
-    }
-}
-
-struct SeedCount(usize);
-
-impl fmt::Display for SeedCount {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} seed{}", self.0, if self.0 == 1 { "" } else { "s" })
     }
 }
 
@@ -153,7 +146,7 @@ struct Progress<'a> {
     stats: SearchStats,
     /// The exit code of the first failing seed.
     first_exit_code: Option<u8>,
-    error: Option<CommandError>,
+    error: Option<anyhow::Error>,
 }
 
 impl Progress<'_> {
@@ -172,11 +165,11 @@ impl Progress<'_> {
         })
     }
 
-    fn record(&mut self, summary: &RunSummary) -> Result<ControlFlow<()>, CommandError> {
+    fn record(&mut self, summary: &RunSummary) -> Result<ControlFlow<()>> {
         self.stats.add(summary);
         self.bar.inc(1);
         let failed: usize = self.stats.failed.values().map(Vec::len).sum();
-        let failures = if failed == 0 { String::new() } else { format!(", {} failed", SeedCount(failed)) };
+        let failures = if failed == 0 { String::new() } else { format!(", {} failed", counted(failed, "seed")) };
         let hours = self.stats.simulated.as_secs_f64() / 3600.0;
         let (reached, probes) = (self.stats.coverage.probes.probes_hit(), PROBES.len());
         self.bar.set_message(format!("{hours:.2} h simulated, {reached}/{probes} probes{failures}"));
@@ -186,8 +179,8 @@ impl Progress<'_> {
     }
 }
 
-impl Observer<u64, Result<RunSummary, CommandError>> for Progress<'_> {
-    fn on_result(&mut self, _: u64, summary: Result<RunSummary, CommandError>) -> ControlFlow<()> {
+impl Observer<u64, Result<RunSummary>> for Progress<'_> {
+    fn on_result(&mut self, _: u64, summary: Result<RunSummary>) -> ControlFlow<()> {
         summary.and_then(|summary| self.record(&summary)).unwrap_or_else(|error| {
             self.error = Some(error);
             ControlFlow::Break(())

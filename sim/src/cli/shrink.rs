@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal, Write};
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 
+use anyhow::{Result, bail};
 use clap::Args;
 use restante_sim::cluster::Cluster;
 use restante_sim::run::run;
@@ -12,7 +13,7 @@ use restante_sim::search::parallel::all_cores;
 use restante_sim::search::shrink::{ShrinkProgress, size};
 use restante_sim::trace::TraceOutput;
 
-use super::{CommandError, Interrupt, deadline, now, read_plan};
+use super::{Interrupt, deadline, now, read_plan};
 
 /// Minimize a failing plan while it keeps failing in the same way.
 ///
@@ -33,12 +34,11 @@ pub(super) struct Shrink {
 }
 
 impl Shrink {
-    pub(super) fn execute(self) -> Result<u8, CommandError> {
+    pub(super) fn execute(self) -> Result<u8> {
         let original = read_plan(&self.plan)?;
         let interrupt = Interrupt::install();
         let Some(failure) = Failure::of(&original, &run(&original, &Cluster, TraceOutput::Discard)) else {
-            let text = format!("{}: the plan passes, so there is nothing to shrink", self.plan.display());
-            return Err(CommandError { message: text, io_kind: None });
+            bail!("{}: the plan passes, so there is nothing to shrink", self.plan.display());
         };
         eprintln!("{}\n{}", failure.kind, size(&original));
         let (start, until, terminal) = (now(), deadline(self.minutes), io::stderr().is_terminal());
@@ -55,8 +55,7 @@ impl Shrink {
         };
         let jobs = self.jobs.unwrap_or_else(all_cores);
         let Some(minimized) = failure.shrink(&Cluster, jobs, on_progress) else {
-            let text = "the simulation is not deterministic: the shrunk plan failed, then passed on a rerun".to_owned();
-            return Err(CommandError { message: text, io_kind: None });
+            bail!("the simulation is not deterministic: the shrunk plan failed, then passed on a rerun");
         };
         eprintln!("{} {:.1} s", minimized.shrink_summary.as_deref().unwrap_or_default(), start.elapsed().as_secs_f64());
         let output = self.output.unwrap_or_else(|| {

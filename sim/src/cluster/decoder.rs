@@ -1,13 +1,13 @@
 //! Summarizes Restante's client and peer frames for traces and reports.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Debug;
 
 use bytes::Bytes;
 use restante_broker::raft::{EntryContent, EntrySummary, MessageSummary, summarize};
-use restante_proto::auth::Actor;
 use restante_proto::batch::{Batch, decode_entry, take_batch};
 use restante_proto::client::{Delivery, REPLY_KIND, REQUEST_KIND, Reply, Request};
-use restante_proto::command::{self, Command, decode_content};
+use restante_proto::command::{self, Command};
 use restante_proto::consumer::{Attach, Attached, Link};
 use restante_proto::frame::{self, Frame};
 use restante_proto::operation::{Operation, Outcome};
@@ -18,8 +18,24 @@ use restante_proto::{
     CLIENT_MAGIC, Offset, PEER_MAGIC, ProducerId, RegistrationId, ReplicaId, RequestId, SendOutcome, Sequence,
 };
 
-use crate::history::Label;
+use crate::history::{Label, brief};
 use crate::scenario::{FrameDecoder, FrameSummary, Traffic};
+
+/// The peer frames whose payload is not shown.
+const PLAIN_FRAMES: [(u8, Traffic, &str); 12] = [
+    (peer::SNAPSHOT_CHUNK, Traffic::Snapshot, "Snapshot chunk"),
+    (peer::SNAPSHOT_END, Traffic::Snapshot, "End of the snapshot"),
+    (peer::SNAPSHOT_KEEPALIVE, Traffic::Snapshot, "Snapshot installation in progress"),
+    (peer::SNAPSHOT_REPLY, Traffic::Snapshot, "Snapshot installed"),
+    (peer::TRANSFER_REPLY, Traffic::Vote, "Transfer answered"),
+    (peer::REPORT, Traffic::Other, "Report requested"),
+    (peer::REPORT_REPLY, Traffic::Other, "Report"),
+    (peer::STATUS, Traffic::Heartbeat, "Status"),
+    (peer::PROBE, Traffic::Heartbeat, "Probe"),
+    (peer::PING, Traffic::Heartbeat, "Ping"),
+    (peer::READ_INDEX, Traffic::Other, "Read index requested"),
+    (peer::READ_INDEX_REPLY, Traffic::Other, "Read index confirmed"),
+];
 
 /// Describes frames, remembering the ids that later frames refer to.
 #[derive(Debug, Default)]
@@ -89,8 +105,7 @@ impl FrameInterpreter {
         content: &Bytes,
         sends: &mut Vec<Label>,
     ) -> &'static str {
-        let send = decode_content(content).ok().and_then(|(_, payload)| Label::of(&payload));
-        let Some(send) = send else { return "" };
+        let Some(send) = Label::of_content(content) else { return "" };
         sends.push(send);
         if self.sends.insert((producer, sequence), send).is_some() { ", again" } else { "" }
     }
@@ -121,7 +136,6 @@ impl FrameInterpreter {
                 sends.extend(self.offsets.get(&(registration, up_to)).cloned());
                 format!("Ack {} up to {up_to}{ranges}, epoch {epoch}", self.owner(registration))
             }
-            Command::Confirm { confirmed, .. } => format!("Confirm publish acks up to {confirmed}"),
             Command::Operate { request_id, operation: Operation::Register { ref name, server } } => {
                 self.record_requester(request_id, name);
                 format!("Register {name} at {server}")
@@ -143,43 +157,15 @@ impl FrameInterpreter {
             Command::ConsumerLost { link: Link { consumer: registration, epoch, .. }, server, .. } => {
                 format!("Consumer of {} lost at {server}, epoch {epoch}", self.owner(registration))
             }
-            Command::DeclareFeatureLevel { supported } => format!("Declare feature level {supported}"),
-            Command::DeclareZone { zone } => format!("Declare zone {}", zone.unwrap_or("none")),
-            Command::RaiseFeatureLevel { level } => format!("Raise the feature level to {level}"),
-            Command::Join { server, .. } => format!("Join a new replica of {server}"),
-            Command::ReassignClients { from, to, .. } => format!("Reassign clients from {from} to {}", to.join(", ")),
             Command::SendWithOptions { producer, sequence, to, options, .. } => {
-                if let Some(send) =
-                    decode_content(&content).ok().and_then(|(_, payload_bytes)| Label::of(&payload_bytes))
-                {
-                    self.sends.insert((producer, sequence), send);
-                    sends.push(send);
-                }
-                let receipt = if options.receipt { ", with a delivery receipt" } else { "" };
-                format!("Send #{sequence} to {to:?} ({} B){receipt}", content.len())
+                let again = self.record_send(producer, sequence, &content, sends);
+                format!("Send #{sequence} to {} ({} B), {}{again}", brief(&to), content.len(), clipped(&options))
             }
-            Command::CollectReceipts { producer, up_to } => {
-                format!("Collect delivery receipts of {producer} after {up_to}")
-            }
-            Command::Operate { operation, .. } => format!("{operation:?}"),
-            Command::Receive { queue, max_messages, .. } => format!("Receive up to {max_messages} from {queue}"),
+            Command::Operate { operation, .. } => clipped(&operation),
             Command::Settle { consumer, started, settlements, .. } => {
                 format!("Settle for consumer {consumer}, started up to {started}: {}", by_tags(&settlements))
             }
-            Command::ActAs(Actor { namespace, subject }) => {
-                format!(
-                    "As {} in namespace {}",
-                    subject.as_ref().map_or("no user", |subject| &subject.name),
-                    namespace.0
-                )
-            }
-            Command::UpdateSession { change, .. } => format!("Session: {change:?}"),
-            Command::DenySends { sequence, count, .. } => format!("Deny {count} sends from #{sequence}"),
-            Command::Tick => "Tick".to_owned(),
-            Command::TierMessages { object, .. } => format!("Tier offsets {} to {}", object.first, object.last),
-            Command::AdvanceSchedule(step) => {
-                format!("Advance schedule {} by {} occurrences", step.schedule, step.occurrences.len())
-            }
+            other => clipped(&other),
         })
     }
 
@@ -188,25 +174,8 @@ impl FrameInterpreter {
         Ok(match request {
             Request::Hello { .. } => FrameSummary::new(Traffic::Hello, "Hello"),
             Request::Ping(_) => FrameSummary::new(Traffic::Heartbeat, "Ping"),
-            Request::Status { .. } => FrameSummary::new(Traffic::Client, "Status"),
-            Request::Cluster { .. } => FrameSummary::new(Traffic::Client, "Cluster"),
-            Request::Flush => FrameSummary::new(Traffic::Client, "Flush"),
             Request::Goodbye => FrameSummary::new(Traffic::Hello, "Goodbye"),
-            Request::ChangeMembership { change, .. } => FrameSummary::new(Traffic::Client, format!("{change:?}")),
-            Request::TransferLeadership { server, .. } => {
-                FrameSummary::new(Traffic::Client, format!("Transfer leadership to {server}"))
-            }
-            Request::Query { query, .. } => FrameSummary::new(Traffic::Client, format!("Query {query:?}")),
-            Request::SetPassword { user, .. } => {
-                FrameSummary::new(Traffic::Client, format!("Set the password of {user}"))
-            }
-            Request::CreateToken { user, .. } => {
-                FrameSummary::new(Traffic::Client, format!("Create a token for {user}"))
-            }
-            Request::Backup { .. } => FrameSummary::new(Traffic::Client, "Start a backup"),
-            Request::ReadBackup { offset, .. } => {
-                FrameSummary::new(Traffic::Client, format!("Read the backup from byte {offset}"))
-            }
+            other => FrameSummary::new(Traffic::Client, clipped(&other)),
         })
     }
 
@@ -222,21 +191,11 @@ impl FrameInterpreter {
             }
             Reply::DeliveryReceipt { producer, sequence, outcome, .. } => {
                 let sends = self.sends.get(&(producer, sequence)).cloned().into_iter().collect();
-                let text = format!("Delivery receipt for send #{sequence}: {}", crate::history::brief(&outcome));
+                let text = format!("Delivery receipt for send #{sequence}: {}", brief(&outcome));
                 FrameSummary { traffic: Traffic::Client, text, sends }
             }
             Reply::Withdrawn { registration, offset, .. } => {
                 client(format!("Offset {offset} of {} withdrawn", self.owner(registration)))
-            }
-            Reply::Done { .. } => client("Done".to_owned()),
-            Reply::BackupStarted { .. } => client("Backup started".to_owned()),
-            Reply::BackupPart { last, .. } => {
-                let last = if last { ", final part" } else { "" };
-                client(format!("{} bytes of the backup{last}", content.len()))
-            }
-            Reply::Servers { servers } => {
-                let names: Vec<String> = servers.iter().map(|server| server.name.to_string()).collect();
-                client(format!("The servers are {}", names.join(", ")))
             }
             Reply::Operated { request_id, outcome: Outcome::ProducerOpened { producer, registration } } => {
                 self.registrations.insert(registration, self.requester(request_id));
@@ -259,9 +218,6 @@ impl FrameInterpreter {
                 let owner = self.owner(registration);
                 client(format!("Attached to {owner}, epoch {epoch}, acked up to {acked}"))
             }
-            Reply::AckDenied { user, .. } => client(format!("Ack denied to {user}")),
-            Reply::SendDenied { first, permission, .. } => client(format!("Send #{first} needs `{permission}`")),
-            Reply::Detached { .. } => client("Detached".to_owned()),
             Reply::Deliver { registration, epoch, deliveries } => {
                 let deliveries: Vec<Delivery> = deliveries.iter().flat_map(|run| run.iter()).collect();
                 self.deliver(registration, epoch.0, &deliveries, content)
@@ -275,15 +231,6 @@ impl FrameInterpreter {
                 let by = by.map_or("deregistration".to_owned(), |by| format!("epoch {by}"));
                 client(format!("Epoch {epoch} of {} fenced by {by}", self.owner(registration)))
             }
-            Reply::Rejected { error_code, .. } => client(format!("Rejected: {error_code}")),
-            Reply::Redirect { reason } => client(format!("Redirect: {reason}")),
-            Reply::Status { .. } => client("Status".to_owned()),
-            Reply::SessionUpdated { .. } => client("Session updated".to_owned()),
-            Reply::Cluster { view, .. } => client(format!("The cluster is {}", view.health.name())),
-            Reply::Operated { outcome, .. } => client(format!("{outcome:?}")),
-            Reply::Answer { messages, .. } => {
-                client(format!("Answer with {} messages", messages.iter().map(|run| run.count()).sum::<usize>()))
-            }
             Reply::Leased { consumer, deliveries, .. } => {
                 let runs = deliveries
                     .iter()
@@ -291,32 +238,14 @@ impl FrameInterpreter {
                 client(format!("Lease to consumer {consumer}: {}", shortened(&runs.collect::<Vec<_>>())))
             }
             Reply::Settled { statuses, .. } => client(format!("Settled: {}", by_tags(&statuses))),
-            Reply::LeasesExpired { consumer, tags, cancelled } => {
-                let end = if cancelled { "were cancelled" } else { "expired" };
-                client(format!("Leases {}..{} of consumer {consumer} {end}", tags.first, tags.last))
-            }
-            Reply::ConsumerDetached(Link { consumer, connection, .. }) => {
-                client(format!("Consumer {consumer} left its connection {connection}"))
-            }
+            other => client(clipped(&other)),
         })
     }
 
     fn publish_acks(&self, producer: ProducerId, first: Sequence, outcomes: &[SendOutcome]) -> FrameSummary {
-        let sequences = (first.0..).map(Sequence);
-        let sends =
-            sequences.clone().zip(outcomes).filter_map(|(n, _)| self.sends.get(&(producer, n)).cloned()).collect();
-        let parts: Vec<String> = sequences
-            .zip(outcomes)
-            .map(|(sequence, outcome)| match outcome {
-                SendOutcome::Accepted(offset) => format!("{sequence} at {offset}"),
-                SendOutcome::Rejected(why) => format!("{sequence}: {why}"),
-                SendOutcome::Reached { inboxes, full } => format!("{sequence} in {inboxes} inboxes, {full} were full"),
-                SendOutcome::Retained { offset, inboxes, full } => {
-                    format!("{sequence} retained at {offset} and in {inboxes} inboxes, {full} were full")
-                }
-                SendOutcome::Scheduled(time) => format!("{sequence} delayed until {time}"),
-            })
-            .collect();
+        let acks = (first.0..).map(Sequence).zip(outcomes);
+        let sends = acks.clone().filter_map(|(sequence, _)| self.sends.get(&(producer, sequence)).cloned()).collect();
+        let parts = Vec::from_iter(acks.map(|(sequence, outcome)| format!("#{sequence} {}", brief(outcome))));
         let text = format!("Publish ack {}", shortened(&parts));
         FrameSummary { traffic: Traffic::Client, text, sends }
     }
@@ -326,9 +255,7 @@ impl FrameInterpreter {
         for delivery in deliveries {
             let (content, after) = rest.split_at(rest.len().min(delivery.content_bytes as usize));
             rest = after;
-            let payload_bytes =
-                decode_content(&Bytes::copy_from_slice(content)).map(|(_, payload_bytes)| payload_bytes);
-            if let Some(send) = payload_bytes.ok().and_then(|payload_bytes| Label::of(&payload_bytes)) {
+            if let Some(send) = Label::of_content(&Bytes::copy_from_slice(content)) {
                 self.offsets.insert((inbox, delivery.offset), send);
                 sends.push(send);
             }
@@ -376,37 +303,17 @@ impl FrameInterpreter {
                 let purpose = format!("{:?}", hello.purpose).to_lowercase();
                 FrameSummary::new(Traffic::Hello, format!("Hello from {}, for {purpose}", hello.name))
             }
-            peer::HELLO_REPLY => match frame::take::<HelloReply>(&frame.payload).map_err(bad)?.0 {
-                HelloReply::Welcome { .. } => FrameSummary::new(Traffic::Hello, "Welcome"),
-                HelloReply::Rejected(error_code) => {
-                    FrameSummary::new(Traffic::Hello, format!("Rejected: {error_code}"))
-                }
-            },
-            peer::BOOTSTRAP => match frame::take::<Bootstrap>(&frame.payload).map_err(bad)?.0 {
-                Bootstrap::Probe { .. } => FrameSummary::new(Traffic::Hello, "Bootstrap probe"),
-                Bootstrap::Join { .. } => FrameSummary::new(Traffic::Hello, "Join request"),
-            },
-            peer::BOOTSTRAP_REPLY => {
-                let reply = frame::take::<BootstrapReply>(&frame.payload).map_err(bad)?.0;
-                FrameSummary::new(Traffic::Hello, describe_bootstrap_reply(&reply))
-            }
-            peer::SNAPSHOT_CHUNK => {
-                FrameSummary::new(Traffic::Snapshot, format!("Snapshot chunk ({} B)", frame.payload.len()))
-            }
-            peer::SNAPSHOT_END => FrameSummary::new(Traffic::Snapshot, "End of the snapshot"),
-            peer::SNAPSHOT_KEEPALIVE => FrameSummary::new(Traffic::Snapshot, "Snapshot installation in progress"),
-            peer::SNAPSHOT_REPLY => FrameSummary::new(Traffic::Snapshot, "Snapshot installed"),
-            peer::TRANSFER_REPLY => FrameSummary::new(Traffic::Vote, "Transfer answered"),
-            peer::REPORT => FrameSummary::new(Traffic::Other, "Report requested"),
-            peer::REPORT_REPLY => FrameSummary::new(Traffic::Other, "Report"),
-            peer::STATUS => FrameSummary::new(Traffic::Heartbeat, "Status"),
-            peer::PROBE => FrameSummary::new(Traffic::Heartbeat, "Probe"),
-            peer::PING => FrameSummary::new(Traffic::Heartbeat, "Ping"),
-            peer::READ_INDEX => FrameSummary::new(Traffic::Other, "Read index requested"),
-            peer::READ_INDEX_REPLY => FrameSummary::new(Traffic::Other, "Read index confirmed"),
+            peer::HELLO_REPLY => greeting::<HelloReply>(frame).map_err(bad)?,
+            peer::BOOTSTRAP => greeting::<Bootstrap>(frame).map_err(bad)?,
+            peer::BOOTSTRAP_REPLY => greeting::<BootstrapReply>(frame).map_err(bad)?,
             peer::FORWARD_REJECTED => text(Traffic::Batch),
             peer::UNAVAILABLE => text(Traffic::Other),
-            kind => FrameSummary::new(Traffic::Other, format!("a frame of kind {kind} ({} B)", frame.payload.len())),
+            kind => match PLAIN_FRAMES.iter().find(|(known, ..)| *known == kind) {
+                Some((_, traffic, text)) => FrameSummary::new(*traffic, *text),
+                None => {
+                    FrameSummary::new(Traffic::Other, format!("a frame of kind {kind} ({} B)", frame.payload.len()))
+                }
+            },
         })
     }
 
@@ -418,16 +325,16 @@ impl FrameInterpreter {
         match outline {
             MessageSummary::Append { term, committed, entries, .. } => {
                 let mut sends = Vec::new();
-                let (sort, text) = match &entries[..] {
-                    [] => (Traffic::Heartbeat, format!("Heartbeat term {term}, committed {}", index(committed))),
-                    [first, .., last] => {
-                        let range = format!("entries {}..{}", first.index, last.index);
-                        (Traffic::Append, self.append(term, &range, committed, &entries, &mut sends))
+                let committed = index(committed);
+                let (sort, text) = match (entries.first(), entries.last()) {
+                    (Some(first), Some(last)) => {
+                        let (range, content) = (first.index..=last.index, self.entries(&entries, &mut sends));
+                        (
+                            Traffic::Append,
+                            format!("Append term {term} entries {range:?}, committed {committed}: {content}"),
+                        )
                     }
-                    [one] => {
-                        let range = format!("entry {}", one.index);
-                        (Traffic::Append, self.append(term, &range, committed, &entries, &mut sends))
-                    }
+                    _ => (Traffic::Heartbeat, format!("Heartbeat term {term}, committed {committed}")),
                 };
                 self.pending_appends.entry(connection.to_owned()).or_default().push_back((sort, sends.clone()));
                 FrameSummary { traffic: sort, text, sends }
@@ -456,14 +363,7 @@ impl FrameInterpreter {
         }
     }
 
-    fn append(
-        &mut self,
-        term: u64,
-        range: &str,
-        committed: Option<u64>,
-        entries: &[EntrySummary],
-        sends: &mut Vec<Label>,
-    ) -> String {
+    fn entries(&mut self, entries: &[EntrySummary], sends: &mut Vec<Label>) -> String {
         let mut parts = Vec::new();
         for entry in entries {
             match &entry.content {
@@ -480,7 +380,7 @@ impl FrameInterpreter {
                 }
             }
         }
-        format!("Append term {term} {range}, committed {}: {}", index(committed), shortened(&parts))
+        shortened(&parts)
     }
 }
 
@@ -500,24 +400,17 @@ fn index(index: Option<u64>) -> String {
     index.map_or("nothing".to_owned(), |index| index.to_string())
 }
 
-fn describe_bootstrap_reply(reply: &BootstrapReply) -> String {
-    match reply {
-        BootstrapReply::Empty { .. } => "Disk is empty".to_owned(),
-        BootstrapReply::Restored { .. } => "Disk has a restored backup".to_owned(),
-        BootstrapReply::Quarantined => "Earlier data is quarantined".to_owned(),
-        BootstrapReply::Member { bootstrap, .. } => match bootstrap {
-            Some(bootstrap) => format!("Member of a cluster bootstrapped by {} servers", bootstrap.members.len()),
-            None => "Member of a cluster".to_owned(),
-        },
-        BootstrapReply::Joined { replica_id, .. } => format!("Joined as replica {replica_id}"),
-        BootstrapReply::AuthenticationRequired => "Authentication is required".to_owned(),
-        BootstrapReply::Retired => "Replica is retired".to_owned(),
-        BootstrapReply::Rejected(why) => format!("Rejected: {why}"),
-    }
+fn greeting<T: Debug + serde::de::DeserializeOwned>(frame: &Frame) -> Result<FrameSummary, postcard::Error> {
+    Ok(FrameSummary::new(Traffic::Hello, clipped(&frame::take::<T>(&frame.payload)?.0)))
+}
+
+/// Describes a value that needs no context, so that a new frame needs no code here.
+fn clipped(value: &impl Debug) -> String {
+    format!("{:.160}", brief(value))
 }
 
 /// Describes what applies to each range of tags.
-fn by_tags(ranges: &[(Tags, impl std::fmt::Debug)]) -> String {
+fn by_tags(ranges: &[(Tags, impl Debug)]) -> String {
     shortened(&ranges.iter().map(|(tags, what)| format!("{}..{} {what:?}", tags.first, tags.last)).collect::<Vec<_>>())
 }
 

@@ -5,7 +5,6 @@ mod operations;
 mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::time::Duration;
 
 use strum::VariantArray as _;
@@ -17,21 +16,11 @@ use crate::plan::{Feature, Plan, Protocol};
 use crate::trace::coverage::Coverage;
 
 /// Something that a seed switches on independently of all else.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 enum Aspect {
     Feature(Feature),
     Protocol(Protocol),
     Fault(&'static str),
-}
-
-impl fmt::Display for Aspect {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Feature(feature) => feature.fmt(f),
-            Self::Protocol(protocol) => protocol.fmt(f),
-            Self::Fault(kind) => kind.fmt(f),
-        }
-    }
 }
 
 /// The coverage of one or more runs.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use mqtt_proto::v5::Packet;
 use restante_model::{BatchOutcome, Cause, Event, Step};
 use restante_proto::auth::{Credentials, split_login_name};
-use restante_proto::command::{Command, decode_content};
+use restante_proto::command::Command;
 use restante_proto::operation::Operation;
 use restante_proto::{Id, NamespaceId};
 
@@ -257,10 +257,6 @@ fn strings(value: &impl Debug) -> Vec<String> {
     strings.map(|pair| pair[1].to_owned()).collect()
 }
 
-fn label_of(content: &Bytes) -> Option<Label> {
-    Label::of(&decode_content(content).ok()?.1)
-}
-
 /// The messages that a client sends or sees.
 fn labels(observation: &Observation) -> Vec<Label> {
     let payloads: Vec<&Bytes> = match observation {
@@ -310,7 +306,7 @@ fn describe_command(applied: &restante_model::Applied) -> (String, BTreeSet<Tag>
         Command::SendBatch { sizes, .. } => sizes.iter().map(|size| content.split_to(*size as usize)).collect(),
         _ => vec![content],
     };
-    for label in contents.iter().filter_map(label_of) {
+    for label in contents.iter().filter_map(Label::of_content) {
         text += &format!(" {label}");
         tags.insert(Tag::Message(label));
     }
@@ -334,7 +330,7 @@ fn describe_event(event: &Event) -> String {
     if let Event::Responded { result: Ok(response), .. } = event {
         return format!("the request succeeded: {}", brief(response));
     }
-    match event.message().and_then(|message| Some((message, label_of(&message.content)?))) {
+    match event.message().and_then(|message| Some((message, Label::of_content(&message.content)?))) {
         Some((message, label)) => event.to_string().replace(&format!("{} from", message.id), &format!("{label} from")),
         None => event.to_string(),
     }
@@ -342,7 +338,7 @@ fn describe_event(event: &Event) -> String {
 
 fn event_tags(event: &Event, index: u64) -> BTreeSet<Tag> {
     let mut tags = BTreeSet::from([Tag::Entry(index)]);
-    tags.extend(event.message().and_then(|message| label_of(&message.content)).map(Tag::Message));
+    tags.extend(event.message().and_then(|message| Label::of_content(&message.content)).map(Tag::Message));
     if let Some(place) = event.place() {
         tags.insert(Tag::Object(place.id));
         tags.extend(names(place.namespace, &place.address));

@@ -19,14 +19,9 @@ use super::DeliveryId;
 use crate::plan::Protocol;
 
 /// Identifies a call within a run. A connection, a producer or a consumer has the id of the call that opened it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("#{_0}")]
 pub struct CallId(pub u64);
-
-impl fmt::Display for CallId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "#{}", self.0)
-    }
-}
 
 /// One call of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -197,9 +192,10 @@ pub struct SubscribeOptions {
 }
 
 /// Who sends a message.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub enum Sender {
     /// A producer of this connection, or the connection's MQTT session. Its messages keep their order.
+    #[display("producer {_0}")]
     Producer(CallId),
     /// A client or the anonymous sender, without a producer. Only the messages of one call keep their order.
     Name(Name),
@@ -228,7 +224,8 @@ impl fmt::Debug for Message {
 }
 
 /// Identifies a message within a run. Two calls share a label only if one repeats the other under an idempotency key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("m{_0}")]
 pub struct Label(pub u64);
 
 impl Label {
@@ -246,11 +243,10 @@ impl Label {
         let digits = text.strip_prefix(b"m")?.split(|byte| *byte == b' ').next()?;
         str::from_utf8(digits).ok()?.parse().ok().map(Self)
     }
-}
 
-impl fmt::Display for Label {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "m{}", self.0)
+    /// The label of a message's encoded headers and payload.
+    pub fn of_content(content: &Bytes) -> Option<Self> {
+        Self::of(&restante_proto::command::decode_content(content).ok()?.1)
     }
 }
 

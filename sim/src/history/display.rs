@@ -10,7 +10,7 @@ use restante_proto::sharing::{Recipients, SendOptions};
 
 use super::{
     Action, Call, Closing, Connect, Delivery, DeliveryId, Entry, Failure, Label, Message, Observation, Received, Reply,
-    Sender, SessionOptions, Settle, brief,
+    SessionOptions, Settle, brief,
 };
 
 /// The fields of a struct, without its name.
@@ -101,15 +101,6 @@ impl Display for Connect {
         let will = session.will.as_ref().map(|(will, message)| format!("{message}{}", details([fields(will)])));
         let options = details([fields(&SessionOptions { will: None, ..session.clone() })]);
         write!(f, "{options}{}", optional(" with will:", will))
-    }
-}
-
-impl Display for Sender {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Producer(producer) => write!(f, "producer {producer}"),
-            Self::Name(name) => write!(f, "{name}"),
-        }
     }
 }
 

@@ -14,7 +14,6 @@ mod reply;
 mod stage;
 mod wire;
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,18 +38,13 @@ use crate::observed::Observed;
 use crate::trace::Event;
 
 /// One process of a client, from start to exit or crash.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{client}/{generation}")]
 pub struct Process {
     /// The client's name.
     pub client: String,
     /// Counts the client's starts, from 1.
     pub generation: u32,
-}
-
-impl fmt::Display for Process {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.client, self.generation)
-    }
 }
 
 /// Something that a client did or saw.

@@ -1,7 +1,7 @@
 //! The stages of a run.
 
 /// A stage of a run. Plans without a core skip `Core` and `CoreService`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, strum::VariantArray)]
 pub enum Stage {
     /// The safety phase, in which faults are injected.
     #[default]
@@ -20,9 +20,6 @@ pub enum Stage {
 }
 
 impl Stage {
-    /// All stages, in order.
-    pub const ALL: [Self; 6] = [Self::Faults, Self::Core, Self::CoreService, Self::Heal, Self::Service, Self::Stop];
-
     /// Whether clients make new sends in this stage to prove that the cluster serves.
     pub fn is_service(self) -> bool {
         matches!(self, Self::CoreService | Self::Service)

@@ -186,6 +186,14 @@ fn positive(text: &str) -> Result<Millis, String> {
     }
 }
 
+impl FromStr for Millis {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        millis(text)
+    }
+}
+
 /// Parses a duration such as `250ms`, `2s` or `2.25s`.
 pub(super) fn millis(text: &str) -> Result<Millis, String> {
     let text = text.trim();

@@ -16,7 +16,7 @@ use crate::plan::Plan;
 use crate::recording::{Message, Recording};
 use crate::run::{Outcome, Verdict};
 use crate::scenario::Traffic;
-use crate::timeline::{Focus, Kind, SpanKind, Timeline};
+use crate::timeline::{Focus, Kind, Timeline};
 
 /// Maximum number of network messages in a report.
 const MESSAGES_MAX: usize = 300_000;
@@ -180,9 +180,7 @@ impl Data {
             messages.took.push(took.map_or(never, |took| i64::try_from(took).unwrap_or(i64::MAX)));
             messages.from.push(from);
             messages.to.push(to);
-            messages
-                .category
-                .push(Traffic::ALL.iter().position(|traffic| *traffic == message.summary.traffic).unwrap_or_default());
+            messages.category.push(message.summary.traffic as usize);
             messages.text.push(texts.intern(&message.summary.text));
             messages.sends.push(message.summary.sends.iter().map(|send| sends.intern(*send)).collect());
             messages.wire.push(texts.intern(&message.connection));
@@ -217,13 +215,13 @@ impl Data {
                 .iter()
                 .map(|f| (micros(f.from), micros(f.to), f.kind.clone(), f.text.clone(), f.lanes.clone(), f.is_link))
                 .collect(),
-            spans: timeline.spans.iter().map(|s| (s.lane, micros(s.from), micros(s.to), span(s.kind))).collect(),
+            spans: timeline.spans.iter().map(|s| (s.lane, micros(s.from), micros(s.to), s.kind.into())).collect(),
             leadership: timeline
                 .leadership
                 .iter()
                 .map(|r| (r.lane, micros(r.from), micros(r.to), r.term, r.leader))
                 .collect(),
-            categories: Traffic::ALL.iter().map(|traffic| traffic.name()).collect(),
+            categories: Traffic::VARIANTS.iter().map(|traffic| traffic.name()).collect(),
             kinds: Kind::VARIANTS.iter().map(|kind| kind.name()).collect(),
             texts: texts.in_order(str::to_owned),
             sends: sends.in_order(|label| label.to_string()),
@@ -243,13 +241,6 @@ fn verdict_name(verdict: &Verdict) -> &'static str {
         Verdict::Liveness(_) => "liveness",
         Verdict::Crash(_) => "crash",
         Verdict::Harness(_) => "harness",
-    }
-}
-
-fn span(kind: SpanKind) -> &'static str {
-    match kind {
-        SpanKind::Down => "down",
-        SpanKind::Paused => "paused",
     }
 }
 

@@ -7,7 +7,7 @@ use restante_proto::frame::Frame;
 use crate::history::Label;
 
 /// The category of a network message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::VariantArray)]
 pub enum Traffic {
     /// Client traffic: requests, sends, deliveries and acks.
     Client,
@@ -28,18 +28,6 @@ pub enum Traffic {
 }
 
 impl Traffic {
-    /// All variants.
-    pub const ALL: [Self; 8] = [
-        Self::Client,
-        Self::Batch,
-        Self::Append,
-        Self::Heartbeat,
-        Self::Vote,
-        Self::Snapshot,
-        Self::Hello,
-        Self::Other,
-    ];
-
     /// The label shown in reports.
     pub fn name(self) -> &'static str {
         match self {

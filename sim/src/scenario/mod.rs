@@ -13,6 +13,7 @@ use rand::SeedableRng as _;
 use restante_proto::cluster::VoterCount;
 use restante_runtime::event::LogState;
 use restante_runtime::{BoxFuture, Disk, Host};
+use strum::VariantArray as _;
 
 pub use self::decoder::{FrameDecoder, FrameSummary, SizeDecoder, Traffic};
 pub use self::oracle::{EventContext, Oracle};
@@ -238,7 +239,7 @@ pub struct StateDigest {
 }
 
 /// Why a server exited without being asked to.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub enum ExitError {
     /// A disk error.
     Disk(String),
@@ -249,13 +250,6 @@ pub enum ExitError {
 impl From<String> for ExitError {
     fn from(text: String) -> Self {
         Self::Other(text)
-    }
-}
-
-impl std::fmt::Display for ExitError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (Self::Disk(text) | Self::Other(text)) = self;
-        f.write_str(text)
     }
 }
 
@@ -309,33 +303,26 @@ pub struct AdminTask {
 }
 
 /// An admin operation.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub enum AdminAction {
     /// Add the server to the cluster.
+    #[display("add {_0}")]
     Add(String),
     /// Remove the server from the cluster.
+    #[display("remove {_0}")]
     Remove(String),
     /// Transfer leadership to the server.
+    #[display("transfer {_0}")]
     Transfer(String),
     /// Move clients and leadership off the server.
+    #[display("drain {_0}")]
     Drain(String),
     /// Let a drained server serve again.
+    #[display("undrain {_0}")]
     Undrain(String),
     /// Set the number of voters.
+    #[display("voters {_0}")]
     SetVoters(VoterCount),
-}
-
-impl std::fmt::Display for AdminAction {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Add(server) => write!(f, "add {server}"),
-            Self::Remove(server) => write!(f, "remove {server}"),
-            Self::Transfer(server) => write!(f, "transfer {server}"),
-            Self::Drain(server) => write!(f, "drain {server}"),
-            Self::Undrain(server) => write!(f, "undrain {server}"),
-            Self::SetVoters(count) => write!(f, "voters {count}"),
-        }
-    }
 }
 
 /// The queue of tasks from the runner to the operator.
@@ -411,12 +398,12 @@ pub struct ClusterView {
 
 /// Lets clients observe and wait for the stages of the run.
 #[derive(Debug, Clone, Default)]
-pub struct Stages([Signal; Stage::ALL.len()]);
+pub struct Stages([Signal; Stage::VARIANTS.len()]);
 
 impl Stages {
     pub(crate) fn advance(&self, stage: Stage) {
-        for (signal, at) in self.0.iter().zip(Stage::ALL) {
-            if at <= stage && !signal.is_raised() {
+        for (signal, at) in self.0.iter().zip(Stage::VARIANTS) {
+            if *at <= stage && !signal.is_raised() {
                 signal.raise();
             }
         }
@@ -425,7 +412,7 @@ impl Stages {
     /// The current stage.
     pub fn current(&self) -> Stage {
         let is_reached = |stage: &Stage| self.have_reached(*stage);
-        Stage::ALL.into_iter().rev().find(is_reached).unwrap_or_default()
+        Stage::VARIANTS.iter().copied().rev().find(is_reached).unwrap_or_default()
     }
 
     /// Whether the run has reached or passed `stage`.

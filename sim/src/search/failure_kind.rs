@@ -2,23 +2,26 @@
 //!
 //! Shrinking must preserve the failure kind, and a search groups its failures by [`symptom`].
 
-use std::fmt;
-
 use crate::guarantee::Guarantee;
 use crate::run::Verdict;
 
 /// The class of a failure.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub enum FailureKind {
     /// This guarantee was violated.
+    #[display("safety: the guarantee \"{_0}\" was violated")]
     Violation(Guarantee),
     /// Servers disagree about this subject.
+    #[display("safety: servers disagree about {_0}")]
     Disagreement(String),
     /// A liveness bound expired.
+    #[display("liveness: a time limit expired")]
     Liveness,
     /// A panic or unexpected exit, with its normalized message.
+    #[display("crash: {_0}")]
     Crash(String),
     /// A simulator error, with its normalized message.
+    #[display("harness: {_0}")]
     Harness(String),
 }
 
@@ -54,23 +57,11 @@ impl FailureKind {
     /// A short name for use in file names.
     pub fn slug(&self) -> String {
         match self {
-            Self::Violation(guarantee) => guarantee.to_string().replace(' ', "-"),
+            Self::Violation(guarantee) => guarantee.to_string(),
             Self::Disagreement(_) => "disagreement".to_owned(),
             Self::Liveness => "liveness".to_owned(),
             Self::Crash(_) => "crash".to_owned(),
             Self::Harness(_) => "harness".to_owned(),
-        }
-    }
-}
-
-impl fmt::Display for FailureKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Violation(guarantee) => write!(f, "safety: the guarantee \"{guarantee}\" was violated"),
-            Self::Disagreement(about) => write!(f, "safety: servers disagree about {about}"),
-            Self::Liveness => f.write_str("liveness: a time limit expired"),
-            Self::Crash(message) => write!(f, "crash: {message}"),
-            Self::Harness(message) => write!(f, "harness: {message}"),
         }
     }
 }

@@ -25,7 +25,8 @@ pub struct Span {
 }
 
 /// Why a host was inactive.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum SpanKind {
     /// The process was not running.
     Down,

@@ -2,7 +2,8 @@
 
 use super::super::Millis;
 use super::super::parse::{millis, name};
-use super::{FaultFamily, Rate};
+use super::Rate;
+use super::syntax::FaultFamily;
 
 /// A fault in one host's clocks.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,6 +33,8 @@ fn sign(minus: bool) -> char {
 }
 
 impl FaultFamily for ClockFault {
+    const KINDS: &[&str] = &["clock-jump", "clock-drift"];
+
     fn kind(&self) -> &'static str {
         match self {
             Self::Jump { .. } => "clock-jump",
@@ -67,9 +70,8 @@ impl FaultFamily for ClockFault {
         })
     }
 
-    fn visit_names(&mut self, f: &mut dyn FnMut(&mut String)) {
-        match self {
-            Self::Jump { host, .. } | Self::Drift { host, .. } => f(host),
-        }
+    fn names_mut(&mut self) -> Vec<&mut String> {
+        let (Self::Jump { host, .. } | Self::Drift { host, .. }) = self;
+        vec![host]
     }
 }

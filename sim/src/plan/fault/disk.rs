@@ -1,48 +1,46 @@
 //! Disk faults: latency, I/O errors, lack of space, corruption and data loss.
 
-use std::fmt;
-use std::str::FromStr;
-
 use super::super::Millis;
-use super::super::parse::{millis, name, number};
-use super::{FaultFamily, Rate};
+use super::Rate;
+use super::syntax::{family, words};
 
-/// A fault in one server's disk.
-///
-/// Faults that [destroy data](DiskFault::destroys_data) act once, when they begin. All except `flip` and `lost-write`
-/// kill the process first and restart it when they end. `put-back` kills, restores and restarts at its end.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum DiskFault {
-    /// Every sync takes this much longer.
-    SlowSync(String, Millis),
-    /// Syncs stall until the fault ends.
-    StuckSync(String),
-    /// Syncs fail at this rate. The affected data may or may not survive a power cut.
-    SyncErrors(String, Rate),
-    /// Reads or writes fail at this rate.
-    IoErrors(String, Operation, Rate),
-    /// Only this many KiB are free.
-    FullDisk(String, u64),
-    /// One bit of a file flips while the process runs.
-    Flip(String, Files),
-    /// One bit of a file flips while the process is down.
-    Rot(String, Files),
-    /// Synced sectors of a message segment or a sorted file read as zeros, as if the disk had dropped a write. The process
-    /// keeps running.
-    LostWrite(String),
-    /// A file is truncated.
-    Truncate(String, Files),
-    /// A file is deleted.
-    RemoveFile(String, Files),
-    /// A directory is deleted with its contents.
-    LostDirectory(String, Directory),
-    /// The process is killed and restarts with an empty disk.
-    LostDisk(String),
-    /// At the end of the fault, the disk reverts to its state at the start. The server forgets votes and acknowledged
-    /// entries, which Raft does not tolerate, so seeds never generate this fault.
-    PutBack(String),
-    /// One bit flips in each snapshot that the server receives.
-    FlipSnapshot(String),
+family! {
+    /// A fault in one server's disk.
+    ///
+    /// Faults that [destroy data](DiskFault::destroys_data) act once, when they begin. All except `flip` and `lost-write`
+    /// kill the process first and restart it when they end. `put-back` kills, restores and restarts at its end.
+    DiskFault {
+        /// Every sync takes this much longer.
+        "slow-sync" => SlowSync(host: String, time: Millis),
+        /// Syncs stall until the fault ends.
+        "stuck-sync" => StuckSync(host: String),
+        /// Syncs fail at this rate. The affected data may or may not survive a power cut.
+        "sync-errors" => SyncErrors(host: String, rate: Rate),
+        /// Reads or writes fail at this rate.
+        "io-errors" => IoErrors(host: String, operation: Operation, rate: Rate),
+        /// Only this many KiB are free.
+        "full-disk" => FullDisk(host: String, kib: u64),
+        /// One bit of a file flips while the process runs.
+        "flip" => Flip(host: String, files: Files),
+        /// One bit of a file flips while the process is down.
+        "rot" => Rot(host: String, files: Files),
+        /// Synced sectors of a message segment or a sorted file read as zeros, as if the disk had dropped a write. The process
+        /// keeps running.
+        "lost-write" => LostWrite(host: String),
+        /// A file is truncated.
+        "truncate" => Truncate(host: String, files: Files),
+        /// A file is deleted.
+        "remove-file" => RemoveFile(host: String, files: Files),
+        /// A directory is deleted with its contents.
+        "lost-directory" => LostDirectory(host: String, directory: Directory),
+        /// The process is killed and restarts with an empty disk.
+        "lost-disk" => LostDisk(host: String),
+        /// At the end of the fault, the disk reverts to its state at the start. The server forgets votes and acknowledged
+        /// entries, which Raft does not tolerate, so seeds never generate this fault.
+        "put-back" => PutBack(host: String),
+        /// One bit flips in each snapshot that the server receives.
+        "flip-snapshot" => FlipSnapshot(host: String),
+    }
 }
 
 /// The kind of I/O operation that fails.
@@ -76,32 +74,6 @@ pub enum Directory {
     Log,
     /// `checkpoint`
     Checkpoint,
-}
-
-macro_rules! words {
-    ($($kind:ident: $($variant:ident = $word:literal),+;)+) => {
-        $(impl fmt::Display for $kind {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(match self { $(Self::$variant => $word),+ })
-            }
-        }
-
-        impl FromStr for $kind {
-            type Err = String;
-
-            fn from_str(text: &str) -> Result<Self, String> {
-                match text {
-                    $($word => Ok(Self::$variant),)+
-                    _ => Err(format!("invalid value {text:?}: expected one of {}", [$(concat!("`", $word, "`")),+].join(", "))),
-                }
-            }
-        }
-
-        impl $kind {
-            /// All variants.
-            pub const ALL: &[Self] = &[$(Self::$variant),+];
-        })+
-    };
 }
 
 words! {
@@ -170,108 +142,4 @@ impl DiskFault {
             | Self::PutBack(_) => true,
         }
     }
-}
-
-impl FaultFamily for DiskFault {
-    fn kind(&self) -> &'static str {
-        match self {
-            Self::SlowSync(..) => "slow-sync",
-            Self::StuckSync(_) => "stuck-sync",
-            Self::SyncErrors(..) => "sync-errors",
-            Self::IoErrors(..) => "io-errors",
-            Self::FullDisk(..) => "full-disk",
-            Self::Flip(..) => "flip",
-            Self::Rot(..) => "rot",
-            Self::Truncate(..) => "truncate",
-            Self::RemoveFile(..) => "remove-file",
-            Self::LostDirectory(..) => "lost-directory",
-            Self::LostWrite(_) => "lost-write",
-            Self::LostDisk(_) => "lost-disk",
-            Self::PutBack(_) => "put-back",
-            Self::FlipSnapshot(_) => "flip-snapshot",
-        }
-    }
-
-    fn args(&self) -> String {
-        match self {
-            Self::SlowSync(host, by) => format!("{host} {by}"),
-            Self::SyncErrors(host, rate) => format!("{host} {rate}"),
-            Self::IoErrors(host, operation, rate) => format!("{host} {operation} {rate}"),
-            Self::FullDisk(host, kib) => format!("{host} {kib}"),
-            Self::Flip(host, files)
-            | Self::Rot(host, files)
-            | Self::Truncate(host, files)
-            | Self::RemoveFile(host, files) => format!("{host} {files}"),
-            Self::LostDirectory(host, directory) => format!("{host} {directory}"),
-            Self::StuckSync(host)
-            | Self::LostWrite(host)
-            | Self::LostDisk(host)
-            | Self::PutBack(host)
-            | Self::FlipSnapshot(host) => host.clone(),
-        }
-    }
-
-    fn parse(kind: &str, args: &str) -> Option<Result<Self, String>> {
-        let files = |make: fn(String, Files) -> Self| {
-            parse_host_and(args, kind, "log|checkpoint|messages|identity|any", str::parse, make)
-        };
-        Some(match kind {
-            "slow-sync" => parse_host_and(args, kind, "TIME", millis, Self::SlowSync),
-            "stuck-sync" => name(args).map(Self::StuckSync),
-            "sync-errors" => parse_host_and(args, kind, "5%", str::parse, Self::SyncErrors),
-            "io-errors" => {
-                parse_host_and(args, kind, "read|write 5%", operation_and_rate, |host, (operation, rate)| {
-                    Self::IoErrors(host, operation, rate)
-                })
-            }
-            "full-disk" => parse_host_and(args, kind, "KIB", number, Self::FullDisk),
-            "flip" => files(Self::Flip),
-            "rot" => files(Self::Rot),
-            "truncate" => files(Self::Truncate),
-            "remove-file" => files(Self::RemoveFile),
-            "lost-directory" => parse_host_and(args, kind, "log|checkpoint", str::parse, Self::LostDirectory),
-            "lost-write" => name(args).map(Self::LostWrite),
-            "lost-disk" => name(args).map(Self::LostDisk),
-            "put-back" => name(args).map(Self::PutBack),
-            "flip-snapshot" => name(args).map(Self::FlipSnapshot),
-            _ => return None,
-        })
-    }
-
-    fn visit_names(&mut self, f: &mut dyn FnMut(&mut String)) {
-        match self {
-            Self::SlowSync(host, _)
-            | Self::StuckSync(host)
-            | Self::SyncErrors(host, _)
-            | Self::IoErrors(host, ..)
-            | Self::FullDisk(host, _)
-            | Self::Flip(host, _)
-            | Self::Rot(host, _)
-            | Self::Truncate(host, _)
-            | Self::RemoveFile(host, _)
-            | Self::LostDirectory(host, _)
-            | Self::LostWrite(host)
-            | Self::LostDisk(host)
-            | Self::PutBack(host)
-            | Self::FlipSnapshot(host) => f(host),
-        }
-    }
-}
-
-/// Parses a host name followed by one argument. `usage` describes the argument in errors.
-fn parse_host_and<T>(
-    args: &str,
-    kind: &str,
-    usage: &str,
-    read: impl Fn(&str) -> Result<T, String>,
-    make: impl Fn(String, T) -> DiskFault,
-) -> Result<DiskFault, String> {
-    let (host, rest) = args.split_once(' ').ok_or_else(|| format!("expected `{kind} HOST {usage}`"))?;
-    Ok(make(name(host)?, read(rest.trim())?))
-}
-
-fn operation_and_rate(text: &str) -> Result<(Operation, Rate), String> {
-    let (operation, rate) =
-        text.split_once(' ').ok_or("expected `io-errors HOST read 5%` or `io-errors HOST write 5%`")?;
-    Ok((operation.parse()?, rate.trim().parse()?))
 }

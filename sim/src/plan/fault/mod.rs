@@ -1,7 +1,6 @@
 //! Fault definitions, one file per family. The file of the same name in `run::faults` injects them.
 //!
-//! To add a fault, add a variant to its family and handle it in `kind`, `args`, `parse` and `visit_names`. Then
-//! implement it in `run::faults` and add a generator in `swarm`.
+//! To add a fault, add it to its family, implement it in `run::faults`, and add a generator in `swarm`.
 //!
 //! A fault's text seeds its RNG, so renaming a fault changes how saved plans replay.
 
@@ -11,6 +10,7 @@ mod host;
 mod membership;
 mod network;
 mod store;
+mod syntax;
 
 use std::fmt;
 use std::str::FromStr;
@@ -21,13 +21,15 @@ pub use self::host::HostFault;
 pub use self::membership::MembershipFault;
 pub use self::network::{FilterAction, Groups, NetworkFault, Selector};
 pub use self::store::StoreFault;
+use self::syntax::FaultFamily as _;
 use super::Millis;
 
 /// A host name that resolves to the current leader when the fault begins.
 pub const LEADER: &str = "leader";
 
 /// A fault with its start time and duration.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("at {at} for {duration} {fault}")]
 pub struct Interval {
     /// Start time, from the beginning of the run.
     pub at: Millis,
@@ -45,7 +47,7 @@ impl Interval {
 }
 
 /// A fault of any family.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::From)]
 pub enum Fault {
     /// A process or machine stops.
     Host(HostFault),
@@ -59,34 +61,6 @@ pub enum Fault {
     Membership(MembershipFault),
     /// The object store fails.
     Store(StoreFault),
-}
-
-macro_rules! from_family {
-    ($($family:ty => $variant:ident),*) => {
-        $(impl From<$family> for Fault {
-            fn from(fault: $family) -> Self {
-                Self::$variant(fault)
-            }
-        })*
-    };
-}
-
-from_family!(HostFault => Host, NetworkFault => Network, DiskFault => Disk);
-from_family!(ClockFault => Clock, MembershipFault => Membership, StoreFault => Store);
-
-/// Parsing and formatting for one family of faults.
-pub(super) trait FaultFamily: Sized {
-    /// The fault's keyword in plan text.
-    fn kind(&self) -> &'static str;
-
-    /// The text after the keyword.
-    fn args(&self) -> String;
-
-    /// Parses a fault. Returns `None` if `kind` belongs to another family.
-    fn parse(kind: &str, args: &str) -> Option<Result<Self, String>>;
-
-    /// Calls `f` on each host name in the fault.
-    fn visit_names(&mut self, f: &mut dyn FnMut(&mut String));
 }
 
 /// Evaluates `$call` on the inner fault, whatever its family.
@@ -111,10 +85,7 @@ impl Fault {
 
     /// The hosts that the fault names.
     pub fn hosts(&self) -> Vec<String> {
-        let mut names = Vec::new();
-        let mut fault = self.clone();
-        of_family!(&mut fault, fault => fault.visit_names(&mut |name| names.push(name.clone())));
-        names
+        of_family!(&mut self.clone(), fault => fault.names_mut().into_iter().map(std::mem::take).collect())
     }
 
     /// Whether the fault may cost `server` its data, so that it must rejoin.
@@ -134,21 +105,25 @@ impl Fault {
             return fault;
         }
         if let Self::Network(network) = &mut fault {
-            network.remove_host(leader);
+            network.sides_mut().into_iter().for_each(|names| names.retain(|name| name != leader));
         }
-        of_family!(&mut fault, fault => fault.visit_names(&mut |name| {
-            if name == LEADER {
-                leader.clone_into(name);
-            }
-        }));
+        let names = of_family!(&mut fault, fault => fault.names_mut());
+        names.into_iter().filter(|name| *name == LEADER).for_each(|name| leader.clone_into(name));
         fault
     }
 
     pub(super) fn parse(kind: &str, args: &str) -> Result<Self, String> {
-        const KINDS: &str = "crash bounce stop power-cut pause ambush old-release partition bridge one-way isolate \
-            hold loss delay reset close-port drop reject mtu slow-sync stuck-sync sync-errors io-errors full-disk flip rot \
-            truncate remove-file lost-directory lost-write lost-disk put-back flip-snapshot clock-jump clock-drift \
-            add remove transfer drain rolling-restart voters store-down store-full store-slow store-errors";
+        if (kind, args) == ("old-release", LEADER) {
+            return Err("`old-release` needs the name of a server".to_owned());
+        }
+        let kinds = [
+            HostFault::KINDS,
+            NetworkFault::KINDS,
+            DiskFault::KINDS,
+            ClockFault::KINDS,
+            MembershipFault::KINDS,
+            StoreFault::KINDS,
+        ];
         HostFault::parse(kind, args)
             .map(|fault| fault.map(Self::Host))
             .or_else(|| NetworkFault::parse(kind, args).map(|fault| fault.map(Self::Network)))
@@ -156,13 +131,7 @@ impl Fault {
             .or_else(|| ClockFault::parse(kind, args).map(|fault| fault.map(Self::Clock)))
             .or_else(|| MembershipFault::parse(kind, args).map(|fault| fault.map(Self::Membership)))
             .or_else(|| StoreFault::parse(kind, args).map(|fault| fault.map(Self::Store)))
-            .unwrap_or_else(|| Err(format!("unknown fault `{kind}`: expected one of `{KINDS}`")))
-    }
-}
-
-impl fmt::Display for Interval {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at {} for {} {}", self.at, self.duration, self.fault)
+            .unwrap_or_else(|| Err(format!("unknown fault `{kind}`: expected one of `{}`", kinds.concat().join(" "))))
     }
 }
 

@@ -4,7 +4,8 @@ use std::ops::RangeInclusive;
 
 use super::super::Millis;
 use super::super::parse::{check_unique, groups, millis, name, names, number, range};
-use super::{FaultFamily, Rate};
+use super::Rate;
+use super::syntax::{Argument as _, FaultFamily, words};
 
 /// Groups of hosts. A fault affects the links between different groups; unlisted hosts are unaffected.
 pub type Groups = Vec<Vec<String>>;
@@ -74,43 +75,19 @@ pub enum Selector {
     Forwarding,
 }
 
-impl Selector {
-    /// All selectors.
-    pub const ALL: &[Self] =
-        &[Self::All, Self::New, Self::One, Self::Raft, Self::Replication, Self::Snapshots, Self::Forwarding];
-
-    fn word(self) -> &'static str {
-        match self {
-            Self::All => "all",
-            Self::New => "new",
-            Self::One => "one",
-            Self::Raft => "raft",
-            Self::Replication => "replication",
-            Self::Snapshots => "snapshots",
-            Self::Forwarding => "forwarding",
-        }
-    }
+words! {
+    Selector: All = "all", New = "new", One = "one", Raft = "raft", Replication = "replication", Snapshots = "snapshots",
+        Forwarding = "forwarding";
 }
 
 impl NetworkFault {
     /// The groups of hosts between which the fault acts. Empty if it separates one host from all others.
     pub fn sides(&self) -> Groups {
-        match self {
-            Self::Partition(groups)
-            | Self::Bridge(groups)
-            | Self::Hold(groups)
-            | Self::Loss(_, groups)
-            | Self::Delay(_, groups)
-            | Self::Mtu(_, groups)
-            | Self::Reset(groups) => groups.clone(),
-            Self::OneWay(from, to) | Self::Filter { from, to, .. } => vec![from.clone(), to.clone()],
-            Self::Isolate(_) | Self::ClosePort(_) => Vec::new(),
-        }
+        self.clone().sides_mut().into_iter().map(std::mem::take).collect()
     }
 
-    /// Removes `host` from all groups.
-    pub(super) fn remove_host(&mut self, host: &str) {
-        let lists: Vec<&mut Vec<String>> = match self {
+    pub(super) fn sides_mut(&mut self) -> Vec<&mut Vec<String>> {
+        match self {
             Self::Partition(groups)
             | Self::Bridge(groups)
             | Self::Hold(groups)
@@ -120,8 +97,7 @@ impl NetworkFault {
             | Self::Reset(groups) => groups.iter_mut().collect(),
             Self::OneWay(from, to) | Self::Filter { from, to, .. } => vec![from, to],
             Self::Isolate(_) | Self::ClosePort(_) => Vec::new(),
-        };
-        lists.into_iter().for_each(|names| names.retain(|name| name != host));
+        }
     }
 }
 
@@ -130,6 +106,8 @@ fn format_groups(groups: &Groups) -> String {
 }
 
 impl FaultFamily for NetworkFault {
+    const KINDS: &[&str] = &["partition bridge one-way isolate hold loss delay reset close-port drop reject mtu"];
+
     fn kind(&self) -> &'static str {
         match self {
             Self::Partition(_) => "partition",
@@ -155,7 +133,7 @@ impl FaultFamily for NetworkFault {
             Self::OneWay(from, to) => format!("{} > {}", from.join(" "), to.join(" ")),
             Self::Isolate(host) | Self::ClosePort(host) => host.clone(),
             Self::Filter { selector, from, to, .. } => {
-                format!("{} {} > {}", selector.word(), from.join(" "), to.join(" "))
+                format!("{selector} {} > {}", from.join(" "), to.join(" "))
             }
             Self::Mtu(bytes, groups) => format!("{bytes} {}", format_groups(groups)),
             Self::Loss(rate, groups) => format!("{rate} {}", format_groups(groups)),
@@ -186,17 +164,10 @@ impl FaultFamily for NetworkFault {
         })
     }
 
-    fn visit_names(&mut self, f: &mut dyn FnMut(&mut String)) {
+    fn names_mut(&mut self) -> Vec<&mut String> {
         match self {
-            Self::Partition(groups)
-            | Self::Bridge(groups)
-            | Self::Hold(groups)
-            | Self::Loss(_, groups)
-            | Self::Delay(_, groups)
-            | Self::Mtu(_, groups)
-            | Self::Reset(groups) => groups.iter_mut().flatten().for_each(f),
-            Self::OneWay(from, to) | Self::Filter { from, to, .. } => from.iter_mut().chain(to).for_each(f),
-            Self::Isolate(host) | Self::ClosePort(host) => f(host),
+            Self::Isolate(host) | Self::ClosePort(host) => vec![host],
+            _ => self.sides_mut().into_iter().flatten().collect(),
         }
     }
 }
@@ -210,10 +181,7 @@ fn direction(args: &str, usage: &str) -> Result<(Vec<String>, Vec<String>), Stri
 
 fn filter(action: FilterAction, args: &str) -> Result<NetworkFault, String> {
     let (word, rest) = args.split_once(' ').unwrap_or((args, ""));
-    let selector = *Selector::ALL.iter().find(|selector| selector.word() == word).ok_or_else(|| {
-        let words: Vec<&str> = Selector::ALL.iter().map(|selector| selector.word()).collect();
-        format!("unknown connections `{word}`: expected one of `{}`", words.join("`, `"))
-    })?;
+    let selector = Selector::PARSE(word)?;
     let (from, to) = direction(rest, &format!("{word} A B > C"))?;
     Ok(NetworkFault::Filter { action, selector, from, to })
 }
