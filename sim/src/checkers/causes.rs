@@ -30,6 +30,16 @@ pub(super) fn check(audit: &Audit<'_>) -> Vec<Violation> {
     audit.log.commands.iter().filter_map(|logged| Suspect { audit, logged }.check(&mut used).err()).collect()
 }
 
+fn offset_of(record: &Record<'_>) -> Option<Offset> {
+    let Action::Settle { delivery: DeliveryId::Offset { offset, .. }, .. } = record.action else { return None };
+    Some(*offset)
+}
+
+/// Whether `record` is an ack-and-send whose results were rejected.
+fn is_rejected(record: &Record<'_>) -> bool {
+    matches!(record.outcome, Some(Ok(Reply::Sent(outcomes))) if outcomes.iter().flatten().any(|it| it.is_rejection()))
+}
+
 /// A command whose cause is sought.
 #[derive(Clone, Copy)]
 struct Suspect<'b, 'a> {
@@ -212,11 +222,10 @@ impl<'b, 'a> Suspect<'b, 'a> {
     /// A commit passes no message that the application has not acked.
     fn may_commit(self, epoch: Epoch, up_to: Offset, closes: bool) -> bool {
         let Self { audit, logged } = self;
-        let acked = self.earlier().filter(|record| settles_in(audit, record, None, epoch)).filter_map(|record| {
-            match record.action {
-                Action::Settle { delivery: DeliveryId::Offset { offset, .. }, .. } => Some(*offset),
-                _ => None,
-            }
+        let acks = self.earlier().filter(|record| settles_in(audit, record, None, epoch) && !is_rejected(record));
+        let acked = acks.filter_map(|ack| {
+            let rejected = self.holds_during(ack).filter(|hold| is_rejected(hold)).filter_map(offset_of);
+            rejected.map(|offset| Offset(offset.0 - 1)).chain(offset_of(ack)).min()
         });
         let acked = acked.max().unwrap_or_default();
         self.earlier().flat_map(|record| record.links.iter().map(move |link| (record, link))).any(|(record, link)| {
@@ -225,6 +234,16 @@ impl<'b, 'a> Suspect<'b, 'a> {
             link.epoch == epoch
                 && (!closes || self.has_left(record))
                 && up_to <= skippable_end(audit, link.id, acked.max(link.acked).max(trimmed()), audit.moment(logged.at))
+        })
+    }
+
+    /// The nacks and ack-and-sends that had no outcome when `ack` was made. The client library does not let it cover those.
+    fn holds_during(self, ack: &'b Record<'a>) -> impl Iterator<Item = &'b Record<'a>> {
+        self.audit.settlements_of(self.audit.call(ack.handle())).filter(|hold| {
+            matches!(hold.action, Action::Settle { settle: Settle::Nack(_) | Settle::AckAndSend { .. }, .. })
+                && ack.protocol() == Protocol::Library
+                && hold.start < ack.start
+                && ack.start.at < hold.end.at
         })
     }
 
@@ -272,6 +291,7 @@ impl<'b, 'a> Suspect<'b, 'a> {
                 _ => false,
             });
             let acks = acks.filter(|record| !record.has_failed() && settles_in(self.audit, record, Some(inbox), epoch));
+            let acks = acks.filter(|ack| self.holds_during(ack).all(|hold| offset_of(hold) != Some(*removed)));
             self.require_call(acks, Guarantee::Durable, "a message was acked, but not by the application")
         })
     }
@@ -402,6 +422,19 @@ _ => false,
         let holders = Vec::from_iter(holders.filter(|(it, _)| self.has_left(it) || self.is_detached_for(it)));
         self.require(!holders.is_empty(), Guarantee::Exclusive, "a consumer was detached, but not by the application")?;
         let Some(delivered) = delivered else { return Ok(()) };
+        // A job that counts as started loses an attempt with its consumer.
+        let started = self.audit.state(self.logged.state).consumers.get(&consumer).map(|it| it.started);
+        let has_run = |tag| {
+            holders.iter().any(|(holder, _)| {
+                holder.protocol() != Protocol::Library
+                    || self.is_detached_for(holder)
+                    || holder.deliveries().any(|(_, id, _)| id == DeliveryId::Lease(consumer, tag))
+            })
+        };
+        let is_unfair =
+            |event: &Event| matches!(*event, Event::LeaseEnded { tag, .. } if Some(tag) <= started && !has_run(tag));
+        let rule = "a job loses an attempt, although the application never got it";
+        self.require(!self.logged.step.events.iter().any(is_unfair), Guarantee::Honest, rule)?;
         // No message is left up to the ack floor, so a consumer may count those offsets as received.
         let floor = self.audit.state(self.logged.state - 1).destinations.get(&consumer).map_or(0, |it| it.floor().0);
         let is_true = holders.iter().any(|(holder, link)| {

@@ -54,7 +54,8 @@ pub(super) fn check(audit: &Audit<'_>, record: &Record<'_>) -> Checked {
                 _ => asked.leads_to(*status),
             })
         }),
-        (Action::Settle { settle: Settle::Nack(_), .. }, _) => results.any(Result::is_ok),
+        (Action::Settle { settle: Settle::Nack(_), .. }, _) => {
+ results.any(Result::is_ok) && !is_unapplied(audit, record, record.end.known) }
         (Action::Settle { .. }, _) => results.any(Result::is_ok) || !is_unapplied(audit, record, record.end.known),
         _ => true,
     };

@@ -24,6 +24,8 @@ pub(super) struct Progress {
     finished: BTreeMap<String, Stage>,
     /// The calls that have not returned, each with the time until which it asked to wait.
     open: BTreeMap<CallId, (Process, Duration)>,
+    /// The consumers that wait for a message.
+    waiting: BTreeMap<CallId, Process>,
     clients_advanced: Duration,
     /// When a server last completed a step of joining, catching up or cleaning up.
     servers_advanced: Duration,
@@ -48,12 +50,19 @@ impl Progress {
                     self.clients_advanced = *at;
                 }
             }
-            Observation::Received(..) => self.clients_advanced = *at,
+            Observation::Receiving(consumer) => drop(self.waiting.insert(*consumer, process.clone())),
+            Observation::Received(consumer, _) => {
+                self.waiting.remove(consumer);
+                self.clients_advanced = *at;
+            }
             Observation::Finished(stage) => {
                 self.finished.insert(process.client.clone(), *stage);
                 self.clients_advanced = *at;
             }
-            Observation::Died => self.open.retain(|_, (owner, _)| owner != process),
+            Observation::Died => {
+                self.open.retain(|_, (owner, _)| owner != process);
+                self.waiting.retain(|_, owner| owner != process);
+            }
             _ => {}
         }
     }
@@ -81,7 +90,11 @@ impl Progress {
                 Violation::new(Guarantee::Available, format!("a call does not return: {id} of {process}"))
                     .about(Subject::Call(id.0))
             }
-            None => Violation::new(Guarantee::Available, format!("a client does not catch up: {client}")),
+            None => {
+                let violation = Violation::new(Guarantee::Available, format!("a client does not catch up: {client}"));
+                let own = self.waiting.iter().filter(|(_, process)| process.client == *client);
+                Violation { subjects: own.map(|(id, _)| Subject::Call(id.0)).take(4).collect(), ..violation }
+            }
         };
         let advanced = self.open.values().map(|(_, until)| *until).fold(self.clients_advanced, Duration::max);
         Err(Pending { violation, advanced })

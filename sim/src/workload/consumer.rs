@@ -174,6 +174,10 @@ impl Task {
                 continue;
             }
             let Some(Action::Settle { settle, .. }) = possible else { return };
+            if self.plan().mix.overlaps > 0 && self.is_in_faults() {
+                let (connection, consumer, settle) = (connection.clone(), consumer.clone(), settle.clone());
+                self.spawn(|task| task.overlap(connection, consumer, id, settle));
+            }
             let outcome = self.call(&connection, action(settle.clone())).await;
             if settle == (Settle::Return { prefetch: Some(0) }) {
                 self.pause(2000).await;
@@ -203,6 +207,24 @@ impl Task {
             }
             return;
         }
+    }
+
+    /// May make a call that meets the settlement of `id`, which is about to start. Random calls hardly ever do.
+    async fn overlap(
+        mut self,
+        connection: Arc<Connection>,
+        consumer: Arc<Consumer>,
+        id: DeliveryId,
+        settle: Settle,
+    ) -> Option<()> {
+        let delay_ms = [0, 1, 6][self.rng.random_range(0..3)] * (self.plan().latency.end().0 + self.plan().tick.0);
+        self.pause(delay_ms).await;
+        let newest = *consumer.progress.lock().deliveries.last()?;
+        let actions =
+            self.draw(connection.namespace(), |draw| draw.overlap(&connection, consumer.id, (id, newest), &settle));
+        let action = actions.into_iter().find_map(|action| connection.restrict(action))?;
+        let is_possible = self.is_in_faults() && consumer.is_open();
+        self.call(is_possible.then_some(&connection)?, action).await.map(drop)
     }
 
     /// Takes the permissions to consume from the user's own role, tries some settlements, and grants them again. Random

@@ -104,7 +104,10 @@ macro_rules! family {
                 use super::syntax::Argument;
                 let usage = |words: &[&str]| format!("expected `{}`", words.join(" "));
                 Some(match (kind, &Vec::from_iter(args.split_whitespace())[..]) {
-                    $(($kind, [$($($name),+)?]) => (|| Ok(Self::$variant $(($(<$type>::PARSE($name)?),+))?))(),
+                    $(($kind, [$($($name),+)?]) => Ok(Self::$variant $(($(match <$type>::PARSE($name) {
+                        Ok(value) => value,
+                        Err(error) => return Some(Err(error)),
+                    }),+))?),
                     ($kind, _) => Err(usage(&[$kind $($(, <$type>::USAGE)+)?])),)+
                     _ => return None,
                 })

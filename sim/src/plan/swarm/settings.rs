@@ -77,6 +77,14 @@ pub(super) fn storage(plan: &mut Plan, rng: &mut SeededRng) {
     vary(rng, &mut plan.mix.scrub_ms, 0.3, &[1000, 3000, 10_000]);
 }
 
+/// Lets messages expire or be deleted while they are being read from disk.
+pub(super) fn slow_cold_reads(plan: &mut Plan, rng: &mut SeededRng) {
+    if plan.mix.dense == 0 {
+        (plan.payload_cache, plan.blocking_delay) = (0, Millis(0)..=Millis(rng.random_range(10..=30)));
+        plan.features.extend([Feature::Expiry, Feature::Deletion, Feature::Batches]);
+    }
+}
+
 pub(super) fn limits(plan: &mut Plan, rng: &mut SeededRng) {
     let (mix, buffer) = (&mut plan.mix, (plan.payload.end() * 4).max(8 << 10));
     vary(rng, &mut mix.snapshot_chunk, 0.5, &[256, 4 << 10, 64 << 10]);

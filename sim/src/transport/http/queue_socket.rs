@@ -125,7 +125,7 @@ impl Driver {
         })?;
         self.server = upgraded.server.clone();
         let mut socket = WebSocket::new(upgraded.into_stream()?);
-        let (_, payload) = within(self.api.ctx.plan.round_trip(), socket.receive()).await.map_err(lost)?;
+        let payload = within(self.api.ctx.plan.round_trip(), socket.receive_payload()).await.map_err(lost)?;
         let frame: Value = serde_json::from_slice(&payload).unwrap_or_default();
         match text(&frame["type"]) {
             "attached" => Ok((socket, parse(&frame["consumer"])?)),

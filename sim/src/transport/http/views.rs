@@ -155,5 +155,5 @@ async fn watch(mut socket: WebSocket) -> io::Result<Value> {
 }
 
 async fn next_frame(socket: &mut WebSocket) -> io::Result<Value> {
-    Ok(serde_json::from_slice(&socket.receive().await?.1).unwrap_or_default())
+    Ok(serde_json::from_slice(&socket.receive_payload().await?).unwrap_or_default())
 }

@@ -37,6 +37,16 @@ impl WebSocket {
         self.output.extend_from_slice(payload);
     }
 
+    /// Returns the payload of the next frame that is not a ping.
+    pub async fn receive_payload(&mut self) -> io::Result<Bytes> {
+        loop {
+            let (opcode, payload) = self.receive().await?;
+            if opcode != OpCode::Control(Control::Ping) {
+                return Ok(payload);
+            }
+        }
+    }
+
     /// Returns the next frame, and answers it if it is a ping. Cancel safe.
     pub async fn receive(&mut self) -> io::Result<(OpCode, Bytes)> {
         loop {

@@ -8,7 +8,7 @@ use restante_proto::sharing::Address;
 use restante_proto::{Name, limits};
 
 use super::Draw;
-use crate::history::{Action, Closing, DeliveryId, Message, Sender, Settle, Source};
+use crate::history::{Action, CallId, Closing, DeliveryId, Message, Sender, Settle, Source};
 use crate::plan::Feature::{
     AccessChanges, AckAndSend, Backups, Churn, Jobs, Queries, Requests, Retention, Retries, StaleHandles, Users,
     Workers,
@@ -169,6 +169,30 @@ impl Draw<'_> {
             3 * self.on(Workers) => Return { prefetch: self.maybe(0.7, |it| it.usually(&[0, 1, 2, 16], &[u32::MAX])) },
             4 * self.on(AckAndSend) => AckAndSend { from: self.sender(), results: self.results() },
         })
+    }
+
+    /// Alternatives for a call that meets `settle` of the first delivery. The second is the consumer's newest.
+    pub(in crate::workload) fn overlap(
+        &mut self,
+        connection: &Connection,
+        consumer: CallId,
+        (delivery, newest): (DeliveryId, DeliveryId),
+        settle: &Settle,
+    ) -> Vec<Action> {
+        let of = |delivery, settle| Action::Settle { consumer, delivery, settle };
+        let is_lease = matches!(delivery, DeliveryId::Lease(..));
+        match settle {
+            _ if is_mqtt(connection.connect.protocol) => {
+                Vec::from_iter(self.maybe(0.1, |it| Action::Unsubscribe(it.subscribed_source(consumer, 1.0))))
+            }
+            Settle::Extend(_) if self.uses(Jobs, 0.7) => vec![of(delivery, Settle::Progress(self.progress()))],
+            Settle::Nack(_) | Settle::AckAndSend { .. } if !is_lease && self.chance(0.7) => {
+                vec![of(newest, Settle::AckUpTo), of(newest, Settle::Ack)]
+            }
+            // The message may be on its way back to this consumer.
+            Settle::Nack(_) if self.chance(0.3) => vec![Action::Close(consumer, self.closing(0))],
+            _ => Vec::from_iter(self.option(Churn, 0.02, |it| Action::Close(consumer, it.closing(0)))),
+        }
     }
 
     fn results(&mut self) -> Vec<(Address, Message)> {
