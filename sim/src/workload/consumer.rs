@@ -199,6 +199,12 @@ impl Task {
                     next = Some(Settle::Ack);
                     continue;
                 }
+                // It then expects the message to be delivered again.
+                (Some(Ok(Reply::Sent(_))), _)
+                    if self.plan().mix.overlaps > 0 && self.is_in_faults() && self.rng.random() =>
+                {
+                    true
+                }
                 (Some(_), Settle::Extend(_) | Settle::Progress(_)) | (Some(Ok(Reply::Sent(_))), _) => continue,
                 _ => false,
             };

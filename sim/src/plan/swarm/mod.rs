@@ -28,8 +28,8 @@ const STEPS: &[Step] = &[
     ("cluster", 1.0, settings::cluster),
     ("non-voters", 0.2, settings::non_voters),
     ("workload", 1.0, workload),
-    ("dense traffic", 0.2, dense_traffic),
-    ("overlaps", 0.6, |plan, _| plan.mix.overlaps = 1),
+    ("dense traffic", 0.3, dense_traffic),
+    ("overlaps", 0.5, |plan, _| plan.mix.overlaps = 1),
     ("delays", 1.0, settings::delays),
     ("short timeouts", 0.25, settings::short_timeouts),
     ("storage", 1.0, settings::storage),
@@ -103,23 +103,23 @@ fn workload(plan: &mut Plan, rng: &mut SeededRng) {
 /// Spends many operations, about 5 ms apart, on one feature and the few that it needs or meets.
 fn dense_traffic(plan: &mut Plan, rng: &mut SeededRng) {
     use Feature::{
-        AccessChanges, Families, Groups, Jobs, LastValues, MessageGroups, QueueLimits, Queues, Retention, Topics,
-        Users, Wills, Workers,
+        AccessChanges, AckAndSend, Families, Groups, Jobs, LastValues, MessageGroups, QueueLimits, Queues, Retention,
+        Topics, Users, Wills, Workers,
     };
     let focus = pick(rng, Feature::VARIANTS);
     let needed: &[Feature] = match focus {
         Jobs | QueueLimits | MessageGroups | Workers => &[Queues],
         Families | Retention => &[Topics, Retention],
-        Wills | LastValues | Groups => &[Topics],
+        Wills | LastValues | Groups => &[Topics, Queues],
         AccessChanges => &[Users, Queues],
-        _ => pick(rng, &[&[][..], &[Queues], &[Queues, Jobs], &[Topics, Retention]]),
+        _ => pick(rng, &[&[][..], &[Queues], &[Queues, Jobs], &[Topics, Retention, AckAndSend]]),
     };
     plan.features.retain(|_| rng.random_bool(0.25));
     plan.features.extend(needed.iter().chain([&focus]));
     let is_mqtt = matches!(focus, Wills | LastValues | Groups);
     plan.protocols.retain(|_| rng.random_bool(0.4));
     plan.protocols.insert(if is_mqtt { pick(rng, &[Protocol::Mqtt3, Protocol::Mqtt5]) } else { Protocol::Library });
-    (plan.mix.dense, plan.clients, plan.operations) = (1, 4, rng.random_range(300..=500));
+    (plan.mix.dense, plan.mix.overlaps, plan.clients, plan.operations) = (1, 1, 4, rng.random_range(300..=500));
     (plan.duration, plan.payload) = (Millis(1000 + 5 * u64::from(plan.operations)), 0..=400.min(*plan.payload.end()));
 }
 

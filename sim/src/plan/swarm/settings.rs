@@ -79,10 +79,9 @@ pub(super) fn storage(plan: &mut Plan, rng: &mut SeededRng) {
 
 /// Lets messages expire or be deleted while they are being read from disk.
 pub(super) fn slow_cold_reads(plan: &mut Plan, rng: &mut SeededRng) {
-    if plan.mix.dense == 0 {
-        (plan.payload_cache, plan.blocking_delay) = (0, Millis(0)..=Millis(rng.random_range(10..=30)));
-        plan.features.extend([Feature::Expiry, Feature::Deletion, Feature::Batches]);
-    }
+    (plan.payload_cache, plan.cache_bytes) = (0, 0);
+    plan.blocking_delay = Millis(0)..=Millis(rng.random_range(10..=30));
+    plan.features.extend([Feature::Expiry, Feature::Batches, Feature::SlowConsumers, Feature::Quotas, Feature::Churn]);
 }
 
 pub(super) fn limits(plan: &mut Plan, rng: &mut SeededRng) {
