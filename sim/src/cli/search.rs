@@ -4,7 +4,6 @@ use std::io::{self, Write};
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::str::FromStr;
-use std::time::Instant;
 
 use anyhow::Result;
 use clap::Args;
@@ -12,7 +11,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use restante_sim::cluster::Cluster;
 use restante_sim::plan::Plan;
 use restante_sim::search::failure::Failure;
-use restante_sim::search::parallel::{Observer, all_cores, run_ordered};
+use restante_sim::search::parallel::{all_cores, run_ordered};
 use restante_sim::search::stats::{RunSummary, SearchStats};
 use restante_sim::trace::coverage::PROBES;
 use restante_sim::verdict::counted;
@@ -89,14 +88,12 @@ impl Search {
     pub(super) fn execute(self) -> Result<u8> {
         let jobs = self.jobs.unwrap_or_else(all_cores);
         let start = now();
-        let mut observer = Progress {
+        let (deadline, interrupt) = (deadline(self.minutes), Interrupt::install());
+        let mut progress = Progress {
             search: &self,
-            deadline: deadline(self.minutes),
-            interrupt: Interrupt::install(),
             bar: bar(self.seeds.count()),
             stats: SearchStats::default(),
             first_exit_code: None,
-            error: None,
         };
         let base = self.plan.as_deref().map(read_plan).transpose()?;
         let run_seed = |&seed: &u64| {
@@ -104,9 +101,16 @@ impl Search {
             Ok(RunSummary::measure(&self.overrides.apply(&plan)?, &Cluster))
         };
         let seeds = self.seeds.from..self.seeds.to.unwrap_or(u64::MAX);
-        run_ordered(seeds, jobs, run_seed, &mut observer);
-        observer.bar.finish_and_clear();
-        let Progress { stats, first_exit_code, error, interrupt, .. } = observer;
+        let seeds = seeds.take_while(|_| !interrupt.is_requested() && deadline.is_none_or(|until| now() < until));
+        let mut error = None;
+        run_ordered(seeds, jobs, run_seed, |_, summary: Result<RunSummary>| {
+            summary.and_then(|summary| progress.record(&summary)).unwrap_or_else(|failed| {
+                error = Some(failed);
+                ControlFlow::Break(())
+            })
+        });
+        let Progress { bar, stats, first_exit_code, .. } = progress;
+        bar.finish_and_clear();
         error.map_or(Ok(()), Err)?;
         let wall = start.elapsed().as_secs_f64().max(f64::MIN_POSITIVE);
         let mut out = io::stdout().lock();
@@ -140,13 +144,10 @@ fn bar(seeds: Option<u64>) -> ProgressBar {
 
 struct Progress<'a> {
     search: &'a Search,
-    deadline: Option<Instant>,
-    interrupt: Interrupt,
     bar: ProgressBar,
     stats: SearchStats,
     /// The exit code of the first failing seed.
     first_exit_code: Option<u8>,
-    error: Option<anyhow::Error>,
 }
 
 impl Progress<'_> {
@@ -176,21 +177,6 @@ impl Progress<'_> {
         let Some(failure) = &summary.failure else { return Ok(ControlFlow::Continue(())) };
         self.report_failure(failure)?;
         Ok(if self.search.collect { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
-    }
-}
-
-impl Observer<u64, Result<RunSummary>> for Progress<'_> {
-    fn on_result(&mut self, _: u64, summary: Result<RunSummary>) -> ControlFlow<()> {
-        summary.and_then(|summary| self.record(&summary)).unwrap_or_else(|error| {
-            self.error = Some(error);
-            ControlFlow::Break(())
-        })
-    }
-
-    fn on_tick(&mut self) -> ControlFlow<()> {
-        self.bar.tick();
-        let expired = self.deadline.is_some_and(|until| now() >= until);
-        if expired || self.interrupt.is_requested() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 }
 

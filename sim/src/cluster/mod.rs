@@ -31,7 +31,7 @@ use crate::history::{Applied, Journal};
 use crate::plan::{Feature, Plan};
 use crate::rng::seeded_rng;
 use crate::scenario::{
-    ClientContext, ClusterView, ExitError, FrameDecoder, OperatorContext, Oracle, Recovery, Restored, Scenario,
+    AdminQueue, ClientContext, ClusterView, ExitError, FrameDecoder, Oracle, Recovery, Restored, Scenario,
     ServerContext, address,
 };
 use crate::{checkers, workload};
@@ -101,8 +101,8 @@ impl Scenario for Cluster {
         leaders.max().map(|(_, host)| host.clone())
     }
 
-    fn operator(&self, ctx: OperatorContext) -> BoxFuture<'static, Result<(), String>> {
-        operator::start(ctx)
+    fn operator(&self, ctx: ClientContext, tasks: AdminQueue) -> BoxFuture<'static, Result<(), String>> {
+        operator::start(ctx, tasks)
     }
 
     /// Bootstrap needs all initial servers. Once any entry is applied, a majority has joined and can bring in the rest.

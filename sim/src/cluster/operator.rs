@@ -14,7 +14,7 @@ use restante_runtime::BoxFuture;
 use crate::history::{Failure, Observation};
 use crate::plan::Protocol;
 use crate::rng::{SeededRng, seeded_rng};
-use crate::scenario::{AdminAction, AdminTask, ClientContext, OperatorContext, Stage, address};
+use crate::scenario::{AdminAction, AdminQueue, AdminTask, ClientContext, Stage, address};
 use crate::transport::{client_settings, http};
 use crate::workload::{admin_login, wait_for_admin_token};
 
@@ -26,15 +26,15 @@ const HTTP_SHARE: f64 = 0.25;
 const FORCED_SHARE: f64 = 0.2;
 
 /// Starts the operator process.
-pub(super) fn start(ctx: OperatorContext) -> BoxFuture<'static, Result<(), String>> {
-    Box::pin(run(ctx))
+pub(super) fn start(ctx: ClientContext, queue: AdminQueue) -> BoxFuture<'static, Result<(), String>> {
+    Box::pin(run(ctx, queue))
 }
 
-async fn run(ctx: OperatorContext) -> Result<(), String> {
+async fn run(ctx: ClientContext, queue: AdminQueue) -> Result<(), String> {
     let started = runtime::now();
     let mut tasks = Vec::new();
     loop {
-        let next = select(Box::pin(ctx.admin_tasks.next()), Box::pin(ctx.stages.reached(Stage::Stop))).await;
+        let next = select(Box::pin(queue.next()), Box::pin(ctx.stages.reached(Stage::Stop))).await;
         let Either::Left((order, _)) = next else { break };
         // Orders run concurrently, as if issued by independent operators.
         let until = started + order.deadline;
@@ -47,7 +47,7 @@ async fn run(ctx: OperatorContext) -> Result<(), String> {
     Ok(())
 }
 
-async fn execute(ctx: OperatorContext, order: AdminTask, until: restante_runtime::Instant) -> Result<(), String> {
+async fn execute(ctx: ClientContext, order: AdminTask, until: restante_runtime::Instant) -> Result<(), String> {
     ctx.journal.write(&ctx.process, Observation::AdminRequested { what: order.action.to_string() });
     let outcome =
         match select(Box::pin(execute_with_retry(&ctx, &order.action)), Box::pin(runtime::sleep_until(until))).await {
@@ -59,7 +59,7 @@ async fn execute(ctx: OperatorContext, order: AdminTask, until: restante_runtime
 }
 
 /// Retries until the operation succeeds or fails permanently.
-async fn execute_with_retry(ctx: &OperatorContext, action: &AdminAction) -> Result<String, String> {
+async fn execute_with_retry(ctx: &ClientContext, action: &AdminAction) -> Result<String, String> {
     wait_for_admin_token(&ctx.plan, &ctx.journal).await;
     let mut rng = seeded_rng(ctx.plan.seed, &format!("operator: {action}"));
     let force = rng.random_bool(FORCED_SHARE);
@@ -117,13 +117,12 @@ async fn execute_with_retry(ctx: &OperatorContext, action: &AdminAction) -> Resu
 
 /// Like [`execute_with_retry`], with the admin routes of `/v1`.
 async fn execute_over_http(
-    ctx: &OperatorContext,
+    ctx: &ClientContext,
     action: &AdminAction,
     force: bool,
     rng: SeededRng,
 ) -> Result<String, String> {
-    let OperatorContext { process, host, plan, journal, stages, .. } = ctx.clone();
-    let mut client = ClientContext { process, host, plan, journal, rng, stages };
+    let mut client = ClientContext { rng, ..ctx.clone() };
     let credentials = admin_login(&ctx.plan, Protocol::Http, DEFAULT_NAMESPACE).credentials;
     let mut temporary = vec!["LastServer", "CannotLead", "NoSuchServer", "NoOtherServer", "NoLeader"];
     temporary.extend((!force).then_some("WouldLoseQuorum"));

@@ -4,146 +4,17 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn millis() -> impl Strategy<Value = Millis> + Clone {
-    prop_oneof![0u64..5000, (0u64..100).prop_map(|s| s * 1000), any::<u32>().prop_map(u64::from)].prop_map(Millis)
-}
-
-fn positive() -> impl Strategy<Value = Millis> + Clone {
-    (1u64..100_000).prop_map(Millis)
-}
-
-fn span<T: Ord + Clone + fmt::Debug>(
-    one: impl Strategy<Value = T> + Clone,
-) -> impl Strategy<Value = RangeInclusive<T>> {
-    (one.clone(), one).prop_map(|(x, y)| x.clone().min(y.clone())..=x.max(y))
-}
-
-fn name() -> impl Strategy<Value = String> {
-    "[A-Za-z0-9._-]{1,8}"
-}
-
-fn names(least: usize) -> impl Strategy<Value = Vec<String>> {
-    prop::collection::btree_set(name(), least..6).prop_map(|names| names.into_iter().collect())
-}
-
-fn groups() -> impl Strategy<Value = Vec<Vec<String>>> {
-    (names(2), any::<prop::sample::Index>()).prop_map(|(mut names, at)| {
-        let rest = names.split_off(1 + at.index(names.len() - 1));
-        vec![names, rest]
-    })
-}
-
-fn rate(most: u32) -> impl Strategy<Value = Rate> {
-    (0..=most).prop_map(Rate)
-}
-
-fn host_fault() -> impl Strategy<Value = HostFault> {
-    prop_oneof![
-        name().prop_map(HostFault::Crash),
-        name().prop_map(HostFault::Bounce),
-        name().prop_map(HostFault::Stop),
-        Just(HostFault::PowerCut),
-        name().prop_map(HostFault::Pause),
-        name().prop_map(HostFault::Ambush),
-        Just(HostFault::OldRelease("a".to_owned())),
-    ]
-}
-
-fn network_fault() -> impl Strategy<Value = NetworkFault> {
-    let delay = (rate(10_000), span(millis()), groups());
-    prop_oneof![
-        groups().prop_map(NetworkFault::Partition),
-        groups().prop_map(NetworkFault::Bridge),
-        groups().prop_map(|mut groups| NetworkFault::OneWay(groups.remove(0), groups.remove(0))),
-        name().prop_map(NetworkFault::Isolate),
-        groups().prop_map(NetworkFault::Hold),
-        groups().prop_map(NetworkFault::Reset),
-        name().prop_map(NetworkFault::ClosePort),
-        (any::<usize>(), groups()).prop_map(|(bytes, groups)| NetworkFault::Mtu(bytes, groups)),
-        (
-            prop::sample::select(&[FilterAction::Drop, FilterAction::Reject][..]),
-            prop::sample::select(Selector::ALL),
-            groups()
-        )
-            .prop_map(|(action, selector, mut groups)| NetworkFault::Filter {
-                action,
-                selector,
-                from: groups.remove(0),
-                to: groups.remove(0)
-            }),
-        delay.prop_flat_map(|(rate, delay, groups)| prop_oneof![
-            Just(NetworkFault::Loss(rate, groups.clone())),
-            Just(NetworkFault::Delay(delay, groups)),
-        ]),
-    ]
-}
-
-fn disk_fault() -> impl Strategy<Value = DiskFault> {
-    prop_oneof![
-        name().prop_map(DiskFault::LostDisk),
-        name().prop_map(DiskFault::PutBack),
-        (name(), millis()).prop_map(|(host, by)| DiskFault::SlowSync(host, by)),
-        name().prop_map(DiskFault::StuckSync),
-        name().prop_map(DiskFault::LostWrite),
-        (name(), rate(10_000)).prop_map(|(host, rate)| DiskFault::SyncErrors(host, rate)),
-        (name(), prop::sample::select(Operation::ALL), rate(10_000))
-            .prop_map(|(host, operation, rate)| DiskFault::IoErrors(host, operation, rate)),
-        (name(), any::<u64>()).prop_map(|(host, kib)| DiskFault::FullDisk(host, kib)),
-        (
-            name(),
-            prop::sample::select(Files::ALL),
-            prop::sample::select(vec![
-                DiskFault::Flip as fn(String, Files) -> DiskFault,
-                DiskFault::Rot,
-                DiskFault::Truncate,
-                DiskFault::RemoveFile,
-            ])
-        )
-            .prop_map(|(host, files, make)| make(host, files)),
-        (name(), prop::sample::select(Directory::ALL))
-            .prop_map(|(host, directory)| DiskFault::LostDirectory(host, directory)),
-        name().prop_map(DiskFault::FlipSnapshot),
-    ]
-}
-
-fn clock_fault() -> impl Strategy<Value = ClockFault> {
-    prop_oneof![
-        (name(), any::<bool>(), millis()).prop_map(|(host, behind, by)| ClockFault::Jump { host, behind, by }),
-        (name(), any::<bool>(), rate(5000)).prop_map(|(host, slower, by)| ClockFault::Drift { host, slower, by }),
-    ]
-}
-
-fn membership_fault() -> impl Strategy<Value = MembershipFault> {
-    prop_oneof![
-        name().prop_map(MembershipFault::Add),
-        name().prop_map(MembershipFault::Remove),
-        name().prop_map(MembershipFault::Transfer),
-        name().prop_map(MembershipFault::Drain),
-        Just(MembershipFault::RollingRestart),
-    ]
-}
-
-fn fault() -> impl Strategy<Value = Fault> {
-    prop_oneof![
-        host_fault().prop_map(Fault::Host),
-        network_fault().prop_map(Fault::Network),
-        disk_fault().prop_map(Fault::Disk),
-        clock_fault().prop_map(Fault::Clock),
-        membership_fault().prop_map(Fault::Membership),
-    ]
-}
-
+/// The faults of any seed, with arbitrary servers, skipped operations and limits.
 fn plan() -> impl Strategy<Value = Plan> {
-    let interval = (millis(), millis(), fault()).prop_map(|(at, lasts, fault)| Interval { at, duration: lasts, fault });
     let values: Vec<_> = Mix::default().settings().into_iter().map(|(_, _, range)| range).collect();
-    let (skip, faults) = (prop::collection::btree_set(0..30u32, 0..20), prop::collection::vec(interval, 0..8));
-    (any::<u64>(), names(1), positive(), skip, values, faults).prop_map(
-        |(seed, servers, duration, skip, values, faults)| {
-            let mut plan = Plan { servers, duration, skip, faults, ..Plan::from_seed(seed) };
-            plan.mix.settings().into_iter().zip(values).for_each(|((_, field, _), value)| *field = value);
-            plan
-        },
-    )
+    let servers = prop::collection::btree_set("[A-Za-z0-9._-]{1,5}", 1..6);
+    let skip = prop::collection::btree_set(0..30u32, 0..20);
+    (any::<u64>(), servers, 1..u64::MAX, skip, values).prop_map(|(seed, servers, duration, skip, values)| {
+        let mut plan =
+            Plan { servers: Vec::from_iter(servers), duration: Millis(duration), skip, ..Plan::from_seed(seed) };
+        plan.mix.settings().into_iter().zip(values).for_each(|((_, field, _), value)| *field = value);
+        plan
+    })
 }
 
 proptest! {

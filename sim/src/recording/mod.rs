@@ -122,7 +122,6 @@ pub struct Recorder(Rc<RefCell<State>>);
 
 struct State {
     record: Recording,
-    texts: BTreeMap<String, Arc<str>>,
     connections: Connections,
     decoder: Box<dyn FrameDecoder>,
 }
@@ -132,7 +131,6 @@ impl Recorder {
     pub fn new(decoder: Box<dyn FrameDecoder>) -> Self {
         Self(Rc::new(RefCell::new(State {
             record: Recording::default(),
-            texts: BTreeMap::new(),
             connections: Connections::default(),
             decoder,
         })))
@@ -152,12 +150,11 @@ impl TraceSink for Recorder {
         let state = &mut *self.0.borrow_mut();
         let recorded = RecordedEvent {
             at,
-            host: text(&mut state.texts, host),
-            kind: text(&mut state.texts, event.kind),
-            subject: text(&mut state.texts, event.subject),
-            fields: event.fields.iter().map(|(name, value)| (text(&mut state.texts, name), *value)).collect(),
-            // Non-empty texts rarely repeat, so interning them would not help.
-            text: if event.text.is_empty() { text(&mut state.texts, "") } else { event.text.into() },
+            host: host.into(),
+            kind: event.kind.into(),
+            subject: event.subject.into(),
+            fields: event.fields.iter().map(|(name, value)| ((*name).into(), *value)).collect(),
+            text: event.text.into(),
         };
         state.record.events.push(recorded);
         let (ordinal, messages) = (state.record.events.len() as u64, &mut state.record.messages);
@@ -168,13 +165,11 @@ impl TraceSink for Recorder {
 
     fn write(&self, at: Duration, host: &str, connection: &str, bytes: &[u8]) {
         let state = &mut *self.0.borrow_mut();
-        let from = text(&mut state.texts, host);
-        let connection = text(&mut state.texts, connection);
+        let connection = Arc::<str>::from(connection);
         let ordinal = state.record.events.len() as u64 + 1;
-        let State { record, texts, connections, decoder } = state;
-        connections.on_write(&from, &connection, bytes, &mut **decoder, |to, offset, bytes, summary| {
-            let to = text(texts, to);
-            let (from, connection) = (from.clone(), connection.clone());
+        let State { record, connections, decoder } = state;
+        connections.on_write(host, &connection, bytes, &mut **decoder, |to, offset, bytes, summary| {
+            let (from, to, connection) = (host.into(), to.into(), connection.clone());
             let message =
                 Message { from, to, connection, sent: at, written: ordinal, read: None, offset, bytes, summary };
             record.messages.push(message);
@@ -184,17 +179,7 @@ impl TraceSink for Recorder {
 
     fn log(&self, at: Duration, host: &str, level: &'static str, line: String) {
         let state = &mut *self.0.borrow_mut();
-        let (host, after) = (text(&mut state.texts, host), state.record.events.len() as u64);
+        let (host, after) = (host.into(), state.record.events.len() as u64);
         state.record.logs.push(LogLine { at, after, host, level, text: line });
     }
-}
-
-/// Interns a string.
-fn text(texts: &mut BTreeMap<String, Arc<str>>, wanted: &str) -> Arc<str> {
-    if let Some(text) = texts.get(wanted) {
-        return text.clone();
-    }
-    let text: Arc<str> = wanted.into();
-    texts.insert(wanted.to_owned(), text.clone());
-    text
 }

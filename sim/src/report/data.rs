@@ -8,7 +8,7 @@ use base64::Engine as _;
 use flate2::Compression;
 use flate2::write::DeflateEncoder;
 use serde::Serialize;
-use strum::VariantArray as _;
+use strum::VariantNames as _;
 
 use crate::explanation::Finding;
 use crate::history::Label;
@@ -41,8 +41,8 @@ pub(super) struct Data {
     faults: Vec<(u64, u64, String, String, Vec<usize>, bool)>,
     spans: Vec<(usize, u64, u64, &'static str)>,
     leadership: Vec<(usize, u64, u64, u64, Option<usize>)>,
-    categories: Vec<&'static str>,
-    kinds: Vec<&'static str>,
+    categories: &'static [&'static str],
+    kinds: &'static [&'static str],
     texts: Vec<String>,
     sends: Vec<String>,
     messages: Messages,
@@ -221,8 +221,8 @@ impl Data {
                 .iter()
                 .map(|r| (r.lane, micros(r.from), micros(r.to), r.term, r.leader))
                 .collect(),
-            categories: Traffic::VARIANTS.iter().map(|traffic| traffic.name()).collect(),
-            kinds: Kind::VARIANTS.iter().map(|kind| kind.name()).collect(),
+            categories: Traffic::VARIANTS,
+            kinds: Kind::VARIANTS,
             texts: texts.in_order(str::to_owned),
             sends: sends.in_order(|label| label.to_string()),
             messages,

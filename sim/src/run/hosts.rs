@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt as _;
-use restante_runtime::{BoxFuture, Disk, Host};
+use restante_runtime::{Disk, Host};
 
 use super::{Runner, Verdict};
 use crate::env::context::{self, HostIndex, RUNNER};
@@ -16,7 +16,7 @@ use crate::env::runtime::Scoped;
 use crate::history::{Observation, Process};
 use crate::plan::Fault;
 use crate::rng::seeded_rng;
-use crate::scenario::{ClientContext, ExitError, OperatorContext, PORTS, ServerContext, Signal};
+use crate::scenario::{ClientContext, ExitError, PORTS, ServerContext, Signal};
 use crate::trace::Event;
 
 /// All hosts, servers first, in the plan's order.
@@ -160,10 +160,8 @@ impl Runner<'_> {
     /// Starts a spare's process.
     pub(super) fn start_spare(&mut self, at: usize) {
         let host = self.hosts.at(at);
-        let start = host.start.clone();
-        let entered = self.context.enter(host.index);
-        start.raise();
-        drop(entered);
+        let _entered = self.context.enter(host.index);
+        host.start.raise();
     }
 
     pub(super) fn start_all(&mut self) -> Result<(), Verdict> {
@@ -255,27 +253,21 @@ impl Runner<'_> {
                     retired,
                     plan: plan.clone(),
                 })
-            } else if name == OPERATOR {
-                let generation = scenario.operator(OperatorContext {
-                    process: Process { client: name.clone(), generation: generation.get() },
-                    host,
-                    plan: plan.clone(),
-                    admin_tasks: admin_tasks.clone(),
-                    journal: journal.clone(),
-                    stages: stages.clone(),
-                });
-                Box::pin(async { generation.await.map_err(ExitError::Other) })
-                    as BoxFuture<'static, Result<(), ExitError>>
             } else {
-                let generation = scenario.client(ClientContext {
+                let client = ClientContext {
                     process: Process { client: name.clone(), generation: generation.get() },
                     host,
                     plan: plan.clone(),
                     journal: journal.clone(),
                     rng: seeded_rng(plan.seed, &format!("workload of {name}, life {}", generation.get())),
                     stages: stages.clone(),
-                });
-                Box::pin(async { generation.await.map_err(ExitError::Other) })
+                };
+                let process = if name == OPERATOR {
+                    scenario.operator(client, admin_tasks.clone())
+                } else {
+                    scenario.client(client)
+                };
+                Box::pin(async { process.await.map_err(ExitError::Other) })
             };
             drop(entered);
             let ended = ended.clone();
@@ -338,10 +330,8 @@ impl Runner<'_> {
         let host = self.hosts.at(at);
         host.stop_faults += 1;
         if host.drive.is_some() {
-            let signal = host.shutdown.borrow().clone();
-            let entered = self.context.enter(host.index);
-            signal.raise();
-            drop(entered);
+            let _entered = self.context.enter(host.index);
+            host.shutdown.borrow().clone().raise();
         }
     }
 

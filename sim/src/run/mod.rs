@@ -32,7 +32,6 @@ use self::recovery::Restarts;
 use crate::env::context::{Context, Panicked};
 use crate::env::disk::Drive;
 use crate::env::runtime::SimRuntime;
-use crate::env::socket::Sockets;
 use crate::guarantee::{Guarantee, Violation};
 use crate::history::{History, Journal, Pace};
 use crate::plan::{EPOCH_MS, Plan};
@@ -73,9 +72,7 @@ pub struct Outcome {
 
 /// Runs `plan` with `scenario` on the hosts.
 pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: TraceOutput) -> Outcome {
-    let work = plan.blocking_delay.start().0..=plan.blocking_delay.end().0;
-    let installed =
-        Context::install(plan.seed, EPOCH_MS, work, Sockets::new(plan), plan.mix.checkpoint_sync_ms, Trace::new(lines));
+    let installed = Context::install(plan, Trace::new(lines));
     let _runtime = restante_runtime::install(&SimRuntime);
     let context = &installed.0;
     let journal = Journal::default();

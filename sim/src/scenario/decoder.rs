@@ -6,41 +6,33 @@ use restante_proto::frame::Frame;
 
 use crate::history::Label;
 
-/// The category of a network message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::VariantArray)]
+/// The category of a network message. Reports show its name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::VariantNames)]
 pub enum Traffic {
     /// Client traffic: requests, sends, deliveries and acks.
+    #[strum(serialize = "client traffic")]
     Client,
     /// Batches forwarded to the leader.
+    #[strum(serialize = "batches")]
     Batch,
     /// Raft appends with entries, and their responses.
+    #[strum(serialize = "appends")]
     Append,
     /// Raft appends without entries, and their responses.
+    #[strum(serialize = "heartbeats")]
     Heartbeat,
     /// Votes and pre-votes.
+    #[strum(serialize = "votes")]
     Vote,
     /// Snapshot transfers.
+    #[strum(serialize = "snapshots")]
     Snapshot,
     /// Handshakes, bootstrap and join.
+    #[strum(serialize = "hellos")]
     Hello,
     /// Anything else.
+    #[strum(serialize = "other")]
     Other,
-}
-
-impl Traffic {
-    /// The label shown in reports.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Client => "client traffic",
-            Self::Batch => "batches",
-            Self::Append => "appends",
-            Self::Heartbeat => "heartbeats",
-            Self::Vote => "votes",
-            Self::Snapshot => "snapshots",
-            Self::Hello => "hellos",
-            Self::Other => "other",
-        }
-    }
 }
 
 /// A decoded description of a frame.

@@ -64,9 +64,9 @@ pub trait Scenario {
     /// Creates the oracle that checks one run of `plan`.
     fn oracle(&self, plan: &Plan, journal: &Journal) -> Box<dyn Oracle>;
 
-    /// Runs the operator, which executes admin tasks and exits at [`Stage::Stop`]. It is started only if the plan has
+    /// Runs the operator, which executes the tasks in its queue and exits at [`Stage::Stop`]. It is started only if the plan has
     /// admin operations.
-    fn operator(&self, context: OperatorContext) -> BoxFuture<'static, Result<(), String>> {
+    fn operator(&self, context: ClientContext, _tasks: AdminQueue) -> BoxFuture<'static, Result<(), String>> {
         Box::pin(async move {
             context.stages.reached(Stage::Stop).await;
             Ok(())
@@ -274,23 +274,6 @@ pub struct ServerContext {
     pub retired: Signal,
     /// The run's plan.
     pub plan: Arc<Plan>,
-}
-
-/// The environment of the operator process.
-#[derive(Debug, Clone)]
-pub struct OperatorContext {
-    /// Its identity in the journal.
-    pub process: Process,
-    /// The host's network.
-    pub host: Host,
-    /// The run's plan.
-    pub plan: Arc<Plan>,
-    /// The tasks to execute.
-    pub admin_tasks: AdminQueue,
-    /// The shared journal.
-    pub journal: Journal,
-    /// The progress of the run.
-    pub stages: Stages,
 }
 
 /// An admin operation for the operator to retry until it succeeds.

@@ -19,7 +19,7 @@ use crate::run::run;
 use crate::scenario::Scenario;
 use crate::search::failure::Failure;
 use crate::search::failure_kind::FailureKind;
-use crate::search::parallel::{Observer, all_cores, run_ordered};
+use crate::search::parallel::{all_cores, run_ordered};
 use crate::search::shrink::size;
 use crate::search::stats::{RunSummary, SearchStats};
 use crate::search::strategy::Plans;
@@ -93,11 +93,15 @@ impl<'a> Checks<'a> {
     /// # Errors
     /// The shrunk failure of the first seed that fails.
     pub fn try_seeds(&self, first: u64, runs: u32) -> Result<SearchStats, Box<Failure>> {
-        let mut observer = StopAtFirstFailure { stats: SearchStats::default(), failed: None };
+        let (mut stats, mut failed) = (SearchStats::default(), None);
         let run_plan = |plan: &Plan| RunSummary::measure(plan, self.scenario);
         let plans = (0..u64::from(runs)).map(|n| self.scenario.plan_for_seed(first.wrapping_add(n)));
-        run_ordered(plans, self.jobs, run_plan, &mut observer);
-        let Some(failure) = observer.failed else { return Ok(observer.stats) };
+        run_ordered(plans, self.jobs, run_plan, |_, summary| {
+            stats.add(&summary);
+            failed = summary.failure;
+            if failed.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        let Some(failure) = failed else { return Ok(stats) };
         let start = now();
         let check_deadline = |_: &_| {
             if start.elapsed() < self.shrink_timeout { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -154,20 +158,6 @@ impl<'a> Checks<'a> {
                 failure.text("save this text as FILE, then run `restante-sim replay FILE`")
             ),
         }
-    }
-}
-
-/// Collects statistics until a plan fails.
-struct StopAtFirstFailure {
-    stats: SearchStats,
-    failed: Option<Failure>,
-}
-
-impl Observer<Plan, RunSummary> for StopAtFirstFailure {
-    fn on_result(&mut self, _: Plan, summary: RunSummary) -> ControlFlow<()> {
-        self.stats.add(&summary);
-        self.failed = summary.failure;
-        if self.failed.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 }
 

@@ -9,7 +9,6 @@ use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::thread;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -17,26 +16,14 @@ use parking_lot::Mutex;
 pub const THREAD_NAME: &str = "simulation";
 /// Stack size of a worker thread; the same as a typical main thread.
 const STACK_BYTES: usize = 8 << 20;
-/// Maximum time between calls to [`Observer::on_tick`].
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The number of available CPU cores.
 pub fn all_cores() -> usize {
     thread::available_parallelism().map_or(1, NonZeroUsize::get)
 }
 
-/// Receives the results of [`run_ordered`].
-pub trait Observer<I, T> {
-    /// Handles the next result in input order. After `Break`, no more results are reported.
-    fn on_result(&mut self, item: I, result: T) -> ControlFlow<()>;
-
-    /// Called periodically. After `Break`, no new items start, but running ones finish and are reported.
-    fn on_tick(&mut self) -> ControlFlow<()> {
-        ControlFlow::Continue(())
-    }
-}
-
-/// Runs `work` for each item on `jobs` threads, and passes the results to `observer` in input order.
+/// Runs `work` for each item on `jobs` threads, and passes the results to `on_result` in input order, until that
+/// returns `Break`.
 ///
 /// # Panics
 /// If `work` panics or a thread cannot be spawned.
@@ -44,7 +31,7 @@ pub fn run_ordered<I, T>(
     items: impl Iterator<Item = I> + Send,
     jobs: usize,
     work: impl Fn(&I) -> T + Sync,
-    observer: &mut impl Observer<I, T>,
+    mut on_result: impl FnMut(I, T) -> ControlFlow<()>,
 ) where
     I: Send,
     T: Send,
@@ -72,22 +59,14 @@ pub fn run_ordered<I, T>(
         drop(results);
         let mut out_of_order = BTreeMap::new();
         let mut next = 0;
-        loop {
-            match receiver.recv_timeout(POLL_INTERVAL) {
-                Ok((index, item, result)) => drop(out_of_order.insert(index, (item, result))),
-                Err(mpsc::RecvTimeoutError::Timeout) => {}
-                Err(mpsc::RecvTimeoutError::Disconnected) => break,
-            }
+        for (index, item, result) in receiver {
+            out_of_order.insert(index, (item, result));
             while let Some((item, result)) = out_of_order.remove(&next) {
                 next += 1;
-                if observer.on_result(item, result).is_break() {
+                if on_result(item, result).is_break() {
                     // Workers see the flag after their current item.
-                    stop.store(true, Ordering::Relaxed);
-                    return;
+                    return stop.store(true, Ordering::Relaxed);
                 }
-            }
-            if observer.on_tick().is_break() {
-                stop.store(true, Ordering::Relaxed);
             }
         }
     });
@@ -102,16 +81,12 @@ where
     I: Send,
     T: Send,
 {
-    struct Collector<T>(Vec<T>);
-    impl<I, T> Observer<I, T> for Collector<T> {
-        fn on_result(&mut self, _: I, result: T) -> ControlFlow<()> {
-            self.0.push(result);
-            ControlFlow::Continue(())
-        }
-    }
-    let mut collector = Collector(Vec::new());
-    run_ordered(items, jobs, work, &mut collector);
-    collector.0
+    let mut results = Vec::new();
+    run_ordered(items, jobs, work, |_, result| {
+        results.push(result);
+        ControlFlow::Continue(())
+    });
+    results
 }
 
 #[cfg(test)]
@@ -119,27 +94,18 @@ mod tests {
     use super::*;
 
     /// Collects up to `limit` results.
-    struct Collector {
-        limit: usize,
-        results: Vec<(u64, u64)>,
-    }
-
-    impl Observer<u64, u64> for Collector {
-        fn on_result(&mut self, item: u64, result: u64) -> ControlFlow<()> {
-            self.results.push((item, result));
-            if self.results.len() == self.limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        }
-    }
-
     fn squares(jobs: usize, limit: usize) -> Vec<(u64, u64)> {
-        let mut collector = Collector { limit, results: Vec::new() };
         // Early items take longest, so that parallel runs finish out of order.
         let work = |item: &u64| {
             (0..(50 - item.min(&50)) * 20_000).fold(0u64, |sum, n| std::hint::black_box(sum.wrapping_add(n)));
             item * item
         };
-        run_ordered(0..60, jobs, work, &mut collector);
-        collector.results
+        let mut results = Vec::new();
+        run_ordered(0..60, jobs, work, |item, result| {
+            results.push((item, result));
+            if results.len() == limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        results
     }
 
     #[test]
@@ -148,28 +114,6 @@ mod tests {
         for jobs in [0, 1, 2, 7, 100] {
             assert_eq!(squares(jobs, usize::MAX), expected);
             assert_eq!(squares(jobs, 11), expected[..11]);
-        }
-    }
-
-    struct StopEarly(Collector);
-
-    impl Observer<u64, u64> for StopEarly {
-        fn on_result(&mut self, item: u64, result: u64) -> ControlFlow<()> {
-            self.0.on_result(item, result)
-        }
-
-        fn on_tick(&mut self) -> ControlFlow<()> {
-            if self.0.results.len() >= 5 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        }
-    }
-
-    #[test]
-    fn stopped_search_has_no_gaps() {
-        let mut observer = StopEarly(Collector { limit: usize::MAX, results: Vec::new() });
-        run_ordered(0.., 3, |item| item + 1, &mut observer);
-        assert!(observer.0.results.len() >= 5);
-        for (index, (item, result)) in observer.0.results.into_iter().enumerate() {
-            assert_eq!((item, result), (index as u64, item + 1));
         }
     }
 }

@@ -85,14 +85,17 @@ impl Moment {
     }
 }
 
-/// The category of a moment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::VariantArray)]
+/// The category of a moment. Reports show its name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::VariantNames)]
+#[strum(serialize_all = "lowercase")]
 pub enum Kind {
     /// The run enters a phase.
     Phase,
     /// A fault begins.
+    #[strum(serialize = "fault begins")]
     FaultBegins,
     /// A fault ends.
+    #[strum(serialize = "fault ends")]
     FaultEnds,
     /// A process starts.
     Start,
@@ -113,30 +116,43 @@ pub enum Kind {
     /// Files are quarantined.
     Damage,
     /// An `INFO` log line.
+    #[strum(serialize = "log")]
     Logged,
     /// A `WARN` or `ERROR` log line.
+    #[strum(serialize = "warning")]
     Warned,
     /// Any other event that a server reports.
+    #[strum(serialize = "event")]
     Observed,
     /// A client makes a call that has no kind of its own.
+    #[strum(serialize = "call")]
     Called,
     /// Such a call succeeds.
+    #[strum(serialize = "result")]
     Returned,
     /// A client connects to a server or loses its connection.
+    #[strum(serialize = "connection")]
     Connected,
     /// A consumer attaches or detaches.
+    #[strum(serialize = "consumer")]
     Attached,
     /// A client sends messages.
+    #[strum(serialize = "send")]
     Sent,
     /// A send received its publish ack.
+    #[strum(serialize = "publish-ack")]
     PublishAck,
     /// A call failed, or its outcome is unknown.
+    #[strum(serialize = "rejection")]
     Rejected,
     /// A message was delivered.
+    #[strum(serialize = "delivery")]
     Delivered,
     /// A consumer acks, nacks or extends a delivery.
+    #[strum(serialize = "ack")]
     Acked,
     /// That call succeeds.
+    #[strum(serialize = "confirmation")]
     Confirmed,
     /// An event of the model, a coverage probe, or other bookkeeping. Shown only on request.
     Detail,
@@ -145,39 +161,6 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The label shown in reports.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Phase => "phase",
-            Self::FaultBegins => "fault begins",
-            Self::FaultEnds => "fault ends",
-            Self::Start => "start",
-            Self::Down => "down",
-            Self::Panic => "panic",
-            Self::Candidate => "candidate",
-            Self::Leader => "leader",
-            Self::Follows => "follows",
-            Self::Members => "members",
-            Self::Snapshot => "snapshot",
-            Self::Damage => "damage",
-            Self::Logged => "log",
-            Self::Warned => "warning",
-            Self::Observed => "event",
-            Self::Called => "call",
-            Self::Returned => "result",
-            Self::Connected => "connection",
-            Self::Attached => "consumer",
-            Self::Sent => "send",
-            Self::PublishAck => "publish-ack",
-            Self::Rejected => "rejection",
-            Self::Delivered => "delivery",
-            Self::Acked => "ack",
-            Self::Confirmed => "confirmation",
-            Self::Detail => "detail",
-            Self::Client => "client",
-        }
-    }
-
     /// Whether moments of this kind change what the cluster can do, and so may explain a later failure.
     pub fn changes_cluster(self) -> bool {
         use Kind::{Damage, Down, FaultBegins, FaultEnds, Leader, Members, Phase, Snapshot, Start};

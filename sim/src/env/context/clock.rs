@@ -31,7 +31,7 @@ impl Context {
         let now = self.elapsed();
         let clock = self.hosts.borrow()[self.current.get()].clock;
         let error_ms = clock.ahead_ms.saturating_add((clock.drift_at(now) * 1000.0) as i64);
-        (self.epoch_ms + now.as_millis() as u64).saturating_add_signed(error_ms)
+        (crate::plan::EPOCH_MS + now.as_millis() as u64).saturating_add_signed(error_ms)
     }
 
     /// The current host's accumulated drift in seconds, and its clock rate.

@@ -22,6 +22,7 @@ use crate::env::signal::Signal;
 use crate::env::socket::Sockets;
 use crate::guarantee::Violation;
 use crate::observed::{self, Observed, ServerState};
+use crate::plan::Plan;
 use crate::rng::{SeededRng, seeded_rng};
 use crate::trace::{Event, Trace};
 
@@ -98,7 +99,6 @@ impl Gate {
 #[derive(Debug)]
 pub(crate) struct Context {
     seed: u64,
-    epoch_ms: u64,
     /// Range of the delay before blocking work starts.
     blocking_delay_ms: RangeInclusive<u64>,
     trace: RefCell<Option<Trace>>,
@@ -170,18 +170,10 @@ pub(crate) fn outside<R>(f: impl FnOnce() -> R) -> R {
 }
 
 impl Context {
-    pub(crate) fn install(
-        seed: u64,
-        epoch_ms: u64,
-        blocking_delay_ms: RangeInclusive<u64>,
-        sockets: Sockets,
-        checkpoint_sync_ms: u64,
-        trace: Trace,
-    ) -> ContextGuard {
+    pub(crate) fn install(plan: &Plan, trace: Trace) -> ContextGuard {
         let context = Rc::new(Self {
-            seed,
-            epoch_ms,
-            blocking_delay_ms,
+            seed: plan.seed,
+            blocking_delay_ms: plan.blocking_delay.start().0..=plan.blocking_delay.end().0,
             trace: RefCell::new(Some(trace)),
             hosts: RefCell::default(),
             current: Cell::new(RUNNER),
@@ -191,8 +183,8 @@ impl Context {
             cost: Cell::default(),
             outside_blocking: Cell::default(),
             panics: RefCell::default(),
-            sockets: RefCell::new(sockets),
-            checkpoint_sync_ms,
+            sockets: RefCell::new(Sockets::new(plan)),
+            checkpoint_sync_ms: plan.mix.checkpoint_sync_ms,
             observed: RefCell::default(),
             violation: RefCell::default(),
             last_reported_entry: Cell::new(0),

@@ -220,8 +220,7 @@ fn eviction_drops_clean_pages_only() {
 
 #[test]
 fn stalled_sync_is_durable_once_finished() {
-    let sockets = crate::env::socket::Sockets::new(&crate::plan::Plan::default());
-    let installed = Context::install(7, 0, 0..=0, sockets, 0, Trace::new(TraceOutput::Discard));
+    let installed = Context::install(&Default::default(), Trace::new(TraceOutput::Discard));
     let (drive, second) = (drive(), Duration::from_secs(1));
     let at = |now: Duration| installed.0.set_between_steps(Some(now));
     at(Duration::ZERO);

@@ -17,7 +17,7 @@ use std::ops::ControlFlow;
 
 use self::passes::PASSES;
 use crate::plan::Plan;
-use crate::search::parallel::{Observer, run_ordered};
+use crate::search::parallel::run_ordered;
 use crate::verdict::counted;
 
 /// Proposes smaller plans, and continues from each one that still fails.
@@ -221,32 +221,23 @@ pub fn shrink(
             progress.finished = true;
             break;
         }
-        let mut first = FirstFailure { tried: 0, failed: None };
-        run_ordered(ahead.iter().map(|(plan, _)| plan), jobs, |plan| fails(plan), &mut first);
-        progress.tried += first.tried as u64;
+        let (mut tried, mut has_failed) = (0, false);
+        run_ordered(
+            ahead.iter().map(|(plan, _)| plan),
+            jobs,
+            |plan| fails(plan),
+            |_, fails| {
+                (tried, has_failed) = (tried + 1, fails);
+                if fails { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            },
+        );
+        progress.tried += tried as u64;
         // Continue from the last candidate whose result was used.
-        shrinker = ahead.swap_remove(first.tried - 1).1;
-        if first.failed.is_some() {
+        shrinker = ahead.swap_remove(tried - 1).1;
+        if has_failed {
             shrinker.still_fails();
             progress.plan = shrinker.best().clone();
         }
     }
     progress
-}
-
-/// Stops at the first failing candidate.
-struct FirstFailure {
-    tried: usize,
-    failed: Option<usize>,
-}
-
-impl Observer<&Plan, bool> for FirstFailure {
-    fn on_result(&mut self, _: &Plan, fails: bool) -> ControlFlow<()> {
-        self.tried += 1;
-        if fails {
-            self.failed = Some(self.tried);
-            return ControlFlow::Break(());
-        }
-        ControlFlow::Continue(())
-    }
 }
