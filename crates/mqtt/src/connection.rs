@@ -9,11 +9,9 @@ use mqtt_proto::Protocol;
 use mqtt_proto::v5::{self, DisconnectReasonCode as Code};
 use restante_broker::metrics::limits::Limit;
 use restante_broker::metrics::mqtt::Incident;
-use restante_broker::{
-    Broker, Caller, FinishRequest, Overtake, Pipeline, PoolPermit, Presented, RequestError, SubmitError,
-};
+use restante_broker::{Broker, Caller, FinishRequest, Overtake, Pipeline, PoolPermit, Presented, SubmitError};
+use restante_proto::limits;
 use restante_proto::permission::Grants;
-use restante_proto::{ErrorCode, limits};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Connection, Instant, TlsInfo};
 
@@ -104,7 +102,7 @@ struct Driver<'a> {
     reserving: Option<BoxFuture<'a, (PoolPermit, usize)>>,
     /// The wait for the permissions that a SUBSCRIBE needs, and its result. They are current for the input so far, so nothing
     /// is read meanwhile.
-    catching_up: Option<BoxFuture<'a, Result<Arc<Grants>, RequestError>>>,
+    catching_up: Option<BoxFuture<'a, Arc<Grants>>>,
     grants: Option<Arc<Grants>>,
     /// Memory for the large messages that have not been written yet.
     delivery_permits: Vec<PoolPermit>,
@@ -188,10 +186,7 @@ impl<'a> Driver<'a> {
                     self.session.end(Ending::Failed(code.into()));
                 },
                 permit = finish(&mut self.reserving) => self.permit = Some(permit),
-                grants = finish(&mut self.catching_up) => match grants {
-                    Ok(grants) => self.grants = Some(grants),
-                    Err(_) => self.session.end(Ending::Failed(ErrorCode::NoLeader.into())),
-                },
+                grants = finish(&mut self.catching_up) => self.grants = Some(grants),
                 written = output.write(self.session.output()), if writes => {
                     (self.last_written, self.is_output_broken) = (runtime::now(), written.is_err());
                     self.shrink_at = Some(now + IDLE_DELAY);
@@ -241,7 +236,7 @@ impl<'a> Driver<'a> {
             match self.caller.grants() {
                 // An administrator can gain no permission.
                 grants if grants.is_admin() => _ = self.session.on_input(&mut input.bytes, share, Some(&grants)),
-                _ => _ = self.catching_up.get_or_insert_with(|| Box::pin(self.caller.current_grants())),
+                _ => _ = self.catching_up.get_or_insert_with(|| Box::pin(current_grants(self.caller))),
             }
         }
         let large = self.session.packet_bytes(&input.bytes).filter(|bytes| *bytes > share);
@@ -345,4 +340,15 @@ async fn finish<T>(slot: &mut Option<Pin<Box<dyn Future<Output = T> + Send + '_>
     let output = future.await;
     *slot = None;
     output
+}
+
+/// Waits for current permissions, however long an election takes. A server that cannot serve closes its connections by itself.
+async fn current_grants(caller: &Caller) -> Arc<Grants> {
+    const RETRY_DELAY: Duration = Duration::from_millis(50);
+    loop {
+        match caller.current_grants().await {
+            Ok(grants) => return grants,
+            Err(_) => runtime::sleep(RETRY_DELAY).await,
+        }
+    }
 }

@@ -295,6 +295,12 @@ probes! {
     ReplyWaitFailed,
     /// A server that cannot serve had no cursor for a new watcher of presence.
     PresenceCursorUnavailable,
+    /// A command overtook the sends of its connection that wait under backpressure.
+    CommandOvertookSends,
+    /// A request timed out before its publish ack.
+    RequestTimedOutWithoutAck,
+    /// A long poll of a topic could not read from the checkpoint.
+    LongPollReadFailed,
     /// A watcher's listing of all clients was continued after a cancellation.
     PresenceListingResumed,
     /// The leader uploaded messages of a retained topic.

@@ -17,7 +17,7 @@ use super::tolerance::clock_error_ms;
 use crate::guarantee::{Guarantee, Subject, Violation};
 use crate::history::{
     Action, CallId, Connect, Decided, Delivery, DeliveryId, Failure, History, Observation, Outcome, Process, Received,
-    Reply, Sender, Source,
+    Reply, Sender, Source, is_answer,
 };
 use crate::plan::{Fault, Mix, Plan, Protocol, StoreFault};
 
@@ -258,7 +258,14 @@ impl<'a> Audit<'a> {
 
     fn read(&mut self, now: Moment, process: &'a Process, observation: &'a Observation) {
         let end = self.end;
-        if observation.is_progress() {
+        // A server accepts a connection and shows its status without a quorum.
+        let needs_quorum = |id| !matches!(self.call(id).action, Action::Connect(_) | Action::Status);
+        let is_progress = match observation {
+            Observation::Returned(_, Ok(Reply::Unconfirmed) | Err(Failure::Closed(_) | Failure::Invalid(_))) => false,
+            Observation::Returned(id, outcome) => is_answer(outcome) && needs_quorum(*id),
+            other => matches!(other, Observation::Received(_, Received::Message(..))),
+        };
+        if is_progress {
             self.progress.entry(&process.client).or_default().push(now.at);
         }
         match observation {

@@ -79,7 +79,18 @@ impl<'b, 'a> Suspect<'b, 'a> {
     }
 
     fn require(self, condition: bool, guarantee: Guarantee, rule: &str) -> Checked {
-        ensure(condition, || self.logged.violation(guarantee, rule))
+        ensure(condition, || self.violation(guarantee, rule))
+    }
+
+    /// A violation that is also about the calls of the command's consumer.
+    fn violation(self, guarantee: Guarantee, rule: &str) -> Violation {
+        let (id, epoch) = match self.logged.command {
+            Command::Ack { registration: id, epoch, .. } | Command::Detach { consumer: id, epoch, .. } => (id, epoch),
+            Command::Settle { consumer, .. } => (consumer, Epoch(0)),
+            _ => return self.logged.violation(guarantee, rule),
+        };
+        let calls = self.audit.holders(id, epoch).map(|(holder, _)| Subject::Call(holder.id.0));
+        calls.fold(self.logged.violation(guarantee, rule), Violation::about)
     }
 
     /// The calls of the command's user that had started.
@@ -102,7 +113,7 @@ impl<'b, 'a> Suspect<'b, 'a> {
                 Err(violation) => denial = Some(violation),
             }
         }
-        Err(denial.unwrap_or_else(|| logged.violation(guarantee, rule)))
+        Err(denial.unwrap_or_else(|| self.violation(guarantee, rule)))
     }
 
     fn check_forged(self) -> Checked {

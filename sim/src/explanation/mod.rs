@@ -25,7 +25,7 @@ const CONTEXT_LINES: usize = 6;
 const LATER_LINES: usize = 3;
 /// Maximum number of destinations that become subjects because an entry touched them.
 const TOUCHED_MAX: usize = 3;
-/// A longer line is cut off. The transcript has all of it.
+/// A longer line is cut off, and one that the failure is about at thrice this length. The transcript has all of it.
 const LINE_CHARS: usize = 360;
 /// Maximum number of violations that are explained.
 const VIOLATIONS_MAX: usize = 6;
@@ -109,9 +109,10 @@ impl fmt::Display for Explanation {
                 writeln!(f, "\n{heading}:")?;
             }
             for n in part {
-                let (mark, line) = (if first.involved.contains(&n) { '!' } else { ' ' }, lines[n].to_string());
-                let more = if line.chars().count() > LINE_CHARS { "…" } else { "" };
-                writeln!(f, "{mark}{line:.LINE_CHARS$}{more}")?;
+                let (mark, limit) = if first.involved.contains(&n) { ('!', 3 * LINE_CHARS) } else { (' ', LINE_CHARS) };
+                let line = lines[n].to_string();
+                let more = if line.chars().count() > limit { "…" } else { "" };
+                writeln!(f, "{mark}{line:.limit$}{more}")?;
             }
         }
         if !others.is_empty() {

@@ -81,17 +81,6 @@ pub enum Observation {
     Died,
 }
 
-impl Observation {
-    /// Whether the cluster has done something useful for the client: it has answered a call, or delivered a message.
-    pub fn is_progress(&self) -> bool {
-        match self {
-            Self::Returned(_, Ok(Reply::Unconfirmed) | Err(Failure::Closed(_) | Failure::Invalid(_))) => false,
-            Self::Returned(_, outcome) => is_answer(outcome),
-            other => matches!(other, Self::Received(_, Received::Message(..))),
-        }
-    }
-}
-
 /// One journal entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
@@ -203,7 +192,8 @@ impl Journal {
             | E::ReadBarrierStarted { .. }
             | E::ReadBarrierPassed { .. } => {}
             _ if host.starts_with("client") || !crate::observed::is_traced(event) => {}
-            // Repetitions would crowd out the other events.
+            // Repetitions would crowd out the other events. A probe that recurs is routine.
+            E::Probe(_) if server_events.iter().any(|it| (&it.2, &it.1) == (event, &server)) => {}
             _ if server_events.iter().rev().take(8).any(|it| (&it.1, &it.2) == (&server, event)) => {}
             _ => server_events.push((*at, server, event.clone())),
         }

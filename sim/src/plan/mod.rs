@@ -289,11 +289,12 @@ impl Plan {
             ));
         }
         for interval in &self.faults {
-            for host in interval.fault.hosts() {
-                if host != LEADER && !self.servers.iter().chain(&self.spares).chain(&clients).any(|name| *name == host)
-                {
-                    warnings.push(format!("`{interval}` names {host}, which is not a host of this plan"));
-                }
+            let needs_server = matches!(interval.fault, Fault::Disk(_) | Fault::Membership(_));
+            let is_known = |host: &String| {
+                host == LEADER || self.server_hosts().contains(host) || (clients.contains(host) && !needs_server)
+            };
+            for host in interval.fault.hosts().iter().filter(|host| !is_known(host)) {
+                warnings.push(format!("`{interval}` is ignored for {host}: the plan has no such host for this fault"));
             }
             if interval.at >= self.duration {
                 warnings

@@ -90,7 +90,10 @@ impl Plan {
             },
             "cache-bytes" => self.cache_bytes = number(rest)?,
             "election-timeout" if rest == "default" => self.election_timeout = None,
-            "election-timeout" => self.election_timeout = Some(range(rest, positive)?),
+            "election-timeout" => match range(rest, positive)? {
+                range if range.start() < range.end() => self.election_timeout = Some(range),
+                _ => return Err("the election timeout must be a range, or elections could tie for ever".to_owned()),
+            },
             "latency" => self.latency = range(rest, millis)?,
             "blocking-delay" => self.blocking_delay = range(rest, millis)?,
             "sync-time" => self.sync_time = range(rest, millis)?,

@@ -173,7 +173,7 @@ impl Runner<'_> {
         let unique = names.len() == servers.len() + clients.len() && !servers.iter().any(|name| name == OPERATOR);
         if names.len() > 200 || !unique {
             return Err(Verdict::Harness(
-                "a plan can have at most 200 hosts, and their names must be unique".to_owned(),
+                "a plan can have at most 200 servers, spares and clients, each with a name of its own".to_owned(),
             ));
         }
         for name in servers {

@@ -74,7 +74,7 @@ pub fn symptom(verdict: &Verdict) -> Option<String> {
         Verdict::Liveness(violation) => violation,
         _ => return FailureKind::of(verdict).map(|kind| kind.to_string()),
     };
-    let words = violation.text.split(": ").next()?.split_whitespace().take(WORDS_MAX);
+    let words = violation.text.split(": ").next()?.split(" (").next()?.split_whitespace().take(WORDS_MAX);
     let words: Vec<&str> = words.map(|word| if word.contains(char::is_numeric) { "#" } else { word }).collect();
     Some(format!("{}: {}", violation.guarantee, words.join(" ")))
 }

@@ -145,3 +145,14 @@ fn a_server_that_joins_under_a_steady_load_catches_up() {
     assert!(snapshots(&outcome) <= 2, "the snapshot was sent {} times", snapshots(&outcome));
     assert!(outcome.coverage.hits("LogRetainedForLaggingReplica") > 0);
 }
+
+/// The others need the initial membership and the quotas, although the bootstrap server may have replicated nothing.
+#[test]
+fn bootstrap_server_may_lose_its_disk_at_any_moment() {
+    for at in (20..=300).step_by(20) {
+        let quotas = "inbox-messages 1\nmismatched-quotas 1";
+        crate::support::passes(&format!(
+            "operations 20\nduration 1s\ntick 5ms\n{quotas}\nat {at}ms for 300ms lost-disk a"
+        ));
+    }
+}

@@ -555,7 +555,11 @@ impl Session {
                     && self.may_skip_backpressure(&command, encoded.len())
                     && registry.is_keeping_up(id)
                     && registry.submit_to_reserve(id, self.author(), &(command, encoded));
-                if submitted { Overtake::Submitted } else { Overtake::Blocks }
+                if !submitted {
+                    return Overtake::Blocks;
+                }
+                runtime::probe(Probe::CommandOvertookSends);
+                Overtake::Submitted
             }
             Ok(Command::Operate { operation, .. }) if operation.rebinds_name() => Overtake::Blocks,
             Err(_) => Overtake::Blocks,

@@ -106,18 +106,22 @@ impl History {
     }
 }
 
-/// A password that is being hashed. Unless it turns out right, it counts as a failure, even if the client does not wait.
+/// A password that is being hashed. Unless it turns out right, it counts as a failure.
 struct Guess<'a> {
     history: &'a Mutex<History>,
     attempt: Attempt,
     password: &'a Secret,
-    is_right: bool,
+    /// `None` until the hash is known.
+    is_right: Option<bool>,
 }
 
 impl Drop for Guess<'_> {
     fn drop(&mut self) {
-        if !self.is_right {
-            self.history.lock().count_failure(&self.attempt, self.password);
+        match self.is_right {
+            Some(true) => {}
+            Some(false) => self.history.lock().count_failure(&self.attempt, self.password),
+            // The client has not waited. A repetition would be hashed again, so each one counts.
+            None => self.history.lock().throttle.count_failure(&self.attempt, runtime::now()),
         }
     }
 }
@@ -184,11 +188,11 @@ impl Passwords {
         if let Some(login) = known_login()? {
             return Ok(login);
         }
-        let mut guess = Guess { history: &self.history, attempt, password, is_right: false };
+        let mut guess = Guess { history: &self.history, attempt, password, is_right: None };
         let (stored_hash, login) = stored().unzip();
         let (cost, given, proof) = (self.cost, password.clone(), login.as_ref().map(|login| login.proof));
-        guess.is_right = worker.run(move || is_right(cost, &given, stored_hash.as_deref())).await;
-        let login = login.filter(|_| guess.is_right);
+        guess.is_right = Some(worker.run(move || is_right(cost, &given, stored_hash.as_deref())).await);
+        let login = login.filter(|_| guess.is_right == Some(true));
         // Count a failure before the next login gets the worker.
         drop(guess);
         let mut history = self.history.lock();
@@ -350,6 +354,24 @@ mod tests {
         let old = Secret::new("the old password");
         let set_again = passwords.check(|| stored(old.expose(), 2), ready(Ok(())), from("h:1"), &old).await;
         assert!(set_again.is_ok());
+    }
+
+    #[test]
+    fn every_abandoned_hash_counts() {
+        // The only blocking thread is busy, so that no hash finishes before it is abandoned.
+        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+        let passwords = passwords();
+        for _ in 0..10 {
+            runtime.block_on(async {
+                let (resume, paused) = std::sync::mpsc::channel::<()>();
+                let mut busy = Box::pin(runtime::blocking(move || paused.recv()));
+                assert!(futures::poll!(&mut busy).is_pending());
+                assert!(check(&passwords, "wrong", "h:1").now_or_never().is_none());
+                drop(resume);
+                passwords.workers.acquire(false).await.unwrap();
+            });
+        }
+        assert!(is_throttled(&runtime.block_on(check(&passwords, "wrong", "h:1"))));
     }
 
     #[tokio::test(start_paused = true)]

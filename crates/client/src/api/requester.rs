@@ -166,7 +166,10 @@ impl Requester {
             // `NoReply` implies that the request was stored, so it requires a publish ack.
             Err(match accepted {
                 true => RequestError::NoReply { timeout },
-                false => SendError::Unknown(AbortReason::TimedOut { timeout, last_error: String::new() }).into(),
+                false => {
+                    runtime::probe(Probe::RequestTimedOutWithoutAck);
+                    SendError::Unknown(AbortReason::TimedOut { timeout, last_error: String::new() }).into()
+                }
             })
         })
     }

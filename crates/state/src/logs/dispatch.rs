@@ -90,7 +90,9 @@ impl Logs<'_> {
     }
 
     fn is_expiry_overdue(&self) -> bool {
-        self.is_behind && self.index.timers.first_due(TimerKind::Expiry, self.catalog.stamp()).is_some()
+        self.is_behind
+            && self.catalog.rules().withholds_removed_messages()
+            && self.index.timers.first_due(TimerKind::Expiry, self.catalog.stamp()).is_some()
     }
 
     fn awaits_expiry(&self, key: u32, offset: u64) -> io::Result<bool> {

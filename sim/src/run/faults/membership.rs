@@ -4,7 +4,7 @@
 use super::super::Runner;
 use super::super::hosts::Termination;
 use super::Edge;
-use crate::plan::{Fault, HostFault, Interval, MembershipFault, Millis, Plan};
+use crate::plan::{Fault, HostFault, Interval, LEADER, MembershipFault, Millis, Plan};
 use crate::scenario::{AdminAction, AdminTask, ClusterView};
 
 /// How long the operator retries an undrain.
@@ -30,6 +30,9 @@ pub(super) fn expand_rolling_restarts(plan: &Plan) -> Vec<Interval> {
 
 impl Runner<'_> {
     pub(super) fn membership_fault(&mut self, fault: &MembershipFault, interval: &Interval, edge: Edge) {
+        if !interval.fault.hosts().iter().all(|host| host == LEADER || self.plan.server_hosts().contains(host)) {
+            return;
+        }
         if edge == Edge::End {
             if let MembershipFault::Drain(server) = fault {
                 let until = interval.end().min(self.plan.duration);
