@@ -116,9 +116,10 @@ fn check_start(arrival: Arrival<'_, '_>, id: Id, tag: Tag, grant: &Grant<'_>) ->
 /// The application gets no lease that has long expired, and an automatic extension is at least attempted.
 fn check_expiry(arrival: Arrival<'_, '_>, id: Id, tag: Tag, grant: &Grant<'_>) -> Checked {
     let Arrival { audit, record, at, .. } = arrival;
-    let (mut renewed, mut expired) = (grant.state, None);
+    let (mut renewed, mut resumed, mut expired) = (grant.state, None, None);
     for (state, event) in audit.log.events_of(grant.queue) {
         match *event {
+            Event::Attached { link, .. } if link.consumer == id => resumed = Some(state),
             Event::LeaseExtended { consumer, tag: of, .. } if (consumer, of) == (id, tag) => renewed = state,
             Event::LeaseEnded { consumer, tag: of, cause: Ending::Expired, .. } if (consumer, of) == (id, tag) => {
                 expired = Some(state)
@@ -128,14 +129,10 @@ fn check_expiry(arrival: Arrival<'_, '_>, id: Id, tag: Tag, grant: &Grant<'_>) -
     }
     let Some(expired) = expired else { return Ok(()) };
     let (from, until) = (audit.time_of(renewed), audit.time_of(expired));
-    if may_be_interrupted(audit, record, audit.moment(from), audit.moment(until.max(at.at) + audit.round_trip)) {
-        return Ok(());
-    }
-    arrival.require(
-        at.at <= until + audit.round_trip,
-        Guarantee::Exclusive,
-        "a job was started after its lease had expired",
-    )?;
+    let is_interrupted =
+        may_be_interrupted(audit, record, audit.moment(from), audit.moment(until.max(at.at) + audit.round_trip));
+    let is_timely = is_interrupted || at.at <= until + audit.round_trip;
+    arrival.require(is_timely, Guarantee::Exclusive, "a job was started after its lease had expired")?;
     let is_own = |it: &Record<'_>| {
         it.start.at <= until
             && matches!(it.action, Action::Settle { delivery, .. } if *delivery == DeliveryId::Lease(id, tag))
@@ -146,10 +143,25 @@ fn check_expiry(arrival: Arrival<'_, '_>, id: Id, tag: Tag, grant: &Grant<'_>) -
         && at.at.max(from + transit) + (until - from) / 2 < until
         && until + audit.round_trip < record.ended().at
         && !audit.calls().any(is_own);
-    let is_attempted = || settlements(audit, id, tag, expired - 1).next().is_some();
+    let is_attempted = || match resumed.filter(|state| (renewed + 1..expired).contains(state)) {
+        _ if !is_interrupted => settlements(audit, id, tag, expired - 1).next().is_some(),
+        resumed => resumed.is_none_or(|state| extends_after(audit, id, state)),
+    };
     arrival
         .require(!is_kept || is_attempted(), Guarantee::Available, "a lease was not extended automatically")
         .map_err(|it| it.at(until))
+}
+
+/// Whether a consumer that resumed in this state extends its leases with its next settlements, if it has any.
+fn extends_after(audit: &Audit<'_>, id: Id, state: usize) -> bool {
+    let mut later = audit.log.between(state, audit.end.known).iter().filter_map(|logged| match &logged.command {
+        Command::Settle { consumer, settlements, .. } if *consumer == id => Some((logged.at, settlements)),
+        _ => None,
+    });
+    let Some((first, _)) = later.clone().next() else { return true };
+    later.any(|(at, all)| {
+        at <= first + audit.round_trip && all.iter().any(|it| matches!(it.1, Settlement::Extend { .. }))
+    })
 }
 
 pub(super) fn owed<'b, 'a>(audit: &Audit<'_>, record: &'b Record<'a>) -> Vec<Owed<'b, 'a>> {

@@ -46,6 +46,7 @@ const STEPS: &[Step] = &[
     ("deposed leader", 0.2, situations::deposed_leader),
     ("aborted join", 0.1, situations::aborted_join),
     ("late answers", 0.2, situations::late_answers),
+    ("flapping connections", 0.15, situations::flapping_connections),
     ("disturbed bootstrap", 0.12, situations::disturbed_bootstrap),
     ("lost voter", 0.5, situations::lost_voter),
     ("upgrade", 0.25, situations::upgrade),

@@ -185,6 +185,14 @@ pub(super) fn late_answers(plan: &mut Plan, rng: &mut SeededRng) {
     }
 }
 
+/// Resets the clients' connections again and again, so that they must resend whatever is in flight.
+pub(super) fn flapping_connections(plan: &mut Plan, rng: &mut SeededRng) {
+    for _ in 0..rng.random_range(3..=8) {
+        let fault = NetworkFault::Reset(vec![plan.servers.clone(), plan.client_names()]);
+        plan.schedule(rng.random_range(1000..=plan.duration.0), rng.random_range(20..=200), fault);
+    }
+}
+
 /// Injects faults in the first 500 ms, while the cluster bootstraps.
 pub(super) fn disturbed_bootstrap(plan: &mut Plan, rng: &mut SeededRng) {
     for _ in 0..rng.random_range(1..=2) {
