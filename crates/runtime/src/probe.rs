@@ -299,8 +299,6 @@ probes! {
     CommandOvertookSends,
     /// A request timed out before its publish ack.
     RequestTimedOutWithoutAck,
-    /// A long poll of a topic could not read from the checkpoint.
-    LongPollReadFailed,
     /// A watcher's listing of all clients was continued after a cancellation.
     PresenceListingResumed,
     /// The leader uploaded messages of a retained topic.

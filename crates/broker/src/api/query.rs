@@ -209,7 +209,6 @@ impl Session {
                     Ok(Err(RequestError::Rejected(ErrorCode::Tiered))) => break,
                     Ok(answered) => answered?,
                     Err(error) => {
-                        runtime::probe(Probe::LongPollReadFailed);
                         // Record the error now. After a failed read, redb 4.6 returns only `PreviousIo` (see its
                         // `StorageError`), so the caller's retry of the query would not learn the cause.
                         ReadFailure::record_query(&self.node.replica.store, &state, &error);

@@ -54,6 +54,8 @@ const STEPS: &[Step] = &[
     ("follow-ups", 0.35, situations::follow_ups),
     ("object store", 0.3, object_store::draw),
     ("space", 1.0, settings::space_for_full_disks),
+    // Faults excuse delays, so only a run without them shows a missed wake-up.
+    ("no faults", 0.35, |plan, _| plan.faults.retain(|_| plan.mix.dense == 0)),
     ("outage", 0.6, situations::outage),
     ("core", 0.5, situations::core),
 ];
