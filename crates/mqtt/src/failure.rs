@@ -3,7 +3,7 @@
 use std::fmt;
 
 use mqtt_proto::v5::DisconnectReasonCode as Code;
-use restante_proto::ErrorCode;
+use restante_proto::{AccessKind, ErrorCode};
 
 /// Maximum length of a reason string, in bytes. An error may quote the client's input.
 const REASON_BYTES_MAX: usize = 512;
@@ -49,6 +49,8 @@ impl From<ErrorCode> for Failure {
             ErrorCode::Unauthenticated(_) | ErrorCode::PermissionDenied { .. } | ErrorCode::NotOwner => {
                 Code::NotAuthorized
             }
+            // A command can find the namespace deleted before the connection learns that its login has ended.
+            ErrorCode::NotFound { kind: AccessKind::Namespace, .. } => Code::NotAuthorized,
             ErrorCode::PermissionsChanged => Code::AdministrativeAction,
             ErrorCode::Stopping => Code::ServerShuttingDown,
             // "Use another server" is not used, because no client follows it and some stop reconnecting.
@@ -65,5 +67,16 @@ impl From<ErrorCode> for Failure {
             _ => Code::ImplementationSpecificError,
         };
         Self::new(code, error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deleted_namespace_is_a_lost_login() {
+        let error = ErrorCode::NotFound { kind: AccessKind::Namespace, name: "1".to_owned() };
+        assert_eq!(Failure::from(error).code, Code::NotAuthorized);
     }
 }

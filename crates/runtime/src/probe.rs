@@ -297,6 +297,8 @@ probes! {
     PresenceCursorUnavailable,
     /// A command overtook the sends of its connection that wait under backpressure.
     CommandOvertookSends,
+    /// A password was verified again, because it had been set while it was being hashed.
+    PasswordSetDuringLogin,
     /// A request timed out before its publish ack.
     RequestTimedOutWithoutAck,
     /// A watcher's listing of all clients was continued after a cancellation.

@@ -18,7 +18,7 @@ use restante_proto::{ErrorCode, ExceededQuota, Id, Sequence, frame, limits};
 use super::audit::{Audit, Checked, Moment, Record, ensure};
 use super::authorized::{is_denied, is_revoked, last_throttled, needs_of, refusals};
 use super::deliveries::topics::is_skippable;
-use super::links::commands_of;
+use super::links::is_command_of;
 use super::log::Logged;
 use super::schedules::Occurrences;
 use super::sends::{outgoing, sender_of};
@@ -281,10 +281,10 @@ impl Case<'_, '_> {
             let error = state.authorize(actor, &needs).ok().and_then(|()| self.predict(state, actor));
             Some([self.lookup_error(state, actor), error])
         });
-        let steps =
-            audit.log.between(record.start.applied, end.known).iter().filter(|logged| self.is_prepared_by(logged));
-        commands_of(audit, record)
-            .chain(steps)
+        // A consumer attaches again long after its call has returned.
+        let commands = audit.log.between(record.start.applied, end.known).iter();
+        commands
+            .filter(move |logged| is_command_of(audit, record, logged) || self.is_prepared_by(logged))
             .filter_map(|logged| logged.error().cloned())
             .chain(predicted.flatten().flatten())
             .chain(self.endings())

@@ -150,8 +150,15 @@ impl Passwords {
         source: Source,
     ) -> Result<Login, RequestError> {
         let stored = || node.replica.store.state_machine.lock().login_with_password(user);
-        let login = self.check(stored, catch_up(node), Attempt::new(user, source), password).await?;
-        look_up(node, |state, now| current(state, login.clone(), now)).await
+        loop {
+            let login = self.check(stored, catch_up(node), Attempt::new(user, source), password).await?;
+            let result = look_up(node, |state, now| current(state, login.clone(), now)).await;
+            // The password may have been set meanwhile, even to the same value, which ends the logins with the old one.
+            if result.is_ok() || stored().is_none_or(|(_, newest)| newest.proof == login.proof) {
+                return result;
+            }
+            runtime::probe(runtime::Probe::PasswordSetDuringLogin);
+        }
     }
 
     /// Checks `password` against the hash that `stored` reads, which is current once `catch_up` has succeeded.

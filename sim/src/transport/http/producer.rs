@@ -126,14 +126,16 @@ impl Task {
             .query(sending::receipt_parameter(&self.api, message))
             .retry(Retry::Idempotent);
         let request = messages::either(&self.api, request, None, to, message);
-        let sent = self.put(sequence, to, request.clone(), false).await;
+        let (started, sent) = (runtime::now(), self.put(sequence, to, request.clone(), false).await);
         match &sent {
             Ok(_) => *next = Some(sequence + 1),
             Err(Failure::Unknown(_)) => *next = None,
             Err(_) => drop(self.awaited.lock().remove(&sequence)),
         }
+        // A needless retry counts as part of the call's wait, so it is left out if that is long already.
         if let Ok(first) = &sent
             && self.api.chance(0.1)
+            && runtime::now() < started + self.api.ctx.plan.connect_time()
         {
             match self.put(sequence, to, request, true).await {
                 Ok(again) => require(again == *first, "a retry gets the first outcome", again.pattern())?,
