@@ -11,12 +11,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use restante_model::Stored;
-use restante_proto::client;
 use restante_proto::command::{Headers, decode_content};
+use restante_proto::{ErrorCode, client};
 
 use super::audit::{Audit, Checked, Moment, Record, ensure};
 use super::authorized::{REVOCATION_TIME, check_permitted, is_logged_out, is_revoked, last_throttled, needs_of};
 use super::available::Wait;
+use super::links::is_command_of;
 use super::{failures, queries, receipts, results, schedules};
 use crate::guarantee::{Guarantee, Subject, Violation};
 use crate::history::{Delivery, Known, Label, Received, Source};
@@ -162,7 +163,11 @@ fn all_owed<'b, 'a>(audit: &'b Audit<'a>) -> Vec<Owed<'b, 'a>> {
     owed.extend(audit.judged().flat_map(|record| owed_revocations(audit, record)));
     for Owed { record, during, .. } in &mut owed {
         let throttled = last_throttled(audit, record.connection, during.start, during.end).unwrap_or_default();
-        *during = audit.timed_part(&record.process.client, during.start.max(throttled)..during.end);
+        // A consumer that attaches again has to start over whenever a rival has been quicker.
+        let commands = audit.log.between(audit.state_at(during.start), audit.state_at(during.end)).iter();
+        let mut races = commands.filter(|it| matches!(it.error(), Some(ErrorCode::EpochMismatch { .. })));
+        let lost = races.rfind(|it| is_command_of(audit, record, it)).map_or(during.start, |it| it.at);
+        *during = audit.timed_part(&record.process.client, lost.max(throttled)..during.end);
     }
     owed.retain(|it| it.during.start + audit.round_trip < it.during.end);
     owed.extend(owed_timers(audit));

@@ -152,7 +152,7 @@ impl Api {
                     Err(Error::Problem(it)) => return Err(Error::Problem(Problem { follows_unknown, ..it })),
                     Err(Error::Failure(Failure::Unavailable(reason))) => (false, reason),
                     Err(Error::Failure(Failure::Unknown(reason))) => (true, reason),
-                    Err(error) => return Err(error),
+                    Err(Error::Failure(failure)) => return Err(attempts.doubt(failure).into()),
                 };
                 let reason = format!("{} at {server}: {reason}", request.route);
                 self.suspects.lock().insert(server);

@@ -218,8 +218,8 @@ pub(super) async fn status(api: &Api, protocol: Protocol) -> Outcome {
         super::events::status(api).await?
     } else if api.chance(0.3) {
         let mut request = route!("GET /v1/cluster").query(json!({ "digest": api.maybe(api.chance(0.5)) }));
-        // The server waits this long at most for the reports of the others.
-        request.wait = Duration::from_secs(2);
+        // The server waits up to 2 s for the reports of the others, and may ask them twice to compare digests.
+        request.wait = Duration::from_secs(if request.query.get("digest") == Some(&json!(true)) { 4 } else { 2 });
         return Ok(Reply::Status(Known::partly(pick(&api.send(request).await?.json, "server=answered_by"))));
     } else {
         api.send(route!("GET /v1/status")).await?.json
