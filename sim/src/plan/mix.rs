@@ -37,7 +37,7 @@ mix! {
     slow_clients = 0, 0..=1;
     /// If 1, the clients share very few names, and their timers are short, so that operations on one object coincide.
     dense = 0, 0..=1;
-    /// If 1, consumers often make a second call while a settlement is under way, or right after it.
+    /// If 1, consumers often make a second call during a settlement, or right after it.
     overlaps = 0, 0..=1;
     /// Percentage of connections with unusual settings: small in-flight limits, small buffers, short timeouts.
     odd_settings = 0, 0..=100;
