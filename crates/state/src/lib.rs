@@ -49,7 +49,7 @@ pub use entry::context::RequestError;
 pub use entry::effect::{BatchOutcome, Effect, Response};
 pub use entry::unsupported::Unsupported;
 pub use entry::validate::{MalformedCommand, check_command};
-pub use entry::work::{Position, Work, WorkLimits, WorkReport};
+pub use entry::work::{Position, Work, WorkBudget, WorkLimits, WorkReport};
 pub use index::records::{BadRecord, content_key, last_catalog_key, records_version};
 pub use index::store::{MemoryStore, RecordStore, RecordVisitor};
 pub use machine::access::CredentialCounts;

@@ -23,8 +23,50 @@ impl WorkLimits {
         Self { cap: units }
     }
 
+    /// The budget of one step.
+    pub fn budget(self) -> WorkBudget {
+        WorkBudget { limit: self.cap.clamp(1, WorkBudget::STEP), spent: 0 }
+    }
+
     pub(crate) fn of(self, limit: Limit) -> u64 {
         self.cap.clamp(limit.least, limit.shipped)
+    }
+}
+
+/// Counts what one step examines, whether or not it returns or changes it.
+///
+/// A unit is one item that is examined in memory, such as a topic, a subscriber or a permission: about 0.25 µs. A step checks
+/// [`Self::is_spent`] before each item, so it always makes progress, and exceeds its budget by at most one item.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WorkBudget {
+    limit: u64,
+    spent: u64,
+}
+
+impl WorkBudget {
+    /// The units of one step, which take about 10 ms.
+    pub const STEP: u64 = 32_768;
+    /// The units that it takes to read, write or remove one stored row or object.
+    pub const ROW: u64 = 16;
+
+    /// Counts `units` of work.
+    pub fn spend(&mut self, units: u64) {
+        self.spent = self.spent.saturating_add(units);
+    }
+
+    /// Whether the step must leave the remaining items to a later one.
+    pub fn is_spent(&self) -> bool {
+        self.spent >= self.limit
+    }
+
+    /// The units that have been counted.
+    pub fn spent(&self) -> u64 {
+        self.spent
+    }
+
+    /// The units that are left.
+    pub fn left(&self) -> u64 {
+        self.limit.saturating_sub(self.spent)
     }
 }
 
