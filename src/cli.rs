@@ -12,7 +12,7 @@ use crate::commands::serve::reload::{Configuration, Reloader, Values};
 use crate::commands::{
     auth, backup, bench, cert, chat, clients, cluster, config, consume, context, cursor, delayed, demo, deregister,
     generate, health, inbox, init, job, login, mqtt, namespace, object_store, queue, quota, register, replay, request,
-    restore, role, schedule, send, serve, server, status, token, top, topic, usage, user, work,
+    restore, resume, role, schedule, send, serve, server, status, token, top, topic, usage, user, work,
 };
 use crate::common::failure::{Exit, Failure};
 use crate::common::{connection, logging, output};
@@ -99,6 +99,7 @@ pub enum Command {
     Top(top::Top),
     Backup(backup::Backup),
     Restore(restore::Restore),
+    Resume(resume::Resume),
     ObjectStore(object_store::ObjectStoreCommand),
     Server(server::Server),
     Quota(quota::Quota),
@@ -256,6 +257,7 @@ async fn run(arguments: &Arguments, reloader: Reloader) -> Result<(), Failure> {
         Command::Top(top) => top.run(&connection()?).await,
         Command::Backup(backup) => backup.run(&connection()?).await,
         Command::Restore(restore) => restore.run().await,
+        Command::Resume(resume) => resume.run(&connection()?).await,
         Command::ObjectStore(command) => command.run().await,
         Command::Server(server) => server.run(&connection()?).await,
         Command::Context(context) => context.run(flags),

@@ -13,7 +13,10 @@ const GROUPS: [(&str, &[&str]); 7] = [
         &["register", "deregister", "clients", "consume", "peek", "inbox", "request", "reply", "chat"],
     ),
     ("Running servers", &["serve", "cluster", "init", "cert", "config", "health"]),
-    ("Operating a cluster", &["status", "top", "server", "quota", "usage", "backup", "restore", "object-store"]),
+    (
+        "Operating a cluster",
+        &["status", "top", "server", "quota", "usage", "backup", "restore", "resume", "object-store"],
+    ),
     ("Users and access", &["login", "logout", "context", "auth", "user", "role", "token", "namespace"]),
     ("Other", &["demo", "bench", "completions", "man"]),
 ];

@@ -279,11 +279,16 @@ async fn connect_to_follower(connection: &Connection) -> Result<Client, Failure>
 
 /// Shows the bytes written on stderr until dropped. Hidden if stderr is not a terminal.
 pub fn progress_bar() -> ProgressBar {
+    progress_with("{bytes} written, {bytes_per_sec}")
+}
+
+/// Like [`progress_bar`], with a `template` of `indicatif`.
+pub fn progress_with(template: &str) -> ProgressBar {
     if !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
     let bar = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
-    if let Ok(style) = ProgressStyle::with_template("{spinner} {bytes} written, {bytes_per_sec}, {elapsed} elapsed") {
+    if let Ok(style) = ProgressStyle::with_template(&format!("{{spinner}} {template}, {{elapsed}} elapsed")) {
         bar.set_style(style);
     }
     bar.enable_steady_tick(Duration::from_millis(200));

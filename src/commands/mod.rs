@@ -32,6 +32,7 @@ pub mod register;
 pub mod replay;
 pub mod request;
 pub mod restore;
+pub mod resume;
 pub mod role;
 pub mod schedule;
 pub mod send;

@@ -112,7 +112,7 @@ fn restrict(path: &Path) -> bool {
 /// because it may have other uses.
 pub fn create_for_data(path: &Path) -> Result<(), Failure> {
     create(path)?;
-    if ensure_empty(path).is_ok() {
+    if is_unused(path) {
         make_private(path);
     }
     Ok(())
@@ -174,9 +174,15 @@ pub fn data_directory(explicit: Option<&Path>, prefix: &str) -> Result<(PathBuf,
         make_private(path);
         return Ok((path.to_owned(), None));
     }
-    let created = tempfile::Builder::new().prefix(prefix).permissions(fs::Permissions::from_mode(0o700)).tempdir();
-    let created = created.map_err(|error| io_failure("create a directory in", &std::env::temp_dir(), &error))?;
+    let created = temporary_directory(&std::env::temp_dir(), prefix)?;
     Ok((created.path().to_owned(), Some(created)))
+}
+
+/// Creates a directory in `parent` that only its owner can enter, and that is removed when the result is dropped.
+pub fn temporary_directory(parent: &Path, prefix: &str) -> Result<tempfile::TempDir, Failure> {
+    let created =
+        tempfile::Builder::new().prefix(prefix).permissions(fs::Permissions::from_mode(0o700)).tempdir_in(parent);
+    created.map_err(|error| io_failure("create a directory in", parent, &error))
 }
 
 /// Returns the path of this executable, for spawning servers.
@@ -232,24 +238,10 @@ pub fn directory_of(path: &Path) -> Result<(Arc<dyn Disk>, String), Failure> {
     Ok((Arc::new(disk), name.to_owned()))
 }
 
-/// Checks that a directory is absent or empty, ignoring `lock` and `lost+found`.
-pub fn ensure_empty(path: &Path) -> Result<(), Failure> {
-    match fs::read_dir(path) {
-        Ok(entries) => {
-            for entry in entries {
-                let name = entry.map_err(|error| io_failure("read", path, &error))?.file_name();
-                if !["lock", "lost+found"].iter().any(|ignored| name == *ignored) {
-                    return Err(Failure::new(Exit::DirectoryInUse, format!("{} is not empty", path.display())).hint(
-                        "A backup can only be restored into an empty directory. Empty it, or choose \
-                             another.",
-                    ));
-                }
-            }
-            Ok(())
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(io_failure("read", path, &error)),
-    }
+/// Whether a directory is empty, ignoring `lock` and `lost+found`.
+fn is_unused(path: &Path) -> bool {
+    let is_ignored = |entry: fs::DirEntry| ["lock", "lost+found"].iter().any(|name| entry.file_name() == *name);
+    fs::read_dir(path).is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(is_ignored)))
 }
 
 fn io_failure(verb: &str, path: &Path, error: &io::Error) -> Failure {

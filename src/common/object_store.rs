@@ -24,7 +24,7 @@ pub struct StoreArgs {
     pub object_store: Option<String>,
     /// The URL of an S3-compatible service other than AWS [default: AWS_ENDPOINT_URL]
     #[arg(long, value_name = "URL", env = "RESTANTE_OBJECT_STORE_ENDPOINT", help_heading = "Object store")]
-    object_store_endpoint: Option<String>,
+    pub object_store_endpoint: Option<String>,
 }
 
 impl StoreArgs {

@@ -255,14 +255,17 @@ fn backup_and_restore_never_overwrite_and_detect_damage_first() {
     let own = cluster.data(0).display().to_string();
     cluster.run(&["restore", &file, "--data", &own]).fails(6, "is not empty");
 
-    // The directory of an interrupted restore is rejected by both `restore` and `serve`.
+    // The directory of an interrupted restore is rejected by `serve`, and replaced by `restore`.
     let half = at("half");
-    drop(RestoreGuard::begin(Arc::new(RealDisk::new(&half).expect("a directory"))).expect("directory is empty"));
-    cluster.run(&["restore", &file, "--data", &half]).fails(6, "is not empty");
+    drop(RestoreGuard::begin(vec![Arc::new(RealDisk::new(&half).expect("a directory"))]).expect("directory is empty"));
     let address = format!("127.0.0.1:{}", support::free_ports(1)[0]);
     let mut serve = support::restante();
     serve.args(["serve", "--name", "a", "--cluster", &format!("a={address}"), "--data", &half]);
     run_briefly(&mut serve).fails(7, "incomplete restore");
+    std::fs::write(at("half/holiday.jpg"), "").expect("a file");
+    cluster.run(&["restore", &file, "--data", &half]).fails(6, "holiday.jpg");
+    std::fs::remove_file(at("half/holiday.jpg")).expect("remove");
+    cluster.run(&["restore", &file, "--data", &half]).ok();
 
     // The backup can also be restored as a single-server cluster.
     let mut alone = Cluster::prepare(1);

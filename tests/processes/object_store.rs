@@ -1,5 +1,7 @@
 //! Tiered topics, the continuous backup and encryption, with a directory as the object store.
 
+mod restores;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 

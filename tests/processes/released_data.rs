@@ -116,10 +116,13 @@ fn data_of_every_release_is_readable() {
     }
     assert!(current.exists(), "{} is missing; see the comment at the top of this file", current.display());
     for release in entries(Path::new(GOLDEN)) {
-        for source in ["data directory", "backup file", "continuous backup"] {
+        for source in ["data directory", "backup file", "continuous backup", "paused copy"] {
             println!("the {source} of {}", release.display());
             let mut cluster = prepare();
             copy(&release, cluster.directory(), false);
+            if source == "continuous backup" {
+                cluster.run(&["object-store", "verify", "--object-store", &path_in(&cluster, "store")]).ok();
+            }
             if source != "data directory" {
                 fs::remove_dir_all(cluster.data(0)).expect("remove");
                 let mut restore = support::restante();
@@ -130,9 +133,14 @@ fn data_of_every_release_is_readable() {
                     "--object-store",
                     &path_in(&cluster, "store"),
                 ]);
+                restore.args((source == "paused copy").then_some("--paused"));
                 run(restore.args((source == "backup file").then(|| path_in(&cluster, "backup")))).ok();
             }
             start(&mut cluster);
+            if source == "paused copy" {
+                cluster.wait_until("it is paused", |status| support::problems(status).contains("are paused"));
+                cluster.run(&["resume"]).ok();
+            }
             for (command, texts) in EXPECTED {
                 let printed = cluster.run(command).ok();
                 assert!(texts.iter().all(|text| printed.contains(text)), "{command:?} printed {printed}");

@@ -96,6 +96,11 @@ impl Keys for AgeKeys {
         writer.finish()
     }
 
+    fn is_current(&self, object: &[u8]) -> bool {
+        let first = self.0.identities.iter().take(1).map(|identity| &**identity as &dyn age::Identity);
+        Decryptor::new(object).and_then(|decryptor| decryptor.decrypt(first)).is_ok()
+    }
+
     fn decrypt(&self, name: &str, object: &[u8]) -> Result<Vec<u8>, ObjectError> {
         let mut plain = Vec::with_capacity(object.len());
         let read = self.reader(name, object)?.read_to_end(&mut plain);

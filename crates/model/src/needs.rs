@@ -265,7 +265,9 @@ pub fn operation(operation: &Operation) -> Vec<Need> {
         | Operation::AssignServer { name, .. }
         | Operation::SetInbox { client: name, .. } => vec![on(Manage, Client, name)],
         Operation::DeleteObjects { .. } => vec![Need::Admin],
-        Operation::UpdateQuotas(_) | Operation::Membership(_) | Operation::TakeDigest => vec![Need::ClusterAdmin],
+        Operation::UpdateQuotas(_) | Operation::Membership(_) | Operation::TakeDigest | Operation::Resume => {
+            vec![Need::ClusterAdmin]
+        }
         Operation::Access(change) => vec![access_change(change)],
     }
 }

@@ -58,6 +58,11 @@ impl ObjectErrorKind {
         }
     }
 
+    /// Whether the store has answered, and the fault lies with this one object, so that others may be readable.
+    pub fn concerns_object(self) -> bool {
+        matches!(self, Self::Missing | Self::Damaged | Self::NoKey | Self::WrongKey | Self::NewerFormat)
+    }
+
     /// An error of this kind for the object or file `name`. `detail` may be empty.
     pub fn of(self, name: &str, detail: impl ToString) -> ObjectError {
         ObjectError { name: name.to_owned(), kind: self, detail: detail.to_string() }

@@ -186,3 +186,6 @@ pub struct ServerMarker {
 }
 
 impl Format for ServerMarker {}
+
+/// An object whose name says everything.
+impl Format for () {}

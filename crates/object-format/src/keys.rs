@@ -19,6 +19,9 @@ pub trait Keys: Debug + Send + Sync {
     /// Fails if that key cannot encrypt.
     fn encrypt(&self, plain: &[u8]) -> io::Result<Vec<u8>>;
 
+    /// Whether `object` is encrypted for the first key.
+    fn is_current(&self, object: &[u8]) -> bool;
+
     /// Verifies and decrypts the object `name`.
     ///
     /// # Errors

@@ -27,6 +27,6 @@ pub use formats::{
     Format, Horizon, LogEntries, Manifest, ServerMarker, Snapshot, SnapshotPart, TopicMessages, TopicRun,
 };
 pub use keys::{AGE_MAGIC, Keys};
-pub use names::{LogName, ManifestName, ObjectName, PartName, ServerName, TopicName};
+pub use names::{LogName, ManifestName, ObjectName, OriginName, PartName, ServerName, TopicName};
 pub use store::{Store, Transferred};
 pub use timeline::{NotRestorable, RestorePlan, RestorePoint, Timeline, Window, covered_from};

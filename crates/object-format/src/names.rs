@@ -1,7 +1,7 @@
 //! The names of a cluster's objects. Numbers are decimal with 20 digits, so that names sort like them.
 
 use restante_proto::retention::TieredObject;
-use restante_proto::{Id, Offset, ReplicaId, Timestamp};
+use restante_proto::{ClusterId, Id, Offset, ReplicaId, Timestamp};
 
 use crate::formats::{Format, LogEntries, Manifest, ServerMarker, SnapshotPart, TopicMessages};
 
@@ -119,6 +119,38 @@ impl ObjectName for PartName {
     fn from_numbers(numbers: &[u64]) -> Option<Self> {
         let (part, snapshot) = numbers.split_last()?;
         Some(Self { snapshot: ManifestName::from_numbers(snapshot)?, part: *part })
+    }
+}
+
+/// What a cluster was restored from. It is all in the name, so that it can be listed whatever the key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct OriginName {
+    /// When the restore was run.
+    pub restored_at: Timestamp,
+    /// The [`ClusterId`] of the cluster that was backed up.
+    pub cluster: u128,
+    /// The log index in that cluster of the restored state.
+    pub index: u64,
+}
+
+impl OriginName {
+    /// The cluster that was backed up.
+    pub fn cluster_id(self) -> ClusterId {
+        ClusterId(self.cluster)
+    }
+}
+
+impl ObjectName for OriginName {
+    type Contents = ();
+    const DIRECTORY: &str = "origins";
+
+    fn path(&self) -> String {
+        format!("{:020}-{:020}-{:020}-{:020}", self.restored_at.0, self.cluster >> 64, self.cluster as u64, self.index)
+    }
+
+    fn from_numbers(numbers: &[u64]) -> Option<Self> {
+        let [restored_at, high, low, index] = *numbers else { return None };
+        Some(Self { restored_at: Timestamp(restored_at), cluster: u128::from(high) << 64 | u128::from(low), index })
     }
 }
 

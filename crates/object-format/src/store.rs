@@ -123,24 +123,33 @@ impl Store {
         runtime::blocking(move || decode(&path, object, keys.as_deref())).await
     }
 
+    /// Whether an object is encrypted as a new one would be. Downloads it if there are keys.
+    ///
+    /// # Errors
+    /// [`ObjectError`] if the request fails.
+    pub async fn has_current_key<N: ObjectName>(&self, name: N) -> Result<bool, ObjectError> {
+        let (path, Some(keys)) = (self.name_of(name), &self.keys) else { return Ok(true) };
+        Ok(keys.is_current(&self.backend.get(&path).await.map_err(|error| self.failed(&path, &error))?))
+    }
+
     /// Like [`Self::get`], and falls back on the other clusters. A restored cluster reads the objects of its origin until
     /// it has copied them. The random part of the name identifies them.
     ///
     /// # Errors
     /// As for [`Self::get`].
     pub async fn get_inherited(&self, name: TopicName) -> Result<TopicMessages, ObjectError> {
-        let is_missing =
-            |result: &Result<_, ObjectError>| result.as_ref().is_err_and(|it| it.kind == ObjectErrorKind::Missing);
-        let own = self.get(name).await;
-        if is_missing(&own) {
-            for other in self.others().await? {
-                let inherited = other.get(name).await;
-                if !is_missing(&inherited) {
-                    return inherited;
-                }
+        let mut error = match self.get(name).await {
+            Err(error) if error.kind.concerns_object() => error,
+            own => return own,
+        };
+        for other in self.others().await? {
+            match other.get(name).await {
+                Err(ObjectError { kind: ObjectErrorKind::Missing, .. }) => {}
+                Err(unreadable) if unreadable.kind.concerns_object() => error = unreadable,
+                inherited => return inherited,
             }
         }
-        own
+        Err(error)
     }
 
     /// Lists the objects of one kind that sort after `after`, with their sizes in bytes.

@@ -55,6 +55,8 @@ fn format_is_frozen() {
     check(name, Manifest::Abandoned, "manifests/~1-~2-~3", "01");
     let part = SnapshotPart { pieces: vec![Bytes::from_static(b"abc")] };
     check(PartName { snapshot: name, part: 4 }, part, "snapshots/~1-~2-~3/~4", "616263");
+    let origin = OriginName { restored_at: Timestamp(1), cluster: 2 << 64 | 3, index: 4 };
+    check(origin, (), "origins/~1-~2-~3-~4", "");
     let marker = ServerMarker { server: Name::new("a").unwrap(), keys: vec!["k".into()] };
     check(ServerName { replica_id: 1, boot: 2 }, marker, "servers/~1-~2", "016101016b");
 }
@@ -81,7 +83,7 @@ fn point_is_restored_only_within_a_window() {
             .map(|&index| (ManifestName { index, term: 1, nonce: 0 }, snapshot(index * 10)))
             .collect(),
         log: log.iter().map(|&(first, last)| (LogName { last, first, until: Timestamp(last * 10) }, 0)).collect(),
-        unusable: Vec::new(),
+        ..Timeline::default()
     };
     let start = |timeline: &Timeline, point| timeline.plan(point).map(|plan| (plan.snapshot.0.index, plan.log.len()));
     let at = |utc| RestorePoint::Time(Timestamp(utc));
@@ -94,6 +96,14 @@ fn point_is_restored_only_within_a_window() {
     assert_eq!(start(&whole, RestorePoint::Index(19)), Err(NotRestorable::Gap(first, second)));
     assert_eq!(start(&whole, RestorePoint::Latest), Ok((20, 1)));
     assert_eq!(start(&whole, at(221)), Err(NotRestorable::TooLate(second)));
+    let mut damaged = timeline(&[5, 8], &[(3, 6), (7, 10), (11, 12)]);
+    let (newest, last) = (*damaged.snapshots.keys().next_back().unwrap(), *damaged.log.keys().next_back().unwrap());
+    damaged.discard_snapshot(newest, ObjectErrorKind::Unavailable.of("n", "")).unwrap_err();
+    assert_eq!(start(&damaged, RestorePoint::Latest), Ok((8, 2)));
+    damaged.discard_snapshot(newest, ObjectErrorKind::Damaged.of("n", "")).unwrap();
+    assert_eq!(start(&damaged, RestorePoint::Latest), Ok((5, 3)));
+    damaged.discard_log(last, ObjectErrorKind::WrongKey.of("n", "")).unwrap();
+    assert_eq!(start(&damaged, RestorePoint::Latest), Err(NotRestorable::OpenGap(first)), "never silently earlier");
     let broken = timeline(&[5], &[(3, 10), (19, 22)]);
     assert_eq!(start(&broken, RestorePoint::Latest), Err(NotRestorable::OpenGap(first)));
     assert_eq!(start(&timeline(&[], &[(1, 2)]), RestorePoint::Latest), Err(NotRestorable::NoSnapshot));

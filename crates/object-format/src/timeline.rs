@@ -1,6 +1,8 @@
 //! Which points a continuous backup can restore.
 //!
 //! A **window** starts at a snapshot and reaches as far as the log continues from there. Between two windows is a **gap**.
+//!
+//! A timeline starts from the names of the objects. Whoever finds one unreadable discards it, and plans again.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +20,12 @@ pub struct Timeline {
     pub snapshots: BTreeMap<ManifestName, Snapshot>,
     /// The objects of the log, with their sizes in bytes. Those of different leaders may overlap.
     pub log: BTreeMap<LogName, u64>,
-    /// Why each of the other snapshots cannot be used.
+    /// Why each of the other snapshots and objects of the log cannot be used, in the order in which that was found.
     pub unusable: Vec<ObjectError>,
+    /// The highest log index of those. The latest point is not before it.
+    pub unusable_end: u64,
+    /// Whether the cluster required authentication at its last snapshot, even if that cannot be used.
+    pub is_secured: bool,
 }
 
 /// A range of the log in which every point can be restored.
@@ -49,8 +55,6 @@ pub struct RestorePlan {
     pub snapshot: (ManifestName, Snapshot),
     /// The log from there on, in order. It may continue beyond the point.
     pub log: Vec<LogName>,
-    /// Whether the cluster required authentication at its last snapshot, which may be later than this one.
-    pub is_secured: bool,
 }
 
 /// The backup does not have a point.
@@ -104,27 +108,60 @@ impl Timeline {
     /// Lists the backup of a cluster.
     ///
     /// # Errors
-    /// [`ObjectError`] if a request fails, or if there are snapshots and none can be used.
+    /// [`ObjectError`] if a request fails.
     pub async fn load(store: &Store) -> Result<Self, ObjectError> {
-        use ObjectErrorKind::{Damaged, Missing, NewerFormat, NoKey, WrongKey};
+        use ObjectErrorKind::{Damaged, Missing};
 
         // A snapshot's parts are durable before its manifest, so they are listed after it.
         let (manifests, parts) = (store.list::<ManifestName>(None).await?, store.list(None).await?);
-        let (mut snapshots, mut unusable) = (BTreeMap::new(), Vec::new());
+        let mut timeline = Self { log: store.list(None).await?, ..Self::default() };
         for name in manifests.into_keys() {
             match store.get(name).await {
-                Ok(Manifest::Complete(it)) if it.has_parts(name, &parts) => drop(snapshots.insert(name, it)),
-                Ok(Manifest::Complete(_)) => unusable.push(Damaged.of(&store.name_of(name), "a part is missing")),
+                Ok(Manifest::Complete(snapshot)) => {
+                    timeline.is_secured = snapshot.is_secured;
+                    if snapshot.has_parts(name, &parts) {
+                        timeline.snapshots.insert(name, snapshot);
+                    } else {
+                        timeline.discard_snapshot(name, Damaged.of(&store.name_of(name), "a part is missing"))?;
+                    }
+                }
                 // A running cluster has deleted it since the listing.
                 Err(ObjectError { kind: Missing, .. }) | Ok(Manifest::Abandoned) => {}
-                Err(error @ ObjectError { kind: Damaged | NoKey | WrongKey | NewerFormat, .. }) => unusable.push(error),
-                Err(error) => return Err(error),
+                Err(error) => timeline.discard_snapshot(name, error)?,
             }
         }
-        match unusable.pop_if(|_| snapshots.is_empty()) {
-            Some(error) => Err(error),
-            None => Ok(Self { snapshots, log: store.list(None).await?, unusable }),
+        Ok(timeline)
+    }
+
+    /// Stops using a snapshot, because reading it has failed with `error`.
+    ///
+    /// # Errors
+    /// `error`, if it says nothing about the snapshot. A store that is down is no reason to restore something else.
+    pub fn discard_snapshot(&mut self, name: ManifestName, error: ObjectError) -> Result<(), ObjectError> {
+        self.note_unusable(name.index, error).map(|()| drop(self.snapshots.remove(&name)))
+    }
+
+    /// Stops using an object of the log, because reading it has failed with `error`.
+    ///
+    /// # Errors
+    /// As for [`Self::discard_snapshot`].
+    pub fn discard_log(&mut self, name: LogName, error: ObjectError) -> Result<(), ObjectError> {
+        self.note_unusable(name.last, error).map(|()| _ = self.log.remove(&name))
+    }
+
+    fn note_unusable(&mut self, index: u64, error: ObjectError) -> Result<(), ObjectError> {
+        if !error.kind.concerns_object() {
+            return Err(error);
         }
+        self.unusable.push(error);
+        self.unusable_end = self.unusable_end.max(index);
+        Ok(())
+    }
+
+    /// The last log index that the cluster is known to have reached, whether or not it can be restored.
+    pub fn end(&self) -> u64 {
+        let log = self.log.keys().next_back().map_or(0, |name| name.last);
+        self.snapshots.keys().next_back().map_or(0, |name| name.index).max(log).max(self.unusable_end)
     }
 
     /// The windows, in order.
@@ -157,10 +194,9 @@ impl Timeline {
         let position = position.ok_or(NotRestorable::TooEarly(earliest))?;
         let window = windows[position];
         if compare(window.last).is_lt() {
-            let has_later_log = self.log.last_key_value().is_some_and(|(name, _)| name.last > window.last.0);
             match windows.get(position + 1) {
                 Some(next) => return Err(NotRestorable::Gap(window, *next)),
-                None if has_later_log => return Err(NotRestorable::OpenGap(window)),
+                None if self.end() > window.last.0 => return Err(NotRestorable::OpenGap(window)),
                 None if point != RestorePoint::Latest => return Err(NotRestorable::TooLate(window)),
                 None => {}
             }
@@ -169,7 +205,6 @@ impl Timeline {
         let (name, snapshot) = snapshots
             .rfind(|(name, it)| compare((name.index, it.utc)).is_le())
             .ok_or(NotRestorable::TooEarly(earliest))?;
-        let is_secured = self.snapshots.values().next_back().is_some_and(|last| last.is_secured);
-        Ok(RestorePlan { snapshot: (*name, snapshot.clone()), log: covered_from(&self.log, name.index), is_secured })
+        Ok(RestorePlan { snapshot: (*name, snapshot.clone()), log: covered_from(&self.log, name.index) })
     }
 }

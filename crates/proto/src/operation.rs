@@ -284,6 +284,8 @@ pub enum Operation {
     /// Changes nothing, and makes every server compute the digest of its state after this log entry, so that they can be
     /// compared under traffic. Returns [`Outcome::DigestTaken`].
     TakeDigest,
+    /// Ends the pause of a cluster that was restored with `--paused`, from the next log entry on. Does nothing in any other.
+    Resume,
 }
 
 /// A change to the cluster's servers.
@@ -455,7 +457,9 @@ impl Operation {
             | Self::AssignServer { name, .. }
             | Self::EndSession { client: name }
             | Self::SetInbox { client: name, .. } => checker.require(Need::On(Action::Manage, Kind::Client, name)),
-            Self::UpdateQuotas(_) | Self::Membership(_) | Self::TakeDigest => checker.require(Need::ClusterAdmin),
+            Self::UpdateQuotas(_) | Self::Membership(_) | Self::TakeDigest | Self::Resume => {
+                checker.require(Need::ClusterAdmin)
+            }
             Self::Access(change) => check_access_change(checker, change),
         }
     }
@@ -564,6 +568,7 @@ impl Operation {
             | Self::CommitCursor { .. }
             | Self::ReadClock
             | Self::TakeDigest
+            | Self::Resume
             | Self::Access(AccessChange::InstallAdminToken { .. }) => false,
             _ => true,
         }

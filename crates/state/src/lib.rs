@@ -43,7 +43,9 @@ pub use catalog::activity::{ClosedIntervals, OpenInterval, SampleKey};
 pub use catalog::servers::ServerEntry;
 pub use checkpoint::digest::DigestProgress;
 pub use checkpoint::load::LoadError;
-pub use checkpoint::restore::{AppliedState, IdRenewal, applied_state_key, decode_applied_state, restored_record};
+pub use checkpoint::restore::{
+    AppliedState, IdRenewal, applied_state_key, decode_applied_state, pause_changes, restored_record,
+};
 pub use entry::actor::Principal;
 pub use entry::context::RequestError;
 pub use entry::effect::{BatchOutcome, Effect, Response};
@@ -53,6 +55,7 @@ pub use entry::work::{Position, Work, WorkBudget, WorkLimits, WorkReport};
 pub use index::records::{BadRecord, content_key, last_catalog_key, records_version};
 pub use index::store::{MemoryStore, RecordStore, RecordVisitor};
 pub use machine::access::CredentialCounts;
+pub use machine::pause::Overdue;
 pub use machine::state::{ApplyError, StateMachine};
 pub use read::overview::{CursorSummary, Oldest, Summary};
 pub use read::tiers::{TieredPage, TopicStorage};

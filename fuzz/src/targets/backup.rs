@@ -74,7 +74,8 @@ pub fn backup(data: &[u8]) {
     match restored {
         Ok(restored) => {
             let info = *opened.expect("a restored directory").restore_info().expect("it is restored");
-            assert_eq!((info.backup, info.applied), (restored.contents.summary.digest, restored.applied));
+            let digest = if restored.new.is_paused { !info.backup } else { info.backup };
+            assert_eq!((digest, info.applied), (restored.contents.summary.digest, restored.new.applied));
             let checkpoint = Checkpoint::open(Arc::new(disk)).expect("a restored checkpoint");
             restante_broker::raft::load(&checkpoint).expect("a restored state");
         }

@@ -199,7 +199,7 @@ fn operate(state: &mut StateMachine, operation: Operation) -> Option<Response> {
 }
 
 /// Applies `command` as the next entry. Returns its response, or the failure of a send.
-fn apply(state: &mut StateMachine, command: &Command<'_>) -> Option<Result<Response, SendFailure>> {
+pub(crate) fn apply(state: &mut StateMachine, command: &Command<'_>) -> Option<Result<Response, SendFailure>> {
     let mut frames = BytesMut::new();
     command.put(&mut frames, b"");
     let sequence = state.last_sequence(ORIGIN) + 1;

@@ -1,13 +1,14 @@
 //! Restores clusters from the object store of a run, outside the simulation.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rand::RngExt as _;
 use rand::seq::IteratorRandom as _;
 use restante_broker::Settings;
-use restante_broker::backup::{RestoredPoint, restore_point};
+use restante_broker::backup::{RestoreOptions, RestoredPoint, Verified, restore_point, verify};
 use restante_model::Model;
-use restante_object_format::{RestorePoint, Store, Timeline};
+use restante_object_format::{ManifestName, PartName, RestorePoint, Store, Timeline};
 use restante_proto::sharing::Address;
 use restante_proto::{Id, Time};
 use restante_runtime as runtime;
@@ -38,8 +39,8 @@ pub(super) async fn last_index(objects: Objects, state: &Model) -> u64 {
     timeline.plan(RestorePoint::Latest).ok().and(timeline.windows().last()).map_or(0, |window| window.last.0)
 }
 
-/// Restores the latest point, and that of a random entry by its time or its index. Also checks that a restore notices a
-/// damaged or missing object.
+/// Restores the latest point, and that of a random entry by its time or its index. Also restores and verifies a copy of
+/// the store with damaged and missing objects.
 pub(super) async fn restore_points(
     objects: Objects,
     ledger: &[Arc<Applied>],
@@ -51,7 +52,7 @@ pub(super) async fn restore_points(
     if let Some(name) = point.missing_objects.first() {
         return Err(format!("the latest point needs the missing object {name}"));
     }
-    check_damage_is_noticed(objects, &last.state, &point, settings).await?;
+    check_damage(objects, &store, &timeline, &point, settings).await?;
     let mut restored = vec![read_back(&store, &point, &drive, settings).await?];
     let windows = timeline.windows();
     let within =
@@ -79,11 +80,21 @@ async fn restore(
     point: RestorePoint,
     settings: &Settings,
 ) -> Result<(RestoredPoint, Drive), String> {
-    let (plan, drive) =
-        (timeline.plan(point).map_err(to_message)?, Drive::new("a restored server", runtime::rng().random(), 0..=0));
+    let drive = Drive::new("a restored server", runtime::rng().random(), 0..=0);
+    Ok((restore_to(&drive, store, timeline.clone(), point, settings).await?, drive))
+}
+
+async fn restore_to(
+    drive: &Drive,
+    store: &Store,
+    mut timeline: Timeline,
+    point: RestorePoint,
+    settings: &Settings,
+) -> Result<RestoredPoint, String> {
+    let (disks, options) = (vec![Arc::new(drive.attach()) as _], RestoreOptions::default());
     let restored =
-        restore_point(store, (point, &plan), Arc::new(drive.attach()), false, settings.work_limits, &mut |_| {}).await;
-    Ok((restored.map_err(|error| format!("cannot restore {point:?}: {error}"))?, drive))
+        restore_point(store, (point, &mut timeline), disks, options, settings.work_limits, &mut |_| {}).await;
+    restored.map_err(|error| format!("cannot restore {point:?}: {error}"))
 }
 
 /// Starts a cluster from a restored drive, and reads the messages of its inboxes and of its objects.
@@ -123,28 +134,73 @@ async fn tiered_contents(store: &Store, state: &StateMachine) -> Result<Vec<Stor
     Ok(found)
 }
 
-/// Flips a bit in an object or removes it. A restore of `intact` must then fail, or yield the same state.
-async fn check_damage_is_noticed(
+/// Removes, truncates or flips a bit in up to three objects, mostly recent ones. Returns their names.
+fn damage(objects: &mut Objects) -> BTreeSet<String> {
+    let (mut random, mut damaged) = (runtime::rng(), BTreeSet::new());
+    for _ in 0..random.random_range(0..=3) {
+        let kind = ["/snapshots/", "/snapshots/", "/manifests/", "/log/", "/topics/"][random.random_range(0..5)];
+        let candidates = objects.keys().rev().filter(|name| name.contains(kind) && !damaged.contains(*name));
+        let name = candidates.take(1 << random.random_range(0..8)).choose(&mut random).cloned();
+        let Some((name, bytes)) = name.and_then(|name| objects.remove_entry(&name)) else { continue };
+        let mut bytes = bytes.to_vec();
+        let at = random.random_range(0..bytes.len());
+        match random.random_range(0..4) {
+            0 => bytes.clear(),
+            1 => bytes.truncate(at),
+            _ => bytes[at] ^= 1 << random.random_range(0..8),
+        }
+        objects.extend((!bytes.is_empty()).then(|| (name.clone(), bytes.into())));
+        damaged.insert(name);
+    }
+    damaged
+}
+
+/// Whether some snapshot and the log after it reach the entry at `index` without the `damaged` objects.
+fn has_intact_path(store: &Store, timeline: &Timeline, damaged: &BTreeSet<String>, index: u64) -> bool {
+    let log = Vec::from_iter(timeline.log.keys().filter(|name| !damaged.contains(&store.name_of(**name))));
+    let is_intact = |snapshot: ManifestName, parts| {
+        let parts = (0..parts).map(|part| store.name_of(PartName { snapshot, part }));
+        !parts.chain([store.name_of(snapshot)]).any(|name| damaged.contains(&name))
+    };
+    let start = timeline.snapshots.iter().rfind(|(name, it)| name.index <= index && is_intact(**name, it.parts));
+    let has_entry = |entry| log.iter().any(|object| (object.first..=object.last).contains(&entry));
+    start.is_some_and(|(name, _)| (name.index + 1..=index).all(has_entry))
+}
+
+/// Damages a copy of the `whole` store. A restore must yield the `latest` state if an intact path leads there, and may
+/// otherwise only fail in a way that lets it be run again. A verification must agree with it.
+async fn check_damage(
     mut objects: Objects,
-    state: &Model,
-    intact: &RestoredPoint,
+    whole: &Store,
+    timeline: &Timeline,
+    latest: &RestoredPoint,
     settings: &Settings,
 ) -> Result<(), String> {
-    let mut random = runtime::rng();
-    let Some((name, bytes)) = objects.keys().choose(&mut random).cloned().and_then(|name| objects.remove_entry(&name))
-    else {
-        return Ok(());
-    };
-    if random.random() {
-        let mut damaged = bytes.to_vec();
-        damaged[random.random_range(0..bytes.len())] ^= 1 << random.random_range(0..8);
-        objects.insert(name.clone(), damaged.into());
-    }
-    let Ok((store, timeline)) = open(objects, state).await else { return Ok(()) };
-    match restore(&store, &timeline, RestorePoint::Index(intact.index), settings).await {
-        Ok((point, _)) if point.state_digest != intact.state_digest => {
-            Err(format!("damage to {name} has changed the state"))
+    let damaged = damage(&mut objects);
+    let store = Store::new(Arc::new(SimObjectStore::with(objects)), None, whole.cluster());
+    let (point, drive) =
+        (RestorePoint::Index(latest.index), Drive::new("a restored server", runtime::rng().random(), 0..=0));
+    let attempt = restore_to(&drive, &store, Timeline::load(&store).await.map_err(to_message)?, point, settings).await;
+    let is_restorable = attempt.is_ok();
+    let restored = match attempt {
+        Ok(restored) => restored,
+        Err(error) if has_intact_path(whole, timeline, &damaged, latest.index) => {
+            return Err(format!("an intact path avoids {damaged:?}, but: {error}"));
         }
-        _ => Ok(()),
+        Err(_) => {
+            drive.power_cut();
+            restore_to(&drive, whole, timeline.clone(), point, settings).await?
+        }
+    };
+    if (restored.index, restored.state_digest) != (latest.index, latest.state_digest) {
+        return Err(format!("damage to {damaged:?} has changed the state"));
     }
+    let (scratch, only_latest) = (Drive::new("scratch space", 0, 0..=0), runtime::rng().random_bool(0.7));
+    let verified = verify(&store, Arc::new(scratch.attach()), only_latest, settings.work_limits, &mut |_| {}).await;
+    let verified @ Verified { losses, mismatches, .. } = &verified.map_err(to_message)?;
+    let is_right = mismatches.is_empty()
+        && is_restorable == (verified.latest == Some((latest.index, latest.state_digest)))
+        && is_restorable == verified.windows.iter().any(|window| window.last.0 == latest.index)
+        && (restored.missing_objects.is_empty() || !losses.is_empty());
+    if is_right { Ok(()) } else { Err(format!("after damage to {damaged:?}, the verification is wrong: {verified:?}")) }
 }

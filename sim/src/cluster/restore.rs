@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rand::RngExt as _;
-use restante_broker::backup::{check, restore};
+use restante_broker::backup::{RestoreOptions, check, restore, restore_with};
 use restante_broker::{self as broker, Settings};
 use restante_proto::backup::{Header, Parser, Part};
+use restante_proto::batch::encode_entry;
 use restante_proto::client::{ClientInfo, Delivery};
+use restante_proto::command::Command;
 use restante_proto::peer::{BootstrapMember, BootstrapRecord};
 use restante_proto::query::{Query, QueueInfo, Stats};
 use restante_proto::{ClusterId, Id, NamespaceId, Offset, ServerAddress, Time};
@@ -18,7 +20,7 @@ use restante_state::{ConsumerKind, MemoryStore, PendingRun, StateMachine};
 use restante_storage::{DataDirectory, Identity, Wal, WalSettings};
 
 use super::recovery::{contents, quarantine, verify};
-use crate::checkers::cursors::Held;
+use crate::checkers::cursors::{Held, apply};
 use crate::checkers::listings;
 use crate::env::disk::Drive;
 use crate::scenario::{Restored, StoredMessage};
@@ -27,6 +29,10 @@ use crate::scenario::{Restored, StoredMessage};
 const ID_GAP: u64 = 1 << 30;
 /// The share of backups that are restored twice.
 const SECOND_RESTORE_PROBABILITY: f64 = 0.2;
+/// The share of backups that are also restored paused.
+const PAUSED_RESTORE_PROBABILITY: f64 = 0.2;
+/// A paused cluster has finished the work that its backup left after this many entries.
+const SETTLING_ENTRIES_MAX: usize = 100_000;
 
 /// Restores a backup once or twice, and checks each new cluster's state and that it rejects the cursors of all earlier
 /// ones. Also checks that a corrupted copy of the backup is rejected.
@@ -42,6 +48,10 @@ pub(super) async fn begin_with(backup: &[u8], settings: &Settings) -> Result<Res
     let (contents, is_due) = restore_cluster(backup, &before, settings, &mut earlier).await?;
     if runtime::rng().random_bool(SECOND_RESTORE_PROBABILITY) {
         restore_cluster(backup, &before, settings, &mut earlier).await?;
+    }
+    // A pause does not protect what had expired at the backup.
+    if runtime::rng().random_bool(PAUSED_RESTORE_PROBABILITY) && !before.is_timer_due(before.stamp()) {
+        check_pause(backup, settings).await?;
     }
     Ok(Restored { cluster: header.cluster.0, applied: header.applied, digest: before.digest(), contents, is_due })
 }
@@ -70,6 +80,28 @@ async fn restore_cluster(
     drop((log, checkpoint, after));
     quarantine(directory, disk, "simulated corruption")?;
     Ok((contents, is_due))
+}
+
+/// Restores a backup paused. Once the cluster has finished what was under way, a year must cost it no message, and must
+/// leave no timer for which its leader would keep writing entries.
+async fn check_pause(backup: &[u8], settings: &Settings) -> Result<(), String> {
+    let drive = Drive::new("a paused server", runtime::rng().random(), 0..=0);
+    let options = RestoreOptions { pauses: true, ..RestoreOptions::default() };
+    restore_with(&*file(backup)?, vec![Arc::new(drive.attach())], options).map_err(to_message)?;
+    let (mut stored, ..) = start_restored(&drive, settings).await?;
+    let state = &mut stored.state_machine;
+    let mut messages_after = |millis| {
+        let entry = encode_entry(state.stamp().plus_ms(millis), &[]);
+        for _ in 0..SETTLING_ENTRIES_MAX {
+            state.apply_entry(state.applied() + 1, &entry, &mut |_| {}).map_err(to_message)?;
+            apply(state, &Command::Tick);
+            if !state.is_timer_due(state.stamp()) {
+                return Ok((state.totals().backlog, state.totals().messages, state.tiered_bytes()));
+            }
+        }
+        Err("a timer of a paused cluster stays due".to_owned())
+    };
+    expect_equal("messages before and after a pause", &messages_after(0)?, &messages_after(365 * 86_400_000)?)
 }
 
 /// Cuts the power of a restored drive, bootstraps a single-server cluster on it and verifies its checkpoint.

@@ -124,6 +124,7 @@ operations! {
     Operate(Op::UpdateQuotas(_)) => "update quotas";
     Operate(Op::ReadClock) => "read clock", FOR_ANYONE, INFALLIBLE;
     Operate(Op::TakeDigest) => "take digest";
+    Operate(Op::Resume) => "resume";
     Operate(Op::Membership(_)) => "membership", FOR_OPERATOR;
 
     Operate(Op::Access(Change::CreateUser { .. })) => "create user";

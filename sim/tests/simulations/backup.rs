@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
-use restante_broker::backup::{check, restore};
+use restante_broker::backup::{RestoreOptions, check, restore_with};
 use restante_broker::{ServerError, Settings};
 use restante_client::{Client, ClientSettings, Delivery, Error, Message};
 use restante_proto::{ClusterId, Name, ServerAddress, Timestamp};
@@ -31,6 +31,9 @@ const PART_DELAY: Duration = Duration::from_millis(200);
 
 /// The delay of one message and the TTL of another. Both end after the backup was taken.
 const TIMER: Duration = Duration::from_secs(1);
+
+/// How long the restored cluster stays paused. It spans the faults of its servers.
+const PAUSE: Duration = Duration::from_secs(8);
 
 /// Runs one cluster until a backup exists, then restores the backup into a second cluster.
 #[derive(Default)]
@@ -77,7 +80,7 @@ fn to_message(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
-/// Runs one server. Servers of the new cluster first wait for the backup and restore it.
+/// Runs one server. Servers of the new cluster first wait for the backup and restore it paused.
 fn serve(ctx: ServerContext, file: Arc<Mutex<Option<Arc<dyn Disk>>>>) -> BoxFuture<'static, Result<(), ExitError>> {
     Box::pin(async move {
         let is_old = OLD.contains(&&*ctx.name);
@@ -92,11 +95,12 @@ fn serve(ctx: ServerContext, file: Arc<Mutex<Option<Arc<dyn Disk>>>>) -> BoxFutu
             };
             let target = disk.clone();
             let restored = runtime::blocking(move || {
-                if target.list("").map_err(to_message)?.iter().any(|name| name == "restored") {
+                if restante_storage::RestoreInfo::peek(&*target).is_some() {
                     return Ok(());
                 }
                 let file = backup.open("backup", OpenMode::Existing).map_err(to_message)?;
-                restore(&*file, target).map(drop).map_err(to_message)
+                let options = RestoreOptions { pauses: true, ..RestoreOptions::default() };
+                restore_with(&*file, vec![target], options).map(drop).map_err(to_message)
             });
             restored.await.map_err(ExitError::Other)?;
         }
@@ -255,6 +259,14 @@ async fn use_restored_cluster(ctx: &ClientContext, old: ClusterId, seen: &Mutex<
     // The time between the backup and the restore counts, so one message has expired and the other is due.
     let is_due = due.is_some_and(|due| due < SystemTime::from(Timestamp(runtime::unix_millis())));
     let mut timers = client.consume("timers", 8).await.map_err(to_message)?;
+    if let Ok(early) = runtime::timeout(PAUSE, timers.next()).await {
+        return Err(format!("a paused cluster has delivered {early:?}"));
+    }
+    let rows = client.clients().await.map_err(to_message)?;
+    if !rows.iter().any(|row| &*row.name == "timers" && row.backlog > 0) {
+        return Err(format!("a message has expired in a paused cluster: {rows:?}"));
+    }
+    client.admin().resume().await.map_err(to_message)?;
     let first = timers.next().await.ok_or("the consumer has ended")?.map_err(to_message)?;
     if !is_due || first.payload != "delayed" || due.is_none_or(|due| first.timestamp + TIMER != due) {
         return Err(format!("expected the delayed message that was due at {due:?}, got {first:?}"));

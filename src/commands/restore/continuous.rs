@@ -3,21 +3,19 @@
 use std::sync::Arc;
 
 use clap::Args;
-use indicatif::ProgressStyle;
-use restante_broker::backup::{RestoreError, RestoredPoint, restore_point};
+use restante_broker::backup::{RestoreError, RestoreOptions, RestoredPoint, restore_point};
 use restante_encryption::AgeKeys;
-use restante_object_format::{NotRestorable, RestorePlan, RestorePoint, Store, Timeline};
+use restante_object_format::{NotRestorable, RestorePoint, Store, Timeline};
 use restante_proto::Timestamp;
 use restante_runtime::Disk;
 use serde::Serialize;
 
-use crate::commands::backup::{StateSummary, progress_bar};
+use crate::commands::backup::{StateSummary, progress_with};
+use crate::commands::object_store::clusters::{Clusters, LIST_HINT, warn_of_unusable};
 use crate::common::failure::{Exit, Failure};
 use crate::common::object_store::StoreArgs;
 use crate::common::output::{counted, grouped, print_stderr};
 use crate::common::values;
-
-const LIST_HINT: &str = "`restante object-store list` shows what can be restored.";
 
 #[derive(Debug, Args)]
 pub struct ContinuousArgs {
@@ -39,7 +37,7 @@ pub struct Chosen {
     location: String,
     store: Store,
     point: RestorePoint,
-    plan: RestorePlan,
+    timeline: Timeline,
 }
 
 /// A restored point, as printed by `--json`.
@@ -62,42 +60,68 @@ impl ContinuousArgs {
         let Some(backend) = self.store.open()? else {
             return Err(Failure::new(Exit::Usage, "name a backup file, or an object store with --object-store"));
         };
-        let (location, start) = (backend.describe(), self.cluster_id.as_deref().unwrap_or_default());
-        let mut clusters = Store::clusters(&*backend).await?;
-        clusters.retain(|cluster| cluster.to_string().starts_with(start));
-        let store = match clusters[..] {
-            [cluster] => Store::new(backend, keys.map(AgeKeys::into_shared), cluster),
-            [] if start.is_empty() => return Err(Failure::new(Exit::BadData, format!("{location} has no cluster"))),
-            [] => return Err(Failure::new(Exit::Usage, format!("{location} has no cluster {start}")).hint(LIST_HINT)),
-            _ => {
-                let ids = Vec::from_iter(clusters.iter().map(ToString::to_string)).join(", ");
-                let text = format!("{location} has several clusters; choose one with --cluster-id: {ids}");
-                return Err(Failure::new(Exit::Usage, text).hint(LIST_HINT));
+        let clusters = Clusters::open(backend, keys).await?;
+        let (location, mut stores) =
+            (clusters.location.clone(), clusters.with_backups(self.cluster_id.as_deref()).await?);
+        if stores.len() > 1 {
+            let mut text = format!("{location} has several clusters; choose one with --cluster-id:");
+            for store in &stores {
+                text.push_str(&format!("\n  {}: {}", store.cluster(), clusters.identify(store).await?.text()));
             }
-        };
+            return Err(Failure::new(Exit::Usage, text).hint(LIST_HINT));
+        }
+        let store = stores.remove(0);
+        if let Some(origin) = clusters.origin_of(&store).await?.filter(|origin| origin.continued_until.is_some()) {
+            print_stderr(&format!("warning: cluster {} is {}", store.cluster(), origin.text()));
+        }
         let point =
             self.at.map(RestorePoint::Time).or(self.at_index.map(RestorePoint::Index)).unwrap_or(RestorePoint::Latest);
-        let timeline = Timeline::load(&store).await?;
-        timeline.unusable.iter().for_each(|error| print_stderr(&format!("warning: skipping a snapshot: {error}")));
-        let plan = timeline.plan(point).map_err(|error| {
-            let exit = if error == NotRestorable::NoSnapshot { Exit::BadData } else { Exit::Usage };
-            Failure::new(exit, format!("cannot restore from {location}: {error}")).hint(LIST_HINT)
-        })?;
-        Ok(Chosen { location, store, point, plan })
+        let chosen = Chosen { location, timeline: Timeline::load(&store).await?, store, point };
+        chosen.timeline.plan(point).map_err(|error| chosen.explain(&error))?;
+        Ok(chosen)
     }
 }
 
 impl Chosen {
-    pub async fn restore(&self, disk: Arc<dyn Disk>, revokes_credentials: bool) -> Result<RestoredPoint, RestoreError> {
-        let bar = progress_bar();
-        if let Ok(style) =
-            ProgressStyle::with_template("{spinner} restoring, {human_pos} entries replayed, {elapsed} elapsed")
-        {
-            bar.set_style(style);
+    pub async fn restore(
+        &mut self,
+        disks: Vec<Arc<dyn Disk>>,
+        options: RestoreOptions,
+    ) -> Result<RestoredPoint, Failure> {
+        let (bar, limits) =
+            (progress_with("restoring, at log index {human_pos}"), restante_broker::WorkLimits::default());
+        let mut progress = |index| bar.set_position(index);
+        let restored =
+            restore_point(&self.store, (self.point, &mut self.timeline), disks, options, limits, &mut progress).await;
+        drop(bar);
+        if let Err(RestoreError::NotRestorable(error)) = &restored {
+            return Err(self.explain(error));
         }
-        let mut progress = |index: u64| bar.set_position(index - self.plan.snapshot.0.index);
-        let limits = restante_broker::WorkLimits::default();
-        restore_point(&self.store, (self.point, &self.plan), disk, revokes_credentials, limits, &mut progress).await
+        warn_of_unusable(&self.timeline.unusable);
+        restored.map_err(|error| {
+            let failure = Failure::from(error);
+            let hints =
+                Vec::from_iter(failure.hint.as_deref().into_iter().chain(["The same command can be run again."]));
+            let hint = hints.join("\n");
+            failure.hint(hint)
+        })
+    }
+
+    /// Says why the point cannot be restored, with the unreadable objects that may be the cause.
+    fn explain(&self, error: &NotRestorable) -> Failure {
+        let text = format!("cannot restore from {}: {error}", self.location);
+        match self.timeline.unusable.split_last() {
+            Some((cause, others)) if !matches!(error, NotRestorable::TooLate(_)) => {
+                warn_of_unusable(others);
+                let mut failure = Failure::from(cause.clone());
+                if *error != NotRestorable::NoSnapshot {
+                    failure.text = format!("{text}\n{}", failure.text);
+                }
+                failure
+            }
+            _ if *error == NotRestorable::NoSnapshot => Failure::new(Exit::BadData, text).hint(LIST_HINT),
+            _ => Failure::new(Exit::Usage, text).hint(LIST_HINT),
+        }
     }
 
     pub fn describe(&self, restored: RestoredPoint) -> PointInfo {

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use restante_broker::backup::{CredentialCounts, RestoreError, Restored, restore_with};
+use restante_broker::backup::{CredentialCounts, Overdue, RestoreError, RestoreOptions, Restored, restore_with};
 use restante_encryption::AgeKeys;
 use restante_proto::Name;
 use restante_runtime as runtime;
 use restante_runtime::{Disk, RealDisk};
-use restante_storage::OpenError;
+use restante_storage::{OpenError, RestoreGuard};
 use serde::Serialize;
 
 use self::continuous::{ContinuousArgs, PointInfo};
@@ -19,7 +19,10 @@ use crate::commands::backup::{BackupInfo, open_backup};
 use crate::common::failure::{Exit, Failure, with_causes};
 use crate::common::files;
 use crate::common::object_store::KeyArgs;
-use crate::common::output::{self, Output, human_size};
+use crate::common::output::{self, Output, counted, human_size};
+
+/// A warning names at most this many queues, and as many topics.
+const NAMES_SHOWN: usize = 10;
 
 /// Create the data directories of a new cluster from a backup.
 ///
@@ -29,6 +32,8 @@ use crate::common::output::{self, Output, human_size};
 /// as redelivered, because they may have been delivered after the backup was taken.
 ///
 /// Credentials that were revoked after the backup was taken are valid again, unless you pass --revoke-credentials.
+///
+/// If a restore fails or is interrupted, run the same command again. No server starts from what it has left.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -51,6 +56,9 @@ pub struct Restore {
     /// server, and get a new admin token from `restante auth recover`
     #[arg(long)]
     revoke_credentials: bool,
+    /// Start the new cluster with schedules, deliveries and expiry paused, until `restante resume`. Pass it for every server
+    #[arg(long)]
+    paused: bool,
     #[command(flatten)]
     continuous: ContinuousArgs,
     #[command(flatten)]
@@ -79,6 +87,8 @@ struct RestoreReport {
     /// The credentials in the backup.
     credentials: CredentialCounts,
     credentials_revoked: bool,
+    paused: bool,
+    overdue: Overdue,
 }
 
 impl RestoreReport {
@@ -95,11 +105,34 @@ impl RestoreReport {
         );
         if self.tiered_bytes > 0 {
             text.push_str(&format!(
-                "Topics have {} in the object store, so also give the servers the old cluster's --object-store and key.\n",
+                "Topics have {} in the object store, so also give the servers the old cluster's --object-store and key.\n\
+                 For another store, first run `restante object-store copy-topics`.\n",
                 human_size(self.tiered_bytes)
             ));
         }
+        if self.paused {
+            text.push_str("Schedules, deliveries and expiry are paused until you run `restante resume`.\n");
+        }
         text
+    }
+
+    /// Says what expires or runs as soon as the cluster does, if anything.
+    fn overdue_warning(&self) -> Option<String> {
+        let Overdue { queues, topics, message_ttls, schedules } = &self.overdue;
+        let expiring = [("queue", queues), ("topic", topics)].into_iter().filter(|(_, names)| !names.is_empty());
+        let mut lines = Vec::from_iter(expiring.map(|(kind, names)| {
+            let (shown, more) =
+                (names[..names.len().min(NAMES_SHOWN)].join(", "), if names.len() > NAMES_SHOWN { ", …" } else { "" });
+            format!("messages expire by the age limit of {}: {shown}{more}", counted(names.len() as u64, kind))
+        }));
+        lines.extend(message_ttls.then(|| "messages expire by their own TTL".to_owned()));
+        lines.extend((*schedules > 0).then(|| format!("occurrences of {} are due", counted(*schedules, "schedule"))));
+        let (when, advice) = match self.paused {
+            true => ("is resumed", "Before that, you can export messages, raise limits and pause schedules."),
+            false => ("starts", "To prevent that, empty the data directories and restore with --paused."),
+        };
+        (!lines.is_empty())
+            .then(|| format!("warning: as soon as the cluster {when},\n  {}\n{advice}", lines.join("\n  ")))
     }
 
     /// Says what becomes of the backup's credentials, unless it has none.
@@ -131,8 +164,9 @@ impl Restore {
             [] => vec![self.data.clone()],
             names => names.iter().map(|name| self.data.join(name.as_str())).collect(),
         };
-        // Check every directory before writing to any.
-        directories.iter().try_for_each(|directory| files::ensure_empty(directory))?;
+        // Check every directory before creating any, and before reading the backup.
+        let existing: Result<Vec<_>, _> = directories.iter().filter(|it| it.exists()).map(|it| open_disk(it)).collect();
+        RestoreGuard::check(&existing?).map_err(RestoreError::Directory)?;
         let keys = self.key.read()?;
         let report = match &self.file {
             Some(file) => self.restore_file(file, keys.as_ref(), &directories).await?,
@@ -140,7 +174,8 @@ impl Restore {
         };
         self.output.print(&report, RestoreReport::text)?;
         let missing = if let Source::Continuous(point) = &report.backup { point.warning() } else { None };
-        missing.into_iter().chain(report.credentials_warning()).for_each(|warning| output::print_stderr(&warning));
+        let warnings = [missing, report.overdue_warning(), report.credentials_warning()];
+        warnings.into_iter().flatten().for_each(|warning| output::print_stderr(&warning));
         Ok(())
     }
 
@@ -150,24 +185,19 @@ impl Restore {
         keys: Option<&AgeKeys>,
         directories: &[PathBuf],
     ) -> Result<RestoreReport, Failure> {
-        let (revokes, mut outcome) = (self.revoke_credentials, None);
-        for directory in directories {
-            let (file, disk) = (open_backup(path, keys)?, self.create(directory)?);
-            let restored = runtime::blocking(move || restore_with(&*file, disk, revokes)).await;
-            let restored = restored.map_err(|error| to_failure(error).context(path.display()))?;
-            if *outcome.get_or_insert_with(|| restored.clone()) != restored {
-                return Err(to_failure(RestoreError::Changed).context(path.display()));
-            }
-        }
-        let Restored { contents, applied } = outcome.ok_or_else(no_directory)?;
+        let (file, disks, options) = (open_backup(path, keys)?, self.create(directories)?, self.options());
+        let restored = runtime::blocking(move || restore_with(&*file, disks, options)).await;
+        let Restored { contents, new } = restored.map_err(|error| Failure::from(error).context(path.display()))?;
         Ok(RestoreReport {
             directories: display(directories),
-            start_after_index: applied,
+            start_after_index: new.applied,
             backup: Source::File(BackupInfo::verified(path, &contents)),
             tiered_bytes: contents.tiered_bytes,
-            requires_authentication: contents.summary.header.is_secured,
+            requires_authentication: new.is_secured,
             credentials: contents.credentials,
-            credentials_revoked: revokes,
+            credentials_revoked: self.revoke_credentials,
+            paused: new.is_paused,
+            overdue: new.overdue,
         })
     }
 
@@ -176,56 +206,54 @@ impl Restore {
         keys: Option<AgeKeys>,
         directories: &[PathBuf],
     ) -> Result<RestoreReport, Failure> {
-        let (chosen, mut outcome) = (self.continuous.choose(keys).await?, None);
-        for directory in directories {
-            let restored = chosen.restore(self.create(directory)?, self.revoke_credentials).await;
-            outcome = Some(restored.map_err(|error| {
-                let failure = to_failure(error);
-                let cleanup = format!("Empty {} before you restore again.", self.data.display());
-                let hint = failure.hint.iter().chain([&cleanup]).cloned().collect::<Vec<_>>().join("\n");
-                failure.hint(hint)
-            })?);
-        }
-        let restored = outcome.ok_or_else(no_directory)?;
+        let mut chosen = self.continuous.choose(keys).await?;
+        let restored = chosen.restore(self.create(directories)?, self.options()).await?;
         Ok(RestoreReport {
             directories: display(directories),
-            start_after_index: restored.applied,
+            start_after_index: restored.new.applied,
             tiered_bytes: restored.tiered_bytes,
-            requires_authentication: restored.is_secured,
+            requires_authentication: restored.new.is_secured,
             credentials: restored.credentials,
             credentials_revoked: self.revoke_credentials,
+            paused: restored.new.is_paused,
+            overdue: restored.new.overdue.clone(),
             backup: Source::Continuous(chosen.describe(restored)),
         })
     }
 
-    fn create(&self, directory: &Path) -> Result<Arc<dyn Disk>, Failure> {
-        [&self.data, directory].into_iter().try_for_each(files::create_for_data)?;
-        Ok(Arc::new(RealDisk::new(directory).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?))
+    fn options(&self) -> RestoreOptions {
+        RestoreOptions { revokes_credentials: self.revoke_credentials, pauses: self.paused }
     }
+
+    fn create(&self, directories: &[PathBuf]) -> Result<Vec<Arc<dyn Disk>>, Failure> {
+        files::create_for_data(&self.data)?;
+        directories
+            .iter()
+            .map(|directory| files::create_for_data(directory).and_then(|()| open_disk(directory)))
+            .collect()
+    }
+}
+
+pub fn open_disk(directory: &Path) -> Result<Arc<dyn Disk>, Failure> {
+    Ok(Arc::new(RealDisk::new(directory).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?))
 }
 
 fn display(directories: &[PathBuf]) -> Vec<String> {
     directories.iter().map(|directory| directory.display().to_string()).collect()
 }
 
-fn no_directory() -> Failure {
-    Failure::new(Exit::Usage, "name a data directory with --data")
-}
-
-fn to_failure(error: RestoreError) -> Failure {
-    let exit = match error {
-        RestoreError::Object(error) => return error.into(),
-        RestoreError::Directory(
-            OpenError::InUse { .. }
-            | OpenError::NotADataDirectory { .. }
-            | OpenError::NotEmpty { .. }
-            | OpenError::IncompleteRestore { .. },
-        ) => Exit::DirectoryInUse,
-        RestoreError::Disk(_) | RestoreError::Directory(_) | RestoreError::Replay(_) => Exit::Failed,
-        RestoreError::Backup(_)
-        | RestoreError::Changed
-        | RestoreError::Record(_)
-        | RestoreError::IndexExhausted { .. } => Exit::BadData,
-    };
-    Failure::new(exit, with_causes(&error))
+impl From<RestoreError> for Failure {
+    fn from(error: RestoreError) -> Self {
+        let exit = match error {
+            RestoreError::Object(error) => return error.into(),
+            RestoreError::Directory(OpenError::InUse { .. } | OpenError::NotEmpty { .. }) => Exit::DirectoryInUse,
+            RestoreError::Disk(_) | RestoreError::Directory(_) | RestoreError::Replay(_) => Exit::Failed,
+            RestoreError::Backup(_)
+            | RestoreError::NotRestorable(_)
+            | RestoreError::Changed
+            | RestoreError::Record(_)
+            | RestoreError::IndexExhausted { .. } => Exit::BadData,
+        };
+        Self::new(exit, with_causes(&error))
+    }
 }

@@ -194,6 +194,7 @@ fn administration() -> Vec<Case> {
         ("PUT /v1/voters", json!({ "max_voters": 5 }), cluster_admin()),
         ("PUT /v1/leader", json!({ "server": "{server}" }), cluster_admin().may_fail()),
         ("PATCH /v1/quotas", json!({ "inbox_bytes": 1 << 30 }), cluster_admin()),
+("POST /v1/resume", NONE, cluster_admin()),
         ("POST /v1/backups", NONE, cluster_admin()),
         ("GET /v1/auth/identity", NONE, needs("")),
         ("GET /v1/auth/check?permission=admin", NONE, needs("")),

@@ -218,6 +218,7 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
         (Operation::RunSchedule { name: schedule() }, manage().checked_late()),
         (Operation::DeleteSchedule { name: schedule() }, manage().checked_late()),
         (Operation::TakeDigest, cluster_admin()),
+(Operation::Resume, cluster_admin()),
         (Operation::UpdateQuotas(vec![ClusterQuota::IdempotencyWindowMs(60_000)]), cluster_admin()),
         (Operation::DeleteObjects { user: None, resource: Resource::Queues, key: None }, admin()),
     ];

@@ -20,7 +20,7 @@ use crate::api::access::Request;
 use crate::api::session::Session;
 use crate::api::watch::Watch;
 use crate::delivery::contents::{count_messages, split_messages, truncate_messages};
-use crate::delivery::expiry::withhold_expired;
+use crate::delivery::expiry::{set_ttls, withhold_expired};
 use crate::delivery::failure::{MessageList, READ_RETRY_DELAY, ReadFailure};
 use crate::metrics::limits::Limit;
 use crate::random::new_request_id;
@@ -37,6 +37,8 @@ pub struct PeekOptions {
     pub limit: usize,
     /// How long to wait if there is no message.
     pub wait: Duration,
+    /// Whether the page is part of a stream, which gets no messages while the cluster is paused.
+    pub is_stream: bool,
     /// Read as the consumer with this registration and epoch. Fails if it has been fenced.
     pub consumer: Option<(RegistrationId, Epoch)>,
     /// Fail unless the name still has this registration. Offsets are meaningless across registrations.
@@ -121,8 +123,12 @@ impl Session {
             };
             let (page, mut pending, seen_up_to) = page?;
             let now = self.node.replica.clock.recent_time().max(self.state().time());
+            let paused_at = self.state().paused_at();
+            if let Some(stamp) = paused_at {
+                set_ttls(&mut pending, stamp.elapsed);
+            }
             // An empty page would hide the live messages behind an expired one, so wait for its removal.
-            if withhold_expired(&mut pending, now) && pending.is_empty() {
+            if paused_at.is_none() && withhold_expired(&mut pending, now) && pending.is_empty() {
                 let removed = self.with_new_deadline().with_deadline(changed.as_mut()).await;
                 removed.map_err(|_| RequestError::Unavailable(ErrorCode::NoLeader))?;
                 continue;
@@ -275,6 +281,11 @@ impl Session {
         }
         if options.limit > 0 {
             max = max.min(options.limit);
+        }
+        // A paused cluster shows its messages, but delivers none.
+        let is_delivery = options.consumer.is_some() || options.is_stream || !options.wait.is_zero();
+        if is_delivery && state_machine.paused_at().is_some() {
+            max = 0;
         }
         let from = Offset(options.after.0.saturating_add(1));
         let bytes = self.node.replica.settings.batch_limits.response_bytes;

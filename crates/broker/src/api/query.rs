@@ -335,7 +335,7 @@ impl Session {
             self.add_pollers(&mut answer);
             // The TTL of an acked message no longer applies.
             if !matches!(answer, Answer::Retained { .. }) {
-                set_ttls(&mut runs, now);
+                set_ttls(&mut runs, self.state().expiry_time(now));
             }
             let is_read = matches!(answer, Answer::Read { .. });
             if answer == Answer::LastWithKey && runs.iter().any(|run| run.deliveries.first.ttl_ms == Some(0)) {

@@ -105,6 +105,7 @@ fn is_neutral(operation: &Operation) -> bool {
         Operation::OpenProducer { .. }
             | Operation::ReadClock
             | Operation::TakeDigest
+            | Operation::Resume
             | Operation::AssignServer { .. }
             | Operation::UpdateQueue { .. }
             | Operation::RunNow { .. }

@@ -14,11 +14,14 @@ pub enum RestoreError {
     /// An object of the continuous backup cannot be read.
     #[error(transparent)]
     Object(#[from] restante_object_format::ObjectError),
+    /// The objects that can be read do not reach the point.
+    #[error(transparent)]
+    NotRestorable(#[from] restante_object_format::NotRestorable),
     /// An entry of the continuous backup cannot be applied, or the directory has no space for its changes.
     #[error("cannot replay the log: {0}")]
     Replay(#[source] std::io::Error),
     /// The file changed between verification and restore.
-    #[error("the backup file changed during the restore; empty the directory and restore again")]
+    #[error("the backup file changed during the restore; restore again")]
     Changed,
     /// A record could not be converted for the new cluster.
     #[error("cannot restore a record: {0}")]
@@ -33,6 +36,6 @@ pub enum RestoreError {
     #[error(transparent)]
     Directory(#[from] OpenError),
     /// Writing the destination directory failed.
-    #[error("cannot write the data directory: {0}; empty it and restore again")]
+    #[error("cannot write the data directory: {0}")]
     Disk(#[from] StorageError),
 }

@@ -244,13 +244,13 @@ fn restore_keeps_client_state() {
     let seed = directory.restore_info().unwrap();
     assert_eq!(
         (seed.backup, seed.from, seed.applied),
-        (restored.contents.summary.digest, ClusterId(7), restored.applied)
+        (restored.contents.summary.digest, ClusterId(7), restored.new.applied)
     );
     let checkpoint = Checkpoint::open(Arc::new(disk.clone())).unwrap();
     let meta = CheckpointMeta::decode(&checkpoint.meta().unwrap().unwrap()).unwrap();
-    assert_eq!(meta, CheckpointMeta { applied: Some(restored_at(restored.applied)), ..CheckpointMeta::default() });
+    assert_eq!(meta, CheckpointMeta { applied: Some(restored_at(restored.new.applied)), ..CheckpointMeta::default() });
     let mut state = load(&checkpoint).unwrap();
-    assert_eq!((state.applied(), state.time()), (restored.applied, Time(1000)));
+    assert_eq!((state.applied(), state.time()), (restored.new.applied, Time(1000)));
     assert_eq!((state.servers().count(), state.is_retired(2)), (0, false), "old servers are dropped");
     assert_eq!(state.last_sequence(ORIGIN), 0, "old batch sequences are dropped");
     let bob = state.registration(NamespaceId::DEFAULT, "bob").unwrap().registration;
@@ -334,8 +334,8 @@ fn repeated_restores_work_until_index_is_exhausted() {
     let mut index = sample_state().0.applied();
     for _ in 0..3 {
         let restored = restore(&*backup_at_index(index), Arc::new(FaultDisk::new())).unwrap();
-        assert!(restored.applied > index + (1 << 33));
-        index = restored.applied;
+        assert!(restored.new.applied > index + (1 << 33));
+        index = restored.new.applied;
     }
     let rejected = restore(&*backup_at_index((1 << 47) - 1), Arc::new(FaultDisk::new()));
     assert!(matches!(rejected, Err(RestoreError::IndexExhausted { .. })), "{rejected:?}");
@@ -395,11 +395,9 @@ fn interrupted_restore_leaves_no_usable_directory() {
         match open(&disk) {
             Err(OpenError::IncompleteRestore { .. }) => {
                 assert!(!done, "seed {seed}");
-                let again = restore(&*backup, Arc::new(disk.clone()));
-                assert!(
-                    matches!(again, Err(RestoreError::Directory(OpenError::IncompleteRestore { .. }))),
-                    "seed {seed}"
-                );
+                restore(&*backup, Arc::new(disk.clone())).unwrap();
+                assert!(open(&disk).unwrap().restore_info().is_some(), "seed {seed}");
+                assert_eq!(load(&Checkpoint::open(Arc::new(disk)).unwrap()).unwrap().digest(), digest, "seed {seed}");
                 half += 1;
             }
             Ok(directory) if directory.restore_info().is_some() => {
@@ -417,4 +415,27 @@ fn interrupted_restore_leaves_no_usable_directory() {
         }
     }
     assert!(whole > 20 && half > 20 && nothing > 2, "{whole} complete, {half} incomplete, {nothing} not started");
+}
+
+#[test]
+fn restore_into_several_directories_is_repeated_wherever_it_failed() {
+    let backup = file(&encode_parts(sample_state().0).concat());
+    let restore_to = |disks: &[FaultDisk; 2]| {
+        let disks = disks.iter().map(|disk| Arc::new(disk.clone()) as _).collect();
+        restore_with(&*backup, disks, RestoreOptions { pauses: true, ..RestoreOptions::default() })
+    };
+    for after in 0.. {
+        let (disks, mut rng) = ([FaultDisk::new(), FaultDisk::new()], SplitMix64(after));
+        disks[1].faults(|faults| faults.crash_after = Some(after));
+        let is_done = restore_to(&disks).is_ok();
+        let disks = disks.map(|disk| disk.crash(&mut rng));
+        let is_complete = restante_storage::RestoreInfo::peek(&disks[1]).is_some();
+        assert_eq!(restore_to(&disks).is_ok(), !is_complete, "after {after} operations");
+        let states =
+            disks.map(|disk| open(&disk).map(|_| load(&Checkpoint::open(Arc::new(disk)).unwrap()).unwrap()).unwrap());
+        assert!(states[0].digest() == states[1].digest() && states[1].paused_at().is_some());
+        if is_done {
+            break;
+        }
+    }
 }

@@ -379,8 +379,8 @@ fn describe_backup_mismatch(theirs: Option<u128>, mine: Option<u128>) -> String 
     match (theirs, mine) {
         (Some(theirs), Some(mine)) => format!(
             "was restored from a different backup ({theirs:032x}; this server has {mine:032x}): \
-                 restore the same file on all servers, using the same version, and with --revoke-credentials on \
-                 all or none"
+                 restore the same file on all servers, using the same version, and with --paused and \
+                 --revoke-credentials on all or none"
         ),
         (Some(_), None) => {
             "was restored from a backup, but this server was not: restore the same backup here".to_owned()

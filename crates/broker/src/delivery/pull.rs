@@ -102,7 +102,7 @@ fn credit(state: &StateMachine, key: Id, consumer: &mut LocalConsumer) -> io::Re
     let next = consumer.next;
     let credit = u64::from(inbox.prefetch).saturating_sub(state.unacked(key, Offset(1), Offset(next - 1))?);
     consumer.full = credit == 0;
-    Ok(if next > inbox.end.0 { 0 } else { credit })
+    Ok(if next > inbox.end.0 || state.paused_at().is_some() { 0 } else { credit })
 }
 
 /// The offset or tag of the first message of `run`.

@@ -25,7 +25,8 @@ pub(crate) struct ScheduleDriver {
 impl ScheduleDriver {
     pub fn tick(&mut self, replica: &Replica, registry: &SessionRegistry) {
         let Some(now) = replica.leader_time().map(|stamp| stamp.utc) else { return };
-        if !registry.lock().batcher.is_applied(self.last_batch) {
+        let is_paused = replica.store.state_machine.lock().paused_at().is_some();
+        if is_paused || !registry.lock().batcher.is_applied(self.last_batch) {
             return;
         }
         let due: Vec<_> = replica.store.state_machine.lock().due_schedules(now).take(ROUND_MESSAGES_MAX).collect();

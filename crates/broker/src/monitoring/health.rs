@@ -158,6 +158,11 @@ pub(crate) fn local_problems(replica: &Replica, servers: &[ServerInfo], disk: Op
     }
     super::object_store::find_problems(replica, &mut add);
     problems.extend(servers.iter().filter_map(clock_skew));
+    if let Some(stamp) = replica.store.state_machine.lock().paused_at() {
+        let message =
+            format!("schedules, deliveries and expiry are paused: this cluster was restored as of {}", stamp.utc);
+        problems.push(problem(Severity::Info, "paused", None, message, "Run `restante resume` to start them."));
+    }
     problems
 }
 

@@ -9,6 +9,7 @@
 pub(crate) mod cache;
 mod collector;
 mod log;
+mod origin;
 mod servers;
 mod snapshots;
 mod tiering;

@@ -25,6 +25,7 @@ pub(super) async fn announce(replica: &Replica, Objects { store, .. }: &Objects)
     store.prepare().await?;
     let (name, listed) = (marker_of(replica), store.list::<ServerName>(None).await?);
     check_key(store, listed.keys().copied().collect()).await?;
+    super::origin::record(replica, store).await?;
     let keys = replica.settings.object_store.keys.iter().flat_map(|keys| keys.public()).cloned().collect();
     store.create(name, ServerMarker { server: replica.me.name.clone(), keys }).await?;
     let earlier = listed.into_keys().filter(|it| it.replica_id == name.replica_id && it.boot < name.boot);

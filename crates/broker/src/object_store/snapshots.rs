@@ -29,6 +29,8 @@ pub(super) struct Snapshots {
     pub unreadable: BTreeMap<ManifestName, Failure>,
     /// This term's attempts that failed before their manifest was sent, and so can never complete.
     pub failed: Vec<ManifestName>,
+    /// Whether the last snapshot is known to be encrypted with this server's first key.
+    has_current_key: bool,
 }
 
 /// What the topics have permanently lost in `state`.
@@ -72,6 +74,10 @@ impl Snapshots {
         let position = term.objects.backed_up();
         self.refresh(term).await?;
         let (mut is_whole, mut is_old, mut listed) = (false, false, 0);
+        let last = self.complete().next_back().map(|(name, _)| name);
+        if let Some(name) = last.filter(|_| !self.has_current_key) {
+            self.has_current_key = term.objects.store.has_current_key(name).await?;
+        }
         if let Some((name, snapshot)) = self.complete().next_back() {
             let log = term.objects.store.list(Some(LogName { last: name.index, ..LogName::default() })).await?;
             let age = term.replica.leader_time().map_or(0, |now| now.elapsed.0.saturating_sub(snapshot.completed_at.0));
@@ -81,6 +87,8 @@ impl Snapshots {
                 position > name.index && (u128::from(age) >= interval.as_millis() || log.values().sum::<u64>() > long);
             is_whole &= snapshot.has_parts(name, &term.objects.store.list(None).await?);
             is_old |= snapshot.is_secured != term.replica.settings.auth.is_some();
+            // After a change of key, the new one alone must restore the latest point.
+            is_old |= !self.has_current_key;
             listed = log.len();
         }
         if !is_whole {
@@ -133,6 +141,7 @@ impl Snapshots {
         if store.create(name, manifest).await? == Some(Manifest::Abandoned) {
             return Err(Failure::local("another leader has abandoned the snapshot"));
         }
+        self.has_current_key = true;
         tracing::info!(index = name.index, bytes, "uploaded a snapshot for the continuous backup");
         Ok(())
     }

@@ -166,7 +166,19 @@ impl RegistryState {
         // The snapshot may hide that their clients went offline.
         self.resume_streams(None);
 
+        self.may_be_paused = state.paused_at().is_some();
         self.redirect_sessions(&ErrorCode::NoLeader);
         self.wake();
+    }
+
+    /// Wakes all consumers and long polls if the cluster's pause has just ended.
+    pub fn follow_pause(&mut self, state: &StateMachine) {
+        let is_paused = state.paused_at().is_some();
+        if std::mem::replace(&mut self.may_be_paused, is_paused) && !is_paused {
+            self.watchers.wake_all();
+            let mut consumers = Vec::from_iter(self.consumers.keys().copied());
+            consumers.sort_unstable();
+            consumers.into_iter().for_each(|key| self.mark_ready(key));
+        }
     }
 }

@@ -103,6 +103,8 @@ pub(crate) struct RegistryState {
     routes: VecDeque<Route>,
     /// Consumers attached through this server's sessions, by the id of the inbox or of the queue consumer.
     pub consumers: FxHashMap<Id, LocalConsumer>,
+    /// Whether the cluster may have been paused before the last applied entry.
+    may_be_paused: bool,
     /// The open WebSockets and event streams of each polling consumer.
     streams: BTreeMap<Link, Streams>,
     /// The long polls in progress.
@@ -140,6 +142,7 @@ impl SessionRegistry {
             producers: FxHashMap::default(),
             routes: VecDeque::new(),
             consumers: FxHashMap::default(),
+            may_be_paused: true,
             streams: BTreeMap::new(),
             watchers: Watchers::default(),
             journal: PresenceJournal::new(&batch_limits),

@@ -76,6 +76,7 @@ impl crate::raft::ApplyListener for EffectRouter {
         self.record_entry(state);
         let mut registry = self.registry.lock();
         registry.forget_applied_routes();
+        registry.follow_pause(state);
         registry.batcher.time = state.time();
         registry.wake();
         let presence = registry.journal.applied(id.index);

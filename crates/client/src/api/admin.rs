@@ -153,6 +153,15 @@ impl Admin {
         self.execute(Operation::Membership(MembershipChange::SetVoters(count))).await
     }
 
+    /// Starts the schedules, deliveries and expiry of a cluster that was restored with `--paused`. What has become due
+    /// since the backup happens at once. Idempotent.
+    ///
+    /// # Errors
+    /// A timeout, or [`Error::Rejected`] with `FeatureLevel` if the cluster is too old to be paused.
+    pub async fn resume(&self) -> Result<(), Error> {
+        self.execute(Operation::Resume).await
+    }
+
     /// Returns the cluster's quotas. Linearizable.
     ///
     /// # Errors

@@ -101,6 +101,7 @@ impl RequestKind {
                 Operation::SetInbox { .. } => "changing inbox settings",
                 Operation::Subscribe { .. } | Operation::Unsubscribe { .. } => "changing a subscription",
                 Operation::ReadClock => "reading the cluster's clock",
+                Operation::Resume => "resuming the cluster",
                 Operation::TakeDigest => "taking the servers' digests",
                 Operation::Membership(MembershipChange::AddServer { .. }) => "adding a server",
                 Operation::Membership(MembershipChange::RemoveServer { .. }) => "removing a server",

@@ -57,7 +57,8 @@ mod tests {
     #[test]
     fn query_selects_what_to_peek() {
         let (wait, consumer) = (Duration::from_millis(1500), Some((Id(5), Epoch(1))));
-        let all = PeekOptions { after: Offset(3), limit: 2, wait, consumer, registration: Some(Id(5)) };
+        let all =
+            PeekOptions { after: Offset(3), limit: 2, wait, consumer, registration: Some(Id(5)), is_stream: false };
         assert_eq!(parse_peek_query("after=3&limit=2&wait=1.5&registration=5&epoch=1&_=9"), Ok(all));
         assert_eq!(parse_peek_query("wait=1e300").map(|options| options.wait), Ok(limits::HTTP_WAIT_MAX));
         assert_eq!(parse_peek_query("&&"), Ok(PeekOptions::default()));

@@ -116,6 +116,7 @@ use crate::v1::model;
         events::watch,
         admin::add_server, admin::remove_server, admin::drain, admin::undrain, admin::transfer_leadership,
         admin::set_voters,
+        admin::resume,
         admin::quotas, admin::update_quotas, admin::totals, admin::backup,
         usage::get, usage::accounts, usage::objects, usage::delete, usage::status,
     ),

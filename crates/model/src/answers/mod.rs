@@ -17,6 +17,7 @@ use restante_proto::client::{Delivery, Subscriber};
 use restante_proto::cluster::{Health, NamespaceStatus};
 use restante_proto::permission::{Action, Kind};
 use restante_proto::query::{Answer, Page, PresenceChanges, Query, Subscription};
+use restante_proto::retention::Bookmark;
 use restante_proto::sharing::Address;
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, Timestamp, history, limits};
 
@@ -66,6 +67,10 @@ impl Model {
             Query::Read { topic, start, cursor, limit } => {
                 let log = self.topic_log(namespace, topic)?;
                 cursor.iter().try_for_each(|cursor| self.open_cursor(&Owner::of(actor), cursor).map(drop))?;
+                if cursor.is_some() && self.paused_at.is_some() {
+                    let next = Bookmark { log: log.id, after: log.position(*start)? };
+                    return Ok((Answer::Read { next, missed: 0, end: next.after }, Vec::new()));
+                }
                 return Ok(log.read(log.position(*start)?, *limit));
             }
             Query::LastValue(topic) => {

@@ -112,8 +112,12 @@ impl Run {
             0 if dice.one_in(4) => {
                 let (id_base, applied) = (IdBase(dice.below(1 << 48)), self.model.applied + 10);
                 let revoked_at = dice.one_in(3).then_some(self.model.now.utc);
-                self.replica.restore(id_base, applied, revoked_at);
+                let is_paused = dice.one_in(2);
+                self.replica.restore(id_base, applied, revoked_at, is_paused);
                 self.model.restore(id_base, applied);
+                if is_paused {
+                    self.model.pause();
+                }
                 revoked_at.into_iter().for_each(|at| self.model.revoke_credentials(at));
                 self.bootstrap();
             }
@@ -121,6 +125,7 @@ impl Run {
             2 => self.replica.start_flush(),
             3 => self.replica.finish_flush(dice.one_in(2), dice.one_in(2)),
             4 | 5 => self.replica.flush(),
+            7 | 8 if self.model.paused_at.is_some() => self.operate(dice, &Actor::default(), vec![Operation::Resume]),
             6 => self.replica.failing_read = 1 + dice.below(4) as i64,
             _ => {
                 let entry = self.draw_entry(dice);
@@ -253,6 +258,9 @@ impl Run {
 
     /// Deletes all destinations and lets all timers fire. Only last values, which belong to none, may remain.
     fn delete_everything(&mut self, dice: &Dice) {
+        if self.model.paused_at.is_some() {
+            self.operate(dice, &Actor::default(), vec![Operation::Resume]);
+        }
         self.finish_work();
         for Place { namespace, address, .. } in self.model.destinations.clone().values().map(Destination::place) {
             let operation = match address {

@@ -177,7 +177,7 @@ impl Draw<'_> {
             _ => ClusterQuota::IdempotencyWindowMs(self.millis()),
         };
         match dice.below(14) {
-            0 => dice.pick(&[ReadClock, TakeDigest]),
+            0 => dice.pick(&[ReadClock, TakeDigest, Resume]),
             9.. => {
                 let (user, resource, key) = self.object();
                 DeleteObjects { user, resource, key }

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use bytes::Bytes;
 use restante_proto::{IdBase, Timestamp};
 use restante_state::{
-    ApplyError, Change, Content, IdRenewal, MemoryStore, PendingRun, RecordStore, RecordVisitor, StateMachine,
-    WorkLimits, content_key, last_catalog_key, restored_record,
+    ApplyError, BadRecord, Change, Content, IdRenewal, MemoryStore, PendingRun, RecordStore, RecordVisitor,
+    StateMachine, WorkLimits, content_key, last_catalog_key, pause_changes, restored_record,
 };
 
 use super::draw::{Dice, distort};
@@ -120,12 +120,16 @@ impl Replica {
         }
     }
 
-    pub fn restore(&mut self, id_base: IdBase, applied: u64, revoked_at: Option<Timestamp>) {
+    pub fn restore(&mut self, id_base: IdBase, applied: u64, revoked_at: Option<Timestamp>, is_paused: bool) {
         self.flush();
         let (backup, mut renewal) = (MemoryStore::default(), IdRenewal::new(id_base));
         revoked_at.into_iter().for_each(|at| renewal.revoke_credentials(at));
         for (key, value) in self.disk.records.records() {
             backup.apply(restored_record(&key, &value, applied).expect("a valid record").as_slice());
+        }
+        if is_paused {
+            let changes = pause_changes::<BadRecord>(|key| Ok(backup.records().remove(key)));
+            backup.apply(&changes.expect("valid records"));
         }
         backup.records().iter().for_each(|(key, value)| renewal.record(key, value).expect("a valid record"));
         backup.apply(&renewal.finish());

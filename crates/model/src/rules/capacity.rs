@@ -140,7 +140,7 @@ impl Model {
         let (mut next_check, mut is_complete) = (before.age_check.filter(|_| max_age_ms.is_some()), true);
         while let Some((offset, entered_at)) = self.destinations[&id].oldest() {
             let expires_at = max_age_ms.map(|age_ms| later(entered_at, age_ms));
-            let cause = if expires_at.is_some_and(|at| at <= self.now.elapsed) {
+            let cause = if expires_at.is_some_and(|at| at <= self.expiry_stamp().elapsed) {
                 Removal::Expired
             } else if before.drops_oldest() && !self.has_capacity(id, Load::default()) {
                 Removal::Dropped

@@ -30,7 +30,8 @@ impl Model {
 
     /// Like [`Self::leasable`], without the first `held_back` ready messages.
     pub(super) fn leasable_from(&self, of: &Destination, held_back: usize) -> Vec<Offset> {
-        let allowed = if of.queue.settings.paused || of.purge.is_some() { 0 } else { self.allowance(of).0 };
+        let is_paused = of.queue.settings.paused || self.paused_at.is_some();
+        let allowed = if is_paused || of.purge.is_some() { 0 } else { self.allowance(of).0 };
         of.ready().into_iter().skip(held_back).take(allowed as usize).collect()
     }
 
@@ -107,6 +108,9 @@ impl Model {
 
     /// When a queue next has a token for a ready message, stops waiting for an idle consumer, or loses a result.
     fn next_review(&self, of @ Destination { queue, .. }: &Destination) -> Option<Time> {
+        if let Some(stamp) = self.paused_at {
+            return Some(stamp.elapsed);
+        }
         let token = queue.settings.rate_limit.filter(|_| !of.ready().is_empty()).and_then(|limit| {
             let missing = limit.per_ms.saturating_sub(queue.bucket.units(limit, self.now.elapsed));
             (missing > 0).then(|| later(self.now.elapsed, missing.div_ceil(limit.count.into())))

@@ -61,6 +61,7 @@ impl Model {
         steps.push(self.step(Cause::EndOfEntry));
         steps.retain(|step| !step.events.is_empty() || !matches!(step.cause, Cause::Timers | Cause::EndOfEntry));
         self.check_progress();
+        self.paused_at.take_if(|_| self.entry.is_resuming);
         (steps, std::mem::take(&mut self.entry).work.broken_rule)
     }
 
@@ -181,7 +182,7 @@ impl Model {
 
     /// Enforces the limits of the destinations that the entry has changed, and leases their messages.
     fn review(&mut self) {
-        if !self.entry.to_review.is_empty() {
+        if !self.entry.to_review.is_empty() && self.paused_at.is_none() {
             // A message can arrive after its deadline, and must not be leased then.
             self.expire_messages();
         }

@@ -121,7 +121,7 @@ impl Model {
         loop {
             let queue = &self.destinations[&id].queue;
             let Some((&oldest, &JobRecord { since, .. })) = queue.records.first() else { return };
-            if later(since, queue.settings.result_ttl_ms.unwrap_or(0)) > self.now.elapsed {
+            if later(since, queue.settings.result_ttl_ms.unwrap_or(0)) > self.expiry_stamp().elapsed {
                 return;
             }
             let position = (since.0.into(), u64::MAX - queue.results().count() as u64, 0);

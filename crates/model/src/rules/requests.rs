@@ -14,7 +14,7 @@ use crate::{Applied, Event, Model, RequestKey, Response, Work};
 fn is_remembered(operation: &Operation) -> bool {
     match operation {
         Operation::OpenProducer { .. } | Operation::CloseProducer { .. } => false,
-        Operation::CommitCursor { .. } | Operation::ReadClock | Operation::TakeDigest => false,
+        Operation::CommitCursor { .. } | Operation::ReadClock | Operation::TakeDigest | Operation::Resume => false,
         Operation::Access(AccessChange::InstallAdminToken { .. }) => false,
         Operation::Deregister { name, registration } => registration.is_none() && !is_reply_name(name),
         _ => true,
@@ -118,6 +118,7 @@ impl Model {
             PutSchedule { name, schedule } => return self.put_schedule(call, name, *schedule),
             RunSchedule { name } => return self.run_schedule(self.changeable_schedule(&call.actor, &name)?, call.id),
             ReadClock => return Ok(Outcome::Clock(self.now.elapsed)),
+            Resume => self.entry.is_resuming = true,
             TakeDigest => return Ok(Outcome::DigestTaken { index: self.applied }),
 
             Deregister { name, registration } => self.deregister(call, &name, registration)?,

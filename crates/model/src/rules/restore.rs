@@ -1,6 +1,6 @@
 //! Restoring a backup: the data stays, but every id that a client holds becomes invalid, and all connections end.
 
-use restante_proto::{Id, IdBase, Offset, Tag, Time, Timestamp};
+use restante_proto::{FeatureLevel, Id, IdBase, Offset, Stamp, Tag, Time, Timestamp};
 
 use crate::{Destination, Life, Model, Servers, Status, Tracked};
 
@@ -34,6 +34,18 @@ impl Model {
         self.tokens.remove_where(|_| true);
         self.namespaces.rewrite(|_, namespace| namespace.users.rewrite(|_, user| user.password = None));
         self.credentials_revoked_at = self.credentials_revoked_at.max(at);
+    }
+
+    /// Pauses a restored state until the end of an entry with `Resume`. Meanwhile no schedule runs, no delayed message
+    /// arrives, no queue leases, a cursor reads nothing, and the time by which data expires stands still.
+    pub fn pause(&mut self) {
+        self.paused_at.get_or_insert(self.now);
+        self.feature_level = self.feature_level.max(FeatureLevel::V0_3);
+    }
+
+    /// The time by which stored data expires.
+    pub(super) fn expiry_stamp(&self) -> Stamp {
+        self.paused_at.unwrap_or(self.now)
     }
 
     fn renew_ids(&mut self, new: IdBase) {

@@ -145,7 +145,10 @@ impl Model {
             if delay_ms == 0 {
                 self.deliver(key);
             }
-        } else if destination.messages[&offset].expires().is_some_and(|deadline| deadline.is_due(self.now)) {
+        } else if destination.messages[&offset]
+            .expires()
+            .is_some_and(|deadline| deadline.is_due(self.paused_at.unwrap_or(self.now)))
+        {
             self.remove(id, offset, Removal::Expired);
         } else if delay_ms > 0 {
             destination.messages[&offset].status = Status::Retrying(at);

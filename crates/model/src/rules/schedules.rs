@@ -128,6 +128,7 @@ impl Model {
         let instants = Vec::from_iter(step.missed.map(|(_, last)| last).into_iter().chain(step.occurrences.clone()));
         let Some(stored) = self.schedules.get_mut(&id).filter(|stored| {
             (stored.revision == step.revision && stored.due.is_some())
+                && self.paused_at.is_none()
                 && instants.is_sorted_by(|a, b| a < b)
                 && instants.iter().all(|at| stored.status.handled_up_to < *at && *at <= now)
         }) else {

@@ -196,7 +196,7 @@ impl Model {
     }
 
     pub(super) fn expire_sessions(&mut self) {
-        while let Some(&id) = due_in_order(&self.sessions, self.now.elapsed, |session| session.due).first()
+        while let Some(&id) = due_in_order(&self.sessions, self.expiry_stamp().elapsed, |session| session.due).first()
             && self.fires(Work::Sessions, self.sessions[&id].due, id)
         {
             if self.sessions[&id].is_connected {

@@ -59,10 +59,10 @@ impl Model {
 
     /// Applies the current retention time to an acked message.
     pub(super) fn update_retained(&mut self, id: RegistrationId, offset: Offset) {
-        let inbox = &mut self.destinations[&id].inbox;
+        let (now, inbox) = (self.expiry_stamp().elapsed, &mut self.destinations[&id].inbox);
         let (retain_ms, kept) = (inbox.settings.retain_ms, &mut inbox.retained[&offset]);
         kept.until = (retain_ms > 0).then_some(later(kept.since, retain_ms));
-        if kept.until.is_some_and(|until| until <= self.now.elapsed) {
+        if kept.until.is_some_and(|until| until <= now) {
             inbox.retained.take(&offset);
         }
     }

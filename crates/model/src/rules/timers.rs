@@ -11,7 +11,10 @@ impl Model {
     /// Sessions expire at the end of an entry instead, and idle producers by a `Tick`.
     pub(super) fn fire_timers(&mut self) {
         self.forget_results();
-        if self.next_message_timer().is_some_and(|due| due <= self.now.elapsed) {
+        if self.paused_at.is_some() {
+            self.expire_leases();
+            self.end_backoffs();
+        } else if self.next_message_timer().is_some_and(|due| due <= self.now.elapsed) {
             self.deliver_due();
             self.expire_messages();
             self.expire_retained();
@@ -27,6 +30,7 @@ impl Model {
     pub fn next_timer(&self) -> Option<Time> {
         let producers = self.producers.values().filter_map(|producer| self.idle_deadline(producer));
         let sessions = self.sessions.values().filter_map(|session| session.due);
+        let sessions = sessions.filter(|due| self.paused_at.is_none_or(|stamp| *due <= stamp.elapsed));
         let requests = self.requests.values().map(|(at, _)| later(*at, limits::REQUEST_WINDOW_MS));
         let keys = self.keys.values().map(|(at, _)| later(*at, self.quotas.idempotency_window_ms));
         let unfinished = self.has_unfinished_work().then_some(self.now.elapsed);
@@ -35,18 +39,18 @@ impl Model {
 
     fn next_message_timer(&self) -> Option<Time> {
         let mut deadlines = Vec::from_iter(self.scheduled.values().map(|delayed| delayed.due.elapsed(self.now)));
-        deadlines.extend(self.consumers.values().filter_map(Consumer::next_check));
+        let mut despite_pause = Vec::from_iter(self.consumers.values().filter_map(Consumer::next_check));
         deadlines.extend(self.kept().filter_map(|kept| kept.until));
         for destination in self.destinations.values() {
             deadlines.extend(destination.age_check.into_iter().chain(destination.queue.review_at));
             for stored in destination.messages.values().filter(|stored| stored.can_expire()) {
                 deadlines.extend(stored.expires().map(|deadline| deadline.elapsed(self.now)));
                 if let Status::Retrying(at) = stored.status {
-                    deadlines.push(at);
+                    despite_pause.push(at);
                 }
             }
         }
-        deadlines.into_iter().min()
+        deadlines.into_iter().filter(|_| self.paused_at.is_none()).chain(despite_pause).min()
     }
 
     /// All last values, and all acked messages that inboxes retain.

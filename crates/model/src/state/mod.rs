@@ -38,6 +38,8 @@ pub struct Model {
     pub id_base: IdBase,
     /// Elapsed time and UTC, as of the last entry.
     pub now: Stamp,
+    /// While a restored cluster is paused, the last stamp of its backup.
+    pub paused_at: Option<Stamp>,
     /// The cluster's feature level.
     pub feature_level: FeatureLevel,
     /// The cluster's quotas.
@@ -107,6 +109,8 @@ pub(crate) struct CurrentEntry {
 
     /// The destinations whose limits are enforced, and whose messages are leased, at its end.
     pub to_review: BTreeSet<Id>,
+    /// Whether the cluster's pause ends after it.
+    pub is_resuming: bool,
     /// The receipts that are issued once the current change is complete.
     pub due_receipts: Vec<Tracked>,
     /// Number of destinations that were created on demand.

@@ -43,7 +43,7 @@ impl Release {
     #[inline]
     pub fn of_variant(enum_name: &str, variant: &str) -> Self {
         match (enum_name, variant) {
-            ("Operation", "TakeDigest") | ("Outcome", "DigestTaken") => Self::V0_3,
+            ("Operation", "TakeDigest" | "Resume") | ("Outcome", "DigestTaken") => Self::V0_3,
             _ => Self::V0_2,
         }
     }

@@ -77,7 +77,7 @@ goldens!(operations, "operations.hex", Operation:
     UpdateInboxRetry, NackInbox, SetRetention, MoveCursor, CommitCursor, DeleteCursor, CancelScheduled,
     UpdateQuotas, Access, Register, Deregister, AssignServer, SetInbox, OpenProducer, CloseProducer, CreateTopic,
     DeleteTopic, ReadClock, TakeDigest, Membership, DeleteObjects, EndSession, DeleteLastValues, CancelJob, RunNow, PutSchedule,
-    PauseSchedule, RunSchedule, DeleteSchedule;
+    PauseSchedule, RunSchedule, DeleteSchedule, Resume;
     operation_examples());
 
 fn operation_examples() -> Vec<Operation> {
@@ -129,6 +129,7 @@ fn operation_examples() -> Vec<Operation> {
         Operation::DeleteTopic { topic: topic() },
         Operation::ReadClock,
         Operation::TakeDigest,
+        Operation::Resume,
         Operation::DeleteObjects {
             user: Some(AccountUser { name: name("alice"), id: Some(300), is_foreign: false }),
             resource: Resource::Cursors,

@@ -128,6 +128,10 @@ fn apply_operation(
         Operation::DeleteSchedule { name } => Ok(schedules::delete_schedule(logs, context, &name)?),
         Operation::ReadClock => Ok(Outcome::Clock(logs.catalog.time)),
         Operation::TakeDigest => Ok(Outcome::DigestTaken { index: logs.catalog.applied }),
+        Operation::Resume => {
+            logs.catalog.is_resuming = true;
+            Ok(Outcome::Done)
+        }
         Operation::Membership(change) => Ok(servers::change_membership(logs.catalog, change).map(|()| Outcome::Done)?),
     }
 }

@@ -175,6 +175,7 @@ pub(super) fn advance(
     let instants = || step.missed.iter().map(|(_, last)| last).chain(&step.occurrences);
     if !std::iter::once(&stored.status.handled_up_to).chain(instants()).is_sorted_by(|a, b| a < b)
         || instants().any(|instant| *instant > now)
+        || logs.catalog.paused_at.is_some()
     {
         return Ok(());
     }

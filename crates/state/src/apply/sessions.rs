@@ -164,7 +164,7 @@ pub(super) fn end_session(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -
 /// Ends the sessions that have expired, and disconnects those that were restored.
 pub(super) fn expire_sessions(logs: &mut Logs<'_>, emit: EffectSink<'_>) -> io::Result<()> {
     let mut work = 0;
-    while let Some((due, log)) = logs.catalog.sessions.next_due().filter(|(due, _)| *due <= logs.catalog.time) {
+    while let Some((due, log)) = logs.catalog.sessions.next_due().filter(|(due, _)| logs.catalog.has_expired(*due)) {
         if work >= logs.limit(ENDED_PER_ENTRY_MAX) {
             logs.report_stop(Work::Sessions, 0, (due.0.into(), log.0, 0));
             break;

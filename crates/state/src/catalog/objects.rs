@@ -40,6 +40,10 @@ pub(crate) struct Catalog {
     pub time: Time,
     pub utc: Timestamp,
     utc_error_ms: u64,
+    /// While a restored cluster is paused, the last stamp of its backup.
+    pub paused_at: Option<Stamp>,
+    /// Whether the pause ends after the current entry. Ending it at once would lease messages before their timers fire.
+    pub is_resuming: bool,
     pub quotas: Quotas,
     /// A batch that was formed before this time may repeat a request whose result is forgotten.
     pub stale_before: Time,
@@ -125,6 +129,16 @@ impl Catalog {
     /// See [`crate::StateMachine::stamp`].
     pub(crate) fn stamp(&self) -> Stamp {
         Stamp { elapsed: self.time, utc: self.utc, utc_error_ms: self.utc_error_ms }
+    }
+
+    /// The time by which stored data expires. It stands still while the cluster is paused.
+    pub(crate) fn expiry_stamp(&self) -> Stamp {
+        self.paused_at.unwrap_or_else(|| self.stamp())
+    }
+
+    /// Whether data that is kept until `deadline` has expired.
+    pub(crate) fn has_expired(&self, deadline: Time) -> bool {
+        deadline <= self.expiry_stamp().elapsed
     }
 
     pub(crate) fn queue_key(&self, namespace: NamespaceId, name: &str) -> Result<u32, ErrorCode> {

@@ -42,7 +42,7 @@ impl Catalog {
     /// Number of messages that a queue may lease now.
     pub(crate) fn leasable(&self, key: u32) -> io::Result<u64> {
         let (destination, queue) = (self.destinations.get(key), self.queue(key)?);
-        if queue.settings.paused || destination.details().purge.is_some() {
+        if queue.settings.paused || self.paused_at.is_some() || destination.details().purge.is_some() {
             return Ok(0);
         }
         Ok(destination.ready().min(self.allowance(queue).0))

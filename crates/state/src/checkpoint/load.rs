@@ -94,7 +94,8 @@ pub(crate) fn load(store: &SharedStore) -> io::Result<(Catalog, Index)> {
     loaded?;
     let (mut catalog, record) = loader.finish()?;
     catalog.activity = Activity::loaded(catalog.time, catalog.destinations.iter());
-    let index = Index::open(store, &record, catalog.applied)?;
+    let mut index = Index::open(store, &record, catalog.applied)?;
+    index.timers.is_paused = catalog.paused_at.is_some();
     Ok((catalog, index))
 }
 
@@ -273,8 +274,8 @@ impl Loader {
                 self.catalog.schedules.insert(self.checked_id(ids, IdBase(0))?, stored);
             }
             Kind::Globals => {
-                let GlobalsRecord { effect_hash } = records::decode_all(value).map_err(bad("globals"))?;
-                self.catalog.effect_hash = effect_hash;
+                let GlobalsRecord { effect_hash, paused_at } = records::decode_all(value).map_err(bad("globals"))?;
+                (self.catalog.effect_hash, self.catalog.paused_at) = (effect_hash, paused_at);
             }
             Kind::Messages => self.messages = Some(records::decode_all(value).map_err(bad("messages"))?),
             Kind::Run | Kind::Span | Kind::Retained | Kind::Timer | Kind::Contents => {}

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use restante_proto::records::Change;
 use restante_proto::{FeatureLevel, Id, IdBase, Time, Timestamp};
 
-use super::values::{InboxRecord, MetaRecord, OwnedProducerRecord, ProducerRecord};
+use super::values::{GlobalsRecord, InboxRecord, MetaRecord, OwnedProducerRecord, ProducerRecord};
 use crate::catalog::access::{Summary, User};
 use crate::catalog::consumers::{Life, QueueConsumer};
 use crate::catalog::cursors::Cursor;
@@ -118,6 +118,22 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
         }
     };
     Ok(Some(Change::Put { key: key.to_vec(), head, content: Bytes::new() }))
+}
+
+/// The changes that pause a restored checkpoint, whose records `get` reads. They raise the feature level to 3, because 0.2
+/// would ignore the pause. See [`crate::StateMachine::paused_at`].
+///
+/// # Errors
+/// The error of `get`, or [`BadRecord`] if a value cannot be decoded.
+pub fn pause_changes<E: From<BadRecord>>(get: impl Fn(&[u8]) -> Result<Option<Bytes>, E>) -> Result<[Change; 2], E> {
+    let key = |kind| records::key(kind, &[]);
+    let mut meta: MetaRecord = records::decode_all(&get(&key(Kind::Meta))?.unwrap_or_default())?;
+    let globals = get(&key(Kind::Globals))?.map(|value| records::decode_all(&value));
+    let mut globals: GlobalsRecord = globals.transpose()?.unwrap_or_default();
+    meta.feature_level = meta.feature_level.max(FeatureLevel::V0_3);
+    globals.paused_at.get_or_insert(meta.time);
+    let put = |kind, head| Change::Put { key: key(kind), head, content: Bytes::new() };
+    Ok([put(Kind::Meta, records::encode(&meta)), put(Kind::Globals, records::encode(&globals))])
 }
 
 /// Moves the registrations and producers of a restored checkpoint to the new cluster's [`IdBase`].

@@ -66,7 +66,8 @@ pub(crate) fn meta(catalog: &Catalog, to: &mut impl Records) {
     };
     to.put(Kind::Meta, Id::Numbers(&[]), &record);
     if catalog.rules().hashes_effects() {
-        to.put(Kind::Globals, Id::Numbers(&[]), &GlobalsRecord { effect_hash: catalog.effect_hash });
+        let globals = GlobalsRecord { effect_hash: catalog.effect_hash, paused_at: catalog.paused_at };
+        to.put(Kind::Globals, Id::Numbers(&[]), &globals);
     }
 }
 

@@ -32,9 +32,10 @@ pub(crate) struct MetaRecord {
 }
 
 /// The state's global fields since 0.3.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct GlobalsRecord {
     pub effect_hash: u64,
+    pub paused_at: Option<Stamp>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -182,6 +182,8 @@ pub(crate) struct Timers {
     /// The first timer of each kind, in elapsed time and in UTC.
     first: [[Option<TimerKey>; 2]; KINDS.len()],
     counts: TimerCounts,
+    /// Whether the cluster is paused. The catalog stores that.
+    pub is_paused: bool,
 }
 
 impl Timers {
@@ -243,7 +245,18 @@ impl Timers {
         let first = self.first[kind as usize].into_iter().flatten();
         first
             .min_by_key(|key| (key.deadline.remaining_ms(now), key.ids))
-            .filter(|key| key.deadline.remaining_ms(now) <= 0)
+            .filter(|key| key.deadline.remaining_ms(now) <= 0 && !self.holds(kind))
+    }
+
+    /// Whether the timers of a kind wait for the end of the cluster's pause.
+    fn holds(&self, kind: TimerKind) -> bool {
+        use TimerKind::{Age, Delay, Expiry, Queue, Retention};
+        self.is_paused && matches!(kind, Delay | Expiry | Retention | Age | Queue)
+    }
+
+    /// Whether the deadline of a timer of a kind has passed, even if a pause holds it.
+    pub fn has_passed(&self, kind: TimerKind, now: Stamp) -> bool {
+        self.first[kind as usize].iter().flatten().any(|key| key.deadline.remaining_ms(now) <= 0)
     }
 
     /// Removes the first timer of a kind, if its deadline has passed.
@@ -258,7 +271,8 @@ impl Timers {
             TimerKind::IdempotencyKeys => key.deadline.plus_ms(idempotency_window_ms),
             _ => key.deadline,
         };
-        self.first.iter().flatten().flatten().map(|key| deadline(key).to_elapsed(now)).min()
+        let running = self.first.iter().flatten().flatten().filter(|key| !self.holds(key.kind));
+        running.map(|key| deadline(key).to_elapsed(now)).min()
     }
 
     /// The first timer with the kind and clock of `key`.

@@ -162,6 +162,10 @@ impl Logs<'_> {
 
     /// The next time at which the queue at `key` has work without a command.
     fn next_review(&self, key: u32) -> io::Result<Option<Time>> {
+        if let Some(stamp) = self.catalog.paused_at {
+            // The timer fires when the pause ends, and so serves the consumers that have waited.
+            return Ok(Some(stamp.elapsed));
+        }
         let (queue, has_ready) = (self.catalog.queue(key)?, self.catalog.destinations.get(key).ready() > 0);
         let limit = queue.settings.rate_limit.filter(|_| has_ready);
         let next_token = limit.and_then(|limit| queue.bucket.next_token(limit, self.catalog.time));

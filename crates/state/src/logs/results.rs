@@ -119,7 +119,7 @@ impl Logs<'_> {
 
     /// Removes the records of ended jobs that the queue at `key` no longer keeps. Its timer continues with the rest.
     pub(super) fn expire_results(&mut self, key: u32) -> io::Result<()> {
-        while self.results_expiry(key)?.is_some_and(|at| at <= self.catalog.time) {
+        while self.results_expiry(key)?.is_some_and(|at| self.catalog.has_expired(at)) {
             if !self.has_budget() {
                 let (log, results) = (self.catalog.destinations.get(key).log_id(), &self.catalog.queue(key)?.results);
                 let position = (results.oldest.unwrap_or_default().0.into(), u64::MAX - results.jobs, 0);

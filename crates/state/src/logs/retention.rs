@@ -76,7 +76,7 @@ impl Logs<'_> {
         let message = self.index.retained.get_mut([log.0, offset])?;
         let message = message.ok_or_else(|| inconsistent("a retained message is missing"))?;
         let until = (retain_ms > 0).then(|| Time(message.since.0.saturating_add(retain_ms)));
-        if until.is_some_and(|until| until <= self.catalog.time) {
+        if until.is_some_and(|until| self.catalog.has_expired(until)) {
             return self.evict_retained(key, offset);
         }
         if let Some(old) = std::mem::replace(&mut message.until, until) {

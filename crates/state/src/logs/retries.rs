@@ -115,7 +115,7 @@ impl Logs<'_> {
         let run = self.index.run_of(&found)?;
         let (priority, expires_at) = (run.priority(), run.expiry_of(found.span));
         // The expiry timer passes over a message while it is leased.
-        if expires_at.is_some_and(|deadline| deadline.remaining_ms(self.catalog.stamp()) <= 0) {
+        if expires_at.is_some_and(|deadline| deadline.remaining_ms(self.catalog.expiry_stamp()) <= 0) {
             return self.remove_first(key, found.first, found.last(), Some(ReleaseReason::Expired)).map(drop);
         }
         if delay_ms == 0 {

@@ -174,7 +174,7 @@ impl Logs<'_> {
         {
             let entered_at = self.catalog.destinations.get(key).entered_at(self.index, &found)?;
             let expires_at = max_age_ms.map(|age_ms| Time(entered_at.0.saturating_add(age_ms)));
-            let (found, reason) = if expires_at.is_some_and(|at| at <= self.catalog.time) {
+            let (found, reason) = if expires_at.is_some_and(|at| self.catalog.has_expired(at)) {
                 (found, ReleaseReason::Expired)
             } else if let Some(part) = self.excess_part(key, found.clone())? {
                 (part, ReleaseReason::Dropped)

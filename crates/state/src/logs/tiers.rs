@@ -104,7 +104,7 @@ impl Logs<'_> {
         let tier = destination.topic().map(|topic| &topic.tier).filter(|tier| tier.messages > 0)?;
         if destination.details().purge.is_some_and(|(_, to)| tier.floor < to) {
             Some(ReleaseReason::Purged)
-        } else if self.tier_expires_at(key).is_some_and(|at| at <= self.catalog.time) {
+        } else if self.tier_expires_at(key).is_some_and(|at| self.catalog.has_expired(at)) {
             Some(ReleaseReason::Expired)
         } else {
             (self.catalog.excess(key) != (0, 0)).then_some(ReleaseReason::Dropped)

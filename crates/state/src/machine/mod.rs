@@ -2,5 +2,6 @@
 
 pub(crate) mod access;
 mod monitoring;
+pub(crate) mod pause;
 mod queries;
 pub(crate) mod state;

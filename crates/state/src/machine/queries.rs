@@ -98,7 +98,7 @@ impl StateMachine {
             .into_iter()
             .chain(self.index.timers.next_due(now, self.catalog.quotas.idempotency_window_ms))
             .chain(self.catalog.consumers.next_due().map(|(due, _)| due))
-            .chain(self.catalog.sessions.next_due().map(|(due, _)| due))
+            .chain(self.catalog.sessions.next_due().map(|(due, _)| due).filter(|due| *due <= self.expiry_time(*due)))
             .chain(self.is_trimming().then_some(Time(0)))
             .min()
     }

@@ -115,6 +115,9 @@ impl StateMachine {
             hasher.iter_mut().for_each(|hasher| hasher.add(&emitted));
             effect(emitted);
         });
+        if std::mem::take(&mut self.catalog.is_resuming) {
+            (self.catalog.paused_at, self.index.timers.is_paused) = (None, false);
+        }
         if applied.is_err() {
             (self.catalog.applied, self.failed) = (previous, true);
         } else if let Some(hasher) = hasher {

@@ -156,6 +156,10 @@ impl Reader<'_> {
             }
             Query::Read { topic, start, cursor, limit } => {
                 let (topic, after) = self.start_read(grants, topic, *start, cursor.as_ref())?;
+                if cursor.is_some() && self.catalog.paused_at.is_some() {
+                    let next = Bookmark { log: topic.id, after: Offset(after) };
+                    return Ok((Answer::Read { next, missed: 0, end: next.after }, Vec::new()));
+                }
                 return self.read(
                     topic,
                     after,

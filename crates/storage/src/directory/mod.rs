@@ -120,7 +120,7 @@ pub enum OpenError {
         example: String,
     },
     /// A restore into the directory did not finish.
-    #[error("{directory} contains an incomplete restore; empty it and restore again")]
+    #[error("{directory} contains an incomplete restore; run `restante restore` again")]
     IncompleteRestore {
         /// The directory's path.
         directory: String,

@@ -178,6 +178,7 @@ pub(super) fn request(operation: &Operation, is_terse: bool) -> Option<Request> 
         DeleteTopic { topic } => route!("DELETE /v1/topics/{topic}", topic),
         Membership(MembershipChange::RemoveServer { server, force }) => removal(server, *force),
         Membership(MembershipChange::SetDrained { server, drained }) => drain(server, *drained),
+        Resume => route!("POST /v1/resume"),
         Purge(Address::Broadcast) | AssignServer { .. } | ReadClock | TakeDigest | Membership(_) => return None,
     })
 }

@@ -55,6 +55,7 @@ pub(super) async fn operate(client: &Client, operation: Operation) -> Result<Kno
         },
         RunSchedule { name } => Outcome::Sent(client.schedule(&name).run_now().await?),
         TakeDigest => client.operate(TakeDigest).await?,
+        Resume => client.admin().resume().await.map(|()| Outcome::Done)?,
         ReadClock => Outcome::Clock(client.elapsed_time().await?),
         DeleteMessage { queue, id: Some(log), offset } => {
             client.queue(&queue).delete_message(Bookmark { log, after: offset }).await?;

@@ -106,6 +106,7 @@ impl Draw<'_> {
             2 * deletion * self.on(crate::plan::Feature::LastValues) => DeleteLastValues { filter: self.filter() },
             self.on(Queries) => ReadClock,
             3 * self.on(Queries) => TakeDigest,
+            3 * self.on(Queries) => Resume,
             self.on(Users) => Membership(self.membership_change()),
         })
     }

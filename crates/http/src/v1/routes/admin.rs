@@ -185,6 +185,21 @@ pub(super) async fn set_voters(
     administer(&caller, Operation::Membership(MembershipChange::SetVoters(count))).await
 }
 
+/// Starts the schedules, deliveries and expiry of a cluster that was restored with `--paused`. Idempotent.
+///
+/// What has become due since the backup happens at once.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/v1/resume", tag = "cluster", operation_id = "resumeCluster",
+    responses(
+        (status = 204, description = "The cluster is not paused."),
+        (status = 409, description = "`feature_level`: not all servers have been upgraded, so it cannot be paused.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
+    ),
+))]
+pub(super) async fn resume(Extension(caller): Extension<Caller>) -> Result<Reply, Problem> {
+    administer(&caller, Operation::Resume).await
+}
+
 /// Returns the cluster's quotas.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/quotas", tag = "cluster", operation_id = "getQuotas",

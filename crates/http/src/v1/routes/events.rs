@@ -160,7 +160,8 @@ pub(super) async fn inbox(
     query: Query,
 ) -> Result<Reply, Problem> {
     let (after, registration) = (query.after_for_consumer()?, query.registration()?);
-    let mut options = PeekOptions { after, registration, consumer: query.consumer()?, ..PeekOptions::default() };
+    let mut options =
+        PeekOptions { after, registration, consumer: query.consumer()?, is_stream: true, ..PeekOptions::default() };
     let last = last_message_id(&head);
     if let Some((registration, offset)) = last {
         (options.registration, options.after) = (Some(registration), offset);

@@ -54,6 +54,7 @@ pub(super) async fn get(
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
     let options = PeekOptions {
+        is_stream: false,
         after: query.after_for_consumer()?,
         limit: query.count("limit", limits::HTTP_INBOX_MESSAGES_MAX)?.unwrap_or(0),
         wait: query.wait()?,

@@ -105,6 +105,7 @@ async fn prepare(caller: &Caller, name: &Name, query: &Query) -> Result<Socket, 
         options.consumer = Some((attached.link.consumer, attached.link.epoch));
         guard.consumer = Some((attached.link.consumer, attached.link.epoch, attached.acked));
     }
+    options.is_stream = true;
     let page = session.peek(name, options).await;
     // A successful attach has already fenced the previous consumer, so the error must not claim that nothing was done.
     let page =

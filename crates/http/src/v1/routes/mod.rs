@@ -52,6 +52,7 @@ pub(crate) fn routes() -> Router {
         .route("/v1/servers/{server}/drain", put(admin::drain).delete(admin::undrain))
         .route("/v1/leader", put(admin::transfer_leadership))
         .route("/v1/voters", put(admin::set_voters))
+        .route("/v1/resume", post(admin::resume))
         .route("/v1/quotas", get(admin::quotas).patch(admin::update_quotas))
         .route("/v1/totals", get(admin::totals))
         .route("/v1/status/namespace", get(usage::status))
