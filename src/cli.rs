@@ -253,7 +253,7 @@ async fn run(arguments: &Arguments, reloader: Reloader) -> Result<(), Failure> {
         Command::Chat(chat) => chat.run(&connection()?).await,
         Command::Clients(clients) => clients.run(&connection()?).await,
         Command::Status(status) => status.run(&connection()?).await,
-        Command::Health(health) => health.run(flags.timeout).await,
+        Command::Health(health) => health.run(flags.timeout()).await,
         Command::Top(top) => top.run(&connection()?).await,
         Command::Backup(backup) => backup.run(&connection()?).await,
         Command::Restore(restore) => restore.run().await,

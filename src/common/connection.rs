@@ -48,10 +48,9 @@ pub struct ConnectArgs {
     /// Send credentials without TLS even to servers that are not on the loopback interface
     #[arg(long, env = "RESTANTE_ALLOW_PLAINTEXT", global = true)]
     pub allow_plaintext: bool,
-    /// How long to retry before failing, e.g. 500ms or 10s
-    #[arg(long, value_name = "DURATION", env = "RESTANTE_TIMEOUT", default_value = "10s",
-          value_parser = values::duration, global = true)]
-    pub timeout: Duration,
+    /// How long to retry before failing, e.g. 500ms or 10s [default: 10s, and up to 60s while a slow cluster works]
+    #[arg(long, value_name = "DURATION", env = "RESTANTE_TIMEOUT", value_parser = values::duration, global = true)]
+    pub timeout: Option<Duration>,
     /// How long to wait for a server to answer before trying the next; must exceed the round-trip time
     #[arg(long, value_name = "DURATION", env = "RESTANTE_CONNECT_TIMEOUT", default_value = "500ms",
           value_parser = values::duration, global = true)]
@@ -124,10 +123,21 @@ impl ConnectArgs {
         context
     }
 
+    /// The value of `--timeout`, or its default.
+    pub fn timeout(&self) -> Duration {
+        self.timeout.unwrap_or(ClientSettings::DEFAULT_TIMEOUT)
+    }
+
     /// The connection that `context` describes, with the timeouts of these flags.
     pub fn connection(&self, context: &Context) -> Result<Connection, Failure> {
         let (servers, security) = (context.servers.clone(), Security::new(context)?);
-        Ok(Connection { servers, security, timeout: self.timeout, connect_timeout: self.connect_timeout })
+        Ok(Connection {
+            servers,
+            security,
+            timeout: self.timeout(),
+            extends_timeout: self.timeout.is_none(),
+            connect_timeout: self.connect_timeout,
+        })
     }
 }
 
@@ -202,6 +212,8 @@ pub struct Connection {
     pub servers: Vec<String>,
     pub security: Security,
     pub timeout: Duration,
+    /// Whether `timeout` is the default, which grows on a slow cluster.
+    pub extends_timeout: bool,
     pub connect_timeout: Duration,
 }
 
@@ -225,6 +237,7 @@ impl Connection {
     /// Returns the client settings. Failure detection depends on `--connect-timeout` only.
     pub fn settings(&self, preferred_server: Option<Name>) -> ClientSettings {
         let mut settings = self.security.secure(settings(self.servers.clone(), preferred_server, self.timeout));
+        settings.extends_default_timeout = self.extends_timeout;
         settings.connect_timeout = self.connect_timeout;
         // A link that needs a long connect timeout also delays heartbeats.
         settings.heartbeat_timeout = settings.heartbeat_timeout.max(self.connect_timeout.saturating_mul(2));

@@ -49,7 +49,7 @@ fn client_settings(servers: Vec<String>, settings: &Bound<'_, PyAny>) -> PyResul
                 settings.cluster = Some(ClusterId(id.map_err(|_| Failure::invalid("a cluster id is hexadecimal"))?));
             }
             "agent" => settings.agent = value.extract()?,
-            "timeout" => settings.timeout = duration(value)?,
+            "timeout" => (settings.timeout, settings.extends_default_timeout) = (duration(value)?, false),
             "send_timeout" => settings.send_timeout = Some(duration(value)?),
             "heartbeat_timeout" => settings.heartbeat_timeout = duration(value)?,
             "connect_timeout" => settings.connect_timeout = duration(value)?,

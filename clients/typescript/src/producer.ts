@@ -193,7 +193,8 @@ export class Producer {
     const onUnknown = () => {
       for (const send of batch) send.mayBeStored = true;
     };
-    const call = { action, effect: "idempotent", timeoutMs: left(), waitMs: uploadMs(body.length), onUnknown } as const;
+    const timeout = { timeoutMs: left(), isClientTimeout: true };
+    const call = { action, effect: "idempotent", ...timeout, waitMs: uploadMs(body.length), onUnknown } as const;
     const outcomes = await transport.retry(call, async (server, signal) => {
       const { outcomes } = await transport.exchange<Wire["BatchOutcome"]>(server, action, route, signal);
       const open = outcomes.findIndex(({ problem }) => problem && problem.outcome !== "rejected");
@@ -249,7 +250,7 @@ export class Producer {
     const body = { client: this.sender === "anonymous" ? undefined : this.sender, request_id: randomId() };
     // Whatever becomes of this request, no message has been sent.
     const request = { action, method: "POST", path: "/producers", body, timeoutMs, onUnknown: ignore } as const;
-    const { producer, next } = await transport.request<Wire["Producer"]>(request);
+    const { producer, next } = await transport.request<Wire["Producer"]>({ ...request, isClientTimeout: true });
     const timer = setInterval(() => {
       if (!this.#running && performance.now() - this.#answeredAt >= IDLE_MS) this.#closeSession();
     }, IDLE_MS / 3);

@@ -38,7 +38,10 @@ export interface ConnectOptions {
   tls?: boolean | TlsOptions | undefined;
   /** Sends the token without TLS even beyond the loopback interface. Default: `RESTANTE_ALLOW_PLAINTEXT`. */
   allowPlaintext?: boolean | undefined;
-  /** How long a call is retried before it fails. Workers and iterators reconnect without limit. Default: 10,000. */
+  /**
+   * How long a call is retried before it fails. Workers and iterators reconnect without limit. Default: 10,000, and up
+   * to 60,000 while servers that are alive answer slowly.
+   */
   timeoutMs?: number | undefined;
   /** How long a server may take to answer a health check before the next is tried. Default: 2,000. */
   connectTimeoutMs?: number | undefined;
@@ -53,6 +56,8 @@ export interface Settings {
   namespace: string | undefined;
   tls: TlsOptions;
   timeoutMs: number;
+  /** Whether `timeoutMs` is the default, which grows on a slow cluster. */
+  extendsTimeout: boolean;
   connectTimeoutMs: number;
   logger: Logger;
 }
@@ -81,7 +86,8 @@ export function resolveSettings(options: ConnectOptions, platform: Platform): Se
   if (token && exposed && !(options.allowPlaintext ?? flag(platform, "RESTANTE_ALLOW_PLAINTEXT"))) {
     throw invalid(`the token would be sent to ${exposed} without TLS; set tls or allowPlaintext`);
   }
-  return { servers, token, namespace, tls: tls ?? {}, timeoutMs, connectTimeoutMs, logger };
+  const extendsTimeout = options.timeoutMs === undefined;
+  return { servers, token, namespace, tls: tls ?? {}, timeoutMs, extendsTimeout, connectTimeoutMs, logger };
 }
 
 /** Returns the token without the newline that a file usually ends in. */

@@ -36,6 +36,10 @@ pub struct ClientSettings {
     /// Timeout for requests other than sends, including failovers. It does not affect how soon the client fails over.
     /// Default: 10 s.
     pub timeout: Duration,
+    /// Whether a timeout that is left at 10 s grows to 60 s while a server works on the request. A server that cannot
+    /// commit redirects its clients, so one that keeps the connection and answers pings is only slow. Any other timeout
+    /// is exact. Default: `true`.
+    pub extends_default_timeout: bool,
     /// Time after which an unacked send is reported as unknown. Default: none. The client keeps retrying the send
     /// afterwards, so sending it again may create a duplicate.
     pub send_timeout: Option<Duration>,
@@ -54,7 +58,8 @@ pub struct ClientSettings {
     /// trip. It also limits the wait for the preferred server to find a leader. Default: 500 ms.
     ///
     /// Connecting with TLS may take twice as long, and a handshake with a password four times. After handshakes with
-    /// credentials have timed out, they are given up to ten times as long.
+    /// credentials or a namespace have timed out, they are given up to ten times as long. Both timeouts also grow on a link
+    /// that turns out to be slow.
     pub connect_timeout: Duration,
     /// Initial reconnect delay, doubled after each round through all servers. Default: 10 ms.
     pub backoff_min: Duration,
@@ -77,6 +82,9 @@ pub struct ClientSettings {
 const DURATION_MAX: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
 
 impl ClientSettings {
+    /// The default of [`Self::timeout`].
+    pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+
     /// Returns the default settings for these `host:port` addresses.
     pub fn new(servers: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self {
@@ -88,7 +96,8 @@ impl ClientSettings {
             #[cfg(feature = "tls")]
             tls: None,
             allow_plaintext_credentials: false,
-            timeout: Duration::from_secs(10),
+            timeout: Self::DEFAULT_TIMEOUT,
+            extends_default_timeout: true,
             send_timeout: None,
             agent: concat!("restante/", env!("CARGO_PKG_VERSION")).to_owned(),
             consumer_label: ConsumerLabel::default(),

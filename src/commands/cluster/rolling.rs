@@ -37,6 +37,7 @@ pub async fn restart(supervisor: &Arc<Supervisor>, progress: &UnboundedSender<St
         drop(progress.send(text));
     };
     let connection = Connection {
+        extends_timeout: false,
         servers: supervisor.servers.iter().map(crate::local::process::Server::address).collect(),
         security: Security::default(),
         timeout: REQUEST_TIMEOUT,

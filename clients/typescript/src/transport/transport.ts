@@ -12,9 +12,10 @@ import {
 } from "../errors.js";
 import { type HttpResponse, type Network, NotSent, type Platform } from "../platform/platform.js";
 import { checkToken, type Settings } from "../settings.js";
+import { Patience } from "./patience.js";
 import { Server, Silence } from "./server.js";
 
-/** A server answers within 4 s even without a quorum, so one that takes longer than this has failed. */
+/** A server answers within 4 s even without a quorum, unless its disks are slow. */
 export const ANSWER_MS = 6000;
 /** An attempt gets this long even if the call's time is almost up, because ending it makes its outcome unknown. */
 const ATTEMPT_MS_MIN = 500;
@@ -37,6 +38,8 @@ export interface Call {
   signal?: AbortSignal | undefined;
   /** How long to retry. Default: the client's timeout. */
   timeoutMs?: number | undefined;
+  /** Whether `timeoutMs` is what is left of the client's timeout, and so grows with that. */
+  isClientTimeout?: boolean;
   /** How much longer than usual an attempt may take, as in a long poll. */
   waitMs?: number | undefined;
   /** Called after each attempt that may have taken effect. The caller then decides which errors mean "unknown". */
@@ -75,6 +78,7 @@ export class Transport {
   #current = 0;
   /** Until a server has answered or a worker starts, failures at all addresses mean that the addresses are wrong. */
   #trustsAddresses = false;
+  readonly #patience = new Patience();
   readonly #closed = new AbortController();
   /** What `Client.close` must end or await first, such as workers and iterators. */
   readonly resources = new Set<() => Promise<unknown>>();
@@ -163,7 +167,9 @@ export class Transport {
   /** Repeats `attempt` at one server after another, until it succeeds, fails for good, or the time is up. */
   async retry<T>(call: Call, attempt: (server: Server, signal: AbortSignal) => Promise<T>): Promise<T> {
     const { action, effect, timeoutMs = this.settings.timeoutMs } = call;
-    const deadline = performance.now() + timeoutMs;
+    const due = performance.now() + timeoutMs;
+    const isExtended = this.settings.extendsTimeout && (call.timeoutMs === undefined || call.isClientTimeout);
+    const deadline = () => due + (isExtended ? this.#patience.extraMs : 0);
     const failures = new Map<Server, unknown>();
     let isUnknown = false;
     let mayRenewToken = typeof this.settings.token === "function";
@@ -175,7 +181,7 @@ export class Transport {
       const { server } = this;
       let mayBeSent = false;
       try {
-        return await this.#watch(server, call, deadline, async (signal) => {
+        return await this.#watch(server, call, deadline(), async (signal) => {
           // The health check keeps a server that is down from making the outcome unknown.
           if (server.answeredAt === undefined || effect === "once") await server.checkAlive();
           signal.throwIfAborted();
@@ -209,7 +215,7 @@ export class Transport {
           failures.size === this.#servers.length &&
           ![...failures.values()].some((failure) => failure instanceof Silence);
         const pause = count < this.#servers.length ? 0 : backoff(count - this.#servers.length);
-        if (isMisconfigured || (isUnknown && effect === "once") || performance.now() + pause >= deadline) {
+        if (isMisconfigured || (isUnknown && effect === "once") || performance.now() + pause >= deadline()) {
           throw final(summarize(action, error, failures));
         }
         await sleep(pause, call.signal);
@@ -220,20 +226,26 @@ export class Transport {
   /** Runs one attempt, and aborts it if the server hangs or the call ends. */
   async #watch<T>(server: Server, call: Call, deadline: number, run: (signal: AbortSignal) => Promise<T>): Promise<T> {
     const controller = new AbortController();
-    const limit = Math.ceil(
-      Math.min(ANSWER_MS, Math.max(deadline - performance.now(), ATTEMPT_MS_MIN)) + (call.waitMs ?? 0),
-    );
+    const started = performance.now();
+    const waitMs = call.waitMs ?? 0;
+    const answerMs = Math.min(ANSWER_MS + this.#patience.extraMs, Math.max(deadline - started, ATTEMPT_MS_MIN));
+    const limit = Math.ceil(answerMs + waitMs);
+    const recordDelay = () => this.#patience.record(performance.now() - started - waitMs);
     let isOver = false;
     const abort = (reason: unknown) => isOver || controller.abort(reason);
     // With one address there is nowhere else to go, and behind a load balancer the check may reach another server.
     const watchdog = this.#servers.length > 1 ? setInterval(() => server.checkAlive().catch(abort), WATCH_MS) : 0;
     const cleanups = [
+      // The health check tells a slow server from a dead one before the next attempt begins.
+      startTimeout(Math.max(limit - WATCH_MS, WATCH_MS), () => void server.checkAlive().then(recordDelay, ignore)),
       startTimeout(limit, () => abort(new Silence(`no answer within ${limit} ms`))),
       onAbort(call.signal, () => abort(call.signal?.reason)),
       onAbort(this.#closed.signal, () => abort(this.#closed.signal.reason)),
     ];
     try {
-      return await abortable(run(controller.signal), controller.signal);
+      const result = await abortable(run(controller.signal), controller.signal);
+      recordDelay();
+      return result;
     } finally {
       isOver = true;
       clearInterval(watchdog);

@@ -121,6 +121,22 @@ impl Client {
         self.timeout
     }
 
+    /// Waits for `work`, or returns `None` after the request timeout and its extensions.
+    pub(super) async fn within_timeout<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let (mut work, mut wait, mut deadline) = (std::pin::pin!(work), self.timeout, None);
+        loop {
+            if let Ok(output) = runtime::timeout(wait, work.as_mut()).await {
+                return Some(output);
+            }
+            wait = self.handle.0.with(|state, now| {
+                state.session.extender(now, self.timeout)(*deadline.get_or_insert(now)).saturating_sub(now)
+            });
+            if wait.is_zero() {
+                return None;
+            }
+        }
+    }
+
     pub(super) fn request(&self, work: impl FnOnce(&mut Session, Duration, usize)) -> ResponseFuture {
         self.handle.0.request(|session, now, token| work(session, now, token))
     }

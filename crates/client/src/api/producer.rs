@@ -100,12 +100,12 @@ impl Client {
         let key = shared.with_lazy_time(|state, _| state.session.implicit_producer(&name))?;
         let producer = Producer { client: self.clone(), name, key, open: false };
         let mut is_queued = false;
-        let sent = runtime::timeout(timeout, async {
+        let sent = self.within_timeout(async {
             let ack = producer.send_to(to, message).await?;
             is_queued = true;
             Ok(ack.await?)
         });
-        sent.await.unwrap_or_else(|_| match is_queued {
+        sent.await.unwrap_or_else(|| match is_queued {
             true => Err(SendError::Unknown(AbortReason::TimedOut { timeout, last_error: String::new() }).into()),
             false => Err(shared.with(|state, _| state.session.timeout_error_for("sending"))),
         })

@@ -234,12 +234,13 @@ impl Session {
     }
 
     pub(super) fn tick_consumers(&mut self, now: Duration) {
+        let extend = self.extender(now, self.settings.timeout);
         let mut next: Option<Duration> = None;
         let mut expired: Vec<Token> = Vec::new();
         let mut ready: Vec<usize> = Vec::new();
         for (key, consumer) in &mut self.consumers.all {
             consumer.inbox.flushes.retain(|flush| {
-                let due = flush.deadline <= now;
+                let due = extend(flush.deadline) <= now;
                 if due {
                     expired.push(flush.token);
                 }
@@ -249,7 +250,7 @@ impl Session {
             if held.is_some_and(|due| due <= now) {
                 ready.push(key);
             }
-            let flush = consumer.inbox.flushes.first().map(|flush| flush.deadline);
+            let flush = consumer.inbox.flushes.first().map(|flush| extend(flush.deadline));
             next = [next, flush, held.filter(|due| *due > now)].into_iter().flatten().min();
         }
         for key in ready {

@@ -22,7 +22,7 @@ enum Phase {
     /// The driver is calling the application's token source.
     Fetching { deadline: Duration },
     /// The driver is opening a connection.
-    Connecting { deadline: Duration },
+    Connecting { since: Duration, deadline: Duration },
     /// `Hello` was sent, and `Welcome` is outstanding.
     Handshake { deadline: Duration },
     /// The handshake is complete.
@@ -39,6 +39,10 @@ pub(super) struct Link {
     /// The protocol versions that the connected server supports.
     pub(super) server_versions: restante_proto::VersionRange,
     login: Login,
+    /// How long the last connection took to open.
+    connect_time: Duration,
+    /// Attempts to connect that have timed out since then.
+    connect_timeouts: u32,
     cluster: Option<ClusterId>,
     heartbeat: Heartbeat,
     last_sent: Duration,
@@ -65,6 +69,15 @@ const REDIRECT_CAUSE_LIFETIME: Duration = Duration::from_secs(2);
 const PING_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// Delay before calling a token source again that has failed.
 const FETCH_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// A server without a working leader redirects its clients within this time.
+const SERVED_AFTER: Duration = Duration::from_secs(3);
+/// By how much the default timeout is extended at a time, and in all.
+const EXTENSION_STEP: Duration = Duration::from_millis(500);
+const EXTENSION_MAX: Duration = Duration::from_secs(50);
+/// By how much a slow link may lengthen the connect timeout.
+const CONNECT_TIMEOUT_FACTOR_MAX: u32 = 4;
+/// Round trips allowed for a handshake. Before a server refuses a login, it connects to the leader and catches up.
+const HANDSHAKE_ROUND_TRIPS: u32 = 7;
 
 impl Link {
     pub(super) fn new(settings: &ClientSettings) -> Self {
@@ -73,6 +86,8 @@ impl Link {
             servers: Servers::new(&settings.servers, settings.backoff_min, settings.backoff_max),
             server_versions: CLIENT_VERSIONS,
             login: Login::new(settings),
+            connect_time: Duration::ZERO,
+            connect_timeouts: 0,
             cluster: settings.cluster,
             heartbeat: Heartbeat::default(),
             last_sent: Duration::ZERO,
@@ -181,7 +196,7 @@ impl Link {
     pub(super) fn next_tick(&self, settings: &ClientSettings) -> Option<Duration> {
         match self.phase {
             Phase::Waiting { at } => Some(at),
-            Phase::Fetching { deadline } | Phase::Connecting { deadline } | Phase::Handshake { deadline } => {
+            Phase::Fetching { deadline } | Phase::Connecting { deadline, .. } | Phase::Handshake { deadline } => {
                 Some(deadline)
             }
             Phase::Up { .. } => Some(self.ping_due(settings)),
@@ -191,6 +206,18 @@ impl Link {
 }
 
 impl Session {
+    /// Returns a function that postpones a deadline which has passed at `now`, if `timeout` may be
+    /// [extended](ClientSettings::extends_default_timeout). The result is when to check the deadline again.
+    pub fn extender(&self, now: Duration, timeout: Duration) -> impl Fn(Duration) -> Duration + Copy + use<> {
+        let is_served =
+            matches!(self.link.phase, Phase::Up { since, .. } if self.link.alive_at() >= since + SERVED_AFTER);
+        let extends = is_served && self.settings.extends_default_timeout && timeout == ClientSettings::DEFAULT_TIMEOUT;
+        move |deadline| match extends && deadline <= now {
+            true => (deadline + EXTENSION_MAX).min(now + EXTENSION_STEP),
+            false => deadline,
+        }
+    }
+
     /// Records that `bytes` arrived, before the frames that they complete are handled. `continues_frame` says that the
     /// bytes before them ended within a frame.
     pub fn on_bytes_received(&mut self, now: Duration, bytes: usize, continues_frame: bool) {
@@ -207,7 +234,8 @@ impl Session {
 
     /// Starts the handshake on a newly opened connection.
     pub fn connected(&mut self, now: Duration) {
-        let Phase::Connecting { .. } = self.link.phase else { return };
+        let Phase::Connecting { since, deadline } = self.link.phase else { return };
+        (self.link.connect_time, self.link.connect_timeouts) = (now.min(deadline).saturating_sub(since), 0);
         self.link.phase = Phase::Handshake { deadline: now + self.handshake_timeout() };
         self.link.bandwidth.begin(now);
         self.control.clear();
@@ -223,11 +251,19 @@ impl Session {
     }
 
     fn connect_timeout(&self) -> Duration {
-        self.settings.connect_timeout * if self.settings.uses_tls() { 2 } else { 1 }
+        let usual = self.settings.connect_timeout * if self.settings.uses_tls() { 2 } else { 1 };
+        // After two rounds of timeouts, one attempt finds out whether the link is slow. The others stay short, so that the
+        // end of a partition is noticed as soon.
+        let attempts = 2 * self.link.servers.count();
+        let is_patient = self.link.connect_timeouts % (attempts + 1) == attempts;
+        let longest = usual * CONNECT_TIMEOUT_FACTOR_MAX;
+        if is_patient { longest } else { (self.link.connect_time * 3 / 2).clamp(usual, longest) }
     }
 
     fn handshake_timeout(&self) -> Duration {
-        self.settings.connect_timeout * self.link.login.timeout_factor()
+        let for_link =
+            (self.link.connect_time * HANDSHAKE_ROUND_TRIPS).min(self.connect_timeout() * CONNECT_TIMEOUT_FACTOR_MAX);
+        for_link.max(self.settings.connect_timeout * self.link.login.timeout_factor())
     }
 
     /// Handles the result of [`Output::FetchToken`].
@@ -443,11 +479,12 @@ impl Session {
                 self.token_fetched(now, Err(format!("no token within {:?}", self.settings.timeout)));
             }
             Phase::Waiting { at } if at <= now => {
-                self.link.phase = Phase::Connecting { deadline: now + self.connect_timeout() };
+                self.link.phase = Phase::Connecting { since: now, deadline: now + self.connect_timeout() };
                 self.outputs.push_back(Output::Connect { address: self.link.servers.address().to_owned() });
             }
-            Phase::Connecting { deadline } if deadline <= now => {
+            Phase::Connecting { deadline, .. } if deadline <= now => {
                 self.drop_link(now, format!("connect timed out after {:?}", self.connect_timeout()));
+                self.link.connect_timeouts = self.link.connect_timeouts.wrapping_add(1);
             }
             Phase::Handshake { deadline } if deadline <= now => {
                 self.drop_link(now, format!("handshake timed out after {:?}", self.handshake_timeout()));

@@ -17,6 +17,8 @@ pub(super) struct Login {
     /// A fetched token is removed once it has been presented.
     credentials: Option<Credentials>,
     is_fetched: bool,
+    /// A server asks the leader before it reports a namespace as unknown.
+    names_namespace: bool,
     fetched_at: Duration,
     /// Handshakes that have timed out since the last welcome.
     timeouts: u32,
@@ -28,7 +30,13 @@ impl Login {
             Some(Source::Fixed(credentials)) => (Some(credentials.clone()), false),
             source => (None, source.is_some()),
         };
-        Self { credentials, is_fetched, fetched_at: Duration::ZERO, timeouts: 0 }
+        Self {
+            credentials,
+            is_fetched,
+            names_namespace: settings.namespace.is_some(),
+            fetched_at: Duration::ZERO,
+            timeouts: 0,
+        }
     }
 
     /// Whether the token source must be called before connecting.
@@ -49,7 +57,7 @@ impl Login {
     pub(super) fn timeout_factor(&self) -> u32 {
         let initial = match &self.credentials {
             Some(Credentials::Password { .. }) => PASSWORD_TIMEOUT_FACTOR,
-            None if !self.is_fetched => return 1,
+            None if !self.is_fetched && !self.names_namespace => return 1,
             _ => 1,
         };
         self.timeouts.saturating_add(initial).min(TIMEOUT_FACTOR_MAX)

@@ -507,6 +507,7 @@ impl Session {
     pub(super) fn tick_producers(&mut self, now: Duration) {
         let (confirm_after, timeout, up) = (self.settings.confirm_after, self.settings.send_timeout, self.link.is_up());
         let mut next: Option<Duration> = None;
+        let extend = self.extender(now, timeout.unwrap_or_default());
         let mut retries: Vec<usize> = Vec::new();
         let mut expired: Vec<(AckWaiter, Sequence, AbortReason)> = Vec::new();
         for (key, producer) in &mut self.producers.all {
@@ -530,9 +531,11 @@ impl Session {
                 }
             }
             if let Some(timeout) = timeout {
+                let is_rejected = producer.last_error.is_some();
                 while let Some(slot) = producer.slot(producer.timed_out_below) {
-                    if slot.deadline.is_none_or(|deadline| deadline > now) {
-                        due = [due, slot.deadline].into_iter().flatten().min();
+                    let deadline = if is_rejected { slot.deadline } else { slot.deadline.map(extend) };
+                    if deadline.is_none_or(|deadline| deadline > now) {
+                        due = [due, deadline].into_iter().flatten().min();
                         break;
                     }
                     if let Some(waiter) = slot.waiter.take() {

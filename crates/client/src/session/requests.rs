@@ -158,6 +158,7 @@ pub(super) struct PendingRequest {
     pub(super) maybe_applied: bool,
     /// When to retry after a transient error.
     retry: Option<Duration>,
+    was_retried: bool,
 }
 
 impl PendingRequest {
@@ -317,6 +318,7 @@ impl Session {
             kind,
             token,
             deadline,
+            was_retried: false,
             sent: false,
             maybe_applied: false,
             retry: None,
@@ -547,7 +549,12 @@ impl Session {
 
     /// Fails timed-out requests and resends those whose retry is due.
     pub(super) fn tick_requests(&mut self, now: Duration) {
-        for mut pending in self.requests.take_if(|pending| pending.deadline.is_some_and(|d| d <= now)) {
+        let extend = self.extender(now, self.settings.timeout);
+        // A request that the server rejects is not waiting for a slow commit.
+        let deadline = |it: &PendingRequest| {
+            if it.was_retried || it.retry.is_some() { it.deadline } else { it.deadline.map(extend) }
+        };
+        for mut pending in self.requests.take_if(|pending| deadline(pending).is_some_and(|d| d <= now)) {
             let error = self.timeout_error(&pending.kind);
             match pending.kind {
                 RequestKind::OpenProducer { producer } => self.producers.remove(producer),
@@ -567,10 +574,10 @@ impl Session {
         let mut next: Option<Duration> = None;
         for (&id, pending) in &mut self.requests.pending {
             if pending.retry.is_some_and(|at| at <= now) {
-                pending.retry = None;
+                (pending.retry, pending.was_retried) = (None, true);
                 due.push(id);
             }
-            next = [next, pending.retry, pending.deadline].into_iter().flatten().min();
+            next = [next, pending.retry, deadline(pending)].into_iter().flatten().min();
         }
         if let Some(next) = next {
             self.arm(next);

@@ -250,3 +250,29 @@ fn keepalives_of_a_server_that_pauses_reading_prevent_a_failover() {
     let mut harness = Harness::up(settings());
     assert_eq!(failover_time(&mut harness, ms(300), |harness| harness.reply(&Reply::Pong(0))), None);
 }
+
+#[test]
+fn one_attempt_after_two_rounds_of_timeouts_allows_for_a_slow_link() {
+    let mut harness = Harness::new(ClientSettings { timeout: ms(300_000), ..settings() });
+    let starts = [(); 9].map(|()| {
+        harness.next_address();
+        harness.now
+    });
+    let long = Vec::from_iter((0..8).filter(|n| starts[n + 1] - starts[*n] >= ms(1000)));
+    assert_eq!(long, [6]);
+}
+
+#[test]
+fn only_the_default_timeout_grows_while_the_server_answers_pings() {
+    for (timeout, expected) in [(10, 60), (9, 9)] {
+        let send_timeout = Some(Duration::from_secs(timeout));
+        let mut harness = Harness::up(ClientSettings { send_timeout, extends_default_timeout: true, ..settings() });
+        let (producer, began) = (harness.producer(1), harness.now);
+        harness.send(producer, "x");
+        while harness.results().is_empty() {
+            harness.advance(ms(250));
+            harness.reply(&Reply::Pong(0));
+        }
+        assert_eq!((harness.now - began).as_secs(), expected);
+    }
+}

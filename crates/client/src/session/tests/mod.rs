@@ -117,7 +117,7 @@ fn ack_of(outcome: SendOutcome) -> SendAck {
 }
 
 fn settings() -> ClientSettings {
-    ClientSettings::new(["a:1", "b:1", "c:1"])
+    ClientSettings { extends_default_timeout: false, ..ClientSettings::new(["a:1", "b:1", "c:1"]) }
 }
 
 impl Harness {
