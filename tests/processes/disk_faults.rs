@@ -81,6 +81,21 @@ fn replica_id(cluster: &Cluster, index: usize) -> u64 {
     row(&status, &cluster.name(index))["replica_id"].as_u64().expect("checked above")
 }
 
+#[test]
+#[ignore = "needs a C compiler; run by tests/interop/run"]
+fn slow_disks_elect_a_leader_and_are_named_until_they_recover() {
+    let mut cluster = cluster_of(3);
+    (0..3).for_each(|index| set_fault(&cluster, index, "slow"));
+    cluster.run(&["register", "alice"]).ok();
+    let leader = cluster.wait_for_leader();
+    cluster.kill(leader);
+    cluster.run(&["register", "bob"]).ok();
+    let slow_disks = |status: &serde_json::Value| problems(status).matches("is slow: a write").count();
+    cluster.wait_until("both disks to be named", |status| slow_disks(status) == 2);
+    (0..3).for_each(|index| set_fault(&cluster, index, ""));
+    cluster.wait_until("the idle disks to recover", |status| slow_disks(status) == 0);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a C compiler; run by tests/interop/run"]
 async fn hung_disk_affects_only_its_server() {

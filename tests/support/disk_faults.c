@@ -2,6 +2,7 @@
  *
  *   (empty)     nothing
  *   hang        a sync does not return while the file says so
+ *   slow        a sync takes 1.2 s
  *   fail-sync   a sync fails
  *   fail-write  a write of the log fails after a part of it, that is no whole sector
  *   fail-once   the same, but only the first one in the life of the process
@@ -29,6 +30,7 @@ static int told(const char *word) {
 static int sync_with(int fd, const char *name) {
     int (*real)(int) = (int (*)(int))dlsym(RTLD_NEXT, name);
     while (told("hang")) usleep(5000);
+    if (told("slow")) usleep(1200000);
     if (told("fail-sync")) {
         errno = EIO;
         return -1;

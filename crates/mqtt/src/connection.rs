@@ -71,8 +71,8 @@ async fn accept(
     let mut output = Encoder::new(Protocol::V311, &Default::default());
     let mut id = String::new();
     let handshake = handshake::accept(broker, input, (&mut output, &mut id), presented);
-    let accepted = runtime::timeout(handshake::TIMEOUT, handshake).await;
-    let reason = match accepted.unwrap_or_else(|_| Err(Refused::Silently("the handshake has timed out".into()))) {
+    let accepted = broker.within(handshake::TIMEOUT, Box::pin(handshake)).await;
+    let reason = match accepted.unwrap_or_else(|| Err(Refused::Silently("the handshake has timed out".into()))) {
         Ok(accepted) => return Ok(Box::new(accepted)),
         Err(Refused::Permanently(reason_code, reason)) => {
             let properties =
@@ -317,7 +317,8 @@ impl<'a> Driver<'a> {
 
     /// Whether an ending connection has no publishes left to wait for.
     fn is_drained(&mut self, now: Instant) -> bool {
-        *self.drain_until.get_or_insert(now + DRAIN_TIMEOUT) <= now || !self.session.has_unanswered_publishes()
+        let timeout = DRAIN_TIMEOUT + self.caller.broker().request_allowance();
+        *self.drain_until.get_or_insert(now + timeout) <= now || !self.session.has_unanswered_publishes()
     }
 
     /// Submits the last commands. If that fails, dropping the pipeline disconnects the session and publishes its will.
@@ -330,7 +331,7 @@ impl<'a> Driver<'a> {
             }
             self.pipeline.submit(&commands).await
         };
-        let _ = runtime::timeout(DRAIN_TIMEOUT, submitted).await;
+        let _ = runtime::timeout(DRAIN_TIMEOUT + self.caller.broker().request_allowance(), submitted).await;
     }
 }
 

@@ -78,6 +78,9 @@ pub struct PeerStatus {
     pub applied: u64,
     /// Grows whenever it has received more of the leader's entries or snapshot than ever before.
     pub progress: u64,
+    /// How many milliseconds a write to its WAL takes, or 0 if that is too short to matter. `None` from release 0.2.
+    #[serde(default, with = "v0_3")]
+    pub sync_ms: Option<u32>,
 }
 
 /// The part of a [`PeerStatus`] that does not change with ordinary traffic.

@@ -265,6 +265,12 @@ probes! {
     LeaderRequestDialFailed,
     /// Raft did not answer the controller in time, because it waits for the disk.
     RaftBlocked,
+    /// A follower answered a heartbeat without waiting for its slow disk.
+    HeartbeatOvertookWrite,
+    /// A server wrote to its idle WAL to learn whether the disk is still slow.
+    SlowDiskProbed,
+    /// A timeout was extended, because disks or links are slow.
+    TimeoutExtended,
     /// A stopping server gave up waiting for Raft.
     RaftShutdownTimedOut,
     /// A voter that seemed caught up did not count for a quarantine, because it lacks entries.

@@ -49,9 +49,11 @@ fn may_have_stalled(audit: &Audit<'_>, from: Duration, to: Duration) -> bool {
 fn check_stall(audit: &Audit<'_>, last: &Applied, later: &[&Applied]) -> Checked {
     let quiet_ms = |entry: &Applied| entry.state.now.elapsed.0.saturating_sub(last.state.now.elapsed.0);
     let outage_ms = (later[0].at.saturating_sub(last.at).as_millis() as u64).saturating_sub(audit.clock_error_ms);
+    // Disks that are slow still form a quorum, so the time of an ordinary commit on them may count.
+    let unnoticed_ms = UNNOTICED_MS_MAX + audit.plan.slow_commit_time().as_millis() as u64;
     let mut previous = last;
     for entry in later[..1].iter().chain(later[1..].iter().take_while(|it| quiet_ms(it) < outage_ms)) {
-        let is_overdue = quiet_ms(entry) > UNNOTICED_MS_MAX && has_leases(&last.state) && has_leases(&previous.state);
+        let is_overdue = quiet_ms(entry) > unnoticed_ms && has_leases(&last.state) && has_leases(&previous.state);
         ensure(!is_overdue || entry.follows_outage == Some(true), || {
             violation(entry, "leases were not extended after a stall")
                 .answers("follows_outage", format!("no flag, {} ms after entry {}", quiet_ms(entry), last.index))

@@ -50,7 +50,9 @@ impl Plan {
             && match fault {
                 Fault::Network(NetworkFault::Loss(rate, _)) => *rate <= SLOW_LOSS_MAX,
                 Fault::Network(NetworkFault::Delay(latency, _)) => *latency.end() <= SLOW_LATENCY_MAX,
-                Fault::Disk(DiskFault::SlowSync(_, delay)) => *delay <= SLOW_SYNC_MAX,
+                Fault::Disk(DiskFault::SlowSync(_, delay)) => {
+                    *delay <= SLOW_SYNC_MAX.max(Millis(self.mix.slow_disk_ms))
+                }
                 _ => false,
             }
     }
@@ -58,6 +60,11 @@ impl Plan {
     /// The longest that a client which waits may go without any answer or message from a slow majority.
     pub fn slow_progress_bound(&self) -> Duration {
         2 * self.liveness_bound()
+    }
+
+    /// A generous time for one commit on the plan's slow disks, or zero if it has none.
+    pub fn slow_commit_time(&self) -> Duration {
+        4 * Duration::from_millis(self.mix.slow_disk_ms)
     }
 
     /// A generous time for one call to a healthy cluster, at the end of a burst of the largest messages.
@@ -78,6 +85,8 @@ impl Plan {
 
     fn round_trip_of(&self, bytes: u64, bandwidth: u64) -> Duration {
         let sync = Duration::from(*self.sync_time.end()) + Duration::from(*self.blocking_delay.end());
+        // On a slow disk, a write also waits for the one before it.
+        let sync = sync + 2 * Duration::from_millis(self.mix.slow_disk_ms);
         // A server commits the burst in parts if its limit on pending bytes is lower.
         let commits = COMMITS_PER_CALL + (bytes / self.mix.max_pending_bytes).min(BURST_MESSAGES) as u32;
         shipped_client().connect_timeout

@@ -96,6 +96,8 @@ mix! {
     peer_bandwidth = u64::MAX, 1000..=u64::MAX;
     /// Maximum extra duration of a checkpoint sync, so that other events can overlap a checkpoint.
     checkpoint_sync_ms = 0, 0..=10_000;
+    /// A `slow-sync` fault of up to this long is part of the environment: clients wait for it, and progress is required.
+    slow_disk_ms = 0, 0..=10_000;
     /// Length of an idle period after healing, which tests that the cluster stays stable and writes nothing.
     idle_period_ms = 0, 0..=3_600_000;
     /// Time after which a non-voter replaces a voter that is unreachable or behind.

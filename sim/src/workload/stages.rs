@@ -63,7 +63,10 @@ impl Task {
     /// Waits until all calls have returned and the model has nothing more for any consumer.
     pub async fn catch_up(&mut self) {
         let has_work = |connection: &Connection, model: &Model| {
-            connection.consumers.lock().iter().any(|it| it.has_work(model, connection.namespace()))
+            // An HTTP connection may be older than its namespace.
+            let namespace = crate::transport::actor_of(model, &connection.connect)
+                .map_or(connection.namespace(), |it| it.namespace);
+            connection.consumers.lock().iter().any(|it| it.has_work(model, namespace))
         };
         let patient_until = super::elapsed() + self.plan().liveness_bound();
         loop {

@@ -77,3 +77,17 @@ fn slow_disks_on_a_majority_do_not_stop_commits() {
         );
     }
 }
+
+#[test]
+fn failover_is_as_fast_after_slow_disks_or_a_long_partition() {
+    let slow = ["a", "b", "c"].map(|it| format!("at 3s for 25s slow-sync {it} 5s\n")).concat();
+    for earlier in [&slow, "at 3s for 15s partition a | b | c\n"] {
+        let plan =
+            format!("{LAN}\nprotocols library\nslow-disk-ms 5000\nduration 45s\n{earlier}at 36s for 9s pause leader");
+        let (history, paused_at) = (passes(&plan).history, Duration::from_secs(36));
+        let is_election = |index| history.terms.values().any(|first| *first == index);
+        let elected =
+            history.ledger.iter().find(|it| it.at > paused_at && is_election(it.index)).expect("a new leader");
+        assert!(elected.at <= paused_at + TARGET / 2, "elected at {:?} after\n{earlier}", elected.at);
+    }
+}

@@ -1,5 +1,7 @@
 //! What a caller may see of the server: its status, metrics, events and samples of its traffic.
 
+use std::time::Duration;
+
 use restante_proto::auth::Secret;
 use restante_proto::client::{Status, StatusDetail};
 use restante_proto::cluster::ClusterView;
@@ -14,6 +16,7 @@ use crate::lifecycle::survey::{cluster_view, local_report};
 use crate::metrics::event_log::ServerEvent;
 use crate::metrics::sampler::Sample;
 use crate::monitoring::prometheus::render_page;
+use crate::raft::timeout_with_allowance;
 use crate::request_error::RequestError;
 
 impl Broker {
@@ -31,6 +34,17 @@ impl Broker {
             is_outside
         };
         process.node().map_or_else(is_outside, |node| node.replica.verdict().is_outranked)
+    }
+
+    /// The extra time that a request needs because disks or links are slow. Zero in a healthy cluster.
+    pub fn request_allowance(&self) -> Duration {
+        self.0.process.node().map_or(Duration::ZERO, |node| node.replica.verdict().request_allowance())
+    }
+
+    /// Waits for `future`, which needs commits, for `timeout` plus the time that slow disks and links add. Returns `None`
+    /// after that.
+    pub async fn within<F: Future>(&self, timeout: Duration, future: F) -> Option<F::Output> {
+        timeout_with_allowance(restante_runtime::now() + timeout, || self.request_allowance(), future).await.ok()
     }
 
     /// Renders the metrics of all namespaces if `token` is the

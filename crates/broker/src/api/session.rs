@@ -15,6 +15,7 @@ use crate::api::broker::Broker;
 use crate::api::caller::Caller;
 use crate::lifecycle::node::Node;
 use crate::metrics::Metrics;
+use crate::raft::timeout_with_allowance;
 use crate::registry::author::Author;
 use crate::replication::read_index::ReadMark;
 use crate::request_error::RequestError;
@@ -22,7 +23,8 @@ use crate::request_error::RequestError;
 /// How long a request may wait for the cluster, excluding any long-poll time. After that its outcome is unknown.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Executes the operations of one request. They share a deadline, four seconds after the session was opened.
+/// Executes the operations of one request. They share a deadline, four seconds after the session was opened. Slow
+/// disks and links extend it.
 ///
 /// A write is proposed as a command. A read first waits for a read barrier, so it reflects every operation acked before
 /// it. Every method reports failure as a [`RequestError`], which says whether the operation had any effect. A stopping
@@ -114,7 +116,7 @@ impl Session {
     }
 
     pub(crate) fn is_expired(&self) -> bool {
-        runtime::now() >= self.deadline
+        runtime::now() >= self.deadline + self.node.replica.verdict().request_allowance()
     }
 
     /// Waits for `future` until the deadline, or until this server redirects its clients for lack of a leader.
@@ -131,9 +133,10 @@ impl Session {
                 stopped.await;
             }
         };
+        let allowance = || self.node.replica.verdict().request_allowance();
         tokio::select! {
             biased;
-            output = runtime::timeout(self.deadline.saturating_duration_since(runtime::now()), future) => output.map_err(|_| GaveUp),
+            output = timeout_with_allowance(self.deadline, allowance, future) => output.map_err(|_| GaveUp),
             () = leader_lost => Err(GaveUp),
         }
     }

@@ -20,7 +20,6 @@ use parking_lot::Mutex;
 use restante_proto::auth::{Actor, AuthFailure, Credentials, Login, Secret, TokenHash};
 use restante_proto::operation::Operation;
 use restante_proto::{ErrorCode, Name, Timestamp};
-use restante_runtime as runtime;
 use restante_runtime::VerifiedCertificate;
 use restante_state::{StateMachine, TokenUse};
 use sha2::{Digest, Sha256};
@@ -214,7 +213,9 @@ async fn wait_for_leader(node: &Node, step: impl Future<Output = ()>) -> Result<
     let unavailable = node.registry.lock().unavailable.clone();
     match unavailable {
         Some(reason) => Err(RequestError::Unavailable(reason)),
-        None => runtime::timeout(CATCH_UP_TIMEOUT, step).await.or(Err(RequestError::Unavailable(ErrorCode::NoLeader))),
+        None => {
+            node.replica.within(CATCH_UP_TIMEOUT, step).await.or(Err(RequestError::Unavailable(ErrorCode::NoLeader)))
+        }
     }
 }
 

@@ -33,7 +33,7 @@ pub(crate) async fn change_membership(
 ) -> Result<(), ErrorCode> {
     let propose = async || {
         let answer = registry.propose(Author::SERVER, &Operation::Membership(change.clone()).command(request_id));
-        match runtime::timeout(COMMAND_TIMEOUT, answer.response()).await {
+        match replica.within(COMMAND_TIMEOUT, answer.response()).await {
             Ok(Some(Response::Rejected(code))) => Err(code),
             Ok(Some(_)) => Ok(()),
             Ok(None) | Err(_) => Err(ErrorCode::NoLeader),
@@ -48,17 +48,17 @@ pub(crate) async fn change_membership(
         | MembershipChange::SetVoters(_) => propose().await,
         MembershipChange::RemoveServer { server, force: true } => {
             propose().await?;
-            wait_until(FORCED_REMOVAL_TIMEOUT, || !has_removed_member(replica, server)).await.or(Ok(()))
+            wait_until(replica, FORCED_REMOVAL_TIMEOUT, || !has_removed_member(replica, server)).await.or(Ok(()))
         }
         MembershipChange::RemoveServer { server, force: false } => {
             ask_leader(replica, LeaderRequest::CanRemove { server: server.clone() }).await?;
             propose().await?;
-            wait_until(COMMAND_TIMEOUT, || !has_removed_member(replica, server)).await
+            wait_until(replica, COMMAND_TIMEOUT, || !has_removed_member(replica, server)).await
         }
         MembershipChange::SetDrained { server, drained: true } => {
             ask_leader(replica, LeaderRequest::CanDrain { server: server.clone() }).await?;
             propose().await?;
-            wait_until(COMMAND_TIMEOUT, || leader_name(replica).is_some_and(|leader| leader != *server)).await
+            wait_until(replica, COMMAND_TIMEOUT, || leader_name(replica).is_some_and(|leader| leader != *server)).await
         }
     }
 }
@@ -66,7 +66,7 @@ pub(crate) async fn change_membership(
 /// Makes `server` the leader. [`ErrorCode::NoLeader`] means that the outcome is unknown.
 pub(crate) async fn transfer_leadership(replica: &Replica, server: &Name) -> Result<(), ErrorCode> {
     ask_leader(replica, LeaderRequest::TransferLeadership { server: server.clone() }).await?;
-    wait_until(COMMAND_TIMEOUT, || leader_name(replica).is_some_and(|leader| leader == *server)).await
+    wait_until(replica, COMMAND_TIMEOUT, || leader_name(replica).is_some_and(|leader| leader == *server)).await
 }
 
 /// Whether `text` is acceptable as a server address. Addresses are printed to terminals and in suggested commands, so
@@ -80,13 +80,13 @@ fn leader_name(replica: &Replica) -> Option<Name> {
     replica.leader().current().and_then(|id| replica.member(id)).map(|member| member.name)
 }
 
-async fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> Result<(), ErrorCode> {
+async fn wait_until(replica: &Replica, timeout: Duration, condition: impl Fn() -> bool) -> Result<(), ErrorCode> {
     let waiting = async {
         while !condition() {
             runtime::sleep(POLL_INTERVAL).await;
         }
     };
-    runtime::timeout(timeout, waiting).await.map_err(|_| ErrorCode::NoLeader)
+    replica.within(timeout, waiting).await.map_err(|_| ErrorCode::NoLeader)
 }
 
 /// Whether a retired replica of `server` is still in the Raft membership.

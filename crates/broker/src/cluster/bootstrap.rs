@@ -40,6 +40,8 @@ const QUIET_ROUNDS: u32 = 20;
 /// unused. By then any probe answered before the quarantine has timed out or been acted on.
 const UNUSED_RECORD_GRACE_TIMEOUTS: u32 = 3;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// A join takes a commit, so its timeout doubles up to this each time that it was too short.
+const JOIN_TIMEOUT_MAX: Duration = Duration::from_secs(80);
 
 /// What a server without a replica id reports about itself.
 #[derive(Debug, Clone, Default)]
@@ -123,6 +125,7 @@ pub(crate) async fn find_identity(
     let mut logged = BTreeSet::new();
     let mut rounds = 0;
     let mut unused_since = None;
+    let mut join_timeout = JOIN_TIMEOUT;
     let since =
         |first: &mut Option<_>| runtime::now().saturating_duration_since(*first.get_or_insert_with(runtime::now));
     *server.state.lock() = Some(me.clone());
@@ -180,7 +183,7 @@ pub(crate) async fn find_identity(
             }
             Decision::Join(member) => {
                 let join = Bootstrap::Join { disk, address: server.settings.address().to_owned() };
-                match call_peer(&server.host, name, &member, &join, JOIN_TIMEOUT).await {
+                match call_peer(&server.host, name, &member, &join, join_timeout).await {
                     Ok(BootstrapReply::Joined { cluster, replica_id }) => {
                         runtime::probe(Probe::ReplicaJoined);
                         tracing::info!(%cluster, replica_id, "joining a cluster with a new disk");
@@ -198,6 +201,9 @@ pub(crate) async fn find_identity(
                         None
                     }
                     Err(error) => {
+                        if error.kind() == io::ErrorKind::TimedOut {
+                            join_timeout = JOIN_TIMEOUT_MAX.min(join_timeout * 2);
+                        }
                         problems.push(format!("joining through {} failed: {error}", member.name));
                         None
                     }
@@ -409,14 +415,17 @@ pub(crate) async fn call_peer(
         to: None,
     };
     let call = async {
-        let mut link = Link::open(&*host.network, &other.name, &other.address, &hello).await?;
-        Ok::<_, LinkError>(link.request(peer::BOOTSTRAP, request, peer::BOOTSTRAP_REPLY).await?)
+        let mut link = match Link::open_within(timeout, &*host.network, &other.name, &other.address, &hello).await? {
+            Ok(link) => link,
+            Err(LinkError::Io(error)) => return Some(Err(error)),
+            Err(other) => return Some(Err(io::Error::other(other))),
+        };
+        let left = (timeout - link.connect_time).max(link.connect_time);
+        runtime::timeout(left, link.request(peer::BOOTSTRAP, request, peer::BOOTSTRAP_REPLY)).await.ok()
     };
-    match runtime::timeout(timeout, call).await {
-        Ok(Ok(reply)) => Ok(reply),
-        Ok(Err(LinkError::Io(error))) => Err(error),
-        Ok(Err(other)) => Err(io::Error::other(other)),
-        Err(_) => Err(io::Error::new(
+    match call.await {
+        Some(result) => result,
+        None => Err(io::Error::new(
             io::ErrorKind::TimedOut,
             format!(
                 "timed out after {timeout:?}; if it is running and reachable, raise --election-timeout to five round trips"

@@ -5,7 +5,6 @@ use std::time::Duration;
 use restante_proto::command::Command;
 use restante_proto::peer::{Bootstrap, BootstrapReply, LeaderRequest};
 use restante_proto::{ErrorCode, Name, RequestId};
-use restante_runtime as runtime;
 use restante_state::Response;
 
 use crate::cluster::admin::is_address;
@@ -89,7 +88,7 @@ async fn allocate_replica_id(
         return no_leader;
     }
     let answer = registry.propose(Author::SERVER, &Command::Join { server: name, address, disk });
-    match runtime::timeout(JOIN_TIMEOUT, answer.response()).await {
+    match replica.within(JOIN_TIMEOUT, answer.response()).await {
         Ok(Some(Response::Joined { replica_id })) => BootstrapReply::Joined { cluster: replica.me.cluster, replica_id },
         Ok(Some(Response::Rejected(rejection))) => BootstrapReply::Rejected(rejection.to_string()),
         _ => no_leader,

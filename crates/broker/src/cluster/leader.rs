@@ -41,7 +41,7 @@ pub(crate) async fn ask_leader(replica: &Replica, request: LeaderRequest) -> Res
         };
         link.request::<_, peer::LeaderReply>(peer::LEADER_REQUEST, &request, peer::LEADER_REPLY).await.ok()
     };
-    runtime::timeout(LEADER_TIMEOUT, call).await.ok().flatten().unwrap_or(Err(ErrorCode::NoLeader))
+    replica.within(LEADER_TIMEOUT, call).await.ok().flatten().unwrap_or(Err(ErrorCode::NoLeader))
 }
 
 /// Answers a request, or fails if this server is not the leader.
@@ -149,7 +149,8 @@ async fn transfer_leadership(replica: &Replica, server: &Name) -> Result<(), Err
     }
     replica.request_leader(settled(replica, || check_successor(replica, server)).await?);
     let has_left = |verdict: &Verdict| verdict.leader != Some(replica.me.replica_id);
-    if has_left(&*replica.await_verdict(TRANSFER_TIMEOUT, has_left).await) { Ok(()) } else { Err(ErrorCode::NoLeader) }
+    let timeout = TRANSFER_TIMEOUT + replica.verdict().request_allowance();
+    if has_left(&*replica.await_verdict(timeout, has_left).await) { Ok(()) } else { Err(ErrorCode::NoLeader) }
 }
 
 /// Returns the replica of `server` if it is fit to lead.

@@ -40,7 +40,7 @@ impl Takeovers {
             }
         };
         // A server that does not answer in time loses what it has not committed, as it would in a crash.
-        let _ = runtime::timeout(FINISH_TIMEOUT, Box::pin(finished)).await;
+        let _ = runtime::timeout(FINISH_TIMEOUT + replica.verdict().commit_allowance, Box::pin(finished)).await;
     }
 
     async fn request(&self, replica: &Replica, server: &Name, inbox: RegistrationId) -> Option<()> {

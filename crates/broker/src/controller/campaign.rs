@@ -37,12 +37,14 @@ pub(super) struct Campaign {
     /// Whether this server has skipped the backoff after a split vote. It does so only once, because elections on slow
     /// disks need the backoff.
     has_retried_early: bool,
+    /// For how long the election in which this server has voted has waited for other servers.
+    awaited: Option<Duration>,
 }
 
 impl Campaign {
     pub fn new(step: &Step<'_>, verdict: &Verdict, is_first_step: bool, rng: &mut StdRng) -> Self {
         let (view, vote) = (step.view, step.view.raft.vote);
-        let mut campaign = Self { vote, wait: Duration::ZERO, elections: 0, has_retried_early: false };
+        let mut campaign = Self { vote, wait: Duration::ZERO, elections: 0, has_retried_early: false, awaited: None };
         // The followers of a restarted leader would only wait for it. In a new cluster, every server has its own vote.
         let is_unopposed = match vote.leader_id.voted_for == view.me {
             true => is_first_step && view.raft.applied > 0,
@@ -66,7 +68,7 @@ impl Campaign {
         }
         // An election waits for votes to be synced, so time spent on the local disk does not count against it.
         let is_syncing_vote = !self.vote.committed && view.is_writing;
-        // An unfit server would do no better than a leader that is alive, and slow disks could not finish an election.
+        // An unfit server would do no better than a leader that is alive, and an election on slow disks takes long.
         let is_fit = Duty::Lead.is_possible(verdict.impairments()) && !step.is_quorum_slow();
         if is_syncing_vote || (!is_fit && is_leader_heard(step, verdict)) {
             self.wait = self.wait.max(RETRY_MIN);
@@ -74,6 +76,12 @@ impl Campaign {
         }
         if view.followed().is_some() && has_won_pre_vote(step) {
             return Some(RaftAction::Elect);
+        }
+        // The voters and then the winner must sync, and another election would make them start again.
+        self.awaited = self.awaited.map(|time| time + step.elapsed);
+        if self.awaited.is_some_and(|time| time < step.timing.disk_allowance()) && !are_all_rivals(step) {
+            self.wait = self.wait.max(RETRY_MIN);
+            return None;
         }
         self.wait = self.wait.saturating_sub(step.elapsed);
         if !self.has_retried_early && leads_split_vote(step) {
@@ -90,6 +98,7 @@ impl Campaign {
     /// Gives the election in which this server has voted time to finish.
     fn await_election(&mut self, step: &Step<'_>, rng: &mut StdRng) {
         self.vote = step.view.raft.vote;
+        self.awaited = (!self.vote.committed).then_some(Duration::ZERO);
         self.wait = if self.vote.leader_id.voted_for == step.view.me {
             self.elections += 1;
             retry_delay(step, self.elections - 1, rng)
@@ -127,6 +136,12 @@ fn head_start_of_others(step: &Step<'_>, verdict: &Verdict) -> Duration {
     let is_outranked = ahead.iter().any(|(rank, ..)| *rank < own.0);
     let stagger = (STAGGER_MIN + timing.request()) * ahead.len() as u32;
     if is_outranked { stagger.max(timing.hold()) } else { stagger }
+}
+
+/// Whether every voter within reach has voted for itself, so that the election has failed.
+fn are_all_rivals(step: &Step<'_>) -> bool {
+    let mut voters = step.view.peers.iter().filter(|(id, _)| step.is_up(**id) && !step.view.is_non_voter(**id));
+    voters.all(|(_, peer)| peer.rival_term == Some(step.view.term()))
 }
 
 /// Whether the vote is split and this candidate should retry first. The longest log decides, and then the lowest

@@ -33,6 +33,7 @@ use restante_runtime::Instant;
 
 use self::campaign::Campaign;
 use self::disk::Disk;
+pub(crate) use self::disk::SLOW_SYNC_TIME;
 use self::links::{Link, Peer};
 use self::office::{Office, Penalty};
 pub(crate) use self::progress::ACK_LAG_ENTRIES;
@@ -43,6 +44,7 @@ pub(crate) use self::time::STATUS_INTERVAL;
 use self::time::Timing;
 pub(crate) use self::view::{Actions, PeerVerdict, RaftAction, RaftView, Standing, Verdict, View};
 use crate::config::settings::Settings;
+use crate::raft::SYNCS_PER_COMMIT;
 
 /// The timers of one server.
 #[derive(Debug)]
@@ -83,6 +85,7 @@ struct Step<'a> {
     /// How long the pending write to the WAL has taken so far.
     write_time: Duration,
     is_disk_slow: bool,
+    is_disk_stalled: bool,
 }
 
 impl Step<'_> {
@@ -116,16 +119,38 @@ impl Step<'_> {
     /// Whether there are quorums within reach, and each has a server with `impairment`.
     fn affects_every_quorum(&self, impairment: Impairment, is_own: bool) -> bool {
         let is_impaired = |id| if id == self.view.me { is_own } else { self.peer(id).has(impairment) };
+        self.view.is_quorum(|id| self.is_up(id)) && !self.view.is_quorum(|id| self.is_up(id) && !is_impaired(id))
+    }
+
+    fn is_up(&self, id: ReplicaId) -> bool {
         // The leader may reach a server that this one does not hear.
-        let is_reached = |id| self.leader_status().is_some_and(|it| it.condition.reaches.contains_key(&id));
-        let is_up = |id| id == self.view.me || self.peer(id).status.is_some() || is_reached(id);
-        self.view.is_quorum(is_up) && !self.view.is_quorum(|id| is_up(id) && !is_impaired(id))
+        let is_reached = || self.leader_status().is_some_and(|it| it.condition.reaches.contains_key(&id));
+        id == self.view.me || self.peer(id).status.is_some() || is_reached()
+    }
+
+    /// Computes [`Timing::sync`], given the time of this server's writes.
+    fn quorum_sync_time(&self, own: Duration) -> Duration {
+        let time_of = |id| match id == self.view.me {
+            true => (!self.is_disk_stalled).then_some(own),
+            false => self.view.peers.get(&id).filter(|_| self.is_up(id))?.sync_time(),
+        };
+        let suffices = |time: &Duration| self.view.is_quorum(|id| time_of(id).is_some_and(|it| it <= *time));
+        self.view.raft.voters.iter().flatten().filter_map(|id| time_of(*id)).filter(suffices).min().unwrap_or_default()
+    }
+
+    /// Those of a server's impairments that count for its rank. If every commit waits for a slow disk, moving a duty to
+    /// a faster one gains nothing.
+    fn ranked(&self, impairments: &Impairments) -> Impairments {
+        impairments.iter().copied().filter(|it| *it != DiskSlow || self.timing.sync < self.timing.answer).collect()
     }
 
     /// Those of this server's impairments for which it gives up a duty. One slow write is common on a busy disk, so it
     /// only keeps further duties away, unless it takes half the stall timeout.
     fn reasons_to_move(&self, own: &Impairments) -> Impairments {
-        own.iter().copied().filter(|it| *it != DiskSlow || self.write_time >= self.timing.disk_stall / 2).collect()
+        self.ranked(own)
+            .into_iter()
+            .filter(|it| *it != DiskSlow || self.write_time >= self.timing.disk_stall / 2)
+            .collect()
     }
 }
 
@@ -159,7 +184,16 @@ impl Controller {
         let is_resuming = verdict.leader.is_some() && verdict.suspicion().is_none() && verdict.redirect >= Some(Behind);
         let tick = step.timing.tick() / if is_resuming { 4 } else { 1 };
         let due = self.term.office.as_ref().map(|it| it.wait).or(self.campaign.as_ref().map(|it| it.wait));
-        Actions { probes: self.choose_probes(&step, &verdict), verdict, raft, wait: due.unwrap_or(tick).min(tick) }
+        // A probe must neither delay an election nor use up the space that is kept for votes.
+        let may_write = view.raft.vote.committed && !verdict.has(DiskFull) && !verdict.has(OutOfSpace);
+        let probes_disk = may_write && self.disk.is_probe_due();
+        Actions {
+            probes: self.choose_probes(&step, &verdict),
+            probes_disk,
+            verdict,
+            raft,
+            wait: due.unwrap_or(tick).min(tick),
+        }
     }
 
     fn observe<'a>(&mut self, now: Instant, view: &'a View) -> Step<'a> {
@@ -173,7 +207,13 @@ impl Controller {
         let reached = view.peers.iter().filter(|(id, _)| peers[id].reach > Reach::None && !view.is_non_voter(**id));
         self.timing.round_trip = reached.map(|(_, peer)| peer.round_trip()).max().unwrap_or_default();
         let write_time = self.disk.write_time(view, &self.timing, elapsed);
-        Step { now, elapsed, view, timing: self.timing, peers, write_time, is_disk_slow: self.disk.is_slow() }
+        let (timing, is_disk_slow) = (self.timing, self.disk.is_slow());
+        let mut step = Step { now, elapsed, view, timing, peers, write_time, is_disk_slow, is_disk_stalled: false };
+        // Giving up a disk that no quorum can do without stops the cluster, so it gets longer to prove that it is only slow.
+        let stall_timeout = timing.disk_stall * if step.is_quorum_slow() { 2 } else { 1 };
+        step.is_disk_stalled = write_time > stall_timeout.max(self.disk.usual_time() * SYNCS_PER_COMMIT);
+        step.timing.sync = step.quorum_sync_time(self.disk.sync_time());
+        step
     }
 
     fn follow_term(&mut self, step: &Step<'_>) {
@@ -225,6 +265,7 @@ impl Controller {
             committed: raft.committed.index,
             applied: raft.applied,
             progress: self.term.as_follower.advances,
+            sync_ms: Some(self.disk.sync_time().as_millis() as u32),
         };
         let mut peers: BTreeMap<_, _> = step.peers.keys().map(|id| (*id, self.judge_peer(step, *id))).collect();
         let elapsed = if has_leader { step.elapsed } else { Duration::ZERO };
@@ -238,6 +279,8 @@ impl Controller {
             redirect,
             is_outranked: self.service.must_yield,
             is_quorum_full,
+            commit_allowance: step.timing.commit_allowance(),
+            waits_for_disks: step.timing.sync >= SLOW_SYNC_TIME || step.is_quorum_slow(),
             handover: None,
             peers,
         }
@@ -256,7 +299,7 @@ impl Controller {
             (Behind, is_behind),
             // A follower must also have seen that its commands get to the leader.
             (NoLeader, !has_leader || !(raft.leads || is_behind || view.leader.answered_at.is_some())),
-            (DiskStalled, step.write_time > step.timing.disk_stall),
+            (DiskStalled, step.is_disk_stalled),
             // A demoted server may have to lead until its demotion is committed.
             (Learner, if raft.leads { view.is_non_voter(view.me) } else { !view.is_voter(view.me) }),
         ];

@@ -59,7 +59,8 @@ impl Office {
             return Some(Handover { to, reason: None });
         }
         let own = &step.reasons_to_move(verdict.impairments());
-        let (is_fit, can_elect) = (Duty::Lead.is_possible(own), !step.is_quorum_slow());
+        let is_fit = Duty::Lead.is_possible(own);
+        let can_elect = !step.is_quorum_slow() || step.timing.sync >= step.timing.answer;
         let hold = match is_fit {
             // These do not pass by themselves, so waiting gains nothing.
             _ if [Drained, Removed, Halted, Stopping].iter().any(|it| own.contains(it)) => Duration::ZERO,
@@ -71,7 +72,8 @@ impl Office {
             // A follower that cannot use a fit leader has a fault that its rank does not show.
             let is_suspect = is_fit && peer.impairments.contains(&NoLeader);
             // The successor may reach a quorum with space, and must not rank this server higher in that case.
-            let outranks = |is_full| Duty::Lead.rank(&peer.impairments, is_full) < Duty::Lead.rank(own, is_full);
+            let outranks =
+                |is_full| Duty::Lead.rank(&step.ranked(&peer.impairments), is_full) < Duty::Lead.rank(own, is_full);
             let reaches_quorum = ![NoQuorum, PoorLinks].iter().any(|it| peer.impairments.contains(it));
             let can_win = can_elect && is_able(id) && reaches_quorum;
             let is_better = can_win && !is_suspect && outranks(verdict.is_quorum_full) && outranks(false);
@@ -106,7 +108,7 @@ pub(super) struct Penalty {
 
 impl Penalty {
     pub fn on_leaving(&mut self, office: &Office, step: &Step<'_>) {
-        let first = step.timing.progress() * 2;
+        let first = (step.timing.progress() - step.timing.disk_allowance()) * 2;
         self.last = match office.handover {
             Some(Handover { reason, .. }) if reason < Some(Deposed) => Duration::ZERO,
             _ if office.tenure > first * 2 => first,

@@ -49,7 +49,7 @@ impl LeaderProgress {
         let unapplied = self.unapplied.run((raft.applied < raft.committed.index).then_some(raft.applied), elapsed);
         // Any other leader would also wait for a slow disk that every quorum needs.
         let timeout = timing.progress() + if step.is_quorum_slow() { timing.disk_stall } else { Duration::ZERO };
-        let is_stalled = waited.max(unacked) >= timeout || unapplied >= timing.disk_stall;
+        let is_stalled = waited.max(unacked) >= timeout || unapplied >= timing.disk_stall + timing.pause_allowance();
         Judgement { suspicion: is_stalled.then_some(Suspicion::Stalled), waited }
     }
 }
@@ -87,9 +87,13 @@ impl FollowerProgress {
         // A stalled leader may be waiting for this server, and its successor would begin that transfer again.
         let has_done_its_part =
             self.idle.run((!lacks && !is_storing).then_some(self.advances), elapsed) >= timing.hold();
+        let leader = status.and(view.followed()).and_then(|id| view.peers.get(&id));
+        let silence = leader
+            .filter(|it| it.sync_time().is_some())
+            .map_or(timing.election.0, |it| timing.silence(it.round_trip()));
         let suspicions = [
             (signals.refuses, Suspicion::Refused),
-            (self.silent.run(Some(signals.heard_at), elapsed) >= timing.election.0, Suspicion::Silent),
+            (self.silent.run(Some(signals.heard_at), elapsed) >= silence, Suspicion::Silent),
             (lacking >= timing.progress(), Suspicion::NotReplicating),
             (has_done_its_part && status.is_some_and(|it| it.condition.suspicion.is_some()), Suspicion::Stalled),
             (unanswered >= timing.progress(), Suspicion::NotAnswering),

@@ -28,8 +28,8 @@ impl Service {
         // Clients may share this server's trouble in reaching another, so they leave a working one only for a sound link.
         let peers =
             step.peers.values().filter(|peer| !works || peer.reach == Reach::Full).filter_map(|peer| peer.status);
-        let best = peers.filter(|it| it.condition.serves).map(|it| rank(&it.condition.impairments)).min();
-        let own_rank = if self.has_clients { rank(&step.reasons_to_move(own)) } else { rank(own) };
+        let best = peers.filter(|it| it.condition.serves).map(|it| rank(&step.ranked(&it.condition.impairments))).min();
+        let own_rank = rank(&if self.has_clients { step.reasons_to_move(own) } else { step.ranked(own) });
         // A server that is cut off from the majority must assume that the majority serves.
         let is_outranked = best.is_some_and(|best| best < own_rank) || (!works && own.contains(&NoQuorum));
         // A server whose own links have failed their probes cannot resume, however long it waits. If only that to the
@@ -40,7 +40,9 @@ impl Service {
         self.must_yield = self.outranked.has_held(is_outranked, hold, step.elapsed);
         // An impaired server gives the others time to resume first.
         let is_best = self.best.has_held(works && !is_outranked, step.timing.hold(), step.elapsed);
-        let is_outage = self.failing.has_held(!works, step.timing.outage(), step.elapsed);
+        // Clients would wait for the same slow disks at any other server, and reconnecting costs further commits.
+        let is_outage =
+            self.failing.has_held(!works, step.timing.outage() + step.timing.pause_allowance(), step.elapsed);
         self.has_clients = if is_outage || own.contains(&DiskStalled) || own.contains(&Halted) {
             false
         } else if self.has_clients {

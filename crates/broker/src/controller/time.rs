@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::config::settings::Settings;
+use crate::raft::SYNCS_PER_COMMIT;
 
 /// The longest time between two statuses on one connection.
 pub(crate) const STATUS_INTERVAL: Duration = Duration::from_millis(250);
@@ -10,8 +11,10 @@ pub(crate) const STATUS_INTERVAL: Duration = Duration::from_millis(250);
 const TICK_MAX: Duration = Duration::from_millis(100);
 /// Round trips allowed for one request: connect, handshake, request, and one to spare.
 const REQUEST_ROUND_TRIPS: u32 = 4;
+/// Syncs allowed for the longest pauses of a cluster that works: a checkpoint, or an election with a split vote.
+const SYNCS_PER_PAUSE: u32 = 32;
 
-/// All timeouts, which follow from the settings and the measured round trip.
+/// All timeouts, which follow from the settings, the measured round trip and the measured disks.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Timing {
     pub heartbeat: Duration,
@@ -22,6 +25,8 @@ pub(super) struct Timing {
     pub answer: Duration,
     /// The round trip to the most distant voter that answers.
     pub round_trip: Duration,
+    /// How long the fastest quorum within reach takes to sync. Zero if its disks are healthy, or if there is none.
+    pub sync: Duration,
 }
 
 impl Timing {
@@ -33,6 +38,7 @@ impl Timing {
             voter_timeout: settings.voter_timeout,
             answer: settings.request_timeout(),
             round_trip: Duration::ZERO,
+            sync: Duration::ZERO,
         }
     }
 
@@ -40,7 +46,7 @@ impl Timing {
         self.heartbeat.min(TICK_MAX)
     }
 
-    /// The time for a request on a new connection. openraft cancels one after the minimum election timeout.
+    /// The time for a request on a new connection.
     pub fn request(&self) -> Duration {
         (self.round_trip * REQUEST_ROUND_TRIPS).min(self.election.0)
     }
@@ -52,7 +58,28 @@ impl Timing {
 
     /// How long work may wait without progress before that is a failure.
     pub fn progress(&self) -> Duration {
-        self.answer * 3 / 2 + self.request()
+        self.answer * 3 / 2 + self.request() + self.disk_allowance()
+    }
+
+    /// The extra time that slow disks need for a vote or a commit.
+    pub fn disk_allowance(&self) -> Duration {
+        self.sync * SYNCS_PER_COMMIT
+    }
+
+    /// The extra time that slow disks need for a checkpoint or a whole election.
+    pub fn pause_allowance(&self) -> Duration {
+        self.sync * SYNCS_PER_PAUSE
+    }
+
+    /// The extra time that slow disks and slow links need for a commit.
+    pub fn commit_allowance(&self) -> Duration {
+        self.disk_allowance() + (self.round_trip * REQUEST_ROUND_TRIPS).saturating_sub(self.answer)
+    }
+
+    /// How long a leader at this distance may send no append while its statuses arrive. A heartbeat may need a new
+    /// connection, and Raft sends none while it syncs a vote or a purge, or hands over.
+    pub fn silence(&self, round_trip: Duration) -> Duration {
+        self.election.0 + (round_trip * REQUEST_ROUND_TRIPS).saturating_sub(self.answer) + self.disk_allowance()
     }
 
     /// How long a difference in rank must last before anything moves.

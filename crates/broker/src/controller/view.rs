@@ -86,6 +86,8 @@ pub(crate) struct Actions {
     pub raft: Option<RaftAction>,
     /// The replicas to which a full-size frame is to be sent.
     pub probes: Vec<ReplicaId>,
+    /// Whether to write to the WAL, so that its speed is measured.
+    pub probes_disk: bool,
     /// The longest time until the next step.
     pub wait: Duration,
 }
@@ -114,6 +116,10 @@ pub(crate) struct Verdict {
     pub is_outranked: bool,
     /// Whether every quorum within reach has a full disk, so that sends would use up the space that is reserved for acks.
     pub is_quorum_full: bool,
+    /// The extra time that a commit needs because disks or links are slow. Zero in a healthy cluster.
+    pub commit_allowance: Duration,
+    /// Whether every quorum within reach has a disk that is reported as slow.
+    pub waits_for_disks: bool,
     /// The handover that this leader has begun.
     pub handover: Option<Handover>,
     pub peers: BTreeMap<ReplicaId, PeerVerdict>,
@@ -168,6 +174,8 @@ impl Default for Verdict {
             redirect,
             is_outranked: false,
             is_quorum_full: false,
+            commit_allowance: Duration::ZERO,
+            waits_for_disks: false,
             handover: None,
             peers: BTreeMap::new(),
         }
@@ -189,6 +197,16 @@ impl Verdict {
 
     pub fn suspicion(&self) -> Option<Suspicion> {
         self.status.condition.suspicion
+    }
+
+    /// How long a write to this server's WAL takes, or zero on a healthy disk.
+    pub fn sync_time(&self) -> Duration {
+        Duration::from_millis(self.status.sync_ms.unwrap_or(0).into())
+    }
+
+    /// The extra time for a request, which may take several commits or wait for an election.
+    pub fn request_allowance(&self) -> Duration {
+        self.commit_allowance * 4
     }
 
     pub fn reaches(&self, id: ReplicaId) -> bool {

@@ -12,7 +12,7 @@ use restante_proto::{FeatureLevel, Name, ReplicaId};
 use restante_runtime as runtime;
 use restante_runtime::{Event, Instant, Probe};
 
-use crate::controller::Verdict;
+use crate::controller::{SLOW_SYNC_TIME, Verdict};
 use crate::metrics::event_log::elapsed_since;
 use crate::monitoring::health::explain;
 use crate::raft::Member;
@@ -20,6 +20,8 @@ use crate::replica::Replica;
 
 /// The server list is costly to compute, so it is compared only this often unless it is known to have changed.
 const SERVER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Minimum time between two events about a slow disk.
+const SLOW_DISK_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Records what changes from each verdict to the next. It waits for locks and for the log, which the controller must not.
 pub(super) async fn record_events(replica: Arc<Replica>, mut verdicts: tokio::sync::mpsc::Receiver<Arc<Verdict>>) {
@@ -36,6 +38,8 @@ struct EventRecorder {
     leadership: Leadership,
     /// When the disk became full or stalled.
     disk_since: BTreeMap<Impairment, Instant>,
+    /// When the disk was last recorded as slow.
+    slow_at: Option<Instant>,
     /// When this server stopped serving, unless it serves or never has.
     stopped_at: Option<Instant>,
     /// The last reason that was recorded for not serving.
@@ -48,6 +52,7 @@ impl EventRecorder {
     /// Records everything that has changed between two verdicts, causes first.
     fn record(&mut self, replica: &Replica, before: &Verdict, verdict: &Verdict) {
         self.check_disk(replica, before, verdict);
+        self.check_disk_speed(replica, verdict);
         if verdict.is_quorum_full && !before.is_quorum_full {
             tracing::warn!(
                 "no majority of the servers has free space: all reject sends, and consumers can still drain them"
@@ -86,6 +91,21 @@ impl EventRecorder {
             if impairment == Impairment::DiskStalled {
                 runtime::observe(|| Event::DiskStall { stalled: verdict.has(impairment) });
             }
+        }
+    }
+
+    fn check_disk_speed(&mut self, replica: &Replica, verdict: &Verdict) {
+        if self.slow_at.is_none_or(|at| runtime::now() >= at + SLOW_DISK_INTERVAL)
+            && verdict.sync_time() >= SLOW_SYNC_TIME
+        {
+            self.slow_at = Some(runtime::now());
+            let name = &replica.me.name;
+            replica.record(
+                Warning,
+                "disk_slow",
+                name,
+                format!("the disk of {name} was slow: a write took over {SLOW_SYNC_TIME:?}"),
+            );
         }
     }
 

@@ -16,6 +16,7 @@ use restante_proto::ErrorCode;
 use restante_proto::health::{Impairment, Impairments, LogPosition};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
+use restante_storage::MetaKey;
 
 use self::events::record_events;
 use self::exchange::Exchange;
@@ -53,15 +54,21 @@ async fn control(
     }
     let mut reading = Box::pin(read_raft(replica));
     loop {
-        let Actions { verdict, raft, probes, wait } = controller.step(runtime::now(), &view);
+        let Actions { verdict, raft, probes, probes_disk, wait } = controller.step(runtime::now(), &view);
         let verdict = Arc::new(verdict);
         let before = replica.control.publish(verdict.clone());
         // Shutdown is final.
         if error_code(&before) != error_code(&verdict) && registry.lock().unavailable != Some(ErrorCode::Stopping) {
             registry.set_unavailable(error_code(&verdict));
         }
+        if before.request_allowance() != verdict.request_allowance() {
+            registry.lock().batcher.allowance = verdict.request_allowance();
+        }
         let _ = verdicts.try_send(verdict.clone());
         exchange.update(&before, &verdict, &probes);
+        if probes_disk {
+            probe_disk(replica);
+        }
         if let Some(action) = raft {
             command_raft(replica, &view, action).await?;
         }
@@ -84,6 +91,14 @@ async fn control(
             }
         };
     }
+}
+
+/// Writes a value to the WAL that it already has.
+fn probe_disk(replica: &Replica) {
+    let (wal, Some(boot)) = (replica.wal.clone(), replica.wal.get(MetaKey::Boot)) else { return };
+    runtime::probe(Probe::SlowDiskProbed);
+    // A failed write poisons the WAL, which the node detects.
+    runtime::spawn(async move { drop(wal.put(MetaKey::Boot, boot).await) });
 }
 
 fn position(id: Option<&LogId>) -> LogPosition {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use restante_proto as proto;
 use restante_proto::cluster::Severity;
 use restante_proto::frame::Frame;
+use restante_proto::health::Impairment;
 use restante_proto::peer::{Bootstrap, BootstrapReply, Hello, HelloReply, LeaderRequest, PeerRejection, Purpose};
 use restante_proto::{Name, Scope, limits, peer};
 use restante_runtime as runtime;
@@ -20,7 +21,7 @@ use crate::lifecycle::survey::full_report;
 use crate::metrics::event_log::elapsed_since;
 use crate::monitoring::history::answer_history_request;
 use crate::raft::link::{FrameReader, FrameWriter, Link, decode_payload};
-use crate::raft::{AdmissionChecks, serve_raft, serve_snapshot};
+use crate::raft::{AdmissionChecks, LogStore, serve_raft, serve_snapshot};
 use crate::replica::Replica;
 use crate::replication::proposer::serve_forward;
 use crate::replication::read_index::serve_read_index;
@@ -82,6 +83,11 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
                     verdict.term() == term && verdict.suspicion().is_some()
                 },
                 is_member: || replica.check_hello(&hello).is_none(),
+                vote_on_slow_disk: || {
+                    let verdict = replica.verdict();
+                    let is_slow = !verdict.sync_time().is_zero() && !verdict.has(Impairment::DiskStalled);
+                    is_slow.then(|| LogStore::durable_vote(&replica.wal))?
+                },
             };
             let (gate, clock) = (replica.snapshots.clone(), replica.clock.local.clone());
             serve_raft(replica.raft.clone(), link, &replica.signals, gate, clock, checks).await
@@ -113,7 +119,7 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
         Purpose::FinishInput => {
             let Ok(request) = runtime::timeout(HANDSHAKE_TIMEOUT, link.reader.next()).await else { return Ok(()) };
             let Some(Frame { payload, .. }) = request? else { return Ok(()) };
-            let _ = runtime::timeout(FINISH_TIMEOUT, node.registry.finish_input(decode_payload(&payload)?)).await;
+            let _ = node.replica.within(FINISH_TIMEOUT, node.registry.finish_input(decode_payload(&payload)?)).await;
             link.writer.put(peer::FINISH_INPUT_REPLY, &()).await
         }
         Purpose::Bootstrap => Ok(()),

@@ -5,7 +5,7 @@ use restante_proto::cluster::{Problem, ServerState, Severity};
 use restante_proto::health::Impairment;
 use restante_proto::{ErrorCode, Name};
 
-use crate::controller::Verdict;
+use crate::controller::{SLOW_SYNC_TIME, Verdict};
 use crate::raft::Finding;
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
@@ -96,14 +96,20 @@ pub(crate) fn local_problems(replica: &Replica, servers: &[ServerInfo], disk: Op
         let message = format!("the disk of {name} is stalled: writes to {path} do not complete");
         let action = "Check the device and the kernel log. The server resumes by itself when the disk responds.";
         add(Severity::Critical, "disk_stalled", message, action);
-    } else if verdict.redirect == Some(Impairment::DiskSlow) {
-        let message = format!("{name} is not serving clients: {}", Impairment::DiskSlow);
-        add(Severity::Warning, "not_serving", message, "Check the device, and what else uses it.");
     } else if replica.is_disk_full() {
         let message = format!("the disk of {name} is full: it rejects sends until {path} has more free space");
         let action = "Find what holds the space with `restante usage` and consume or delete it, or enlarge the volume. \
              Sends resume by themselves.";
         add(Severity::Critical, "disk_full", message, action);
+    }
+    let is_shedding = verdict.redirect == Some(Impairment::DiskSlow);
+    if (verdict.sync_time() >= SLOW_SYNC_TIME || is_shedding) && !verdict.has(Impairment::DiskStalled) {
+        let seconds = verdict.sync_time().max(SLOW_SYNC_TIME).as_secs_f64();
+        let effect = if is_shedding { ", so other servers serve its clients" } else { "" };
+        let message = format!("the disk of {name} is slow: a write to {path} takes {seconds:.1} s{effect}");
+        let action =
+            "Check the device, its I/O limits and what else uses it. The servers extend their timeouts by themselves.";
+        add(Severity::Warning, "disk_slow", message, action);
     }
     if let Some(reason) = replica.disk.damage() {
         let action = "Keep the other servers running, and do not restart this one. It quarantines its data and rejoins \
@@ -142,8 +148,12 @@ pub(crate) fn local_problems(replica: &Replica, servers: &[ServerInfo], disk: Op
     }
     if let Some(reason @ (Impairment::NoLeader | Impairment::PoorLinkToLeader)) = verdict.redirect {
         let message = format!("{name} is not serving clients: {}", explain(replica, &verdict, reason));
-        let action =
-            "If this lasts longer than a few seconds, check the network between the servers, in both directions.";
+        let action = match reason == Impairment::NoLeader && verdict.waits_for_disks {
+            true => "Elections and commits are waiting for slow disks. Check those.",
+            false => {
+                "If this lasts longer than a few seconds, check the network between the servers, in both directions."
+            }
+        };
         add(Severity::Warning, "not_serving", message, action);
     }
     if verdict.redirect == Some(Impairment::NoLeader)

@@ -112,9 +112,9 @@ impl AddressBook {
     /// # Errors
     /// Fails if the connection or the handshake fails or times out.
     pub async fn dial(&self, network: &dyn Network, member: &Member, hello: &Hello) -> Result<Link, LinkError> {
-        let (address, started, timeout) = (self.address_of(member), runtime::now(), self.connect_timeout);
-        let opened = runtime::timeout(timeout, Link::open(network, &member.name, &address, hello)).await;
-        let opened = opened.unwrap_or_else(|_| {
+        let (address, timeout) = (self.address_of(member), self.connect_timeout);
+        let opened = Link::open_within(timeout, network, &member.name, &address, hello).await;
+        let opened = opened.unwrap_or_else(|| {
             let text = format!(
                 "timed out connecting to {} at {address} after {timeout:?}; if it is running and reachable, \
                  raise --election-timeout to five round trips",
@@ -127,9 +127,7 @@ impl AddressBook {
         {
             self.warn(member, &address, error);
         }
-        // Cap the measurement in case this process was paused: it determines how long heartbeat replies are awaited.
-        let connect_time = runtime::now().saturating_duration_since(started).min(timeout);
-        opened.map(|link| Link { connect_time, ..link })
+        opened
     }
 
     fn warn(&self, member: &Member, address: &str, error: &LinkError) {

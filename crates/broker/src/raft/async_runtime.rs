@@ -9,6 +9,10 @@ use openraft_rt::{AsyncRuntime, Instant as _, OptionalSend};
 use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot};
 use restante_runtime as runtime;
 
+/// Added to the timeouts that openraft puts around its RPCs. They are fixed at the start and tied to the leader's lease, so
+/// the network applies its own, which follow the measured disks and links.
+const RPC_TIMEOUT_EXTENSION: Duration = Duration::from_secs(60);
+
 /// The [`AsyncRuntime`] in openraft's type configuration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RaftRuntime;
@@ -44,7 +48,7 @@ impl AsyncRuntime for RaftRuntime {
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        runtime::timeout(duration, future)
+        runtime::timeout(duration + RPC_TIMEOUT_EXTENSION, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {

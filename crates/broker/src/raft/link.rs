@@ -311,7 +311,32 @@ impl Link {
         address: &str,
         hello: &peer::Hello,
     ) -> Result<Self, LinkError> {
-        let Connection { reader, writer, .. } = network.connect(address).await?;
+        Self::handshake(network.connect(address).await?, server, hello).await
+    }
+
+    /// Like [`Self::open`], but returns `None` after `timeout`. If connecting shows that the link is slow, the handshake
+    /// gets twice as long as that took.
+    pub async fn open_within(
+        timeout: Duration,
+        network: &dyn Network,
+        server: &Name,
+        address: &str,
+        hello: &peer::Hello,
+    ) -> Option<Result<Self, LinkError>> {
+        let started = runtime::now();
+        // The measurement is capped in case this process was paused: it determines how long replies are awaited.
+        let elapsed = || runtime::now().saturating_duration_since(started).min(timeout);
+        let connection = match runtime::timeout(timeout, network.connect(address)).await.ok()? {
+            Ok(connection) => connection,
+            Err(error) => return Some(Err(error.into())),
+        };
+        let left = (timeout - elapsed()).max(elapsed() * 2);
+        let opened = runtime::timeout(left, Self::handshake(connection, server, hello)).await.ok()?;
+        Some(opened.map(|link| Self { connect_time: elapsed(), ..link }))
+    }
+
+    async fn handshake(connection: Connection, server: &Name, hello: &peer::Hello) -> Result<Self, LinkError> {
+        let Connection { reader, writer, .. } = connection;
         let mut link = Self {
             reader: FrameReader::new(reader, limits::PEER_FRAME_BYTES_MAX),
             writer: FrameWriter::new(writer),

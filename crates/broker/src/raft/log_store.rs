@@ -84,6 +84,11 @@ impl LogStore {
         log.read(range, max_bytes).await?.into_iter().map(|entry| messages::from_log(entry).map_err(invalid)).collect()
     }
 
+    /// Returns the last vote that `log` has synced. No other server has been told of a later one.
+    pub fn durable_vote(log: &Wal) -> Option<Vote> {
+        get(log, MetaKey::Vote).ok()?
+    }
+
     /// Returns the id of the last entry, if any.
     async fn last_id(&self) -> io::Result<Option<LogId>> {
         let Some(index) = self.log.last() else { return Ok(None) };

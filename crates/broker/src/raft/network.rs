@@ -28,6 +28,7 @@ use super::failure::StorageFailure;
 use super::identity::LocalServer;
 use super::link::{Link, LinkError, transfer_time};
 use super::messages::{self, AppendReply};
+use super::patience::timeout_with_allowance;
 use super::signals::Signals;
 use super::types::{Member, TypeConfig};
 use restante_proto::ReplicaId;
@@ -39,8 +40,8 @@ use restante_runtime::{BoxFuture, Host, Instant, Probe};
 /// With this many appends in flight, commit-only updates are deferred until a reply arrives or more entries are sent.
 /// Below it they go out at once, since clients on the follower may be waiting.
 const COMMIT_DEFER_THRESHOLD: usize = 2;
-/// How long an append may go unread or unanswered, excluding transfer time. openraft's own deadline, that of a
-/// heartbeat, would reset connections under load.
+/// How long an append may go unread or unanswered, excluding the time of its transfer and of a slow disk. openraft's own
+/// deadline, that of a heartbeat, would reset connections under load.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long an idle peer connection is kept for reuse. An older one may be half-open.
@@ -99,7 +100,12 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             abandoned: None,
             last_dropped_for: 0,
             connecting: Mutex::new(None),
+            is_for_heartbeats: false,
         }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: ReplicaId, node: &Member) -> PeerNetwork {
+        PeerNetwork { is_for_heartbeats: true, ..self.new_client(target, node).await }
     }
 }
 
@@ -117,6 +123,7 @@ pub struct PeerNetwork {
     /// A connection attempt in progress. It outlives a cancelled heartbeat, whose timeout may be too short to connect
     /// to a distant peer. The mutex is never contended; it only provides the [`Sync`] that openraft requires.
     connecting: Mutex<Option<BoxFuture<'static, Result<Link, LinkError>>>>,
+    is_for_heartbeats: bool,
 }
 
 /// Responses to cancelled requests, which must be skipped before the next real response.
@@ -153,7 +160,12 @@ impl PeerNetwork {
         opened
     }
 
-    /// Sends one request and waits up to `timeout` for the response.
+    /// The extra time for a reply that waits for the peer's disk.
+    fn disk_allowance(&self) -> Duration {
+        self.shared.signals.disk_allowance(self.target, APPEND_TIMEOUT)
+    }
+
+    /// Sends one request and waits up to `timeout` for the response, or longer if the link or the peer's disk is slow.
     async fn request<Q: serde::Serialize + Sync, A: serde::de::DeserializeOwned>(
         &mut self,
         kind: u8,
@@ -165,8 +177,12 @@ impl PeerNetwork {
         if self.abandoned.take().is_some() {
             self.link = None;
         }
+        let started = runtime::now();
         let mut link = self.take_link(Purpose::Raft).await.map_err(|e| unreachable_peer(&e))?;
-        match runtime::timeout(timeout, link.request(kind, request, response_kind)).await {
+        let deadline = started + timeout.max(link.connect_time * 2);
+        // Only a vote is synced. A status may take another `timeout` to report that the disk is slow.
+        let allowance = || if kind == peer::VOTE { self.disk_allowance().max(timeout) } else { Duration::ZERO };
+        match timeout_with_allowance(deadline, allowance, link.request(kind, request, response_kind)).await {
             Ok(Ok(response)) => {
                 self.shared.spare_links.put(self.target, link);
                 Ok(response)
@@ -241,11 +257,29 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> futures::future::BoxFuture<'s, Result<futures::stream::BoxStream<'s, Reply>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
+        if !self.is_for_heartbeats {
+            return self.open_stream(input);
+        }
+        let timeout = option.hard_ttl().max(self.shared.signals.round_trip(self.target) * 2);
+        Box::pin(async move {
+            let heartbeat = async { self.open_stream(input).await?.next().await.transpose() };
+            let reply = runtime::timeout(timeout, heartbeat).await.map_err(|e| network(&e))??;
+            Ok(futures::stream::iter(reply.map(Ok)).boxed())
+        })
+    }
+}
+
+impl PeerNetwork {
+    /// Sends the appends in `input`, and returns their replies.
+    fn open_stream<'s>(
+        &'s mut self,
+        input: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+    ) -> BoxFuture<'s, Result<futures::stream::BoxStream<'s, Reply>, RPCError<TypeConfig>>> {
         Box::pin(async move {
             // openraft applies its backoff before yielding the first request. Connecting earlier would redial a down
             // server in a tight loop.
@@ -354,6 +388,7 @@ where
                 }
                 continue;
             };
+            let peer = &*self.network;
             tokio::select! {
                 biased;
                 reply = next_frame(&mut self.link) => match reply {
@@ -368,7 +403,7 @@ where
                         return Some(Err(error));
                     }
                 }
-                () = runtime::sleep_until(deadline) => {
+                _ = timeout_with_allowance(deadline, || peer.disk_allowance(), std::future::pending::<()>()) => {
                     runtime::probe(Probe::AppendTimedOut);
                     let problem = io::Error::new(io::ErrorKind::TimedOut, "append timed out");
                     return Some(Err(network(&problem)));
@@ -392,7 +427,8 @@ where
         let Some(link) = &mut self.link else { return Err(network(&io::Error::from(io::ErrorKind::NotConnected))) };
         self.is_writing = true;
         let since = runtime::now();
-        link.writer.send_with_bodies(&mut self.out, &bodies, APPEND_TIMEOUT).await.map_err(|e| network(&e))?;
+        let timeout = APPEND_TIMEOUT + self.network.disk_allowance();
+        link.writer.send_with_bodies(&mut self.out, &bodies, timeout).await.map_err(|e| network(&e))?;
         self.is_writing = false;
         if is_awaited {
             let deadline = runtime::now() + APPEND_TIMEOUT + allowance;
@@ -461,7 +497,7 @@ where
     }
 }
 
-/// Keeps the connection when openraft cancels a heartbeat. Connecting plus one round trip can exceed the heartbeat's
+/// Keeps the connection when a heartbeat times out. Connecting plus one round trip can exceed the heartbeat's
 /// timeout, so reconnecting each time would starve all heartbeats.
 impl<S> Drop for AppendStream<'_, S> {
     fn drop(&mut self) {

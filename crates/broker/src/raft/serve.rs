@@ -24,7 +24,7 @@ use super::state_machine::{SnapshotData, StateStore};
 use super::types::{Raft, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
-use restante_proto::peer;
+use restante_proto::{Release, peer};
 use restante_runtime as runtime;
 use restante_runtime::{Event, Probe, WatchSender, watch};
 use restante_storage::{SealedSnapshot, is_full};
@@ -40,7 +40,7 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Checks that run before a request reaches openraft.
-pub struct AdmissionChecks<R, F, M> {
+pub struct AdmissionChecks<R, F, M, S> {
     /// Reading pauses while this many bytes of entries are waiting for the WAL.
     pub append_bytes: usize,
     /// Returns whether the disk has space for this many bytes of entries, given whether they are rejected otherwise.
@@ -50,6 +50,8 @@ pub struct AdmissionChecks<R, F, M> {
     pub suspects_leader: F,
     /// Returns whether the peer is still a member. If not, it is disconnected and learns why in its next handshake.
     pub is_member: M,
+    /// Returns this server's durable vote if its disk is slow but not stalled, and otherwise `None`.
+    pub vote_on_slow_disk: S,
 }
 
 /// Orders the snapshots that a server receives among each other, and against its appends.
@@ -81,6 +83,7 @@ pub async fn serve_raft(
         impl Fn(usize, bool) -> bool + Send,
         impl Fn(u64) -> bool + Send + Sync,
         impl Fn() -> bool + Send,
+        impl Fn() -> Option<Vote> + Send,
     >,
 ) -> io::Result<()> {
     let Link { mut reader, mut writer, .. } = link;
@@ -95,19 +98,42 @@ pub async fn serve_raft(
     // A request waiting for pipeline capacity. Reading pauses meanwhile, but replies continue, since they free that
     // capacity.
     let mut next: Option<AppendEntriesRequest<TypeConfig>> = None;
-    // For each unanswered request: its size and whether the leader expects a reply.
-    let mut awaited: VecDeque<(usize, bool)> = VecDeque::new();
+    // For each unanswered request: its size, whether the leader expects a reply, and its term.
+    let mut awaited: VecDeque<(usize, bool, u64)> = VecDeque::new();
     // Total size of unanswered requests. Reading pauses at the limit, which bounds memory when the disk is slow.
     let mut in_flight_bytes = 0;
     // A request that has not passed the space check yet, with its future entry in `awaited`.
     let mut unadmitted: Option<(AppendEntriesRequest<TypeConfig>, usize, bool)> = None;
+    // The commit index in the previous request.
+    let mut committed = None;
     loop {
-        if let Some((request, bytes, is_awaited)) = unadmitted.take() {
+        if let Some((request, bytes, mut is_awaited)) = unadmitted.take() {
+            let has_news = std::mem::replace(&mut committed, request.leader_commit) != request.leader_commit;
+            // openraft answers a heartbeat only after all earlier writes. On slow disks, the leader would lose its lease
+            // and could confirm no reads.
+            if is_awaited
+                && request.entries.is_empty()
+                && (checks.vote_on_slow_disk)().is_some_and(|vote| repeats_ack(signals, vote, &request))
+                && !awaited.iter().any(|(_, is_awaited, _)| *is_awaited)
+            {
+                runtime::probe(Probe::HeartbeatOvertookWrite);
+                frame::put(
+                    &mut out,
+                    peer::APPEND_REPLY,
+                    &(AppendReply::Appended(request.prev_log_id), clock.read()),
+                    &[],
+                );
+                writer.send(&mut out).await?;
+                is_awaited = false;
+                if awaited.len() >= if has_news { PIPELINE_DEPTH } else { 1 } {
+                    continue;
+                }
+            }
             // The WAL may or may not already count earlier in-flight requests, so the check is exact only when there
             // are none. Rejecting only then also leaves no reply unsent.
             let is_alone = in_flight_bytes == 0;
             if request.entries.is_empty() || (checks.has_space)(in_flight_bytes + bytes, is_alone) {
-                awaited.push_back((bytes, is_awaited));
+                awaited.push_back((bytes, is_awaited, request.vote.leader_id.term));
                 in_flight_bytes += bytes;
                 next = Some(request);
             } else if is_alone {
@@ -122,11 +148,14 @@ pub async fn serve_raft(
             biased;
             reply = replies.next() => {
                 let Some(reply) = reply else { return Ok(()) };
-                let (bytes, is_awaited) = awaited.pop_front().unwrap_or((0, true));
+                let (bytes, is_awaited, term) = awaited.pop_front().unwrap_or((0, true, 0));
                 in_flight_bytes -= bytes;
                 let reply = match reply.map_err(io::Error::other)? {
                     Ok(_) if !is_awaited => continue,
-                    Ok(id) => AppendReply::Appended(id),
+                    Ok(id) => {
+                        signals.update_leader(term, |leader| leader.acked = leader.acked.max(id.map(|id| id.index)));
+                        AppendReply::Appended(id)
+                    }
                     Err(StreamAppendError::Conflict(id)) => AppendReply::Conflict(id),
                     Err(StreamAppendError::HigherVote(vote)) => AppendReply::HigherVote(vote),
                 };
@@ -161,7 +190,8 @@ pub async fn serve_raft(
                     }
                     peer::PRE_VOTE => {
                         let request: VoteRequest<TypeConfig> = decode_payload(&frame.payload)?;
-                        let response = pre_vote(&raft, signals, &checks.suspects_leader, request);
+                        let votes_ahead = writer.reader == Release::V0_2 && (checks.vote_on_slow_disk)().is_some();
+                        let response = pre_vote(&raft, signals, &checks.suspects_leader, request, votes_ahead);
                         let response = unless_disconnected(response, &mut reader).await?;
                         let Some(response) = response else { return Ok(()) };
                         writer.put(peer::VOTE_REPLY, &response).await?;
@@ -177,6 +207,13 @@ pub async fn serve_raft(
             }
         }
     }
+}
+
+/// Whether an ack of `heartbeat` needs no write: this server has voted in no later term, and has already acked the entry
+/// that the heartbeat names to the same leader.
+fn repeats_ack(signals: &Signals, durable_vote: Vote, heartbeat: &AppendEntriesRequest<TypeConfig>) -> bool {
+    let term = heartbeat.vote.leader_id.term;
+    durable_vote.leader_id.term == term && heartbeat.prev_log_id.map(|id| id.index) <= signals.leader(term).acked
 }
 
 fn record_append(signals: &Signals, request: &AppendEntriesRequest<TypeConfig>) {
@@ -203,11 +240,15 @@ pub async fn end_lease(raft: &Raft, vote: Vote) -> Result<(), Fatal<TypeConfig>>
 
 /// Answers a pre-vote according to the controller instead of openraft's lease, which only expires with time and,
 /// once ended, is not renewed for the rest of the term.
+///
+/// A candidate of release 0.2 cannot wait for a slow disk. With `votes_ahead`, the vote is synced before the pre-vote is
+/// granted, so that the request for it needs no write. Raft checks that request like any other.
 async fn pre_vote(
     raft: &Raft,
     signals: &Signals,
     suspects_leader: impl Fn(u64) -> bool,
     request: VoteRequest<TypeConfig>,
+    votes_ahead: bool,
 ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
     let (vote, leads) = raft.with_raft_state(|state| (*state.vote_ref(), state.server_state.is_leader())).await?;
     let follows = vote.committed && !leads && signals.leader(vote.leader_id.term).heard_at.is_some();
@@ -216,8 +257,11 @@ async fn pre_vote(
     if follows && has_failed {
         end_lease(raft, vote).await?;
     }
-    let mut response = raft.pre_vote(request).await?;
+    let mut response = raft.pre_vote(request.clone()).await?;
     response.vote_granted &= !follows || has_failed;
+    if response.vote_granted && votes_ahead {
+        raft.vote(request).await?;
+    }
     Ok(response)
 }
 

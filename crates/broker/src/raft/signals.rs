@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use restante_proto::health::PeerStatus;
+use restante_proto::health::{Impairment, PeerStatus};
 use restante_proto::peer::PeerRejection;
 use restante_proto::{ReplicaId, ServerAddress};
 use restante_runtime as runtime;
@@ -14,6 +14,10 @@ use restante_runtime::Instant;
 use tokio::sync::Notify;
 
 use super::clock::{ClockReading, ClockSample};
+use super::patience::SYNCS_PER_COMMIT;
+
+/// The time assumed for a write of a server of release 0.2, which reports only that its disk is slow.
+const UNREPORTED_SYNC_TIME: Duration = Duration::from_secs(5);
 
 /// What has arrived from the leader of one term.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -22,6 +26,8 @@ pub struct LeaderSignals {
     pub heard_at: Option<Instant>,
     /// The highest commit index in its appends.
     pub committed: u64,
+    /// The index of the last entry that this process has acked to it.
+    pub acked: Option<u64>,
     /// The bytes that have arrived of an incomplete append or snapshot.
     pub partial_bytes: u64,
     /// Whether its snapshot is waiting for the local disk.
@@ -69,6 +75,17 @@ impl PeerSignals {
     /// The shortest of the latest round trips, because load only ever lengthens one.
     pub fn round_trip(&self) -> Duration {
         self.round_trips.into_iter().flatten().min().unwrap_or_default()
+    }
+
+    /// How long its writes take by its last status: zero on a healthy disk, and `None` on a stalled one.
+    pub fn sync_time(&self) -> Option<Duration> {
+        let Some(status) = &self.status else { return Some(Duration::ZERO) };
+        let has = |impairment| status.condition.impairments.contains(&impairment);
+        match status.sync_ms {
+            Some(ms) => (!has(Impairment::DiskStalled)).then(|| Duration::from_millis(ms.into())),
+            // Release 0.2 also calls a disk stalled whose writes complete.
+            None => Some(if has(Impairment::DiskSlow) { UNREPORTED_SYNC_TIME } else { Duration::ZERO }),
+        }
     }
 }
 
@@ -127,6 +144,18 @@ impl Signals {
     /// Returns when a status of the peer `id` last arrived.
     pub fn heard_at(&self, id: ReplicaId) -> Option<Instant> {
         self.peers.lock().get(&id)?.heard_at
+    }
+
+    /// The extra time for a reply that waits for the disk of the peer `id`. A peer that has fallen silent gets none.
+    pub(super) fn disk_allowance(&self, id: ReplicaId, silence: Duration) -> Duration {
+        let peers = self.peers.lock();
+        let peer = peers.get(&id).filter(|peer| peer.heard_at.is_some_and(|at| runtime::now() < at + silence));
+        peer.and_then(PeerSignals::sync_time).unwrap_or_default() * SYNCS_PER_COMMIT
+    }
+
+    /// Returns the round trip to the peer `id`, or zero if it is unknown.
+    pub(super) fn round_trip(&self, id: ReplicaId) -> Duration {
+        self.peers.lock().get(&id).map(PeerSignals::round_trip).unwrap_or_default()
     }
 
     /// Records that the peer `id` has acked an append of `term` that was sent at `sent`.

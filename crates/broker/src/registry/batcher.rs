@@ -63,6 +63,8 @@ pub(crate) struct Batcher {
     started: VecDeque<Instant>,
     /// Sequence of the last batch that was unapplied when forwarding was last interrupted.
     interrupted: u64,
+    /// How much longer than [`ABANDON_AFTER`] callers wait, because disks or links are slow.
+    pub allowance: Duration,
     /// Sequence of the next batch to forward. At most `sequence + 1`.
     cursor: u64,
     /// A batch with this origin was applied before it was sealed here, so a copy of this disk must have sent it.
@@ -90,6 +92,7 @@ impl Batcher {
             open_formed_at: Time(0),
             started: VecDeque::new(),
             interrupted: 0,
+            allowance: Duration::ZERO,
             cursor: 1,
             foreign_batch_seen: false,
         }
@@ -216,7 +219,8 @@ impl Batcher {
             self.seal();
         }
         let batch = self.sealed.get_mut(in_flight)?;
-        if batch.header.sequence <= self.interrupted && now >= self.started[in_flight] + ABANDON_AFTER {
+        if batch.header.sequence <= self.interrupted && now >= self.started[in_flight] + ABANDON_AFTER + self.allowance
+        {
             batch.header.formed_at = None;
         }
         self.cursor += 1;

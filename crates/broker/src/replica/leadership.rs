@@ -10,9 +10,10 @@ use parking_lot::Mutex;
 use restante_proto::ReplicaId;
 use restante_runtime as runtime;
 use restante_runtime::{Event, Probe, WatchSender, watch};
+use tokio::time::error::Elapsed;
 
 use crate::controller::Verdict;
-use crate::raft::TypeConfig;
+use crate::raft::{TypeConfig, timeout_with_allowance};
 use crate::replica::Replica;
 
 /// How long a stopping leader tries to transfer leadership.
@@ -64,6 +65,11 @@ impl Replica {
         self.verdict()
     }
 
+    /// Waits for `future`, which needs commits, for `timeout` plus the time that slow disks and links add.
+    pub fn within<F: Future>(&self, timeout: Duration, future: F) -> impl Future<Output = Result<F::Output, Elapsed>> {
+        timeout_with_allowance(runtime::now() + timeout, || self.verdict().request_allowance(), future)
+    }
+
     /// Makes this leader hand over to the replica `id`.
     pub fn request_leader(&self, id: ReplicaId) {
         *self.control.requested_leader.lock() = Some(id);
@@ -80,8 +86,8 @@ impl Replica {
         self.await_verdict(STEP_DOWN_TIMEOUT, is_done).await;
     }
 
-    /// Describes a link that is too slow for elections, if there is one. A vote request takes three round trips and
-    /// must complete within the minimum election timeout.
+    /// Describes a link that is too slow for elections, if there is one. The leader's lease and the timeouts
+    /// for connections and statuses do not grow with the round trip.
     pub fn slow_link(&self) -> Option<String> {
         let slowest = self.signals.peers.lock().values().max_by_key(|peer| peer.round_trip()).cloned()?;
         let (round_trip, server) = (slowest.round_trip(), slowest.server?.name);

@@ -246,6 +246,6 @@ impl Forwarder<'_> {
     /// How long a batch may stay unapplied, or a ping unanswered, before the connection is replaced. Batches are
     /// deduplicated, so a needless resend only costs bandwidth.
     fn resend_timeout(&self) -> Duration {
-        self.replica.settings.request_timeout()
+        self.replica.settings.request_timeout() + self.replica.verdict().commit_allowance
     }
 }

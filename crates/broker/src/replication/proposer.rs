@@ -32,6 +32,8 @@ use crate::trace;
 const LOSS_BACKOFF: Duration = Duration::from_millis(20);
 /// How often to check for isolation while waiting for entries to commit.
 const ISOLATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// See [`SlowCommits`].
+const SLOW_COMMITS_PER_COUNTED: u32 = 4;
 /// Capacity of the batch queue. When it is full, backpressure reaches the forwarding connections.
 const QUEUE_CAPACITY: usize = 64;
 /// A pipeline with this many commands in flight is busy.
@@ -110,6 +112,7 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
     let mut left_over: Option<Batch> = None;
     let mut losses = 0;
     let mut stamped_term = None;
+    let mut slow_commits = SlowCommits::default();
     loop {
         let is_at_limit = in_flight.len() >= in_flight_max(&proposed)
             || left_over.as_ref().is_some_and(|batch| repeats_any(&LargeSend::all_in(batch), &proposed, &[]));
@@ -203,8 +206,9 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
         trace::proposed(&batches);
         runtime::observe(|| Event::EntryStamped { elapsed_ms: time.elapsed.0, utc_ms: time.utc.0 });
         let term = Some(replica.clock.local.applied().term);
+        let allowance = slow_commits.allowance(&replica, time.elapsed);
         let follows_outage =
-            std::mem::replace(&mut stamped_term, term) != term || has_stalled(&replica, &proposed, time);
+            std::mem::replace(&mut stamped_term, term) != term || has_stalled(&replica, &proposed, time, allowance);
         let entry = batch::encode_entry_with(time, follows_outage, &batches);
         let (responder, result) = OneshotResponder::new_pair();
         if replica.raft.client_write_ff(EntryBody(entry), Some(responder)).await.is_err() {
@@ -226,10 +230,40 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
     }
 }
 
+/// Keeps leases running while every commit is so slow that it looks like an outage. The jobs of a dead consumer would
+/// otherwise never be redelivered. Only one commit in [`SLOW_COMMITS_PER_COUNTED`] counts, because a delivery and an
+/// extension wait for commits too.
+#[derive(Debug, Default)]
+struct SlowCommits {
+    /// Number of commits that have followed each other since the disks became slow.
+    count: u32,
+    /// The stamp of the entry with which the current one began.
+    began: Time,
+    allowance: Duration,
+}
+
+impl SlowCommits {
+    /// Returns how much longer than usual the current commit may take without being an outage.
+    fn allowance(&mut self, replica: &Replica, now: Time) -> Duration {
+        let verdict = replica.verdict();
+        if !verdict.waits_for_disks {
+            *self = Self::default();
+        } else if replica.clock.local.applied().stamp.elapsed >= self.began {
+            let count = (self.count + 1) % SLOW_COMMITS_PER_COUNTED;
+            *self = Self {
+                count,
+                began: now,
+                allowance: if count == 0 { verdict.commit_allowance } else { Duration::ZERO },
+            };
+        }
+        self.allowance
+    }
+}
+
 /// Whether the cluster was unable to commit, although its leader has not changed. Either an entry has long been in flight,
 /// or leases are running and the entry that should have been written for them is long overdue.
-fn has_stalled(replica: &Replica, in_flight: &VecDeque<ProposedEntry>, now: Stamp) -> bool {
-    let limit_ms = 2 * limits::LEASE_TICK_MS + replica.settings.heartbeat.as_millis() as u64;
+fn has_stalled(replica: &Replica, in_flight: &VecDeque<ProposedEntry>, now: Stamp, allowance: Duration) -> bool {
+    let limit_ms = 2 * limits::LEASE_TICK_MS + (replica.settings.heartbeat + allowance).as_millis() as u64;
     let is_old = |time: Time| now.elapsed.0.saturating_sub(time.0) > limit_ms;
     in_flight.front().is_some_and(|entry| is_old(entry.stamped_at))
         || (is_old(replica.clock.local.applied().stamp.elapsed) && replica.store.state_machine.lock().has_leases())

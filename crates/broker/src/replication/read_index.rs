@@ -153,7 +153,7 @@ async fn run_rounds(replica: &Arc<Replica>, reads: &ReadIndex, leader: ReplicaId
             }
             () = reads.arrival_after(covered), if confirmed.len() + unconfirmed.len() < ROUNDS_MAX => {
                 covered = reads.last_arrived.load(Ordering::SeqCst);
-                unconfirmed.push_back((covered, runtime::now() + leader.timeout()));
+                unconfirmed.push_back((covered, runtime::now() + leader.timeout() + replica.verdict().commit_allowance));
                 leader.start_round(replica).await?;
             }
             () = runtime::sleep_until(deadline.unwrap_or_else(runtime::now)), if deadline.is_some() => {

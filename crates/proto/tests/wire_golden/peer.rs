@@ -55,7 +55,7 @@ mod status {
                 reaches: [(2, Reach::Small), (3, Reach::Full)].into(),
             };
             let last_log = LogPosition { term: 2, index: 300 };
-            let status = PeerStatus { condition, last_log, committed: 299, applied: 298, progress: 5 };
+            let status = PeerStatus { condition, last_log, committed: 299, applied: 298, progress: 5, sync_ms: None };
             let (server, referral) = (server("a", 8080), Some(server("c", 8082)));
             let hashes = Default::default();
             let frame =
@@ -63,7 +63,9 @@ mod status {
             golden.frame(variant(&impairment), peer::STATUS, &frame, b"");
             if impairment == Drained {
                 let hashes = HashExchange { question: Some(298), answer: Some((296, u64::MAX)) };
-                golden.frame("hashes", peer::STATUS, &StatusFrame { hashes, ..frame }, b"");
+                golden.frame("hashes", peer::STATUS, &StatusFrame { hashes, ..frame.clone() }, b"");
+                let status = PeerStatus { sync_ms: Some(1200), ..frame.status };
+                golden.frame("sync_ms", peer::STATUS, &StatusFrame { status, ..frame }, b"");
             }
         }
         golden.complete(VARIANTS);

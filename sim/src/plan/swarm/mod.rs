@@ -58,6 +58,7 @@ const STEPS: &[Step] = &[
     ("no faults", 0.35, |plan, _| plan.faults.retain(|_| plan.mix.dense == 0)),
     ("outage", 0.6, situations::outage),
     ("core", 0.5, situations::core),
+    ("slow disks", 0.03, situations::slow_disks),
 ];
 
 impl Plan {

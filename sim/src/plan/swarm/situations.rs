@@ -287,6 +287,33 @@ fn slow_majority(plan: &mut Plan, rng: &mut SeededRng) {
     faults.into_iter().for_each(|fault| plan.schedule(at, lasts, fault));
 }
 
+/// Replaces the faults with syncs of seconds on all disks or some, for longer than a client may go without progress. The
+/// leader often fails meanwhile.
+pub(super) fn slow_disks(plan: &mut Plan, rng: &mut SeededRng) {
+    if plan.mix.dense > 0 || plan.servers.len() > 5 || !plan.has_fast_links() || plan.mix.large_payloads > 0 {
+        return;
+    }
+    let sync_ms = pick(rng, &[600, 1200, 1200, 2200, 3500, 5000]);
+    // With the usual tiny limits, every entry would wait for a new segment and a checkpoint.
+    plan.mix = crate::plan::Mix { slow_disk_ms: sync_ms, overlaps: plan.mix.overlaps, ..Default::default() };
+    (plan.segment_bytes, plan.payload_cache, plan.retain_entries) = (4 << 20, 4 << 20, 512);
+    (plan.election_timeout, plan.tick, plan.operations) = (None, Millis(8), plan.operations / 2);
+    (plan.faults, plan.core) = Default::default();
+    let (at, fails_after) = (rng.random_range(2000..5000), rng.random_range(0..8 * sync_ms));
+    plan.duration.0 = at + fails_after + plan.slow_progress_bound().as_millis() as u64 + 3000;
+    let mut servers = plan.servers.clone();
+    servers.shuffle(rng);
+    if rng.random_bool(0.4) {
+        servers.truncate(rng.random_range(1..=servers.len()));
+    }
+    for server in servers {
+        plan.schedule(at, u64::MAX, DiskFault::SlowSync(server, Millis(rng.random_range(sync_ms * 3 / 4..=sync_ms))));
+    }
+    if plan.servers.len() > 1 && rng.random_bool(0.7) {
+        plan.schedule(at + fails_after, u64::MAX, silence(rng, LEADER.into()));
+    }
+}
+
 /// Picks a core that must serve and converge after the fault phase, while the other servers stay faulty.
 pub(super) fn core(plan: &mut Plan, rng: &mut SeededRng) {
     let minority @ 1.. = (plan.fewest_voters() - 1) / 2 else { return };

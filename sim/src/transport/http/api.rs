@@ -62,6 +62,8 @@ pub(super) struct Api {
     rng: Mutex<SeededRng>,
     /// The addresses that have failed.
     suspects: Mutex<BTreeSet<String>>,
+    /// The last address that has left a request unanswered.
+    silent: Mutex<Option<String>>,
     /// A socket to reuse, with its address and the end of its [`REUSE_WINDOW`].
     idle: Mutex<Option<(Socket, String, Instant)>>,
     cookie: Mutex<Option<String>>,
@@ -74,8 +76,8 @@ impl Api {
         credentials: Option<Credentials>,
         namespace: Option<Name>,
     ) -> Self {
-        let (suspects, idle, cookie) = Default::default();
-        Self { rng: ctx.fork().rng.into(), ctx, id, credentials, namespace, suspects, idle, cookie }
+        let (suspects, silent, idle, cookie) = Default::default();
+        Self { rng: ctx.fork().rng.into(), ctx, id, credentials, namespace, suspects, silent, idle, cookie }
     }
 
     pub fn chance(&self, probability: f64) -> bool {
@@ -155,6 +157,9 @@ impl Api {
                     Err(Error::Failure(failure)) => return Err(attempts.doubt(failure).into()),
                 };
                 let reason = format!("{} at {server}: {reason}", request.route);
+                if runtime::now() >= started + self.ctx.plan.round_trip() + request.wait {
+                    *self.silent.lock() = Some(server.clone());
+                }
                 self.suspects.lock().insert(server);
                 if is_unknown && request.retry == Retry::Never {
                     return Err(Failure::Unknown(reason).into());
@@ -208,6 +213,8 @@ impl Api {
         let (mut addresses, mut suspects) = (self.ctx.addresses(), self.suspects.lock());
         if addresses.iter().all(|address| suspects.contains(address)) {
             suspects.clear();
+            // Asking a silent server again costs a whole timeout, so it skips a round.
+            suspects.extend(self.silent.lock().take().filter(|_| addresses.len() > 1));
         }
         addresses.retain(|address| !suspects.contains(address));
         addresses

@@ -96,7 +96,9 @@ impl Driver {
         let round_trip = self.ctx.plan.round_trip();
         let started = runtime::now();
         let (mut attempts, mut is_refused) = (Attempts::new(&self.ctx.plan, Duration::ZERO), false);
+        let mut timeout = round_trip;
         while !self.commands.is_closed() && !is_refused {
+            let (mut sent, mut timeouts) = (0, 0);
             let mut addresses = self.ctx.addresses();
             addresses.shuffle(&mut self.ctx.rng);
             // MQTT 3 has no code for a quota. If every server closes the socket, the application decides what to do.
@@ -107,7 +109,9 @@ impl Driver {
                 let Some(address) = next.map(|index| addresses.remove(index)) else { break };
                 let opening = Socket::open(self.ctx.fork(), self.id, &address, (connect, is_bridge));
                 let Ok(Ok(mut socket)) = runtime::timeout(round_trip, opening).await else { continue };
-                match runtime::timeout(round_trip, socket.read()).await.unwrap_or(Err(Hangup::Timeout)) {
+                let answer = runtime::timeout(timeout, socket.read()).await;
+                (sent, timeouts) = (sent + 1, timeouts + u32::from(answer.is_err()));
+                match answer.unwrap_or(Err(Hangup::Timeout)) {
                     Ok(Packet::Connack(connack)) if connack.reason_code as u8 == 0 => return Ok((socket, connack)),
                     Ok(Packet::Connack(connack)) => {
                         socket.close(Hangup::Client);
@@ -118,6 +122,8 @@ impl Driver {
                 }
                 attempts.is_uncertain = true;
             }
+            // If no server answers in time, the cluster may be slow.
+            timeout = if sent > 0 && timeouts == sent { round_trip * 4 } else { round_trip };
             attempts.retry(false, NO_SERVER).await?;
         }
         Err(attempts.doubt(Failure::Unavailable(NO_SERVER.to_owned())))

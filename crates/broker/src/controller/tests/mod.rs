@@ -66,9 +66,11 @@ fn settle(cluster: &mut Cluster) -> Duration {
             changed_at = cluster.now;
         }
         let has_penalty = cluster.running().any(|server| server.verdict.has(Deposed));
-        // The outage timeout can follow the 4.5 s for which a leader waits for slow disks.
+        // The outage timeout can follow the time for which a leader waits for slow disks.
         let is_failing = cluster.running().any(|it| it.verdict.redirect.is_none() && it.verdict.suspicion().is_some());
-        quiet_since = if has_penalty || is_failing { cluster.now } else { quiet_since.max(changed_at) };
+        // A stuck disk that every quorum needs counts as slow for longer than the quiet time.
+        let is_patient = cluster.running().any(|it| !it.verdict.commit_allowance.is_zero());
+        quiet_since = if has_penalty || is_failing || is_patient { cluster.now } else { quiet_since.max(changed_at) };
         assert!(cluster.now < began + SECOND * 60, "no fixed point with {:?}", cluster.faults);
     }
     changed_at - began

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use restante_proto::Name;
 use restante_proto::cluster::Severity::{Critical, Info, Warning};
 use restante_proto::cluster::{ClusterView, Health, Problem, ServerState, ServerView};
+use restante_proto::health::Impairment;
 
 use super::{Survey, row_of, statement};
 use crate::monitoring::health::problem;
@@ -15,7 +16,7 @@ const NOTES_MAX: usize = 4;
 
 /// Fills in the problems, the health and the headline of `view`.
 pub(super) fn judge(survey: &Survey, view: &mut ClusterView) {
-    let mut problems: Vec<Problem> = leadership(view).into_iter().collect();
+    let mut problems: Vec<Problem> = leadership(survey, view).into_iter().collect();
     let has_quorum = view.voters_reachable > view.voters / 2;
     for local in survey.reports().flat_map(|report| &report.problems) {
         // Without a quorum no server can serve, and listing each would hide the cause.
@@ -43,8 +44,16 @@ fn names<'a>(servers: impl Iterator<Item = &'a ServerView>) -> String {
     servers.map(|server| server.name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
+/// Whether `server` reports a slow disk. One of release 0.2 does so only as an impairment.
+fn has_slow_disk(survey: &Survey, server: &Name) -> bool {
+    survey.report_of(server).is_some_and(|report| {
+        report.problems.iter().any(|it| it.code == "disk_slow")
+            || row_of(&report.status.servers, server).is_some_and(|row| row.impairments.contains(&Impairment::DiskSlow))
+    })
+}
+
 /// Explains why there is no leader, if there is none.
-fn leadership(view: &ClusterView) -> Option<Problem> {
+fn leadership(survey: &Survey, view: &ClusterView) -> Option<Problem> {
     let ClusterView { answered_by, voters, voters_reachable, .. } = view;
     let is_starting = |server: &ServerView| server.details.as_ref().is_some_and(|details| details.role == "starting");
     let (code, message, action) = if view.leader.is_some() {
@@ -68,9 +77,13 @@ fn leadership(view: &ClusterView) -> Option<Problem> {
     } else {
         let message =
             format!("there is no leader: {voters_reachable} of {voters} voters are reachable, enough to elect one");
-        let action = "An election takes a few seconds. If it takes longer, fix the other problems, or check the network \
-                      between the servers in both directions.";
-        ("no_leader", message, action.to_owned())
+        let action = match names(view.servers.iter().filter(|server| has_slow_disk(survey, &server.name))).as_str() {
+            "" => "An election takes a few seconds. If it takes longer, fix the other problems, or check the network \
+                   between the servers in both directions."
+                .to_owned(),
+            slow => format!("An election takes about five writes in a row. Wait, and check the slow disks of {slow}."),
+        };
+        ("no_leader", message, action)
     };
     Some(problem(Critical, code, None, message, action))
 }
