@@ -24,8 +24,8 @@
 //!
 //! - **Work limits that are never lowered, and large capacity limits.** These are: an ack of more than a prefetch window,
 //!   1,024 idle producers or reassigned clients per command, 20,000 forgotten results per entry, and the limits on
-//!   settlements, resent receipts and fan-out. The model does all that at once, and knows no fixed limit of 4,096 objects
-//!   or more. A log that reaches one, or a shipped limit on work, is reported as a mismatch. `crates/state/tests` covers
+//!   settlements and resent receipts. The model does all that at once, and knows no fixed limit of 4,096 objects
+//!   or more. A log that reaches one is reported as a mismatch. `crates/state/tests` covers
 //!   them by example.
 //! - **What a server measures or buffers**: rates, histories, the window of presence events, and the size of a page in
 //!   bytes. See [`normalize`].

@@ -43,7 +43,7 @@ fn check_with_limits<'a>(
 ) -> (StateMachine, Model) {
     let (mut state, mut model) = (StateMachine::new(), Model::new(IdBase(0)));
     state.set_work_limits(limits);
-    model.has_small_budget = limits != WorkLimits::default();
+    model.work_limit = (limits != WorkLimits::default()).then(|| limits.budget().left());
     let members = [(1, name("a"), "a:1".to_owned())];
     model.bootstrap(members.clone(), None);
     state.bootstrap(members.into_iter(), None);
@@ -393,7 +393,7 @@ fn delayed(delay_ms: u64) -> SendOptions {
 }
 
 fn delete_delayed() -> Command<'static> {
-    Operation::DeleteObjects { user: None, resource: Resource::DelayedMessages, key: None }.command(3)
+    Operation::DeleteObjects { user: None, resource: Resource::DelayedMessages, key: None, as_of: None }.command(3)
 }
 
 #[test]
@@ -475,8 +475,9 @@ fn reports_of_unfinished_work_must_keep_the_rules() {
     let mut model = start.clone();
     assert_eq!((broken_rule(&mut model, &stop), model.counters.expired), (None, 1));
     assert_eq!(broken_rule(&mut model, &stop), Some("every entry makes progress"));
+    assert_eq!(broken_rule(&mut start.clone(), &[]), Some("an entry stays within its budget"));
     model = start;
-    model.has_small_budget = false;
+    model.work_limit = None;
     assert_eq!(broken_rule(&mut model, &stop), Some("work stops only under a small budget"));
     let (_, mut model) =
         check_with_small_budget(&[&jobs, &[Operation::Purge(Address::Queue(name("jobs"))).command(3)]]);

@@ -72,8 +72,8 @@ pub const RECIPIENTS_MAX: usize = 64;
 pub const FANOUT_MAX: usize = 128 << 10;
 /// If a publish or broadcast would exceed [`FANOUT_MAX`], it reaches at most this many subscribers of any other user.
 pub const FANOUT_PER_USER_MAX: usize = FANOUT_MAX / 4;
-/// Maximum total fan-out of one log entry. Further sends fail with `ErrorCode::Busy` and must be retried. Plain sends
-/// to one client do not count.
+/// Maximum total fan-out of one log entry below feature level 3, which has a work budget instead. Further sends fail with
+/// `ErrorCode::Busy` and must be retried. Plain sends to one client do not count.
 pub const FANOUT_ENTRY_MAX: usize = 2 * FANOUT_MAX;
 /// Maximum number of topics in a shard.
 pub const TOPICS_MAX: u64 = 65_536;

@@ -17,6 +17,7 @@ use crate::limits;
 use crate::permission::{Action, Authorizer, Kind, Need, check_subscription, not_for_clients, on_address};
 use crate::queue::{LeaseStatus, Nack, QueueSetting, RetrySetting};
 use crate::quota::ClusterQuota;
+use crate::release::v0_3;
 use crate::retention::{Bookmark, OpenCursor, Retention, Start};
 use crate::schedule::Schedule;
 use crate::session::{ASSIGNED_PREFIX, is_assigned_name};
@@ -227,6 +228,10 @@ pub enum Operation {
         resource: Resource,
         /// One object, or `None` for all.
         key: Option<ObjectKey>,
+        /// `None` at first, and then what the previous step returned. Objects that were created after this log index stay.
+        /// Subscriptions, cursors and idempotency keys are as old as their destination, and last values have no age.
+        #[serde(default, with = "v0_3")]
+        as_of: Option<u64>,
     },
     /// Closes the connection of a [session](crate::session), and ends the session as if it had expired.
     EndSession {
@@ -329,6 +334,9 @@ pub enum Outcome {
         messages: u64,
         /// Set if a cancellation or a deletion reached its limit of work. Repeat it under a new request id.
         more: bool,
+        /// With `more`, the log index at which an [`Operation::DeleteObjects`] began.
+        #[serde(default, with = "v0_3")]
+        as_of: Option<u64>,
     },
     /// A step of a redrive is complete.
     Redriven {

@@ -190,8 +190,13 @@ pub fn visit_filters<'a, K: Borrow<str> + Ord, V>(
     includes_parents: bool,
     visit: &mut dyn FnMut(&'a str, &'a V),
 ) -> usize {
-    Search { filters, includes_parents, visit, prefix: String::with_capacity(topic.len() + 2) }.walk(topic)
+    let (Some(first), Some(last)) = (filters.first_key_value(), filters.last_key_value()) else { return 0 };
+    Search { filters, includes_parents, visit, prefix: String::with_capacity(topic.len() + 2) }
+        .walk(topic, [first, last])
 }
+
+/// The first and the last filter with some prefix. They answer most lookups without a search of the map.
+type Ends<'a, K, V> = [(&'a K, &'a V); 2];
 
 /// The state of [`visit_filters`].
 struct Search<'a, 'v, K, V> {
@@ -209,8 +214,9 @@ fn split_level(topic: &str) -> (&str, Option<&str>) {
 impl<'a, K: Borrow<str> + Ord, V> Search<'a, '_, K, V> {
     /// Visits the filters that start with the prefix and match `rest`, the remaining levels of the topic. It may leave
     /// the prefix longer.
-    fn walk(&mut self, mut rest: &str) -> usize {
-        let Some(shared) = self.shared_levels() else { return 0 };
+    fn walk(&mut self, mut rest: &str, outer: Ends<'a, K, V>) -> usize {
+        let Some(ends) = self.narrow(outer) else { return 0 };
+        let shared = self.shared_levels(ends);
         for wanted in shared.split_terminator('.') {
             let (level, more) = split_level(rest);
             if wanted != "*" && wanted != level {
@@ -219,23 +225,23 @@ impl<'a, K: Borrow<str> + Ord, V> Search<'a, '_, K, V> {
             self.prefix.extend([wanted, "."]);
             let Some(more) = more else {
                 if self.includes_parents {
-                    self.visit_with(">");
+                    self.visit_with(">", ends);
                 }
                 return 1;
             };
             rest = more;
         }
         let ((level, more), length, mut prefixes_visited) = (split_level(rest), self.prefix.len(), 1);
-        self.visit_with(">");
+        self.visit_with(">", ends);
         for level in [level, "*"] {
             self.prefix.push_str(level);
             if let Some(more) = more {
                 self.prefix.push('.');
-                prefixes_visited += self.walk(more);
+                prefixes_visited += self.walk(more, ends);
             } else {
-                self.visit_with("");
+                self.visit_with("", ends);
                 if self.includes_parents {
-                    self.visit_with(".>");
+                    self.visit_with(".>", ends);
                 }
             }
             self.prefix.truncate(length);
@@ -243,29 +249,39 @@ impl<'a, K: Borrow<str> + Ord, V> Search<'a, '_, K, V> {
         prefixes_visited
     }
 
-    /// The levels that all filters with the prefix have after it, each with its dot. `None` if there is no such filter.
-    fn shared_levels(&mut self) -> Option<&'a str> {
-        let (filters, start) = (self.filters, self.prefix.len());
-        let (first, _) = filters.range::<str, _>((Bound::Included(&*self.prefix), Bound::Unbounded)).next()?;
-        let first = first.borrow().strip_prefix(&self.prefix)?;
-        // The prefix is empty or ends with a dot, which a slash follows in ASCII.
-        let (last, _) = match self.prefix.pop() {
-            None => filters.last_key_value()?,
-            Some(dot) => {
-                self.prefix.push('/');
-                let last = filters.range::<str, _>((Bound::Unbounded, Bound::Excluded(&*self.prefix))).next_back();
-                self.prefix.pop();
-                self.prefix.push(dot);
-                last?
-            }
-        };
-        let same = first.bytes().zip(last.borrow()[start..].bytes()).take_while(|(one, other)| one == other).count();
-        Some(&first[..first.as_bytes()[..same].iter().rposition(|byte| *byte == b'.').map_or(0, |dot| dot + 1)])
+    /// The ends of the filters with the prefix, given those for a shorter one. `None` if there is no such filter.
+    fn narrow(&mut self, [mut first, mut last]: Ends<'a, K, V>) -> Option<Ends<'a, K, V>> {
+        if first.0.borrow() < &*self.prefix && &*self.prefix <= last.0.borrow() {
+            first = self.filters.range::<str, _>((Bound::Included(&*self.prefix), Bound::Unbounded)).next()?;
+        }
+        first.0.borrow().strip_prefix(&self.prefix)?;
+        if !last.0.borrow().starts_with(&self.prefix) {
+            // The prefix ends with a dot, which a slash follows in ASCII.
+            self.prefix.pop();
+            self.prefix.push('/');
+            let found = self.filters.range::<str, _>((Bound::Unbounded, Bound::Excluded(&*self.prefix))).next_back();
+            self.prefix.pop();
+            self.prefix.push('.');
+            last = found?;
+        }
+        Some([first, last])
     }
 
-    fn visit_with(&mut self, suffix: &str) {
+    /// The levels that all filters with the prefix have after it, each with its dot.
+    fn shared_levels(&self, ends: Ends<'a, K, V>) -> &'a str {
+        let [first, last] = ends.map(|(filter, _)| &filter.borrow()[self.prefix.len()..]);
+        let same = first.bytes().zip(last.bytes()).take_while(|(one, other)| one == other).count();
+        &first[..first.as_bytes()[..same].iter().rposition(|byte| *byte == b'.').map_or(0, |dot| dot + 1)]
+    }
+
+    fn visit_with(&mut self, suffix: &str, [first, last]: Ends<'a, K, V>) {
         self.prefix.push_str(suffix);
-        if let Some((filter, value)) = self.filters.get_key_value(&*self.prefix) {
+        let wanted = &*self.prefix;
+        let found = match first.0.borrow() < wanted && wanted < last.0.borrow() {
+            true => self.filters.get_key_value(wanted),
+            false => [first, last].into_iter().find(|&(filter, _)| filter.borrow() == wanted),
+        };
+        if let Some((filter, value)) = found {
             (self.visit)(filter.borrow(), value);
         }
         self.prefix.truncate(self.prefix.len() - suffix.len());

@@ -131,9 +131,13 @@ fn continues_redrive(audit: &Audit<'_>, record: &Record<'_>, logged: &Logged<'_>
 }
 
 fn is_same_operation(record: &Record<'_>, asked: &Operation, applied: &Operation) -> bool {
-    use Operation::{AssignServer, Deregister, Redrive, Register};
+    use Operation::{AssignServer, DeleteObjects, Deregister, Redrive, Register};
     match (asked, applied) {
         _ if asked == applied => true,
+        // The later steps of a deletion say when it began.
+        (DeleteObjects { user, resource, key, .. }, DeleteObjects { user: other, resource: kind, key: only, .. }) => {
+            (user, resource, key) == (other, kind, only)
+        }
         // No offset is 0. This must hold for every protocol, or a command could be given to the wrong one of two calls.
         (Redrive { queue, to, from, up_to }, Redrive { queue: other, to: target, from: first, up_to: last }) => {
             (queue, to, from.0.max(1), up_to) == (other, target, first.0.max(1), last)

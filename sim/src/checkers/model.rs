@@ -26,7 +26,8 @@ pub(super) struct ModelChecker {
     journal: Journal,
     /// `None` before bootstrap.
     model: Option<Model>,
-    has_small_budget: bool,
+    /// The lowered budgets for work and for fan-out.
+    limits: [Option<u64>; 2],
     /// When a server failed in the middle of the next entry. Its clients may know of that entry since then.
     partly_applied_at: Option<Duration>,
     /// The highest index that each server has applied.
@@ -50,8 +51,8 @@ impl ModelChecker {
         }
     }
 
-    pub fn new(journal: &Journal, has_small_budget: bool) -> Self {
-        Self { journal: journal.clone(), has_small_budget, ..Self::default() }
+    pub fn new(journal: &Journal, limits: [u64; 2]) -> Self {
+        Self { journal: journal.clone(), limits: limits.map(|it| (it > 0).then_some(it)), ..Self::default() }
     }
 
     /// Whether a lease or a grace period runs after the last entry.
@@ -66,7 +67,7 @@ impl ModelChecker {
             // A cluster that has applied nothing may be replaced by a second bootstrap.
             Event::MembershipApplying { applied: 0, id_base, settings, members } if last == 0 => {
                 let mut state = conformance::bootstrap(*id_base, settings.as_deref(), members);
-                state.has_small_budget = self.has_small_budget;
+                [state.work_limit, state.fanout_limit] = self.limits;
                 self.model = Some(state.clone());
                 self.journal.record_applied(Applied {
                     index: 0,

@@ -28,7 +28,8 @@ use crate::verdict::Verdict;
 
 /// Returns the oracle for a run of `plan`. It writes the ledger of `journal`.
 pub fn oracle(plan: &Plan, journal: &Journal) -> Box<dyn Oracle> {
-    let (model, tolerance) = (ModelChecker::new(journal, plan.mix.work_limit > 0), Tolerance::of(plan));
+    let (model, tolerance) =
+        (ModelChecker::new(journal, [plan.mix.work_limit, plan.mix.fanout_limit]), Tolerance::of(plan));
     Box::new(Checkers { plan: plan.clone(), model, tolerance, ..Checkers::default() })
 }
 

@@ -73,7 +73,7 @@ fn totals(audit: &Audit<'_>, record: &Record<'_>, last: &Outcome) -> Vec<Outcome
     for step in commands_of(audit, record).filter_map(Logged::partial_outcome) {
         for mut total in totals.clone() {
             match (&mut total, step) {
-                (Outcome::Removed { messages, more: false }, Outcome::Removed { messages: count, .. }) => {
+                (Outcome::Removed { messages, more: false, .. }, Outcome::Removed { messages: count, .. }) => {
                     *messages += count
                 }
                 (Outcome::Redriven { moved, skipped, next: None }, Outcome::Redriven { moved: a, skipped: b, .. }) => {

@@ -284,6 +284,9 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
     if plan.mix.work_limit > 0 {
         settings.work_limits = restante_broker::WorkLimits::capped_at(plan.mix.work_limit);
     }
+    if plan.mix.fanout_limit > 0 {
+        settings.work_limits = settings.work_limits.with_fanout(plan.mix.fanout_limit);
+    }
     if plan.mix.slow_clients > 0 {
         settings.batch_limits.pools = PoolSizes::capped_at(workload::POOL_BYTES);
     }

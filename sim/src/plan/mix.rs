@@ -84,8 +84,10 @@ mix! {
     snapshot_chunk = limits::SNAPSHOT_CHUNK_BYTES as u64, 1..=1 << 30;
     /// Bytes that a server delivers, peeks or scrubs in one step.
     read_batch_bytes = 1 << 20, 1..=1 << 20;
-    /// Units of each kind of work that one log entry does. With 0, the shipped limits apply.
+    /// Rows in the work budget of one log entry. With 0, the shipped budget applies.
     work_limit = 0, 0..=u64::MAX;
+    /// Units of fan-out in one log entry. With 0, the shipped budget applies.
+    fanout_limit = 0, 0..=u64::MAX;
     /// Period in which a server scrubs all its data.
     scrub_ms = limits::SCRUB_PERIOD_DEFAULT.as_millis() as u64, 1..=u64::MAX;
     /// Socket buffer size per direction, in bytes. The default is the most that Linux gives a socket.

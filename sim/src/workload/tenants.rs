@@ -210,7 +210,7 @@ impl Task {
                 let mut owners = BTreeSet::from_iter(self.model().holdings(resource).into_iter().map(|it| it.owner));
                 owners.retain(|owner| owner.namespace == admin.namespace());
                 for owner in owners {
-                    let delete = Operation::DeleteObjects { user: owner.user, resource, key: None };
+                    let delete = Operation::DeleteObjects { user: owner.user, resource, key: None, as_of: None };
                     while let Some(Ok(Reply::Operated(it))) = self.insist(&admin, Action::Operate(delete.clone())).await
                         && it.pattern()["Removed"]["more"] == true
                     {}

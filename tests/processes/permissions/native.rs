@@ -220,7 +220,7 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
         (Operation::TakeDigest, cluster_admin()),
 (Operation::Resume, cluster_admin()),
         (Operation::UpdateQuotas(vec![ClusterQuota::IdempotencyWindowMs(60_000)]), cluster_admin()),
-        (Operation::DeleteObjects { user: None, resource: Resource::Queues, key: None }, admin()),
+        (Operation::DeleteObjects { user: None, resource: Resource::Queues, key: None, as_of: None }, admin()),
     ];
     let changes = [
         (AccessChange::CreateUser { user: new(), roles: Vec::new() }, admin()),

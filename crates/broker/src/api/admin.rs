@@ -96,7 +96,7 @@ pub(super) fn describe_administration(command: &Command<'_>) -> Option<String> {
         }
         Operation::Membership(MembershipChange::SetVoters(count)) => format!("set the number of voters to {count}"),
         Operation::Resume => "resume the cluster".to_owned(),
-        Operation::DeleteObjects { user, resource, key } => {
+        Operation::DeleteObjects { user, resource, key, .. } => {
             let owner = user.as_ref().map_or("the namespace".to_owned(), |user| format!("user {}", user.name));
             format!("delete {} {} of {owner}", if key.is_some() { "one of the" } else { "all" }, resource.name())
         }

@@ -92,6 +92,8 @@ pub struct StateStore {
     taken_digests: Mutex<VecDeque<(u64, u64)>>,
     /// See [`Self::has_halted`].
     halted: AtomicBool,
+    /// Whether the last entry has left work to later ones.
+    has_spent_budget: AtomicBool,
     /// See [`crate::Settings::unflushed_bytes`].
     pub(super) unflushed_limit: u64,
     /// See [`Self::with_unflushed_max`].
@@ -176,6 +178,7 @@ impl StateStore {
             snapshot_no_space: Mutex::new(None),
             listener,
             halted: AtomicBool::new(false),
+            has_spent_budget: AtomicBool::new(false),
             unflushed_limit,
             unflushed_max: u64::MAX,
             routed_effects: BatchLimits::default().routed_effects,
@@ -339,6 +342,9 @@ impl StateStore {
                         effect,
                         Effect::Responded { response: Response::Operated(Outcome::DigestTaken { .. }), .. }
                     );
+                    if let Effect::Stopped(_) = effect {
+                        self.has_spent_budget.store(true, Ordering::Relaxed);
+                    }
                     effects.push(effect);
                     if effects.len() == self.routed_effects {
                         runtime::probe(Probe::EffectsRoutedInParts);
@@ -515,6 +521,10 @@ impl RaftStateMachine<TypeConfig> for StateMachineHandle {
                 responder.send(());
             }
             self.0.pace(grown).await;
+            if self.0.has_spent_budget.swap(false, Ordering::Relaxed) {
+                // The next entry may be committed already, and take as long. Answers and heartbeats go first.
+                tokio::task::yield_now().await;
+            }
         }
         Ok(())
     }

@@ -114,7 +114,7 @@ impl Client {
         loop {
             let outcome = self.operate(operation.clone()).await;
             let outcome = outcome.map_err(|error| error.for_step("removing messages", total > 0))?;
-            let Outcome::Removed { messages, more } = outcome else { return Err(mismatch(&outcome)) };
+            let Outcome::Removed { messages, more, .. } = outcome else { return Err(mismatch(&outcome)) };
             total = total.saturating_add(messages);
             // A step removes nothing if other commands have used up the budget of its log entry.
             if !more {

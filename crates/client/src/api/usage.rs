@@ -66,13 +66,13 @@ impl Client {
         resource: Resource,
         key: Option<ObjectKey>,
     ) -> Result<u64, Error> {
-        let operation = Operation::DeleteObjects { user: user.cloned(), resource, key };
-        let (mut total, mut has_effect) = (0u64, false);
+        let (mut total, mut has_effect, mut as_of) = (0u64, false, None);
         loop {
-            let outcome = self.operate(operation.clone()).await;
+            let operation = Operation::DeleteObjects { user: user.cloned(), resource, key: key.clone(), as_of };
+            let outcome = self.operate(operation).await;
             let outcome = outcome.map_err(|error| error.for_step("deleting objects", has_effect))?;
-            let Outcome::Removed { messages, more } = outcome else { return Err(mismatch(&outcome)) };
-            (total, has_effect) = (total.saturating_add(messages), true);
+            let Outcome::Removed { messages, more, as_of: began } = outcome else { return Err(mismatch(&outcome)) };
+            (total, has_effect, as_of) = (total.saturating_add(messages), true, began);
             if !more {
                 return Ok(total);
             }

@@ -336,7 +336,8 @@ impl ProducerState {
         self.tracking.on_disconnect();
     }
 
-    /// Records a gap error, and returns whether it only follows from an earlier send that exceeded the in-flight quota.
+    /// Records a gap error, and returns whether it only follows from an earlier send that exceeded the in-flight quota
+    /// or the budget of its log entry.
     /// On a slow link such errors arrive for a long time, and a resend for each would multiply the traffic.
     pub(super) fn follows_quota_error(&mut self, sequence: u64) -> bool {
         let failed = self.over_quota.filter(|(first, last)| *first >= self.base && *last < sequence);
@@ -350,6 +351,12 @@ impl ProducerState {
         let at = *self.retry.get_or_insert(now + self.backoff);
         self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
         at
+    }
+
+    /// Like [`Self::retry_later`], for a send that only has to wait for the next log entry.
+    pub(super) fn retry_soon(&mut self, now: Duration) -> Duration {
+        self.retry = Some(self.retry.filter(|_| self.held).unwrap_or(now + self.backoff / 32));
+        self.retry_later(now, true)
     }
 
     /// Appends frames until `out` holds at least `limit` bytes. A run has at most about `run_bytes` bytes.

@@ -471,6 +471,11 @@ impl Session {
             {
                 self.reconnect(now, &error_code);
             }
+            SendFailure::Unavailable(ErrorCode::Busy) => {
+                (producer.last_error, producer.over_quota) = (Some(ErrorCode::Busy), Some((sequence.0, sequence.0)));
+                let at = producer.retry_soon(now);
+                self.arm(at);
+            }
             SendFailure::Unavailable(error_code) => {
                 producer.last_error = Some(error_code);
                 let at = producer.retry_later(now, true);

@@ -325,7 +325,7 @@ impl Handler {
                 if replica.no_budget_for > 0 =>
             {
                 replica.no_budget_for -= 1;
-                let outcome = Outcome::Removed { messages: 0, more: true };
+                let outcome = Outcome::Removed { messages: 0, more: true, as_of: None };
                 return self.reply(&Reply::Operated { request_id, outcome });
             }
             Command::Send { .. } | Command::SendBatch { .. } => {

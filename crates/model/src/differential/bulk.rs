@@ -70,9 +70,12 @@ impl Draw<'_> {
     fn end_delayed(&self) -> Option<Operation> {
         let delayed = self.dice.choose(self.model.scheduled.values())?.clone();
         Some(match (self.dice.below(3), delayed.to) {
-            (0, _) => {
-                Operation::DeleteObjects { user: delayed.owner?.user, resource: Resource::DelayedMessages, key: None }
-            }
+            (0, _) => Operation::DeleteObjects {
+                user: delayed.owner?.user,
+                resource: Resource::DelayedMessages,
+                key: None,
+                as_of: None,
+            },
             (1, Address::Topic(topic)) => Operation::DeleteTopic { topic },
             (1, Address::Queue(queue)) => Operation::RunNow { queue, job: Some(delayed.stored.message.id) },
             (_, to) => Operation::CancelScheduled { to, id: None },

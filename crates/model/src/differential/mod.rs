@@ -74,9 +74,13 @@ impl Run {
         let weighted =
             KINDS.iter().enumerate().flat_map(|(kind, (weight, _))| vec![kind; weight * dice.pick(&[0, 1, 1, 3])]);
         let (earlier, submitted, steps) = Default::default();
-        let replica = Replica::new(id_base, budget.map(WorkLimits::capped_at).unwrap_or_default());
+        let (limits, fanout_limit) = (
+            budget.map(WorkLimits::capped_at).unwrap_or_default(),
+            budget.filter(|_| id_base.0 % 2 == 0).map(|rows| rows * rows),
+        );
+        let replica = Replica::new(id_base, fanout_limit.map_or(limits, |units| limits.with_fanout(units)));
         let (model, kinds) =
-            (Model { has_small_budget: budget.is_some(), ..Model::new(id_base) }, weighted.chain([0]).collect());
+            (Model { work_limit: budget, fanout_limit, ..Model::new(id_base) }, weighted.chain([0]).collect());
         let mut run = Self { replica, model, earlier, submitted, actors, kinds, steps };
         run.bootstrap();
         for actor in [0, 1].map(|id| Actor { namespace: NamespaceId(id), subject: None }) {
@@ -185,7 +189,7 @@ impl Run {
             0 | 1 => dice.choose(self.submitted.iter().rev().take(dice.pick(&[3, 100])))?.clone(),
             2 => (actor.clone(), draw(dice.choose(&self.earlier)?)?),
             3 => (actor.clone(), distort(&draw(model)?, dice)),
-            4..10 if model.has_small_budget => (actor.clone(), Draw { dice, model, actor: &actor }.bulk_command()?),
+            4..10 if model.work_limit.is_some() => (actor.clone(), Draw { dice, model, actor: &actor }.bulk_command()?),
             _ => (actor.clone(), draw(model)?),
         };
         // A leader admits no command that would halt the state machine. Long runs would only be slow.

@@ -180,7 +180,12 @@ impl Draw<'_> {
             0 => dice.pick(&[ReadClock, TakeDigest, Resume]),
             9.. => {
                 let (user, resource, key) = self.object();
-                DeleteObjects { user, resource, key }
+                DeleteObjects {
+                    user,
+                    resource,
+                    key,
+                    as_of: self.dice.one_in(4).then(|| self.dice.below(self.model.applied + 2)),
+                }
             }
             1 | 2 => Membership(MembershipChange::AddServer { server, address: format!("{}:1", self.server()) }),
             3 => Membership(MembershipChange::RemoveServer { server, force: self.flag() }),

@@ -126,27 +126,32 @@ impl Model {
         owner: &Owner,
         kind: Resource,
         key: Option<ObjectKey>,
+        as_of: Option<u64>,
     ) -> Result<Outcome, ErrorCode> {
         ensure(kind.is_deletable(), invalid("this kind is not deleted by account"))?;
+        let as_of = as_of.unwrap_or(self.applied);
         let (messages, more) = match (kind, key) {
             (Resource::DelayedMessages, None) if self.accounts.contains_key(owner) => {
                 (self.cancel_all_of(owner), false)
             }
-            (_, key) => self.delete_matching(owner, kind, key.as_ref()),
+            (_, key) => self.delete_matching(owner, kind, key.as_ref(), as_of),
         };
-        Ok(Outcome::Removed { messages, more })
+        Ok(Outcome::Removed { messages, more, as_of: more.then_some(as_of) })
     }
 
     /// Deletes what acts for a deleted user, and everything in a deleted namespace. What is left has no permissions.
     pub(super) fn end_deleted(&mut self) {
-        let is_stopped = self.accounts.keys_where(|actor| self.is_deleted(actor)).iter().any(|owner| {
+        let mut owners = self.accounts.keys_where(|actor| self.is_deleted(actor));
+        owners.sort_by_key(|owner| owner.namespace < self.next_ending);
+        let stopped = owners.iter().find(|owner| {
             let ends_all = !self.namespaces.contains_key(&owner.namespace);
             let mut kinds =
                 Resource::ALL.into_iter().filter(|it| it.is_deletable() && (ends_all || it.ends_with_user()));
-            kinds.any(|kind| self.delete_matching(owner, kind, None).1)
+            kinds.any(|kind| self.delete_matching(owner, kind, None, u64::MAX).1)
         });
+        self.next_ending = NamespaceId(stopped.map_or(0, |owner| owner.namespace.0.wrapping_add(1)));
         self.ending_namespaces.remove_where(|it| it.topics.is_empty() && it.last_values.is_empty());
-        self.is_ending_accounts = !self.sweep_delayed() || is_stopped;
+        self.is_ending_accounts = !self.sweep_delayed() || stopped.is_some();
     }
 
     /// Whether the entry deletes one more object or last value.
@@ -187,9 +192,12 @@ impl Model {
     }
 
     /// Returns the number of deleted objects, and whether any are left.
-    fn delete_matching(&mut self, owner: &Owner, kind: Resource, only: Option<&ObjectKey>) -> (u64, bool) {
+    fn delete_matching(&mut self, owner: &Owner, kind: Resource, only: Option<&ObjectKey>, as_of: u64) -> (u64, bool) {
+        let is_old =
+            |key: &ObjectKey| Id(if kind == Resource::Subscriptions { key.0 / 2 } else { key.0 }).index() <= as_of;
         let mut deleted = 0;
-        while let Some(object) = self.objects(owner, kind).into_iter().find(|it| only.is_none_or(|key| *key == it.key))
+        while let Some(object) =
+            self.objects(owner, kind).into_iter().find(|it| only.map_or(is_old(&it.key), |key| *key == it.key))
         {
             if only.is_none() && !self.reaches_deletion() {
                 return (deleted, true);

@@ -279,6 +279,6 @@ impl Model {
         });
         let (messages, left) = self.unschedule_some(Removal::Cancelled, keys);
         ensure(messages > 0 || id.is_none(), ErrorCode::NoSuchMessage)?;
-        Ok(Outcome::Removed { messages, more: left.is_some() })
+        Ok(Outcome::Removed { messages, more: left.is_some(), as_of: None })
     }
 }

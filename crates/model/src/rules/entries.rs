@@ -42,6 +42,7 @@ impl Model {
         if header.follows_outage {
             self.extend_after_outage(previous);
         }
+        self.start_work(batches.iter().map(|batch| u64::from(batch.header.commands)).sum());
         self.resume_work();
         self.fire_timers();
         let (mut steps, mut next_id) = (vec![self.step(Cause::Timers)], Id::at(index, 0).0);
@@ -53,7 +54,7 @@ impl Model {
             }
             next_id += u64::from(header.commands);
         }
-        self.entry.work.step = u32::MAX;
+        (self.entry.work.step, self.entry.work.namespace) = (u32::MAX, None);
         self.expire_sessions();
         self.end_deleted();
         self.review();
@@ -121,6 +122,7 @@ impl Model {
 
     fn apply_command(&mut self, call: &Applied, command: Command<'_>, content: Bytes) {
         (self.entry.work.step, self.entry.work.command) = (self.entry.work.step + 1, call.id);
+        self.entry.work.namespace = Some(call.namespace());
         self.open_account(&call.actor);
         match command {
             Command::Send { producer, sequence, confirmed, to } => {

@@ -43,12 +43,12 @@ impl Model {
         let mut messages = 0;
         for topic in self.namespaces[&namespace].last_values.clone().keys().filter(|it| covers(filter, it)) {
             if !self.reaches_deletion() {
-                return Outcome::Removed { messages, more: true };
+                return Outcome::Removed { messages, more: true, as_of: None };
             }
             self.set_last_value(namespace, topic.clone(), None);
             messages += 1;
         }
-        Outcome::Removed { messages, more: false }
+        Outcome::Removed { messages, more: false, as_of: None }
     }
 
     pub(super) fn expire_last_values(&mut self) {
@@ -69,6 +69,7 @@ impl Model {
     /// from which a further command continues.
     pub(super) fn replay(&mut self, id: RegistrationId, reader: &Actor, filters: &[&str], from: &str) -> Option<Name> {
         let values = self.namespaces[&self.destinations[&id].namespace].last_values.clone();
+        self.entry.work.senders.insert((self.destinations[&id].namespace, None));
         for (topic, Kept { message, .. }) in values.iter().filter(|(topic, _)| ***topic >= *from) {
             if self.stops_at(Work::Replay, self.log_of(id), (0, message.id.0, 0)) {
                 self.require(**topic != *from, "every step of a replay makes progress");

@@ -183,7 +183,7 @@ impl Model {
         of.purge = Some(Offset(0)..=of.end);
         self.enforce_limits(id);
         self.entry.to_review.insert(id);
-        Outcome::Removed { messages, more: false }
+        Outcome::Removed { messages, more: false, as_of: None }
     }
 
     /// Returns whether no purge is left.

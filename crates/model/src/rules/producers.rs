@@ -126,12 +126,16 @@ impl Model {
         call: &Applied,
         numbering: Numbering,
         fingerprint: Option<Bytes>,
+        fans_out: bool,
         send: impl FnOnce(&mut Self) -> SendAck,
     ) {
         let Numbering { producer, sequence, .. } = numbering;
         let (result, is_resend) = match self.earlier_outcome(call, numbering, fingerprint.as_ref()) {
             Err(failure) => (Err(failure), false),
             Ok(Some(ack)) => (Ok(ack), true),
+            Ok(None) if fans_out && !self.admits_fanout(call.namespace(), sequence.0) => {
+                (Err(SendFailure::Unavailable(ErrorCode::Busy)), false)
+            }
             Ok(None) => {
                 let ack = send(self);
                 self.producers[&producer].last = sequence;
@@ -166,7 +170,7 @@ impl Model {
 
     pub(super) fn deny_sends(&mut self, call: &Applied, first: Numbering, count: u32, rejection: SendRejection) {
         for index in 0..count.into() {
-            self.send_once(call, first.nth(index), None, |_| rejection.into());
+            self.send_once(call, first.nth(index), None, false, |_| rejection.into());
         }
     }
 }

@@ -143,7 +143,7 @@ impl Model {
             self.end_consumer(consumer, Ending::QueueDeleted);
         }
         self.delete(id);
-        Outcome::Removed { messages, more: false }
+        Outcome::Removed { messages, more: false, as_of: None }
     }
 
     pub(super) fn delete_message(

@@ -110,8 +110,8 @@ impl Model {
             Purge(address) => return Ok(self.purge(self.resolve(namespace, &address)?.id)),
             CancelScheduled { to, id } => return self.cancel_scheduled(namespace, &to, id),
             MoveCursor { topic, name, to } => return self.move_cursor(call, &topic, &name, to),
-            DeleteObjects { user, resource, key } => {
-                return self.delete_objects(&Owner { namespace, user }, resource, key);
+            DeleteObjects { user, resource, key, as_of } => {
+                return self.delete_objects(&Owner { namespace, user }, resource, key, as_of);
             }
             DeleteLastValues { filter } => return Ok(self.delete_last_values(namespace, &filter)),
             RunNow { queue, job } => return self.run_now(self.queue(namespace, &queue)?.id, job),

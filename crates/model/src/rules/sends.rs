@@ -131,7 +131,8 @@ impl Model {
         send: impl FnOnce(&mut Self) -> Result<SendOutcome, SendRejection>,
     ) {
         let fingerprint = Some(fingerprint(to, options, content));
-        self.send_once(call, numbering, fingerprint.clone(), |model| {
+        let fans_out = !matches!(to, Target::Client(_) | Target::Queue(_));
+        self.send_once(call, numbering, fingerprint.clone(), fans_out, |model| {
             let send = |model: &mut Self| send(model).map(|outcome| SendAck::new(outcome, id));
             let result = model.once_per_key(numbering.producer, to, options.idempotency_key, fingerprint, send);
             result.unwrap_or_else(SendAck::from)

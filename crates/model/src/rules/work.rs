@@ -3,17 +3,33 @@
 //! The model does not know what work costs. A state machine reports where it has stopped, and the model does exactly the
 //! due work that precedes that position. The reports must keep these rules:
 //!
-//! 1. Work stops only under a [small budget](Model::has_small_budget).
+//! 1. Work stops only under a [small budget](Model::work_limit), or if there is much of it.
 //! 2. While work is left, [`Model::next_timer`] is due, and every entry makes progress.
 //! 3. A queue leases no expired message that is yet to be removed, and stops leasing for no other reason. While it is
 //!    being purged, it is like a paused one.
+//! 4. An entry stays within its budget. The model counts the items itself, and takes the least that each can cost.
+//! 5. A send is put off only if its own namespace has had a turn in the entry.
 //!
 //! What is left stays in the state, so every other rule and every answer applies to it as usual.
 
-use restante_proto::{Id, Offset};
+use std::collections::BTreeSet;
+
+use restante_proto::{FeatureLevel, Id, NamespaceId, Offset};
 
 use crate::state::{Rest, later};
 use crate::{Deadline, Event, Model, Position, Work, WorkReport, WorkReports};
+
+/// The shipped budget of an entry without commands, in rows.
+const ROWS: u64 = 1024;
+/// The shipped budget for fan-out at most, in units.
+const FANOUT_UNITS: u64 = 4 * 32_768;
+/// Fewer messages and commands than this cannot spend a shipped budget.
+const MANY: u64 = ROWS / 8;
+/// The work of which each position takes a row. Other work can cover a whole run with one.
+const COUNTED: [Work; 9] = {
+    use Work::*;
+    [Delays, Expiry, Retention, Leases, Backoffs, QueueTimers, Sessions, Redrive, Deletion]
+};
 
 impl Model {
     /// Whether a command or a limit has left work that the next entry must continue. Overdue timers do not count.
@@ -61,7 +77,43 @@ impl Model {
     pub(super) fn reaches(&mut self, work: Work, log: u64, position: Position) -> bool {
         let is_reached = self.take_stop(work, log, |stop| stop <= position).is_none();
         self.entry.work.has_progressed |= is_reached;
+        if is_reached && COUNTED.contains(&work) {
+            self.entry.work.items.insert((work, self.entry.work.namespace, log, position));
+        }
         is_reached
+    }
+
+    /// Whether the entry routes a message of `namespace`. Otherwise its sender must repeat it.
+    pub(super) fn admits_fanout(&mut self, namespace: NamespaceId, number: u64) -> bool {
+        self.entry.work.has_progressed = true;
+        if self.stops_at(Work::Fanout, 0, (0, number, 0)) {
+            let had_turn = self.entry.work.senders.iter().any(|(sender, _)| *sender == namespace);
+            self.require(had_turn, "every namespace has a turn");
+            return false;
+        }
+        self.entry.work.senders.insert((namespace, Some(self.entry.work.step)));
+        true
+    }
+
+    /// Notes what the budget of an entry with `commands` commands can be spent on.
+    pub(super) fn start_work(&mut self, commands: u64) {
+        let held = self
+            .destinations
+            .values()
+            .map(|it| it.messages.count() + it.inbox.retained.count() + it.queue.results().count() as u64);
+        self.entry.work.stored = held.sum::<u64>() + self.scheduled.count() + self.keys.count() + self.remains.count();
+        self.entry.work.commands = commands;
+    }
+
+    /// Whether the entry has done at most its budget, and for each turn an eighth of it or one item.
+    fn is_within_budget(&self) -> bool {
+        let own = &self.entry.work;
+        let fits = |items: usize, budget: u64, turns: usize| items as u64 <= budget + turns as u64 * budget.div_ceil(8);
+        let turns = BTreeSet::from_iter(own.items.iter().map(|(work, namespace, ..)| (work, namespace)));
+        let sends = own.senders.iter().filter(|(_, step)| step.is_some());
+        let senders = BTreeSet::from_iter(sends.clone().map(|(namespace, _)| namespace));
+        fits(own.items.len(), self.work_limit.unwrap_or(u64::MAX).min(ROWS + own.commands), turns.len())
+            && fits(sends.count(), self.fanout_limit.unwrap_or(FANOUT_UNITS), senders.len())
     }
 
     /// Like [`Self::reaches`], for an offset or a message of a destination.
@@ -133,7 +185,13 @@ impl Model {
         let (has_stopped, is_cleaning) =
             (!own.reports.stopped.is_empty(), own.reports.stopped.iter().any(|it| it.work == Work::Cleanup));
         let has_progressed = own.has_progressed || is_cleaning || own.reports != *self.last_reports;
-        self.require(!has_stopped || self.has_small_budget, "work stops only under a small budget");
+        let may_stop =
+            self.work_limit.or(self.fanout_limit).is_some() || own.stored + own.commands >= MANY || is_cleaning;
+        self.require(!has_stopped || may_stop, "work stops only under a small budget");
+        self.require(
+            self.feature_level < FeatureLevel::V0_3 || self.is_within_budget(),
+            "an entry stays within its budget",
+        );
         self.require(!has_stopped || has_progressed, "every entry makes progress");
         self.last_reports = std::mem::take(&mut self.entry.work.reports).into();
     }

@@ -84,8 +84,12 @@ pub struct Model {
     pub idle_from: Time,
     /// The sums over all clients and queues, including deleted ones.
     pub counters: Counters,
-    /// Whether the state machine has limits on work that a generated history can reach.
-    pub has_small_budget: bool,
+    /// The rows to which the budget of an entry was lowered, if it was.
+    pub work_limit: Option<u64>,
+    /// The units to which its budget for fan-out was lowered, if it was.
+    pub fanout_limit: Option<u64>,
+    /// The namespace whose deleted accounts have the next turn.
+    pub(crate) next_ending: NamespaceId,
     /// The work that is left, by kind and log.
     pub(crate) unfinished: Table<(Work, u64), Rest>,
     /// Whether objects or delayed messages are left that must end with their accounts, or must be resumed.

@@ -1,5 +1,6 @@
 //! Work that spans entries: what a state machine reports about it, and what the model remembers.
 
+use std::collections::BTreeSet;
 use std::ops::{Range, RangeInclusive};
 
 use restante_proto::sharing::Address;
@@ -53,6 +54,8 @@ work! {
     Leasing,
     /// Drops messages for a send: offset.
     Overflow,
+    /// Sends a message that has to be routed, which its sender then repeats: sequence, or the message of a schedule.
+    Fanout,
     /// Applies the cluster's quotas. It stops before the log.
     Quotas,
     /// Shrinks an inbox: `u64::MAX` minus the number of acked messages that are left, or else `u64::MAX` and an offset.
@@ -141,6 +144,16 @@ pub(crate) struct EntryWork {
     pub has_progressed: bool,
     /// See [`Work::Deletion`].
     pub deleted: u64,
+    /// The namespace of the current command.
+    pub namespace: Option<NamespaceId>,
+    /// The items that have each taken at least a row of the budget, by kind and by the namespace of their command.
+    pub items: BTreeSet<(Work, Option<NamespaceId>, u64, Position)>,
+    /// The namespaces that have routed messages with the steps in which they did, or `None` for a replay.
+    pub senders: BTreeSet<(NamespaceId, Option<u32>)>,
+    /// The number of commands in the entry.
+    pub commands: u64,
+    /// The number of messages, keys and results at its start.
+    pub stored: u64,
     /// The first rule that the reports have broken.
     pub broken_rule: Option<&'static str>,
 }

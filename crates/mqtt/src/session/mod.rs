@@ -301,7 +301,9 @@ impl Session {
                     None
                 };
                 if self.inbound.on_failed(sequence, limit) {
-                    self.resend_at = Some(now + RESEND_DELAY);
+                    // The next log entry has a new budget.
+                    let is_busy = reason == SendFailure::Unavailable(ErrorCode::Busy);
+                    self.resend_at = Some(now + if is_busy { RESEND_DELAY / 32 } else { RESEND_DELAY });
                 }
             }
             Reply::Deliver { deliveries, .. } => {

@@ -44,6 +44,7 @@ impl Release {
     pub fn of_variant(enum_name: &str, variant: &str) -> Self {
         match (enum_name, variant) {
             ("Operation", "TakeDigest" | "Resume") | ("Outcome", "DigestTaken") => Self::V0_3,
+            ("Sweep", "EndedFilters") => Self::V0_3,
             _ => Self::V0_2,
         }
     }

@@ -134,6 +134,7 @@ fn operation_examples() -> Vec<Operation> {
             user: Some(AccountUser { name: name("alice"), id: Some(300), is_foreign: false }),
             resource: Resource::Cursors,
             key: Some(ObjectKey(301, Some(name("audit")))),
+            as_of: None,
         },
         Operation::Membership(MembershipChange::AddServer { server: name("d"), address: "127.0.0.1:8083".into() }),
         Operation::Membership(MembershipChange::RemoveServer { server: name("a"), force: true }),
@@ -165,7 +166,7 @@ goldens!(outcomes, "operation-outcomes.hex", Outcome: Done, Created, Removed, Re
     Outcome::TokenCreated(restante_proto::auth::TokenId(300)),
     Outcome::Done,
     Outcome::Created,
-    Outcome::Removed { messages: 300, more: true },
+    Outcome::Removed { messages: 300, more: true, as_of: None },
     Outcome::Redriven { moved: 300, skipped: 1, next: Some((Offset(2), Offset(3))) },
     Outcome::Nacked(LeaseStatus::Retrying),
     Outcome::Cursor { epoch: Epoch(2), bookmark: BOOKMARK },
@@ -529,4 +530,13 @@ fn answer_examples() -> Vec<Answer> {
         Answer::Schedules(page(schedule.clone())),
         Answer::Schedule(Box::new(schedule)),
     ]
+}
+
+#[test]
+fn later_steps_of_a_deletion() {
+    let (mut golden, as_of) = (Golden::open("deletion-steps.hex"), Some(301));
+    let operation = Operation::DeleteObjects { user: None, resource: Resource::Consumers, key: None, as_of };
+    golden.frame("DeleteObjects", 1, &operation, b"");
+    golden.frame("Removed", 1, &Outcome::Removed { messages: 300, more: true, as_of }, b"");
+    golden.finish();
 }

@@ -14,10 +14,21 @@ use crate::catalog::changes::DirtyKey;
 use crate::catalog::charges::split_subscription_key;
 use crate::catalog::sessions::Link;
 use crate::entry::actor::Principal;
+use crate::entry::budget::{Task, Turn};
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::index::deadline::Deadline;
 use crate::index::log::LogId;
 use crate::logs::Logs;
+
+/// One step of a deletion.
+#[derive(Clone, Copy)]
+struct Deletion {
+    /// The deleting command.
+    by: Id,
+    /// Objects that were created after this log index stay.
+    as_of: u64,
+    turn: Turn,
+}
 
 /// Applies `Operation::DeleteObjects`.
 pub(super) fn delete_objects(
@@ -25,7 +36,7 @@ pub(super) fn delete_objects(
     context: CommandContext<'_>,
     user: Option<AccountUser>,
     resource: Resource,
-    key: Option<ObjectKey>,
+    (key, as_of): (Option<ObjectKey>, Option<u64>),
     emit: EffectSink<'_>,
 ) -> Result<Outcome, RequestError> {
     if !resource.is_deletable() {
@@ -34,6 +45,8 @@ pub(super) fn delete_objects(
     }
     logs.catalog.measure();
     let (namespace, mut messages, mut more) = (context.namespace(), 0, false);
+    let as_of = as_of.unwrap_or(logs.catalog.applied);
+    let deletion = Deletion { by: context.id, as_of, turn: (Task::Delete, namespace).into() };
     match (logs.catalog.accounts.find(&(namespace, user)), key) {
         (Some(owner), None) if resource == Resource::DelayedMessages => {
             logs.catalog.update_account(owner, |record| {
@@ -44,14 +57,14 @@ pub(super) fn delete_objects(
             logs.catalog.sweep_from(Deadline(0));
             logs.sweep_delayed(emit)?;
         }
-        (Some(owner), None) => (messages, more) = delete_all(logs, (namespace, owner), resource, context.id, emit)?,
+        (Some(owner), None) => (messages, more) = delete_all(logs, (namespace, owner), resource, deletion, emit)?,
         (Some(owner), Some(key)) if logs.catalog.accounts.has_object(owner, resource, &key) => {
-            delete_object(logs, (namespace, owner), resource, &key, context.id, emit)?;
+            delete_object(logs, (namespace, owner), resource, &key, deletion, emit)?;
             messages = 1;
         }
         _ => {}
     }
-    Ok(Outcome::Removed { messages, more })
+    Ok(Outcome::Removed { messages, more, as_of: (more && logs.budget.is_shared()).then_some(as_of) })
 }
 
 /// Marks the accounts of a stored user that is being deleted. An administrator of the cluster can have one in every
@@ -75,13 +88,19 @@ pub(super) fn mark_namespace(logs: &mut Logs<'_>, namespace: NamespaceId) {
 }
 
 /// Deletes the objects that end with deleted users and namespaces. What exceeds the limit of work is left to later
-/// entries, and has no permissions meanwhile.
+/// entries, and has no permissions meanwhile. Those start with the next namespace.
 pub(super) fn end_deleted(logs: &mut Logs<'_>, emit: EffectSink<'_>) -> io::Result<()> {
     logs.catalog.find_ending();
-    while let Some((&(namespace, _), &owner)) = logs.catalog.accounts.ending.first_key_value() {
+    let deletion = Deletion { by: Id(u64::MAX), as_of: u64::MAX, turn: Task::Delete.into() };
+    let first = std::mem::take(&mut logs.catalog.turns.namespace);
+    while let Some((key, owner)) = logs.catalog.accounts.next_ending(first) {
+        let namespace = key.0;
         let ends_all = !logs.catalog.access.namespaces.contains_key(&namespace);
         for resource in Resource::ALL.into_iter().filter(|it| it.is_deletable() && (ends_all || it.ends_with_user())) {
-            if delete_all(logs, (namespace, owner), resource, Id(u64::MAX), emit)?.1 {
+            if delete_all(logs, (namespace, owner), resource, deletion, emit)?.1 {
+                if logs.budget.is_shared() {
+                    logs.catalog.turns.namespace = NamespaceId(namespace.0.wrapping_add(1));
+                }
                 return logs.sweep_delayed(emit);
             }
         }
@@ -91,7 +110,7 @@ pub(super) fn end_deleted(logs: &mut Logs<'_>, emit: EffectSink<'_>) -> io::Resu
             logs.catalog.update_account(owner, |record| record.cancelled_below = Id(u64::MAX));
             logs.catalog.sweep_from(Deadline(0));
         }
-        logs.catalog.accounts.ending.pop_first();
+        logs.catalog.accounts.ending.remove(&key);
     }
     logs.sweep_delayed(emit)
 }
@@ -121,28 +140,33 @@ fn delete_all(
     logs: &mut Logs<'_>,
     account @ (_, owner): (NamespaceId, Principal),
     resource: Resource,
-    by: Id,
+    deletion: Deletion,
     emit: EffectSink<'_>,
 ) -> io::Result<(u64, bool)> {
     let mut deleted = 0;
     loop {
         logs.catalog.measure();
         let next = logs.catalog.accounts.objects(owner, resource, None).next().map(|(key, _)| key.clone());
-        match next {
-            Some(key) if logs.admit_deletion() => delete_object(logs, account, resource, &key, by, emit)?,
+        let id = |key: &ObjectKey| {
+            Id(if resource == Resource::Subscriptions { split_subscription_key(key).0.0 } else { key.0 })
+        };
+        match next.filter(|key| id(key).index() <= deletion.as_of) {
+            Some(key) if logs.admit_deletion(deletion.turn) => {
+                delete_object(logs, account, resource, &key, deletion, emit)?
+            }
             next => return Ok((deleted, next.is_some())),
         }
         deleted += 1;
     }
 }
 
-/// Deletes an object that its account lists, as the command `by`.
+/// Deletes an object that its account lists.
 fn delete_object(
     logs: &mut Logs<'_>,
     (namespace, owner): (NamespaceId, Principal),
     resource: Resource,
     object @ ObjectKey(id, name): &ObjectKey,
-    by: Id,
+    deletion: Deletion,
     emit: EffectSink<'_>,
 ) -> io::Result<()> {
     let (subscriber, is_topic) = split_subscription_key(object);
@@ -150,7 +174,7 @@ fn delete_object(
     let backlog = |logs: &Logs<'_>| {
         key.and_then(|key| logs.catalog.destinations.try_get(key)).map_or(0, |it| it.inbox.used_slots())
     };
-    let before = backlog(logs);
+    let (before, spent) = (backlog(logs), logs.budget.spent());
     match (resource, key, name) {
         (Resource::Sessions, Some(key), _) => delete_session(logs, key, emit)?,
         (Resource::Producers, ..) => {
@@ -188,7 +212,7 @@ fn delete_object(
         (Resource::RetainedTopics, Some(key), _) => {
             topics::remove_topic_log(logs, namespace, &logs.catalog.destinations.get(key).name.clone(), emit)?
         }
-        (Resource::Topics, _, Some(name)) => _ = topics::remove_topic(logs, namespace, name, by, emit)?,
+        (Resource::Topics, _, Some(name)) => _ = topics::remove_topic(logs, namespace, name, deletion.by, emit)?,
         (Resource::LastValues, _, Some(topic)) => logs.remove_last_value(namespace, topic)?,
         (Resource::IdempotencyKeys, Some(key), _) => {
             let details = logs.catalog.destination_mut(key).details_mut();
@@ -197,7 +221,9 @@ fn delete_object(
         }
         _ => {}
     }
-    logs.work.deleted += 1 + before.saturating_sub(backlog(logs)) / 16;
+    let rows = 1 + before.saturating_sub(backlog(logs)) / 16;
+    logs.budget.attribute(deletion.turn, spent);
+    logs.budget.spend(deletion.turn, rows);
     Ok(())
 }
 

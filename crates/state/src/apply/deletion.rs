@@ -14,9 +14,9 @@ use crate::catalog::activity::Event;
 use crate::catalog::changes::{Charged, DirtyKey};
 use crate::catalog::destination::{Accounted, Destination, Role};
 use crate::catalog::sessions::Session;
+use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
-use crate::entry::work::RELEASED_PER_DELETION_MAX;
 use crate::index::reason::ReleaseReason;
 use crate::logs::Logs;
 
@@ -45,7 +45,7 @@ pub(super) fn remove_destination(logs: &mut Logs<'_>, key: u32, emit: EffectSink
     logs.catalog.activity.count(&mut destination, Event::Ended(ReleaseReason::Deregistered), held);
     let (log, has_delayed) = (destination.log_id(), destination.details().has_scheduled());
     let floor = destination.floor();
-    let Destination { id, role, inbox, .. } = &mut destination;
+    let Destination { id, role, namespace, inbox, .. } = &mut destination;
     logs.catalog.changes.registration_removed(*id, logs.catalog.id_base);
     logs.index.store_tail(&mut inbox.log);
     if *role != Role::Topic {
@@ -54,7 +54,8 @@ pub(super) fn remove_destination(logs: &mut Logs<'_>, key: u32, emit: EffectSink
     if role.is_counted() {
         ReleaseReason::Deregistered.add_to(&mut logs.index.counts.counters, inbox.backlog());
     }
-    logs.release_deleted(log, floor + 1, inbox.end(), &mut logs.limit(RELEASED_PER_DELETION_MAX))?;
+    logs.budget.start_pass(Task::Release);
+    logs.with_rows((Task::Release, *namespace), |logs, left| logs.release_deleted(log, floor + 1, inbox.end(), left))?;
     emit(match role.is_inbox() {
         true => Effect::Fenced { registration: *id, epoch: inbox.epoch(), by: None },
         false => Effect::Changed { id: *id },
@@ -112,6 +113,13 @@ pub(super) fn release_session(
     logs.catalog.changes.touch(DirtyKey::Session(logs.catalog.destinations.get(key).log_id()));
     logs.catalog.remeasure_session(key, &session);
     wills::discard_will(logs, &mut session)?;
+    if logs.budget.is_shared() {
+        let examined = logs.catalog.end_session_filters(key, &session);
+        logs.budget.spend_units(logs.turn(Task::Release, key), examined);
+        logs.remove_ended_filters(logs.catalog.destinations.get(key).log_id(), emit)?;
+        let shared = Vec::from_iter(session.shared().cloned());
+        return shared.iter().rev().try_for_each(|source| unsubscribe_session(logs, key, &mut session, source, emit));
+    }
     // All subscriptions end together, so none keeps a filter that it shares with another.
     while let Some(entry) = session.subscriptions.first_entry() {
         match entry.key().clone() {
@@ -128,6 +136,7 @@ fn clear_config(logs: &mut Logs<'_>, key: u32) -> io::Result<()> {
     let client = logs.catalog.destinations.get_mut(key);
     let (registration, namespace) = (client.id, client.namespace);
     let Some(config) = client.config.take() else { return Ok(()) };
+    logs.budget.spend((Task::Release, namespace), config.len() as u64 + client.inbox.retained.messages);
     if config.settings != InboxSettings::default() {
         logs.catalog.changes.touch(DirtyKey::Settings(registration));
     }

@@ -13,6 +13,7 @@ use crate::catalog::destination::{Role, counted_bytes};
 use crate::catalog::subscriptions::Audience;
 use crate::catalog::topics::Policy;
 use crate::entry::context::{CommandContext, EffectSink};
+use crate::entry::work::WorkBudget;
 use crate::index::annotations::{Labels, labels_of};
 use crate::index::deadline::Deadline;
 use crate::index::delays::{Delayed, DelayedTo};
@@ -108,6 +109,7 @@ pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, claims: &Claims) -
         )?,
         Target::Clients(names) => {
             let (mut route, mut unreached) = (Route::default(), Unreached::default());
+            logs.work.sending += names.len() as u64;
             for (index, name) in names.iter().enumerate() {
                 match logs.catalog.destinations.key_of(namespace, name) {
                     None => unreached.unknown |= 1 << index,
@@ -123,14 +125,15 @@ pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, claims: &Claims) -
             route
         }
         // Resolving recipients is budgeted separately, because it costs work even if nothing matches.
-        Target::Topic(_) | Target::Broadcast if logs.work.lookups >= FANOUT_ENTRY_MAX => {
+        Target::Topic(_) | Target::Broadcast if !logs.budget.is_shared() && logs.work.lookups >= FANOUT_ENTRY_MAX => {
             return Err(NotSent::Busy);
         }
         Target::Topic(_) | Target::Broadcast => {
             let topic = if let Target::Topic(name) = send.to { Some(name) } else { None };
-            let Audience { subscribers, omitted, lookups } =
+            let Audience { subscribers, omitted, lookups, units } =
                 logs.catalog.audience(namespace, topic, send.context.principal(), is_at_most_once(send.contents));
-            logs.work.lookups += lookups;
+            logs.work.lookups += if logs.budget.is_shared() { 0 } else { lookups };
+            logs.work.sending += units;
             if subscribers.len() > FANOUT_MAX {
                 return Err(too_many(subscribers.len() as u32));
             }
@@ -162,7 +165,8 @@ pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, claims: &Claims) -
         }
         Target::AckAndSend(_) => Route::default(),
     };
-    if logs.work.fanout > 0 && logs.work.fanout + route.recipients.len() > FANOUT_ENTRY_MAX {
+    if !logs.budget.is_shared() && logs.work.fanout > 0 && logs.work.fanout + route.recipients.len() > FANOUT_ENTRY_MAX
+    {
         return Err(NotSent::Busy);
     }
     if due(logs, send.options).is_some() && matches!(send.to, Target::Topic(_) | Target::Broadcast) {
@@ -176,7 +180,7 @@ pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, claims: &Claims) -
     Ok(route)
 }
 
-/// What it takes to append a run along `route`. A queue links each message of a run with keys, so there every one of
+/// What 0.2 counts to append a run along `route`. A queue links each message of a run with keys, so there every one of
 /// those `keyed` messages counts as a copy.
 pub(super) fn fanout_work(logs: &Logs<'_>, route: &Route, keyed: usize) -> usize {
     let is_queue = |key: &&u32| logs.catalog.destinations.get(**key).role == Role::Queue;
@@ -210,7 +214,11 @@ pub(super) fn store(
         schedule(logs, send, route, labels.first().copied().unwrap_or_default(), due)?;
         return Ok(SendOutcome::Scheduled(due.to_utc(logs.catalog.stamp())));
     }
-    logs.work.fanout += fanout_work(logs, route, labels.len());
+    if logs.budget.is_shared() {
+        logs.work.sending += logs.copy_units(route.recipients.iter().chain(&route.logs)) * labels.len().max(1) as u64;
+    } else {
+        logs.work.fanout += fanout_work(logs, route, labels.len());
+    }
     let (inboxes, full) = (route.recipients.len() as u32, route.missed());
     let expires_at = store_run(logs, send, inboxes + u32::from(send.options.last_value.is_some()), route.logs.len());
     let span = Span { count: send.sizes.len() as u16, ..Span::single(id) };
@@ -295,6 +303,7 @@ fn schedule(logs: &mut Logs<'_>, send: &Outgoing<'_>, route: &Route, labels: Lab
         _ => route.recipients.iter().map(|key| DelayedTo::Log(logs.catalog.destinations.get(*key).log_id())).collect(),
     };
     store_run(logs, send, copies.len() as u32, 0);
+    logs.work.sending += WorkBudget::ROW * copies.len() as u64;
     for to in copies {
         let delayed = Delayed {
             to,

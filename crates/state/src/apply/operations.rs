@@ -111,8 +111,8 @@ fn apply_operation(
             true => Ok(Outcome::Done),
             false => Err(ErrorCode::NoSuchTopic.into()),
         },
-        Operation::DeleteObjects { user, resource, key } => {
-            accounts::delete_objects(logs, context, user, resource, key, emit)
+        Operation::DeleteObjects { user, resource, key, as_of } => {
+            accounts::delete_objects(logs, context, user, resource, (key, as_of), emit)
         }
         Operation::EndSession { client } => {
             let key = logs.catalog.destinations.client_key_of(namespace, &client);

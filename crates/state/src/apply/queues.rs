@@ -6,8 +6,9 @@ use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset};
 
 use super::deletion;
 use crate::catalog::destination::counted_bytes;
+use crate::entry::budget::Task;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
-use crate::entry::work::{REDRIVEN_PER_ENTRY_MAX, Work};
+use crate::entry::work::Work;
 use crate::index::reason::ReleaseReason;
 use crate::logs::Logs;
 
@@ -75,7 +76,7 @@ pub(super) fn delete_queue(
     let messages = destination.inbox.backlog().saturating_add(destination.details().delayed);
     logs.end_consumers(key, emit);
     deletion::remove_destination(logs, key, emit)?;
-    Ok(Outcome::Removed { messages, more: false })
+    Ok(Outcome::Removed { messages, more: false, as_of: None })
 }
 
 pub(super) fn delete_message(
@@ -116,12 +117,12 @@ pub(super) fn redrive(
     }
     let up_to = up_to.map_or(u64::MAX, |offset| offset.0).min(logs.catalog.destinations.get(key).inbox.end());
     let (mut moved, mut skipped) = (0, 0);
-    while logs.work.redriven < logs.limit(REDRIVEN_PER_ENTRY_MAX) {
+    while logs.budget.allows((Task::Redrive, namespace)) {
         let Some(found) = logs.first_unleased(key, from, up_to)?.map(|found| found.head()) else {
             return Ok(Outcome::Redriven { moved, skipped, next: None });
         };
         from = found.first + 1;
-        logs.work.redriven += 1;
+        logs.budget.spend((Task::Redrive, namespace), 1);
         let history = logs.catalog.destinations.get(key).history(logs.index, found.first)?.unwrap_or_default();
         let origin = || logs.catalog.destinations.resolve(namespace, &history.dead_letter.as_ref()?.origin);
         let bytes = logs.index.bytes_of(&found)?;

@@ -17,6 +17,7 @@ use crate::catalog::changes::DirtyKey;
 use crate::catalog::schedules::{StoredSchedule, schedule_bytes};
 use crate::entry::actor::Acting;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
+use crate::entry::work::WorkBudget;
 use crate::index::store::inconsistent;
 use crate::logs::Logs;
 
@@ -219,8 +220,26 @@ fn is_overlapping(logs: &Logs<'_>, id: Id) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Sends the schedule's message for the instant `at` as its owner, under the id of `context`.
+/// Calls [`store_occurrence`] if the schedule's namespace has the budget for it.
 fn send_occurrence(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    id: Id,
+    at: Timestamp,
+    emit: EffectSink<'_>,
+) -> Result<(), NotSent> {
+    let namespace = logs.catalog.schedules.get(id).ok_or_else(|| inconsistent("a schedule is missing"))?.namespace;
+    if !logs.admit_fanout(namespace, context.id.0) {
+        return Err(NotSent::Busy);
+    }
+    logs.work.sending = WorkBudget::ROW;
+    let sent = store_occurrence(logs, context, id, at, emit);
+    logs.spend_fanout(namespace, 1);
+    sent
+}
+
+/// Sends the schedule's message for the instant `at` as its owner, under the id of `context`.
+fn store_occurrence(
     logs: &mut Logs<'_>,
     context: CommandContext<'_>,
     id: Id,

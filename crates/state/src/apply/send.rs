@@ -19,6 +19,7 @@ use super::fanout::{self, Claims, NotSent, Outgoing};
 use super::{ack_and_send, budget};
 use crate::catalog::destination::counted_bytes;
 use crate::catalog::producers::{Producer, SequenceCheck, combine_digests};
+use crate::entry::budget::Task;
 use crate::entry::context::{CommandContext, EffectSink};
 use crate::entry::effect::Effect;
 use crate::index::annotations::labels_of;
@@ -162,7 +163,7 @@ pub(super) fn send<'a>(
         while messages.len() > 0 {
             let mut count = sending.try_append(logs, messages)?;
             if count == 0 {
-                count = if sending.publishes_all(logs, messages) { messages.len() } else { 1 };
+                count = sending.run_length(logs, messages);
                 sending.send_routed(logs, messages.first(count), emit)?;
             }
             sending.advance(count);
@@ -381,22 +382,25 @@ impl<'a> Sending<'a> {
         Inline::new(run.clone(), messages.contents)
     }
 
-    /// Whether `messages` are several publishes without options that are all new and have the same route.
-    fn publishes_all(&self, logs: &mut Logs<'_>, messages: Messages<'a>) -> bool {
+    /// How many of `messages` are sent at once. Several must be publishes without options that are new and have the same route.
+    fn run_length(&self, logs: &mut Logs<'_>, messages: Messages<'a>) -> usize {
         let is_plain_publish =
             matches!(messages.to, Target::Topic(_)) && messages.options.is_none() && messages.keys.is_empty();
         if !is_plain_publish || messages.len() == 1 || !self.are_next(logs, messages.len()) || !messages.have_one_qos()
         {
-            return false;
+            return 1;
+        }
+        let units_left = logs.budget.units_left((Task::Fanout, self.context.namespace()));
+        if units_left == 0 {
+            return 1;
         }
         let (run, count) = (self.outgoing(messages, 0), messages.len() as u64);
         let (bytes, cost) = (run.bytes(), counted_bytes(count, run.bytes()));
         // The run is routed again to store it, so this lookup does not count against the budget.
-        let lookups = logs.work.lookups;
+        let counted = (logs.work.lookups, logs.work.sending);
         let route = fanout::route(logs, &run, &Claims::default());
-        logs.work.lookups = lookups;
-        route.is_ok_and(|route| {
-            let work = logs.work.fanout + fanout::fanout_work(logs, &route, messages.len());
+        (logs.work.lookups, logs.work.sending) = counted;
+        let route = route.ok().filter(|route| {
             // An offline recipient uses the common quota even if its own subscription is not limited by it.
             let is_offline = |key: &&u32| !route.offline.is_empty() && logs.catalog.is_offline(**key);
             let offline = route.recipients.iter().filter(is_offline).count();
@@ -405,11 +409,27 @@ impl<'a> Sending<'a> {
             route.recipients.iter().all(|key| !logs.catalog.lacks_capacity(*key, bytes, count - 1))
                 && route.offline.iter().all(|key| logs.catalog.fits_offline(*key, cost, others))
                 && budget::take_headroom(logs, self.context.namespace(), total)
-                && (work <= FANOUT_ENTRY_MAX || labels_of(messages.sizes, messages.contents).is_empty())
-        })
+        });
+        let Some(route) = route else { return 1 };
+        // Each message with a key or a group is linked in every queue.
+        let with_labels = if logs.budget.is_shared() {
+            let units = logs.copy_units(route.recipients.iter().chain(&route.logs));
+            units_left
+                .checked_div(units.saturating_sub(logs.budget.free_units(1)))
+                .map_or(count, |fit| (fit + 1).min(count))
+        } else if logs.work.fanout + fanout::fanout_work(logs, &route, messages.len()) <= FANOUT_ENTRY_MAX {
+            count
+        } else {
+            1
+        };
+        if with_labels == count || labels_of(messages.sizes, messages.contents).is_empty() {
+            messages.len()
+        } else {
+            with_labels as usize
+        }
     }
 
-    /// Applies one message of any kind, or several for which [`Self::publishes_all`] holds.
+    /// Applies one message of any kind, or as many as [`Self::run_length`] allows.
     fn send_routed(&mut self, logs: &mut Logs<'_>, messages: Messages<'a>, emit: EffectSink<'_>) -> io::Result<()> {
         self.report_accepted(logs, emit);
         let digests: Vec<u64> = messages.digests().collect();
@@ -417,13 +437,20 @@ impl<'a> Sending<'a> {
             return Ok(());
         }
         let send = self.outgoing(messages, digests.iter().copied().fold(0, combine_digests));
+        let fans_out = !matches!(messages.to, Target::Client(_) | Target::Queue(_));
         let result = if messages.are_direct() && messages.keys.is_empty() {
             match self.make_room(logs, messages, emit) {
                 Ok(recipient) => return self.append(logs, recipient, messages, digests.into_iter()),
                 Err(failure) => Err(failure),
             }
+        } else if fans_out && !logs.admit_fanout(self.context.namespace(), self.sequence.0) {
+            Err(NotSent::Busy)
         } else {
+            logs.work.sending = 1;
             let sent = self.once_per_key(logs, &send, messages.key_scope(), emit);
+            if fans_out {
+                logs.spend_fanout(self.context.namespace(), messages.len());
+            }
             logs.work.headroom = None;
             sent
         };

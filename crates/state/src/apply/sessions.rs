@@ -13,9 +13,10 @@ use crate::catalog::attachment::{Admission, Attachment};
 use crate::catalog::sessions::{Link, Session};
 use crate::catalog::topics::Subscribed;
 use crate::entry::actor::{Principal, secure_hash};
+use crate::entry::budget::Task;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::validate::checked_name;
-use crate::entry::work::{ENDED_PER_ENTRY_MAX, Work};
+use crate::entry::work::Work;
 use crate::index::reason::ReleaseReason;
 use crate::index::store::inconsistent;
 use crate::logs::Logs;
@@ -163,15 +164,15 @@ pub(super) fn end_session(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -
 
 /// Ends the sessions that have expired, and disconnects those that were restored.
 pub(super) fn expire_sessions(logs: &mut Logs<'_>, emit: EffectSink<'_>) -> io::Result<()> {
-    let mut work = 0;
     while let Some((due, log)) = logs.catalog.sessions.next_due().filter(|(due, _)| logs.catalog.has_expired(*due)) {
-        if work >= logs.limit(ENDED_PER_ENTRY_MAX) {
+        if !logs.budget.allows(Task::EndSessions) {
             logs.report_stop(Work::Sessions, 0, (due.0.into(), log.0, 0));
             break;
         }
         let key = logs.catalog.owner_of(log).ok_or_else(|| inconsistent("a session has no client"))?;
         let session = logs.catalog.session(key).ok_or_else(|| inconsistent("a session is missing"))?;
-        work += 1 + logs.catalog.destinations.get(key).inbox.backlog() + session.subscriptions.len() as u64;
+        let rows = 1 + logs.catalog.destinations.get(key).inbox.backlog() + session.subscriptions.len() as u64;
+        logs.budget.spend(Task::EndSessions, rows);
         match session.link {
             Link::Restored => wills::disconnect_session(logs, key, emit)?,
             _ => end_session(logs, key, emit)?,

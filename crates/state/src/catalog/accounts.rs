@@ -135,6 +135,11 @@ impl Accounts {
         self.by_key.range((from, Bound::Unbounded)).filter_map(|(_, owner)| Some((*owner, self.get(*owner)?)))
     }
 
+    /// The first of the [ending](Self::ending) accounts in `namespace` or a later one, or else the first of all.
+    pub fn next_ending(&self, namespace: NamespaceId) -> Option<(AccountKey, Principal)> {
+        self.ending.range((namespace, None)..).chain(&self.ending).next().map(|(key, owner)| (key.clone(), *owner))
+    }
+
     /// Whether any user has an account in `namespace`.
     pub fn has_users(&self, namespace: NamespaceId) -> bool {
         self.range(Bound::Excluded((namespace, None)))
@@ -210,6 +215,15 @@ impl Accounts {
             _ => {}
         }
         self.replace_amount(owner, resource, before, after);
+    }
+
+    /// Removes all objects of one kind and account whose keys have this `id`. It is much faster than one by one.
+    pub(super) fn refund_all(&mut self, owner: Principal, resource: Resource, id: u64) {
+        let [from, to] = [id, id + 1].map(|id| (owner, resource, ObjectKey(id, None)));
+        let removed = self.objects.extract_if(from..to, |_, _| true);
+        let sum =
+            removed.fold(Amount::ZERO, |sum, (_, bytes)| Amount { count: sum.count + 1, bytes: sum.bytes + bytes });
+        self.replace_amount(owner, resource, sum, Amount::ZERO);
     }
 
     /// Changes what one destination counts against the quota of all offline sessions.

@@ -35,6 +35,7 @@ pub(crate) enum DirtyKey {
     LastValue(NamespaceId, Name),
     Account(Principal),
     Schedule(Id),
+    EndedFilters(RegistrationId),
 }
 
 /// An object other than a destination that may be charged to an account.

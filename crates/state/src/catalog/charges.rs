@@ -3,13 +3,15 @@
 //! No command charges or refunds anything. Whatever is marked dirty for the checkpoint is measured again before the next
 //! check of a limit, and at the end of the entry. A start measures everything in the same way.
 
+use std::collections::BTreeSet;
+
 use restante_proto::access::TokenKind;
 use restante_proto::auth::Actor;
 use restante_proto::limits::{IDEMPOTENCY_KEY_COST_BYTES, OBJECT_COST_BYTES, PERMISSION_COST_BYTES};
 use restante_proto::permission::Permission;
 use restante_proto::topic::excess_bytes;
 use restante_proto::usage::{ObjectKey, Resource};
-use restante_proto::{Name, NamespaceId, RegistrationId};
+use restante_proto::{Id, Name, NamespaceId, RegistrationId};
 
 use super::access::AccessKey;
 use super::accounts::{Account, AccountRecord, Amount};
@@ -64,6 +66,24 @@ impl Catalog {
         };
         let log = |it: Accounted| Amount { count: it.bytes.min(1), bytes: it.bytes };
         self.accounts.charge(owner, resource, key, log(before), log(after));
+    }
+
+    /// Refunds all filter subscriptions of the client at `key`, and has those that it still has measured again.
+    pub(super) fn remeasure_filters(&mut self, key: u32) {
+        let client = self.destinations.get(key);
+        let charged = |filter| Charged::Record(DirtyKey::Subscription(client.id, filter));
+        let next = client
+            .id
+            .0
+            .checked_add(1)
+            .map_or(DirtyKey::Settings(Id(0)), |id| DirtyKey::Subscription(Id(id), "".into()));
+        let all = charged("".into())..Charged::Record(next);
+        let mut owners = BTreeSet::new();
+        owners.extend(self.charges.extract_if(all, |_, _| true).map(|(_, charge)| charge.owner));
+        for owner in owners {
+            self.accounts.refund_all(owner, Resource::Subscriptions, client.log_id().0 << 1);
+        }
+        self.changes.uncharged.extend(client.config.iter().flat_map(|it| it.filters.keys().cloned()).map(charged));
     }
 
     fn measure_object(&mut self, object: Charged) {
@@ -133,7 +153,9 @@ impl Catalog {
                 let value = self.last_values.get(*namespace, topic)?;
                 charge(value.owner, Resource::LastValues, 0, Some(topic.clone()), counted_bytes(1, value.bytes.into()))
             }
-            Charged::Record(DirtyKey::Settings(_) | DirtyKey::Access(_) | DirtyKey::Account(_)) => return None,
+            Charged::Record(
+                DirtyKey::Settings(_) | DirtyKey::EndedFilters(_) | DirtyKey::Access(_) | DirtyKey::Account(_),
+            ) => return None,
         })
     }
 

@@ -131,6 +131,14 @@ impl Access {
         subject.as_ref().map_or_else(|| Grants::unrestricted(*namespace), |subject| self.grants_of(subject, *namespace))
     }
 
+    /// The number of permissions that a check for `actor` examines at most.
+    pub(crate) fn permission_count(&self, actor: &Actor) -> u64 {
+        let Some(subject) = &actor.subject else { return 0 };
+        let home = self.namespaces.get(&subject.namespace).into_iter();
+        let roles = home.flat_map(|home| home.roles_of(subject).iter().filter_map(|role| home.role(role)));
+        roles.map(|permissions| permissions.len() as u64).sum()
+    }
+
     pub(crate) fn is_admin(&self, actor: &Actor) -> bool {
         self.grants_of_actor(actor).is_admin()
     }

@@ -36,4 +36,4 @@ mod tombstones;
 pub(crate) mod topics;
 mod usage;
 
-pub(crate) use self::objects::Catalog;
+pub(crate) use self::objects::{Catalog, Turns};

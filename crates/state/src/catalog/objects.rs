@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use restante_proto::sharing::Address;
 use restante_proto::{ErrorCode, FeatureLevel, Id, IdBase, Name, NamespaceId, Quotas, Stamp, Time, Timestamp};
+use serde::{Deserialize, Serialize};
 
 use super::access::Access;
 use super::accounts::Accounts;
@@ -26,6 +27,15 @@ use crate::entry::previous::Rules;
 use crate::entry::unsupported::Unsupported;
 use crate::index::delays::topic_schedule;
 use crate::index::log::{Log, LogCounters, LogId};
+
+/// Where the next entry starts with unfinished work.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Turns {
+    /// For the work on logs.
+    pub log: u64,
+    /// For the objects of deleted users and namespaces.
+    pub namespace: NamespaceId,
+}
 
 /// The part of the state that is kept in memory.
 #[derive(Debug, Default)]
@@ -55,6 +65,7 @@ pub(crate) struct Catalog {
     pub(super) charges: BTreeMap<Charged, Charge>,
     /// The deadline and ids of the delay timer at which an unfinished sweep continues.
     pub sweep: Option<[u64; 3]>,
+    pub turns: Turns,
     pub destinations: Destinations,
     pub producers: Producers,
     pub topics: Topics,

@@ -8,13 +8,14 @@ use restante_proto::operation::Outcome;
 use restante_proto::retention::OpenCursor;
 use restante_proto::sharing::{Address, WhenFull, is_topic};
 use restante_proto::usage::Resource;
-use restante_proto::{BadName, ErrorCode, Name, NameKind, NamespaceId, Offset};
+use restante_proto::{BadName, ErrorCode, Name, NameKind, NamespaceId, Offset, RegistrationId};
 use rustc_hash::FxHashMap;
 
 use super::changes::DirtyKey;
-use super::destination::Destination;
+use super::destination::{Destination, Role};
 use super::objects::Catalog;
-use super::topics::{ClientConfig, Feed, Filter, Policy, Subscribed, Topic, TopicId};
+use super::sessions::Session;
+use super::topics::{ClientConfig, EndedFilters, Feed, Filter, Policy, Subscribed, Topic, TopicId};
 use crate::entry::actor::{Acting, Principal};
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::effect::Effect;
@@ -29,6 +30,8 @@ pub(crate) struct Audience {
     pub omitted: usize,
     /// Number of lookups that it took to find them.
     pub lookups: usize,
+    /// The same in units of the work budget, with the checks of their permissions.
+    pub units: u64,
 }
 
 impl Catalog {
@@ -145,6 +148,7 @@ impl Catalog {
     pub(crate) fn add_filter(&mut self, key: u32, filter: &str, subscribed: Subscribed) {
         let (&Destination { id: subscriber, namespace, .. }, filter) =
             (self.destinations.get(key), Filter::from(filter));
+        self.remove_ended_filter(subscriber, filter.clone());
         self.config_mut(key).filters.insert(filter.clone(), subscribed);
         self.topics.subscribe(namespace, filter.clone(), subscriber, key, subscribed);
         self.changes.touch(DirtyKey::Subscription(subscriber, filter));
@@ -160,6 +164,32 @@ impl Catalog {
         }
     }
 
+    /// Ends the subscriptions to topics of a `session` of the client at `key`. Most become [`EndedFilters`], which takes a
+    /// fraction of the time that their removal does. Returns the number of filters examined.
+    pub(crate) fn end_session_filters(&mut self, key: u32, session: &Session) -> u64 {
+        let Destination { id, namespace, config, .. } = self.destinations.get_mut(key);
+        let (id, namespace, Some(config)) = (*id, *namespace, config) else { return 0 };
+        let (examined, mut filters) = (config.filters.len(), std::mem::take(&mut config.filters));
+        config.filters.extend(filters.extract_if(.., |_, it| it.feed == Feed::Always));
+        // A subscription that was made without the session can have replaced one of its own.
+        for filter in Vec::from_iter(config.filters.keys().filter(|it| session.settings_of(it).is_some()).cloned()) {
+            self.remove_filter(key, &filter);
+        }
+        if !filters.is_empty() {
+            self.topics.end_filters(id, EndedFilters { namespace, filters });
+            self.changes.dirty_keys.insert(DirtyKey::EndedFilters(id));
+            self.remeasure_filters(key);
+        }
+        examined as u64
+    }
+
+    /// Removes a filter with its record, if it is one of the client's [`EndedFilters`].
+    pub(crate) fn remove_ended_filter(&mut self, client: RegistrationId, filter: Filter) {
+        if self.topics.remove_ended(client, &filter) {
+            self.changes.dirty_keys.extend([DirtyKey::EndedFilters(client), DirtyKey::Subscription(client, filter)]);
+        }
+    }
+
     /// The subscribers of a topic, or all clients for `None`, for a message of `sender`. If any is offline, the accounts
     /// are measured, so that [`Self::fits_offline`] can be called.
     pub(crate) fn audience(
@@ -169,9 +199,20 @@ impl Catalog {
         sender: Principal,
         is_at_most_once: bool,
     ) -> Audience {
-        let (mut subscribers, lookups) = match topic {
-            Some(topic) => self.topics.matches(namespace, topic).recipients(|subscribed, key| {
-                match self.policy(subscribed, self.destinations.get(key), topic) {
+        let matches = topic.map(|topic| (topic, self.topics.matches(namespace, topic)));
+        let (mut units, mut last_check) = (matches.as_ref().map_or(0, |(_, it)| it.units), None);
+        let (mut subscribers, lookups) = match matches {
+            Some((topic, matches)) => matches.recipients(|subscribed, key| {
+                let subscriber = self.destinations.get(key);
+                // Consecutive subscriptions of one user share a check. That of a queue can depend on its group.
+                let check = (subscribed, (subscriber.role == Role::Queue).then_some(key));
+                last_check.take_if(|(last, _)| *last != check);
+                let (_, policy) = last_check.get_or_insert_with(|| {
+                    units +=
+                        self.accounts.get(subscribed.by).map_or(0, |it| self.access.permission_count(&it.record.actor));
+                    (check, self.policy(subscribed, subscriber, topic))
+                });
+                match *policy {
                     Some(when_full) => self.feed_policy(key, subscribed.feed, when_full, is_at_most_once).map(Some),
                     // A session's filter may reach beyond its permissions, and its counters must not reveal the other topics.
                     None => self.session(key).is_none().then_some(None),
@@ -182,6 +223,7 @@ impl Catalog {
                 let clients = self.destinations.names(namespace).oldest_clients();
                 let clients: Vec<_> = clients.map(|key| (key, Some(policy(key)))).collect();
                 let lookups = clients.len();
+                units = lookups as u64 / 2;
                 (clients, lookups)
             }
         };
@@ -201,7 +243,7 @@ impl Catalog {
                     || left.checked_sub(1).map(|rest| *left = rest).is_some()
             });
         }
-        Audience { omitted: found - subscribers.len(), subscribers, lookups }
+        Audience { omitted: found - subscribers.len(), subscribers, lookups, units }
     }
 
     /// Number of subscribers from which a topic rejects those of `user`. The last places are kept for users who have few

@@ -14,6 +14,9 @@ use serde::{Deserialize, Serialize};
 use super::meter::Observed;
 use crate::entry::actor::Principal;
 
+/// The units that a search takes for each prefix that it visits.
+const PREFIX_UNITS: u64 = 4;
+
 /// The [`Id`] of a topic.
 pub(crate) type TopicId = Id;
 
@@ -60,7 +63,7 @@ pub(crate) struct Policy {
 /// The cache of matching subscriptions is cleared when it holds this many topics.
 const CACHED_TOPICS_MAX: usize = 1024;
 
-/// A topic with more matching subscriptions than this is not cached, because its fan-out costs more than the search.
+/// Of the topics with more matching subscriptions than this, only the last is cached, because a run is routed twice.
 const CACHED_SUBSCRIPTIONS_MAX: usize = 16;
 
 #[derive(Debug)]
@@ -83,12 +86,24 @@ impl Topic {
     }
 }
 
+/// The filters of a client's ended sessions. They match nothing and are charged to nobody, but are still in the index and may
+/// still have records, until a sweep removes them.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct EndedFilters {
+    pub namespace: NamespaceId,
+    pub filters: BTreeMap<Filter, Subscribed>,
+}
+
 /// All topics and filter subscriptions.
 #[derive(Debug, Default)]
 pub(crate) struct Topics {
     by_id: BTreeMap<TopicId, Topic>,
     by_name: BTreeMap<NamespaceId, BTreeMap<Name, TopicId>>,
     filters: BTreeMap<NamespaceId, Filters>,
+    /// By client.
+    pub ended: BTreeMap<RegistrationId, EndedFilters>,
+    /// The topic of the only cached result with more than [`CACHED_SUBSCRIPTIONS_MAX`] subscriptions.
+    last_large: Option<Box<str>>,
     /// The matching subscriptions of recently published topics. Any change to a subscription clears this cache.
     cache: FxHashMap<Box<str>, (NamespaceId, Arc<Matches>)>,
 }
@@ -101,6 +116,8 @@ pub(crate) struct Matches {
     /// Number of lookups that the search took. A cache hit charges the same number to the entry's work budget, so
     /// replicas agree whatever their caches hold.
     lookups: usize,
+    /// The same in units of the work budget.
+    pub units: u64,
 }
 
 impl Matches {
@@ -109,7 +126,7 @@ impl Matches {
     /// has any. Also returns the number of lookups, which counts against the entry's work budget even if nothing matched.
     pub fn recipients<P: Ord + Copy>(
         &self,
-        policy: impl Fn(Subscribed, u32) -> Option<Option<P>>,
+        mut policy: impl FnMut(Subscribed, u32) -> Option<Option<P>>,
     ) -> (Vec<(u32, Option<P>)>, usize) {
         let rank = |&(id, key, subscribed): &(Id, u32, Subscribed)| {
             policy(subscribed, key).map(|policy| (id, policy.is_none(), policy, key))
@@ -185,7 +202,7 @@ impl Topics {
     /// Number of subscriptions to a topic and to the filters that match it.
     pub fn subscription_count(&self, namespace: NamespaceId, topic: &str) -> u64 {
         let mut count = 0;
-        self.visit_matches(namespace, topic, &mut |_, subscribers| count += subscribers.len() as u64);
+        self.visit_matches(namespace, topic, &mut |filter, subscribers| count += self.live_count(filter, subscribers));
         count
     }
 
@@ -224,6 +241,46 @@ impl Topics {
         }
     }
 
+    /// Ends filters of a session at once, and leaves them in the index.
+    pub fn end_filters(&mut self, client: RegistrationId, mut new: EndedFilters) {
+        self.cache.clear();
+        if let Some(mut earlier) = self.ended.remove(&client) {
+            if earlier.filters.len() > new.filters.len() {
+                std::mem::swap(&mut earlier, &mut new);
+            }
+            new.filters.extend(earlier.filters);
+        }
+        self.ended.insert(client, new);
+    }
+
+    /// Removes one of a client's [`EndedFilters`] from the index. Returns whether it was one.
+    pub fn remove_ended(&mut self, client: RegistrationId, filter: &Filter) -> bool {
+        let Some(ended) = self.ended.get_mut(&client) else { return false };
+        let (namespace, was_ended) = (ended.namespace, ended.filters.remove(filter).is_some());
+        if ended.filters.is_empty() {
+            self.ended.remove(&client);
+        }
+        if was_ended {
+            self.unsubscribe(namespace, filter, client);
+        }
+        was_ended
+    }
+
+    /// Whether a subscription in the index is one of the [`EndedFilters`]. Its subscriber's key is then invalid.
+    pub fn has_ended(&self, subscriber: Id, filter: &str, subscribed: &Subscribed) -> bool {
+        subscribed.feed != Feed::Always && self.ended.get(&subscriber).is_some_and(|it| it.filters.contains_key(filter))
+    }
+
+    /// Number of a filter's `subscribers` that have not ended.
+    fn live_count(&self, filter: &str, subscribers: &Subscribers) -> u64 {
+        let has_ended = |id: &&Id| subscribers.get(id).is_some_and(|(_, it)| self.has_ended(**id, filter, it));
+        let ended = match self.ended.len() < subscribers.len() {
+            true => self.ended.keys().filter(has_ended).count(),
+            false => subscribers.keys().filter(has_ended).count(),
+        };
+        (subscribers.len() - ended) as u64
+    }
+
     /// The direct and filter subscriptions that match a topic.
     pub fn matches(&mut self, namespace: NamespaceId, topic: &str) -> Arc<Matches> {
         if let Some((_, cached)) = self.cache.get(topic).filter(|(owner, _)| *owner == namespace) {
@@ -231,22 +288,28 @@ impl Topics {
             return cached.clone();
         }
         let matches = Arc::new(self.search(namespace, topic));
-        if matches.subscriptions.len() <= CACHED_SUBSCRIPTIONS_MAX {
-            if self.cache.len() == CACHED_TOPICS_MAX {
-                self.cache.clear();
-            }
-            self.cache.insert(topic.into(), (namespace, matches.clone()));
+        if matches.subscriptions.len() > CACHED_SUBSCRIPTIONS_MAX
+            && let Some(previous) = self.last_large.replace(topic.into())
+        {
+            self.cache.remove(&previous);
         }
+        if self.cache.len() == CACHED_TOPICS_MAX {
+            self.cache.clear();
+        }
+        self.cache.insert(topic.into(), (namespace, matches.clone()));
         matches
     }
 
     fn search(&self, namespace: NamespaceId, topic: &str) -> Matches {
-        let mut subscriptions = Vec::new();
+        let (mut subscriptions, mut examined) = (Vec::new(), 0);
         let prefixes_visited = self.visit_matches(namespace, topic, &mut |filter, subscribers| {
             let wanted = subscribers.iter().filter(|(_, (_, it))| it.feed == Feed::Always || !is_hidden(topic, filter));
+            let wanted = wanted.filter(|(id, (_, it))| !self.has_ended(**id, filter, it));
+            examined += subscribers.len() as u64;
             subscriptions.extend(wanted.map(|(id, (key, subscribed))| (*id, *key, *subscribed)));
         });
-        Matches { lookups: prefixes_visited + subscriptions.len(), subscriptions }
+        let units = PREFIX_UNITS * prefixes_visited as u64 + examined / 2;
+        Matches { lookups: prefixes_visited + subscriptions.len(), units, subscriptions }
     }
 
     /// The subscriptions that match a topic, with the subscriber's key and the filter: of each filter, the first `limit`
@@ -261,7 +324,8 @@ impl Topics {
     ) -> Vec<(u32, &str, &Subscribed)> {
         let mut found = Vec::new();
         self.visit_matches(namespace, topic, &mut |filter, subscribers| {
-            let all = subscribers.range(from..).map(|(_, (key, subscribed))| (*key, filter, subscribed));
+            let live = subscribers.range(from..).filter(|(id, (_, it))| !self.has_ended(**id, filter, it));
+            let all = live.map(|(_, (key, subscribed))| (*key, filter, subscribed));
             found.extend(all.filter(|(key, ..)| is_visible(*key)).take(limit));
         });
         found

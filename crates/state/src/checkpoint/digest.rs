@@ -77,6 +77,8 @@ enum DigestCursor {
     Account(Bound<AccountKey>),
     /// The first schedule with at least this id.
     Schedule(restante_proto::Id),
+    /// Those of the first client from this bound on.
+    EndedFilters(Bound<restante_proto::Id>),
     Done,
 }
 
@@ -214,9 +216,18 @@ fn digest_at(catalog: &Catalog, index: &Index, progress_state: &mut DigestProgre
             (DigestCursor::Account(Bound::Excluded(account.record.key())), 1)
         }
         DigestCursor::Schedule(id) => {
-            let Some((id, stored)) = catalog.schedules.at_or_after(id) else { return (DigestCursor::Done, 0) };
+            let Some((id, stored)) = catalog.schedules.at_or_after(id) else {
+                return (DigestCursor::EndedFilters(Bound::Unbounded), 0);
+            };
             to.put(Kind::Schedule, Id::Numbers(&[id.0]), stored);
             (DigestCursor::Schedule(restante_proto::Id(id.0 + 1)), 1)
+        }
+        DigestCursor::EndedFilters(from) => {
+            let Some((id, ended)) = catalog.topics.ended.range((from, Bound::Unbounded)).next() else {
+                return (DigestCursor::Done, 0);
+            };
+            to.put(Kind::EndedFilters, Id::Numbers(&[id.0]), ended);
+            (DigestCursor::EndedFilters(Bound::Excluded(*id)), ended.filters.len())
         }
         DigestCursor::Done => (DigestCursor::Done, 0),
     }

@@ -25,7 +25,7 @@ use crate::catalog::meter::Observed;
 use crate::catalog::producers::Producer;
 use crate::catalog::schedules::StoredSchedule;
 use crate::catalog::servers::{Progress, ServerEntry, ServerHistory};
-use crate::catalog::topics::{ClientConfig, Filter, Subscribed, Topic};
+use crate::catalog::topics::{ClientConfig, EndedFilters, Feed, Filter, Subscribed, Topic};
 use crate::entry::actor::Principal;
 use crate::entry::unsupported::Unsupported;
 use crate::index::Index;
@@ -80,6 +80,8 @@ pub(crate) struct Loader {
     meta: bool,
     /// Registrations whose inbox record has not been read yet.
     names: BTreeMap<Id, Registration>,
+    /// The filter subscriptions. A later record says which of them have ended.
+    subscriptions: Vec<(Id, Filter, Subscribed)>,
     /// Interned server names.
     known_names: FxHashMap<Name, ()>,
 }
@@ -188,7 +190,7 @@ impl Loader {
                 let subscribed = records::decode_all(value).map_err(bad("subscription"))?;
                 let filter = std::str::from_utf8(&ids[8..]).ok().filter(|filter| is_filter(filter));
                 let filter = filter.ok_or(LoadError::Inconsistent("a subscription has an invalid filter"))?;
-                self.subscription(Id(records::id_at(ids, 0)), filter, subscribed)?;
+                self.subscriptions.push((Id(records::id_at(ids, 0)), filter.into(), subscribed));
             }
             Kind::Settings => {
                 let settings = records::decode_all::<InboxSettings>(value).map_err(bad("settings"))?;
@@ -274,8 +276,14 @@ impl Loader {
                 self.catalog.schedules.insert(self.checked_id(ids, IdBase(0))?, stored);
             }
             Kind::Globals => {
-                let GlobalsRecord { effect_hash, paused_at } = records::decode_all(value).map_err(bad("globals"))?;
+                let GlobalsRecord { effect_hash, paused_at, turns } =
+                    records::decode_all(value).map_err(bad("globals"))?;
                 (self.catalog.effect_hash, self.catalog.paused_at) = (effect_hash, paused_at);
+                self.catalog.turns = turns;
+            }
+            Kind::EndedFilters => {
+                let ended = records::decode_all(value).map_err(bad("ended filters"))?;
+                self.ended_filters(self.checked_id(ids, self.catalog.id_base)?, ended)?;
             }
             Kind::Messages => self.messages = Some(records::decode_all(value).map_err(bad("messages"))?),
             Kind::Run | Kind::Span | Kind::Retained | Kind::Timer | Kind::Contents => {}
@@ -350,13 +358,27 @@ impl Loader {
         Ok(())
     }
 
-    fn subscription(&mut self, registration: Id, filter: &str, subscribed: Subscribed) -> Result<(), LoadError> {
+    fn subscription(&mut self, registration: Id, filter: Filter, subscribed: Subscribed) -> Result<(), LoadError> {
+        if self.catalog.topics.ended.get(&registration).is_some_and(|it| it.filters.contains_key(&filter)) {
+            return Ok(());
+        }
         let catalog = &mut self.catalog;
         let key = catalog.destinations.any_key(registration);
         let key = key.ok_or(LoadError::Inconsistent("a subscription has no registration"))?;
-        let filter: Filter = filter.into();
         config(catalog, key)?.filters.insert(filter.clone(), subscribed);
         catalog.topics.subscribe(catalog.destinations.get(key).namespace, filter, registration, key, subscribed);
+        Ok(())
+    }
+
+    /// Adds ended filters to the index, because a search must cost the same on every server.
+    fn ended_filters(&mut self, client: Id, ended: EndedFilters) -> Result<(), LoadError> {
+        for (filter, subscribed) in &ended.filters {
+            if !is_filter(filter) || subscribed.feed == Feed::Always {
+                return Err(LoadError::Inconsistent("an ended subscription is invalid"));
+            }
+            self.catalog.topics.subscribe(ended.namespace, filter.clone(), client, u32::MAX, *subscribed);
+        }
+        self.catalog.topics.end_filters(client, ended);
         Ok(())
     }
 
@@ -450,6 +472,9 @@ impl Loader {
 
     /// Returns the catalog and the description of the message state.
     pub fn finish(mut self) -> Result<(Catalog, IndexRecord), LoadError> {
+        for (registration, filter, subscribed) in std::mem::take(&mut self.subscriptions) {
+            self.subscription(registration, filter, subscribed)?;
+        }
         if !self.names.is_empty() {
             return Err(LoadError::Inconsistent("a registration has no inbox"));
         }

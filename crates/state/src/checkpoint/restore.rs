@@ -108,6 +108,7 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
         | Kind::Subscriber
         | Kind::Subscription
         | Kind::Settings
+        | Kind::EndedFilters
         | Kind::Messages
         | Kind::Run
         | Kind::Span
@@ -181,7 +182,9 @@ impl IdRenewal {
                 self.from = record.id_base;
                 (None, records::encode(&MetaRecord { id_base: self.to, ..record }))
             }
-            Kind::Registration | Kind::Inbox | Kind::Subscription | Kind::Settings => (Some(0), value.to_vec()),
+            Kind::Registration | Kind::Inbox | Kind::Subscription | Kind::Settings | Kind::EndedFilters => {
+                (Some(0), value.to_vec())
+            }
             Kind::Subscriber => (Some(1), value.to_vec()),
             Kind::Producer => {
                 let record = records::decode_all::<OwnedProducerRecord>(value)?;

@@ -66,7 +66,8 @@ pub(crate) fn meta(catalog: &Catalog, to: &mut impl Records) {
     };
     to.put(Kind::Meta, Id::Numbers(&[]), &record);
     if catalog.rules().hashes_effects() {
-        let globals = GlobalsRecord { effect_hash: catalog.effect_hash, paused_at: catalog.paused_at };
+        let globals =
+            GlobalsRecord { effect_hash: catalog.effect_hash, paused_at: catalog.paused_at, turns: catalog.turns };
         to.put(Kind::Globals, Id::Numbers(&[]), &globals);
     }
 }
@@ -235,6 +236,15 @@ pub(crate) fn dirty_key(catalog: &Catalog, dirty: &DirtyKey, to: &mut Vec<Change
                 subscription(*registration, filter, subscribed, to);
             }
             named_key(Kind::Subscription, registration.0, filter)
+        }
+        DirtyKey::EndedFilters(id) => {
+            catalog
+                .topics
+                .ended
+                .get(id)
+                .into_iter()
+                .for_each(|it| to.put(Kind::EndedFilters, Id::Numbers(&[id.0]), it));
+            records::key(Kind::EndedFilters, &[id.0])
         }
         DirtyKey::Consumer(id) => {
             catalog

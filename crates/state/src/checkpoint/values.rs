@@ -7,6 +7,7 @@ use restante_proto::cluster::VoterCount;
 use restante_proto::{Epoch, FeatureLevel, IdBase, NamespaceId, Quotas, RegistrationId, RequestId, Stamp, Time};
 use serde::{Deserialize, Serialize};
 
+use crate::catalog::Turns;
 use crate::catalog::attachment::Attachment;
 use crate::catalog::destination::{Details, Role};
 use crate::catalog::inbox::{Retained, Usage};
@@ -36,6 +37,7 @@ pub(crate) struct MetaRecord {
 pub(crate) struct GlobalsRecord {
     pub effect_hash: u64,
     pub paused_at: Option<Stamp>,
+    pub turns: Turns,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -2,6 +2,7 @@
 //! the previous release.
 
 pub(crate) mod actor;
+pub(crate) mod budget;
 pub(crate) mod context;
 pub(crate) mod effect;
 pub(crate) mod effect_hash;

@@ -24,6 +24,12 @@ impl Rules {
         !self.is_previous
     }
 
+    /// 0.2 has a limit for each kind of work, which namespaces do not share in turns. It continues the oldest work first,
+    /// removes all subscriptions of a session at once, and does not say when a deletion of objects began.
+    pub fn shares_work_budget(self) -> bool {
+        !self.is_previous
+    }
+
     /// 0.2 leases, moves and delivers messages that unfinished work is about to remove.
     pub fn withholds_removed_messages(self) -> bool {
         !self.is_previous

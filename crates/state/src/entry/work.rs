@@ -9,27 +9,38 @@ use restante_proto::limits::{IN_FLIGHT_MAX, PREFETCH_MAX, RECEIPTS_RESENT_MAX};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WorkLimits {
     cap: u64,
+    fanout: Option<u64>,
 }
 
 impl Default for WorkLimits {
     fn default() -> Self {
-        Self { cap: u64::MAX }
+        Self { cap: u64::MAX, fanout: None }
     }
 }
 
 impl WorkLimits {
-    /// Lowers each limit to `units`, or to the least with which its work makes progress. What is atomic stays so.
-    pub fn capped_at(units: u64) -> Self {
-        Self { cap: units }
+    /// Lowers an entry's budget to `items` rows, and each other step to as many items. What is atomic stays so.
+    pub fn capped_at(items: u64) -> Self {
+        Self { cap: items, ..Self::default() }
+    }
+
+    /// Gives an entry `units` for fan-out, and counts every unit of every message.
+    #[must_use]
+    pub fn with_fanout(self, units: u64) -> Self {
+        Self { fanout: Some(units), ..self }
     }
 
     /// The budget of one step.
     pub fn budget(self) -> WorkBudget {
-        WorkBudget { limit: self.cap.clamp(1, WorkBudget::STEP), spent: 0 }
+        WorkBudget::of(self.lower(WorkBudget::STEP))
     }
 
-    pub(crate) fn of(self, limit: Limit) -> u64 {
-        self.cap.clamp(limit.least, limit.shipped)
+    pub(super) fn lower(self, limit: u64) -> u64 {
+        self.cap.clamp(1, limit)
+    }
+
+    pub(super) fn fanout(self) -> Option<u64> {
+        self.fanout
     }
 }
 
@@ -48,6 +59,10 @@ impl WorkBudget {
     pub const STEP: u64 = 32_768;
     /// The units that it takes to read, write or remove one stored row or object.
     pub const ROW: u64 = 16;
+
+    pub(crate) fn of(limit: u64) -> Self {
+        Self { limit, spent: 0 }
+    }
 
     /// Counts `units` of work.
     pub fn spend(&mut self, units: u64) {
@@ -70,56 +85,12 @@ impl WorkBudget {
     }
 }
 
-/// A limit that [`WorkLimits`] can lower.
-#[derive(Clone, Copy)]
-pub(crate) struct Limit {
-    least: u64,
-    shipped: u64,
-}
-
-const fn limit(shipped: u64) -> Limit {
-    Limit { least: 1, shipped }
-}
-
-/// Approximate limit on the slots that one entry fills with due messages.
-pub(crate) const DELIVERED_PER_ENTRY_MAX: Limit = limit(16_384);
-/// Approximate limit on the slots that one pass over the TTL timers expires.
-pub(crate) const EXPIRED_PER_ENTRY_MAX: Limit = limit(16_384);
-/// Retained messages and last values that one entry evicts by age.
-pub(crate) const EVICTED_PER_ENTRY_MAX: Limit = limit(16_384);
-/// Approximate limit on the leases that one entry examines for expiry.
-pub(crate) const CHECKED_PER_ENTRY_MAX: Limit = limit(8192);
-/// Messages whose backoff one entry ends.
-pub(crate) const RETRIED_PER_ENTRY_MAX: Limit = limit(16_384);
-/// Queues that one entry reviews for their timers.
-pub(crate) const WOKEN_PER_ENTRY_MAX: Limit = limit(4096);
-/// Timers of idempotency keys after which one entry expires no further millisecond. An entry can add fewer.
-pub(crate) const KEYS_PER_ENTRY_MAX: Limit = limit(20_000);
-/// Approximate limit on the messages and subscriptions that one entry removes with sessions that have expired.
-pub(crate) const ENDED_PER_ENTRY_MAX: Limit = limit(4096);
-/// Spans or annotated messages that one entry removes by limits and purges, in addition to one per message that it appended.
-pub(crate) const REMOVED_PER_ENTRY_MAX: Limit = limit(4096);
-/// After an entry has dropped this many messages, each further send drops only enough to keep its inbox from growing.
-/// An inbox whose limit was lowered thus shrinks over several entries.
-pub(crate) const DROPPED_PER_ENTRY_MAX: Limit = limit(16_384);
-/// Destinations and messages that one entry applies changed settings to. An inbox and its first message take one each.
-pub(crate) const RECONFIGURED_PER_ENTRY_MAX: Limit = Limit { least: 2, shipped: 8192 };
-/// Delayed messages that the sweep visits in one entry.
-pub(crate) const SWEPT_PER_ENTRY_MAX: Limit = limit(8192);
-/// Approximate limit on the objects that one entry deletes, counting 16 of their messages as one.
-pub(crate) const DELETED_PER_ENTRY_MAX: Limit = limit(4096);
-/// Messages that the redrives of one entry examine. Their callers continue with further steps.
-pub(crate) const REDRIVEN_PER_ENTRY_MAX: Limit = limit(2048);
-/// Work that one entry spends on earlier commands. It is low, so that other traffic keeps its latency.
-pub(crate) const TRIM_WORK_MAX: Limit = limit(4096);
-/// Delayed messages that one command cancels.
-pub(crate) const CANCELLED_PER_COMMAND_MAX: Limit = limit(8192);
-/// Rows of a destination that its deletion removes at once.
-pub(crate) const RELEASED_PER_DELETION_MAX: Limit = limit(PREFETCH_MAX as u64);
+/// The units that it takes to append a copy to a queue or a retained topic, or to drop one.
+pub(crate) const COPY_UNITS: u64 = WorkBudget::ROW / 2;
 /// Topics that one step of a replay examines.
-pub(crate) const EXAMINED_PER_STEP_MAX: Limit = limit(4096);
+pub(crate) const EXAMINED_PER_STEP_MAX: u64 = 4096;
 /// Last values that one step of a replay copies.
-pub(crate) const COPIED_PER_STEP_MAX: Limit = limit(512);
+pub(crate) const COPIED_PER_STEP_MAX: u64 = 512;
 
 // The remaining limits are never lowered.
 
@@ -189,6 +160,8 @@ pub enum Work {
     Leasing,
     /// Drops messages for a send: offset.
     Overflow,
+    /// Sends a message that has to be routed, which its sender then repeats: sequence, or the message of a schedule.
+    Fanout,
     /// Applies the cluster's quotas. It stops before the log.
     Quotas,
     /// Shrinks an inbox: `u64::MAX` minus the number of acked messages that are left, or else `u64::MAX` and an offset.

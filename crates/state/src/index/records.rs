@@ -48,6 +48,7 @@ pub(crate) enum Kind {
     Account = 27,
     Schedule = 28,
     Globals = 29,
+    EndedFilters = 30,
     /// Describes the message state. It is the last kind that a start loads.
     Messages = 31,
     Run = SORTED_KINDS_START,
@@ -72,12 +73,12 @@ impl Kind {
     /// The release that added the kind.
     pub fn since(self) -> Release {
         match self {
-            Self::Globals => Release::V0_3,
+            Self::Globals | Self::EndedFilters => Release::V0_3,
             _ => Release::V0_2,
         }
     }
 
-    pub const ALL: [Self; 41] = [
+    pub const ALL: [Self; 42] = [
         Self::Meta,
         Self::Progress,
         Self::Disk,
@@ -102,6 +103,7 @@ impl Kind {
         Self::Account,
         Self::Schedule,
         Self::Globals,
+        Self::EndedFilters,
         Self::Messages,
         Self::Run,
         Self::Span,
@@ -206,7 +208,7 @@ pub(crate) fn split_key(key: &[u8]) -> Result<(Kind, &[u8]), BadRecord> {
     let kind = Kind::ALL.into_iter().find(|existing| *existing as u8 == *kind).ok_or_else(bad)?;
     let expected = match kind {
         Kind::Meta | Kind::Access | Kind::Globals | Kind::Messages => 0,
-        Kind::Namespace | Kind::Token | Kind::Session | Kind::Schedule => 8,
+        Kind::Namespace | Kind::Token | Kind::Session | Kind::Schedule | Kind::EndedFilters => 8,
         Kind::Server => ids.len(),
         Kind::Progress | Kind::Registration | Kind::Inbox | Kind::Producer | Kind::Retired => 8,
         Kind::Topic | Kind::Settings | Kind::Consumer | Kind::Run | Kind::Contents => 8,

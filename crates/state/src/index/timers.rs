@@ -19,7 +19,7 @@ use super::store::inconsistent;
 use super::table::{Row, Table};
 use crate::entry::actor::Principal;
 
-/// The kinds of timer. Each has its own order and its own limit of work per entry.
+/// The kinds of timer. Each has its own order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TimerKind {
     Delay,
@@ -92,6 +92,7 @@ impl TimerKey {
             Sweep::DeletedKeys { .. } => 4,
             Sweep::RetryNow { .. } => 5,
             Sweep::DeletedResults { .. } => 6,
+            Sweep::EndedFilters => 7,
         };
         Self::trim(log, u64::MAX / 2 + kind)
     }
@@ -151,6 +152,8 @@ pub(crate) enum Sweep {
     RetryNow { offsets: Range<u64> },
     /// The rows of ended jobs with these numbers, whose queue was deleted.
     DeletedResults { rows: Range<u64> },
+    /// The filters that a client's ended sessions have left.
+    EndedFilters,
 }
 
 impl Timer {
@@ -262,6 +265,19 @@ impl Timers {
     /// Removes the first timer of a kind, if its deadline has passed.
     pub fn pop_due(&mut self, kind: TimerKind, now: Stamp) -> io::Result<Option<(TimerKey, Timer)>> {
         let Some(key) = self.first_due(kind, now) else { return Ok(None) };
+        Ok(Some((key, self.remove(key)?.ok_or_else(|| inconsistent("a timer is missing"))?)))
+    }
+
+    /// Removes the first [`TimerKind::Trim`] timer of `log` or a later one, or else the first of all.
+    pub fn pop_trim_from(&mut self, log: u64) -> io::Result<Option<(TimerKey, Timer)>> {
+        let from = TimerKey::trim(LogId(log), 0);
+        let Some(mut key) = *self.first_like(from) else { return Ok(None) };
+        if key.ids < from.ids
+            && let Some(([_, _, ids @ ..], _)) =
+                self.table.first(from.row(), TimerKey::review(LogId(u64::MAX)).row())?
+        {
+            key = TimerKey { ids, ..from };
+        }
         Ok(Some((key, self.remove(key)?.ok_or_else(|| inconsistent("a timer is missing"))?)))
     }
 

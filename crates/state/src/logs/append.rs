@@ -9,6 +9,7 @@ use super::work::Logs;
 use crate::catalog::destination::{Destination, Role};
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
+use crate::entry::work::COPY_UNITS;
 use crate::index::annotations::{Labels, Late, LateJob};
 use crate::index::deadline::Deadline;
 use crate::index::inline::Inline;
@@ -51,6 +52,11 @@ pub(crate) struct Arrival<'a> {
 }
 
 impl Logs<'_> {
+    /// The units that a copy for each of these destinations takes. That for an inbox is counted with its subscription.
+    pub(crate) fn copy_units<'k>(&self, keys: impl Iterator<Item = &'k u32>) -> u64 {
+        COPY_UNITS * keys.filter(|key| !self.catalog.destinations.get(**key).role.is_inbox()).count() as u64
+    }
+
     /// Appends a stored run along its route. Returns its offset in the last retained log, or else in the last recipient.
     pub(crate) fn distribute(
         &mut self,

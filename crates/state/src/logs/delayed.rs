@@ -26,10 +26,9 @@ use restante_proto::{ErrorCode, Id, NamespaceId, Offset, Sequence};
 use super::append::{Arrival, Route};
 use super::work::{Logs, log_or_zero};
 use crate::catalog::destination::{Role, counted_bytes};
+use crate::entry::budget::Task;
 use crate::entry::context::{EffectSink, RequestError};
-use crate::entry::work::{
-    CANCELLED_PER_COMMAND_MAX, DELIVERED_PER_ENTRY_MAX, END, Position, SWEPT_PER_ENTRY_MAX, Work,
-};
+use crate::entry::work::{END, Position, Work};
 use crate::index::deadline::Deadline;
 use crate::index::delays::{Delayed, DelayedTo, scheduled_log};
 use crate::index::log::{CopyKind, Span};
@@ -86,13 +85,12 @@ impl Logs<'_> {
 
     /// Moves the delayed messages that are due into their destinations.
     pub(crate) fn deliver_due(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
-        let mut work = 0;
-        while (work as u64) < self.limit(DELIVERED_PER_ENTRY_MAX)
+        while self.budget.allows(Task::Deliver)
             && let Some((TimerKey { ids: [message, schedule], deadline, .. }, Timer::Delay(delayed))) =
                 self.index.timers.pop_due(TimerKind::Delay, self.catalog.stamp())?
         {
             self.index.due.remove([schedule, message])?;
-            work += 1;
+            self.budget.spend(Task::Deliver, 1);
             // A will has no publish ack, and would be false if it came late.
             let is_will =
                 delayed.to.namespace().is_some() && self.index.runs.get(delayed.span.run)?.sequence == Sequence(0);
@@ -107,7 +105,7 @@ impl Logs<'_> {
                 self.end_delayed(&delayed, ReleaseReason::Deregistered, emit)?;
             } else if !is_permitted {
                 self.reschedule(Deadline::NEVER, Delayed { was_due: Some(was_due), ..delayed })?;
-            } else if let Some(route) = self.late_route(&delayed, is_will, &mut work)? {
+            } else if let Some(route) = self.late_route(&delayed, is_will)? {
                 self.deliver_along(delayed, &route, emit)?;
             } else {
                 let overdue_ms = was_due.remaining_ms(self.catalog.stamp()).unsigned_abs();
@@ -181,11 +179,11 @@ impl Logs<'_> {
             self.report_resumed(Work::DelayedSweep, 0, position);
         }
         let was_sweeping = self.catalog.sweep.is_some();
-        while self.work.swept < self.limit(SWEPT_PER_ENTRY_MAX)
+        while self.budget.allows(Task::SweepDelayed)
             && let Some(from) = self.catalog.sweep.take()
             && let Some(([deadline, message, schedule], delayed)) = self.first_delayed(from)?
         {
-            self.work.swept += 1;
+            self.budget.spend(Task::SweepDelayed, 1);
             let next = schedule.checked_add(1);
             self.catalog.sweep =
                 Some(next.map_or([deadline, message.saturating_add(1), 0], |next| [deadline, message, next]));
@@ -284,14 +282,19 @@ impl Logs<'_> {
     }
 
     /// The route of a message that is due, or `None` if a subscriber that must not be skipped has no share left for it.
-    /// A will cannot wait, and skips that subscriber too. Adds the lookups to `work`.
-    fn late_route(&mut self, delayed: &Delayed, is_will: bool, work: &mut usize) -> io::Result<Option<Route>> {
+    /// A will cannot wait, and skips that subscriber too.
+    fn late_route(&mut self, delayed: &Delayed, is_will: bool) -> io::Result<Option<Route>> {
         let Some(namespace) = delayed.to.namespace() else { return Ok(Some(Route::default())) };
         let (topic, bytes) =
             (self.index.runs.get(delayed.span.run)?.topic().cloned(), self.index.content_bytes(delayed.span)?);
         let (sender, cost) = (delayed.owner.unwrap_or_default(), counted_bytes(1, bytes));
         let audience = self.catalog.audience(namespace, topic.as_deref(), sender, delayed.is_at_most_once);
-        *work += audience.lookups;
+        if self.budget.is_shared() {
+            let copies = self.copy_units(audience.subscribers.iter().map(|(key, _)| key));
+            self.budget.spend_units(Task::Deliver, audience.units + copies);
+        } else {
+            self.budget.spend(Task::Deliver, audience.lookups as u64);
+        }
         let mut route = Route {
             logs: topic.map_or_else(Vec::new, |name| self.catalog.destinations.logs_of_topic(namespace, &name)),
             omitted: audience.omitted + audience.subscribers.len().saturating_sub(FANOUT_MAX),
@@ -358,20 +361,23 @@ impl Logs<'_> {
     ) -> Result<Outcome, RequestError> {
         let schedule = self.catalog.schedule_of(namespace, to)?;
         let ids = id.map_or((0, u64::MAX), |Id(id)| (id, id));
-        let mut work_left = self.limit(CANCELLED_PER_COMMAND_MAX);
-        let rest = self.cancel(schedule, ids, ReleaseReason::Cancelled, &mut work_left, emit)?;
-        match self.limit(CANCELLED_PER_COMMAND_MAX) - work_left {
+        self.budget.start_pass(Task::Cancel);
+        let (rest, cancelled) = self.with_rows((Task::Cancel, namespace), |logs, left| {
+            logs.cancel(schedule, ids, ReleaseReason::Cancelled, left, emit)
+        })?;
+        match cancelled {
             0 if id.is_some() => Err(ErrorCode::NoSuchMessage.into()),
-            messages => Ok(Outcome::Removed { messages, more: rest.is_some() }),
+            messages => Ok(Outcome::Removed { messages, more: rest.is_some(), as_of: None }),
         }
     }
 
     /// Cancels all delayed messages of a destination that was deleted by the command `by`, and returns whether it had
     /// any. What exceeds the limit of work is left to later entries.
     pub(crate) fn drop_scheduled(&mut self, schedule: u64, by: Id, emit: EffectSink<'_>) -> io::Result<bool> {
-        let mut work_left = self.limit(CANCELLED_PER_COMMAND_MAX);
-        self.continue_dropping(schedule, (0, by.0), &mut work_left, emit)?;
-        Ok(work_left < self.limit(CANCELLED_PER_COMMAND_MAX))
+        self.budget.start_pass(Task::Cancel);
+        let ((), cancelled) =
+            self.with_rows(Task::Cancel, |logs, left| logs.continue_dropping(schedule, (0, by.0), left, emit))?;
+        Ok(cancelled > 0)
     }
 
     pub(super) fn continue_dropping(

@@ -15,9 +15,10 @@ use restante_proto::{Id, Time};
 
 use super::work::Logs;
 use crate::catalog::consumers::Taken;
+use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
-use crate::entry::work::{WOKEN_PER_ENTRY_MAX, Work};
+use crate::entry::work::Work;
 use crate::index::log::LogId;
 use crate::index::store::inconsistent;
 use crate::index::timers::{Timer, TimerKey, TimerKind};
@@ -184,9 +185,10 @@ impl Logs<'_> {
 
     /// Removes the expired results of the queues whose timer is due, and has those reviewed at the end of the entry.
     pub(crate) fn wake_queues(&mut self) -> io::Result<()> {
-        for _ in 0..self.limit(WOKEN_PER_ENTRY_MAX) {
+        while self.budget.allows(Task::WakeQueues) {
             let due = self.index.timers.pop_due(TimerKind::Queue, self.catalog.stamp())?;
             let Some((TimerKey { ids: [log, _], .. }, _)) = due else { break };
+            self.budget.spend(Task::WakeQueues, 1);
             if let Some(key) = self.catalog.owner_of(LogId(log)) {
                 self.catalog.queue_mut(key)?.review_at = None;
                 self.expire_results(key)?;

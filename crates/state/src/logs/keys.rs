@@ -6,7 +6,8 @@ use restante_proto::limits::IDEMPOTENCY_KEY_COST_BYTES;
 use restante_proto::{SendAck, Stamp, Time};
 
 use super::work::Logs;
-use crate::entry::work::{KEYS_PER_ENTRY_MAX, Work};
+use crate::entry::budget::Task;
+use crate::entry::work::Work;
 use crate::index::keys::{KeyId, KeyedSend};
 use crate::index::log::LogId;
 use crate::index::store::inconsistent;
@@ -51,7 +52,7 @@ impl Logs<'_> {
             return Ok(());
         };
         let cutoff = Stamp { elapsed: Time(up_to), ..self.catalog.stamp() };
-        for expired in 1.. {
+        loop {
             let due = Stamp { elapsed: Time(up_to), ..cutoff };
             let Some((timer, Timer::IdempotencyKeys { count, .. })) =
                 self.index.timers.pop_due(TimerKind::IdempotencyKeys, due)?
@@ -66,7 +67,8 @@ impl Logs<'_> {
                 let details = self.catalog.destination_mut(key).details_mut();
                 details.idempotency_keys = details.idempotency_keys.saturating_sub(count);
             }
-            if expired == self.limit(KEYS_PER_ENTRY_MAX) {
+            self.budget.spend(Task::ExpireKeys, 1);
+            if !self.budget.allows(Task::ExpireKeys) {
                 up_to = stored_at.0;
             }
         }

@@ -20,7 +20,8 @@ use crate::catalog::destination::counted_bytes;
 use crate::catalog::last_values::StoredValue;
 use crate::catalog::shares::Budget;
 use crate::entry::actor::Principal;
-use crate::entry::work::{COPIED_PER_STEP_MAX, EXAMINED_PER_STEP_MAX, Work};
+use crate::entry::budget::Task;
+use crate::entry::work::{COPIED_PER_STEP_MAX, COPY_UNITS, EXAMINED_PER_STEP_MAX, Work, WorkBudget};
 use crate::index::log::Span;
 use crate::index::reason::ReleaseReason;
 use crate::index::tables::RetainedMessage;
@@ -77,14 +78,15 @@ impl Logs<'_> {
 
     /// Applies `Operation::DeleteLastValues`.
     pub(crate) fn delete_last_values(&mut self, namespace: NamespaceId, filter: &str) -> io::Result<Outcome> {
-        let mut messages = 0;
+        let (mut messages, turn) = (0, (Task::Delete, namespace));
         loop {
             let next = self.catalog.last_values.within(namespace, filter, Bound::Unbounded).next();
             match next.map(|(topic, _)| topic.clone()) {
-                Some(topic) if self.admit_deletion() => self.remove_last_value(namespace, &topic)?,
-                next => return Ok(Outcome::Removed { messages, more: next.is_some() }),
+                Some(topic) if self.admit_deletion(turn.into()) => self.remove_last_value(namespace, &topic)?,
+                next => return Ok(Outcome::Removed { messages, more: next.is_some(), as_of: None }),
             }
-            (messages, self.work.deleted) = (messages + 1, self.work.deleted + 1);
+            messages += 1;
+            self.budget.spend(turn, 1);
         }
     }
 
@@ -105,20 +107,26 @@ impl Logs<'_> {
         let start = from.unwrap_or(literal.unwrap_or(filter));
         let candidates = topics.range::<str, _>((Bound::Included(start), Bound::Unbounded));
         let (mut matching, mut next, grants) = (Vec::new(), None, self.catalog.access.grants_of_actor(reader));
+        let (turn, free) = (self.turn(Task::Fanout, key), self.budget.free_units(1));
+        let mut step = WorkBudget::of((self.budget.units_left(turn) + free).max(1));
+        let check_units = self.catalog.access.permission_count(reader);
         for (examined, (topic, value)) in candidates.take_while(|(topic, _)| is_candidate(topic)).enumerate() {
-            if examined as u64 == self.limit(EXAMINED_PER_STEP_MAX)
-                || matching.len() as u64 == self.limit(COPIED_PER_STEP_MAX)
+            if step.is_spent()
+                || examined as u64 == self.budget.lower(EXAMINED_PER_STEP_MAX)
+                || matching.len() as u64 == self.budget.lower(COPIED_PER_STEP_MAX)
             {
                 next = Some((topic.clone(), value.message));
                 break;
             }
-            self.work.lookups += 1;
-            if matches_subscription(topic, filter, includes_parent)
-                && grants.allows(Action::Subscribe, Kind::Topic, topic)
-            {
+            self.work.lookups += usize::from(!self.budget.is_shared());
+            let is_match = matches_subscription(topic, filter, includes_parent);
+            step.spend(1 + topic.len() as u64 / 64 + if is_match { check_units } else { 0 });
+            if is_match && grants.allows(Action::Subscribe, Kind::Topic, topic) {
+                step.spend(COPY_UNITS);
                 matching.push(Span::single(value.message));
             }
         }
+        self.budget.spend_units(turn, step.spent().saturating_sub(free));
         let mut budget = self.catalog.budget(self.catalog.destinations.get(key).namespace, None);
         for span in matching {
             self.copy_last_value(key, span, &mut budget)?;

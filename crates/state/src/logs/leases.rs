@@ -11,9 +11,10 @@ use restante_proto::{Id, Offset, Tag, Time};
 use super::work::Logs;
 use crate::catalog::changes::DirtyKey;
 use crate::catalog::consumers::{Lease, Life, Taken};
+use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
-use crate::entry::work::{CHECKED_PER_ENTRY_MAX, Work};
+use crate::entry::work::Work;
 use crate::index::ready::Lane;
 use crate::index::reason::ReleaseReason;
 use crate::index::store::inconsistent;
@@ -249,12 +250,11 @@ impl Logs<'_> {
 
     /// Ends the leases that have reached their deadline, and the consumers whose grace period is over.
     pub(crate) fn expire_leases(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
-        let mut work = 0;
-        while work < self.limit(CHECKED_PER_ENTRY_MAX)
+        while self.budget.allows(Task::CheckLeases)
             && let Some((_, id)) = self.catalog.consumers.next_due().filter(|(due, _)| *due <= self.catalog.time)
             && let Some(mut taken) = self.catalog.consumers.take(id)
         {
-            work += 1 + taken.consumer.held;
+            self.budget.spend(Task::CheckLeases, 1 + taken.consumer.held);
             if matches!(taken.consumer.life, Life::Lost { until, .. } if until <= self.catalog.time) {
                 self.lapse(&mut taken, 1..u64::MAX, CONSUMER_DIED, emit)?;
                 taken.consumer.life = Life::Ended { at: self.catalog.time };

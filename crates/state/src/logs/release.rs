@@ -13,9 +13,10 @@ use restante_proto::Offset;
 
 use super::work::Logs;
 use crate::catalog::destination::{Destination, Role, counted_bytes};
+use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
-use crate::entry::work::{COMMAND_WORK_MAX, DROPPED_PER_ENTRY_MAX, EXPIRED_PER_ENTRY_MAX, Work};
+use crate::entry::work::{COMMAND_WORK_MAX, COPY_UNITS, Work};
 use crate::index::log::{Located, LogId};
 use crate::index::reason::ReleaseReason;
 use crate::index::timers::{Timer, TimerKind};
@@ -158,14 +159,15 @@ impl Logs<'_> {
         {
             let (before, after) = (*before.get_or_insert(used(self, 0, 0)), used(self, 1 + extra_slots, bytes));
             let has_dropped_enough =
-                self.work.dropped >= self.limit(DROPPED_PER_ENTRY_MAX) && after.0 <= before.0 && after.1 <= before.1;
+                !self.budget.allows(self.turn(Task::Drop, key)) && after.0 <= before.0 && after.1 <= before.1;
             let Some(oldest) = self.oldest_unleased(key)? else { break };
             if has_dropped_enough {
                 self.report_stop_in(Work::Overflow, key, oldest.first);
                 break;
             }
             self.withdraw(key, oldest.first, ReleaseReason::Dropped, emit)?;
-            self.work.dropped += 1;
+            self.budget.spend(self.turn(Task::Drop, key), 1);
+            self.work.sending += COPY_UNITS;
             self.issue_due_receipts(emit);
         }
         Ok(())
@@ -173,12 +175,12 @@ impl Logs<'_> {
 
     /// Withdraws the messages whose TTL has elapsed.
     pub(crate) fn expire(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
-        let mut work = 0;
-        while work < self.limit(EXPIRED_PER_ENTRY_MAX)
+        self.budget.start_pass(Task::Expire);
+        while self.budget.allows(Task::Expire)
             && let Some((_, Timer::Expiry { slots })) =
                 self.index.timers.pop_due(TimerKind::Expiry, self.catalog.stamp())?
         {
-            work += 1 + slots.len() as u64;
+            self.budget.spend(Task::Expire, 1 + slots.len() as u64);
             for (log, offset) in slots {
                 if let Some(key) = self.catalog.owner_of(log) {
                     self.withdraw(key, offset, ReleaseReason::Expired, emit)?;

@@ -8,6 +8,7 @@ use restante_proto::limits::SHORT_ERROR_BYTES;
 use restante_proto::{Id, MessageId, Time};
 
 use super::work::{Logs, OpenRow};
+use crate::entry::budget::Task;
 use crate::entry::work::Work;
 use crate::index::log::{Located, LogId};
 use crate::index::reason::ReleaseReason;
@@ -120,13 +121,13 @@ impl Logs<'_> {
     /// Removes the records of ended jobs that the queue at `key` no longer keeps. Its timer continues with the rest.
     pub(super) fn expire_results(&mut self, key: u32) -> io::Result<()> {
         while self.results_expiry(key)?.is_some_and(|at| self.catalog.has_expired(at)) {
-            if !self.has_budget() {
+            if !self.may_remove(self.turn(Task::Remove, key)) {
                 let (log, results) = (self.catalog.destinations.get(key).log_id(), &self.catalog.queue(key)?.results);
                 let position = (results.oldest.unwrap_or_default().0.into(), u64::MAX - results.jobs, 0);
                 self.report_stop(Work::Results, log.0, position);
                 break;
             }
-            self.work.removed += 1;
+            self.spend_removal(self.turn(Task::Remove, key), 1);
             self.remove_oldest_results(key)?;
         }
         Ok(())

@@ -11,7 +11,8 @@ use restante_proto::{NamespaceId, Time};
 use super::work::Logs;
 use crate::catalog::changes::DirtyKey;
 use crate::catalog::destination::{Role, counted_bytes};
-use crate::entry::work::{EVICTED_PER_ENTRY_MAX, Work};
+use crate::entry::budget::Task;
+use crate::entry::work::Work;
 use crate::index::log::{Located, LogId, Span};
 use crate::index::store::inconsistent;
 use crate::index::tables::RetainedMessage;
@@ -90,9 +91,10 @@ impl Logs<'_> {
 
     /// Evicts the retained messages whose retention time has ended.
     pub(crate) fn evict_expired_retained(&mut self) -> io::Result<()> {
-        for _ in 0..self.limit(EVICTED_PER_ENTRY_MAX) {
+        while self.budget.allows(Task::Evict) {
             let due = self.index.timers.pop_due(TimerKind::Retention, self.catalog.stamp())?;
             let Some((TimerKey { ids: [log, offset], .. }, _)) = due else { break };
+            self.budget.spend(Task::Evict, 1);
             let Some(key) = self.catalog.owner_of(LogId(log)) else { continue };
             match self.catalog.destinations.get(key).role {
                 // The time may have been extended by a sweep that has not reached this message yet.

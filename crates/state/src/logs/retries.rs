@@ -12,8 +12,9 @@ use restante_proto::{Offset, Time};
 use super::append::Arrival;
 use super::work::Logs;
 use crate::catalog::destination::{Role, counted_bytes};
+use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
-use crate::entry::work::{RETRIED_PER_ENTRY_MAX, Work};
+use crate::entry::work::Work;
 use crate::index::annotations::Labels;
 use crate::index::deadline::Deadline;
 use crate::index::delays::{Delayed, DelayedTo};
@@ -231,9 +232,10 @@ impl Logs<'_> {
 
     /// Makes the messages whose backoff has ended ready.
     pub(crate) fn retry_due(&mut self) -> io::Result<()> {
-        for _ in 0..self.limit(RETRIED_PER_ENTRY_MAX) {
+        while self.budget.allows(Task::EndBackoffs) {
             let due = self.index.timers.pop_due(TimerKind::Retry, self.catalog.stamp())?;
             let Some((TimerKey { ids: [log, offset], .. }, Timer::Retry { priority })) = due else { break };
+            self.budget.spend(Task::EndBackoffs, 1);
             let Some(key) = self.catalog.owner_of(LogId(log)) else { continue };
             self.end_backoff(key, offset, priority)?;
         }

@@ -12,9 +12,10 @@ use restante_proto::{ErrorCode, NamespaceId, Offset, Time};
 use super::settings::work_of;
 use super::work::Logs;
 use crate::catalog::destination::{Destination, Role, counted_bytes};
+use crate::entry::budget::Task;
 use crate::entry::context::{EffectSink, RequestError};
 use crate::entry::effect::Effect;
-use crate::entry::work::{TRIM_WORK_MAX, Work};
+use crate::entry::work::Work;
 use crate::index::delays::scheduled_log;
 use crate::index::log::{Located, LogId};
 use crate::index::reason::ReleaseReason;
@@ -40,11 +41,11 @@ impl Logs<'_> {
 
     /// Enforces the limits of the logs whose oldest message may have reached its age limit.
     pub(crate) fn check_ages(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
-        while self.has_budget()
+        while self.may_remove(Task::Remove.into())
             && let Some((TimerKey { ids: [log, _], .. }, _)) =
                 self.index.timers.pop_due(TimerKind::Age, self.catalog.stamp())?
         {
-            self.work.removed += 1;
+            self.spend_removal(Task::Remove.into(), 1);
             if let Some(key) = self.catalog.owner_of(LogId(log)) {
                 self.catalog.destination_mut(key).details_mut().age_check = None;
                 self.enforce_limits(key, emit)?;
@@ -72,7 +73,7 @@ impl Logs<'_> {
         destination.details_mut().purge = Some((0, destination.inbox.end()));
         self.enforce_limits(key, emit)?;
         self.review_later(key);
-        Ok(Outcome::Removed { messages, more: false })
+        Ok(Outcome::Removed { messages, more: false, as_of: None })
     }
 
     fn enforce_limits(&mut self, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
@@ -87,7 +88,7 @@ impl Logs<'_> {
     /// Removes the first messages of `found`, which are the oldest that are not leased, and returns them.
     fn trim(&mut self, key: u32, found: Located, reason: ReleaseReason) -> io::Result<Located> {
         let found = self.unready(key, found)?;
-        self.work.removed += self.removal_work(key, &found);
+        self.spend_removal(self.turn(Task::Remove, key), self.removal_work(key, &found));
         self.remove_first(key, found.first, found.last(), Some(reason))?;
         if let Some(topic) = &mut self.catalog.destination_mut(key).details_mut().topic {
             topic.trimmed = topic.trimmed.max(found.last());
@@ -107,7 +108,7 @@ impl Logs<'_> {
             .map_or(Ok(0), |consumer| inbox.log.nth_offset(&self.index.spans, consumer.prefetch.into()))?;
         let rest = loop {
             let Some(found) = self.first_unleased(key, from, to)? else { break None };
-            if !self.has_budget() {
+            if !self.may_remove(self.turn(Task::Remove, key)) {
                 // The tier was purged first.
                 let after_tier = self.catalog.destinations.get(key).tier().end.saturating_add(1);
                 self.report_stop_in(Work::Purge, key, from.max(after_tier));
@@ -135,7 +136,7 @@ impl Logs<'_> {
         let rest = loop {
             let destination = self.catalog.destinations.get(key);
             let Some(found) = self.first_unleased(key, from, destination.details().annotated.last)? else { break None };
-            if !self.has_budget() {
+            if !self.may_remove(self.turn(Task::Remove, key)) {
                 self.report_stop_in(Work::Compaction, key, from);
                 break Some(from);
             }
@@ -143,7 +144,7 @@ impl Logs<'_> {
             if link.is_some_and(|link| link.next != 0) {
                 self.remove_first(key, found.first, found.first, Some(ReleaseReason::Replaced))?;
             }
-            self.work.removed += 1;
+            self.spend_removal(self.turn(Task::Remove, key), 1);
             from = found.first + 1;
         };
         if let Some(topic) = &mut self.catalog.destination_mut(key).details_mut().topic {
@@ -181,7 +182,7 @@ impl Logs<'_> {
             } else {
                 return self.check_age_by(key, expires_at).map(|()| true);
             };
-            if !self.has_budget() {
+            if !self.may_remove(self.turn(Task::Remove, key)) {
                 self.report_stop_in(Work::Limits, key, found.first);
                 return Ok(false);
             }
@@ -220,13 +221,24 @@ impl Logs<'_> {
         Ok(())
     }
 
-    /// Continues the removals that earlier entries did not finish.
+    /// Takes the unfinished work whose turn it is.
+    fn next_trim(&mut self) -> io::Result<Option<(TimerKey, Timer)>> {
+        if self.index.timers.count(TimerKind::Trim) == 0 {
+            self.catalog.turns.log = 0;
+            return Ok(None);
+        }
+        let next = self.index.timers.pop_trim_from(self.catalog.turns.log)?;
+        if let Some((TimerKey { ids: [log, _], .. }, _)) = next.as_ref().filter(|_| self.budget.is_shared()) {
+            self.catalog.turns.log = log.wrapping_add(1);
+        }
+        Ok(next)
+    }
+
+    /// Continues the work that earlier entries did not finish. The logs take turns, so a large one holds up no other.
     pub(crate) fn continue_trims(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
-        let mut work_left = self.limit(TRIM_WORK_MAX);
-        while work_left > 0
-            && !self.is_sweep_budget_spent()
-            && let Some((TimerKey { ids: [log, to], .. }, timer)) =
-                self.index.timers.pop_due(TimerKind::Trim, self.catalog.stamp())?
+        while self.budget.allows(Task::Continue)
+            && !self.work.has_stopped_sweep
+            && let Some((TimerKey { ids: [log, to], .. }, timer)) = self.next_trim()?
         {
             let owner = self.catalog.owner_of(LogId(log));
             let (work, subject) = match &timer {
@@ -238,18 +250,20 @@ impl Logs<'_> {
             self.report_resumed(work, subject, (0, 0, 0));
             match (timer, owner) {
                 (Timer::Trim { from }, Some(key)) => {
-                    self.ack_range(key, from, to, &mut work_left)?;
+                    self.with_rows(Task::Continue, |logs, left| logs.ack_range(key, from, to, left))?;
                     self.finish_ack(key, emit)?;
                 }
                 (Timer::Trim { from }, None) => {
-                    self.release_deleted(LogId(log), from, to, &mut work_left)?;
+                    self.with_rows(Task::Continue, |logs, left| logs.release_deleted(LogId(log), from, to, left))?;
                     self.issue_due_receipts(emit);
                 }
                 (Timer::Sweep(sweep), _) => self.sweep(LogId(log), sweep, emit)?,
-                (Timer::Cancel { from, to }, _) => self.continue_dropping(log, (from, to), &mut work_left, emit)?,
+                (Timer::Cancel { from, to }, _) => {
+                    self.with_rows(Task::Continue, |logs, left| logs.continue_dropping(log, (from, to), left, emit))?;
+                }
                 _ => drop(self.to_review.insert(LogId(log))),
             }
-            work_left = work_left.saturating_sub(1);
+            self.budget.spend(Task::Continue, 1);
         }
         Ok(())
     }

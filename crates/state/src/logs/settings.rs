@@ -14,8 +14,9 @@ use restante_proto::{Id, Name, NamespaceId, Quotas, Time};
 use super::work::Logs;
 use crate::catalog::consumers::Life;
 use crate::catalog::destination::Role;
+use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
-use crate::entry::work::{RECONFIGURED_PER_ENTRY_MAX, Work};
+use crate::entry::work::Work;
 use crate::index::deadline::Deadline;
 use crate::index::log::{Located, LogId};
 use crate::index::reason::ReleaseReason;
@@ -32,7 +33,7 @@ pub(super) fn work_of(sweep: &Sweep) -> Work {
         Sweep::RetentionTime { .. } => Work::RetentionTime,
         Sweep::Retries { .. } => Work::RetryPolicy,
         Sweep::RetryNow { .. } => Work::RetryNow,
-        Sweep::DeletedKeys { .. } | Sweep::DeletedResults { .. } => Work::Cleanup,
+        Sweep::DeletedKeys { .. } | Sweep::DeletedResults { .. } | Sweep::EndedFilters => Work::Cleanup,
     }
 }
 
@@ -112,6 +113,7 @@ impl Logs<'_> {
             (Sweep::Quotas { role, after }, _) => self.sweep_destinations(role, after, emit)?,
             (Sweep::DeletedKeys { from }, _) => self.sweep_deleted_keys(log, from)?,
             (Sweep::DeletedResults { rows }, _) => self.sweep_deleted_results(log, rows)?,
+            (Sweep::EndedFilters, _) => self.sweep_ended_filters(log),
             (_, None) => None,
             (Sweep::RetryNow { offsets }, Some(key)) => self.sweep_retry_now(key, offsets)?,
             (Sweep::InboxSize, Some(key)) => (!self.shrink_inbox(key, emit)?).then_some(Sweep::InboxSize),
@@ -127,7 +129,7 @@ impl Logs<'_> {
                 Sweep::Quotas { .. } | Sweep::InboxSize => None,
                 Sweep::RetentionTime { from } | Sweep::Retries { from } => Some((0, *from, 0)),
                 Sweep::RetryNow { offsets } => Some((0, offsets.start, offsets.end)),
-                Sweep::DeletedKeys { .. } | Sweep::DeletedResults { .. } => Some((0, 0, 0)),
+                Sweep::DeletedKeys { .. } | Sweep::DeletedResults { .. } | Sweep::EndedFilters => Some((0, 0, 0)),
             };
             position.into_iter().for_each(|position| self.report_stop(work_of(&rest), log.0, position));
             self.index.timers.insert(timer, Timer::Sweep(rest));
@@ -135,14 +137,11 @@ impl Logs<'_> {
         Ok(())
     }
 
-    /// Whether a sweep has asked for more than the entry's budget.
-    pub(super) fn is_sweep_budget_spent(&self) -> bool {
-        self.work.reconfigured > self.limit(RECONFIGURED_PER_ENTRY_MAX)
-    }
-
     fn take_sweep_budget(&mut self) -> bool {
-        self.work.reconfigured += 1;
-        !self.is_sweep_budget_spent()
+        let has_budget = self.budget.allows(Task::Sweep);
+        self.budget.spend(Task::Sweep, has_budget.into());
+        self.work.has_stopped_sweep |= !has_budget;
+        has_budget
     }
 
     /// The end of a period, or the current time if it has ended.
@@ -217,6 +216,23 @@ impl Logs<'_> {
             }
         }
         Ok(None)
+    }
+
+    /// Removes the filters that the ended sessions of a client have left.
+    pub(crate) fn remove_ended_filters(&mut self, log: LogId, emit: EffectSink<'_>) -> io::Result<()> {
+        self.sweep(log, Sweep::EndedFilters, emit)
+    }
+
+    fn sweep_ended_filters(&mut self, log: LogId) -> Option<Sweep> {
+        let client = self.catalog.id_base.apply(Id(log.0));
+        while let Some(filter) = self.catalog.topics.ended.get(&client).and_then(|it| it.filters.keys().next().cloned())
+        {
+            if !self.take_sweep_budget() {
+                return Some(Sweep::EndedFilters);
+            }
+            self.catalog.remove_ended_filter(client, filter);
+        }
+        None
     }
 
     /// Removes the rows of ended jobs that a deleted queue has left.

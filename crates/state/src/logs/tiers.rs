@@ -10,6 +10,7 @@ use restante_proto::retention::TieredObject;
 
 use super::work::Logs;
 use crate::catalog::destination::{Tier, counted_bytes};
+use crate::entry::budget::Task;
 use crate::entry::work::Work;
 use crate::index::log::{Located, LogId};
 use crate::index::reason::ReleaseReason;
@@ -81,12 +82,12 @@ impl Logs<'_> {
     /// Removes the tiered messages that a purge covers or that exceed the topic's limits. Returns whether none is left.
     pub(super) fn trim_tier(&mut self, key: u32) -> io::Result<bool> {
         while let Some(reason) = self.reason_to_trim(key) {
-            if !self.has_budget() {
+            if !self.may_remove(self.turn(Task::Remove, key)) {
                 let work = if reason == ReleaseReason::Purged { Work::Purge } else { Work::Limits };
                 self.report_stop_in(work, key, self.catalog.destinations.get(key).tier().floor.saturating_add(1));
                 return Ok(false);
             }
-            self.work.removed += 1;
+            self.spend_removal(self.turn(Task::Remove, key), 1);
             self.remove_first_tiered(key, reason)?;
         }
         Ok(true)

@@ -12,9 +12,10 @@ use crate::catalog::Catalog;
 use crate::catalog::activity::Event;
 use crate::catalog::destination::Role;
 use crate::entry::actor::Principal;
+use crate::entry::budget::{EntryBudget, Task, Turn};
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
-use crate::entry::work::{DELETED_PER_ENTRY_MAX, Limit, Position, REMOVED_PER_ENTRY_MAX, Work, WorkLimits, WorkReport};
+use crate::entry::work::{Position, Work, WorkReport};
 use crate::index::Index;
 use crate::index::delays::scheduled_log;
 use crate::index::inline::Inline;
@@ -25,32 +26,26 @@ use crate::index::timers::{Timer, TimerKey, TimerKind};
 /// Number of ids that the commands of one entry may take. The other half of the ordinals is for delivery receipts.
 pub(crate) const ENTRY_IDS_MAX: u32 = 1 << 15;
 
-/// The work that the current entry has done, by kind. Each kind has a limit.
+/// What the current entry counts besides its budget.
 #[derive(Debug, Default)]
 pub(crate) struct EntryWork {
-    /// Copies made by sends, excluding direct ones.
+    /// Copies made by sends, excluding direct ones. Only 0.2 limits them.
     pub fanout: usize,
-    /// Subscribers and filter prefixes examined to resolve recipients.
+    /// What changes to sessions have examined. 0.2 adds what it takes to resolve recipients.
     pub lookups: usize,
     pub receipts_resent: usize,
-    /// Messages dropped to make room for new ones.
-    pub dropped: u64,
+    /// The units that the current send has taken. See [`Logs::spend_fanout`].
+    pub sending: u64,
     /// Messages appended to queues and retained topics.
     pub appended: u64,
-    /// Removals by purges and by limits on age and size.
+    /// The removals by purges and limits that are set against those, and not against the budget.
     pub removed: u64,
     /// Ranges of leases that settlements have covered.
     pub settled: u64,
-    /// Messages that redrives have moved or skipped.
-    pub redriven: u64,
-    /// The cost of the objects deleted from accounts.
-    pub deleted: u64,
-    /// The number of those objects.
+    /// The number of objects deleted from accounts.
     pub deleted_objects: u64,
-    /// Delayed messages that the sweep has visited.
-    pub swept: u64,
-    /// Destinations and messages that changed settings were applied to.
-    pub reconfigured: u64,
+    /// Whether a sweep has asked for more than the budget.
+    pub has_stopped_sweep: bool,
     /// Calls of `Logs::spare_id`.
     spare_ids: u16,
     /// The bytes that direct sends in this namespace can add before any storage limit needs a check. Whatever else may
@@ -63,7 +58,7 @@ pub(crate) struct Logs<'a> {
     pub catalog: &'a mut Catalog,
     pub index: &'a mut Index,
     pub work: EntryWork,
-    limits: WorkLimits,
+    pub budget: EntryBudget,
     /// See [`WorkReport::step`].
     pub step: u32,
     /// Whether the entry began with unfinished work, or has stopped some.
@@ -90,13 +85,44 @@ pub(super) struct OpenRow {
 
 impl<'a> Logs<'a> {
     /// Starts an entry with its full budget.
-    pub(crate) fn new(catalog: &'a mut Catalog, index: &'a mut Index, limits: WorkLimits, is_behind: bool) -> Self {
+    pub(crate) fn new(catalog: &'a mut Catalog, index: &'a mut Index, budget: EntryBudget, is_behind: bool) -> Self {
         let (work, step, reports, to_review, appended, ended, open_row) = Default::default();
-        Self { catalog, index, work, limits, step, is_behind, reports, to_review, appended, ended, open_row }
+        Self { catalog, index, work, budget, step, is_behind, reports, to_review, appended, ended, open_row }
     }
 
-    pub(crate) fn limit(&self, limit: Limit) -> u64 {
-        self.limits.of(limit)
+    /// A task of the namespace that has the destination at `key`.
+    pub(crate) fn turn(&self, task: Task, key: u32) -> Turn {
+        (task, self.catalog.destinations.get(key).namespace).into()
+    }
+
+    /// Calls `work` with the rows that are left for a turn, but at least one, and spends those that it takes. Also returns
+    /// their number.
+    pub(crate) fn with_rows<T>(
+        &mut self,
+        turn: impl Into<Turn>,
+        work: impl FnOnce(&mut Self, &mut u64) -> io::Result<T>,
+    ) -> io::Result<(T, u64)> {
+        let turn = turn.into();
+        let granted = self.budget.rows_left(turn).max(1);
+        let mut left = granted;
+        let result = work(self, &mut left)?;
+        self.budget.spend(turn, granted - left);
+        Ok((result, granted - left))
+    }
+
+    /// Whether `namespace` may route one more message, which is then sent whatever it costs. For `number`, see [`Work::Fanout`].
+    pub(crate) fn admit_fanout(&mut self, namespace: NamespaceId, number: u64) -> bool {
+        let has_budget = self.budget.allows((Task::Fanout, namespace));
+        if !has_budget {
+            self.report_stop(Work::Fanout, 0, (0, number, 0));
+        }
+        has_budget
+    }
+
+    /// Spends what the current send of `messages` messages has taken.
+    pub(crate) fn spend_fanout(&mut self, namespace: NamespaceId, messages: usize) {
+        let units = std::mem::take(&mut self.work.sending).saturating_sub(self.budget.free_units(messages));
+        self.budget.spend_units((Task::Fanout, namespace), units);
     }
 
     /// Reports that work on `log`, or on the cluster for 0, is left from `position` on.
@@ -162,14 +188,27 @@ impl<'a> Logs<'a> {
         })
     }
 
-    /// Whether the entry may remove more by limits and purges.
-    pub(super) fn has_budget(&self) -> bool {
-        self.work.removed < self.limit(REMOVED_PER_ENTRY_MAX) + self.work.appended
+    /// Whether a turn of [`Task::Remove`] may remove more. An entry may always remove as many messages as it has appended.
+    pub(super) fn may_remove(&self, turn: Turn) -> bool {
+        match self.budget.is_shared() {
+            true => self.work.removed < self.work.appended || self.budget.allows(turn),
+            false => self.work.removed < self.work.appended + self.budget.rows_left(turn),
+        }
+    }
+
+    pub(super) fn spend_removal(&mut self, turn: Turn, rows: u64) {
+        if self.budget.is_shared() {
+            let free = rows.min(self.work.appended - self.work.removed);
+            self.work.removed += free;
+            self.budget.spend(turn, rows - free);
+        } else {
+            self.work.removed += rows;
+        }
     }
 
     /// Whether the entry may delete one more object or last value. The caller adds its cost.
-    pub(crate) fn admit_deletion(&mut self) -> bool {
-        let has_budget = self.work.deleted < self.limit(DELETED_PER_ENTRY_MAX);
+    pub(crate) fn admit_deletion(&mut self, turn: Turn) -> bool {
+        let has_budget = self.budget.allows(turn);
         if has_budget {
             self.work.deleted_objects += 1;
         } else {

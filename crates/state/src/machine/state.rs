@@ -15,6 +15,7 @@ use crate::checkpoint::digest::{self, DigestProgress};
 use crate::checkpoint::flush::Flusher;
 use crate::checkpoint::load::{LoadError, load};
 use crate::checkpoint::verify::verify;
+use crate::entry::budget::EntryBudget;
 use crate::entry::effect::Effect;
 use crate::entry::effect_hash::EffectHasher;
 use crate::entry::unsupported::Unsupported;
@@ -110,7 +111,10 @@ impl StateMachine {
         self.catalog.activity.advance(self.catalog.time);
         let is_behind = self.is_trimming();
         let mut hasher = self.catalog.rules().hashes_effects().then_some(&mut self.hasher);
-        let logs = &mut Logs::new(&mut self.catalog, &mut self.index, self.work_limits, is_behind);
+        let commands = batches.iter().map(|batch| u64::from(batch.header.commands)).sum();
+        let budget =
+            EntryBudget::new(self.work_limits, self.catalog.rules(), commands, self.catalog.access.namespaces.len());
+        let logs = &mut Logs::new(&mut self.catalog, &mut self.index, budget, is_behind);
         let applied = batches::apply_batches(logs, entry, &batches, outage_since, &mut |emitted| {
             hasher.iter_mut().for_each(|hasher| hasher.add(&emitted));
             effect(emitted);

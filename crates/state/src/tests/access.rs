@@ -1,6 +1,7 @@
 //! Namespaces, the ownership of ids, logins and the storage quota.
 
 mod owners;
+mod turns;
 
 use restante_proto::access::{AccessChange, ListChange, NamespaceQuota, TokenKind};
 use restante_proto::auth::{Actor, AuthFailure, Claims, Login, Proof, Subject, TokenHash, UserKind};

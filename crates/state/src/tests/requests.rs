@@ -9,6 +9,7 @@ use restante_proto::{ErrorCode, Name, NamespaceId, samples};
 
 use super::*;
 use crate::apply::remembered::forget_requests;
+use crate::entry::budget::EntryBudget;
 use crate::logs::Logs;
 
 const DONE: Response = Response::Operated(Outcome::Done);
@@ -104,8 +105,8 @@ fn full_table_forgets_its_oldest_results_and_expires_their_copies() {
     fixture.request(create.clone());
     fixture.time = 60_000;
     fixture.request(delete.clone());
-    forget_requests(&mut Logs::new(&mut fixture.state.catalog, &mut fixture.state.index, Default::default(), false), 1)
-        .unwrap();
+    let budget = EntryBudget::new(WorkLimits::default(), fixture.state.catalog.rules(), 0, 1);
+    forget_requests(&mut Logs::new(&mut fixture.state.catalog, &mut fixture.state.index, budget, false), 1).unwrap();
     assert_eq!(fixture.state.index.requests.len(), 1);
     assert_eq!(fixture.request_formed_at(Some(30_000), &create), EXPIRED);
     assert_eq!(fixture.request_formed_at(Some(60_000), &delete), DONE);

@@ -44,6 +44,7 @@ fn every_change_to_a_released_record_names_its_release() {
             Kind::Account => schema.root::<accounts::AccountRecord>(name),
             Kind::Schedule => schema.root::<schedules::StoredSchedule>(name),
             Kind::Globals => schema.root::<values::GlobalsRecord>(name),
+            Kind::EndedFilters => schema.root::<topics::EndedFilters>(name),
             Kind::Messages => schema.root::<tables::IndexRecord>(name),
             Kind::Run => schema.root::<runs::Run>(name),
             Kind::Span => schema.root::<(log::Span, Option<inline::InlineRecord<'_>>)>(name),

@@ -26,7 +26,7 @@ fn large_purge_leases_nothing_meanwhile_and_spares_leased_and_later_messages() {
     fixture.send_runs(JOBS, &["k"; MANY]);
     let holder = fixture.consume(1);
     let removed = fixture.operate(Operation::Purge(Address::Queue(name("jobs"))));
-    assert_eq!(removed, Ok(Outcome::Removed { messages: MANY as u64 - 1, more: false }));
+    assert_eq!(removed, Ok(Outcome::Removed { messages: MANY as u64 - 1, more: false, as_of: None }));
     fixture.send_runs(JOBS, &[""]);
     assert_eq!(fixture.state.leasable_in(NamespaceId::DEFAULT, "jobs"), Some(0));
     let next = fixture.consume(9);
@@ -42,7 +42,10 @@ fn large_deletion_leaves_nothing_behind_and_frees_the_name_at_once() {
     fixture.send_runs(JOBS, &["k", "l", ""].repeat(3 * MANY));
     fixture.send_singly(JOBS, SendOptions { delay_ms: 1000, ..SendOptions::default() }, "k", 2 * MANY);
     fixture.consume(9);
-    assert_eq!(fixture.operate(delete_jobs()), Ok(Outcome::Removed { messages: 11 * MANY as u64, more: false }));
+    assert_eq!(
+        fixture.operate(delete_jobs()),
+        Ok(Outcome::Removed { messages: 11 * MANY as u64, more: false, as_of: None })
+    );
     fixture.create("jobs", &[]);
     fixture.send_runs(JOBS, &["k"]);
     // Some delayed messages become due before they are cancelled.

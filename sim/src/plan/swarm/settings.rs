@@ -101,6 +101,7 @@ pub(super) fn limits(plan: &mut Plan, rng: &mut SeededRng) {
 pub(super) fn work_limit(plan: &mut Plan, rng: &mut SeededRng) {
     if !plan.faults.iter().any(|it| matches!(it.fault, Fault::Host(HostFault::OldRelease(_)))) {
         plan.mix.work_limit = pick(rng, &[1, 1, 1, 2, 3, 8]);
+        vary(rng, &mut plan.mix.fanout_limit, 0.3, &[16, 64]);
     }
 }
 

@@ -161,7 +161,7 @@ pub(super) fn request(operation: &Operation, is_terse: bool) -> Option<Request> 
         DeleteCursor { topic, name } => route!("DELETE /v1/topics/{topic}/cursors/{cursor}", topic, name),
         CancelScheduled { to, id } => route!("DELETE /v1/delayed").query(destination(to)).query(json!({ "id": id })),
         UpdateQuotas(quotas) => route!("PATCH /v1/quotas").exact_body(object(quotas, cluster_field)),
-        DeleteObjects { user, resource, key } => super::usage::deletion(user, *resource, key.as_ref()),
+        DeleteObjects { user, resource, key, .. } => super::usage::deletion(user, *resource, key.as_ref()),
         Access(change) => access_request(change, is_terse)?,
         Register { name, server } => {
             route!("POST /v1/clients").body(json!({ "name": name, "server": (!is_terse).then_some(server) }))

@@ -23,7 +23,7 @@ const ALL: u32 = limits::QUERY_RESULTS_MAX as u32;
 pub(super) async fn operate(client: &Client, operation: Operation) -> Result<Known<Outcome>, Error> {
     use Operation::*;
 
-    let removed = |messages| Outcome::Removed { messages, more: false };
+    let removed = |messages| Outcome::Removed { messages, more: false, as_of: None };
     Ok(Known::exactly(&match operation {
         CreateQueue { queue, settings } => match client.queue(&queue).create(queue_options(settings)).await? {
             true => Outcome::Created,
@@ -35,7 +35,9 @@ pub(super) async fn operate(client: &Client, operation: Operation) -> Result<Kno
         Purge(Address::Topic(name)) => removed(client.topic(&name).purge().await?),
         CancelScheduled { to, id } => removed(client.cancel_scheduled(to, id).await?),
         DeleteLastValues { filter } => removed(client.delete_last_values(&filter).await?),
-        DeleteObjects { user, resource, key } => removed(client.delete_objects(user.as_ref(), resource, key).await?),
+        DeleteObjects { user, resource, key, .. } => {
+            removed(client.delete_objects(user.as_ref(), resource, key).await?)
+        }
         Redrive { queue, to, from: Offset(0), up_to: None } => {
             let total = client.queue(&queue).redrive(to.as_deref()).await?;
             Outcome::Redriven { moved: total.moved, skipped: total.skipped, next: None }

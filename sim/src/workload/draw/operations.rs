@@ -99,7 +99,7 @@ impl Draw<'_> {
             },
             2 * self.on(Topics) => CreateTopic { topic: self.topic() },
             2 * self.on_topics() * deletion => DeleteTopic { topic: self.log_name() },
-            8 * deletion => DeleteObjects { user, resource, key: self.maybe(0.6, |_| key) },
+            8 * deletion => DeleteObjects { user, resource, key: self.maybe(0.6, |_| key), as_of: None },
             3 * deletion * self.on(crate::plan::Feature::LastValues) => EndSession {
                 client: self.name_where(Role::Client, |it| it.inbox.consumer.is_some()),
             },

@@ -37,7 +37,7 @@ pub(super) async fn step(caller: &Caller, operation: Operation, is_first: bool) 
 pub(super) async fn remove_all(caller: &Caller, operation: Operation) -> Result<Removed, Problem> {
     let (mut total, mut is_first) = (Removed::default(), true);
     loop {
-        let Outcome::Removed { messages, more } = step(caller, operation.clone(), is_first).await? else {
+        let Outcome::Removed { messages, more, .. } = step(caller, operation.clone(), is_first).await? else {
             return Err(Problem::unexpected_answer());
         };
         (total.removed, is_first) = (total.removed + messages, false);

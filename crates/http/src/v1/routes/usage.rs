@@ -86,17 +86,18 @@ pub(super) async fn objects(Extension(caller): Extension<Caller>, query: Query) 
 ))]
 pub(super) async fn delete(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let (user, resource) = selection(&query)?;
-    let operation = Operation::DeleteObjects { user, resource, key: key(&query, "key")? };
-    let (mut removed, mut is_first) = (0, true);
+    let key = key(&query, "key")?;
+    let (mut removed, mut is_first, mut as_of) = (0, true, None);
     loop {
-        let Outcome::Removed { messages, more } = step(&caller, operation.clone(), is_first).await? else {
+        let operation = Operation::DeleteObjects { user: user.clone(), resource, key: key.clone(), as_of };
+        let Outcome::Removed { messages, more, as_of: began } = step(&caller, operation, is_first).await? else {
             return Err(Problem::unexpected_answer());
         };
         removed += messages;
         if !more {
             return Ok(Reply::json(StatusCode::OK, &DeletedObjects { removed }));
         }
-        is_first = false;
+        (is_first, as_of) = (false, began);
     }
 }
 

@@ -329,7 +329,7 @@ fn deleting_delayed_messages_spares_a_will_that_is_not_scheduled_yet() {
     fixture.subscribe_as(&admin, "bob", "wills");
     fixture.connect(&admin, "device", None).unwrap();
     for resource in [Resource::DelayedMessages, Resource::Sessions] {
-        fixture.operate_as(&admin, Operation::DeleteObjects { user: None, resource, key: None }).unwrap();
+        fixture.operate_as(&admin, Operation::DeleteObjects { user: None, resource, key: None, as_of: None }).unwrap();
     }
     fixture.pass(0);
     assert_eq!(fixture.pending(inbox).len(), 1);
@@ -430,7 +430,10 @@ fn deleted_idempotency_keys_leave_the_disk() {
         fixture.send_as(&admin, producer, Target::Client("bob"), options);
     }
     fixture
-        .operate_as(&admin, Operation::DeleteObjects { user: None, resource: Resource::IdempotencyKeys, key: None })
+        .operate_as(
+            &admin,
+            Operation::DeleteObjects { user: None, resource: Resource::IdempotencyKeys, key: None, as_of: None },
+        )
         .unwrap();
     assert_eq!(fixture.state.index.keys.record().count, 0);
 }
