@@ -258,7 +258,7 @@ async fn run(arguments: &Arguments, reloader: Reloader) -> Result<(), Failure> {
         Command::Backup(backup) => backup.run(&connection()?).await,
         Command::Restore(restore) => restore.run().await,
         Command::Resume(resume) => resume.run(&connection()?).await,
-        Command::ObjectStore(command) => command.run().await,
+        Command::ObjectStore(command) => command.run(connection).await,
         Command::Server(server) => server.run(&connection()?).await,
         Command::Context(context) => context.run(flags),
         Command::Login(login) => login.run(flags).await,

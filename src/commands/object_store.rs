@@ -1,5 +1,6 @@
 //! `restante object-store`.
 
+mod accept;
 pub mod clusters;
 mod copy_topics;
 mod list;
@@ -10,13 +11,14 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use restante_encryption::AgeKeys;
 
+use crate::common::connection::Connection;
 use crate::common::failure::{Exit, Failure};
 use crate::common::files::{self, Access};
 use crate::common::output::print_stderr;
 
 /// List or verify what an object store holds, or create a key to encrypt it.
 ///
-/// These commands need no running cluster. `restante serve --object-store` writes to a store, and `restante restore` reads it.
+/// Only `accept` asks a running cluster. `restante serve --object-store` writes to a store, and `restante restore` reads it.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -33,6 +35,7 @@ enum Command {
     List(list::List),
     Verify(verify::Verify),
     CopyTopics(copy_topics::CopyTopics),
+    Accept(accept::Accept),
     /// Create a key file for --encryption-key. Keep a copy of it away from the cluster: nothing can be restored without it
     CreateKey {
         /// Path of the new file
@@ -42,11 +45,12 @@ enum Command {
 }
 
 impl ObjectStoreCommand {
-    pub async fn run(&self) -> Result<(), Failure> {
+    pub async fn run(&self, connection: impl FnOnce() -> Result<Connection, Failure>) -> Result<(), Failure> {
         match &self.command {
             Command::List(list) => list.run().await,
             Command::Verify(verify) => verify.run().await,
             Command::CopyTopics(copy) => copy.run().await,
+            Command::Accept(accept) => accept.run(&connection()?).await,
             Command::CreateKey { file } => create_key(file),
         }
     }

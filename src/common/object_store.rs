@@ -18,8 +18,8 @@ pub struct StoreArgs {
     /// The store for the old messages of retained topics and for the continuous backup: s3://BUCKET/PREFIX, or a directory
     /// that all servers share
     ///
-    /// The region and the credentials for S3 come from AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or from the
-    /// role of the machine or pod.
+    /// The region and the credentials for S3 come from AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, from the profile
+    /// in ~/.aws, or from the role of the machine or pod. AWS_CA_BUNDLE names the certificate of a private CA.
     #[arg(long, value_name = "URL", env = "RESTANTE_OBJECT_STORE", help_heading = "Object store")]
     pub object_store: Option<String>,
     /// The URL of an S3-compatible service other than AWS [default: AWS_ENDPOINT_URL]
@@ -61,7 +61,12 @@ impl KeyArgs {
 impl From<ObjectError> for Failure {
     fn from(error: ObjectError) -> Self {
         let exit = match error.kind {
-            ObjectErrorKind::Unavailable | ObjectErrorKind::Full | ObjectErrorKind::Denied => Exit::Failed,
+            ObjectErrorKind::Unavailable
+            | ObjectErrorKind::Full
+            | ObjectErrorKind::Denied
+            | ObjectErrorKind::NoStore
+            | ObjectErrorKind::WrongRegion
+            | ObjectErrorKind::Untrusted => Exit::Failed,
             ObjectErrorKind::NoKey | ObjectErrorKind::WrongKey => Exit::Usage,
             ObjectErrorKind::Missing | ObjectErrorKind::Damaged | ObjectErrorKind::NewerFormat => Exit::BadData,
         };

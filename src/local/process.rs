@@ -14,8 +14,8 @@ use crate::common::failure::{Exit, Failure};
 use crate::common::values::Ports;
 use crate::common::{files, secrets};
 
-/// How long a server has to exit after SIGTERM before it is killed.
-pub const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(5);
+/// How long a server has to exit after SIGTERM before it is killed. It may spend 16 s on its continuous backup.
+pub const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(20);
 
 /// The name, port and data directory of a child server.
 #[derive(Debug, Clone, PartialEq, Eq)]

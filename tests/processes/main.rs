@@ -7,6 +7,7 @@
 mod authentication;
 mod backup;
 mod bench;
+mod bucket;
 mod cli;
 mod cli_access;
 mod cli_chat;

@@ -327,14 +327,97 @@ async fn nothing_is_tiered_to_an_empty_mount_point() {
     wait_until_tiered(&client, 1).await;
     fs::rename(site.path("store"), site.path("away")).and_then(|()| fs::create_dir(site.path("store"))).expect("move");
     publish(&client, 2..=2).await;
-    wait_for("an upload", || site.objects("/topics/").into_iter().find(|path| path.is_file()));
-    cluster.wait_until("the problem is reported", |status| problems(status).contains("writes at its start"));
+    cluster.wait_until("the problem is reported", |status| problems(status).contains("not the store that"));
     wait_until_tiered(&client, 1).await;
     fs::remove_dir_all(site.path("store"))
         .and_then(|()| fs::rename(site.path("away"), site.path("store")))
         .expect("move");
     wait_until_tiered(&client, 2).await;
     assert_eq!(replay(&client, Start::Earliest).await, Ok(vec![1, 2]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restarted_cluster_uses_an_empty_store_only_once_it_is_accepted() {
+    let site = Site::new();
+    let mut cluster = site.start(3, &[]);
+    site.wait_for_backup(&cluster);
+    wait_for("the records", || (0..3).all(|index| cluster.data(index).join("has-object-store").exists()).then_some(()));
+    cluster.kill_all();
+    fs::rename(site.path("store"), site.path("away")).and_then(|()| fs::create_dir(site.path("store"))).expect("move");
+    cluster.start_all();
+    let client = client(&cluster.addresses(), None).await;
+    publish(&client, 1..=2).await;
+    cluster.wait_until("the problem is reported", |status| problems(status).matches("not the store that").count() == 3);
+    assert_eq!(site.objects(""), Vec::<PathBuf>::new());
+    cluster.run(&["object-store", "accept", "--object-store", &site.path("store")]).ok();
+    wait_until_tiered(&client, 2).await;
+    site.wait_for_backup(&cluster);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleted_marker_is_written_again_and_an_outdated_copy_is_refused() {
+    let site = Site::new();
+    let mut cluster = site.start(1, &["--backup-retention", "off"]);
+    let client = client(&cluster.addresses(), None).await;
+    publish(&client, 1..=1).await;
+    wait_until_tiered(&client, 1).await;
+    site.objects("/servers/").iter().for_each(|marker| fs::remove_file(marker).expect("remove"));
+    publish(&client, 2..=2).await;
+    wait_until_tiered(&client, 2).await;
+    cluster.kill(0);
+    fs::remove_file(site.objects("/topics/").pop().expect("an object")).expect("remove");
+    cluster.start_server(0);
+    publish(&client, 3..=3).await;
+    cluster.wait_until("the problem is reported", |status| problems(status).contains("an outdated copy"));
+    cluster.run(&["object-store", "accept", "--object-store", &site.path("store")]).ok();
+    wait_until_tiered(&client, 3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_cluster_may_start_with_an_empty_store() {
+    let (site, other) = (Site::new(), Site::new());
+    let mut old = site.start(1, &[]);
+    let first = client(&old.addresses(), None).await;
+    publish(&first, 1..=1).await;
+    wait_until_tiered(&first, 1).await;
+    old.stop(0);
+    let mut new = other.cluster(1, &[]);
+    site.restore(&new, &[]).ok();
+    new.start_all();
+    let second = client(&new.addresses(), None).await;
+    second.publish("orders", "more").await.expect("publish");
+    wait_until_tiered(&second, 2).await;
+}
+
+#[test]
+fn clean_stop_completes_the_backup_or_reports_the_gap() {
+    let site = Site::new();
+    let mut cluster = site.start(3, &[]);
+    cluster.run(&["queue", "create", "jobs"]).ok();
+    (0..5).for_each(|_| drop(cluster.run(&["queue", "send", "jobs", "job"]).ok()));
+    (0..3).for_each(|index| support::signal(cluster.pid(index), "TERM"));
+    assert!((0..3).all(|index| cluster.wait_for_exit(index).success()));
+    let mut new = site.cluster(1, &[]);
+    assert!(site.restore(&new, &[]).ok().contains("5 pending messages"));
+    new.start_all();
+    wait_for("a snapshot", || new.log(0).contains("uploaded a snapshot").then_some(()));
+    fs::rename(site.path("store"), site.path("away")).expect("rename");
+    new.run(&["queue", "send", "jobs", "job"]).ok();
+    assert!(new.stop(0).success());
+    assert!(new.log(0).contains("stopping with a gap in the continuous backup"), "{}", new.log(0));
+}
+
+#[test]
+fn full_disk_is_backed_up() {
+    let (site, mut cluster) = (Site::new(), Cluster::start(1));
+    cluster.run(&["queue", "create", "jobs"]).ok();
+    cluster.run(&["queue", "send", "jobs", "job"]).ok();
+    cluster.kill(0);
+    // An impossible reserve makes the disk count as full.
+    cluster.set_arguments(&["--object-store", &site.path("store"), "--disk-reserve", "100000000GiB"]);
+    cluster.start_server(0);
+    wait_for("a snapshot", || site.objects("/manifests/").pop());
+    assert!(site.restore(&site.cluster(1, &[]), &[]).ok().contains("1 pending message"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,6 +2,8 @@
 
 use std::io;
 
+use restante_runtime::Misconfigured;
+
 /// A failed request to the object store.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{name}: {kind}{}{detail}", if detail.is_empty() { "" } else { ": " })]
@@ -26,6 +28,15 @@ pub enum ObjectErrorKind {
     /// The store rejects the credentials, or they lack a permission.
     #[error("the object store denied access")]
     Denied,
+    /// There is no such bucket or directory.
+    #[error("the object store does not exist")]
+    NoStore,
+    /// The request was signed for, or sent to, another region than the bucket's.
+    #[error("the bucket is in another region")]
+    WrongRegion,
+    /// The service's TLS certificate was rejected.
+    #[error("the certificate of the object store is not trusted")]
+    Untrusted,
     /// There is no such object.
     #[error("the object is missing")]
     Missing,
@@ -50,6 +61,15 @@ impl ObjectErrorKind {
             Self::Unavailable => "Check that the object store is up, and that its location and endpoint are right.",
             Self::Full => "Free space in the object store, or lower --backup-retention.",
             Self::Denied => "Check the credentials, and that they may get, put, list and delete objects.",
+            Self::NoStore => {
+                "Check --object-store. Create the bucket, or mount the directory. If it replaces a cluster's store, also run \
+                 `restante object-store accept`."
+            }
+            Self::WrongRegion => "Set AWS_REGION to the region of the bucket.",
+            Self::Untrusted => {
+                "Set AWS_CA_BUNDLE to a PEM file with the certificate of the store's CA. The store's own certificate must be \
+                 current, and name the endpoint's host."
+            }
             Self::Missing | Self::Damaged => "Put the object back from a copy or an earlier version of the bucket.",
             Self::NoKey | Self::WrongKey => {
                 "Add the key that it was written with to the file of --encryption-key, which may have several."
@@ -72,9 +92,12 @@ impl ObjectErrorKind {
 impl ObjectError {
     /// Classifies the error of a request for `name`. Only a download can find that an object is missing.
     pub(crate) fn of_request(name: &str, error: &io::Error) -> Self {
-        let kind = match error.kind() {
-            io::ErrorKind::PermissionDenied => ObjectErrorKind::Denied,
-            io::ErrorKind::StorageFull => ObjectErrorKind::Full,
+        let kind = match (error.kind(), error.get_ref().and_then(|inner| inner.downcast_ref())) {
+            (_, Some(Misconfigured::Location(_))) => ObjectErrorKind::NoStore,
+            (_, Some(Misconfigured::Region(_))) => ObjectErrorKind::WrongRegion,
+            (_, Some(Misconfigured::Certificate(_))) => ObjectErrorKind::Untrusted,
+            (io::ErrorKind::PermissionDenied, _) => ObjectErrorKind::Denied,
+            (io::ErrorKind::StorageFull, _) => ObjectErrorKind::Full,
             _ => ObjectErrorKind::Unavailable,
         };
         kind.of(name, error)

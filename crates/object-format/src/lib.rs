@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `timeline` | which points in time a backup can restore |
 //! | `store` | [`Store`] reads, writes and lists the objects of one cluster |
+//! | `retry` | when a failed request is repeated |
 //! | `formats`, `envelope` | what each kind of object holds; its checksum, compression and encryption |
 //! | `keys` | the interface to the operator's encryption keys |
 //! | `names`, `error` | the names of objects, and why a request fails |
@@ -16,6 +17,7 @@ mod error;
 mod formats;
 mod keys;
 mod names;
+mod retry;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -28,5 +30,6 @@ pub use formats::{
 };
 pub use keys::{AGE_MAGIC, Keys};
 pub use names::{LogName, ManifestName, ObjectName, OriginName, PartName, ServerName, TopicName};
+pub use retry::{Backoff, RetryPolicy};
 pub use store::{Store, Transferred};
 pub use timeline::{NotRestorable, RestorePlan, RestorePoint, Timeline, Window, covered_from};

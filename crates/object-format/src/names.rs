@@ -163,6 +163,11 @@ pub struct ServerName {
     pub boot: u64,
 }
 
+impl ServerName {
+    /// The marker with which an operator accepts a store that lacks the cluster's objects. No replica has its id.
+    pub const ACCEPTED: Self = Self { replica_id: ReplicaId::MAX, boot: 0 };
+}
+
 impl ObjectName for ServerName {
     type Contents = ServerMarker;
     const DIRECTORY: &str = "servers";

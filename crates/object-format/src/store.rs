@@ -5,23 +5,36 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use restante_proto::ClusterId;
+use parking_lot::Mutex;
+use restante_proto::{ClusterId, Name};
 use restante_runtime as runtime;
-use restante_runtime::ObjectStore;
+use restante_runtime::{Instant, ObjectStore};
 
 use crate::envelope::{decode, encode};
 use crate::error::{ObjectError, ObjectErrorKind};
-use crate::formats::TopicMessages;
+use crate::formats::{ServerMarker, TopicMessages};
 use crate::keys::Keys;
-use crate::names::{ObjectName, TopicName};
+use crate::names::{ObjectName, ServerName, TopicName};
+use crate::retry::RetryPolicy;
 
-/// The objects of one cluster. Clones share their counters.
+/// The objects of one cluster. Clones share their counters. Requests are retried by a [`RetryPolicy`].
 #[derive(Debug, Clone)]
 pub struct Store {
     backend: Arc<dyn ObjectStore>,
     keys: Option<Arc<dyn Keys>>,
     cluster: ClusterId,
     transferred: Arc<Transferred>,
+    retry: RetryPolicy,
+    /// For each type of [`Request`], since when all have failed.
+    outages: Arc<[Mutex<Option<Instant>>; 4]>,
+}
+
+#[derive(Clone, Copy)]
+enum Request {
+    Put,
+    Get,
+    List,
+    Delete,
 }
 
 /// Counters of a [`Store`].
@@ -38,7 +51,13 @@ pub struct Transferred {
 impl Store {
     /// Opens the objects of `cluster`, without a request. New ones are encrypted if there are `keys`.
     pub fn new(backend: Arc<dyn ObjectStore>, keys: Option<Arc<dyn Keys>>, cluster: ClusterId) -> Self {
-        Self { backend, keys, cluster, transferred: Arc::default() }
+        Self { backend, keys, cluster, transferred: Arc::default(), retry: RetryPolicy::LONG, outages: Arc::default() }
+    }
+
+    /// A clone that retries by `retry`. The default is [`RetryPolicy::LONG`].
+    #[must_use]
+    pub fn with_retry(&self, retry: RetryPolicy) -> Self {
+        Self { retry, ..self.clone() }
     }
 
     /// Lists the clusters that have objects in `backend`.
@@ -46,13 +65,18 @@ impl Store {
     /// # Errors
     /// [`ObjectError`] if the request fails.
     pub async fn clusters(backend: &dyn ObjectStore) -> Result<Vec<ClusterId>, ObjectError> {
-        let names =
-            backend.directories().await.map_err(|error| ObjectError::of_request(&backend.describe(), &error))?;
+        let list = || async {
+            backend.directories().await.map_err(|error| ObjectError::of_request(&backend.describe(), &error))
+        };
+        Ok(Self::parse_clusters(&RetryPolicy::FIRST_CONTACT.run(&Mutex::default(), list).await?))
+    }
+
+    fn parse_clusters(names: &[String]) -> Vec<ClusterId> {
         let parse =
             |name: &String| u128::from_str_radix(name, 16).ok().map(ClusterId).filter(|id| id.to_string() == *name);
         let mut clusters: Vec<_> = names.iter().filter_map(parse).collect();
         clusters.sort_by_key(|cluster| cluster.0);
-        Ok(clusters)
+        clusters
     }
 
     /// Opens the objects of every other cluster in the same store.
@@ -60,7 +84,8 @@ impl Store {
     /// # Errors
     /// [`ObjectError`] if the request fails.
     pub async fn others(&self) -> Result<Vec<Self>, ObjectError> {
-        let others = Self::clusters(&*self.backend).await?.into_iter().filter(|cluster| *cluster != self.cluster);
+        let names = self.request(Request::List, &self.backend.describe(), || self.backend.directories()).await?;
+        let others = Self::parse_clusters(&names).into_iter().filter(|cluster| *cluster != self.cluster);
         Ok(others.map(|cluster| Self { cluster, ..self.clone() }).collect())
     }
 
@@ -84,7 +109,24 @@ impl Store {
         ObjectError::of_request(name, error)
     }
 
-    /// Stores an object unless its name is taken. In that case, returns the one that is there.
+    async fn request<T, F: Future<Output = io::Result<T>>>(
+        &self,
+        request: Request,
+        name: &str,
+        send: impl Fn() -> F,
+    ) -> Result<T, ObjectError> {
+        let attempt = || async { send().await.map_err(|error| self.failed(name, &error)) };
+        self.retry.run(&self.outages[request as usize], attempt).await
+    }
+
+    async fn encode<N: ObjectName>(&self, name: N, contents: N::Contents) -> Result<Vec<u8>, ObjectError> {
+        let (path, keys) = (self.name_of(name), self.keys.clone());
+        let object = runtime::blocking(move || encode(&path, &contents, keys.as_deref())).await;
+        object.map_err(|error| self.failed(&self.name_of(name), &error))
+    }
+
+    /// Stores an object unless its name is taken. In that case, returns the one that is there, which an earlier attempt
+    /// of this call may have stored.
     ///
     /// # Errors
     /// [`ObjectError`] if a request fails, or the other object is unreadable. This one may still be stored.
@@ -93,20 +135,48 @@ impl Store {
         name: N,
         contents: N::Contents,
     ) -> Result<Option<N::Contents>, ObjectError> {
-        let (path, keys) = (self.name_of(name), self.keys.clone());
-        let own_path = path.clone();
-        let object = runtime::blocking(move || encode(&own_path, &contents, keys.as_deref())).await;
-        let object = object.map_err(|error| self.failed(&path, &error))?;
-        let bytes = object.len() as u64;
-        match self.backend.create(&path, object).await {
-            Ok(()) => {
-                self.transferred.uploaded.fetch_add(bytes, Ordering::Relaxed);
-                Ok(None)
-            }
+        let (path, object) = (self.name_of(name), self.encode(name, contents).await?);
+        let create =
+            || async { unless(io::ErrorKind::AlreadyExists, self.backend.create(&path, object.clone()).await) };
+        if self.request(Request::Put, &path, create).await?.is_none() {
             // S3 also reports a conflict while the other upload is in progress, and that one may yet fail.
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => self.get(name).await.map(Some),
-            Err(error) => Err(self.failed(&path, &error)),
+            return self.get(name).await.map(Some);
         }
+        self.transferred.uploaded.fetch_add(object.len() as u64, Ordering::Relaxed);
+        Ok(None)
+    }
+
+    /// Stores a marker again, so that a lifecycle rule counts its age from now.
+    ///
+    /// # Errors
+    /// [`ObjectError`] if the request fails.
+    pub async fn renew(&self, name: ServerName, marker: ServerMarker) -> Result<(), ObjectError> {
+        let (path, object) = (self.name_of(name), self.encode(name, marker).await?);
+        self.request(Request::Put, &path, || self.backend.replace(&path, object.clone())).await
+    }
+
+    /// Declares that this is the cluster's store, although it lacks objects that the cluster has stored.
+    ///
+    /// # Errors
+    /// [`ObjectError`] if a request fails.
+    pub async fn accept(&self) -> Result<(), ObjectError> {
+        let marker = ServerMarker { server: Name::new("accepted").expect("the name is valid"), keys: Vec::new() };
+        self.prepare().await?;
+        self.with_retry(RetryPolicy::FIRST_CONTACT).renew(ServerName::ACCEPTED, marker).await
+    }
+
+    /// Whether an object exists.
+    ///
+    /// # Errors
+    /// [`ObjectError`] if the request fails.
+    pub async fn contains<N: ObjectName>(&self, name: N) -> Result<bool, ObjectError> {
+        let path = self.name_of(name);
+        self.request(Request::Get, &path, || self.backend.contains(&path)).await
+    }
+
+    /// See [`ObjectStore::is_directory`].
+    pub fn is_directory(&self) -> bool {
+        self.backend.is_directory()
     }
 
     /// Downloads and verifies an object.
@@ -115,10 +185,9 @@ impl Store {
     /// [`ObjectError`] if the request fails, or the object is missing or unreadable.
     pub async fn get<N: ObjectName>(&self, name: N) -> Result<N::Contents, ObjectError> {
         let (path, keys) = (self.name_of(name), self.keys.clone());
-        let object = self.backend.get(&path).await.map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => ObjectErrorKind::Missing.of(&path, ""),
-            _ => self.failed(&path, &error),
-        })?;
+        let get = || async { unless(io::ErrorKind::NotFound, self.backend.get(&path).await) };
+        let object =
+            self.request(Request::Get, &path, get).await?.ok_or_else(|| ObjectErrorKind::Missing.of(&path, ""))?;
         self.transferred.downloaded.fetch_add(object.len() as u64, Ordering::Relaxed);
         runtime::blocking(move || decode(&path, object, keys.as_deref())).await
     }
@@ -129,7 +198,7 @@ impl Store {
     /// [`ObjectError`] if the request fails.
     pub async fn has_current_key<N: ObjectName>(&self, name: N) -> Result<bool, ObjectError> {
         let (path, Some(keys)) = (self.name_of(name), &self.keys) else { return Ok(true) };
-        Ok(keys.is_current(&self.backend.get(&path).await.map_err(|error| self.failed(&path, &error))?))
+        Ok(keys.is_current(&self.request(Request::Get, &path, || self.backend.get(&path)).await?))
     }
 
     /// Like [`Self::get`], and falls back on the other clusters. A restored cluster reads the objects of its origin until
@@ -152,14 +221,16 @@ impl Store {
         Err(error)
     }
 
-    /// Lists the objects of one kind that sort after `after`, with their sizes in bytes.
+    /// Lists the objects of one kind that sort after `after`, with their sizes in bytes. With `after`, some services
+    /// leave out objects.
     ///
     /// # Errors
     /// [`ObjectError`] if the request fails.
     pub async fn list<N: ObjectName>(&self, after: Option<N>) -> Result<BTreeMap<N, u64>, ObjectError> {
         let directory = format!("{}/{}", self.cluster, N::DIRECTORY);
         let after = after.map(|after| self.name_of(after)).unwrap_or_default();
-        let objects = self.backend.list(&directory, &after).await.map_err(|error| self.failed(&directory, &error))?;
+        let mut objects = self.request(Request::List, &directory, || self.backend.list(&directory, &after)).await?;
+        objects.retain(|object| object.name > after);
         let parse = |name: &str| N::parse(name.strip_prefix(&directory)?.strip_prefix('/')?);
         Ok(objects.iter().filter_map(|object| Some((parse(&object.name)?, object.bytes))).collect())
     }
@@ -171,7 +242,7 @@ impl Store {
     pub async fn delete<N: ObjectName>(&self, names: Vec<N>) -> Result<(), ObjectError> {
         let names: Vec<_> = names.into_iter().map(|name| self.name_of(name)).collect();
         let Some(first) = names.first().cloned() else { return Ok(()) };
-        self.backend.delete(names).await.map_err(|error| self.failed(&first, &error))
+        self.request(Request::Delete, &first, || self.backend.delete(names.clone())).await
     }
 
     /// See [`ObjectStore::prepare`].
@@ -190,4 +261,9 @@ impl Store {
         let directory = self.cluster.to_string();
         self.backend.remove_unfinished(&directory).await.map_err(|error| self.failed(&directory, &error))
     }
+}
+
+/// Turns an error of the `expected` kind into `None`, because it is an answer and must not be retried.
+fn unless<T>(expected: io::ErrorKind, result: io::Result<T>) -> io::Result<Option<T>> {
+    result.map(Some).or_else(|error| if error.kind() == expected { Ok(None) } else { Err(error) })
 }

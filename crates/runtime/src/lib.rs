@@ -27,7 +27,7 @@ use std::time::Duration;
 pub use disk::{Disk, File, OpenMode};
 pub use event::Event;
 pub use network::{BoxFuture, Connection, Listener, Network, UNSENT_BYTES_MAX};
-pub use object_store::{ObjectInfo, ObjectStore};
+pub use object_store::{Misconfigured, ObjectInfo, ObjectStore};
 pub use partial_file::{FileError, PartialFile};
 pub use probe::Probe;
 pub use real::{RealDisk, RealNetwork};

@@ -7,6 +7,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use object_store::local::LocalFileSystem;
+use restante_runtime::Misconfigured;
 
 use crate::Client;
 
@@ -20,8 +21,12 @@ pub(crate) fn create(path: &Path) -> io::Result<()> {
 
 /// Hides the kind `NotFound`, which would stand for a missing object.
 fn failed(path: &Path, error: &io::Error) -> io::Error {
-    let kind = Some(error.kind()).filter(|kind| *kind == io::ErrorKind::PermissionDenied);
-    io::Error::new(kind.unwrap_or(io::ErrorKind::Other), format!("cannot open {}: {error}", path.display()))
+    let text = format!("cannot open {}: {error}", path.display());
+    match error.kind() {
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => io::Error::other(Misconfigured::Location(text)),
+        io::ErrorKind::PermissionDenied => io::Error::new(error.kind(), text),
+        _ => io::Error::other(text),
+    }
 }
 
 /// Opens a directory that exists. Blocks.

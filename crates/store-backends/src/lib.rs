@@ -6,9 +6,12 @@
 #![allow(clippy::disallowed_methods, reason = "this crate implements a runtime trait on the operating system")]
 
 mod directory;
+mod error;
+mod profile;
 mod s3;
 #[cfg(test)]
 mod tests;
+mod transport;
 
 use std::future::Future;
 use std::io;
@@ -17,10 +20,13 @@ use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::path::Path;
-use object_store::{ObjectMeta, ObjectStoreExt as _, PutMode};
+use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStoreExt as _, PutMode};
 use restante_runtime::{BoxFuture, ObjectInfo, ObjectStore};
 use tokio::runtime::Runtime;
 use tokio::sync::Semaphore;
+
+use crate::error::to_io_error;
+use crate::s3::Bucket;
 
 /// Maximum number of downloads in progress, and of other requests. One that hangs keeps its memory, and in a directory also
 /// a thread. Clients cause downloads, so those must not keep the backup from writing.
@@ -38,7 +44,7 @@ pub struct BadLocation {
 
 #[derive(Debug, Clone)]
 enum Backend {
-    S3(Client),
+    S3(Arc<Bucket>),
     /// Opened for each request, so that a server starts although the directory is unavailable.
     Directory(PathBuf),
 }
@@ -57,7 +63,7 @@ pub struct RealObjectStore {
 impl RealObjectStore {
     /// Prepares to use `location`, which is `s3://BUCKET/PREFIX` or the path of a directory, without contacting it.
     ///
-    /// The region and the credentials of a bucket come from the `AWS_*` environment variables, or from the machine's role.
+    /// The region and the credentials of a bucket come from the `AWS_*` environment variables, `~/.aws` or the machine's role.
     /// `endpoint` is the URL of a service other than AWS, and defaults to `AWS_ENDPOINT_URL`.
     ///
     /// # Errors
@@ -65,7 +71,7 @@ impl RealObjectStore {
     pub fn new(location: &str, endpoint: Option<&str>) -> Result<Self, BadLocation> {
         let bad = |reason: &dyn ToString| BadLocation { location: location.to_owned(), reason: reason.to_string() };
         let backend = match location.split_once("://") {
-            Some(("s3", rest)) => Backend::S3(s3::client(rest, endpoint).map_err(|reason| bad(&reason))?),
+            Some(("s3", rest)) => Backend::S3(Arc::new(Bucket::new(rest, endpoint).map_err(|reason| bad(&reason))?)),
             Some(_) => return Err(bad(&"use s3://BUCKET/PREFIX or the path of a directory")),
             None if endpoint.is_some() => return Err(bad(&"a directory has no endpoint; use s3://BUCKET/PREFIX")),
             None => Backend::Directory(std::path::absolute(location).map_err(|error| bad(&error))?),
@@ -99,6 +105,14 @@ impl RealObjectStore {
         })
     }
 
+    fn put(&self, name: &str, bytes: Vec<u8>, mode: PutMode) -> BoxFuture<'_, io::Result<()>> {
+        let (path, backend) = (Path::from(name), self.backend.clone());
+        self.request(&self.requests, async move |client: Client| match backend {
+            Backend::S3(bucket) => bucket.put(&path, bytes.into(), mode).await,
+            Backend::Directory(_) => client.put_opts(&path, bytes.into(), mode.into()).await.map(drop),
+        })
+    }
+
     fn request<T, F>(
         &self,
         permits: &Arc<Semaphore>,
@@ -111,7 +125,7 @@ impl RealObjectStore {
         let backend = self.backend.clone();
         self.spawn(permits, async move {
             let client = match backend {
-                Backend::S3(client) => client,
+                Backend::S3(bucket) => bucket.client.clone(),
                 Backend::Directory(path) => tokio::task::spawn_blocking(move || directory::client(&path)).await??,
             };
             request(client).await.map_err(to_io_error)
@@ -132,15 +146,28 @@ impl ObjectStore for RealObjectStore {
     }
 
     fn create(&self, name: &str, bytes: Vec<u8>) -> BoxFuture<'_, io::Result<()>> {
+        self.put(name, bytes, PutMode::Create)
+    }
+
+    fn replace(&self, name: &str, bytes: Vec<u8>) -> BoxFuture<'_, io::Result<()>> {
+        self.put(name, bytes, PutMode::Overwrite)
+    }
+
+    fn contains(&self, name: &str) -> BoxFuture<'_, io::Result<bool>> {
         let path = Path::from(name);
-        self.request(&self.requests, async move |client: Client| {
-            client.put_opts(&path, bytes.into(), PutMode::Create.into()).await.map(drop)
+        self.request(&self.requests, async move |client: Client| match client.head(&path).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(false),
+            result => result.map(|_| true),
         })
+    }
+
+    fn is_directory(&self) -> bool {
+        matches!(self.backend, Backend::Directory(_))
     }
 
     fn get(&self, name: &str) -> BoxFuture<'_, io::Result<Vec<u8>>> {
         let path = Path::from(name);
-        self.request(&self.downloads, async move |client: Client| Ok(client.get(&path).await?.bytes().await?.into()))
+        self.request(&self.downloads, move |client| download(client, path))
     }
 
     fn list(&self, directory: &str, after: &str) -> BoxFuture<'_, io::Result<Vec<ObjectInfo>>> {
@@ -187,36 +214,21 @@ impl ObjectStore for RealObjectStore {
     }
 }
 
-/// Classifies an error, and joins the messages of its causes.
-fn to_io_error(error: object_store::Error) -> io::Error {
-    use object_store::Error;
-
-    let mut text = error.to_string();
-    let mut system_kind = None;
-    for cause in std::iter::successors(std::error::Error::source(&error), |cause| cause.source()) {
-        system_kind = system_kind.or(cause.downcast_ref::<io::Error>().map(io::Error::kind));
-        let cause = cause.to_string();
-        if !text.contains(&cause) {
-            text = format!("{text}: {cause}");
-        }
+/// Downloads an object. A transfer that breaks after some progress continues from there.
+async fn download(client: Client, path: Path) -> object_store::Result<Vec<u8>> {
+    let mut response = client.get(&path).await?;
+    if matches!(response.payload, object_store::GetResultPayload::File(..)) {
+        return Ok(response.bytes().await?.into());
     }
-    let kind = match (error, system_kind) {
-        // A missing bucket says nothing about an object.
-        (Error::NotFound { .. }, _) if !text.contains("NoSuchBucket") => io::ErrorKind::NotFound,
-        (Error::AlreadyExists { .. }, _) => io::ErrorKind::AlreadyExists,
-        (Error::PermissionDenied { .. } | Error::Unauthenticated { .. }, _) => io::ErrorKind::PermissionDenied,
-        // object_store 0.14 does not classify the errors of the file system.
-        // Without credentials in the environment, object_store asks the metadata service of an EC2 instance for some.
-        _ if text.contains("/latest/api/token") => {
-            let text = "no credentials were found; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give the machine a role";
-            return io::Error::new(io::ErrorKind::PermissionDenied, text);
+    let (version, mut bytes) = (response.meta.e_tag.clone(), Vec::new());
+    loop {
+        let start = bytes.len();
+        let received = response.into_stream().map_ok(|chunk| bytes.extend_from_slice(&chunk)).try_collect::<()>().await;
+        let Err(error) = received else { return Ok(bytes) };
+        if bytes.len() == start {
+            return Err(error);
         }
-        (_, Some(kind @ (io::ErrorKind::PermissionDenied | io::ErrorKind::StorageFull))) => kind,
-        _ => io::ErrorKind::Other,
-    };
-    // A service's own words are in an XML document at the end of a long text.
-    let element = |name| Some(text.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0);
-    let text =
-        element("Code").zip(element("Message")).map_or(text.clone(), |(code, message)| format!("{code}: {message}"));
-    io::Error::new(kind, text.split_whitespace().collect::<Vec<_>>().join(" "))
+        let rest = GetOptions { range: Some(GetRange::Offset(bytes.len() as u64)), ..GetOptions::default() };
+        response = client.get_opts(&path, rest).await.ok().filter(|rest| rest.meta.e_tag == version).ok_or(error)?;
+    }
 }

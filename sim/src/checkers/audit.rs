@@ -440,7 +440,7 @@ impl<'a> Audit<'a> {
         let ends = self.history.faults.iter().filter(|it| it.during.start <= to).filter_map(|started| {
             let last_request = match started.fault {
                 Fault::Store(StoreFault::Slow(delay)) => delay.into(),
-                Fault::Store(StoreFault::Down | StoreFault::Errors(_)) => Duration::ZERO,
+                Fault::Store(StoreFault::Down | StoreFault::Unmounted | StoreFault::Errors(_)) => Duration::ZERO,
                 _ => return None,
             };
             Some(started.during.end.saturating_add(last_request + READ_RETRY_DELAY))

@@ -19,6 +19,7 @@ use restante_broker::{
     AuthSettings, BatchLimits, ObjectStoreSettings, PasswordCost, PoolSizes, ServerError, Settings, hash_token,
 };
 use restante_model::Model;
+use restante_object_format::RetryPolicy;
 use restante_proto::{Name, Quotas, ServerAddress};
 use restante_runtime::event::{Resources, ServerSet};
 use restante_runtime::{BoxFuture, Disk};
@@ -41,6 +42,8 @@ const BACKUP_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Short enough that a run uploads its log many times.
 const BACKUP_INTERVAL: Duration = Duration::from_millis(400);
+/// Shortened like the interval of the backup, so that a run of seconds reaches both limits.
+const STORE_RETRY: RetryPolicy = RetryPolicy { timeout: Duration::from_millis(200), delay_max: Duration::from_secs(2) };
 
 /// The scenario that runs a Restante cluster with the generated workload.
 #[derive(Debug, Clone, Copy, Default)]
@@ -301,6 +304,7 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
         backup_retention: Some(Duration::from_millis(plan.mix.backup_retention_ms)).filter(|it| !it.is_zero()),
         backup_log_bytes: plan.mix.backup_log_bytes,
         backup_interval: BACKUP_INTERVAL,
+        retry: STORE_RETRY,
         object_bytes: plan.mix.object_bytes,
     };
     if plan.mix.mismatched_quotas > 0 && plan.servers.iter().any(|other| other.as_str() < name) {

@@ -12,7 +12,7 @@ use rand::RngExt as _;
 use restante_runtime::{BoxFuture, ObjectInfo, ObjectStore};
 
 use super::context;
-use crate::plan::StoreFault;
+use crate::plan::{Fault, Plan, StoreFault};
 use crate::trace::Event;
 
 /// A failed request may take effect up to this many milliseconds after its failure.
@@ -23,22 +23,42 @@ pub type Objects = BTreeMap<String, Arc<[u8]>>;
 
 /// A handle of the store. Outside a simulation, it answers at once and never fails.
 #[derive(Debug, Clone, Default)]
-pub struct SimObjectStore(Arc<Mutex<State>>);
+pub struct SimObjectStore {
+    state: Arc<Mutex<State>>,
+    server: String,
+    is_directory: bool,
+    /// See [`Mix::lax_store`](crate::plan::Mix::lax_store).
+    is_lax: bool,
+}
 
 #[derive(Debug, Default)]
 struct State {
     objects: Objects,
+    /// What each server sees instead while the store is unmounted.
+    mount_points: Option<BTreeMap<String, Objects>>,
+    requests: u64,
     faults: Vec<StoreFault>,
-    /// The changes that have yet to take effect, by their time and their number.
-    pending: BTreeMap<(Duration, u64), Change>,
+    /// The changes that have yet to take effect, by their time and their number, with their servers.
+    pending: BTreeMap<(Duration, u64), (String, Change)>,
     /// Whether each change that has taken effect has succeeded, until its request has seen that.
     results: BTreeMap<u64, bool>,
     changes: u64,
     deleted: Vec<String>,
 }
 
+impl State {
+    fn seen_by(&mut self, server: &str) -> &mut Objects {
+        let foreign = || Objects::from([(format!("{:032}/servers/{:020}-{:020}", 1, 1, 1), Arc::default())]);
+        match &mut self.mount_points {
+            Some(all) => all.entry(server.to_owned()).or_insert_with(foreign),
+            None => &mut self.objects,
+        }
+    }
+}
+
 #[derive(Debug)]
 enum Change {
+    Replace(String, Arc<[u8]>),
     Create(String, Arc<[u8]>),
     Delete(String),
 }
@@ -55,40 +75,57 @@ struct Treatment {
 impl SimObjectStore {
     /// A store that has `objects`.
     pub fn with(objects: Objects) -> Self {
-        Self(Arc::new(Mutex::new(State { objects, ..State::default() })))
+        Self { state: Arc::new(Mutex::new(State { objects, ..State::default() })), ..Self::default() }
+    }
+
+    /// The handle through which `server` uses the store.
+    pub(crate) fn for_server(&self, server: &str, plan: &Plan) -> Self {
+        let is_directory = plan.faults.iter().any(|it| it.fault == Fault::Store(StoreFault::Unmounted));
+        Self { state: self.state.clone(), server: server.to_owned(), is_directory, is_lax: plan.mix.lax_store == 1 }
+    }
+
+    /// Returns the number of requests since the last call.
+    pub(crate) fn take_requests(&self) -> u64 {
+        std::mem::take(&mut self.state.lock().requests)
     }
 
     /// A copy of the objects.
     pub fn objects(&self) -> Objects {
-        self.0.lock().objects.clone()
+        self.state.lock().objects.clone()
     }
 
     pub(crate) fn contains(&self, name: &str) -> bool {
-        self.0.lock().objects.contains_key(name)
+        self.state.lock().objects.contains_key(name)
     }
 
     pub(crate) fn set_faults(&self, faults: Vec<StoreFault>) {
-        self.0.lock().faults = faults;
+        let mut state = self.state.lock();
+        let is_used = state.objects.keys().any(|name| !name.contains("/servers/"));
+        let earlier = state.mount_points.take().or_else(|| is_used.then(BTreeMap::new));
+        state.mount_points = earlier.filter(|_| faults.contains(&StoreFault::Unmounted));
+        state.faults = faults;
     }
 
     /// Returns the names of the objects that were deleted since the last call.
     pub(crate) fn take_deleted(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock().deleted)
+        std::mem::take(&mut self.state.lock().deleted)
     }
 
     /// Applies the changes that are due by `now`.
     pub(crate) fn advance(&self, now: Duration) {
-        let mut state = self.0.lock();
-        while let Some(((_, number), change)) =
+        let mut state = self.state.lock();
+        while let Some(((_, number), (server, change))) =
             state.pending.first_entry().filter(|first| first.key().0 <= now).map(|first| first.remove_entry())
         {
+            let (is_mounted, objects) = (state.mount_points.is_none(), state.seen_by(&server));
             let (kind, name, is_done) = match change {
-                Change::Create(name, _) if state.objects.contains_key(&name) => ("store.exists", name, false),
-                Change::Create(name, bytes) => {
-                    ("store.create", name.clone(), state.objects.insert(name, bytes).is_none())
+                Change::Create(name, _) if objects.contains_key(&name) => ("store.exists", name, false),
+                Change::Create(name, bytes) | Change::Replace(name, bytes) => {
+                    objects.insert(name.clone(), bytes);
+                    ("store.create", name, true)
                 }
                 Change::Delete(name) => {
-                    let removed = state.objects.remove_entry(&name);
+                    let removed = objects.remove_entry(&name).filter(|_| is_mounted);
                     state.deleted.extend(removed.map(|(name, _)| name));
                     ("store.delete", name, true)
                 }
@@ -99,7 +136,8 @@ impl SimObjectStore {
     }
 
     fn draw_treatment(&self) -> Treatment {
-        let faults = self.0.lock().faults.clone();
+        self.state.lock().requests += 1;
+        let faults = self.state.lock().faults.clone();
         let mut treatment = Treatment { effect_after: Some(Duration::ZERO), ..Treatment::default() };
         context::with(|context| {
             context.draw(|rng| {
@@ -114,7 +152,7 @@ impl SimObjectStore {
                             (treatment.fails, treatment.effect_after) = (true, rng.random_bool(0.5).then_some(late));
                         }
                         StoreFault::Down => (treatment.fails, treatment.effect_after) = (true, None),
-                        StoreFault::Errors(_) | StoreFault::Full => {}
+                        StoreFault::Errors(_) | StoreFault::Full | StoreFault::Unmounted => {}
                     }
                 }
             })
@@ -133,9 +171,16 @@ impl SimObjectStore {
     async fn read<T>(&self, read: impl FnOnce(&Objects) -> io::Result<T>) -> io::Result<T> {
         let (treatment, start) = (self.draw_treatment(), now());
         self.wait(start + treatment.delay / 2).await;
-        let result = if treatment.fails { Err(failure()) } else { read(&self.0.lock().objects) };
+        let result = if treatment.fails { Err(failure()) } else { read(self.state.lock().seen_by(&self.server)) };
         self.wait(start + treatment.delay).await;
         result
+    }
+
+    async fn put(&self, change: Change) -> io::Result<()> {
+        if self.state.lock().faults.contains(&StoreFault::Full) {
+            return self.read(|_| Err(io::ErrorKind::StorageFull.into())).await;
+        }
+        if self.change(vec![change]).await? { Ok(()) } else { Err(io::ErrorKind::AlreadyExists.into()) }
     }
 
     /// Makes changes, and returns whether all of them have succeeded.
@@ -143,16 +188,16 @@ impl SimObjectStore {
         let (treatment, mut numbers) = (self.draw_treatment(), Vec::new());
         let due = now() + treatment.delay;
         if let Some(after) = treatment.effect_after {
-            let mut state = self.0.lock();
+            let mut state = self.state.lock();
             for change in changes {
                 state.changes += 1;
                 let number = state.changes;
-                state.pending.insert((due + after, number), change);
+                state.pending.insert((due + after, number), (self.server.clone(), change));
                 numbers.push(number);
             }
         }
         self.wait(due).await;
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if treatment.fails {
             Err(failure())
         } else {
@@ -171,13 +216,21 @@ fn failure() -> io::Error {
 
 impl ObjectStore for SimObjectStore {
     fn create(&self, name: &str, bytes: Vec<u8>) -> BoxFuture<'_, io::Result<()>> {
-        let change = Change::Create(name.to_owned(), bytes.into());
-        Box::pin(async move {
-            if self.0.lock().faults.contains(&StoreFault::Full) {
-                return self.read(|_| Err(io::ErrorKind::StorageFull.into())).await;
-            }
-            if self.change(vec![change]).await? { Ok(()) } else { Err(io::ErrorKind::AlreadyExists.into()) }
-        })
+        let change = if self.is_lax { Change::Replace } else { Change::Create };
+        Box::pin(self.put(change(name.to_owned(), bytes.into())))
+    }
+
+    fn replace(&self, name: &str, bytes: Vec<u8>) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(self.put(Change::Replace(name.to_owned(), bytes.into())))
+    }
+
+    fn contains(&self, name: &str) -> BoxFuture<'_, io::Result<bool>> {
+        let name = name.to_owned();
+        Box::pin(self.read(move |objects| Ok(objects.contains_key(&name))))
+    }
+
+    fn is_directory(&self) -> bool {
+        self.is_directory
     }
 
     fn get(&self, name: &str) -> BoxFuture<'_, io::Result<Vec<u8>>> {
@@ -189,7 +242,8 @@ impl ObjectStore for SimObjectStore {
         let (prefix, after) = (format!("{directory}/"), after.to_owned());
         Box::pin(self.read(move |objects| {
             let within = objects.range(prefix.clone()..).take_while(|(name, _)| name.starts_with(&prefix));
-            let wanted = within.filter(|(name, _)| **name > after);
+            let step = if self.is_lax && !after.is_empty() { 2 } else { 1 };
+            let wanted = within.filter(|(name, _)| self.is_lax || **name > after).step_by(step);
             Ok(wanted.map(|(name, bytes)| ObjectInfo { name: name.clone(), bytes: bytes.len() as u64 }).collect())
         }))
     }

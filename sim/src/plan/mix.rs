@@ -78,6 +78,8 @@ mix! {
     local_topic_bytes = 0, 0..=u64::MAX;
     /// How far back the continuous backup can restore. With 0, there is no such backup.
     backup_retention_ms = 3_600_000, 0..=u64::MAX;
+    /// If 1, the object store ignores the condition of a write, and a listing that starts after a name is unreliable.
+    lax_store = 0, 0..=1;
     /// Bytes of log that the WAL keeps for the continuous backup.
     backup_log_bytes = limits::BACKUP_LOG_BYTES_DEFAULT, 0..=u64::MAX;
     /// Size of a snapshot chunk, in bytes.

@@ -215,7 +215,8 @@ impl Runner<'_> {
         }
         let (scenario, context, admin_tasks) = (self.scenario, self.context, self.admin_tasks.clone());
         let (plan, journal, stages) = (self.plan.clone(), self.journal.clone(), self.stages.clone());
-        let store = (drive.is_some() && plan.mix.object_bytes > 0).then(|| self.object_store.store.clone());
+        let store =
+            (drive.is_some() && plan.mix.object_bytes > 0).then(|| self.object_store.store.for_server(&name, &plan));
         self.sim.host(name.clone(), move || {
             generation.set(generation.get() + 1);
             ended.replace(None);

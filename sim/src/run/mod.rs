@@ -68,6 +68,8 @@ pub struct Outcome {
     /// Number of disk operations outside `restante_runtime::blocking`, such as the state machine's reads of its
     /// checkpoint. They take no simulated time.
     pub operations_outside_blocking: u64,
+    /// Number of requests to the object store during the idle period, once the cluster has settled.
+    pub idle_store_requests: u64,
 }
 
 /// Runs `plan` with `scenario` on the hosts.
@@ -116,8 +118,19 @@ pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: TraceOutput) -> Outcome 
         None => (Vec::new(), verdict),
     };
     let operations_outside_blocking = context.operations_outside_blocking();
+    let idle_store_requests = runner.object_store.idle_requests;
     drop(runner);
-    Outcome { verdict, hash, events, simulated, history, lines, coverage, operations_outside_blocking }
+    Outcome {
+        verdict,
+        hash,
+        events,
+        simulated,
+        history,
+        lines,
+        coverage,
+        operations_outside_blocking,
+        idle_store_requests,
+    }
 }
 
 /// Picks the most informative failure: a panic, then a disagreement, then a safety violation, then a liveness timeout.

@@ -19,6 +19,7 @@ const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 pub(super) struct WatchedStore {
     pub store: SimObjectStore,
+    pub idle_requests: u64,
     /// The directory of the cluster, and the index of the last entry that was checked.
     directory: String,
     checked: u64,
@@ -44,6 +45,7 @@ impl Runner<'_> {
             return Ok(());
         };
         watched.store.advance(now);
+        watched.idle_requests += watched.store.take_requests() * u64::from(self.is_idle);
         if std::mem::replace(&mut watched.checked, last.index) != last.index {
             watched.needed_until.values_mut().for_each(|until| *until = now.min(*until));
             for name in last.state.destinations.values().flat_map(|topic| objects_of(&last.state, topic)) {

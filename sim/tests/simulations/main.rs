@@ -16,6 +16,7 @@ mod jobs;
 mod known_incidents;
 mod membership;
 mod mqtt_checker;
+mod object_store;
 mod random_plans;
 mod report;
 mod rules;

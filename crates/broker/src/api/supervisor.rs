@@ -16,6 +16,7 @@ use crate::lifecycle::process::Process;
 use crate::lifecycle::supervisor::{open_directory, supervise};
 use crate::metrics::Metrics;
 use crate::metrics::traffic::CountingNetwork;
+use crate::object_store::stop::stop_with_backup;
 
 /// Drives a broker. Until [`Self::run`] is polled, the broker reports that it is starting.
 pub struct Supervisor {
@@ -66,8 +67,8 @@ impl Broker {
 impl Supervisor {
     /// Bootstraps or joins a cluster and runs as its member, until `shutdown` resolves or a fatal error occurs.
     ///
-    /// On shutdown it transfers leadership, redirects clients and then awaits `drain`, in which protocols can finish
-    /// their last responses.
+    /// On shutdown it transfers leadership, redirects clients and completes the continuous backup. It then awaits `drain`,
+    /// in which protocols can finish their last responses.
     ///
     /// # Errors
     /// The [`ServerError`] that stopped the server.
@@ -87,7 +88,7 @@ impl Supervisor {
         tracing::info!("stopping");
         let _ = self.stopping.send(true);
         if let Some(node) = process.node() {
-            node.stop().await;
+            stop_with_backup(&node.replica, node.stop()).await;
         }
         drain.await;
         Ok(())

@@ -13,6 +13,7 @@ use restante_state::{PendingRun, StateMachine, TieredPage};
 
 use crate::api::session::Session;
 use crate::object_store::cache::{READ_AHEAD_OBJECTS, select};
+use crate::object_store::ownership::was_unmounted;
 use crate::request_error::RequestError;
 
 /// The page, with the objects that follow its own.
@@ -43,7 +44,11 @@ fn unavailable(reason: &str) -> RequestError {
 fn to_request_error(error: &ObjectError) -> RequestError {
     tracing::warn!(%error, "cannot read tiered messages");
     match error.kind {
-        ObjectErrorKind::Unavailable | ObjectErrorKind::Full => unavailable("the request failed"),
+        ObjectErrorKind::Unavailable
+        | ObjectErrorKind::Full
+        | ObjectErrorKind::NoStore
+        | ObjectErrorKind::WrongRegion
+        | ObjectErrorKind::Untrusted => unavailable("the request failed"),
         kind => {
             let reason = format!("{}: {kind}. {}", error.name, kind.action());
             RequestError::Rejected(ErrorCode::ObjectUnreadable { reason })
@@ -76,7 +81,13 @@ impl Session {
                 self.with_deadline(self.node.read_index.wait()).await.map_err(|_| RequestError::Busy)?;
                 let again = self.read_state(|state| plan(state, grants, query)).await?.flatten();
                 let is_needed = again.is_some_and(|(again, _)| again.object == page.object);
-                if is_needed { Err(to_request_error(&error)) } else { Ok(None) }
+                if !is_needed {
+                    return Ok(None);
+                }
+                match self.with_deadline(was_unmounted(&self.node.replica, objects, name)).await {
+                    Ok(Ok(false)) => Err(to_request_error(&error)),
+                    _ => Err(unavailable("the directory lacks the cluster's objects, and may not be mounted")),
+                }
             }
             Ok(Err(error)) => Err(to_request_error(&error)),
             Err(_) if self.is_expired() => Err(unavailable("the download has not ended yet")),

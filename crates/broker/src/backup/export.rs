@@ -33,6 +33,8 @@ pub struct BackupReader {
     /// When to give up waiting for the checkpoint.
     checkpoint_deadline: Instant,
     export: Option<Export>,
+    /// Whether it may continue on a full disk.
+    is_urgent: bool,
     /// Counts a client's backup against their limit.
     _slot: Option<PoolPermit>,
 }
@@ -42,7 +44,19 @@ impl BackupReader {
     pub(crate) fn new(replica: Arc<Replica>, slot: Option<PoolPermit>) -> Self {
         let min_index = replica.store.applied().0.map_or(0, |id| id.index);
         tracing::debug!(min_index, "backup started");
-        Self { replica, min_index, checkpoint_deadline: runtime::now() + CHECKPOINT_TIMEOUT, export: None, _slot: slot }
+        Self {
+            replica,
+            min_index,
+            checkpoint_deadline: runtime::now() + CHECKPOINT_TIMEOUT,
+            export: None,
+            is_urgent: false,
+            _slot: slot,
+        }
+    }
+
+    /// Starts a backup of at least the entries up to `min_index`. On a full disk it continues unless it holds much space.
+    pub(crate) fn urgent(replica: Arc<Replica>, min_index: u64) -> Self {
+        Self { min_index, is_urgent: true, ..Self::new(replica, None) }
     }
 
     /// The log index and the UTC of the state, once a part has been returned.
@@ -59,7 +73,7 @@ impl BackupReader {
         if self.export.is_none() {
             let poll_deadline = runtime::now() + POLL_TIMEOUT;
             self.export = loop {
-                if let Some(export) = open_export(replica, self.min_index).await? {
+                if let Some(export) = open_export(replica, self.min_index, self.is_urgent).await? {
                     break Some(export);
                 }
                 if runtime::now() >= self.checkpoint_deadline {
@@ -75,7 +89,7 @@ impl BackupReader {
         if offset != export.sent {
             return Err(aborted(format!("offset {offset} was requested, but the next offset is {}", export.sent)));
         }
-        export.fill(replica).await?;
+        export.fill(replica, self.is_urgent).await?;
         let part = export.ready.split_to(export.ready.len().min(limits::BACKUP_PART_BYTES));
         export.sent += part.len() as u64;
         Ok((part, export.encoder.is_none() && export.ready.is_empty()))
@@ -88,6 +102,8 @@ struct Export {
     position: (u64, Timestamp),
     /// Size of the checkpoint file when the export started, in bytes.
     size: u64,
+    /// Size of the stored messages at that time, in bytes.
+    state_bytes: u64,
     /// `None` once the trailer has been written to `ready`.
     encoder: Option<Encoder>,
     after: Option<Vec<u8>>,
@@ -103,7 +119,7 @@ fn aborted(reason: impl Into<String>) -> ErrorCode {
 }
 
 /// Starts the export if the checkpoint covers `min_index`. Otherwise triggers a checkpoint and returns `None`.
-async fn open_export(replica: &Arc<Replica>, min_index: u64) -> Result<Option<Export>, ErrorCode> {
+async fn open_export(replica: &Arc<Replica>, min_index: u64, is_urgent: bool) -> Result<Option<Export>, ErrorCode> {
     let checkpoint = replica.store.checkpoint.clone();
     let (cluster, server, made_unix_ms) = (replica.me.cluster, replica.me.name.clone(), runtime::unix_millis());
     let is_secured = replica.settings.auth.is_some();
@@ -116,7 +132,8 @@ async fn open_export(replica: &Arc<Replica>, min_index: u64) -> Result<Option<Ex
     });
     let found = opening.await.map_err(|error| read_failed(replica, error))?;
     let Some((reader, checkpoint, size, header)) = found else {
-        if replica.wal.disk_full() {
+        let lacks_space = if is_urgent { replica.store.is_waiting_for_space() } else { replica.wal.disk_full() };
+        if lacks_space {
             return Err(ErrorCode::DiskFull);
         }
         // A checkpoint that is being written may end before `min_index`, so try to start one on every poll.
@@ -130,6 +147,7 @@ async fn open_export(replica: &Arc<Replica>, min_index: u64) -> Result<Option<Ex
         checkpoint,
         position,
         size,
+        state_bytes: replica.store.state_machine.lock().stored_bytes(),
         encoder: Some(encoder),
         after: None,
         complete: false,
@@ -140,7 +158,7 @@ async fn open_export(replica: &Arc<Replica>, min_index: u64) -> Result<Option<Ex
 
 impl Export {
     /// Encodes the next chunk into `ready` once the previous one has been sent.
-    async fn fill(&mut self, replica: &Arc<Replica>) -> Result<(), ErrorCode> {
+    async fn fill(&mut self, replica: &Arc<Replica>, is_urgent: bool) -> Result<(), ErrorCode> {
         if !self.ready.is_empty() {
             return Ok(());
         }
@@ -157,7 +175,8 @@ impl Export {
         });
         let (chunk, size) = chunk.await.map_err(|error| read_failed(replica, error))?;
         let grown = size.saturating_sub(self.size);
-        let is_full = replica.wal.disk_full();
+        let held = || grown + self.state_bytes.saturating_sub(replica.store.state_machine.lock().stored_bytes());
+        let is_full = replica.wal.disk_full() && (!is_urgent || held() > replica.settings.disk_reserve_bytes / 2);
         if is_full || grown > limits::BACKUP_GROWTH_BYTES.max(self.size) {
             runtime::probe(Probe::BackupTooSlow);
             let reason = if is_full {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use restante_object_format::Keys;
+use restante_object_format::{Keys, RetryPolicy};
 use restante_proto::limits;
 
 /// The backup takes this many snapshots per retention period, and at least one a day.
@@ -26,6 +26,8 @@ pub struct ObjectStoreSettings {
     pub backup_interval: Duration,
     /// The size of an object before compression, in bytes. One with a large message or entry exceeds it.
     pub object_bytes: u64,
+    /// How requests are retried. After its timeout the failure is reported, and the work is repeated with the same backoff.
+    pub retry: RetryPolicy,
 }
 
 impl Default for ObjectStoreSettings {
@@ -37,11 +39,17 @@ impl Default for ObjectStoreSettings {
             backup_log_bytes: limits::BACKUP_LOG_BYTES_DEFAULT,
             backup_interval: limits::BACKUP_INTERVAL,
             object_bytes: limits::OBJECT_BYTES_MAX as u64,
+            retry: RetryPolicy { timeout: Duration::from_secs(2), delay_max: Duration::from_secs(60) },
         }
     }
 }
 
 impl ObjectStoreSettings {
+    /// How long a full disk or a stopping server waits for a backup that does not advance: 12 s by default.
+    pub(crate) fn backup_wait(&self) -> Duration {
+        3 * self.backup_interval
+    }
+
     /// The time between snapshots while the log grows slowly.
     pub(crate) fn snapshot_interval(&self) -> Option<Duration> {
         self.backup_retention.map(|retention| (retention / SNAPSHOTS_PER_RETENTION).min(SNAPSHOT_INTERVAL_MAX))

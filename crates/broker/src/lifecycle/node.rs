@@ -157,7 +157,11 @@ impl Node {
             disk: LocalDisk::new(disk.clone(), directory),
             objects: host.object_store.as_ref().map(|backend| {
                 let store = Store::new(backend.clone(), settings.object_store.keys.clone(), identity.cluster);
-                Objects::new(store, backend.describe())
+                Objects::new(
+                    store.with_retry(settings.object_store.retry),
+                    backend.describe(),
+                    directory.restore_info().is_some(),
+                )
             }),
             clock: ClusterClock::new(clock),
             addresses,

@@ -128,10 +128,12 @@ fn purge_point(replica: &Replica, purged: u64) -> Option<u64> {
 }
 
 /// The last index that neither a restart nor the continuous backup needs. Followers also keep entries for the backup,
-/// because any of them may lead next. A full disk keeps none for it.
+/// because any of them may lead next. A full disk keeps them only while the backup advances.
 fn removable_index(replica: &Replica) -> u64 {
     let stored = replica.store.stored();
-    let Some(backed_up) = replica.backed_up().filter(|_| !replica.is_disk_full()) else { return stored };
+    let wait = replica.settings.object_store.backup_wait();
+    let gives_up = replica.is_disk_full() && replica.objects.as_ref().is_some_and(|it| it.stalled_for() >= wait);
+    let Some(backed_up) = replica.backed_up().filter(|_| !gives_up) else { return stored };
     let beyond_limit = replica.wal.last_removable(stored, replica.settings.object_store.backup_log_bytes);
     stored.min(backed_up).max(beyond_limit.unwrap_or(0))
 }

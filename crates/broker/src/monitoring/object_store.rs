@@ -46,6 +46,15 @@ pub(super) fn find_problems(replica: &Replica, add: &mut dyn FnMut(Severity, &'s
         let message = format!("{name} cannot {what} the object store {}: {cause}", objects.location);
         add(Severity::Warning, "object_store_failing", message, action);
     }
+    if objects.ownership.lock().has_conditional_writes == Some(false) && replica.raft.is_leader() {
+        let message = format!(
+            "the object store {} has no conditional writes, so a second cluster that is started from a copy of these disks \
+             could overwrite the backup, and the parts of an interrupted snapshot stay until the retention has passed",
+            objects.location
+        );
+        let action = "Never start a copy of the disks with this store, or use one that honors `If-None-Match: *`.";
+        add(Severity::Info, "object_store_overwrites", message, action);
+    }
     let lag = objects.lag();
     // Followers report it too, because a leader without a store would not.
     if lag > BACKUP_LAG_MAX {

@@ -13,6 +13,7 @@ use restante_runtime as runtime;
 use restante_runtime::Probe;
 use restante_state::TopicStorage;
 
+use super::servers::create_confirmed;
 use super::snapshots::{Snapshots, horizon_of};
 use super::work::Term;
 use crate::delivery::failure::ReadFailure;
@@ -33,6 +34,11 @@ pub(super) struct Collector {
 }
 
 impl Collector {
+    /// Whether a later snapshot has become the base since the last round.
+    pub fn has_new_base(&self, term: &Term<'_>, snapshots: &Snapshots) -> bool {
+        base_of(term, snapshots).is_some_and(|(name, _)| name.index > self.log_deleted)
+    }
+
     /// Runs one round, and returns the number of objects that it has listed.
     pub async fn collect(&mut self, term: &Term<'_>, snapshots: &mut Snapshots) -> Result<usize, Failure> {
         snapshots.refresh(term).await?;
@@ -94,7 +100,7 @@ impl Collector {
             }
             match store.get_inherited(name).await {
                 Ok(messages) => {
-                    store.create(name, messages).await?;
+                    create_confirmed(term, store, name, messages).await?;
                     term.objects.findings.lock().inherited -= 1;
                 }
                 // One bad object must not keep the others from being copied.
@@ -128,6 +134,8 @@ async fn delete_snapshots(term: &Term<'_>, snapshots: &mut Snapshots, base: u64)
             _ if name.index < base || snapshots.failed.contains(&name) => true,
             Some(manifest) => *manifest == Manifest::Abandoned,
             None if name.term > term.number || snapshots.unreadable.contains_key(&name) => false,
+            // Without conditional writes, either of two manifests could replace the other.
+            None if term.objects.ownership.lock().has_conditional_writes != Some(true) => false,
             // The manifest may be on its way. It cannot be created once this one exists.
             None => {
                 runtime::probe(Probe::BackupSnapshotAbandoned);

@@ -1,6 +1,6 @@
 //! Tiered topics and the continuous backup.
 //!
-//! The leader does all the writing, in tasks that end with its term. Nothing that serves live traffic waits for them. They
+//! The leader does the writing, in tasks that end with its term. Nothing that serves live traffic waits for them. They
 //! keep no state that the next leader would need: it starts from the replicated state and from listings.
 //!
 //! A deposed leader may go on for a while, and its requests may take effect at any later time. That is harmless. Objects
@@ -10,17 +10,21 @@ pub(crate) mod cache;
 mod collector;
 mod log;
 mod origin;
+pub(crate) mod ownership;
 mod servers;
 mod snapshots;
+pub(crate) mod stop;
 mod tiering;
 mod work;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::join3;
+use restante_object_format::Backoff;
 use restante_runtime as runtime;
-use tokio::sync::Notify;
 
 use self::cache::ObjectCache;
 use self::collector::Collector;
@@ -33,13 +37,19 @@ use crate::replica::objects::{Objects, Work};
 
 /// How often a new leader checks whether it knows the cluster's time.
 const ESTABLISHED_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The time between two rounds of maintenance is within these bounds, unless their listings are long.
+/// The least time between two rounds of maintenance is within these bounds, unless their listings are long.
 const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(500);
 const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// The same without a continuous backup.
 const ROUND_INTERVAL_WITHOUT_BACKUP: Duration = Duration::from_secs(10);
 /// A round waits this much longer for each object that the last one has listed, because services charge for listings.
 const ROUND_INTERVAL_PER_OBJECT: Duration = Duration::from_millis(2);
+/// How often the store is checked although nothing is due, which finds what others have deleted.
+const IDLE_INTERVAL: Duration = Duration::from_secs(20 * 60);
+/// That check waits this many times as long for each listed object as a round that is due.
+const IDLE_LISTING_FACTOR: u32 = 20;
+/// A round is due after uploads as large as this many full objects, because a long log calls for a snapshot.
+const ROUND_UPLOADED_OBJECTS: u64 = 16;
 
 /// Does this server's work in the object store until the task is aborted.
 pub(crate) async fn run_object_store(
@@ -49,7 +59,7 @@ pub(crate) async fn run_object_store(
     cache: Arc<ObjectCache>,
 ) {
     let Some(objects) = &replica.objects else { return };
-    let announce = repeat(objects, Work::Announce, || servers::announce(&replica, objects));
+    let announce = servers::keep_marker(&replica, objects);
     join3(announce, follow_leadership(&replica, objects, &registry, &loader), cache.evict_unused()).await;
 }
 
@@ -62,7 +72,7 @@ async fn follow_leadership(
     let mut leader = replica.leader();
     loop {
         leader.refresh();
-        let term = Term { replica, objects, number: leader.term(), has_gap: Notify::new() };
+        let term = Term { replica, objects, number: leader.term() };
         let leads = leader.current() == Some(replica.me.replica_id);
         let is_running = tokio::select! {
             biased;
@@ -71,6 +81,7 @@ async fn follow_leadership(
         };
         objects.failures.lock().retain(|work, _| *work == Work::Announce);
         std::mem::take(&mut *objects.findings.lock());
+        objects.ownership.lock().is_shared = false;
         if !is_running {
             return;
         }
@@ -87,7 +98,11 @@ async fn lead(term: &Term<'_>, registry: &SessionRegistry, loader: &Arc<ContentL
         if term.settings().backup_retention.is_none() {
             return maintain(term).await;
         }
-        let position = repeat(term.objects, Work::UploadLog, || log::find_position(term)).await;
+        let position = repeat(term, Work::UploadLog, || log::find_position(term)).await;
+        // A new backup starts with a snapshot. A full disk may have no space for a newer checkpoint.
+        let first = if term.replica.is_disk_full() { term.replica.store.stored() } else { term.applied() };
+        term.objects.raise_backed_up(position.unwrap_or(first));
+        let position = term.objects.backed_up();
         futures::future::join(log::upload(term, position), maintain(term)).await;
     };
     futures::future::join(tiering::run(term, registry, loader), backup).await;
@@ -100,23 +115,52 @@ async fn maintain(term: &Term<'_>) {
         Some(interval) => interval.clamp(ROUND_INTERVAL_MIN, ROUND_INTERVAL_MAX),
         None => ROUND_INTERVAL_WITHOUT_BACKUP,
     };
-    let mut delay = work::Backoff::default();
+    let (objects, settings) = (term.objects, term.settings());
+    let uploaded = || objects.store.transferred().uploaded.load(Ordering::Relaxed);
+    let (mut snapshot_backoff, mut collect_backoff) = (Backoff::default(), Backoff::default());
     loop {
-        // The round works from listings, so it does not depend on what was written before.
-        let _ = servers::confirm_shared(term).await;
+        repeat(term, Work::Share, || servers::confirm_shared(term)).await;
+        // The round works from listings, so it serves all earlier requests for one.
+        objects.maintain_now.notified().now_or_never();
+        let before = (term.applied(), uploaded());
         // A full store fails the snapshot, and only the collector can free space.
-        let snapshot = work::report(term.objects, Work::UploadSnapshot, snapshots.take_if_due(term).await);
-        let collected = work::report(term.objects, Work::Collect, collector.collect(term, &mut snapshots).await);
-        let pause = match snapshot.zip(collected) {
-            Some((_, _)) if collector.has_more_to_copy => Duration::ZERO,
-            Some((log, topics)) => {
-                interval + ROUND_INTERVAL_PER_OBJECT * u32::try_from(log + topics).unwrap_or(u32::MAX)
-            }
-            None => delay.next(),
-        };
-        if snapshot.and(collected).is_some() {
-            delay = work::Backoff::default();
+        let log = work::report(objects, Work::UploadSnapshot, snapshots.take_if_due(term).await);
+        let topics = work::report(objects, Work::Collect, collector.collect(term, &mut snapshots).await);
+        let is_collected = topics.is_some() && objects.findings.lock().missing == 0;
+        if log.is_some() {
+            snapshot_backoff = Backoff::default();
         }
-        let _ = runtime::timeout(pause, term.has_gap.notified()).await;
+        if is_collected {
+            collect_backoff = Backoff::default();
+        }
+        let listed = u32::try_from(log.unwrap_or(0) + topics.unwrap_or(0)).unwrap_or(u32::MAX);
+        let pause_min = interval + ROUND_INTERVAL_PER_OBJECT * listed;
+        let pause_max = match (log, topics) {
+            (None, _) => snapshot_backoff.delay(settings.retry.delay_max),
+            (_, None) => collect_backoff.delay(IDLE_INTERVAL),
+            _ if collector.has_more_to_copy => Duration::ZERO,
+            _ if !is_collected => pause_min + collect_backoff.delay(IDLE_INTERVAL),
+            _ => IDLE_INTERVAL + ROUND_INTERVAL_PER_OBJECT * listed * IDLE_LISTING_FACTOR,
+        };
+        let has_garbage = || match settings.backup_retention {
+            Some(_) => collector.has_new_base(term, &snapshots),
+            None => term.applied() != before.0 && (topics != Some(0) || uploaded() != before.1),
+        };
+        let is_due = || {
+            let has_grown = uploaded() - before.1 >= ROUND_UPLOADED_OBJECTS * settings.object_bytes;
+            log.is_some() && (has_grown || snapshots.is_outdated(term) || (topics.is_some() && has_garbage()))
+        };
+        let due = async {
+            runtime::sleep(pause_min).await;
+            while !is_due() {
+                runtime::sleep(interval).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = objects.maintain_now.notified(), if log.is_some() => {}
+            () = objects.retry_now.notified(), if log.is_none() => {}
+            _ = runtime::timeout(pause_max, due) => {}
+        }
     }
 }

@@ -6,30 +6,111 @@
 
 use std::time::Duration;
 
-use restante_object_format::{ObjectErrorKind, ServerMarker, ServerName, Store};
+use restante_object_format::{Backoff, ObjectErrorKind, ObjectName, ServerMarker, ServerName, Store};
+use restante_proto::limits::BACKUP_LAG_MAX;
 use restante_runtime as runtime;
 
-use super::work::{Backoff, Term, repeat};
+use super::ownership;
+use super::work::{Term, repeat, report};
+use super::{IDLE_INTERVAL, tiering};
 use crate::replica::Replica;
 use crate::replica::objects::{Failure, Objects, Work};
 
 /// For this long, a new leader does not report absent markers, because the servers of a new cluster are still writing them.
 const MARKERS_GRACE: Duration = Duration::from_secs(3);
+/// How often a marker is written again. The shortest lifecycle rule deletes objects after a day.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(12 * 3600);
+/// Uploads of the backup to a bucket share one check of the marker for this long, because services charge for it.
+const CONFIRMATION_LIFETIME: Duration = Duration::from_secs(300);
+/// How often a follower checks whether the leader's uploads have stopped.
+const STALL_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 fn marker_of(replica: &Replica) -> ServerName {
     ServerName { replica_id: replica.me.replica_id, boot: replica.clock.local.read().boot }
 }
 
-/// Writes this server's marker, and deletes those of its earlier starts.
-pub(super) async fn announce(replica: &Replica, Objects { store, .. }: &Objects) -> Result<(), Failure> {
-    store.prepare().await?;
-    let (name, listed) = (marker_of(replica), store.list::<ServerName>(None).await?);
-    check_key(store, listed.keys().copied().collect()).await?;
-    super::origin::record(replica, store).await?;
+fn marker_contents(replica: &Replica) -> ServerMarker {
     let keys = replica.settings.object_store.keys.iter().flat_map(|keys| keys.public()).cloned().collect();
-    store.create(name, ServerMarker { server: replica.me.name.clone(), keys }).await?;
-    let earlier = listed.into_keys().filter(|it| it.replica_id == name.replica_id && it.boot < name.boot);
-    Ok(store.delete(earlier.collect()).await?)
+    ServerMarker { server: replica.me.name.clone(), keys }
+}
+
+/// Keeps this server's marker in the store, and deletes those of its earlier starts. Returns when Raft has stopped.
+pub(super) async fn keep_marker(replica: &Replica, objects: &Objects) {
+    let (name, delay_max) = (marker_of(replica), replica.settings.object_store.retry.delay_max);
+    let (mut leader, mut backoff, mut stall_backoff) = (replica.leader(), Backoff::default(), Backoff::default());
+    let mut renewed_at = runtime::now();
+    loop {
+        leader.refresh();
+        let markers = announce(replica, objects).await;
+        let is_settled = markers.is_ok() && objects.ownership.lock().is_recorded;
+        let tidy = async {
+            let earlier = markers?.into_iter().filter(|it| it.replica_id == name.replica_id && it.boot < name.boot);
+            let earlier = Vec::from_iter(earlier);
+            if runtime::now() >= renewed_at + RENEWAL_INTERVAL {
+                objects.store.renew(name, marker_contents(replica)).await?;
+                renewed_at = runtime::now();
+            }
+            Ok(objects.store.delete(earlier).await?)
+        };
+        let pause = match report(objects, Work::Announce, tidy.await) {
+            _ if !is_settled => backoff.delay(delay_max),
+            None => backoff.delay(IDLE_INTERVAL),
+            Some(()) => {
+                backoff = Backoff::default();
+                IDLE_INTERVAL
+            }
+        };
+        // A new leader, or one that uploads nothing, may be waiting for a marker that was deleted.
+        tokio::select! {
+            biased;
+            is_running = leader.changed() => if !is_running { return },
+            () = runtime::sleep(pause) => {}
+            () = leader_stalled(replica, objects, &mut stall_backoff), if is_settled => {}
+        }
+    }
+}
+
+/// Returns when another server leads and is behind with its uploads, less often the longer that lasts.
+async fn leader_stalled(replica: &Replica, objects: &Objects, backoff: &mut Backoff) {
+    loop {
+        runtime::sleep(STALL_POLL_INTERVAL + backoff.delay(replica.settings.object_store.retry.delay_max)).await;
+        let is_behind = match replica.backed_up() {
+            Some(_) => objects.stalled_for() > BACKUP_LAG_MAX,
+            None => tiering::is_due(replica),
+        };
+        if is_behind && !replica.raft.is_leader() {
+            return;
+        }
+        *backoff = Backoff::default();
+    }
+}
+
+/// Fails unless the store is the cluster's. Writes this server's marker unless it is there, and returns all markers.
+async fn announce(replica: &Replica, objects: &Objects) -> Result<Vec<ServerName>, Failure> {
+    let (name, store) = (marker_of(replica), &objects.store);
+    let is_new = || objects.ownership.lock().has_conditional_writes.is_none();
+    let _announcing = Some(objects.announcing.lock().await).filter(|_| is_new());
+    let proved = ownership::prove(replica, objects, is_new().then_some(name)).await;
+    let mut markers = proved.inspect_err(|_| objects.ownership.lock().confirmed_at = None)?;
+    if !markers.contains(&name) {
+        check_key(store, markers.clone()).await?;
+        super::origin::record(replica, store).await?;
+        store.create(name, marker_contents(replica)).await?;
+        let is_conditional = store.create(name, marker_contents(replica)).await?.is_some();
+        // A marker that has reached the mount point instead must not become proof.
+        if store.is_directory() && is_new() {
+            ownership::prove(replica, objects, Some(name)).await?;
+        }
+        if objects.ownership.lock().has_conditional_writes.replace(is_conditional) != Some(false) && !is_conditional {
+            tracing::warn!("the object store has no conditional writes; `restante status` says what that risks");
+        }
+        markers.push(name);
+        // Whatever has removed the marker may have removed the backup too.
+        objects.maintain_now.notify_one();
+    }
+    ownership::record(replica, objects, &markers).await?;
+    objects.ownership.lock().confirmed_at = Some(runtime::now());
+    Ok(markers)
 }
 
 /// Fails if some of the `markers` are encrypted, and this server can read none of those.
@@ -49,43 +130,51 @@ async fn check_key(store: &Store, markers: Vec<ServerName>) -> Result<(), Failur
 
 /// Waits until a majority of the voters can read what this server writes.
 pub(super) async fn wait_until_shared(term: &Term<'_>) {
-    let (report_at, mut delay) = (runtime::now() + MARKERS_GRACE, Backoff::default());
+    let (report_at, mut backoff) = (runtime::now() + MARKERS_GRACE, Backoff::default());
     while runtime::now() < report_at {
-        if check_shared(term).await.is_ok() {
+        if confirm_shared(term).await.is_ok() {
             return;
         }
-        runtime::sleep(delay.next()).await;
+        runtime::sleep(backoff.delay(MARKERS_GRACE)).await;
     }
-    repeat(term.objects, Work::Share, || check_shared(term)).await;
+    repeat(term, Work::Share, || confirm_shared(term)).await;
 }
 
-/// Checks that the store is still the one that the servers share, which a directory is not once it is unmounted. If not, it
-/// waits until that is so again, and then fails, because what was written meanwhile may be elsewhere.
+/// Creates an object through `store`, like [`Store::create`], and fails unless it has reached the cluster's store.
+pub(super) async fn create_confirmed<N: ObjectName>(
+    term: &Term<'_>,
+    store: &Store,
+    name: N,
+    contents: N::Contents,
+) -> Result<Option<N::Contents>, Failure> {
+    let known = *term.objects.ownership.lock();
+    let is_recent = known.is_shared && known.confirmed_at.is_some_and(|at| runtime::now() < at + CONFIRMATION_LIFETIME);
+    if store.is_directory() || !is_recent {
+        confirm_shared(term).await?;
+    }
+    let other = store.create(name, contents).await?;
+    // The directory may have been unmounted during the upload, and even mounted again.
+    if store.is_directory() && !(store.contains(marker_of(term.replica)).await? && store.contains(name).await?) {
+        let cause = "the directory was replaced during an upload".to_owned();
+        return Err(Failure { cause, action: "Check that it is mounted." });
+    }
+    Ok(other)
+}
+
+/// Fails unless the store is the cluster's, and a majority of the voters can read what this server writes there.
 pub(super) async fn confirm_shared(term: &Term<'_>) -> Result<(), Failure> {
-    let result = list_markers(term).await.map(drop);
-    if result.is_err() {
-        repeat(term.objects, Work::Share, || list_markers(term)).await;
+    let (markers, stored) = (announce(term.replica, term.objects).await?, term.replica.membership());
+    if term.objects.ownership.lock().is_shared {
+        return Ok(());
     }
-    result
-}
-
-/// Lists the markers. Fails unless this server's is among them.
-async fn list_markers(term: &Term<'_>) -> Result<Vec<ServerName>, Failure> {
-    let markers = Vec::from_iter(term.objects.store.list::<ServerName>(None).await?.into_keys());
-    let absent = || Failure {
-        cause: "the object that it writes at its start is not there".to_owned(),
-        action: "If the store is a directory, check that it is mounted. If it was emptied on purpose, restart the servers.",
-    };
-    if markers.contains(&marker_of(term.replica)) { Ok(markers) } else { Err(absent()) }
-}
-
-async fn check_shared(term: &Term<'_>) -> Result<(), Failure> {
-    let (markers, stored) = (list_markers(term).await?, term.replica.membership());
     let own_key = term.settings().keys.as_ref().and_then(|keys| keys.public().first());
     let (membership, mut lacking) = (stored.membership(), Vec::new());
     for id in membership.voter_ids() {
         let marker = match markers.iter().rfind(|name| name.replica_id == id) {
-            Some(name) => term.objects.store.get(*name).await.ok(),
+            Some(name) => match term.objects.store.get(*name).await {
+                Err(error) if !error.kind.concerns_object() => return Err(error.into()),
+                result => result.ok(),
+            },
             None => None,
         };
         if !marker.is_some_and(|marker| own_key.is_none_or(|key| marker.keys.contains(key))) {
@@ -93,6 +182,7 @@ async fn check_shared(term: &Term<'_>) -> Result<(), Failure> {
         }
     }
     if lacking.len() * 2 < membership.voter_ids().count() {
+        term.objects.ownership.lock().is_shared = true;
         return Ok(());
     }
     Err(Failure {

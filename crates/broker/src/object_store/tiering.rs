@@ -14,11 +14,13 @@ use restante_runtime as runtime;
 use restante_runtime::Probe;
 use restante_state::{PendingRun, TopicStorage};
 
-use super::servers::confirm_shared;
+use super::ownership::check_current;
+use super::servers::{confirm_shared, create_confirmed};
 use super::work::{Term, repeat};
 use crate::delivery::contents::{ContentLoader, into_contents};
 use crate::delivery::failure::{MessageList, ReadFailure};
 use crate::registry::SessionRegistry;
+use crate::replica::Replica;
 use crate::replica::objects::{Failure, Work};
 
 /// How often the sizes of the topics are checked while they are within their limit.
@@ -30,13 +32,23 @@ const OBJECT_WORK_MAX: usize = 4096;
 
 /// Keeps the topics within their limit on disk. Never returns.
 pub(super) async fn run(term: &Term<'_>, registry: &SessionRegistry, loader: &Arc<ContentLoader>) {
+    let mut is_current = false;
     loop {
-        if choose(term, &mut topics(term)).is_none() {
+        if !is_due(term.replica) {
             runtime::sleep(CHECK_INTERVAL).await;
+        } else if !std::mem::replace(&mut is_current, true) {
+            repeat(term, Work::Tier, || check_current(term.replica, term.objects)).await;
         } else {
-            repeat(term.objects, Work::Tier, || upload_round(term, registry, loader)).await;
+            repeat(term, Work::Tier, || upload_round(term, registry, loader)).await;
         }
     }
+}
+
+/// Whether the topics together exceed their limit on disk.
+pub(super) fn is_due(replica: &Replica) -> bool {
+    let state = replica.store.state_machine.lock();
+    let total = state.topic_storage().map(|topic| topic.tierable_bytes).fold(0, u64::saturating_add);
+    total > replica.settings.object_store.local_topic_bytes
 }
 
 fn topics(term: &Term<'_>) -> Vec<TopicStorage> {
@@ -51,6 +63,8 @@ fn choose<'a>(term: &Term<'_>, topics: &'a mut [TopicStorage]) -> Option<&'a mut
 
 /// Uploads a few objects at once, and records them in order. A failure leaves orphans, which the collector deletes.
 async fn upload_round(term: &Term<'_>, registry: &SessionRegistry, loader: &Arc<ContentLoader>) -> Result<(), Failure> {
+    // The store gets the only copy, so an earlier check is not enough even for a bucket.
+    confirm_shared(term).await?;
     let (mut topics, mut uploads) = (topics(term), FuturesOrdered::new());
     for _ in 0..UPLOADS_MAX {
         let Some(topic) = choose(term, &mut topics) else { break };
@@ -132,11 +146,8 @@ async fn upload(
             return removed.map(|()| None).map_err(|_| Failure::local("the contents of a message are missing"));
         }
     };
-    term.objects
-        .store
-        .create(name, TopicMessages { runs: runs.into_iter().filter_map(to_topic_run).collect() })
-        .await?;
-    confirm_shared(term).await?;
+    let messages = TopicMessages { runs: runs.into_iter().filter_map(to_topic_run).collect() };
+    create_confirmed(term, &term.objects.store, name, messages).await?;
     Ok(Some(name))
 }
 

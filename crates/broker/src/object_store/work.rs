@@ -2,27 +2,19 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::time::Duration;
 
-use restante_object_format::ObjectError;
+use restante_object_format::{Backoff, ObjectError};
 use restante_runtime as runtime;
-use tokio::sync::Notify;
 
 use crate::config::object_store::ObjectStoreSettings;
 use crate::replica::Replica;
 use crate::replica::objects::{Failure, Objects, Work};
 
-/// The delay before a retry doubles from the first value to the second.
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
-
-/// One term in which this server leads.
+/// One term in which this server leads, or the one in which it stops.
 pub(super) struct Term<'a> {
     pub replica: &'a Arc<Replica>,
     pub objects: &'a Objects,
     pub number: u64,
-    /// Notified when the backup has skipped entries.
-    pub has_gap: Notify,
 }
 
 impl Term<'_> {
@@ -77,26 +69,15 @@ pub(super) fn report<T>(objects: &Objects, work: Work, result: Result<T, Failure
 }
 
 /// Repeats `attempt` until it succeeds.
-pub(super) async fn repeat<T, F>(objects: &Objects, work: Work, mut attempt: impl FnMut() -> F) -> T
+pub(super) async fn repeat<T, F>(term: &Term<'_>, work: Work, mut attempt: impl FnMut() -> F) -> T
 where
     F: Future<Output = Result<T, Failure>>,
 {
-    let mut delay = Backoff::default();
+    let (objects, delay_max, mut backoff) = (term.objects, term.settings().retry.delay_max, Backoff::default());
     loop {
         match report(objects, work, attempt().await) {
             Some(value) => return value,
-            None => runtime::sleep(delay.next()).await,
+            None => _ = runtime::timeout(backoff.delay(delay_max), objects.retry_now.notified()).await,
         }
-    }
-}
-
-/// Exponential backoff.
-#[derive(Debug, Default)]
-pub(super) struct Backoff(Duration);
-
-impl Backoff {
-    pub fn next(&mut self) -> Duration {
-        self.0 = (self.0 * 2).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
-        self.0
     }
 }

@@ -1,12 +1,13 @@
 //! The object store, and how this server's work with it is going.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use restante_object_format::Store;
 use restante_runtime::{self as runtime, Instant};
+use tokio::sync::Notify;
 
 /// The lag of the backup is measured to within this time while it is short.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -38,6 +39,8 @@ pub(crate) struct Failure {
 pub(crate) struct Findings {
     /// Since when the backup has needed a snapshot in order to restore its latest entries.
     pub lacks_snapshot_since: Option<Instant>,
+    /// Whether a snapshot and the log after it are known to reach the position of the backup.
+    pub is_whole: bool,
     /// Whether the store has a backup although the backup is off.
     pub has_unused_backup: bool,
     /// Number of the topics' objects that only another cluster has, and that none has.
@@ -45,6 +48,19 @@ pub(crate) struct Findings {
     pub missing: u64,
     /// The name of one that none has.
     pub first_missing: Option<String>,
+}
+
+/// What this server knows about whose store it is.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Ownership {
+    /// Whether the data directory is known to record that the cluster has a store.
+    pub is_recorded: bool,
+    /// Whether a majority of the voters has shown in this term that it has the same store and key.
+    pub is_shared: bool,
+    /// When this server last found its marker, unless a check has failed since.
+    pub confirmed_at: Option<Instant>,
+    /// Whether the store refuses to create an object twice. `None` before the test.
+    pub has_conditional_writes: Option<bool>,
 }
 
 pub(crate) struct Objects {
@@ -56,15 +72,44 @@ pub(crate) struct Objects {
     pub findings: Mutex<Findings>,
     /// Number of gaps that this server has left in the backup.
     pub gaps: AtomicU64,
+    pub ownership: Mutex<Ownership>,
+    /// Held while the marker of this start is first written.
+    pub announcing: tokio::sync::Mutex<()>,
+    /// Whether the data came from a backup, so that its tiered messages may be another cluster's.
+    pub is_restored: bool,
+    /// Set when the server stops, so that entries are uploaded at once.
+    pub is_stopping: AtomicBool,
+    /// Ends the delays of all work that has failed.
+    pub retry_now: Notify,
+    /// Starts a round of maintenance, because the backup may need a snapshot.
+    pub maintain_now: Notify,
     backed_up: AtomicU64,
+    /// When `backed_up` last rose.
+    advanced_at: Mutex<Option<Instant>>,
     /// Applied indexes that the backup lacks, and when each was seen.
     samples: Mutex<VecDeque<(u64, Instant)>>,
 }
 
 impl Objects {
-    pub fn new(store: Store, location: String) -> Self {
+    pub fn new(store: Store, location: String, is_restored: bool) -> Self {
         let (failures, findings, gaps, backed_up, samples) = Default::default();
-        Self { store, location, failures, findings, gaps, backed_up, samples }
+        let (ownership, announcing, is_stopping, retry_now, maintain_now, advanced_at) = Default::default();
+        Self {
+            store,
+            location,
+            failures,
+            findings,
+            gaps,
+            ownership,
+            announcing,
+            is_restored,
+            is_stopping,
+            retry_now,
+            maintain_now,
+            backed_up,
+            advanced_at,
+            samples,
+        }
     }
 
     /// The last log index that a leader has uploaded or skipped, as far as this server knows.
@@ -73,7 +118,9 @@ impl Objects {
     }
 
     pub fn raise_backed_up(&self, index: u64) {
-        self.backed_up.fetch_max(index, Ordering::Relaxed);
+        if self.backed_up.fetch_max(index, Ordering::Relaxed) < index {
+            *self.advanced_at.lock() = Some(runtime::now());
+        }
     }
 
     /// Records that entries up to `applied` have been applied. Call it regularly.
@@ -91,11 +138,21 @@ impl Objects {
         }
     }
 
+    /// When the oldest entry was applied that has not been uploaded.
+    fn waiting_since(&self) -> Option<Instant> {
+        let backed_up = self.backed_up();
+        self.samples.lock().iter().find(|(index, _)| *index > backed_up).map(|(_, at)| *at)
+    }
+
+    /// For how long entries have been waiting without the upload of any.
+    pub fn stalled_for(&self) -> Duration {
+        let since = self.waiting_since().map(|since| self.advanced_at.lock().map_or(since, |at| at.max(since)));
+        since.map_or(Duration::ZERO, |since| runtime::now().saturating_duration_since(since))
+    }
+
     /// How long ago the oldest entry was applied that the backup cannot restore yet.
     pub fn lag(&self) -> Duration {
-        let backed_up = self.backed_up();
-        let oldest = self.samples.lock().iter().find(|(index, _)| *index > backed_up).map(|(_, at)| *at);
-        let since = oldest.into_iter().chain(self.findings.lock().lacks_snapshot_since).min();
+        let since = self.waiting_since().into_iter().chain(self.findings.lock().lacks_snapshot_since).min();
         since.map_or(Duration::ZERO, |since| runtime::now().saturating_duration_since(since))
     }
 }

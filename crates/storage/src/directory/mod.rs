@@ -8,6 +8,7 @@
 //! restored        present if the state came from a backup
 //! secured         present if the data must not be served without authentication
 //! diverged        present if the state differs from that of a majority; the server then applies nothing
+//! has-object-store  present once the cluster has used an object store
 //! admin-token     the hash of an admin token, from `restante auth recover` until it is installed
 //! log/            the write-ahead log
 //! checkpoint/     the state: the catalog `state.redb`, sorted files `<number>.sst` and message segments `<number>.msg`
@@ -17,6 +18,7 @@
 
 mod addresses;
 mod diverged;
+mod object_store;
 mod quarantine;
 mod restore;
 mod secured;
@@ -30,6 +32,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::addresses::Addresses;
 pub use self::diverged::{read_divergence, write_divergence};
+pub use self::object_store::{has_object_store, set_has_object_store};
 pub use self::restore::{RestoreGuard, RestoreInfo};
 pub use self::secured::{is_secured, set_secured};
 use crate::small_file::{self, FileKind, ReadError};
@@ -47,7 +50,7 @@ const MANIFEST_KIND: FileKind = FileKind { magic: *b"RSTDATA\n", format: 10 };
 const IDENTITY: &str = "identity";
 const IDENTITY_KIND: FileKind = FileKind { magic: *b"RSTIDEN\n", format: 1 };
 /// The top-level entries of a data directory. Any other entry means that the directory is not one.
-const KNOWN_ENTRIES: [&str; 17] = [
+const KNOWN_ENTRIES: [&str; 18] = [
     addresses::FILE,
     addresses::TEMPORARY_FILE,
     ADMIN_TOKEN_FILE,
@@ -61,6 +64,7 @@ const KNOWN_ENTRIES: [&str; 17] = [
     "log",
     "checkpoint",
     "quarantine",
+    object_store::FILE,
     restore::FILE,
     "restored.new",
     secured::FILE,

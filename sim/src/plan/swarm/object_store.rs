@@ -32,4 +32,13 @@ pub(super) fn draw(plan: &mut Plan, rng: &mut SeededRng) {
         }
         plan.schedule(at, lasts, fault);
     }
+    plan.mix.lax_store = rng.random_bool(0.25).into();
+    if rng.random_bool(0.3) {
+        let (at, lasts) = (rng.random_range(0..RANDOM_FAULTS_MS - 500), rng.random_range(1..=5000));
+        plan.schedule(at, lasts, StoreFault::Unmounted);
+        // A server that starts meanwhile has only its disk to tell it that this is not its store.
+        if rng.random_bool(0.5) {
+            plan.schedule(at + rng.random_range(0..lasts), 500, HostFault::Bounce(LEADER.to_owned()));
+        }
+    }
 }
