@@ -11,8 +11,8 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use crate::commands::serve::reload::{Configuration, Reloader, Values};
 use crate::commands::{
     auth, backup, bench, cert, chat, clients, cluster, config, consume, context, cursor, delayed, demo, deregister,
-    generate, health, inbox, init, job, login, mqtt, namespace, object_store, queue, quota, register, replay, request,
-    restore, resume, role, schedule, send, serve, server, status, token, top, topic, usage, user, work,
+    export, generate, health, inbox, init, job, login, mqtt, namespace, object_store, queue, quota, register, replay,
+    request, restore, resume, role, schedule, send, serve, server, status, token, top, topic, usage, user, work,
 };
 use crate::common::failure::{Exit, Failure};
 use crate::common::{connection, logging, output};
@@ -83,6 +83,8 @@ pub enum Command {
     Queue(queue::Queue),
     Work(work::Work),
     Job(job::Job),
+    Export(export::Export),
+    Import(export::Import),
     Schedule(schedule::Schedule),
     Publish(send::Publish),
     Topic(topic::Topic),
@@ -239,6 +241,8 @@ async fn run(arguments: &Arguments, reloader: Reloader) -> Result<(), Failure> {
         Command::Reply(reply) => reply.run(&connection()?).await,
         Command::Queue(queue) => queue.run(&connection()?).await,
         Command::Work(work) => work.run(&connection()?).await,
+        Command::Export(export) => export.run(&connection()?).await,
+        Command::Import(import) => import.run(&connection()?).await,
         Command::Job(job) => job.run(&connection()?).await,
         Command::Schedule(schedule) => schedule.run(&connection()?).await,
         Command::Publish(publish) => publish.run(&connection()?).await,

@@ -15,6 +15,7 @@ pub mod delayed;
 pub mod demo;
 pub mod deregister;
 mod disable_auth;
+pub mod export;
 pub mod generate;
 pub mod health;
 pub mod inbox;

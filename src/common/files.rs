@@ -123,7 +123,7 @@ pub fn is_shared(path: &Path) -> bool {
     path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o077 != 0)
 }
 
-fn parent_of(path: &Path) -> &Path {
+pub fn parent_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
@@ -244,6 +244,6 @@ fn is_unused(path: &Path) -> bool {
     fs::read_dir(path).is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(is_ignored)))
 }
 
-fn io_failure(verb: &str, path: &Path, error: &io::Error) -> Failure {
+pub fn io_failure(verb: &str, path: &Path, error: &io::Error) -> Failure {
     Failure::new(Exit::Failed, format!("cannot {verb} {}: {error}", path.display()))
 }

@@ -1,0 +1,286 @@
+//! `restante import`.
+//!
+//! Each message is sent with an idempotency key, so a repeated import stores nothing even if workers have taken the first. Keys
+//! last only for the idempotency window, and originals have none. So the destination is also searched for the messages.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use restante_client::{
+    Address, Answer, Client, Error, ErrorCode, Id, Message, Name, Offset, PublishAckFuture, Query, QueueOptions,
+    SendError, SendRejection, Start,
+};
+use restante_proto::internal::ANONYMOUS;
+use restante_proto::limits;
+use serde::Serialize;
+
+use super::format::{Fingerprint, Line, Record, changes_to};
+use super::input::{Input, Summary};
+use super::{address, now, scan};
+use crate::common::confirm::Confirm;
+use crate::common::connection::Connection;
+use crate::common::failure::{Context as _, Exit, Failure};
+use crate::common::output::{self, Output, counted, grouped};
+use crate::common::values;
+
+/// How many messages are sent before their publish acks are awaited.
+const BATCH_MESSAGES: usize = 500;
+
+/// Send the messages of an export to a queue or a topic.
+///
+/// Every line is checked before anything is sent. A destination that does not exist is created with the exported settings;
+/// one that exists keeps its own. Messages that it still holds, or that were imported before, are left out. So an interrupted
+/// import continues when it is run again.
+///
+/// The messages get new ids and timestamps, and start with no failed attempts.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+  restante import jobs.jsonl
+  restante import jobs.jsonl --queue jobs-recovered
+  zcat orders.jsonl.gz | restante import -")]
+pub struct Import {
+    /// The file from `restante export`, or - for stdin
+    file: PathBuf,
+    /// Import into this queue [default: the exported queue or topic]
+    #[arg(long, conflicts_with = "topic")]
+    queue: Option<Name>,
+    /// Import into this topic or family
+    #[arg(long, value_parser = values::filter)]
+    topic: Option<Name>,
+    /// Import the messages without their TTLs, including those that have expired
+    #[arg(long)]
+    no_expiry: bool,
+    /// Import the messages once more, such as after a purge. Repeating it with the same label doubles nothing
+    #[arg(long, value_name = "LABEL")]
+    again: Option<String>,
+    #[command(flatten)]
+    confirm: Confirm,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// What became of the messages.
+#[derive(Debug, Default, Serialize)]
+struct Counts {
+    imported: u64,
+    duplicates: u64,
+    expired: u64,
+}
+
+/// The messages of the export that the destination holds, and that no idempotency key stands for.
+#[derive(Default)]
+struct Present {
+    originals: BTreeSet<u128>,
+    /// The number of copies by content, from an import that is older than the idempotency window.
+    copies: BTreeMap<u128, u64>,
+}
+
+impl Present {
+    fn take(&mut self, fingerprint: Fingerprint) -> bool {
+        self.originals.remove(&fingerprint.original)
+            || self.copies.get_mut(&fingerprint.content).filter(|count| **count > 0).map(|count| *count -= 1).is_some()
+    }
+}
+
+impl Import {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
+        let input = Input::open(&self.file)?;
+        let summary = input.check(address(&self.queue, &self.topic)).map_err(|it| it.hint("Nothing was imported."))?;
+        let (to, mut counts) = (&summary.destination, Counts::default());
+        let imported =
+            connection.with_client(async |client| self.import(client, &input, &summary, &mut counts).await).await;
+        let done = format!("imported {} into {to}", counted(counts.imported, "message"));
+        imported.map_err(|failure| match counts.imported {
+            0 => failure.context(format_args!("cannot import into {to}")),
+            _ => failure
+                .context(format_args!("{done}, and then failed"))
+                .hint("Remove the cause, and run the same command again to continue."),
+        })?;
+        self.output.print(&counts, |counts| {
+            let left_out = [
+                (counts.duplicates, "already there or imported before"),
+                (counts.expired, "expired (see --no-expiry)"),
+            ];
+            let left_out = left_out.into_iter().filter(|(count, _)| *count > 0);
+            left_out.fold(done, |text, (count, reason)| format!("{text}; {} {reason}", grouped(count)))
+        })
+    }
+
+    async fn import(
+        &self,
+        client: &Client,
+        input: &Input,
+        summary: &Summary,
+        counts: &mut Counts,
+    ) -> Result<(), Failure> {
+        let destination = &summary.destination;
+        self.confirm.ask(format!("importing into {destination}"), effect_on_subscribers(client, summary)).await?;
+        let id = prepare(client, summary).await?;
+        let mut present = self.find_present(client, summary).await?;
+        let producer = client.open_anonymous_producer().await?;
+        let (mut batch, mut repetitions, mut stored) = (Vec::new(), BTreeMap::<u128, u64>::new(), 0);
+        // Delayed messages go last. One that has become due would otherwise lie before the cursors, which have not passed it.
+        for takes_delayed in [false, true] {
+            for line in input.lines()? {
+                match (line?, destination) {
+                    ((number, Line::Message(record)), _) if record.deliver_at.is_some() == takes_delayed => {
+                        let (to, message, fingerprint) = input.message(number, &record, destination)?;
+                        let repetition =
+                            *repetitions.entry(fingerprint.original).and_modify(|it| *it += 1).or_default();
+                        if present.take(fingerprint) {
+                            counts.duplicates += 1;
+                        } else if let Some(message) = self.with_times(message, &record) {
+                            let label = self.again.as_deref().unwrap_or_default();
+                            let key = format!("import {id} {} {repetition} {label}", fingerprint.original);
+                            let sent = producer.send_to(to, message.idempotency_key(key)).await;
+                            let sent = sent.map(|ack| batch.push((number, ack)));
+                            if sent.is_err() || batch.len() == BATCH_MESSAGES {
+                                await_acks(input, &mut batch, counts).await?;
+                            }
+                            sent.context(input.place(number))?;
+                            stored += 1;
+                        } else {
+                            counts.expired += 1;
+                        }
+                    }
+                    ((number, Line::Cursor { name }), Address::Topic(topic)) if !takes_delayed => {
+                        await_acks(input, &mut batch, counts).await?;
+                        create_cursor(client, topic, &name, Offset(stored)).await.context(input.place(number))?;
+                    }
+                    _ => {}
+                }
+            }
+        }
+        await_acks(input, &mut batch, counts).await?;
+        Ok(producer.close().await?)
+    }
+
+    /// Adds the delay and the TTL that are left. Returns `None` if the message has expired.
+    fn with_times(&self, mut message: Message, record: &Record) -> Option<Message> {
+        let mut due = now();
+        if let Some(later) = record.deliver_at.filter(|instant| instant.0 > due) {
+            (message, due) = (message.deliver_at(later.0.into()), later.0);
+        }
+        let Some(expiry) = record.expires_at.filter(|_| !self.no_expiry) else { return Some(message) };
+        (expiry.0 > now()).then(|| message.ttl(Duration::from_millis(expiry.0.0.saturating_sub(due.0))))
+    }
+
+    async fn find_present(&self, client: &Client, summary: &Summary) -> Result<Present, Failure> {
+        let window_ms = match client.query(Query::Quotas).await {
+            Ok(Answer::Quotas(quotas)) => quotas.idempotency_window_ms,
+            // Not every user may read the quotas.
+            _ => limits::IDEMPOTENCY_WINDOW_MS_DEFAULT,
+        };
+        let mut present = Present::default();
+        let scanned = scan::scan(client, &summary.destination, Start::Time(summary.earliest), |message, _| {
+            let timestamp = message.timestamp.into();
+            let found = Fingerprint::new(message.message_id.0, timestamp, &message.headers, &message.payload);
+            if summary.contents.contains(&found.content) {
+                present.originals.insert(found.original);
+                let may_be_copy = *message.from == *ANONYMOUS && timestamp > summary.latest;
+                if may_be_copy && timestamp.plus_ms(window_ms) <= now() && self.again.is_none() {
+                    *present.copies.entry(found.content).or_default() += 1;
+                }
+            }
+            Ok(())
+        });
+        match scanned.await {
+            Err(failure) if failure.exit == Exit::PermissionDenied => {
+                output::print_stderr(&format!("warning: cannot check which messages are already there: {failure}"));
+            }
+            scanned => scanned?,
+        }
+        Ok(present)
+    }
+}
+
+/// Says who gets the messages besides the destination, if anyone does.
+async fn effect_on_subscribers(client: &Client, summary: &Summary) -> Result<Option<String>, Failure> {
+    for topic in &summary.topics {
+        if let Some(first) = client.topic(topic).subscriptions().await?.first() {
+            return Ok(Some(format!("also deliver the messages to its subscribers, such as {}", first.subscriber)));
+        }
+    }
+    Ok(None)
+}
+
+/// Creates the destination if it is missing. Returns its id, so that a destination that was deleted can be filled again.
+async fn prepare(client: &Client, summary: &Summary) -> Result<Id, Error> {
+    let name = summary.destination.name().expect("a queue or a topic");
+    let find = async || match summary.destination {
+        Address::Topic(_) => {
+            client.topic(name).info().await?.log.map(|log| log.id).ok_or(ErrorCode::NotRetained.into())
+        }
+        // A dead-letter queue has the id 0 until it is created.
+        _ => Some(client.queue(name).info().await?.id).filter(|id| *id != Id(0)).ok_or(ErrorCode::NoSuchQueue.into()),
+    };
+    match (find().await, &summary.definition) {
+        (
+            Err(Error::Rejected(ErrorCode::NoSuchTopic | ErrorCode::NotRetained)),
+            Some(Line::Topic { retention, .. }),
+        ) => {
+            client.topic(name).retain(*retention).await?;
+        }
+        (
+            Err(Error::Rejected(ErrorCode::NoSuchQueue)),
+            Some(Line::Queue { name: exported, settings, subscriptions }),
+        ) => {
+            if let Some(dead_letters) = &settings.retry.dead_letter_queue {
+                client.queue(dead_letters).create(QueueOptions::new()).await?;
+            }
+            client.queue(name).create(changes_to(settings)).await?;
+            // A copy under another name must not receive the original's traffic a second time.
+            for subscription in subscriptions.iter().filter(|_| name == exported) {
+                client.queue(name).subscribe(&subscription.topic, subscription.when_full).await?;
+            }
+        }
+        (found, _) => return found,
+    }
+    find().await
+}
+
+/// Counts the outcomes of the messages in `batch`, and fails with the first line that was not stored.
+async fn await_acks(
+    input: &Input,
+    batch: &mut Vec<(u64, PublishAckFuture)>,
+    counts: &mut Counts,
+) -> Result<(), Failure> {
+    let (mut result, mut overtaking) = (Ok(()), 0);
+    for (number, ack) in batch.drain(..) {
+        match ack.await {
+            Ok(ack) if !ack.duplicate => {
+                counts.imported += 1;
+                overtaking += u64::from(result.is_err());
+            }
+            // The key includes the content, so only what is left of the TTL or the delay differs.
+            Ok(_) | Err(SendError::Rejected(SendRejection::KeyReused)) => counts.duplicates += 1,
+            Err(error) => result = result.and_then(|()| Err(error).context(input.place(number))),
+        }
+    }
+    if overtaking > 0 {
+        output::print_stderr(&format!(
+            "warning: {} got ahead of one that was not stored",
+            counted(overtaking, "message")
+        ));
+    }
+    result
+}
+
+/// Creates a missing cursor after the offset `after`, if the topic has nothing but the messages imported so far.
+async fn create_cursor(client: &Client, topic: &Name, name: &Name, after: Offset) -> Result<(), Error> {
+    let handle = client.topic(topic);
+    match handle.cursor_info(name).await {
+        Err(Error::Rejected(ErrorCode::NoSuchCursor)) => {}
+        found => return found.map(drop),
+    }
+    if handle.info().await?.log.is_some_and(|log| log.end == after) {
+        return handle.move_cursor(name, Start::Offset(Offset(after.0 + 1))).await.map(drop);
+    }
+    output::print_stderr(&format!(
+        "warning: did not create cursor {name}, because topic {topic} has other messages; see `restante cursor move`"
+    ));
+    Ok(())
+}
