@@ -5,56 +5,15 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from datetime import datetime, timezone
 
 import boto3
+from programs import Group, fails, ok, restante, wait_for
 
 ENDPOINT = "http://127.0.0.1:8333"
 CREDENTIALS = {"AWS_ACCESS_KEY_ID": "restante", "AWS_SECRET_ACCESS_KEY": "not-a-secret", "AWS_REGION": "us-east-1"}
 # Enough for several objects.
 LINES = [f"{number:06} {os.urandom(2000).hex()}" for number in range(5000)]
-
-
-def restante(*arguments, text=None, **variables):
-    """Runs a command, with more environment variables."""
-    command = ["restante", *arguments]
-    return subprocess.run(command, input=text, env=os.environ | variables, capture_output=True, text=True, timeout=120)
-
-
-def ok(*arguments, **options):
-    ran = restante(*arguments, **options)
-    assert ran.returncode == 0, f"{arguments}: {ran.stderr}"
-    return ran.stdout
-
-
-def fails(cause, *arguments, **options):
-    ran = restante(*arguments, **options)
-    assert ran.returncode != 0 and cause in ran.stderr, f"{arguments} should fail with {cause!r}: {ran.stderr}"
-
-
-def wait_for(what, condition):
-    deadline = time.monotonic() + 120
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting until {what}\n{restante('status').stdout}"
-        time.sleep(0.1)
-    print(f"ok: {what}", flush=True)
-
-
-class Group:
-    """A program and its children."""
-
-    def __init__(self, *command, **variables):
-        with open("programs.log", "ab") as log:
-            environment = os.environ | variables
-            self.process = subprocess.Popen(command, env=environment, stdout=log, stderr=log, start_new_session=True)
-
-    def signal(self, number):
-        os.killpg(self.process.pid, number)
-
-    def stop(self):
-        self.process.terminate()
-        self.process.wait()
 
 
 def start_cluster(data, **variables):
