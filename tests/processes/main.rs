@@ -27,6 +27,7 @@ mod cursors;
 mod data_directory;
 mod disk_faults;
 mod divergence;
+mod export;
 mod failover;
 mod features;
 mod formats;
@@ -59,6 +60,7 @@ mod rust_examples;
 mod safe_defaults;
 mod schedules;
 mod serve;
+mod slow_links;
 mod space;
 #[path = "../support/mod.rs"]
 mod support;

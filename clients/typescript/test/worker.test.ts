@@ -86,9 +86,9 @@ test("a backlog of slow jobs does not starve the other queues", async (t) => {
   assert.equal(served.size, 3);
 });
 
-test("a large job on a slow link is not taken for silence", async (t) => {
+test("a large job on a slow link is not taken for silence, and outlasts its lease", async (t) => {
   const proxy = await FaultyProxy.start(t, cluster.servers[0] as string);
-  const { send } = await setUp(t, "large", { leaseMs: 600_000 });
+  const { send } = await setUp(t, "large", { leaseMs: 3000, maxAttempts: 1 });
   const client = cluster.connect(t, { servers: proxy.url });
   const job = await send("x".repeat(1_200_000));
   proxy.downloadRate = 200;

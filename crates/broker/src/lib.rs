@@ -83,6 +83,7 @@ pub use api::send::{Outcomes, Placement, ReceiptEntry, Sent};
 pub use api::session::Session;
 pub use api::streams::OnlineGuard;
 pub use api::supervisor::Supervisor;
+pub use api::transfer::Transfer;
 pub use audit_text::AUDIT_TARGET;
 pub use auth::jwt::JwtClaims;
 pub use auth::{Presented, hash_token};

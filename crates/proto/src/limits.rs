@@ -301,7 +301,7 @@ pub const PRESENCE_WAIT_MAX: Duration = Duration::from_secs(30);
 pub const PRESENCE_EVENTS_MAX: usize = 8192;
 /// Timeout for receiving an HTTP request head, including idle time before it.
 pub const HTTP_HEAD_TIMEOUT: Duration = Duration::from_secs(15);
-/// Timeout for receiving an HTTP request body.
+/// Timeout for receiving each [`HTTP_CHUNK_BYTES`] of an HTTP request body or a WebSocket message.
 pub const HTTP_BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for writing each [`HTTP_CHUNK_BYTES`] of an HTTP response to a slow client.
 pub const HTTP_WRITE_TIMEOUT: Duration = Duration::from_secs(30);

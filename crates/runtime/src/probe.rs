@@ -291,6 +291,8 @@ probes! {
     MqttConnectTurnedAway,
     /// Deliveries waited until a session's link had taken the earlier ones.
     DeliveriesPaced,
+    /// A server renewed leases, because a large message or result was on its way.
+    LeasesRenewedInTransit,
     /// A registration found its client, which was then deregistered before the lookup.
     RegistrationRaced,
     /// A server ended a queue's WebSocket whose attach had no answer yet.

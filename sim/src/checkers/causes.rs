@@ -309,9 +309,15 @@ impl<'b, 'a> Suspect<'b, 'a> {
 
     fn check_settle(self, consumer: Id) -> Checked {
         let Command::Settle { settlements, .. } = &self.logged.command else { return Ok(()) };
+        // A server renews leases during a large transfer, also if the application never gets the response.
+        if matches!(settlements[..], [(_, Settlement::Renew)]) {
+            return Ok(());
+        }
         self.logged.step.events.iter().try_for_each(|event| {
-            let (Event::LeaseEnded { tag, cause: Ending::Acked | Ending::Nacked | Ending::Returned, .. } | Event::LeaseExtended { tag, .. }) = *event else {
-                return Ok(());
+            let tag = match *event {
+                Event::LeaseEnded { tag, cause: Ending::Acked | Ending::Nacked | Ending::Returned, .. } => tag,
+                Event::LeaseExtended { tag, .. } => tag,
+                _ => return Ok(()),
             };
             let job = DeliveryId::Lease(consumer, tag);
             let has_received = |holder: &Record<'_>| holder.deliveries().any(|(_, id, _)| id == job);
@@ -320,37 +326,42 @@ impl<'b, 'a> Suspect<'b, 'a> {
                     && may_be_interrupted(self.audit, holder, holder.start, self.audit.moment(self.logged.at))
             };
             let is_automatic = |(holder, _): (&Record<'_>, &Link)| match at_tag(settlements, tag) {
+                // After a lost connection, the client library learns from an extension which leases still run.
                 Some(Settlement::Extend { lease_ms: None }) => {
-                    // After a lost connection, the client library learns from an extension which leases still run.
-matches!(holder.source(), Some(Source::Queue { auto_extend: true, .. })) || self.is_completing(holder, job) || has_resumed(holder)
-    || self.was_in_transit(holder, job)
-}
-// It also repeats what is left of a long extension.
-Some(Settlement::Extend { lease_ms: Some(left) }) => {
-    has_resumed(holder) && self.has_asked(job, |it| matches!(it, Settle::Extend(Some(asked)) if left <= asked))
-}
-Some(Settlement::Nack(Nack::Release)) => {
-    self.may_release(holder, consumer, tag) || (self.is_completing(holder, job) && self.may_have_left(holder))
-}
-Some(Settlement::Return) => {
-    let adapts = holder.protocol() == Protocol::Library && self.audit.plan.has(Feature::Workers);
-    (adapts && !has_received(holder)) || self.may_release(holder, consumer, tag)
-}
-// A worker postpones a job whose id or key is still running, or whose messages found no room.
-Some(Settlement::Nack(Nack::Postpone { .. })) => {
-    let is_dropped = || self.has_left(holder) && self.has_asked(job, |it| matches!(it, Settle::AckAndSend { .. }));
-    holder.is_worker() && (!has_received(holder) || is_dropped())
-}
-Some(Settlement::Nack(Nack::Retry { delay_ms: None, error: Some(error) })) => {
-    holder.protocol() == Protocol::Library && self.has_dropped(holder, job, error)
-}
-_ => false,
-};
+                    matches!(holder.source(), Some(Source::Queue { auto_extend: true, .. }))
+                        || self.is_completing(holder, job)
+                        || has_resumed(holder)
+                        || self.was_in_transit(holder, job)
+                }
+                // It also repeats what is left of a long extension.
+                Some(Settlement::Extend { lease_ms: Some(left) }) => {
+                    has_resumed(holder)
+                        && self.has_asked(job, |it| matches!(it, Settle::Extend(Some(asked)) if left <= asked))
+                }
+                Some(Settlement::Nack(Nack::Release)) => {
+                    self.may_release(holder, consumer, tag)
+                        || (self.is_completing(holder, job) && self.may_have_left(holder))
+                }
+                Some(Settlement::Return) => {
+                    let adapts = holder.protocol() == Protocol::Library && self.audit.plan.has(Feature::Workers);
+                    (adapts && !has_received(holder)) || self.may_release(holder, consumer, tag)
+                }
+                // A worker postpones a job whose id or key is still running, or whose messages found no room.
+                Some(Settlement::Nack(Nack::Postpone { .. })) => {
+                    let is_dropped =
+                        || self.has_left(holder) && self.has_asked(job, |it| matches!(it, Settle::AckAndSend { .. }));
+                    holder.is_worker() && (!has_received(holder) || is_dropped())
+                }
+                Some(Settlement::Nack(Nack::Retry { delay_ms: None, error: Some(error) })) => {
+                    holder.protocol() == Protocol::Library && self.has_dropped(holder, job, error)
+                }
+                _ => false,
+            };
             if self.audit.holders(consumer, Epoch(0)).any(is_automatic) {
                 return Ok(());
             }
             let calls = self.earlier().filter(|record| {
-                matches!(record.action, Action::Settle { delivery, .. } if *delivery == DeliveryId::Lease(consumer, tag))
+                matches!(record.action, Action::Settle { delivery, .. } if *delivery == job)
                     && !record.has_failed()
                     && is_command_of(self.audit, record, self.logged)
             });

@@ -250,7 +250,11 @@ pub(super) fn settlement_of(settle: &Settle) -> Option<Settlement> {
 /// A settlement within the limits to which a client or a server may cut it.
 fn capped(settlement: Settlement) -> Settlement {
     match settlement {
-        Settlement::Ack | Settlement::Complete(_) | Settlement::Progress(_) | Settlement::Return => settlement,
+        Settlement::Ack
+        | Settlement::Complete(_)
+        | Settlement::Progress(_)
+        | Settlement::Return
+        | Settlement::Renew => settlement,
         Settlement::Nack(nack) => Settlement::Nack(cut(&nack, ERROR_BYTES_MAX)),
         Settlement::Extend { lease_ms } => {
             Settlement::Extend { lease_ms: lease_ms.map(|it| it.min(limits::LEASE_MS_MAX)) }

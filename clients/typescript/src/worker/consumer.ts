@@ -11,6 +11,10 @@ import { Leases } from "./leases.js";
 
 /** The period of the check for silence, in milliseconds. It counts periods, so a blocked event loop is not silence. */
 const BEAT_MS = 1000;
+/** The slowest upload that is not taken for silence at first, in bytes per beat. */
+const UPLOAD_BYTES_PER_BEAT = 32 << 10;
+/** The limit of the factor by which timeouts grow. */
+const TIMEOUT_FACTOR_MAX = 64;
 
 export interface ConsumerEvents {
   /** Jobs have arrived, or leases have changed. */
@@ -27,6 +31,8 @@ interface Connection {
   /** The beats since the last frame from the server, and since the `settle` frame that has no answer. */
   silent: number;
   unanswered: number | undefined;
+  /** The beats that the upload of that frame may take. */
+  upload: number;
 }
 
 export class Consumer {
@@ -40,6 +46,8 @@ export class Consumer {
   #isClosing = false;
   #isDetaching = false;
   #answeredAt = 0;
+  /** Doubles with each timeout, because a browser cannot tell a large frame that is arriving from silence. */
+  #timeoutFactor = 1;
   readonly #stop = new AbortController();
   #served: Promise<void> = Promise.resolve();
 
@@ -101,8 +109,10 @@ export class Consumer {
     if (!connection || this.#isDetaching) return;
     const frame = this.leases.nextFrame(performance.now());
     if (frame) {
+      const text = JSON.stringify({ ...frame, id: "settle" });
       connection.unanswered = 0;
-      connection.socket.send(JSON.stringify({ ...frame, id: "settle" }));
+      connection.upload = Math.floor(text.length / UPLOAD_BYTES_PER_BEAT);
+      connection.socket.send(text);
     } else if (this.#isClosing && this.leases.isSettled && connection.unanswered === undefined) {
       this.#isDetaching = true;
       connection.unanswered = 0;
@@ -145,7 +155,8 @@ export class Consumer {
 
   /** Checks a connection for silence until it ends. Returns its error, if any. */
   async #watch(connection: Connection): Promise<unknown> {
-    const silentMax = 2 + Math.ceil(this.transport.settings.connectTimeoutMs / BEAT_MS);
+    const usualMax = 2 + Math.ceil(this.transport.settings.connectTimeoutMs / BEAT_MS);
+    let promptBeats = 0;
     let bytesRead: number | undefined;
     const timer = setInterval(() => {
       const before = bytesRead;
@@ -153,8 +164,13 @@ export class Consumer {
       // A large frame is arriving, and the answers are behind it.
       if (connection.silent > 0 && bytesRead !== before) return;
       if (++connection.silent === 2) connection.socket.send('{"type":"ping"}');
+      promptBeats = connection.silent < usualMax ? promptBeats + 1 : 0;
+      if (promptBeats > 2 * usualMax * this.#timeoutFactor) this.#timeoutFactor = 1;
+      const silentMax = (usualMax + (connection.unanswered === undefined ? 0 : connection.upload)) * this.#timeoutFactor;
       const isStuck = connection.unanswered !== undefined && ++connection.unanswered > silentMax + ANSWER_MS / BEAT_MS;
-      if (connection.silent >= silentMax || isStuck) this.#end(connection, new Error(`${this.#action}: no answer`));
+      if (connection.silent < silentMax && !isStuck) return;
+      this.#timeoutFactor = Math.min(2 * this.#timeoutFactor, TIMEOUT_FACTOR_MAX);
+      this.#end(connection, new Error(`${this.#action}: no answer`));
     }, BEAT_MS);
     return connection.ended.promise.then(ignore, (error) => error).finally(() => clearInterval(timer));
   }
@@ -217,7 +233,7 @@ export class Consumer {
       refused: (response) => void server.decode(this.#action, response).then(() => end(new Error("no upgrade")), end),
       closed: (error) => end(new Error(`${this.#action}: ${messageOf(error)}`, { cause: error })),
     });
-    const connection: Connection = { server, socket, ended: deferred(), silent: 0, unanswered: undefined };
+    const connection: Connection = { server, socket, ended: deferred(), silent: 0, unanswered: undefined, upload: 0 };
     onAbort(signal, () => {
       end(signal.reason);
       socket.close();

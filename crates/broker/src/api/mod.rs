@@ -36,5 +36,6 @@ pub(crate) mod supervisor;
 mod tests;
 mod tiered;
 mod topics;
+pub(crate) mod transfer;
 pub(crate) mod validate;
 pub(crate) mod watch;

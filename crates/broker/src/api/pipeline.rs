@@ -13,6 +13,7 @@ use tokio::sync::Notify;
 use crate::api::broker::Broker;
 use crate::api::caller::Caller;
 use crate::api::session::{Position, Session};
+use crate::api::transfer::Transfer;
 use crate::pool::PoolPermit;
 use crate::registry::outbox::{Drained, FinishRequest, Permit, SessionEvent};
 use crate::registry::{SessionId, SessionRegistry};
@@ -226,6 +227,13 @@ impl Pipeline {
     pub fn take_replies(&self) -> EventBatch<'_> {
         let drained = self.session.node.registry.lock().drain(self.id);
         self.batch(drained)
+    }
+
+    /// Starts a large transfer on this connection, which holds up all of its consumers.
+    pub fn start_transfer(&self) -> Transfer {
+        let consumers =
+            self.session.node.registry.lock().session(self.id).map(|it| Vec::from_iter(it.consumers.iter().copied()));
+        self.session.caller.start_transfer(&consumers.unwrap_or_default())
     }
 
     fn batch(&self, Drained { events, ending, reads_paused, permits, finish_requests }: Drained) -> EventBatch<'_> {

@@ -11,7 +11,9 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::{BoxStream, Stream};
 use hyper::body::{Frame, SizeHint};
-use restante_proto::limits::HTTP_CHUNK_BYTES;
+use restante_broker::Caller;
+use restante_proto::ConsumerId;
+use restante_proto::limits::{HTTP_CHUNK_BYTES, HTTP_SMALL_BYTES};
 
 use super::budget::BufferPermit;
 
@@ -26,17 +28,19 @@ pub(crate) struct ResponseBody {
     stream: Option<BoxStream<'static, io::Result<Bytes>>>,
     /// Counts the body against the server's buffer budget until it is dropped.
     _permit: BufferPermit,
+    /// Called when hyper takes the last chunk of a complete body.
+    on_written: Option<Box<dyn FnOnce() + Send>>,
 }
 
 impl ResponseBody {
     /// A complete body.
     pub fn complete(rest: Bytes) -> Self {
-        Self { rest, stream: None, _permit: None }
+        Self { rest, stream: None, _permit: None, on_written: None }
     }
 
     /// A streamed body.
     pub fn stream(stream: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> Self {
-        Self { rest: Bytes::new(), stream: Some(stream.boxed()), _permit: None }
+        Self { rest: Bytes::new(), stream: Some(stream.boxed()), _permit: None, on_written: None }
     }
 
     /// Holds `permit` until the body has been written, which is up to the client.
@@ -45,6 +49,16 @@ impl ResponseBody {
             permit.unpin();
         }
         Self { _permit: permit, ..self }
+    }
+
+    /// If the body is large, renews the leases of `consumer` until it has arrived. See [`restante_broker::Transfer::written`].
+    pub fn with_leases(mut self, caller: &Caller, consumer: ConsumerId, expiries: u32) -> Self {
+        let bytes = self.rest.len();
+        if bytes > HTTP_SMALL_BYTES {
+            let transfer = caller.start_transfer(&[consumer]);
+            self.on_written = Some(Box::new(move || transfer.finish(bytes, expiries)));
+        }
+        self
     }
 }
 
@@ -61,7 +75,11 @@ impl hyper::body::Body for ResponseBody {
                 None => this.stream = None,
             }
         }
-        Poll::Ready(Some(Ok(Frame::data(next_chunk(&mut this.rest)))))
+        let chunk = next_chunk(&mut this.rest);
+        if let Some(on_written) = this.on_written.take_if(|_| this.rest.is_empty()) {
+            on_written();
+        }
+        Poll::Ready(Some(Ok(Frame::data(chunk))))
     }
 
     fn is_end_stream(&self) -> bool {

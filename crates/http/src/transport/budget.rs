@@ -11,8 +11,8 @@ use axum::body::{Body, HttpBody as _};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http_body_util::BodyExt as _;
-use restante_broker::{Broker, PoolPermit};
-use restante_proto::limits;
+use restante_broker::{Broker, Caller, PoolPermit, Transfer};
+use restante_proto::{ConsumerId, limits};
 use restante_runtime as runtime;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -26,8 +26,8 @@ pub(crate) enum BodyError {
     /// The body exceeds the size limit.
     #[error("the request body exceeds the limit of {0} bytes")]
     TooLarge(usize),
-    /// The body did not arrive in time.
-    #[error("the request body did not arrive within {:?}", limits::HTTP_BODY_TIMEOUT)]
+    /// The body has stopped arriving.
+    #[error("less than {} KiB of the request body arrived within {:?}", limits::HTTP_CHUNK_BYTES >> 10, limits::HTTP_BODY_TIMEOUT)]
     Slow,
     /// The connection was evicted while the body was arriving.
     #[error(
@@ -48,9 +48,7 @@ pub(crate) type BufferPermit = Option<PoolPermit>;
 
 /// Reads a whole request body, charging it to the buffer budget.
 pub(crate) async fn read_body(broker: &Broker, body: Body) -> Result<(Vec<u8>, BufferPermit), BodyError> {
-    let reading = read_bytes(broker, body);
-    let Ok(read) = runtime::timeout(limits::HTTP_BODY_TIMEOUT, reading).await else { return Err(BodyError::Slow) };
-    match read {
+    match read_bytes(broker, body).await {
         Err(BodyError::Broken(_)) if broker.holder().is_evicted() => Err(BodyError::Evicted),
         read => read,
     }
@@ -64,6 +62,11 @@ fn mark_received(permit: &BufferPermit, bytes: usize) {
     }
 }
 
+/// Whether `bytes` that follow `received` ones are enough progress to restart the timeout. A trickle must not hold a permit.
+fn completes_chunk(received: usize, bytes: usize) -> bool {
+    received % limits::HTTP_CHUNK_BYTES + bytes >= limits::HTTP_CHUNK_BYTES
+}
+
 async fn read_bytes(broker: &Broker, mut body: Body) -> Result<(Vec<u8>, BufferPermit), BodyError> {
     let max = broker.settings().max_http_body();
     if body.size_hint().lower() > (max * DRAIN_FACTOR) as u64 {
@@ -73,9 +76,15 @@ async fn read_bytes(broker: &Broker, mut body: Body) -> Result<(Vec<u8>, BufferP
     let mut bytes = Vec::new();
     let mut permit: BufferPermit = None;
     let (mut total, mut rejected) = (0, false);
-    while let Some(frame) = body.frame().await {
+    let mut deadline = runtime::now() + limits::HTTP_BODY_TIMEOUT;
+    loop {
+        let next = runtime::timeout(deadline.saturating_duration_since(runtime::now()), body.frame());
+        let Some(frame) = next.await.map_err(|_| BodyError::Slow)? else { break };
         let frame = frame.map_err(|error| BodyError::Broken(error.to_string()))?;
         let Ok(data) = frame.into_data() else { continue };
+        if completes_chunk(total, data.len()) {
+            deadline = runtime::now() + limits::HTTP_BODY_TIMEOUT;
+        }
         total += data.len();
         if total > max * DRAIN_FACTOR {
             break;
@@ -110,18 +119,35 @@ pub(crate) struct MeteredStream<S> {
     permit: BufferPermit,
     /// A pending request for budget. Reads are paused until it completes.
     pending_permit: Option<BoxFuture<'static, BufferPermit>>,
-    /// When a message that holds budget must be complete.
+    /// When a message that holds budget must have grown by a chunk.
     deadline: Option<Pin<Box<tokio::time::Sleep>>>,
+    /// The queue consumer whose leases are renewed while a large message arrives, because its extensions wait behind that.
+    pub consumer: Option<(Caller, ConsumerId)>,
+    transfer: Option<Transfer>,
 }
 
 impl<S> MeteredStream<S> {
     pub fn new(broker: Broker, stream: S) -> Self {
-        Self { broker, stream, bytes: 0, permit: None, pending_permit: None, deadline: None }
+        Self {
+            broker,
+            stream,
+            bytes: 0,
+            permit: None,
+            pending_permit: None,
+            deadline: None,
+            consumer: None,
+            transfer: None,
+        }
     }
 
     /// Returns the transport, and gives back the budget.
     pub fn into_inner(self) -> S {
         self.stream
+    }
+
+    /// Whether a large message is arriving. It has a timeout of its own.
+    pub fn is_receiving(&self) -> bool {
+        self.deadline.is_some()
     }
 
     /// Marks the incoming message as complete.
@@ -135,14 +161,18 @@ impl<S> MeteredStream<S> {
     pub fn release(&mut self, bytes: usize) {
         self.bytes = self.bytes.saturating_sub(bytes);
         if self.bytes <= limits::HTTP_SMALL_BYTES {
-            (self.permit, self.pending_permit, self.deadline) = (None, None, None);
+            (self.permit, self.pending_permit, self.deadline, self.transfer) = (None, None, None, None);
         }
     }
 
     /// Counts `bytes` newly received bytes, and requests budget once the message is no longer small.
     fn charge(&mut self, bytes: usize) {
+        if let Some(deadline) = self.deadline.as_mut().filter(|_| completes_chunk(self.bytes, bytes)) {
+            deadline.set(runtime::sleep(limits::HTTP_BODY_TIMEOUT));
+        }
         self.bytes += bytes;
         if self.permit.is_none() && self.bytes > limits::HTTP_SMALL_BYTES {
+            self.transfer = self.consumer.as_ref().map(|(caller, consumer)| caller.start_transfer(&[*consumer]));
             let (broker, max) =
                 (self.broker.clone(), self.broker.settings().max_http_body() - limits::HTTP_SMALL_BYTES);
             self.pending_permit = Some(async move { broker.reserve_request_body(max).await }.boxed());

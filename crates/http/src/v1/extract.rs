@@ -1,9 +1,11 @@
 //! Extractors of `/v1`. Unlike axum's own, they fail with a [`Problem`] and charge bodies to the buffer budget.
 
 use axum::Extension;
+use axum::body::HttpBody as _;
 use axum::extract::rejection::RawPathParamsRejection;
 use axum::extract::{FromRequestParts as _, RawPathParams, Request};
 use axum::http::request::Parts;
+use restante_broker::Caller;
 use restante_proto::auth::TokenId;
 use restante_proto::{Id, MessageId, Name, NameKind, Offset, ProducerId, Sequence, limits};
 use serde::de::DeserializeOwned;
@@ -43,6 +45,11 @@ impl Input {
         if kind == BodyKind::Json {
             guard::check_content_type(&head)?;
         }
+        // A lease must outlast the upload of its result.
+        let is_large = body.size_hint().upper().is_none_or(|bytes| bytes > limits::HTTP_SMALL_BYTES as u64);
+        let caller = head.extensions.get::<Caller>().filter(|_| is_large);
+        let _transfer =
+            caller.and_then(|it| Some(it.start_transfer(&[LeasePath::parse(&parameters).ok()?.0.consumer])));
         let (body, permit) = match kind {
             BodyKind::Unread => (Vec::new(), None),
             BodyKind::Raw | BodyKind::Json => budget::read_body(&Context::of(&head).broker, body).await?,

@@ -12,6 +12,8 @@ use axum::http::header::{
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
+use restante_broker::Caller;
+use restante_proto::ConsumerId;
 use restante_runtime as runtime;
 use serde::Serialize;
 
@@ -108,6 +110,11 @@ impl Reply {
     /// Holds `permit` until the body has been written.
     pub fn with_permit(self, permit: BufferPermit) -> Self {
         Self { body: self.body.with_permit(permit), ..self }
+    }
+
+    /// See [`ResponseBody::with_leases`].
+    pub fn with_leases(self, caller: &Caller, consumer: ConsumerId, expiries: u32) -> Self {
+        Self { body: self.body.with_leases(caller, consumer, expiries), ..self }
     }
 }
 

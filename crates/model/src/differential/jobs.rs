@@ -47,6 +47,7 @@ impl Draw<'_> {
             4 => Settlement::Extend { lease_ms: dice.maybe(|| self.millis()) },
             5 => Settlement::Progress("%".repeat(dice.pick(&[0, 2, limits::PROGRESS_BYTES_MAX]) + excess)),
             6 => Settlement::Return,
+            7 => Settlement::Renew,
             _ => Settlement::Nack(self.nack()),
         }
     }

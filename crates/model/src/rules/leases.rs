@@ -280,6 +280,9 @@ impl Model {
             Settlement::Extend { lease_ms } => {
                 return self.extend(id, tag, later(now, lease_ms.unwrap_or(default_ms).min(limits::LEASE_MS_MAX)));
             }
+            Settlement::Renew => {
+                return self.extend(id, tag, self.consumers[&id].leases[&tag].deadline.max(later(now, default_ms)));
+            }
             Settlement::Progress(text) => {
                 let (queue, lease) = (self.consumers[&id].queue.id, self.consumers[&id].leases[&tag]);
                 self.destinations[&queue].messages[&lease.offset].progress = Some(text.as_str().into());

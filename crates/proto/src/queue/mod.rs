@@ -247,6 +247,8 @@ pub enum Settlement {
     Progress(String),
     /// Gives back messages that the application has not seen. That counts neither an attempt nor a delivery.
     Return,
+    /// Extends the lease, unless that ends later than a new one would. Servers use it during a slow transfer.
+    Renew,
 }
 
 impl Settlement {
@@ -269,7 +271,7 @@ impl Settlement {
                 | (Self::Nack(Nack::Release | Nack::Postpone { .. }) | Self::Return, Released)
                 // A dead letter that exceeds a share of the storage is retried instead.
                 | (Self::Nack(Nack::Retry { .. } | Nack::DeadLetter { .. }), Retrying | DeadLettered)
-                | (Self::Extend { .. } | Self::Progress(_), Leased)
+                | (Self::Extend { .. } | Self::Progress(_) | Self::Renew, Leased)
         )
     }
 }
@@ -344,6 +346,11 @@ pub struct History {
 }
 
 impl History {
+    /// How often a lease of the message may have expired.
+    pub fn possible_expiries(&self) -> u32 {
+        if self.is_suspect || self.attempts == 0 { self.deliveries } else { 0 }
+    }
+
     /// An upper bound on the encoded size, in bytes.
     pub fn bytes(&self) -> usize {
         let dead_letter = self.dead_letter.as_ref();

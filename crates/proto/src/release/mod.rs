@@ -43,6 +43,7 @@ impl Release {
     #[inline]
     pub fn of_variant(enum_name: &str, variant: &str) -> Self {
         match (enum_name, variant) {
+            ("Settlement", "Renew") => Self::V0_3,
             ("Operation", "TakeDigest" | "Resume") | ("Outcome", "DigestTaken") => Self::V0_3,
             ("Sweep", "EndedFilters") => Self::V0_3,
             _ => Self::V0_2,

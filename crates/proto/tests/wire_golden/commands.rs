@@ -206,6 +206,17 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ),
         ("", Command::Settle { request_id, consumer: ID, started: Tag(300), settlements, prefetch: None }, b""),
         (
+            ".renew",
+            Command::Settle {
+                request_id,
+                consumer: ID,
+                started: Tag(0),
+                settlements: vec![(Tag(1).into(), Settlement::Renew)],
+                prefetch: None,
+            },
+            b"",
+        ),
+        (
             ".jobs",
             Command::Settle {
                 request_id,

@@ -155,7 +155,7 @@ impl Reader<'_> {
     /// Reads the next frame. For a large frame it first acquires a memory permit, because many clients could each send
     /// half of one.
     async fn next_frame(&self, reader: &mut FrameReader) -> io::Result<Option<(Frame, Option<PoolPermit>)>> {
-        let mut permit = None;
+        let (mut permit, mut _transfer) = (None, None);
         // The progress that a large frame must reach, and the deadline for it.
         let mut due = (0, runtime::now());
         loop {
@@ -166,6 +166,8 @@ impl Reader<'_> {
             let (mut max, mut timeout) = (READ_CHUNK_BYTES, IDLE_TIMEOUT);
             if length > limits::FRAME_SMALL_BYTES {
                 if permit.is_none() {
+                    // The client's extensions wait behind this frame.
+                    _transfer = Some(self.pipeline.start_transfer());
                     permit = Some(self.with_keepalive(self.broker.reserve_frame(length)).await);
                 }
                 // Do not read past this frame: the next one has no permit.

@@ -227,6 +227,11 @@ fn apply_settlement(
             logs.end_leases(taken, tags, Ending::Nack(&nack), emit)?
         }
         Settlement::Return => logs.end_leases(taken, tags, Ending::Unseen(LeaseStatus::Released), emit)?,
+        Settlement::Renew => {
+            for (tags, lease) in taken.consumer.leases_in(tags).collect::<Vec<_>>() {
+                taken.consumer.set_lease(tags, Lease { deadline: lease.deadline.max(after(lease_ms)), ..lease });
+            }
+        }
         Settlement::Extend { lease_ms: chosen } => {
             let deadline = after(chosen.unwrap_or(lease_ms));
             for (tags, lease) in taken.consumer.leases_in(tags).collect::<Vec<_>>() {

@@ -96,7 +96,8 @@ fn settlements<'b>(audit: &'b Audit<'_>, id: Id, tag: Tag, since: usize) -> impl
 }
 
 fn is_settled(audit: &Audit<'_>, id: Id, tag: Tag) -> bool {
-    settlements(audit, id, tag, 0).any(|it| !matches!(it, Settlement::Extend { .. } | Settlement::Progress(_)))
+    settlements(audit, id, tag, 0)
+        .any(|it| !matches!(it, Settlement::Extend { .. } | Settlement::Progress(_) | Settlement::Renew))
 }
 
 /// The cluster learns of a start within a round trip, and of that of a redelivered message in advance.
@@ -155,6 +156,8 @@ fn check_expiry(arrival: Arrival<'_, '_>, id: Id, tag: Tag, grant: &Grant<'_>) -
 /// Whether a consumer that resumed in this state extends its leases with its next settlements, if it has any.
 fn extends_after(audit: &Audit<'_>, id: Id, state: usize) -> bool {
     let mut later = audit.log.between(state, audit.end.known).iter().filter_map(|logged| match &logged.command {
+        // A renewal comes from the server.
+        Command::Settle { settlements, .. } if matches!(settlements[..], [(_, Settlement::Renew)]) => None,
         Command::Settle { consumer, settlements, .. } if *consumer == id => Some((logged.at, settlements)),
         _ => None,
     });

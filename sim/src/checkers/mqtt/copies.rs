@@ -192,6 +192,7 @@ impl<'a> Pair<'a> {
                         Settlement::Extend { .. }
                         | Settlement::Complete(_)
                         | Settlement::Progress(_)
+                        | Settlement::Renew
                         | Settlement::Return => continue,
                     };
                     dispositions.extend((tags.first.0..=tags.last.0).map(|tag| ((*consumer, tag), disposition)));

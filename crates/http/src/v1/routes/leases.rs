@@ -6,6 +6,7 @@ use axum::Extension;
 use axum::http::StatusCode;
 use futures::future::join_all;
 use restante_broker::{Caller, ReceiveOptions, RequestError, Session};
+use restante_proto::client::Delivery;
 use restante_proto::queue::{LeaseStatus, Settlement, Tags};
 use restante_proto::sharing::Delivered;
 use restante_proto::{ConsumerId, ErrorCode, Tag, limits};
@@ -62,7 +63,14 @@ pub(super) async fn receive(
         lease_ms: received.lease_ms,
         message: Message::new(delivery, content),
     });
-    Ok(Reply::json(StatusCode::OK, &LeasedMessages { messages: messages.collect() }).with_permit(received.permit))
+    let expiries = possible_expiries(received.messages.iter().map(|(_, delivery, _)| delivery));
+    let reply = Reply::json(StatusCode::OK, &LeasedMessages { messages: messages.collect() });
+    Ok(reply.with_permit(received.permit).with_leases(&caller, received.consumer, expiries))
+}
+
+/// How often a lease of any of these messages may have expired.
+pub(super) fn possible_expiries<'a>(deliveries: impl Iterator<Item = &'a Delivery>) -> u32 {
+    deliveries.filter_map(|it| Some(it.history.as_ref()?.possible_expiries())).max().unwrap_or(0)
 }
 
 /// Acks a leased message, which removes it from its queue. Idempotent.

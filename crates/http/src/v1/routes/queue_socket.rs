@@ -15,7 +15,7 @@ use hyper_tungstenite::HyperWebsocket;
 use hyper_tungstenite::tungstenite::Error;
 use hyper_tungstenite::tungstenite::protocol::Message as Frame;
 use rand::RngExt as _;
-use restante_broker::{Caller, Pipeline, PushPermit, SessionEvent, SubmitError};
+use restante_broker::{Caller, Pipeline, PushPermit, SessionEvent, SubmitError, Transfer};
 use restante_proto::client::{DeliveryRun, Reply};
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, ConsumerSource, Transport};
@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use super::events::push_permit;
 use super::frames::{self, Fields, FrameId};
+use super::leases::possible_expiries;
 use super::messages::request_id;
 use super::socket::{self, CONTROL_FRAME_OVERHEAD_BYTES, Ending, MISSED_PINGS_MAX, PING_INTERVAL, Stream, send_frame};
 use crate::transport::context::Context;
@@ -115,7 +116,13 @@ async fn serve(caller: Caller, upgraded: HyperWebsocket, attach: Bytes, _permit:
     let Some(mut stream) = socket::open(&caller, upgraded).await else { return };
     let ending = match caller.open_pipeline(None) {
         Ok(pipeline) => {
-            let mut connection = Connection { pipeline: &pipeline, consumer: None, unanswered: BTreeMap::new() };
+            let mut connection = Connection {
+                caller: &caller,
+                pipeline: &pipeline,
+                consumer: None,
+                unanswered: BTreeMap::new(),
+                in_transit: InTransit::default(),
+            };
             let ending = connection.run(&mut stream, attach).await.unwrap_or_else(|error| Ending::of_error(&error));
             if ending.is_none() {
                 pipeline.closed_by_client();
@@ -151,13 +158,59 @@ enum FrameType {
     Detach,
 }
 
+/// The large deliveries that the client may not have yet. A ping follows each batch of them, and carries the number of bytes so far.
+/// Its pong shows that those have arrived, even through a proxy and from a browser.
+#[derive(Default)]
+struct InTransit {
+    transfer: Option<Transfer>,
+    written_bytes: usize,
+    arrived_bytes: usize,
+    /// See [`Transfer::written`].
+    expiries: u32,
+}
+
+impl InTransit {
+    /// Records that `events` are about to be written. If they are large, returns the ping that must follow them.
+    fn on_writing(&mut self, pipeline: &Pipeline, events: &[SessionEvent]) -> Option<Frame> {
+        let bytes: usize = events.iter().flat_map(|event| &event.contents).map(Bytes::len).sum();
+        if bytes <= limits::HTTP_SMALL_BYTES {
+            return None;
+        }
+        for event in events {
+            if let Reply::Leased { deliveries, .. } = &event.reply {
+                self.expiries = self.expiries.max(possible_expiries(deliveries.iter().map(|(_, run)| &run.first)));
+            }
+        }
+        self.transfer.get_or_insert_with(|| pipeline.start_transfer()).resume();
+        self.written_bytes += bytes;
+        Some(Frame::Ping(self.written_bytes.to_be_bytes().to_vec().into()))
+    }
+
+    fn on_written(&self) {
+        self.transfer.iter().for_each(|it| it.written(self.written_bytes - self.arrived_bytes, self.expiries));
+    }
+
+    fn on_pong(&mut self, pipeline: &Pipeline, payload: &[u8]) {
+        let Ok(bytes) = payload.try_into().map(usize::from_be_bytes) else { return };
+        if bytes == self.written_bytes {
+            (self.transfer, self.arrived_bytes, self.expiries) = (None, bytes, 0);
+        } else if (self.arrived_bytes + 1..self.written_bytes).contains(&bytes) {
+            // Each batch is a transfer of its own, or a busy connection would renew the lease of a hung job for ever.
+            (self.transfer, self.arrived_bytes) = (Some(pipeline.start_transfer()), bytes);
+            self.on_written();
+        }
+    }
+}
+
 /// One WebSocket connection.
 struct Connection<'a> {
+    caller: &'a Caller,
     pipeline: &'a Pipeline,
     /// `None` until it has attached.
     consumer: Option<ConsumerId>,
     /// The ids of the frames that have no answer yet.
     unanswered: BTreeMap<RequestId, FrameId>,
+    in_transit: InTransit,
 }
 
 impl<'a> Connection<'a> {
@@ -172,6 +225,7 @@ impl<'a> Connection<'a> {
             if batch.closing && !may_have_more {
                 return Ok(Some(must_resume().into()));
             }
+            let confirmation = self.in_transit.on_writing(self.pipeline, &batch.events);
             for event in std::mem::take(&mut batch.events) {
                 match self.translate(event) {
                     Ok(None) => {}
@@ -182,8 +236,14 @@ impl<'a> Connection<'a> {
                     Err(problem) => return Ok(Some(problem.into())),
                 }
             }
-            stream.flush().await?;
+            match confirmation {
+                Some(ping) => stream.send(ping).await.map(|()| self.in_transit.on_written())?,
+                None => stream.flush().await?,
+            }
             drop(batch);
+            if let Some(consumer) = self.consumer {
+                stream.get_mut().consumer.get_or_insert_with(|| (self.caller.clone(), consumer));
+            }
             let reads = self.consumer.is_some() && submitting.is_terminated() && self.unanswered.len() < UNANSWERED_MAX;
             tokio::select! {
                 biased;
@@ -212,12 +272,18 @@ impl<'a> Connection<'a> {
                         }
                         Some(Frame::Binary(_)) => return Ok(Some(Ending::binary_frame())),
                         // tungstenite replies to pings itself.
-                        Some(control) => stream.get_mut().release(CONTROL_FRAME_OVERHEAD_BYTES + control.len()),
+                        Some(control) => {
+                            stream.get_mut().release(CONTROL_FRAME_OVERHEAD_BYTES + control.len());
+                            if let Frame::Pong(payload) = control {
+                                self.in_transit.on_pong(self.pipeline, &payload);
+                            }
+                        }
                     }
                 }
                 () = ping.as_mut() => {
-                    // A pong is not seen while reading is paused.
-                    missed_pings += u32::from(reads);
+                    // A pong is not seen while reading is paused, or behind a large frame in either direction.
+                    let is_held_up = stream.get_ref().is_receiving() || self.in_transit.transfer.as_ref().is_some_and(Transfer::is_running);
+                    missed_pings += u32::from(reads && !is_held_up);
                     if missed_pings > MISSED_PINGS_MAX {
                         return Ok(Some(Ending::ping_timeout()));
                     }
