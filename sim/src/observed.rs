@@ -80,6 +80,7 @@ pub(crate) fn is_traced(event: &Event) -> bool {
             | Event::ConnectionClosed { .. }
             | Event::Gate { .. }
             | Event::PendingBytes { .. }
+            | Event::ScanStep { .. }
             | Event::Resources(_)
             | Event::PooledProducers(_)
     )

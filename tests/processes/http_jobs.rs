@@ -249,6 +249,9 @@ fn blocked_schedule_is_a_warning_until_it_sends_again() {
     let is_blocked = || api.get("/schedules/tick")["status"]["blocked"]["code"] == "queue_full";
     wait_for("the schedule to block", || is_blocked().then_some(()));
     assert_eq!(problem_codes(&api), json!(["schedule_blocked"]));
+    let cluster = api.get("/cluster");
+    assert_eq!((&cluster["health"], &cluster["problems"][0]["severity"]), (&json!("healthy"), &json!("warning")));
+    assert_eq!(api.get("/status/namespace")["health"], "degraded");
     assert!(has_metric(&api, "restante_schedules 1") && has_metric(&api, "restante_blocked_schedules 1"));
     assert_eq!(api.bodiless("POST", "/schedules/tick/run", 409)["code"], "queue_full");
     api.patch("/queues/jobs", json!({ "max_messages": null }), 200);

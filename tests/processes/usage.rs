@@ -147,9 +147,9 @@ fn storage_quota_bounds_the_catalog_and_a_full_namespace_is_deleted_at_once() {
     let permissions: Vec<_> = (0..128).map(|n| format!("send queue:{n}{padding}")).collect();
     tenant.http.expect("POST", "/v1/roles", json!({ "name": "large", "permissions": permissions }), 429);
 
-    for user in [&root, &tenant] {
+    for (user, health) in [(&root, "healthy"), (&tenant, "degraded")] {
         let status = user.cli("status --json").json();
-        assert_eq!(status["health"], "degraded");
+        assert_eq!(status["health"], health);
         assert_has(&problems(&status), "namespace acme has reached its limit of storage");
     }
     assert_eq!(root.http.send("GET", "/health/ready", &Value::Null).status, 200);
@@ -161,7 +161,7 @@ fn storage_quota_bounds_the_catalog_and_a_full_namespace_is_deleted_at_once() {
     root.cli("namespace create shop").ok();
     root.cli("queue create jobs --namespace shop").ok();
     root.http.expect("DELETE", "/v1/namespaces/shop?with_contents=true", Value::Null, 204);
-    wait_for("a healthy cluster", || (root.get("/v1/cluster")["health"] == "healthy").then_some(()));
+    wait_for("the problem to end", || (!problems(&root.get("/v1/cluster")).contains("acme has reached")).then_some(()));
 }
 
 #[test]

@@ -53,6 +53,15 @@ impl Calendar {
         rule.map(Self).map_err(ErrorCode::InvalidSetting)
     }
 
+    /// The work that this calendar has done so far, in units of one day that a search examines. A rare cron expression takes
+    /// thousands for each occurrence.
+    pub fn work(&self) -> u64 {
+        match &self.0 {
+            Rule::Interval { .. } => 0,
+            Rule::Cron(cron) => cron.work.get(),
+        }
+    }
+
     /// The occurrences after `instant`, strictly ascending. Whether an instant is one does not depend on `instant`.
     ///
     /// They end in the last days of the year 9999.

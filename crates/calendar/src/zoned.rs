@@ -9,6 +9,8 @@
 //!
 //! Instants are seconds since the Unix epoch.
 
+use std::cell::Cell;
+
 use jiff::Timestamp;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use restante_proto::limits::CRON_BYTES_MAX;
@@ -23,11 +25,16 @@ const END: i64 = 253_402_041_600;
 const CHECKED_FROM: i64 = 2_208_988_800;
 /// The 28 years after [`CHECKED_FROM`] have every date on every day of the week.
 const CYCLE_SECONDS: i64 = 28 * 366 * DAY_SECONDS;
+/// The work of parsing an expression, and of one search between two clock changes, as a number of days that are examined.
+const PARSE_WORK: u64 = 32;
+const SEARCH_WORK: u64 = 4;
 
 #[derive(Debug, Clone)]
 pub(crate) struct ZonedCron {
     expression: Expression,
     zone: TimeZone,
+    /// See [`crate::Calendar::work`].
+    pub work: Cell<u64>,
 }
 
 impl ZonedCron {
@@ -38,7 +45,7 @@ impl ZonedCron {
         if expression.first(CHECKED_FROM, CHECKED_FROM + CYCLE_SECONDS).is_none() {
             return Err(invalid("it never occurs, because no date matches; change the day or the month"));
         }
-        let cron = Self { expression, zone: find_zone(zone_name)? };
+        let cron = Self { expression, zone: find_zone(zone_name)?, work: Cell::new(PARSE_WORK + text.len() as u64) };
         if cron.first(CHECKED_FROM, END).is_none() {
             let reason = format!("it never occurs, because the clocks in {zone_name} skip that time; use another hour");
             return Err(invalid(&reason));
@@ -55,7 +62,9 @@ impl ZonedCron {
             let change = self.zone.following(instant).next().map(|change| change.timestamp().as_second());
             let end = change.unwrap_or(until).min(until);
             let local = if self.expression.is_fixed_time { self.first_unreached(from)? } else { from + offset };
-            if let Some(found) = self.expression.first(local, end + offset) {
+            let found = self.expression.first(local, end + offset);
+            self.work.update(|work| work + SEARCH_WORK + ((found.unwrap_or(end) - from) / DAY_SECONDS).unsigned_abs());
+            if let Some(found) = found {
                 return Some((found - offset).max(from));
             }
             from = end;

@@ -334,6 +334,11 @@ impl Grants {
                 && bridge_of(name).is_some_and(|client| self.has_rule_for(Action::Manage, Kind::Client, &client)))
     }
 
+    /// The work of one call of [`Self::allows`] for `name`: one unit for each permission, and more for a long name.
+    pub fn check_units(&self, name: &str) -> u64 {
+        (self.rules.len() * (1 + name.len().min(2 * crate::limits::NAME_BYTES_MAX) / 24)) as u64
+    }
+
     /// Whether the actor may subscribe to some of the topics that match `filter`.
     pub fn may_subscribe_within(&self, filter: &str) -> bool {
         let mut rules = self.rules_for(Action::Subscribe, Kind::Topic);

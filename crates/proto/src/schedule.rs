@@ -220,6 +220,7 @@ pub struct ScheduleStep {
     pub missed: Option<(u64, Timestamp)>,
     /// The occurrences to send, ascending; at most [`limits::STEP_OCCURRENCES_MAX`].
     pub occurrences: Vec<Timestamp>,
-    /// When the next step is due, or `None` if the schedule has no further occurrence.
+    /// When the next step is due, or `None` if the schedule has no further occurrence. If that occurrence is due
+    /// already, this is the current time, so that other schedules go first.
     pub next: Option<Timestamp>,
 }

@@ -89,6 +89,8 @@ pub enum Event {
     Evicted { remote: String, by: String },
     /// The size of the commands that are not yet applied, and its limit. Reported periodically.
     PendingBytes { bytes: usize, limit: usize },
+    /// The units of work that one step of a scan has spent, how many of them on its last item, and its budget.
+    ScanStep { spent: u64, last_item: u64, budget: u64 },
     /// What the server holds on behalf of clients. Reported periodically.
     Resources(Resources),
     /// The ids of the producers in the pool for sessionless senders. Reported periodically.
@@ -291,6 +293,7 @@ impl Event {
             Self::Gate { .. } => "gate",
             Self::Evicted { .. } => "connection.evicted",
             Self::PendingBytes { .. } => "usage.pending",
+            Self::ScanStep { .. } => "usage.scan",
             Self::Resources(_) => "usage.resources",
             Self::PooledProducers(_) => "usage.producers",
             Self::ClientConnection { .. } => "client_connection",
@@ -350,6 +353,9 @@ impl fmt::Display for Event {
             Self::Gate { remote, .. } => f.write_str(remote),
             Self::Evicted { remote, by } => write!(f, "{remote} by={by}"),
             Self::PendingBytes { bytes, limit } => write!(f, "bytes={bytes} limit={limit}"),
+            Self::ScanStep { spent, last_item, budget } => {
+                write!(f, "spent={spent} last_item={last_item} budget={budget}")
+            }
             Self::Resources(resources) => write!(f, "{resources:?}"),
             Self::PooledProducers(ids) => write!(f, "{ids:?}"),
             Self::ClientConnection { server } => f.write_str(server.as_deref().unwrap_or("(none)")),

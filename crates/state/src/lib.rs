@@ -58,6 +58,7 @@ pub use machine::access::CredentialCounts;
 pub use machine::pause::Overdue;
 pub use machine::state::{ApplyError, StateMachine};
 pub use read::overview::{CursorSummary, Oldest, Summary};
+pub use read::scan::{Scan, ScanStep, ScanStop};
 pub use read::tiers::{TieredPage, TopicStorage};
 pub use read::views::{
     ConsumerKind, ConsumerView, Content, DueSchedule, PendingRun, ProducerView, QueueConsumerView, RegistrationView,

@@ -1,6 +1,7 @@
 //! P7 (bounded): servers stay within their configured limits.
 
 use restante_runtime::Event;
+use restante_state::WorkBudget;
 
 use crate::observed::Observed;
 
@@ -13,6 +14,10 @@ pub(crate) fn read(observed: &Observed) -> Result<(), String> {
     match *event {
         Event::PendingBytes { bytes, limit } if bytes > limit => {
             Err(format!("{host} holds {bytes} bytes of pending commands, but the limit is {limit}"))
+        }
+        // A step may finish the item that it has begun. No item of a simulation is worth a step of the shipped size.
+        Event::ScanStep { spent, last_item, budget } if spent - last_item >= budget || last_item > WorkBudget::STEP => {
+            Err(format!("a step of a scan on {host} exceeds its budget: {event}"))
         }
         // Admission uses these counters, so a leak would eventually make the server reject everything.
         Event::ConnectionAccepted { counted } if counted > *open => {
@@ -39,6 +44,8 @@ mod tests {
         assert!(!accepts(Event::PendingBytes { bytes: 5, limit: 4 }));
         assert!(accepts(Event::ConnectionAccepted { counted: 2 }));
         assert!(!accepts(Event::ConnectionAccepted { counted: 3 }));
+        let step = |spent, last_item| accepts(Event::ScanStep { spent, last_item, budget: 8 });
+        assert!(step(12, 5) && !step(12, 4) && !step(1 << 20, 1 << 20));
         let closed = |http, push, body_bytes| Event::ConnectionClosed { connections: 2, http, push, body_bytes };
         assert!(accepts(closed(1, 1, 7)));
         assert!(!accepts(closed(3, 0, 0)));

@@ -34,7 +34,12 @@ pub(crate) fn clients(state: &StateMachine, namespace: NamespaceId) -> Vec<Clien
 }
 
 pub(crate) fn topics(state: &StateMachine, namespace: NamespaceId) -> Vec<TopicInfo> {
-    state.list_topics(&Grants::unrestricted(namespace), None, usize::MAX).0
+    all(|last: Option<&TopicInfo>| {
+        match answer(state, namespace, &Query::Topics { after: last.map(|topic| topic.name.clone()), limit: LIMIT }).0 {
+            Answer::Topics(page) => page.items,
+            _ => Vec::new(),
+        }
+    })
 }
 
 /// The first pages of users, roles and tokens, which hold all that a run makes.

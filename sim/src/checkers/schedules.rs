@@ -1,4 +1,5 @@
-//! Schedules: the leader's steps send each occurrence once, none early, and leave out only what the policy says.
+//! Schedules: the leader's steps send each occurrence once, none early, and leave out only what the policy says. Those of
+//! a namespace stay within its rate.
 //!
 //! The model applies whatever step is in the log. These checks compute the occurrences by arithmetic, without the
 //! product's calendar, so the workload draws its cron expressions from [`CRONS`].
@@ -8,11 +9,11 @@ use std::iter::successors;
 use std::ops::Range;
 use std::time::Duration;
 
-use restante_model::{Event, Model};
+use restante_model::{Cause, Event, Model, Occurrence};
 use restante_proto::command::{Command, decode_content};
 use restante_proto::limits::{MISSED_COUNTED_MAX, STEP_OCCURRENCES_MAX};
 use restante_proto::schedule::{MissedPolicy, SCHEDULE_TIME, ScheduleStep, Timing};
-use restante_proto::{Id, Timestamp};
+use restante_proto::{Id, NamespaceId, Origin, Timestamp};
 use serde_json::Value;
 
 use super::audit::{Audit, Checked, Record, ensure};
@@ -80,9 +81,11 @@ impl Occurrences {
 
 pub(super) fn check(audit: &Audit<'_>) -> Checked {
     let (mut latest, early_ms) = (BTreeMap::new(), Tolerance::of(audit.plan).early_ms);
+    let mut buckets = BTreeMap::new();
     for logged in &audit.log.commands {
         let Command::AdvanceSchedule(step) = &logged.command else { continue };
         check_step(audit, logged, step)?;
+        check_rate(audit, logged, step, &mut buckets)?;
         // The copies of one publish have the same id.
         let sent = BTreeMap::from_iter(logged.step.events.iter().filter_map(|event| {
             let Event::Stored { stored, .. } = event else { return None };
@@ -99,6 +102,40 @@ pub(super) fn check(audit: &Audit<'_>) -> Checked {
                 logged.violation(Guarantee::OnTime, "an occurrence was sent early")
             })?;
         }
+    }
+    Ok(())
+}
+
+/// The rate quotas that the namespace of a schedule has had while the leader may have computed `step`.
+fn rates(audit: &Audit<'_>, logged: &Logged<'_>, step: &ScheduleStep) -> Vec<Option<u64>> {
+    let mut rates = Vec::from_iter(audit.states(0..=logged.state - 1).filter_map(|state| {
+        let stored = state.schedules.get(&step.schedule).filter(|it| it.revision == step.revision)?;
+        Some(state.namespaces.get(&stored.owner.namespace).and_then(|it| it.quotas.messages_per_second))
+    }));
+    rates.dedup();
+    rates
+}
+
+/// For each leader and namespace: the rate, the occurrences that exceed it, and when they did in elapsed time.
+type Buckets = BTreeMap<(Origin, NamespaceId), (u64, f64, u64)>;
+
+fn check_rate(audit: &Audit<'_>, logged: &Logged<'_>, step: &ScheduleStep, buckets: &mut Buckets) -> Checked {
+    let (rates, now) = (rates(audit, logged, step), audit.state(logged.state).now.elapsed.0);
+    for event in &logged.step.events {
+        let (Event::Occurred { namespace, outcome: Occurrence::Sent(_), .. }, Cause::Command(call)) =
+            (event, &logged.step.cause)
+        else {
+            continue;
+        };
+        let before = buckets.remove(&(call.origin, *namespace));
+        let [Some(rate)] = rates[..] else { continue };
+        let (_, excess, since) = before.filter(|it| it.0 == rate).unwrap_or_default();
+        let excess = 1.0 + (excess - rate as f64 * now.saturating_sub(since) as f64 / 1000.0).max(0.0);
+        buckets.insert((call.origin, *namespace), (rate, excess, now));
+        // A round has at most a second's worth, rounded up. If it reaches the log late, the next can follow at once.
+        ensure(excess <= 2.0 * (rate as f64 + 1.0), || {
+            logged.violation(Guarantee::Bounded, "the schedules of a namespace exceed its rate")
+        })?;
     }
     Ok(())
 }
@@ -120,8 +157,8 @@ fn check_step(audit: &Audit<'_>, logged: &Logged<'_>, step: &ScheduleStep) -> Ch
     let (count, last_missed) = step.missed.unwrap_or((0, handled));
     let missed = occurrences.after(handled).take_while(|instant| *instant <= last_missed).count() as u64;
     let counted = if let Timing::Cron { .. } = schedule.timing { missed.min(MISSED_COUNTED_MAX) } else { missed };
-    let sent = step.occurrences.iter().copied().chain([step.next.unwrap_or_default()]);
-    let is_complete = count == counted && sent.eq(occurrences.after(last_missed).take(step.occurrences.len() + 1));
+    let sent = step.occurrences.iter().copied();
+    let is_complete = count == counted && sent.eq(occurrences.after(last_missed).take(step.occurrences.len()));
     require(is_complete, Guarantee::Durable, "a step skips or invents an occurrence")?;
 
     // The leader read its clock between these two instants.
@@ -146,20 +183,36 @@ fn check_step(audit: &Audit<'_>, logged: &Logged<'_>, step: &ScheduleStep) -> Ch
         MissedPolicy::Latest => 1,
     };
     require(late <= late_max, Guarantee::OnTime, "a step sends a missed occurrence against the policy")?;
-    let is_finished = step.occurrences.len() == STEP_OCCURRENCES_MAX || step.next.is_some_and(|it| it.0 > earliest);
+    // If the next occurrence is due already, the step names the current time instead.
+    let next = occurrences.next(newest.max(last_missed));
+    let may_be_cut = step.occurrences.len() == STEP_OCCURRENCES_MAX
+        || (!step.occurrences.is_empty() && rates(audit, logged, step).iter().any(Option::is_some));
+    let is_due_in_time = step.next.is_some_and(|due| due == next || (may_be_cut && (next.0..=latest).contains(&due.0)));
+    require(is_due_in_time, Guarantee::Durable, "a step skips or invents an occurrence")?;
+    let is_finished = may_be_cut || next.0 > earliest;
     require(is_finished, Guarantee::OnTime, "a step omits an occurrence that is due")
 }
 
-/// The periods of more than a round trip in which a schedule was due for its next step.
+/// The periods of more than a round trip in which a schedule was due for its next step. A rate quota explains a wait
+/// for as long as the namespace handles an occurrence in each of its intervals.
 pub(super) fn overdue(audit: &Audit<'_>) -> Vec<Range<Duration>> {
     let due_of = |state: &Model, id: &Id| state.schedules.get(id).and_then(|it| Some((it.revision, it.due?)));
-    let (mut waiting, mut periods) = (BTreeMap::new(), Vec::new());
+    let (mut waiting, mut throttled_until, mut periods) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
     for entry in &audit.history.ledger {
+        for event in entry.steps.iter().flat_map(|step| &step.events) {
+            if let Event::Occurred { namespace, .. } = event
+                && let Some(rate) = entry.state.namespaces.get(namespace).and_then(|it| it.quotas.messages_per_second)
+            {
+                throttled_until.insert(*namespace, entry.at + Duration::from_millis(1000_u64.div_ceil(rate)));
+            }
+        }
         let ended = waiting.extract_if(.., |id, (due, _)| due_of(&entry.state, id) != Some(*due));
         periods.extend(ended.map(|(_, (_, since))| since..entry.at));
         for (id, due) in entry.state.schedules.keys().filter_map(|id| Some((id, due_of(&entry.state, id)?))) {
             let left_ms = due.1.0.saturating_sub(entry.state.now.utc.0).saturating_add(audit.clock_error_ms);
-            waiting.entry(*id).or_insert((due, entry.at + Duration::from_millis(left_ms)));
+            let (_, since) = waiting.entry(*id).or_insert((due, entry.at + Duration::from_millis(left_ms)));
+            let until = throttled_until.get(&entry.state.schedules[id].owner.namespace);
+            *since = until.copied().unwrap_or_default().max(*since);
         }
     }
     periods.extend(waiting.into_values().map(|(_, since)| since..audit.end.at));

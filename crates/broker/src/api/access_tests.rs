@@ -13,9 +13,10 @@ use restante_proto::permission::{Permission, not_for_clients};
 use restante_proto::query::{Answer, Page, Query};
 use restante_proto::queue::{QueueSetting, RetrySetting};
 use restante_proto::retention::{Retention, Start};
-use restante_proto::sharing::{Address, Recipients, Target, WhenFull};
+use restante_proto::schedule::{MissedPolicy, Schedule, ScheduleStatus, Timing};
+use restante_proto::sharing::{Address, LastValue, Recipients, Target, WhenFull};
 use restante_proto::{
-    Epoch, ErrorCode, ExceededQuota, FeatureLevel, Id, Offset, ProducerId, SendOutcome, SendRejection, Sequence,
+    Epoch, ErrorCode, ExceededQuota, FeatureLevel, Id, Name, Offset, ProducerId, SendOutcome, SendRejection, Sequence,
     Timestamp, frame, limits, samples,
 };
 use restante_runtime as runtime;
@@ -517,4 +518,89 @@ async fn oversized_access_change_does_not_reach_the_log() {
     let description = "x".repeat(limits::DESCRIPTION_BYTES_MAX + 1);
     let created = server.session().create_token(1, &name("admin"), &new_token(), description, None).await;
     assert!(matches!(created, Err(RequestError::Rejected(ErrorCode::InvalidSetting(_)))), "{created:?}");
+}
+
+/// Creates a schedule that misses an occurrence as soon as it is a second late.
+async fn every_second(caller: &Caller, schedule: &str, to: Address) {
+    let timing = Timing::Interval { every_ms: 1000 };
+    let strict = Schedule { missed: MissedPolicy::Skip, missed_after_ms: 1000, ..Schedule::new(timing, to, "x") };
+    session(caller).operate(Operation::PutSchedule { name: name(schedule), schedule: Box::new(strict) }).await.unwrap();
+}
+
+async fn schedule_statuses(caller: &Caller) -> Vec<ScheduleStatus> {
+    match session(caller).query(&Query::Schedules { after: None, limit: 100 }, Duration::ZERO).await.unwrap().answer {
+        Answer::Schedules(page) => page.items.into_iter().map(|info| info.status).collect(),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn schedules_share_the_rate_of_their_namespace_and_delay_no_other() {
+    let server = start().await;
+    let admin = tenant(&server, vec![NamespaceQuota::MessagesPerSecond(Some(5))]).await;
+    for number in 0..30 {
+        every_second(&admin, &number.to_string(), Address::Topic(name("news"))).await;
+    }
+    every_second(&server.caller, "tick", Address::Topic(name("news"))).await;
+    runtime::sleep(Duration::from_secs(10)).await;
+    let sent = Vec::from_iter(schedule_statuses(&admin).await.iter().map(|status| status.sent));
+    assert!((45..=56).contains(&sent.iter().sum::<u64>()) && !sent.contains(&0), "{sent:?}");
+    assert!(matches!(schedule_statuses(&server.caller).await[..], [ScheduleStatus { sent: 9.., missed: 0, .. }]));
+    assert!(server.broker.metrics().limits.hits(Limit::NamespaceRate) > 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_now_counts_as_a_send_and_neither_it_nor_blocked_schedules_make_an_occurrence_missed() {
+    let server = start().await;
+    let admin = tenant(&server, vec![NamespaceQuota::MessagesPerSecond(Some(2))]).await;
+    let settings = vec![QueueSetting::MaxMessages(Some(1))];
+    session(&admin).operate(Operation::CreateQueue { queue: name("jobs"), settings }).await.unwrap();
+    session(&admin).send_pooled(&anonymous(), &message(jobs(), "fills the queue")).await.unwrap();
+    for number in 0..8 {
+        every_second(&admin, &format!("blocked{number}"), Address::Queue(name("jobs"))).await;
+    }
+    every_second(&admin, "a", Address::Topic(name("news"))).await;
+    let exceeded = RequestError::Rejected(ErrorCode::QuotaExceeded(ExceededQuota::MessagesPerSecond(2)));
+    let mut runs = 0;
+    for _ in 0..100 {
+        match session(&admin).operate(Operation::RunSchedule { name: name("a") }).await {
+            Ok(_) => runs += 1,
+            Err(error) => assert_eq!(error, exceeded),
+        }
+        runtime::sleep(Duration::from_millis(100)).await;
+    }
+    let status = &schedule_statuses(&admin).await[0];
+    assert!((18..=23).contains(&runs) && status.sent >= runs + 9 && status.missed == 0, "{runs} runs: {status:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn listing_of_hidden_topics_lets_others_pass_and_returns_a_complete_page() {
+    let server = start().await;
+    let admin = tenant(&server, Vec::new()).await;
+    let permissions = Vec::from_iter((0..128).map(|number| format!("subscribe topic:*.shown{number}")));
+    let reader = user(&admin, "reader", &Vec::from_iter(permissions.iter().map(String::as_str))).await;
+    let change = async |topic: &str, change| {
+        let mut message = message(Recipients::Topic(Name::filter(topic).unwrap()), "1");
+        message.options.last_value = Some(change);
+        session(&admin).send_pooled(&anonymous(), &message).await.unwrap();
+    };
+    let hidden = (0..150).map(|number| format!("m.{number:0>500}"));
+    for topic in hidden.chain(["a.shown1", "w.shown1", "x.shown1", "y.shown1"].map(String::from)) {
+        change(&topic, LastValue::Set).await;
+    }
+    let query = Query::LastValues { branch: name(">"), recursive: true, after: None, limit: 2 };
+    let reader = session(&reader);
+    let mut listing = reader.query_local(&query);
+    let others = async {
+        server.send(message(jobs(), "another namespace")).await;
+        schedule_statuses(&server.caller).await;
+        change("w.shown1", LastValue::Clear).await;
+    };
+    tokio::select! {
+        biased;
+        _ = &mut listing => panic!("the listing has made the others wait"),
+        () = others => {}
+    }
+    let Answer::LastValues(page) = listing.await.unwrap().answer else { panic!("another answer") };
+    assert!(page.more && page.items.iter().map(|it| it.name.as_str()).eq(["a.shown1", "x.shown1"]), "{page:?}");
 }

@@ -189,6 +189,9 @@ impl Session {
     pub(crate) async fn propose(&self, command: &Command<'_>) -> Result<Response, RequestError> {
         self.validate(command, &[]).map_err(RequestError::Rejected)?;
         self.authorize(Request::Command(command, &[])).await?;
+        if let count @ 1.. = self.rated_messages(command, 0) {
+            self.charge(|| count)?;
+        }
         let record = describe_administration(command).map(|action| self.caller.begin_administration(action));
         let result = self.propose_authorized(self.author(), command).await;
         record.into_iter().for_each(|record| record.finish_with(&result));
@@ -258,10 +261,13 @@ impl Session {
 
     /// Counts checked messages against the rate quota of their namespace.
     pub(crate) fn charge_rate(&self, messages: &[OutgoingMessage]) -> Result<(), RequestError> {
+        self.charge(|| messages.iter().map(|it| self.rated_messages(&unnumbered(it), it.content.len())).sum())
+    }
+
+    /// Counts a number of messages against the rate quota, if the namespace has one.
+    fn charge(&self, count: impl FnOnce() -> u64) -> Result<(), RequestError> {
         let Some(rate) = self.rate_quota() else { return Ok(()) };
-        let count =
-            messages.iter().map(|message| self.rated_messages(&unnumbered(message), message.content.len())).sum();
-        self.try_send(rate, count).map_err(|_| {
+        self.try_send(rate, count()).map_err(|_| {
             self.metrics().limits.hit_in(Limit::NamespaceRate, Some(self.namespace()));
             RequestError::Rejected(ErrorCode::QuotaExceeded(ExceededQuota::MessagesPerSecond(rate)))
         })

@@ -1,18 +1,13 @@
 //! Answers [`OverviewQuery`]s: ranks all items by what is in memory, and then describes those on the page.
 
 use std::cmp::Reverse;
-use std::io;
-use std::ops::Bound;
 
 use restante_proto::overview::{Overview, OverviewQuery, Sort};
 use restante_proto::permission::Grants;
 use restante_proto::{Name, Time, limits};
-use restante_state::{Oldest, StateMachine, Summary};
+use restante_state::{Oldest, Scan, Summary, WorkBudget};
 
-use crate::api::session::Session;
-use crate::delivery::failure::ReadFailure;
-use crate::monitoring::scan::{READ_PER_STEP, Smallest, scan_all, scan_step};
-use crate::request_error::RequestError;
+use crate::monitoring::scan::{ScanError, Scanner, Smallest};
 
 /// An item whose age must still be read, with the last timestamp that is known of it.
 type Unread = (Option<Time>, Name);
@@ -73,8 +68,7 @@ impl<'a> Ranking<'a> {
 
     fn add(&mut self, item: &Summary<'_>) {
         let Self { query, now, sums, first, to_read } = self;
-        let is_match = query.name.as_ref().is_none_or(|name| name == item.name)
-            && (item.depth > 0 || !query.has_backlog)
+        let is_match = (item.depth > 0 || !query.has_backlog)
             && query.is_dead_letter_queue.is_none_or(|wanted| wanted == item.is_dead_letter_queue)
             && contains_ignoring_case(item.name, &query.search);
         if !is_match {
@@ -119,57 +113,30 @@ fn estimate(query: &OverviewQuery, (known, name): Unread, now: Time) -> Rank {
     Rank::new(query, age_value(known.map_or(Oldest::Unknown, Oldest::After), now), name)
 }
 
-impl Session {
-    /// Answers an overview from the local state.
-    pub(super) async fn overview(&self, grants: &Grants, query: &OverviewQuery) -> Result<Overview, RequestError> {
-        let (replica, listing) = (&self.node.replica, query.listing);
-        let now = replica.clock.recent_time().max(replica.estimated_time());
-        let offset = query.offset.min(limits::OVERVIEW_OFFSET_MAX) as usize;
-        let limit = (query.limit as usize).clamp(1, limits::QUERY_RESULTS_MAX);
-        let mut ranking = Ranking::new(query, offset + limit, now);
-        let mut visit = |item: Summary<'_>| ranking.add(&item);
-        let scanned = match &query.name {
-            Some(name) => scan_step(replica, grants, listing, Bound::Included(name), 1, now, &mut visit).map(drop),
-            None => {
-                let scan = scan_all(replica, grants, listing, now, &mut visit);
-                self.with_deadline(scan).await.map_err(|_| RequestError::Busy)?
-            }
-        };
-        self.pause_after_failure(scanned).await?.ok_or(RequestError::Busy)?;
-        let (mut overview, mut first, to_read) = ranking.finish();
-        let read = self.read_each(&to_read, |state, (_, name)| state.read_oldest(grants.namespace(), listing, name));
-        for (time, (_, name)) in read.await?.into_iter().zip(&to_read) {
-            first.push(Rank::new(query, age_value(time.map_or(Oldest::None, Oldest::At), now), name.clone()));
-        }
-        let first = first.into_sorted();
-        let page = first.get(offset..).unwrap_or_default();
-        let items = self.read_each(page, |state, rank| state.overview_item(grants, listing, rank.name(), now)).await?;
-        overview.items = items.into_iter().flatten().collect();
-        Ok(overview)
+/// Answers an overview from the local state.
+pub(super) async fn overview(
+    scanner: &mut Scanner<'_>,
+    grants: &Grants,
+    query: &OverviewQuery,
+    now: Time,
+) -> Result<Overview, ScanError> {
+    let (listing, offset) = (query.listing, query.offset.min(limits::OVERVIEW_OFFSET_MAX) as usize);
+    let limit = (query.limit as usize).clamp(1, limits::QUERY_RESULTS_MAX);
+    let mut ranking = Ranking::new(query, offset + limit, now);
+    scanner.run(Scan::summaries(grants, listing, query.name.as_ref(), now, |item| ranking.add(&item))).await?;
+    let (mut overview, mut first, to_read) = ranking.finish();
+    for (_, name) in to_read {
+        let read = scanner.item(|state, step| {
+            step.spend(2 * WorkBudget::ROW);
+            state.read_oldest(grants.namespace(), listing, &name)
+        });
+        let oldest = read.await?.map_or(Oldest::None, Oldest::At);
+        first.push(Rank::new(query, age_value(oldest, now), name));
     }
-
-    /// Calls `read`, which may read the checkpoint, for each of `items`, and releases the lock after every few.
-    async fn read_each<I, T>(
-        &self,
-        items: &[I],
-        read: impl Fn(&mut StateMachine, &I) -> io::Result<T>,
-    ) -> Result<Vec<T>, RequestError> {
-        let mut results = Vec::with_capacity(items.len());
-        while results.len() < items.len() {
-            if self.is_expired() {
-                return Err(RequestError::Busy);
-            }
-            let step = {
-                let mut state = self.state();
-                let step = items[results.len()..].iter().take(READ_PER_STEP);
-                let step: io::Result<Vec<T>> = step.map(|item| read(&mut state, item)).collect();
-                step.map_err(|error| ReadFailure::record_query(&self.node.replica.store, &state, &error))
-            };
-            results.extend(self.pause_after_failure(step).await?.into_iter().flatten());
-            tokio::task::yield_now().await;
-        }
-        Ok(results)
+    for rank in first.into_sorted_from(offset) {
+        overview.items.extend(scanner.run(Scan::overview_item(grants, listing, rank.name(), now)).await?);
     }
+    Ok(overview)
 }
 
 #[cfg(test)]

@@ -14,19 +14,21 @@ use restante_proto::overview::Details;
 use restante_proto::permission::Grants;
 use restante_proto::query::{Answer, Query, Stats};
 use restante_proto::retention::Start;
-use restante_proto::{ErrorCode, MessageId, RequestId, Time, Timestamp, limits};
+use restante_proto::{ErrorCode, MessageId, RequestId, Time, limits};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Instant, Probe};
-use restante_state::{PendingRun, Response, StateMachine};
+use restante_state::{PendingRun, Response, Scan, StateMachine};
 
 use crate::api::access::Request;
 use crate::api::inbox::PeekOptions;
+use crate::api::overview::overview;
 use crate::api::session::Session;
 use crate::delivery::contents::{into_contents, split_run};
 use crate::delivery::expiry::set_ttls;
 use crate::delivery::failure::{MessageList, ReadFailure};
 use crate::metrics::limits::Limit;
 use crate::monitoring::history::read_history;
+use crate::monitoring::scan::{ScanError, Scanner};
 use crate::random::new_request_id;
 use crate::registry::outbox::Permit;
 use crate::request_error::RequestError;
@@ -94,18 +96,27 @@ fn skip_empty_page(query: &mut Query, answer: &Answer, has_messages: bool) -> bo
     }
 }
 
-/// Gives the schedules in `answer` their next occurrences after `now`: one in a listing, and otherwise several.
-fn add_next_occurrences(answer: &mut Answer, now: Timestamp) {
+/// Gives the schedules in `answer` their next occurrences: one in a listing, and otherwise several.
+async fn add_next_occurrences(scanner: &mut Scanner<'_>, answer: &mut Answer) -> Result<(), ScanError> {
     let (schedules, count) = match answer {
         Answer::Schedules(page) => (&mut page.items[..], 1),
         Answer::Schedule(info) => (std::slice::from_mut(&mut **info), NEXT_OCCURRENCES),
-        _ => return,
+        _ => return Ok(()),
     };
-    for info in schedules.iter_mut().filter(|info| !info.status.paused) {
-        if let Ok(calendar) = Calendar::new(&info.schedule.timing) {
-            info.next = calendar.after(now.max(info.status.handled_up_to)).take(count).collect();
-        }
+    let now = scanner.replica.clock.utc().max(scanner.replica.estimated_stamp().utc);
+    for info in schedules {
+        let search = scanner.item(|_, step| {
+            if !info.status.paused
+                && let Ok(calendar) = Calendar::new(&info.schedule.timing)
+            {
+                info.next = calendar.after(now.max(info.status.handled_up_to)).take(count).collect();
+                step.spend(calendar.work());
+            }
+            Ok(())
+        });
+        search.await?;
     }
+    Ok(())
 }
 
 impl Session {
@@ -263,6 +274,23 @@ impl Session {
         }
     }
 
+    /// Answers a query from the local state in steps.
+    async fn scan(
+        &self,
+        grants: &Grants,
+        query: &Query,
+        now: Time,
+        max_bytes: usize,
+    ) -> Result<(Answer, Vec<PendingRun>), ScanError> {
+        let mut scanner = Scanner::new(&self.node.replica, grants);
+        if let Query::Overview(query) = query {
+            return Ok((Answer::Overview(overview(&mut scanner, grants, query, now).await?), Vec::new()));
+        }
+        let (mut answer, runs) = scanner.run(Scan::query(grants, query, now, max_bytes)).await?;
+        add_next_occurrences(&mut scanner, &mut answer).await?;
+        Ok((answer, runs))
+    }
+
     /// Answers a query from the local state, and loads its messages.
     async fn answer(&self, query: &Query) -> Result<QueryResult, RequestError> {
         let (replica, registry) = (&self.node.replica, &self.node.registry);
@@ -293,11 +321,6 @@ impl Session {
         let grants = self.grants()?;
         let without_messages = |answer, permit| QueryResult { answer, runs: Vec::new(), permit };
         match query {
-            Query::Overview(query) => {
-                let mut answer = Answer::Overview(self.overview(&grants, query).await?);
-                self.add_pollers(&mut answer);
-                return Ok(without_messages(answer, reply_permit));
-            }
             Query::NamespaceStatus => {
                 let status = self.broker().0.process.account_scans.namespace_status(replica, &grants).await;
                 let status = status.ok_or(RequestError::Rejected(ErrorCode::Unauthenticated(AuthFailure::Revoked)))?;
@@ -322,8 +345,17 @@ impl Session {
         while !self.is_expired() {
             // Ages are for display, but only a lower bound on the time may decide that a message has expired.
             let (now, estimate) = (replica.clock.recent_time(), replica.estimated_time());
-            let answered =
-                self.read_state(|state| answer_from(state, &grants, &limited, now.max(estimate), max_bytes)).await?;
+            let answered = match query {
+                // These deliver messages and results, and examine only what they return, so they do not wait for a turn.
+                Query::Read { .. } | Query::Job { .. } => {
+                    self.read_state(|state| answer_from(state, &grants, &limited, now.max(estimate), max_bytes)).await?
+                }
+                _ => match self.scan(&grants, &limited, now.max(estimate), max_bytes).await {
+                    Ok(answered) => Some(Ok(answered)),
+                    Err(ScanError::Rejected(code)) => return Err(RequestError::Rejected(code)),
+                    Err(ScanError::Read(failure)) => self.pause_after_failure(Err(failure)).await?,
+                },
+            };
             let answered = match (answered, query) {
                 (Some(Err(RequestError::Rejected(ErrorCode::Tiered))), Query::Read { .. }) => {
                     Box::pin(self.read_tiered(&grants, &limited, max_bytes)).await?
@@ -331,7 +363,6 @@ impl Session {
                 (answered, _) => answered.transpose()?,
             };
             let Some((mut answer, mut runs)) = answered else { continue };
-            add_next_occurrences(&mut answer, replica.clock.utc().max(replica.estimated_stamp().utc));
             self.add_pollers(&mut answer);
             // The TTL of an acked message no longer applies.
             if !matches!(answer, Answer::Retained { .. }) {

@@ -249,7 +249,9 @@ impl Session {
 
     /// How many messages a command counts against the rate quota.
     pub(super) fn rated_messages(&self, command: &Command<'_>, bytes: usize) -> u64 {
-        let is_rated = command.first_send().is_some() && self.net_effect(command, bytes) != NetEffect::Frees;
+        let is_run = matches!(command, Command::Operate { operation: Operation::RunSchedule { .. }, .. });
+        let is_rated =
+            (is_run || command.first_send().is_some()) && self.net_effect(command, bytes) != NetEffect::Frees;
         if is_rated { command.id_count().into() } else { 0 }
     }
 }

@@ -6,13 +6,19 @@ use restante_proto::{ErrorCode, Name};
 
 use crate::api::access::Request;
 use crate::api::session::Session;
+use crate::monitoring::scan::Scanner;
 use crate::request_error::RequestError;
 
 impl Session {
     /// Returns the topics and filters that a client subscribes to.
     pub async fn subscriptions(&self, name: &Name) -> Result<(Vec<Name>, Vec<String>), RequestError> {
         self.read_barrier(Request::DescribeClient(name)).await?;
-        let subscriptions = self.state().subscriptions(self.namespace(), name);
+        let mut scanner = Scanner::new(&self.node.replica, &*self.grants()?);
+        let read = scanner.item(|state, step| {
+            let subscriptions = state.subscriptions(self.namespace(), name);
+            Ok(subscriptions.inspect(|(topics, filters)| step.spend((topics.len() + filters.len()) as u64)))
+        });
+        let subscriptions = read.await.map_err(|_| RequestError::Unavailable(ErrorCode::Stopping))?;
         subscriptions.ok_or(RequestError::Rejected(ErrorCode::NotRegistered))
     }
 

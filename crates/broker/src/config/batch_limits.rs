@@ -24,8 +24,6 @@ pub struct BatchLimits {
     pub response_bytes: usize,
     /// Maximum clients, topics or subscribers per response, and the soft limit on its presence events.
     pub response_rows: usize,
-    /// Queues, topics or clients that an overview or a scrape examines under one hold of the state's lock.
-    pub scanned_rows: usize,
     /// Runs that are read for an object under one hold of the state's lock.
     pub tiered_runs: usize,
     /// Effects of an entry that are held before they are routed. A fan-out has one for each recipient.
@@ -82,7 +80,6 @@ impl Default for BatchLimits {
             frame_bytes: 256 << 10,
             response_bytes: limits::HTTP_INBOX_BYTES_MAX,
             response_rows: 1000,
-            scanned_rows: 2048,
             tiered_runs: 256,
             routed_effects: 4096,
             presence_events: limits::PRESENCE_EVENTS_MAX,
@@ -105,7 +102,6 @@ impl BatchLimits {
             frame_bytes: defaults.frame_bytes.min(bytes),
             response_bytes: defaults.response_bytes.min(bytes),
             response_rows: defaults.response_rows.min(count),
-            scanned_rows: defaults.scanned_rows.min(count),
             tiered_runs: defaults.tiered_runs.min(count),
             routed_effects: defaults.routed_effects.min(count),
             presence_events: defaults.presence_events.min(4 * count),

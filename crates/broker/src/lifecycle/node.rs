@@ -28,6 +28,7 @@ use crate::health::run_controller;
 use crate::maintenance::admin_token::install_admin_tokens;
 use crate::maintenance::checkpoints::run_compaction;
 use crate::maintenance::reply_inboxes::reap_reply_inboxes;
+use crate::maintenance::schedules::run_schedules;
 use crate::maintenance::scrub::{quarantine_when_safe, run_scrub};
 use crate::maintenance::ticker::run_maintenance;
 use crate::metrics::Metrics;
@@ -170,6 +171,7 @@ impl Node {
             snapshots: Arc::default(),
             overdue_purge_index,
             metrics: metrics.clone(),
+            scans: Default::default(),
             leaving: AtomicBool::new(false),
         });
         publish_server_list(&replica, &registry);
@@ -211,6 +213,7 @@ impl Node {
             exit.spawn_critical(reconcile(replica())),
             exit.spawn_critical(reassign_clients(replica(), registry())),
             exit.spawn_critical(reap_reply_inboxes(replica(), registry())),
+            exit.spawn_critical(run_schedules(replica(), registry())),
             exit.spawn_critical(run_maintenance(replica(), registry(), self.backups.clone())),
             exit.spawn_critical(install_admin_tokens(replica(), registry())),
             exit.spawn_critical(exchange_history(replica())),

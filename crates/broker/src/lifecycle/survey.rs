@@ -12,12 +12,13 @@ use restante_proto::operation::{Operation, Outcome};
 use restante_proto::peer::{self, Hello, Purpose, ReportRequest};
 use restante_proto::{PEER_VERSIONS, Scope, ServerAddress, Timestamp};
 use restante_runtime as runtime;
-use restante_state::Response;
+use restante_state::{Response, Scan};
 
 use crate::lifecycle::node::Node;
 use crate::lifecycle::process::Process;
+use crate::monitoring::scan::Scanner;
 use crate::monitoring::status::{member_report, startup_report};
-use crate::monitoring::view::{EVENTS_MAX, Survey, add_problems};
+use crate::monitoring::view::{EVENTS_MAX, Survey, add_problems, add_tenant_problems};
 use crate::raft::link::Link;
 use crate::random::new_request_id;
 use crate::registry::author::Author;
@@ -37,7 +38,9 @@ pub(crate) async fn cluster_view(process: &Process, digest: bool) -> ClusterView
     }
     // The accounts are replicated, so only this server reads them.
     if let Some(node) = process.node() {
-        add_problems(&mut view, Box::pin(process.account_scans.cluster_problems(&node.replica)).await);
+        let problems = Box::pin(process.account_scans.cluster_problems(&node.replica)).await;
+        add_problems(&mut view, problems.of_cluster);
+        add_tenant_problems(&mut view, problems.of_tenants);
     }
     view
 }
@@ -65,7 +68,8 @@ pub(crate) async fn full_report(process: &Process, request: ReportRequest) -> Re
     }
     // Counting the queues' messages takes time in proportion to their number, so a plain status omits it.
     if let Some((totals, node)) = report.totals.as_mut().zip(process.node()) {
-        totals.queue_backlog = node.replica.store.state_machine.lock().queue_backlog();
+        let mut scanner = Scanner::for_server(&node.replica);
+        totals.queue_backlog = scanner.run(Scan::queue_backlog()).await.unwrap_or_default();
     }
     let events = process.metrics.events.latest(EVENTS_MAX).into_iter();
     report.events = events.map(|event| event.reported_by(&process.settings.name)).collect();

@@ -5,7 +5,7 @@ pub(crate) mod checkpoints;
 mod divergence;
 mod ignored_flags;
 pub(crate) mod reply_inboxes;
-mod schedules;
+pub(crate) mod schedules;
 pub(crate) mod scrub;
 pub(crate) mod stale_consumers;
 pub(crate) mod ticker;

@@ -15,7 +15,6 @@ use crate::cluster::features::FeatureLevelDriver;
 use crate::maintenance::checkpoints::{CheckpointSchedule, LogTruncation, excess_unflushed_bytes};
 use crate::maintenance::divergence::compare_effect_hashes;
 use crate::maintenance::ignored_flags::IgnoredFlags;
-use crate::maintenance::schedules::ScheduleDriver;
 use crate::maintenance::stale_consumers::StaleConsumerReaper;
 use crate::pool::FairPool;
 use crate::raft::LogId;
@@ -39,7 +38,6 @@ pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<Session
     let mut checkpoints = CheckpointSchedule::new();
     let mut truncation = LogTruncation::default();
     let mut timers = TimerDriver::default();
-    let mut schedules = ScheduleDriver::default();
     loop {
         runtime::sleep(interval).await;
         report_sizes(&replica, &registry, &backups);
@@ -57,7 +55,6 @@ pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<Session
         checkpoints.tick(&replica);
         truncation.tick(&replica).await;
         release_entries(&replica);
-        schedules.tick(&replica, &registry);
         timers.tick(&replica, &registry);
     }
 }

@@ -1,6 +1,6 @@
 //! Finds the limits that the cluster, a namespace or a user has nearly reached, and whatever is suspended or blocked.
 //!
-//! A scan reads one page of accounts per hold of the state lock. Its result is reused for a time in proportion to the
+//! The result of a scan is reused for a time in proportion to the
 //! number of accounts, so polling takes a bounded share of a server's time, and a small cluster is always current.
 
 use std::collections::BTreeMap;
@@ -14,14 +14,14 @@ use restante_proto::overview::Listing;
 use restante_proto::permission::{Action, Grants, Kind};
 use restante_proto::query::{Answer, Query, QueueLimit};
 use restante_proto::usage::{AccountUsage, Resource, ShareExceeded, Usage, UsageAnswer, UsageQuery};
-use restante_proto::{Name, NamespaceId, SendRejection, Time, limits};
+use restante_proto::{Name, NamespaceId, Quotas, SendRejection, Time, limits};
 use restante_runtime as runtime;
 use restante_runtime::Instant;
-use restante_state::{Principal, Summary};
+use restante_state::{Principal, Scan, Summary};
 
 use crate::metrics::limits::Limit;
 use crate::monitoring::health::problem;
-use crate::monitoring::scan::scan_all;
+use crate::monitoring::scan::Scanner;
 use crate::monitoring::view::name_worst;
 use crate::replica::Replica;
 
@@ -36,8 +36,17 @@ const SUBSCRIPTIONS_PER_ACCOUNT: usize = 8;
 /// Examining this many queues or blocked schedules counts as reading one account.
 const OBJECTS_PER_ACCOUNT: usize = 16;
 
+/// What a scan has found.
+#[derive(Debug, Clone)]
+pub(crate) struct Problems {
+    /// The limits of the whole cluster that are nearly reached.
+    pub of_cluster: Vec<Problem>,
+    /// The problems of single namespaces and users, the worst first.
+    pub of_tenants: Vec<Problem>,
+}
+
 /// The problems of the last scan, and until when they are reused. Locked while a scan runs.
-type LastScan = tokio::sync::Mutex<Option<(Vec<Problem>, Instant)>>;
+type LastScan = tokio::sync::Mutex<Option<(Problems, Instant)>>;
 
 /// The recent scans of one server, by namespace. That of the whole cluster has the key `None`.
 #[derive(Debug, Default)]
@@ -45,21 +54,21 @@ pub(crate) struct AccountScans(Mutex<BTreeMap<Option<NamespaceId>, Arc<LastScan>
 
 impl AccountScans {
     /// The problems of the cluster, of all namespaces and of all users.
-    pub async fn cluster_problems(&self, replica: &Replica) -> Vec<Problem> {
+    pub async fn cluster_problems(&self, replica: &Replica) -> Problems {
         self.reuse_or(None, scan_cluster(replica)).await
     }
 
     /// The status of the namespace of `grants`, unless it was deleted.
     pub async fn namespace_status(&self, replica: &Replica, grants: &Grants) -> Option<NamespaceStatus> {
         let scan = async {
-            let mut scan = Scan::default();
-            scan.add_namespace(replica, grants).await;
+            let mut scan = Findings::default();
+            scan.add_namespace(&mut Scanner::new(replica, grants), grants).await;
             scan
         };
         // Any other user sees only its own account.
         let mut problems = match grants.is_admin() {
-            true => self.reuse_or(Some(grants.namespace()), scan).await,
-            false => scan.await.into_problems(),
+            true => self.reuse_or(Some(grants.namespace()), scan).await.of_tenants,
+            false => scan.await.into_problems().of_tenants,
         };
         let info = replica.store.state_machine.lock().namespace_info(grants.namespace())?;
         let (health, headline) = match problems.split_first().filter(|(worst, _)| worst.severity != Severity::Info) {
@@ -78,8 +87,8 @@ impl AccountScans {
         Some(NamespaceStatus { namespace: info.name, health, headline, problems, stored_bytes: info.stored_bytes })
     }
 
-    async fn reuse_or(&self, key: Option<NamespaceId>, scan: impl Future<Output = Scan>) -> Vec<Problem> {
-        let is_fresh = |(_, until): &(Vec<Problem>, Instant)| runtime::now() < *until;
+    async fn reuse_or(&self, key: Option<NamespaceId>, scan: impl Future<Output = Findings>) -> Problems {
+        let is_fresh = |(_, until): &(Problems, Instant)| runtime::now() < *until;
         let entry = {
             let mut all = self.0.lock();
             all.retain(|_, entry| {
@@ -97,23 +106,27 @@ impl AccountScans {
     }
 }
 
-async fn scan_cluster(replica: &Replica) -> Scan {
+async fn scan_cluster(replica: &Replica) -> Findings {
     let (namespaces, quotas): (Vec<_>, _) = {
         let state = replica.store.state_machine.lock();
         (state.namespaces().collect(), *state.quotas())
     };
-    let mut scan = Scan::default();
+    let mut scan = Findings { sole_namespace: (namespaces.len() == 1).then_some(quotas), ..Findings::default() };
+    let mut scanner = Scanner::for_server(replica);
     for id in &namespaces {
-        scan.add_namespace(replica, &Grants::unrestricted(*id)).await;
+        scan.add_namespace(&mut scanner, &Grants::unrestricted(*id)).await;
     }
     // The limits of the only namespace are those of the cluster, and are already reported.
     if namespaces.len() > 1 {
         for (kind, used) in std::mem::take(&mut scan.totals) {
-            let limit = kind.map_or(quotas.storage_bytes, |kind| kind.cluster_limit(&quotas));
-            scan.check(Holder::Cluster, (kind, used, limit));
+            scan.check(Holder::Cluster, (kind, used, cluster_limit(kind, &quotas)));
         }
     }
     scan
+}
+
+fn cluster_limit(kind: Option<Resource>, quotas: &Quotas) -> Option<u64> {
+    kind.map_or(quotas.storage_bytes, |kind| kind.cluster_limit(quotas))
 }
 
 fn principal(namespace: NamespaceId, account: &AccountUsage) -> Principal {
@@ -125,8 +138,8 @@ fn principal(namespace: NamespaceId, account: &AccountUsage) -> Principal {
     Principal::of(&Actor { namespace, subject: subject.map(Arc::new) })
 }
 
-fn read(replica: &Replica, grants: &Grants, query: UsageQuery) -> Option<UsageAnswer> {
-    match replica.store.state_machine.lock().answer(grants, &Query::Usage(query), Time(0), 0) {
+async fn read(scanner: &mut Scanner<'_>, grants: &Grants, query: UsageQuery) -> Option<UsageAnswer> {
+    match scanner.run(Scan::query(grants, &Query::Usage(query), Time(0), 0)).await {
         Ok((Answer::Usage(answer), _)) => Some(answer),
         _ => None,
     }
@@ -206,7 +219,7 @@ fn results_full(queue: &Summary<'_>, namespace: Holder<'_>) -> Problem {
 }
 
 #[derive(Debug, Default)]
-struct Scan {
+struct Findings {
     /// The first problems of the cluster, of namespaces and of users.
     listed: [Vec<Problem>; 3],
     /// Number of problems, including those that are not listed.
@@ -215,12 +228,15 @@ struct Scan {
     accounts: usize,
     /// The sums over the namespaces. See [`Amount`].
     totals: BTreeMap<Option<Resource>, u64>,
+    /// The cluster's quotas, in a scan of a cluster that has only one namespace.
+    sole_namespace: Option<Quotas>,
 }
 
-impl Scan {
-    async fn add_namespace(&mut self, replica: &Replica, grants: &Grants) {
+impl Findings {
+    async fn add_namespace(&mut self, scanner: &mut Scanner<'_>, grants: &Grants) {
+        let replica = scanner.replica;
         let Some(info) = replica.store.state_machine.lock().namespace_info(grants.namespace()) else { return };
-        let Some(UsageAnswer::Namespace(usage)) = read(replica, grants, UsageQuery::Namespace) else { return };
+        let Some(UsageAnswer::Namespace(usage)) = read(scanner, grants, UsageQuery::Namespace).await else { return };
         let namespace = &info.name;
         let whole = Holder::Namespace { namespace, storage_quota: info.quotas.storage_bytes };
         for amount in amounts(&usage) {
@@ -232,14 +248,15 @@ impl Scan {
                 self.add(whole, || offline_session_full(&name, is_group, whole));
             }
         }
-        self.add_stopped_jobs(replica, grants, whole).await;
+        self.add_stopped_jobs(scanner, grants, whole).await;
         // In a full namespace every share is 0, so only the largest holders are named.
         let is_full = usage.storage_limit.is_some_and(|limit| usage.stored_bytes >= limit);
         let (named_from, rejected) =
             (if is_full { usage.stored_bytes / 4 } else { 0 }, replica.metrics.limits.rejected_senders());
         self.accounts += 1;
         let (mut after, limit) = (None, limits::ACCOUNTS_PER_PAGE_MAX as u32);
-        while let Some(UsageAnswer::Accounts(page)) = read(replica, grants, UsageQuery::Accounts { after, limit }) {
+        while let Some(UsageAnswer::Accounts(page)) = read(scanner, grants, UsageQuery::Accounts { after, limit }).await
+        {
             for account in &page.items {
                 let holder = account.user.as_ref().map_or(whole, |user| Holder::User { namespace, user: &user.name });
                 self.add_account(holder, account, named_from);
@@ -249,27 +266,27 @@ impl Scan {
                     self.add_rejection(holder, *exceeded);
                 }
             }
-            tokio::task::yield_now().await;
             let Some(last) = page.items.last().filter(|_| page.more) else { return };
             after = Some(last.user.clone());
         }
     }
 
     /// Adds the schedules that are blocked, and the queues that their results have stopped.
-    async fn add_stopped_jobs(&mut self, replica: &Replica, grants: &Grants, namespace: Holder<'_>) {
+    async fn add_stopped_jobs(&mut self, scanner: &mut Scanner<'_>, grants: &Grants, namespace: Holder<'_>) {
         let mut examined = 0;
-        for (name, reason) in replica.store.state_machine.lock().blocked_schedules(grants) {
+        let blocked = Scan::blocked_schedules(grants, |name, reason| {
             examined += 1;
             self.add(namespace, || schedule_blocked(name, reason, namespace));
-        }
-        let mut add_queue = |queue: Summary<'_>| {
+        });
+        // The server reports a failure to read in its disk condition.
+        let _ = scanner.run(blocked).await;
+        let add_queue = |queue: Summary<'_>| {
             examined += 1;
             if queue.limited_by == Some(QueueLimit::Results) {
                 self.add(namespace, || results_full(&queue, namespace));
             }
         };
-        // The server reports a failure to read in its disk condition.
-        let _ = scan_all(replica, grants, Listing::Queues, Time(0), &mut add_queue).await;
+        let _ = scanner.run(Scan::summaries(grants, Listing::Queues, None, Time(0), add_queue)).await;
         self.accounts += examined / OBJECTS_PER_ACCOUNT;
     }
 
@@ -320,7 +337,9 @@ impl Scan {
         if kind == Some(Resource::OperationResults) && limit == limits::REQUEST_RESULTS_MAX {
             return;
         }
-        self.add(holder, || {
+        let is_of_cluster = matches!(holder, Holder::Namespace { .. })
+            && self.sole_namespace.is_some_and(|quotas| cluster_limit(kind, &quotas) == Some(limit));
+        self.add(if is_of_cluster { Holder::Cluster } else { holder }, || {
             let (what, unit) = kind.map_or(("storage", " bytes"), |kind| (kind.name(), ""));
             let verb = if used >= limit { "has reached" } else { "has nearly reached" };
             let message =
@@ -356,15 +375,16 @@ impl Scan {
         self.found += 1;
     }
 
-    fn into_problems(self) -> Vec<Problem> {
-        let mut problems: Vec<_> = self.listed.into_iter().flatten().collect();
+    fn into_problems(self) -> Problems {
+        let [of_cluster, namespaces, users] = self.listed;
+        let mut problems = [namespaces, users].concat();
         problems.sort_by_key(|problem| problem.severity == Severity::Info);
-        problems.truncate(PROBLEMS_MAX);
+        problems.truncate(PROBLEMS_MAX - of_cluster.len());
         if self.found > PROBLEMS_MAX {
             let message = format!("more problems are not listed: {}", self.found - PROBLEMS_MAX);
             problems.push(problem(Severity::Warning, "more_problems", None, message, "See `restante usage`."));
         }
-        problems
+        Problems { of_cluster, of_tenants: problems }
     }
 }
 
@@ -375,12 +395,14 @@ mod tests {
     #[test]
     fn limits_are_reported_from_90_percent_and_users_cannot_hide_the_cluster() {
         let (namespace, user) = (&Name::new("acme").unwrap(), &Name::new("ann").unwrap());
-        let mut scan = Scan::default();
+        let mut scan = Findings::default();
         for used in 0..130 {
             scan.check(Holder::User { namespace, user }, (None, used, Some(100)));
         }
         scan.check(Holder::Cluster, (Some(Resource::LastValues), 5, Some(5)));
-        let messages: Vec<_> = scan.into_problems().into_iter().map(|problem| problem.message).collect();
+        let Problems { of_cluster, of_tenants } = scan.into_problems();
+        assert_eq!(of_cluster.len(), 1);
+        let messages: Vec<_> = of_cluster.into_iter().chain(of_tenants).map(|problem| problem.message).collect();
         assert_eq!(messages[0], "the cluster has reached its limit of last values: 5 of 5");
         assert_eq!(messages[1], "user ann of namespace acme has nearly reached its limit of storage: 90 of 100 bytes");
         assert_eq!(messages[PROBLEMS_MAX..], ["more problems are not listed: 21"]);

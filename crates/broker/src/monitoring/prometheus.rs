@@ -5,6 +5,7 @@ use restante_proto::client::Status;
 use restante_proto::permission::Grants;
 use restante_proto::query::{Answer, Query};
 use restante_proto::{Offset, Time, limits};
+use restante_state::WorkBudget;
 
 use crate::metrics::Metrics;
 use crate::metrics::limits::Limit;
@@ -12,6 +13,7 @@ use crate::metrics::mqtt::{Incident, MqttMetrics};
 use crate::metrics::page::MetricsPage;
 use crate::monitoring::health::serving;
 use crate::monitoring::resources::put_resources;
+use crate::monitoring::scan::Scanner;
 use crate::monitoring::usage::Usage;
 use crate::raft::Finding;
 use crate::registry::SessionRegistry;
@@ -30,12 +32,14 @@ pub(crate) async fn render_page(
     put_messages(&mut page, metrics, member.map(|(replica, _)| replica));
     if let Some((replica, registry)) = member {
         put_totals(&mut page, replica, grants);
-        put_resources(&mut page, replica, &registry.pollers, grants).await;
+        let mut scanner = Scanner::new(replica, grants);
+        // The server reports a failure to read in its disk condition.
+        let _ = put_resources(&mut page, &mut scanner, &registry.pollers, grants).await;
         put_namespaces(&mut page, replica);
         put_comparison(&mut page, replica);
         super::object_store::put_metrics(&mut page, replica);
         let help = "Age of the oldest unacked message in the inboxes whose consumers are connected to this server.";
-        let age = oldest_unacked_ms(replica, registry) as f64 / 1000.0;
+        let age = oldest_unacked_ms(&mut scanner, registry).await as f64 / 1000.0;
         page.float_gauges("oldest_unacked_age", help, Some(Unit::Seconds), [(Vec::new(), age)]);
     }
     put_server(&mut page, status, usage);
@@ -110,13 +114,17 @@ fn put_totals(page: &mut MetricsPage, replica: &Replica, grants: &Grants) {
 }
 
 /// Shows a consumer that is connected but hangs. Scanning every inbox would take too long.
-fn oldest_unacked_ms(replica: &Replica, registry: &SessionRegistry) -> u64 {
+async fn oldest_unacked_ms(scanner: &mut Scanner<'_>, registry: &SessionRegistry) -> u64 {
     let inboxes = registry.lock().connected_inboxes();
-    let oldest = inboxes.into_iter().filter_map(|inbox| {
-        let runs = replica.store.state_machine.lock().backlog(inbox, Offset(1), 1, 0).ok()?;
-        Some(runs.first()?.visible_since)
-    });
-    oldest.min().map_or(0, |since| replica.clock.recent_utc().0.saturating_sub(since.0))
+    let mut oldest = None;
+    for inbox in inboxes {
+        let runs = scanner.item(|state, step| {
+            step.spend(WorkBudget::ROW);
+            state.backlog(inbox, Offset(1), 1, 0)
+        });
+        oldest = runs.await.unwrap_or_default().iter().map(|run| run.visible_since).chain(oldest).min();
+    }
+    oldest.map_or(0, |since| scanner.replica.clock.recent_utc().0.saturating_sub(since.0))
 }
 
 fn put_network(page: &mut MetricsPage, metrics: &Metrics, status: &Status, usage: &Usage) {

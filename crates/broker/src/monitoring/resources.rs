@@ -10,13 +10,12 @@ use restante_proto::limits::METRIC_LABELS_MAX;
 use restante_proto::overview::{Details, Listing, QueueDetails, TopicDetails};
 use restante_proto::permission::Grants;
 use restante_proto::query::{Answer, CursorInfo, Query, QueueLimit, Stats};
-use restante_proto::{Id, Name, Time};
-use restante_state::{StateMachine, Summary};
+use restante_proto::{Id, Name};
+use restante_state::{Scan, StateMachine, Summary};
 
 use crate::metrics::page::{Labels, MetricsPage};
-use crate::monitoring::scan::{READ_PER_STEP, Smallest, scan_all};
+use crate::monitoring::scan::{ScanError, Scanner, Smallest};
 use crate::registry::pollers::Pollers;
-use crate::replica::Replica;
 
 /// A backlog or lag of this many messages needs attention even while messages are acked.
 const LARGE_BACKLOG: u64 = 1000;
@@ -81,30 +80,15 @@ impl Selection {
         });
     }
 
-    /// Describes the chosen items, in name order and with their labels. `label` is the label of their names. Leaves out
-    /// those that cannot be read: the server reports that in its disk condition.
-    async fn describe<T>(
-        self,
-        replica: &Replica,
-        scopes: &[Scope],
-        label: &'static str,
-        read: impl Fn(&StateMachine, &Grants, &Candidate) -> Option<T>,
-    ) -> Vec<(Labels, T)> {
-        let (chosen, mut described) = (self.best.into_sorted(), Vec::new());
-        for step in chosen.chunks(READ_PER_STEP) {
-            {
-                let state = replica.store.state_machine.lock();
-                described.extend(step.iter().filter_map(|item| {
-                    let (namespace, grants) = &scopes[item.scope];
-                    let mut labels = vec![("namespace", namespace.to_string()), (label, item.name.to_string())];
-                    labels.extend(item.cursor.as_ref().map(|cursor| ("cursor", cursor.to_string())));
-                    Some((labels, read(&state, grants, item)?))
-                }));
-            }
-            tokio::task::yield_now().await;
-        }
-        described.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
-        described
+    /// The chosen items, in name order and with their labels. `label` is the label of their names.
+    fn chosen(self, scopes: &[Scope], label: &'static str) -> Vec<(Labels, Candidate)> {
+        let mut chosen = Vec::from_iter(self.best.into_sorted().into_iter().map(|item| {
+            let mut labels = vec![("namespace", scopes[item.scope].0.to_string()), (label, item.name.to_string())];
+            labels.extend(item.cursor.as_ref().map(|cursor| ("cursor", cursor.to_string())));
+            (labels, item)
+        }));
+        chosen.sort_unstable();
+        chosen
     }
 }
 
@@ -119,13 +103,20 @@ fn scopes_of(state: &StateMachine, grants: &Grants) -> Vec<Scope> {
 
 /// Adds the series of the queues, topics and cursors that `grants` may monitor. Adds none if the checkpoint cannot be
 /// read, because the totals would be wrong.
-pub(crate) async fn put_resources(page: &mut MetricsPage, replica: &Replica, pollers: &Pollers, grants: &Grants) {
+pub(crate) async fn put_resources(
+    page: &mut MetricsPage,
+    scanner: &mut Scanner<'_>,
+    pollers: &Pollers,
+    grants: &Grants,
+) -> Result<(), ScanError> {
+    let replica = scanner.replica;
     let (now, scopes) = (replica.estimated_time(), scopes_of(&replica.store.state_machine.lock(), grants));
     let (mut queues, mut topics, mut cursors) = (Selection::new(), Selection::new(), Selection::new());
     let (mut dead_letters, mut stalled_ms, mut lag) = (0_u64, 0, 0);
     let (mut suspects, mut result_bytes, mut limited) = (0_u64, 0_u64, LIMITS.map(|_| 0));
+    let (mut schedules, mut blocked) = (0, 0_u64);
     for (scope, (_, grants)) in scopes.iter().enumerate() {
-        let mut add_queue = |queue: Summary<'_>| {
+        let add_queue = |queue: Summary<'_>| {
             queues.add(scope, &queue, None, Importance::new(queue.depth, queue.rates.acked_per_minute, queue.received));
             dead_letters = dead_letters.saturating_add(if queue.is_dead_letter_queue { queue.depth } else { 0 });
             stalled_ms = stalled_ms.max(queue.stalled_ms);
@@ -135,18 +126,20 @@ pub(crate) async fn put_resources(page: &mut MetricsPage, replica: &Replica, pol
                 *count += u64::from(queue.limited_by == Some(*limit));
             }
         };
-        let Ok(()) = scan_all(replica, grants, Listing::Queues, now, &mut add_queue).await else { return };
-        let mut add_topic = |topic: Summary<'_>| {
+        scanner.run(Scan::summaries(grants, Listing::Queues, None, now, add_queue)).await?;
+        let add_topic = |topic: Summary<'_>| {
             // The count of a topic without a log differs between servers.
             let mut importance = Importance::new(0, 0, topic.depth);
             for cursor in &topic.cursors {
                 let own = Importance::new(cursor.lag, cursor.acked_per_minute, cursor.acked);
-                cursors.add(scope, &topic, Some(cursor.name), own);
+                cursors.add(scope, &topic, Some(&cursor.name), own);
                 (importance, lag) = (importance.max(own), lag.max(cursor.lag));
             }
             topics.add(scope, &topic, None, importance);
         };
-        let Ok(()) = scan_all(replica, grants, Listing::Topics, now, &mut add_topic).await else { return };
+        scanner.run(Scan::summaries(grants, Listing::Topics, None, now, add_topic)).await?;
+        scanner.run(Scan::blocked_schedules(grants, |_, _| blocked += 1)).await?;
+        schedules += replica.store.state_machine.lock().schedule_count(grants.namespace());
     }
     let totals = [("queue", queues.total), ("topic", topics.total), ("cursor", cursors.total)];
     let omitted =
@@ -161,34 +154,65 @@ pub(crate) async fn put_resources(page: &mut MetricsPage, replica: &Replica, pol
     page.gauge("results_size", "Size of the results that all queues keep.", Some(Unit::Bytes), result_bytes);
     let limited = LIMITS.iter().zip(limited).map(|((name, _), count)| (vec![("limit", (*name).to_owned())], count));
     page.gauges("limited_queues", "Queues that a limit keeps from leasing their ready messages.", None, limited);
-    put_schedules(page, &replica.store.state_machine.lock(), &scopes);
-
-    let queues = queues.describe(replica, &scopes, "queue", |state, grants, queue| {
-        let mut item = state.overview_item(grants, Listing::Queues, &queue.name, now).ok()??;
-        pollers.add_to(&mut item.stats, item.id, state.receivers(grants.namespace(), &item.name));
-        if let Details::Queue(details) = item.details { Some((item.stats, details)) } else { None }
-    });
-    put_queues(page, &queues.await);
-    let topics = topics.describe(replica, &scopes, "topic", |state, grants, topic| {
-        let item = state.overview_item(grants, Listing::Topics, &topic.name, now).ok()??;
-        if let Details::Topic(details) = item.details { Some((item.stats, details, topic.received)) } else { None }
-    });
-    put_topics(page, &topics.await);
-    let cursors =
-        cursors.describe(replica, &scopes, "topic", |state, grants, item| read_cursor(state, grants, item, now));
-    put_cursors(page, &cursors.await);
-}
-
-fn put_schedules(page: &mut MetricsPage, state: &StateMachine, scopes: &[Scope]) {
-    let count = scopes.iter().map(|(_, grants)| state.schedule_count(grants.namespace())).sum();
-    page.gauge("schedules", "Schedules.", None, count);
-    let blocked = scopes.iter().map(|(_, grants)| state.blocked_schedules(grants).count() as u64).sum();
+    page.gauge("schedules", "Schedules.", None, schedules);
     page.gauge("blocked_schedules", "Schedules that cannot send the occurrence that is due.", None, blocked);
+
+    put_queues(page, &describe_queues(scanner, queues, &scopes, pollers).await);
+    put_topics(page, &describe_topics(scanner, topics, &scopes).await);
+    put_cursors(page, &describe_cursors(scanner, cursors, &scopes).await);
+    Ok(())
 }
 
-fn read_cursor(state: &StateMachine, grants: &Grants, item: &Candidate, now: Time) -> Option<CursorInfo> {
-    let query = Query::Cursor { topic: item.name.clone(), name: item.cursor.clone()? };
-    if let (Answer::Cursor(info), _) = state.answer(grants, &query, now, 0).ok()? { Some(info) } else { None }
+/// Describes the chosen queues. Like the next two functions, it leaves out what was deleted or cannot be read.
+async fn describe_queues(
+    scanner: &mut Scanner<'_>,
+    queues: Selection,
+    scopes: &[Scope],
+    pollers: &Pollers,
+) -> Vec<(Labels, (Stats, QueueDetails))> {
+    let (mut described, now) = (Vec::new(), scanner.replica.estimated_time());
+    for (labels, Candidate { scope, name, .. }) in queues.chosen(scopes, "queue") {
+        let grants = &scopes[scope].1;
+        if let Ok(Some(mut item)) = scanner.run(Scan::overview_item(grants, Listing::Queues, &name, now)).await
+            && let Details::Queue(details) = item.details
+        {
+            let state = scanner.replica.store.state_machine.lock();
+            pollers.add_to(&mut item.stats, item.id, state.receivers(grants.namespace(), &name));
+            described.push((labels, (item.stats, details)));
+        }
+    }
+    described
+}
+
+async fn describe_topics(
+    scanner: &mut Scanner<'_>,
+    topics: Selection,
+    scopes: &[Scope],
+) -> Vec<(Labels, (Stats, TopicDetails, u64))> {
+    let (mut described, now) = (Vec::new(), scanner.replica.estimated_time());
+    for (labels, Candidate { scope, name, received, .. }) in topics.chosen(scopes, "topic") {
+        if let Ok(Some(item)) = scanner.run(Scan::overview_item(&scopes[scope].1, Listing::Topics, &name, now)).await
+            && let Details::Topic(details) = item.details
+        {
+            described.push((labels, (item.stats, details, received)));
+        }
+    }
+    described
+}
+
+async fn describe_cursors(
+    scanner: &mut Scanner<'_>,
+    cursors: Selection,
+    scopes: &[Scope],
+) -> Vec<(Labels, CursorInfo)> {
+    let (mut described, now) = (Vec::new(), scanner.replica.estimated_time());
+    for (labels, Candidate { scope, name: topic, cursor, .. }) in cursors.chosen(scopes, "topic") {
+        let Some(query) = cursor.map(|name| Query::Cursor { topic, name }) else { continue };
+        if let Ok((Answer::Cursor(info), _)) = scanner.run(Scan::query(&scopes[scope].1, &query, now, 0)).await {
+            described.push((labels, info));
+        }
+    }
+    described
 }
 
 fn seconds(millis: u64) -> f64 {

@@ -1,60 +1,90 @@
-//! Ranks any number of queues, topics or clients without holding the state's lock for long.
+//! Runs reads of any size without holding the state's lock or a thread for long.
 
-use std::ops::Bound;
+use std::io;
 
-use restante_proto::overview::Listing;
 use restante_proto::permission::Grants;
-use restante_proto::{Name, Time};
+use restante_proto::{ErrorCode, NamespaceId};
 use restante_runtime as runtime;
-use restante_runtime::Probe;
-use restante_state::Summary;
+use restante_runtime::{Event, Probe};
+use restante_state::{Principal, RequestError, Scan, ScanStep, ScanStop, StateMachine, WorkLimits};
 
 use crate::delivery::failure::ReadFailure;
+use crate::pool::Account;
 use crate::replica::Replica;
+use crate::replica::scans::ScanTurn;
 
-/// A scan lets other tasks run after this many items, which take well under a millisecond. By default that is one step.
-const SCANNED_PER_YIELD: usize = 2048;
-/// Number of items whose age may be read from the checkpoint under one hold of the lock.
-pub(crate) const READ_PER_STEP: usize = 16;
-
-/// Calls `visit`, with the state locked, for each item that `grants` may monitor.
-pub(crate) async fn scan_all(
-    replica: &Replica,
-    grants: &Grants,
-    listing: Listing,
-    now: Time,
-    visit: &mut (dyn FnMut(Summary<'_>) + Send),
-) -> Result<(), ReadFailure> {
-    let mut after: Option<Name> = None;
-    let (rows, mut scanned) = (replica.settings.batch_limits.scanned_rows, 0);
-    loop {
-        let from = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-        after = scan_step(replica, grants, listing, from, rows, now, visit)?;
-        if after.is_none() {
-            return Ok(());
-        }
-        runtime::probe(Probe::ScanContinued);
-        scanned += rows;
-        if scanned >= SCANNED_PER_YIELD {
-            scanned = 0;
-            tokio::task::yield_now().await;
-        }
-    }
+/// Why a scan has no result.
+#[derive(Debug)]
+pub(crate) enum ScanError {
+    Rejected(ErrorCode),
+    /// The failure is already recorded.
+    Read(ReadFailure),
 }
 
-/// Calls [`restante_state::StateMachine::scan`] once, and records a failure to read.
-pub(crate) fn scan_step(
-    replica: &Replica,
-    grants: &Grants,
-    listing: Listing,
-    from: Bound<&Name>,
-    budget: usize,
-    now: Time,
-    visit: &mut dyn FnMut(Summary<'_>),
-) -> Result<Option<Name>, ReadFailure> {
-    let state = replica.store.state_machine.lock();
-    let scanned = state.scan(grants, listing, from, budget, now, visit);
-    scanned.map_err(|error| ReadFailure::record_query(&replica.store, &state, &error))
+/// Runs the scans of one request in steps, taking turns with those of others.
+///
+/// It keeps its turn from one scan to the next, so that small scans share one budget. Its owner must therefore drop it
+/// before it waits for anything else. A scan has no timeout, because every step makes progress.
+pub(crate) struct Scanner<'a> {
+    pub replica: &'a Replica,
+    account: Account,
+    turn: Option<ScanTurn<'a>>,
+}
+
+impl<'a> Scanner<'a> {
+    /// A scanner that uses the turns of the holder of `grants`.
+    pub fn new(replica: &'a Replica, grants: &Grants) -> Self {
+        let account = Account { namespace: grants.namespace(), user: Principal::of(grants.actor()) };
+        Self { replica, account, turn: None }
+    }
+
+    /// A scanner for the server's own reports.
+    pub fn for_server(replica: &'a Replica) -> Self {
+        Self::new(replica, &Grants::unrestricted(NamespaceId::DEFAULT))
+    }
+
+    /// Runs `scan` to its end.
+    pub async fn run<T: 'static>(&mut self, mut scan: Scan<'_, T>) -> Result<T, ScanError> {
+        self.steps(&mut |state, step| state.advance(&mut scan, step)).await
+    }
+
+    /// Calls `read` with the state locked, as one item of a scan. It counts its work in the step that it is given.
+    pub async fn item<T>(
+        &mut self,
+        mut read: impl FnMut(&mut StateMachine, &mut ScanStep) -> io::Result<T> + Send,
+    ) -> Result<T, ScanError> {
+        self.steps(&mut |state, step| step.begin_item().and_then(|()| Ok(read(state, step)?))).await
+    }
+
+    async fn steps<T>(
+        &mut self,
+        advance: &mut (dyn FnMut(&mut StateMachine, &mut ScanStep) -> Result<T, ScanStop> + Send),
+    ) -> Result<T, ScanError> {
+        let Replica { store, scans, .. } = self.replica;
+        loop {
+            if self.turn.take_if(|turn| turn.left() == 0).is_some() && !self.replica.is_running() {
+                return Err(ScanError::Read(ReadFailure::Permanent));
+            }
+            let turn = match &mut self.turn {
+                Some(turn) => turn,
+                none => none.insert(scans.take(self.account).await),
+            };
+            let mut state = store.state_machine.lock();
+            let budget = state.work_limits().budget().left().min(turn.left());
+            let mut step = ScanStep::new(WorkLimits::capped_at(budget).budget());
+            let result = advance(&mut state, &mut step);
+            turn.spend(step.spent().max(1));
+            runtime::observe(|| Event::ScanStep { spent: step.spent(), last_item: step.last_item(), budget });
+            match result {
+                Ok(result) => return Ok(result),
+                Err(ScanStop::Spent) => runtime::probe(Probe::ScanContinued),
+                Err(ScanStop::Failed(RequestError::Rejected(code))) => return Err(ScanError::Rejected(code)),
+                Err(ScanStop::Failed(RequestError::Read(error))) => {
+                    return Err(ScanError::Read(ReadFailure::record_query(store, &state, &error)));
+                }
+            }
+        }
+    }
 }
 
 /// Keeps the smallest of the values that it is given, in memory proportional to their number.
@@ -90,8 +120,18 @@ impl<T: Ord> Smallest<T> {
     }
 
     /// The smallest values in ascending order.
-    pub fn into_sorted(mut self) -> Vec<T> {
+    pub fn into_sorted(self) -> Vec<T> {
+        self.into_sorted_from(0)
+    }
+
+    /// Like [`Self::into_sorted`], without the first `offset` values, which it does not sort.
+    pub fn into_sorted_from(mut self, offset: usize) -> Vec<T> {
         self.shrink(drop);
+        if offset >= self.values.len() {
+            return Vec::new();
+        }
+        self.values.select_nth_unstable(offset);
+        self.values.drain(..offset);
         self.values.sort_unstable();
         self.values
     }

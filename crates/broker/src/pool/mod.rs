@@ -33,7 +33,7 @@ pub use self::holder::Holder;
 use self::holder::{Group, Groups, groups_of};
 use self::shares::subtract;
 pub(crate) use self::shares::{Account, Shares};
-pub(crate) use self::turns::Turns;
+pub(crate) use self::turns::{Turn, Turns};
 
 /// How often waiters look for slow transfers.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

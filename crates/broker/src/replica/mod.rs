@@ -6,6 +6,7 @@ pub(crate) mod clock;
 pub(crate) mod disk;
 pub(crate) mod leadership;
 pub(crate) mod objects;
+pub(crate) mod scans;
 pub(crate) mod servers;
 
 use std::collections::BTreeMap;
@@ -31,6 +32,7 @@ use crate::replica::clock::ClusterClock;
 use crate::replica::disk::LocalDisk;
 use crate::replica::leadership::Control;
 use crate::replica::objects::Objects;
+use crate::replica::scans::ScanTurns;
 
 /// Timeout for stopping Raft.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -56,6 +58,7 @@ pub(crate) struct Replica {
     /// See [`NetworkFactory::overdue_purge_index`](crate::raft::NetworkFactory::overdue_purge_index).
     pub overdue_purge_index: Arc<AtomicU64>,
     pub metrics: Arc<Metrics>,
+    pub scans: ScanTurns,
     /// Set before self-quarantine. Peer handshakes then get `NotReady`.
     pub leaving: AtomicBool,
 }

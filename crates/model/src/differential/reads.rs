@@ -1,14 +1,12 @@
 //! Compares what the broker reads from the state machine with the model.
 
-use std::ops::Bound;
-
 use restante_proto::access::AccessQuery;
 use restante_proto::auth::{Login, Proof};
 use restante_proto::overview::{Details, Item, Listing, Overview};
 use restante_proto::permission::Grants;
 use restante_proto::query::{Answer, Query};
 use restante_proto::{ErrorCode, Offset, Sequence, Tag, Time};
-use restante_state::RequestError;
+use restante_state::{RequestError, Scan};
 
 use super::draw::Draw;
 use super::replica::Replica;
@@ -56,7 +54,8 @@ fn compare_query(replica: &Replica, model: &Model, grants: &Grants, query: &Quer
         // The broker also chooses the items of an overview.
         (Query::Overview(query), Ok((Answer::Overview(overview), _))) => {
             overview.items.iter().for_each(|item| compare_summary(replica, grants, query.listing, item));
-            let read = |item: &Item| state.overview_item(grants, query.listing, &item.name, Time(0)).ok()?;
+            let read =
+                |item: &Item| state.finish(Scan::overview_item(grants, query.listing, &item.name, Time(0))).ok()?;
             let items = overview.items.iter().filter_map(read).collect();
             Ok((Answer::Overview(Overview { items, ..*overview }), Messages::new()))
         }
@@ -110,7 +109,11 @@ fn compare_totals(replica: &Replica, model: &Model) {
         ("cursors", totals.cursors, all().map(|it| it.topic.cursors.size()).sum()),
         ("backlog", totals.backlog, counted().map(|it| it.messages.size()).sum()),
         ("backlog bytes", totals.backlog_bytes, counted().map(|it| it.content_bytes() as usize).sum()),
-        ("queue backlog", replica.state.queue_backlog(), queues.map(|it| it.messages.size()).sum()),
+        (
+            "queue backlog",
+            replica.state.finish(Scan::queue_backlog()).expect("a usable state"),
+            queues.map(|it| it.messages.size()).sum(),
+        ),
     ] {
         assert_eq!(actual, expected as u64, "{name}: the model's total is on the right");
     }
@@ -121,9 +124,11 @@ fn compare_timers(replica: &Replica, model: &Model) {
     let has_leases = model.consumers.values().any(|it| !it.leases.is_empty() || matches!(it.life, Life::Lost { .. }));
     assert_eq!(replica.state.has_leases(), has_leases, "whether a lease or a grace period is running");
     let mut due = Vec::from_iter(model.schedules.iter().filter(|(_, it)| it.due.is_some_and(|at| at <= model.now.utc)));
-    due.sort_by_key(|(_, stored)| stored.due);
+    due.sort_by_key(|(_, stored)| (stored.owner.namespace, stored.due));
+    let namespaces = replica.state.namespaces_with_due_schedules(model.now.utc);
+    let actual = namespaces.flat_map(|namespace| replica.state.due_schedules(namespace, model.now.utc));
     assert_eq!(
-        Vec::from_iter(replica.state.due_schedules(model.now.utc).map(|it| (it.id, it.revision, it.handled_up_to))),
+        Vec::from_iter(actual.map(|it| (it.id, it.revision, it.handled_up_to))),
         Vec::from_iter(due.into_iter().map(|(id, it)| (*id, it.revision, it.status.handled_up_to))),
         "the due schedules: those of the model are on the right"
     );
@@ -137,9 +142,9 @@ fn compare_summary(replica: &Replica, grants: &Grants, listing: Listing, item: &
         Details::Client(_) => (0, 0, false),
     };
     let mut actual = None;
-    let scanned = replica.state.scan(grants, listing, Bound::Included(&item.name), 1, Time(0), &mut |it| {
+    let scanned = replica.state.finish(Scan::summaries(grants, listing, Some(&item.name), Time(0), |it| {
         actual = Some((it.depth, it.lag(), it.stalled_ms, it.is_dead_letter_queue))
-    });
+    }));
     scanned.expect("a readable checkpoint");
     assert_eq!(
         actual,

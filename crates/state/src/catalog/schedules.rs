@@ -60,7 +60,7 @@ impl StoredSchedule {
 pub(crate) struct Schedules {
     by_id: BTreeMap<Id, Box<StoredSchedule>>,
     by_name: BTreeMap<NamespaceId, BTreeMap<Name, Id>>,
-    by_due: BTreeSet<(Timestamp, Id)>,
+    by_due: BTreeMap<NamespaceId, BTreeSet<(Timestamp, Id)>>,
     blocked: BTreeSet<(NamespaceId, Id)>,
 }
 
@@ -90,24 +90,31 @@ impl Schedules {
         names.filter_map(|(_, id)| self.get(*id))
     }
 
-    /// The schedules whose next step is due at `now`, the most overdue first.
-    pub fn due(&self, now: Timestamp) -> impl Iterator<Item = (Id, &StoredSchedule)> {
-        self.by_due.range(..=(now, Id(u64::MAX))).filter_map(|(_, id)| Some((*id, self.get(*id)?)))
+    /// The namespaces that have a schedule whose next step is due at `now`, in id order.
+    pub fn due_namespaces(&self, now: Timestamp) -> impl Iterator<Item = NamespaceId> {
+        self.by_due.iter().filter(move |(_, all)| all.first().is_some_and(|(due, _)| *due <= now)).map(|(id, _)| *id)
+    }
+
+    /// The schedules of a namespace whose next step is due at `now`, the most overdue first.
+    pub fn due(&self, namespace: NamespaceId, now: Timestamp) -> impl Iterator<Item = (Id, &StoredSchedule)> {
+        let due = self.by_due.get(&namespace).into_iter().flat_map(move |all| all.range(..=(now, Id(u64::MAX))));
+        due.filter_map(|(_, id)| Some((*id, self.get(*id)?)))
     }
 
     pub fn count_in(&self, namespace: NamespaceId) -> u64 {
         self.by_name.get(&namespace).map_or(0, |names| names.len() as u64)
     }
 
-    /// The schedules of a namespace that could not send their due occurrence, oldest first.
-    pub fn blocked(&self, namespace: NamespaceId) -> impl Iterator<Item = &StoredSchedule> {
-        self.blocked.range((namespace, Id(0))..=(namespace, Id(u64::MAX))).filter_map(|(_, id)| self.get(*id))
+    /// The schedules of a namespace that could not send their due occurrence, from the id `from` on.
+    pub fn blocked(&self, namespace: NamespaceId, from: Id) -> impl Iterator<Item = (Id, &StoredSchedule)> {
+        let ids = self.blocked.range((namespace, from)..=(namespace, Id(u64::MAX)));
+        ids.filter_map(|(_, id)| Some((*id, self.get(*id)?)))
     }
 
     /// Adds a schedule whose id and name are unused.
     pub fn insert(&mut self, id: Id, stored: StoredSchedule) {
         self.by_name.entry(stored.namespace).or_default().insert(stored.name.clone(), id);
-        self.by_due.extend(stored.due.map(|due| (due, id)));
+        self.by_due.entry(stored.namespace).or_default().extend(stored.due.map(|due| (due, id)));
         self.blocked.extend(stored.status.blocked.map(|_| (stored.namespace, id)));
         self.by_id.insert(id, Box::new(stored));
     }
@@ -115,21 +122,22 @@ impl Schedules {
     /// Changes anything but a schedule's name.
     pub fn update(&mut self, id: Id, change: impl FnOnce(&mut StoredSchedule)) {
         let Some(stored) = self.by_id.get_mut(&id) else { return };
-        stored.due.map(|due| self.by_due.remove(&(due, id)));
+        stored.due.map(|due| self.by_due.entry(stored.namespace).or_default().remove(&(due, id)));
         self.blocked.remove(&(stored.namespace, id));
         change(stored);
         self.blocked.extend(stored.status.blocked.map(|_| (stored.namespace, id)));
-        self.by_due.extend(stored.due.map(|due| (due, id)));
+        self.by_due.entry(stored.namespace).or_default().extend(stored.due.map(|due| (due, id)));
     }
 
     pub fn remove(&mut self, id: Id) {
         let Some(stored) = self.by_id.remove(&id) else { return };
-        stored.due.map(|due| self.by_due.remove(&(due, id)));
+        stored.due.map(|due| self.by_due.entry(stored.namespace).or_default().remove(&(due, id)));
         self.blocked.remove(&(stored.namespace, id));
         let names = self.by_name.entry(stored.namespace).or_default();
         names.remove(&stored.name);
         if names.is_empty() {
             self.by_name.remove(&stored.namespace);
+            self.by_due.remove(&stored.namespace);
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use restante_proto::session::{SessionSubscription, is_hidden};
 use restante_proto::sharing::{InboxSettings, WhenFull};
-use restante_proto::topic::{covers_filter, visit_filters};
+use restante_proto::topic::visit_filters;
 use restante_proto::{Id, Name, NamespaceId, RegistrationId};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
@@ -199,11 +199,9 @@ impl Topics {
         names.into_iter().flatten().filter_map(|(_, id)| Some((*id, self.by_id.get(id)?)))
     }
 
-    /// Number of subscriptions to a topic and to the filters that match it.
-    pub fn subscription_count(&self, namespace: NamespaceId, topic: &str) -> u64 {
-        let mut count = 0;
-        self.visit_matches(namespace, topic, &mut |filter, subscribers| count += self.live_count(filter, subscribers));
-        count
+    /// The filters of a namespace, with their subscribers.
+    pub fn filters_of(&self, namespace: NamespaceId) -> &BTreeMap<Filter, Subscribers> {
+        self.filters.get(&namespace).unwrap_or(const { &Filters::new() })
     }
 
     /// Adds a topic. Its name must be unused in its namespace.
@@ -272,7 +270,7 @@ impl Topics {
     }
 
     /// Number of a filter's `subscribers` that have not ended.
-    fn live_count(&self, filter: &str, subscribers: &Subscribers) -> u64 {
+    pub fn live_count(&self, filter: &str, subscribers: &Subscribers) -> u64 {
         let has_ended = |id: &&Id| subscribers.get(id).is_some_and(|(_, it)| self.has_ended(**id, filter, it));
         let ended = match self.ended.len() < subscribers.len() {
             true => self.ended.keys().filter(has_ended).count(),
@@ -312,34 +310,8 @@ impl Topics {
         Matches { lookups: prefixes_visited + subscriptions.len(), units, subscriptions }
     }
 
-    /// The subscriptions that match a topic, with the subscriber's key and the filter: of each filter, the first `limit`
-    /// whose subscribers are visible, from the subscriber `from` on.
-    pub fn subscriptions(
-        &self,
-        namespace: NamespaceId,
-        topic: &str,
-        from: Id,
-        limit: usize,
-        is_visible: impl Fn(u32) -> bool,
-    ) -> Vec<(u32, &str, &Subscribed)> {
-        let mut found = Vec::new();
-        self.visit_matches(namespace, topic, &mut |filter, subscribers| {
-            let live = subscribers.range(from..).filter(|(id, (_, it))| !self.has_ended(**id, filter, it));
-            let all = live.map(|(_, (key, subscribed))| (*key, filter, subscribed));
-            found.extend(all.filter(|(key, ..)| is_visible(*key)).take(limit));
-        });
-        found
-    }
-
-    /// Calls `visit` for the topic, if it exists, and for each filter that matches it, or all topics of a family. Returns
-    /// the number of prefixes visited.
+    /// Calls `visit` for the topic, if it exists, and for each filter that matches it. Returns the number of prefixes visited.
     fn visit_matches<'a>(&'a self, namespace: NamespaceId, topic: &str, visit: Visitor<'_, 'a>) -> usize {
-        // Only queries name a family. The search below would follow each of its wildcards twice.
-        if topic.contains(['*', '>']) {
-            let filters = self.filters.get(&namespace).into_iter().flatten();
-            filters.filter(|(filter, _)| covers_filter(filter, topic)).for_each(|(filter, all)| visit(filter, all));
-            return 0;
-        }
         if let Some(existing) = self.id_of(namespace, topic).and_then(|id| self.get(id)) {
             visit(&existing.name, &existing.subscribers);
         }

@@ -1,13 +1,11 @@
 //! Totals, samples and overviews.
 
 use std::io;
-use std::ops::Bound;
 
 use restante_proto::consumer::ConsumerLabel;
 use restante_proto::history::{Interval, Sample, Subject};
-use restante_proto::overview::{Item, Listing};
-use restante_proto::permission::Grants;
-use restante_proto::{ErrorCode, Id, Name, NamespaceId, Origin, SendRejection, Time};
+use restante_proto::overview::Listing;
+use restante_proto::{ErrorCode, Id, NamespaceId, Origin, Time};
 
 use super::state::StateMachine;
 use crate::catalog::access::Token;
@@ -17,9 +15,7 @@ use crate::catalog::cursors::Cursor;
 use crate::catalog::destination::{Destination, Role};
 use crate::catalog::producers::Producer;
 use crate::catalog::topics::Topic;
-use crate::entry::actor::Principal;
 use crate::index::timers::TimerKind;
-use crate::read::overview::Summary;
 use crate::read::views::Totals;
 
 impl StateMachine {
@@ -47,24 +43,7 @@ impl StateMachine {
         self.catalog.open_sample(namespace, subject)
     }
 
-    /// Calls `visit` for the items that `grants` may monitor, in name order from `from`. It stops once it has examined
-    /// `budget` items, consumers and cursors, but examines at least one item. Returns the name after which to continue.
-    ///
-    /// # Errors
-    /// Fails if the lag of a cursor cannot be read from the checkpoint.
-    pub fn scan(
-        &self,
-        grants: &Grants,
-        listing: Listing,
-        from: Bound<&Name>,
-        budget: usize,
-        now: Time,
-        visit: &mut dyn FnMut(Summary<'_>),
-    ) -> io::Result<Option<Name>> {
-        self.reader().scan(grants, listing, from, budget, now, visit)
-    }
-
-    /// Reads when the oldest message of an item entered it, and remembers that for [`Self::scan`]. Returns `None` if the
+    /// Reads when the oldest message of an item entered it, and remembers that for later summaries. Returns `None` if the
     /// item is empty or missing.
     ///
     /// # Errors
@@ -75,15 +54,6 @@ impl StateMachine {
         let Some(first) = self.catalog.destinations.get(key).first_after(&self.index, 0)? else { return Ok(None) };
         self.catalog.destinations.get_mut(key).observed.oldest = (first.offset, first.entered_at);
         Ok(Some(first.entered_at))
-    }
-
-    /// Describes an item that [`Self::scan`] has visited, or returns `None` if it was deleted since.
-    ///
-    /// # Errors
-    /// Fails if the checkpoint cannot be read.
-    pub fn overview_item(&self, grants: &Grants, listing: Listing, name: &Name, now: Time) -> io::Result<Option<Item>> {
-        self.check_usable()?;
-        self.reader().overview_item(grants, listing, name, now)
     }
 
     /// The label and the number of leases of each consumer of a queue that has received them without a connection.
@@ -97,12 +67,6 @@ impl StateMachine {
     /// Number of schedules in a namespace.
     pub fn schedule_count(&self, namespace: NamespaceId) -> u64 {
         self.catalog.schedules.count_in(namespace)
-    }
-
-    /// The schedules that `grants` may see and that could not send their due occurrence, with the reason.
-    pub fn blocked_schedules<'a>(&'a self, grants: &'a Grants) -> impl Iterator<Item = (&'a Name, SendRejection)> {
-        let (caller, blocked) = (Principal::of(grants.actor()), self.catalog.schedules.blocked(grants.namespace()));
-        blocked.filter(move |it| it.is_visible(caller, grants)).filter_map(|it| Some((&it.name, it.status.blocked?)))
     }
 
     /// Number of duplicate sends since this instance was created or loaded.
@@ -127,12 +91,6 @@ impl StateMachine {
             totals.backlog_bytes = totals.backlog_bytes.saturating_sub(inbox.backlog_bytes());
         }
         totals
-    }
-
-    /// Counts the pending messages of all queues. It takes time in proportion to the number of queues.
-    pub fn queue_backlog(&self) -> u64 {
-        let queues = self.namespaces().flat_map(|namespace| self.catalog.destinations.queues_after(namespace, None));
-        queues.map(|queue| queue.inbox.backlog()).sum()
     }
 
     /// The number of results that are kept to deduplicate requests.

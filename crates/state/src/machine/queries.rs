@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use restante_proto::client::{ClientInfo, Subscriber, TopicInfo};
+use restante_proto::client::ClientInfo;
 use restante_proto::cluster::VoterCount;
 use restante_proto::command::Command;
 use restante_proto::consumer::Link;
@@ -12,6 +12,7 @@ use restante_proto::permission::Grants;
 use restante_proto::query::{Answer, Query};
 use restante_proto::queue::LeaseStatus;
 use restante_proto::retention::TieredObject;
+use restante_proto::schedule::ScheduleStatus;
 use restante_proto::sharing::{AckAndSend, Address, Delivered, DeliveryOutcome, InboxSettings};
 use restante_proto::{
     ConsumerId, FeatureLevel, Id, Name, NamespaceId, Offset, Origin, ProducerId, Quotas, RegistrationId, ReplicaId,
@@ -23,7 +24,9 @@ use crate::apply::send::is_resend;
 use crate::catalog::servers::ServerEntry;
 use crate::entry::actor::Principal;
 use crate::entry::context::RequestError;
+use crate::entry::work::WorkLimits;
 use crate::index::log::LogId;
+use crate::read::scan::{Scan, ScanStep, ScanStop};
 use crate::read::tiers::{TieredPage, TopicStorage};
 use crate::read::views::{
     ConsumerKind, ConsumerView, DueSchedule, PendingRun, ProducerView, QueueConsumerView, RegistrationView, Sweep,
@@ -77,9 +80,19 @@ impl StateMachine {
         self.catalog.consumers.next_due().is_some()
     }
 
-    /// The schedules whose next step is due at `now`, the most overdue first.
-    pub fn due_schedules(&self, now: Timestamp) -> impl Iterator<Item = DueSchedule> {
-        self.catalog.schedules.due(now).map(|(id, stored)| DueSchedule {
+    /// The namespaces that have [due schedules](Self::due_schedules), in id order.
+    pub fn namespaces_with_due_schedules(&self, now: Timestamp) -> impl Iterator<Item = NamespaceId> {
+        self.catalog.schedules.due_namespaces(now)
+    }
+
+    /// What the schedule with the [id](DueSchedule::id) has done so far, unless it was deleted.
+    pub fn schedule_status(&self, id: Id) -> Option<&ScheduleStatus> {
+        self.catalog.schedules.get(id).map(|stored| &stored.status)
+    }
+
+    /// The schedules of a namespace whose next step is due at `now`, the most overdue first.
+    pub fn due_schedules(&self, namespace: NamespaceId, now: Timestamp) -> impl Iterator<Item = DueSchedule> {
+        self.catalog.schedules.due(namespace, now).map(|(id, stored)| DueSchedule {
             id,
             revision: stored.revision,
             name: stored.name.clone(),
@@ -256,23 +269,6 @@ impl StateMachine {
         ids.filter_map(|id| self.catalog.link_at(id, server)).collect()
     }
 
-    /// Up to `limit` topics that `grants` may see after the name `after`, in name order, and whether more follow.
-    pub fn list_topics(&self, grants: &Grants, after: Option<&Name>, limit: usize) -> (Vec<TopicInfo>, bool) {
-        self.reader().list_topics(grants, after, limit)
-    }
-
-    /// Up to `limit` clients that subscribe to a topic by name, after `after`, in registration order, and whether more follow.
-    /// Returns `None` if the topic does not exist.
-    pub fn list_subscribers(
-        &self,
-        grants: &Grants,
-        topic: &str,
-        after: Option<RegistrationId>,
-        limit: usize,
-    ) -> Option<(Vec<Subscriber>, bool)> {
-        self.reader().list_subscribers(grants, topic, after, limit)
-    }
-
     /// Whether a topic exists.
     pub fn has_topic(&self, namespace: NamespaceId, name: &str) -> bool {
         self.catalog.topics.id_of(namespace, name).is_some()
@@ -366,8 +362,10 @@ impl StateMachine {
     /// except that the first one is always returned.
     ///
     /// An overview and a backlog take several steps, and the broker keeps the history and the presence changes, so these
-    /// are rejected here. See [`Self::scan`], [`Self::backlog`] and [`Self::open_sample`]. A read that starts in the
+    /// are rejected here. See [`Scan::summaries`], [`Self::backlog`] and [`Self::open_sample`]. A read that starts in the
     /// object store is rejected with `Tiered`; see [`Self::tiered_page`].
+    ///
+    /// A listing takes as long as it needs. A server runs [`Scan::query`] in steps instead.
     ///
     /// # Errors
     /// [`RequestError`] if the query is rejected or the checkpoint cannot be read.
@@ -378,8 +376,30 @@ impl StateMachine {
         now: Time,
         max_bytes: usize,
     ) -> Result<(Answer, Vec<PendingRun>), RequestError> {
+        self.finish(Scan::query(grants, query, now, max_bytes))
+    }
+
+    /// Runs the next step of `scan`, and returns its result if that was the last.
+    ///
+    /// # Errors
+    /// [`ScanStop::Spent`] if the scan needs a further step, or else why it has failed.
+    pub fn advance<'a, T: 'a>(&self, scan: &mut Scan<'a, T>, step: &mut ScanStep) -> Result<T, ScanStop> {
         self.check_usable()?;
-        self.reader().answer(grants, query, now, max_bytes)
+        scan.advance(&self.reader(), step)
+    }
+
+    /// Runs all remaining steps of `scan` without a pause.
+    ///
+    /// # Errors
+    /// [`RequestError`] if the scan is rejected or the checkpoint cannot be read.
+    pub fn finish<'a, T: 'a>(&self, mut scan: Scan<'a, T>) -> Result<T, RequestError> {
+        loop {
+            match self.advance(&mut scan, &mut ScanStep::new(self.work_limits().budget())) {
+                Ok(result) => return Ok(result),
+                Err(ScanStop::Failed(error)) => return Err(error),
+                Err(ScanStop::Spent) => {}
+            }
+        }
     }
 
     /// The id of an inbox, a queue or a retained topic's log, as [`crate::Effect`]s name it.
@@ -503,10 +523,16 @@ impl StateMachine {
             Delivered::Cursor { .. } => None,
         };
         let freed = acked.map_or(0, |run| u64::from(run.deliveries.first.content_bytes) + MESSAGE_OVERHEAD_BYTES);
+        let (mut budget, mut most) = (WorkLimits::default().budget(), 1);
         let stored = operation.results.iter().map(|result| {
             let copies = match &result.to {
+                // The gate cannot continue later, so it estimates the topics that are beyond one budget.
+                Address::Topic(_) if budget.is_spent() => most,
                 Address::Topic(topic) => {
-                    self.catalog.audience(namespace, Some(topic), Principal::default(), false).subscribers.len().max(1)
+                    let audience = self.catalog.audience(namespace, Some(topic), Principal::default(), false);
+                    budget.spend(audience.lookups as u64);
+                    most = audience.subscribers.len().max(most);
+                    audience.subscribers.len().max(1)
                 }
                 _ => 1,
             };

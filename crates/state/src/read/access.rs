@@ -6,9 +6,11 @@ use restante_proto::access::{AccessAnswer, AccessQuery, Identity, RoleInfo, Toke
 use restante_proto::auth::TokenId;
 use restante_proto::limits::QUERY_RESULTS_MAX;
 use restante_proto::permission::{Grants, Permission};
+use restante_proto::query::Page;
 use restante_proto::{AccessKind, Name, NamespaceId};
 
-use super::pages::{Reader, page_of};
+use super::pages::{Reader, capped, needs_steps, page_of};
+use super::scan::{PartialPage, Scan};
 use crate::catalog::access::{BUILT_IN_ROLES, Token, User, not_found};
 use crate::entry::context::RequestError;
 
@@ -47,6 +49,27 @@ fn token_info(token: &Token) -> Option<TokenInfo> {
     })
 }
 
+/// Lists the API tokens of the user `only`, or of all users. It passes over sessions and tickets.
+pub(super) fn tokens<'a>(
+    grants: &'a Grants,
+    only: Option<&'a Name>,
+    after: &Option<(Name, TokenId)>,
+    limit: u32,
+) -> Scan<'a, Page<TokenInfo>> {
+    let (mut page, id) = (PartialPage::new(after, capped(limit)), grants.namespace());
+    Scan::new(move |reader, step| {
+        let (access, after) = (&reader.catalog.access, page.after());
+        let namespace = access.namespaces.get(&id).ok_or_else(|| not_found(AccessKind::Namespace, id.0))?;
+        if let Some(missing) = only.filter(|user| !namespace.users.contains_key(*user)) {
+            return Err(not_found(AccessKind::User, missing).into());
+        }
+        let from = after.as_ref().map(|(user, id)| (user, *id)).max(only.map(|user| (user, TokenId(0))));
+        let tokens = access.tokens_from(id, from).take_while(|token| only.is_none_or(|only| only == token.user()));
+        let tokens = tokens.map(|token| ((token.user().clone(), token.hash.id()), token));
+        page.fill(step, tokens.filter(|(key, _)| after.as_ref() != Some(key)), |token, _| Ok(token_info(token)))
+    })
+}
+
 impl Reader<'_> {
     pub(super) fn answer_access(&self, grants: &Grants, query: &AccessQuery) -> Result<AccessAnswer, RequestError> {
         let id = grants.namespace();
@@ -70,15 +93,7 @@ impl Reader<'_> {
                 let permissions = namespace.role(name).ok_or_else(|| not_found(AccessKind::Role, name))?;
                 AccessAnswer::Role(role_info((name, permissions)))
             }
-            AccessQuery::Tokens { user: only, after, limit } => {
-                only.as_ref().map(user).transpose()?;
-                let after = after.as_ref().map(|(user, id)| (user, *id));
-                let tokens =
-                    self.catalog.access.tokens_from(id, after.max(only.as_ref().map(|user| (user, TokenId(0)))));
-                let tokens = tokens.take_while(|token| only.as_ref().is_none_or(|only| only == token.user()));
-                let tokens = tokens.filter(|token| after != Some((token.user(), token.hash.id())));
-                AccessAnswer::Tokens(page_of(tokens.filter_map(token_info).map(Ok), *limit)?)
-            }
+            AccessQuery::Tokens { .. } => return Err(needs_steps().into()),
             AccessQuery::Namespaces { after, limit } => {
                 let ids = self
                     .catalog

@@ -1,60 +1,41 @@
-//! Answers [`Query`]s.
+//! Answers the [`Query`]s that take one step, because they examine little more than they return.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io;
-use std::ops::Bound;
 
-use restante_proto::client::{ClientInfo, Subscriber, TopicInfo};
+use restante_proto::client::ClientInfo;
 use restante_proto::limits::{HTTP_INBOX_MESSAGES_MAX, QUERY_NAMES_MAX, READ_MESSAGES_MAX};
-use restante_proto::permission::{Action, Grants, Kind, Permission};
+use restante_proto::permission::Grants;
 use restante_proto::query::{
-    Answer, ConsumerInfo, CursorInfo, InboxInfo, MessageState, Page, Query, QueueInfo, Scheduled, Stats, Subscription,
-    TopicDetails, TopicLog,
+    Answer, ConsumerInfo, CursorInfo, InboxInfo, MessageState, Page, Query, QueueInfo, Stats, TopicDetails, TopicLog,
 };
 use restante_proto::queue::{QueueSettings, RetryPolicy, default_dead_letter_queue};
 use restante_proto::retention::{Bookmark, OpenCursor, Start};
 use restante_proto::schedule::ScheduleInfo;
-use restante_proto::sharing::{Address, InboxSettings};
+use restante_proto::sharing::InboxSettings;
 use restante_proto::usage::Resource;
-use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, RegistrationId, Time};
+use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, Time};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::pages::{MessagePage, Reader, capped, is_visible, page_of};
+use super::pages::{MessagePage, Reader, capped, needs_steps, page_of};
 use super::views::PendingRun;
 use crate::catalog::cursors::Cursor;
-use crate::catalog::destination::{Destination, Role};
+use crate::catalog::destination::Destination;
 use crate::catalog::queues::not_a_queue;
 use crate::catalog::schedules::StoredSchedule;
-use crate::catalog::topics::{Subscribed, Topic};
 use crate::entry::actor::{Acting, Principal};
 use crate::entry::context::RequestError;
 use crate::index::annotations::{ChainEnd, chain_key};
 use crate::index::deadline::Deadline;
-use crate::index::delays::DelayedTo;
 use crate::index::log::Located;
-use crate::index::store::inconsistent;
-use crate::index::timers::{Timer, delay_key};
 
-/// Maximum number of destinations that one page of scheduled messages passes over.
-const SKIPPED_PER_PAGE_MAX: usize = 4096;
-
-fn capped_names(limit: u32) -> usize {
+pub(super) fn capped_names(limit: u32) -> usize {
     (limit as usize).clamp(1, QUERY_NAMES_MAX)
-}
-
-/// Whether the holder of `grants` may see the contents of the delayed messages for `to`.
-fn may_read(grants: &Grants, to: &Address) -> bool {
-    match to {
-        Address::Inbox(name) => grants.allows(Action::Consume, Kind::Client, name),
-        Address::Queue(name) => grants.allows(Action::Consume, Kind::Queue, name),
-        Address::Topic(name) => grants.allows(Action::Subscribe, Kind::Topic, name),
-        Address::Broadcast => grants.includes(&Permission::on_all(Action::Consume, Kind::Client)),
-    }
 }
 
 impl Reader<'_> {
     /// See [`crate::StateMachine::answer`].
-    pub(crate) fn answer(
+    pub(super) fn answer(
         &self,
         grants: &Grants,
         query: &Query,
@@ -64,14 +45,6 @@ impl Reader<'_> {
         let (now, namespace) = (now.max(self.catalog.time), grants.namespace());
         let answer = match query {
             Query::Access(query) => Answer::Access(self.answer_access(grants, query)?),
-            Query::Queues { after, limit } => {
-                let queues = self
-                    .catalog
-                    .destinations
-                    .queues_after(namespace, after.as_ref())
-                    .filter(|queue| is_visible(grants, queue));
-                Answer::Queues(page_of(queues.map(|queue| self.queue_info(queue, now)), *limit)?)
-            }
             Query::Queue(name) if self.is_unused_dead_letter_queue(namespace, name) => {
                 let dead_letter_queue = default_dead_letter_queue(name, false);
                 Answer::Queue(Box::new(QueueInfo {
@@ -105,12 +78,6 @@ impl Reader<'_> {
                 let (ChainEnd(offset), mut page) = (*last.ok_or(missing)?, MessagePage::answer(1, max_bytes));
                 self.add_range(&mut page, topic, offset, offset)?;
                 return Ok((Answer::LastWithKey, page.runs));
-            }
-            Query::Schedules { after, limit } => {
-                let (caller, all) =
-                    (Principal::of(grants.actor()), self.catalog.schedules.after(namespace, after.as_ref()));
-                let visible = all.filter(|stored| stored.is_visible(caller, grants));
-                Answer::Schedules(page_of(visible.map(|stored| Ok(schedule_info(stored, false))), *limit)?)
             }
             Query::Schedule(name) => {
                 let (caller, found) = (Principal::of(grants.actor()), self.catalog.schedules.find(namespace, name));
@@ -151,9 +118,6 @@ impl Reader<'_> {
                     .map(|key| self.topic_log_info(self.catalog.destinations.get(key), now));
                 Answer::Topic(Box::new(TopicDetails { name: name.clone(), log: log.transpose()? }))
             }
-            Query::Subscriptions { of, after, limit } => {
-                Answer::Subscriptions(self.list_subscriptions(grants, of, after.as_ref(), *limit)?)
-            }
             Query::Read { topic, start, cursor, limit } => {
                 let (topic, after) = self.start_read(grants, topic, *start, cursor.as_ref())?;
                 if cursor.is_some() && self.catalog.paused_at.is_some() {
@@ -166,47 +130,14 @@ impl Reader<'_> {
                     MessagePage::answer((*limit as usize).min(READ_MESSAGES_MAX), max_bytes),
                 );
             }
-            Query::Cursors { topic, after, limit } => {
-                let topic = self.catalog.destinations.get(self.catalog.topic_log(namespace, topic)?);
-                let range = (after.as_ref().map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-                let cursors = self.catalog.cursors.by_log.get(&topic.log_id()).into_iter();
-                let cursors = cursors.flat_map(|cursors| cursors.range::<Name, _>(range));
-                Answer::Cursors(page_of(
-                    cursors.map(|(name, cursor)| self.cursor_info(topic, name, cursor, now)),
-                    *limit,
-                )?)
-            }
             Query::Cursor { topic, name } => {
                 let topic = self.catalog.destinations.get(self.catalog.topic_log(namespace, topic)?);
                 let cursor = self.catalog.cursors.get(topic.log_id(), name).ok_or(ErrorCode::NoSuchCursor)?;
                 Answer::Cursor(self.cursor_info(topic, name, cursor, now)?)
             }
-            Query::Scheduled { to, after, limit } => {
-                return self.list_scheduled(
-                    grants,
-                    to.as_ref(),
-                    *after,
-                    MessagePage::answer(capped(*limit), max_bytes),
-                );
-            }
             Query::Clients { after, limit } => {
                 let (items, more) = self.list_clients(grants, after.as_ref(), capped_names(*limit));
                 Answer::Clients(Page { items, more })
-            }
-            Query::Topics { after, limit } => {
-                let (items, more) = self.list_topics(grants, after.as_ref(), capped_names(*limit));
-                Answer::Topics(Page { items, more })
-            }
-            Query::Subscribers { topic, after, limit } => {
-                let found = self.list_subscribers(grants, topic, *after, capped_names(*limit));
-                let (items, more) = found.ok_or(ErrorCode::NoSuchTopic)?;
-                // A restore renews all ids, so an unknown one says nothing about where the previous page ended.
-                if after.is_some_and(|id| {
-                    !self.catalog.destinations.find(id).is_some_and(|client| is_visible(grants, client))
-                }) {
-                    return Err(ErrorCode::RegistrationEnded.into());
-                }
-                Answer::Subscribers(Page { items, more })
             }
             Query::Retained { client, after, limit } => {
                 self.check_inbox_reader(grants, client)?;
@@ -216,18 +147,21 @@ impl Reader<'_> {
                 return Ok((Answer::Retained { registration, more }, runs));
             }
             Query::Overview(_)
+            | Query::Queues { .. }
+            | Query::Topics { .. }
+            | Query::Schedules { .. }
+            | Query::Cursors { .. }
+            | Query::Subscribers { .. }
+            | Query::Subscriptions { .. }
+            | Query::Sessions { .. }
+            | Query::LastValues { .. }
+            | Query::Scheduled { .. }
+            | Query::Usage(_)
             | Query::History { .. }
             | Query::NamespaceStatus
             | Query::Backlog { .. }
             | Query::Presence { .. } => {
-                return Err(ErrorCode::Malformed("the state alone cannot answer this query".to_owned()).into());
-            }
-            Query::Usage(query) => Answer::Usage(self.answer_usage(grants, query)?),
-            Query::Sessions { after, limit } => {
-                Answer::Sessions(self.list_sessions(grants, after.as_ref(), *limit, now)?)
-            }
-            Query::LastValues { branch, recursive, after, limit } => {
-                Answer::LastValues(self.list_last_values(grants, (branch, *recursive), after.as_ref(), *limit)?)
+                return Err(needs_steps().into());
             }
             Query::LastValue(topic) => return Ok((Answer::LastValue, self.last_value(namespace, topic, max_bytes)?)),
             Query::Quotas => Answer::Quotas(self.catalog.quotas),
@@ -278,7 +212,7 @@ impl Reader<'_> {
         Ok(destination.first_after(self.index, after)?.map(|first| now.0.saturating_sub(first.entered_at.0)))
     }
 
-    fn queue_info(&self, destination: &Destination, now: Time) -> io::Result<QueueInfo> {
+    pub(super) fn queue_info(&self, destination: &Destination, now: Time) -> io::Result<QueueInfo> {
         let (queue, dead_letter_queue) =
             (destination.queue().ok_or_else(not_a_queue)?, self.catalog.dead_letter_queue(destination));
         let dead_letters = self.backlog_of_queue(destination.namespace, &dead_letter_queue);
@@ -413,102 +347,6 @@ impl Reader<'_> {
         Ok((Answer::Peek { id: queue.id, states: Page { items: states, more } }, page.runs))
     }
 
-    fn list_subscriptions(
-        &self,
-        grants: &Grants,
-        of: &Address,
-        after: Option<&(Id, Name)>,
-        limit: u32,
-    ) -> Result<Page<Subscription>, RequestError> {
-        let namespace = grants.namespace();
-        let mut found = match of {
-            Address::Topic(topic) => {
-                let from = after.map_or(Id(0), |after| after.0);
-                self.catalog.topics.subscriptions(namespace, topic, from, capped(limit) + 2, |key| {
-                    is_visible(grants, self.catalog.destinations.get(key))
-                })
-            }
-            Address::Broadcast => Vec::new(),
-            Address::Inbox(name) => self.subscriptions_of(
-                self.catalog.destinations.client_key_of(namespace, name).ok_or(ErrorCode::NotRegistered)?,
-            ),
-            Address::Queue(name) => self.subscriptions_of(self.catalog.queue_key(namespace, name)?),
-        };
-        let order =
-            |(key, filter, _): &(u32, &str, &Subscribed)| (self.catalog.destinations.get(*key).id, filter.to_string());
-        found.retain(|item| after.is_none_or(|(id, filter)| order(item) > (*id, filter.to_string())));
-        found.sort_by_cached_key(order);
-        let subscriptions = found.into_iter().filter_map(|(key, filter, subscribed)| {
-            let (subscriber, filter) = (self.catalog.destinations.get(key), Name::filter(filter).ok()?);
-            let suspended = self.catalog.is_suspended(*subscribed, subscriber, &filter);
-            Some(Ok(Subscription {
-                subscriber: subscriber.address(),
-                subscriber_id: subscriber.id,
-                filter,
-                when_full: subscribed.when_full,
-                suspended,
-            }))
-        });
-        Ok(page_of(subscriptions, limit)?)
-    }
-
-    fn subscriptions_of(&self, key: u32) -> Vec<(u32, &str, &Subscribed)> {
-        let Some(config) = &self.catalog.destinations.get(key).config else { return Vec::new() };
-        let topics = config
-            .topics
-            .iter()
-            .filter_map(|(id, subscribed)| Some((key, &*self.catalog.topics.get(*id)?.name, subscribed)));
-        topics.chain(config.filters.iter().map(|(filter, subscribed)| (key, &**filter, subscribed))).collect()
-    }
-
-    fn list_scheduled(
-        &self,
-        grants: &Grants,
-        to: Option<&Address>,
-        start: Option<(u64, u64)>,
-        mut page: MessagePage,
-    ) -> Result<(Answer, Vec<PendingRun>), RequestError> {
-        let namespace = grants.namespace();
-        let only = to.map(|to| self.catalog.schedule_of(namespace, to)).transpose()?;
-        let (mut from, last) = only.map_or(([0; 2], [u64::MAX; 2]), |only| ([only, 0], [only, u64::MAX]));
-        from = from.max(start.map_or(from, <[u64; 2]>::from));
-        let (mut items, mut skipped) = (Vec::new(), 0);
-        let next = loop {
-            let Some((row @ [schedule, id], due)) = self.index.due.first(from, last)? else { break None };
-            let timer = self.index.timers.get(delay_key(row, *due))?;
-            let Some(Timer::Delay(delayed)) = timer.as_deref() else {
-                return Err(inconsistent("a scheduled message has no timer").into());
-            };
-            let to = match delayed.to {
-                DelayedTo::Log(log) => {
-                    let owner = self.catalog.owner_of(log).map(|key| self.catalog.destinations.get(key));
-                    owner.filter(|owner| is_visible(grants, owner)).map(Destination::address)
-                }
-                to if to.namespace() != Some(namespace) => None,
-                DelayedTo::Subscribers { .. } | DelayedTo::LastValue { .. } => {
-                    let run = self.index.runs.get(delayed.span.run)?;
-                    Some(run.topic().cloned().map_or(Address::Broadcast, Address::Topic))
-                }
-            };
-            // A destination that was deleted may still be losing its messages.
-            let Some(to) = to.filter(|to| may_read(grants, to)) else {
-                let Some(following) = schedule.checked_add(1) else { break None };
-                (from, skipped) = ([following, 0], skipped + 1);
-                if skipped == SKIPPED_PER_PAGE_MAX {
-                    break Some(from.into());
-                }
-                continue;
-            };
-            let history = delayed.history.clone();
-            if !self.add_to_page(&mut page, &Located::new(0, delayed.span), history.is_some(), history)? {
-                break Some((schedule, id));
-            }
-            items.push(Scheduled { id: Id(id), to, due: due.0.to_utc(self.catalog.stamp()) });
-            from = [schedule, id.saturating_add(1)];
-        };
-        Ok((Answer::Scheduled { items, next }, page.runs))
-    }
-
     /// See [`crate::StateMachine::inbox_settings_of`].
     pub(crate) fn inbox_settings_of(&self, namespace: NamespaceId, name: &str) -> Option<(InboxSettings, u64)> {
         let key = self.catalog.destinations.client_key_of(namespace, name)?;
@@ -517,52 +355,15 @@ impl Reader<'_> {
 
     /// See [`crate::StateMachine::list_clients`].
     pub(crate) fn list_clients(&self, grants: &Grants, after: Option<&Name>, limit: usize) -> (Vec<ClientInfo>, bool) {
-        let mut found = BTreeMap::new();
-        for (pattern, is_prefix) in grants.visible_clients() {
+        // The names of two patterns are nested or disjoint, so sorted patterns yield the clients in order.
+        let mut found = Vec::<&Destination>::new();
+        for (pattern, is_prefix) in BTreeSet::from_iter(grants.visible_clients()) {
+            let after = found.last().copied().map(|client| &client.name).or(after);
             let clients = self.catalog.destinations.clients_with_prefix(grants.namespace(), pattern, after);
-            let clients =
-                clients.take_while(|client| is_prefix || *client.name == *pattern).take(limit.saturating_add(1));
-            found.extend(clients.map(|client| (&client.name, client)));
+            let wanted = limit.saturating_add(1) - found.len();
+            found.extend(clients.take_while(|client| is_prefix || *client.name == *pattern).take(wanted));
         }
-        (found.values().take(limit).map(|client| client.info()).collect(), found.len() > limit)
-    }
-
-    /// See [`crate::StateMachine::list_topics`].
-    pub(crate) fn list_topics(&self, grants: &Grants, after: Option<&Name>, limit: usize) -> (Vec<TopicInfo>, bool) {
-        let topics = self.catalog.topics.after(grants.namespace(), after);
-        let mut topics = topics.filter(|topic| grants.allows(Action::Monitor, Kind::Topic, &topic.name));
-        let info = |topic: &Topic| TopicInfo {
-            name: topic.name.clone(),
-            subscribers: topic.subscribers().len() as u64,
-            retained: self
-                .catalog
-                .destinations
-                .topic_key(topic.namespace, &topic.name)
-                .map(|key| self.catalog.destinations.get(key).messages()),
-        };
-        let infos = topics.by_ref().take(limit).map(info).collect();
-        (infos, topics.next().is_some())
-    }
-
-    /// See [`crate::StateMachine::list_subscribers`].
-    pub(crate) fn list_subscribers(
-        &self,
-        grants: &Grants,
-        topic: &str,
-        after: Option<RegistrationId>,
-        limit: usize,
-    ) -> Option<(Vec<Subscriber>, bool)> {
-        let topic = self.catalog.topics.get(self.catalog.topics.id_of(grants.namespace(), topic)?)?;
-        let after = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let subscribers = topic
-            .subscribers()
-            .range((after, Bound::Unbounded))
-            .map(|(_, (key, _))| self.catalog.destinations.get(*key));
-        let mut subscribers =
-            subscribers.filter(|subscriber| subscriber.role == Role::Client && is_visible(grants, subscriber));
-        let info = |client: &Destination| Subscriber { name: client.name.clone(), registration: client.id };
-        let infos = subscribers.by_ref().take(limit).map(info).collect();
-        Some((infos, subscribers.next().is_some()))
+        (found.iter().take(limit).map(|client| client.info()).collect(), found.len() > limit)
     }
 }
 
@@ -572,7 +373,7 @@ pub(super) fn missed(topic: &Destination, position: u64) -> u64 {
 }
 
 /// Describes a schedule, without the next occurrences, which only the broker can compute.
-fn schedule_info(stored: &StoredSchedule, with_content: bool) -> ScheduleInfo {
+pub(super) fn schedule_info(stored: &StoredSchedule, with_content: bool) -> ScheduleInfo {
     let mut schedule = stored.schedule.clone();
     if !with_content {
         (schedule.headers, schedule.payload) = Default::default();

@@ -2,9 +2,12 @@
 
 mod access;
 mod answers;
+mod listings;
 pub(crate) mod overview;
 mod pages;
+pub(crate) mod scan;
 mod sessions;
+mod subscriptions;
 pub(crate) mod tiers;
 mod usage;
 pub(crate) mod views;

@@ -1,23 +1,31 @@
-//! The steps of an [overview](restante_proto::overview), each short enough to run under the state's lock.
+//! The scans of an [overview](restante_proto::overview).
 //!
-//! [`crate::StateMachine::scan`] reads only memory, and a few rows for a cursor with gaps on both sides. It yields
-//! what is needed to filter and rank, and
-//! [`crate::StateMachine::overview_item`] then describes the few items that were chosen.
+//! [`Scan::summaries`] reads only memory, and a few rows for a cursor with gaps on both sides. It yields
+//! what is needed to filter and rank, and [`Scan::overview_item`] then describes the few items that were chosen.
 
 use std::io;
 use std::ops::Bound;
 
 use restante_proto::overview::{ClientDetails, DeadLetters, Details, Item, Listing, QueueDetails, TopicDetails};
-use restante_proto::permission::{Action, Grants, Kind};
+use restante_proto::permission::Grants;
 use restante_proto::query::{QueueLimit, Rates, Stats};
 use restante_proto::{Id, Name, NamespaceId, Time};
 
 use super::pages::{Reader, is_visible};
+use super::scan::{Scan, ScanStep, ScanStop};
+use super::subscriptions::Matching;
 use crate::catalog::cursors::Cursor;
 use crate::catalog::destination::{Destination, Role, counted_bytes};
+use crate::entry::work::WorkBudget;
 
-/// What a lag that is read from the index counts against the budget of a scan.
-const LAG_READ_WORK: usize = 128;
+/// The units that it takes to summarize an item or a cursor, and to rank it.
+const SUMMARY_UNITS: u64 = 4;
+
+/// The units that it takes to find a cursor's lag, which may have to be read from the index.
+pub(super) fn lag_units(topic: &Destination, cursor: &Cursor) -> u64 {
+    let is_known = topic.inbox.log.known_count_after(cursor.position).is_some() && cursor.position >= topic.tier().end;
+    if is_known { 0 } else { 8 * WorkBudget::ROW }
+}
 
 /// When the oldest message of a log entered it, as far as memory tells.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,7 +68,7 @@ pub struct Summary<'a> {
     /// What a queue's results count against its limit, in bytes.
     pub result_bytes: u64,
     /// A topic's cursors, in name order.
-    pub cursors: Vec<CursorSummary<'a>>,
+    pub cursors: Vec<CursorSummary>,
 }
 
 impl Summary<'_> {
@@ -71,10 +79,10 @@ impl Summary<'_> {
 }
 
 /// The figures of a cursor.
-#[derive(Debug, Clone, Copy)]
-pub struct CursorSummary<'a> {
+#[derive(Debug, Clone)]
+pub struct CursorSummary {
     /// Its name.
-    pub name: &'a Name,
+    pub name: Name,
     /// Number of retained messages after it.
     pub lag: u64,
     /// Number of messages that its commits have passed.
@@ -100,31 +108,47 @@ impl Destination {
     }
 }
 
-impl Reader<'_> {
-    /// See [`crate::StateMachine::scan`].
-    pub(crate) fn scan(
-        &self,
-        grants: &Grants,
+impl<'a> Scan<'a, ()> {
+    /// Calls `visit` for the items that `grants` may monitor, in name order, or `only` for the one with that name.
+    pub fn summaries(
+        grants: &'a Grants,
         listing: Listing,
-        from: Bound<&Name>,
-        budget: usize,
+        only: Option<&'a Name>,
         now: Time,
-        visit: &mut dyn FnMut(Summary<'_>),
-    ) -> io::Result<Option<Name>> {
-        let (namespace, now, mut work) = (grants.namespace(), now.max(self.catalog.time), 0);
-        let role = match listing {
-            Listing::Queues => Role::Queue,
-            Listing::Clients => Role::Client,
-            Listing::Topics => Role::Topic,
-        };
-        if role == Role::Topic {
-            for (id, topic) in self.catalog.topics.range(namespace, from) {
-                let id = self.catalog.id_base.apply(id);
-                if grants.allows(Action::Monitor, Kind::Topic, &topic.name) {
-                    let sends = topic.observed.sends.as_deref();
-                    visit(match self.catalog.destinations.topic_key(namespace, &topic.name) {
+        mut visit: impl FnMut(Summary<'_>) + Send + 'a,
+    ) -> Self {
+        let (namespace, mut from) = (grants.namespace(), only.cloned().map_or(Bound::Unbounded, Bound::Included));
+        let is_wanted = move |name: &Name| only.is_none_or(|only| only == name);
+        // The topic whose cursors are being read, and those that were.
+        let (mut current, mut cursors) = (None, Vec::new());
+        Scan::new(move |reader, step| {
+            let (catalog, start, now) = (reader.catalog, from.clone(), now.max(reader.catalog.time));
+            if listing != Listing::Topics {
+                let role = if listing == Listing::Queues { Role::Queue } else { Role::Client };
+                let all = catalog.destinations.range(namespace, role, start.as_ref());
+                for destination in all.take_while(|it| is_wanted(&it.name)) {
+                    step.begin_item()?;
+                    if step.shows(grants, destination) {
+                        visit(reader.summary(destination, now, step));
+                    }
+                    from = Bound::Excluded(destination.name.clone());
+                }
+                return Ok(());
+            }
+            for (id, topic) in catalog.topics.range(namespace, start.as_ref()).take_while(|it| is_wanted(&it.1.name)) {
+                let (id, sends) = (catalog.id_base.apply(id), topic.observed.sends.as_deref());
+                if current != Some(id) {
+                    step.begin_item()?;
+                    step.spend(SUMMARY_UNITS);
+                    current = step.shows_topic(grants, &topic.name).then_some(id);
+                    (from, cursors) = (Bound::Included(topic.name.clone()), Vec::new());
+                }
+                if current.is_some() {
+                    visit(match catalog.destinations.topic_key(namespace, &topic.name) {
                         Some(key) => {
-                            Summary { id, ..self.summary(self.catalog.destinations.get(key), now, &mut work)? }
+                            let log = catalog.destinations.get(key);
+                            reader.add_cursors(log, &mut cursors, now, step)?;
+                            Summary { id, cursors: std::mem::take(&mut cursors), ..reader.summary(log, now, step) }
                         }
                         None => Summary {
                             name: &topic.name,
@@ -143,49 +167,85 @@ impl Reader<'_> {
                         },
                     });
                 }
-                work += 1;
-                if work >= budget {
-                    return Ok(Some(topic.name.clone()));
+                from = Bound::Excluded(topic.name.clone());
+            }
+            Ok(())
+        })
+    }
+}
+
+impl<'a> Scan<'a, Option<Item>> {
+    /// Describes an item that [`Scan::summaries`] has visited. The result is `None` if it was deleted since.
+    pub fn overview_item(grants: &'a Grants, listing: Listing, name: &'a Name, now: Time) -> Self {
+        let namespace = grants.namespace();
+        let (mut matching, mut subscriptions) = (Matching::new(namespace, name), 0);
+        Scan::new(move |reader, step| {
+            if listing == Listing::Topics {
+                matching.visit(reader, step, |filter, subscribers, step| {
+                    step.begin_item()?;
+                    step.spend(reader.catalog.topics.ended.len().min(subscribers.len()) as u64);
+                    subscriptions += reader.catalog.topics.live_count(filter.unwrap_or(name), subscribers);
+                    Ok(())
+                })?;
+            }
+            step.begin_item()?;
+            let (key, now) = (reader.log_of(namespace, listing, name), now.max(reader.catalog.time));
+            let log = key.map(|key| reader.catalog.destinations.get(key));
+            let units = |log| reader.description_units(log) + reader.cursor_count(log);
+            step.spend(WorkBudget::ROW + grants.check_units(name) + log.map_or(0, units));
+            Ok(match listing {
+                Listing::Topics => reader.topic_item((namespace, name), log, subscriptions, now)?,
+                _ => key.map(|key| reader.destination_item(grants, key, now)).transpose()?,
+            })
+        })
+    }
+}
+
+impl Scan<'_, u64> {
+    /// Counts the pending messages of all queues.
+    pub fn queue_backlog() -> Self {
+        let (mut current, mut after, mut sum) = (NamespaceId::DEFAULT, None, 0);
+        Scan::new(move |Reader { catalog, .. }, step| {
+            for (namespace, _) in catalog.access.namespaces.range(current..) {
+                let start = after.clone().filter(|_| *namespace == current);
+                for queue in catalog.destinations.queues_after(*namespace, start.as_ref()) {
+                    step.begin_item()?;
+                    (current, after, sum) = (*namespace, Some(queue.name.clone()), sum + queue.inbox.backlog());
                 }
             }
-            return Ok(None);
+            Ok(sum)
+        })
+    }
+}
+
+impl Reader<'_> {
+    /// Adds the cursors of `topic` that follow those in `cursors`.
+    fn add_cursors(
+        &self,
+        topic: &Destination,
+        cursors: &mut Vec<CursorSummary>,
+        now: Time,
+        step: &mut ScanStep,
+    ) -> Result<(), ScanStop> {
+        for (name, cursor) in self.cursors_after(topic, cursors.last().map(|last| last.name.clone())) {
+            step.begin_item()?;
+            step.spend(SUMMARY_UNITS + lag_units(topic, cursor));
+            cursors.push(CursorSummary {
+                name: name.clone(),
+                lag: topic.count_after(self.index, cursor.position)?,
+                acked: cursor.meter.counters().acked,
+                acked_per_minute: cursor.meter.rates(now).acked_per_minute,
+            });
         }
-        for destination in self.catalog.destinations.range(namespace, role, from) {
-            if is_visible(grants, destination) {
-                visit(self.summary(destination, now, &mut work)?);
-            }
-            work += 1;
-            if work >= budget {
-                return Ok(Some(destination.name.clone()));
-            }
-        }
-        Ok(None)
+        Ok(())
     }
 
-    fn summary<'a>(&'a self, destination: &'a Destination, now: Time, work: &mut usize) -> io::Result<Summary<'a>> {
-        let (mut stalled_ms, mut cursors) = (0, Vec::new());
-        match destination.role {
-            Role::Queue => {
-                let stalls = self.stalls(destination, now).inspect(|_| *work += 1);
-                stalled_ms = stalls.map(|(stalled_ms, _)| stalled_ms).max().unwrap_or(0);
-            }
-            Role::Topic => {
-                let log = &destination.inbox.log;
-                for (name, cursor) in self.cursors_of(destination) {
-                    let is_known =
-                        log.known_count_after(cursor.position).is_some() && cursor.position >= destination.tier().end;
-                    *work += if is_known { 1 } else { LAG_READ_WORK };
-                    cursors.push(CursorSummary {
-                        name,
-                        lag: destination.count_after(self.index, cursor.position)?,
-                        acked: cursor.meter.counters().acked,
-                        acked_per_minute: cursor.meter.rates(now).acked_per_minute,
-                    });
-                }
-            }
-            Role::Client | Role::ReplyInbox | Role::Anonymous => {}
-        }
-        Ok(Summary {
+    /// Summarizes a destination, without its cursors.
+    fn summary<'a>(&self, destination: &'a Destination, now: Time, step: &mut ScanStep) -> Summary<'a> {
+        step.spend(SUMMARY_UNITS);
+        let stalls = self.stalls(destination, now).inspect(|_| step.spend(1));
+        let stalled_ms = stalls.map(|(stalled_ms, _)| stalled_ms).max().unwrap_or(0);
+        Summary {
             name: &destination.name,
             id: destination.id,
             depth: destination.depth(),
@@ -198,8 +258,8 @@ impl Reader<'_> {
             limited_by: self.catalog.limited_by(destination),
             suspects: destination.queue().map_or(0, |queue| queue.suspects),
             result_bytes: destination.queue().map_or(0, |queue| queue.results.bytes),
-            cursors,
-        })
+            cursors: Vec::new(),
+        }
     }
 
     /// The stall in milliseconds and the id of each consumer of a queue that holds leases.
@@ -212,8 +272,18 @@ impl Reader<'_> {
         })
     }
 
-    fn cursors_of(&self, topic: &Destination) -> impl Iterator<Item = (&Name, &Cursor)> + use<'_> {
-        self.catalog.cursors.by_log.get(&topic.log_id()).into_iter().flatten()
+    /// The cursors of a topic after a name, in name order.
+    pub(super) fn cursors_after(
+        &self,
+        topic: &Destination,
+        name: Option<Name>,
+    ) -> impl Iterator<Item = (&Name, &Cursor)> + use<'_> {
+        let range = (name.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        self.catalog.cursors.by_log.get(&topic.log_id()).map(|cursors| cursors.range(range)).into_iter().flatten()
+    }
+
+    fn cursor_count(&self, topic: &Destination) -> u64 {
+        self.catalog.cursors.by_log.get(&topic.log_id()).map_or(0, |cursors| cursors.len() as u64)
     }
 
     pub(crate) fn log_of(&self, namespace: NamespaceId, listing: Listing, name: &str) -> Option<u32> {
@@ -224,20 +294,7 @@ impl Reader<'_> {
         }
     }
 
-    /// See [`crate::StateMachine::overview_item`].
-    pub(crate) fn overview_item(
-        &self,
-        grants: &Grants,
-        listing: Listing,
-        name: &Name,
-        now: Time,
-    ) -> io::Result<Option<Item>> {
-        let now = now.max(self.catalog.time);
-        let key = self.log_of(grants.namespace(), listing, name);
-        if listing == Listing::Topics {
-            return self.topic_item(grants.namespace(), name, key.map(|key| self.catalog.destinations.get(key)), now);
-        }
-        let Some(key) = key else { return Ok(None) };
+    fn destination_item(&self, grants: &Grants, key: u32, now: Time) -> io::Result<Item> {
         let destination = self.catalog.destinations.get(key);
         let dead_letters = self.dead_letters(grants, destination);
         let details = match destination.queue() {
@@ -273,23 +330,22 @@ impl Reader<'_> {
                 })
             }
         };
-        Ok(Some(Item { name: name.clone(), id: destination.id, stats: self.stats(destination, now)?, details }))
+        Ok(Item { name: destination.name.clone(), id: destination.id, stats: self.stats(destination, now)?, details })
     }
 
     fn topic_item(
         &self,
-        namespace: NamespaceId,
-        name: &Name,
+        (namespace, name): (NamespaceId, &Name),
         log: Option<&Destination>,
+        subscriptions: u64,
         now: Time,
     ) -> io::Result<Option<Item>> {
         let Some(id) = self.catalog.topics.id_of(namespace, name) else { return Ok(None) };
-        let subscriptions = self.catalog.topics.subscription_count(namespace, name);
         let mut details = TopicDetails { subscriptions, retained: log.is_some(), cursors: 0, slowest_cursor: None };
         let stats = match log {
             Some(log) => {
-                details.cursors = self.cursors_of(log).count() as u64;
-                if let Some((name, cursor)) = self.cursors_of(log).min_by_key(|(_, cursor)| cursor.position) {
+                details.cursors = self.cursor_count(log);
+                if let Some((name, cursor)) = self.cursors_after(log, None).min_by_key(|(_, cursor)| cursor.position) {
                     details.slowest_cursor = Some(Box::new(self.cursor_info(log, name, cursor, now)?));
                 }
                 self.stats(log, now)?

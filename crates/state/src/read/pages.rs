@@ -9,7 +9,7 @@ use restante_proto::permission::{Action, Grants, Kind};
 use restante_proto::query::Page;
 use restante_proto::queue::History;
 use restante_proto::topic::excess_bytes;
-use restante_proto::{ConsumerId, Id, Name, NamespaceId, Offset, RegistrationId, Sequence, Tag};
+use restante_proto::{ConsumerId, ErrorCode, Id, Name, NamespaceId, Offset, RegistrationId, Sequence, Tag};
 
 use super::views::{Content, PendingRun};
 use crate::catalog::Catalog;
@@ -23,6 +23,11 @@ const RESERVED_RUNS_MAX: usize = 64;
 
 pub(super) fn capped(limit: u32) -> usize {
     (limit as usize).clamp(1, QUERY_RESULTS_MAX)
+}
+
+/// The error for a query that one read of the state cannot answer.
+pub(super) fn needs_steps() -> ErrorCode {
+    ErrorCode::Malformed("the state alone cannot answer this query in one step".to_owned())
 }
 
 /// Whether listings show a destination to the holder of `grants`.

@@ -1,6 +1,5 @@
 //! Answers [`UsageQuery`]s.
 
-use std::io;
 use std::ops::Bound;
 
 use restante_proto::Id;
@@ -11,10 +10,12 @@ use restante_proto::usage::{
     AccountUsage, AccountUser, ObjectKey, Resource, ResourceUsage, StoredObject, Usage, UsageAnswer, UsageQuery,
 };
 
-use super::pages::{Reader, page_of};
+use super::pages::Reader;
+use super::scan::{PartialPage, Scan, ScanStep, ScanStop};
 use crate::catalog::accounts::{Account, Amount, Totals};
 use crate::catalog::charges::split_subscription_key;
 use crate::entry::actor::Principal;
+use crate::entry::work::WorkBudget;
 use crate::index::log::LogId;
 
 /// A page of accounts ends early once it has checked the permissions of this many subscriptions.
@@ -28,75 +29,110 @@ fn usage(totals: &Totals, limit: impl Fn(Option<Resource>) -> Option<u64>) -> Us
     Usage { stored_bytes: totals.used(None), storage_limit: limit(None), kinds: kinds.collect() }
 }
 
-impl Reader<'_> {
-    pub(super) fn answer_usage(&self, grants: &Grants, query: &UsageQuery) -> io::Result<UsageAnswer> {
-        let (namespace, accounts) = (grants.namespace(), &self.catalog.accounts);
-        Ok(match query {
-            UsageQuery::Namespace => UsageAnswer::Namespace(usage(accounts.namespace(namespace), |resource| {
-                self.catalog.measured_budget(namespace, resource).limit()
-            })),
-            UsageQuery::Accounts { after, limit } => UsageAnswer::Accounts(self.list_accounts(grants, after, *limit)),
-            UsageQuery::Objects { user, resource, after, limit } => {
-                let is_visible = grants.is_admin() || *user == AccountUser::of(grants.actor());
+pub(super) fn answer<'a>(grants: &'a Grants, query: &'a UsageQuery) -> Scan<'a, UsageAnswer> {
+    let (namespace, capped) = (grants.namespace(), |limit: u32| (limit as usize).clamp(1, ACCOUNTS_PER_PAGE_MAX));
+    match query {
+        UsageQuery::Namespace => Scan::new(move |Reader { catalog, .. }, step| {
+            step.begin_item()?;
+            step.spend(WorkBudget::ROW);
+            let limit = |resource| catalog.measured_budget(namespace, resource).limit();
+            Ok(UsageAnswer::Namespace(usage(catalog.accounts.namespace(namespace), limit)))
+        }),
+        UsageQuery::Accounts { after, limit } => {
+            accounts(grants, after.clone(), capped(*limit)).map(UsageAnswer::Accounts)
+        }
+        UsageQuery::Objects { user, resource, after, limit } => {
+            let is_visible = grants.is_admin() || *user == AccountUser::of(grants.actor());
+            let mut page = PartialPage::new(after, capped(*limit));
+            Scan::new(move |reader, step| {
+                let accounts = &reader.catalog.accounts;
                 let owner = accounts.find(&(namespace, user.clone())).filter(|_| is_visible);
-                let objects = owner.into_iter().flat_map(|owner| self.objects(owner, *resource, after.clone()));
-                UsageAnswer::Objects(page_of(objects.map(Ok), (*limit).min(ACCOUNTS_PER_PAGE_MAX as u32))?)
-            }
-        })
+                let objects = owner.map(|owner| accounts.objects(owner, *resource, page.after())).into_iter().flatten();
+                let page = page.fill(step, objects.map(|it| (it.0.clone(), it)), |(key, bytes), step| {
+                    Ok(reader.describe(*resource, key, bytes, step))
+                });
+                page.map(UsageAnswer::Objects)
+            })
+        }
     }
+}
 
-    fn list_accounts(&self, grants: &Grants, after: &Option<Option<AccountUser>>, limit: u32) -> Page<AccountUsage> {
-        let only = AccountUser::of(grants.actor()).filter(|_| !grants.is_admin());
+fn accounts(grants: &Grants, mut after: Option<Option<AccountUser>>, limit: usize) -> Scan<'_, Page<AccountUsage>> {
+    let only = AccountUser::of(grants.actor()).filter(|_| !grants.is_admin());
+    let (mut items, mut checked, mut unchecked) = (Vec::<AccountUsage>::new(), 0, Vec::new());
+    Scan::new(move |reader, step| {
         let from = after.clone().filter(|after| *after >= only).map_or(Bound::Included(only.clone()), Bound::Excluded);
-        let accounts =
-            self.catalog.accounts.range(from.map(|user| (grants.namespace(), user))).take_while(|(_, it)| {
+        let mut accounts =
+            reader.catalog.accounts.range(from.map(|user| (grants.namespace(), user))).take_while(|(_, it)| {
                 let (namespace, user) = it.record.key();
                 namespace == grants.namespace() && (only.is_none() || only == user)
             });
-        let (mut items, mut checked) = (Vec::new(), 0);
-        for (owner, account) in accounts.filter(|(_, account)| !account.totals.is_empty()) {
-            if items.len() == (limit as usize).clamp(1, ACCOUNTS_PER_PAGE_MAX) || checked >= SUBSCRIPTIONS_PER_PAGE_MAX
-            {
-                return Page { items, more: true };
+        let more = loop {
+            if let Some(last) = items.last_mut() {
+                reader.count_suspended(&mut unchecked, &mut last.suspended_objects, step)?;
+            }
+            let Some((owner, account)) = accounts.next() else { break false };
+            step.begin_item()?;
+            after = Some(account.record.key().1);
+            if account.totals.is_empty() {
+                continue;
+            }
+            if items.len() == limit || checked >= SUBSCRIPTIONS_PER_PAGE_MAX {
+                break true;
             }
             checked += account.totals.of(Resource::Subscriptions).count;
-            items.push(self.account_usage(owner, account));
-        }
-        Page { items, more: false }
-    }
+            let item = reader.account_usage(owner, account);
+            step.spend(WorkBudget::ROW + reader.owner_units(owner, "") * item.usage.kinds.len() as u64);
+            items.push(item);
+            if !reader.is_trusted(account) {
+                unchecked.extend([Resource::Subscriptions, Resource::DeadLetterRoutes].map(|kind| (owner, kind, None)));
+            }
+        };
+        Ok(Page { items: std::mem::take(&mut items), more })
+    })
+}
 
+impl Reader<'_> {
+    /// Describes an account, without counting its suspended objects.
     fn account_usage(&self, owner: Principal, Account { record, totals }: &Account) -> AccountUsage {
         let share =
             |resource| self.catalog.measured_budget(record.actor.namespace, resource).share_of(self.catalog, owner);
-        // Nothing of a stored administrator is suspended, and it may own millions of subscriptions.
-        let is_trusted = match &record.actor.subject {
-            Some(subject) => !subject.is_external() && self.catalog.access.is_admin(&record.actor),
-            None => !self.catalog.accounts.has_users(record.actor.namespace),
-        };
-        let kinds = [Resource::Subscriptions, Resource::DeadLetterRoutes].into_iter().filter(|_| !is_trusted);
-        let suspended = kinds.flat_map(|kind| self.objects(owner, kind, None)).filter(|object| object.is_suspended);
         AccountUsage {
             user: AccountUser::of(&record.actor),
             is_deleted: self.catalog.access.is_deleted(&record.actor),
             usage: usage(totals, |resource| share(resource).map(|(_, limit)| limit)),
-            suspended_objects: suspended.count() as u64,
+            suspended_objects: 0,
             suspended_messages: record.suspended,
         }
     }
 
-    fn objects(
-        &self,
-        owner: Principal,
-        kind: Resource,
-        after: Option<ObjectKey>,
-    ) -> impl Iterator<Item = StoredObject> {
-        self.catalog
-            .accounts
-            .objects(owner, kind, after)
-            .filter_map(move |(key, bytes)| self.describe(kind, key, bytes))
+    /// Nothing of a stored administrator is suspended, and it may own millions of subscriptions.
+    fn is_trusted(&self, Account { record, .. }: &Account) -> bool {
+        match &record.actor.subject {
+            Some(subject) => !subject.is_external() && self.catalog.access.is_admin(&record.actor),
+            None => !self.catalog.accounts.has_users(record.actor.namespace),
+        }
     }
 
-    fn describe(&self, kind: Resource, key: &ObjectKey, bytes: u64) -> Option<StoredObject> {
+    /// Adds the suspended objects to `count`. `unchecked` has their account, their kind and the key after which they start.
+    fn count_suspended(
+        &self,
+        unchecked: &mut Vec<(Principal, Resource, Option<ObjectKey>)>,
+        count: &mut u64,
+        step: &mut ScanStep,
+    ) -> Result<(), ScanStop> {
+        while let Some((owner, kind, after)) = unchecked.last_mut() {
+            for (key, bytes) in self.catalog.accounts.objects(*owner, *kind, after.clone()) {
+                step.begin_item()?;
+                *count += u64::from(self.describe(*kind, key, bytes, step).is_some_and(|it| it.is_suspended));
+                *after = Some(key.clone());
+            }
+            unchecked.pop();
+        }
+        Ok(())
+    }
+
+    fn describe(&self, kind: Resource, key: &ObjectKey, bytes: u64, step: &mut ScanStep) -> Option<StoredObject> {
         let (catalog, ObjectKey(id, detail)) = (self.catalog, key.clone());
         let log = match kind {
             Resource::Topics
@@ -129,9 +165,10 @@ impl Reader<'_> {
                     true => config.topics.get(&catalog.topics.id_of(of.namespace, filter)?),
                     false => config.filters.get(filter),
                 };
-                object.is_suspended = catalog.is_suspended(*subscribed?, of, filter);
+                object.is_suspended = self.is_suspended(*subscribed?, of, filter, step);
             }
             Resource::DeadLetterRoutes => {
+                step.spend(self.description_units(of));
                 object.detail = of.retry_policy().dead_letter_queue.clone();
                 object.is_suspended = catalog.is_route_suspended(of);
             }

@@ -1,14 +1,12 @@
 //! What the state machine observes for overviews and the history.
 
-use std::ops::Bound;
-
 use restante_proto::history::{Counts, INTERVAL_MS, Sample, Subject};
 use restante_proto::operation::Operation;
 use restante_proto::overview::Listing;
 use restante_proto::permission::Grants;
 use restante_proto::queue::{QueueSetting, RetrySetting, Settlement};
 use restante_proto::{NamespaceId, Time};
-use restante_state::Oldest;
+use restante_state::{Oldest, Scan};
 
 use super::fixture::{Fixture, JOBS, name};
 
@@ -19,9 +17,9 @@ fn scan(fixture: &Fixture) -> Vec<(Oldest, bool)> {
     let (grants, mut found) = (Grants::unrestricted(NAMESPACE), Vec::new());
     fixture
         .state
-        .scan(&grants, Listing::Queues, Bound::Unbounded, usize::MAX, Time(0), &mut |queue| {
+        .finish(Scan::summaries(&grants, Listing::Queues, None, Time(0), |queue| {
             found.push((queue.oldest, queue.is_dead_letter_queue))
-        })
+        }))
         .expect("a readable checkpoint");
     found
 }

@@ -21,7 +21,7 @@ impl Fixture {
 
     /// The step that a leader would propose now, if one is due.
     fn step(&self) -> Option<Command<'static>> {
-        let due = self.state.due_schedules(Timestamp(self.time)).next()?;
+        let due = self.state.due_schedules(restante_proto::NamespaceId::DEFAULT, Timestamp(self.time)).next()?;
         let (first, last) = (due.handled_up_to.0 / 1000 + 1, self.time / 1000);
         Some(Command::AdvanceSchedule(ScheduleStep {
             schedule: due.id,

@@ -97,6 +97,15 @@ impl<'a> Draw<'a> {
         })
     }
 
+    /// Sets the lowest rate quota if the namespace has several running schedules, because no other rate holds them back.
+    pub(super) fn rate_for_schedules(&self) -> Option<AccessChange> {
+        let running =
+            self.model.schedules.values().filter(|it| it.owner.namespace == self.namespace && it.due.is_some());
+        let tenant = self.tenant().filter(|it| it.quotas.messages_per_second.is_none() && running.count() > 1)?;
+        let quotas = vec![NamespaceQuota::MessagesPerSecond(Some(1))];
+        Some(AccessChange::UpdateNamespace { namespace: tenant.name.clone(), quotas })
+    }
+
     fn namespace_quotas(&mut self, namespace: &Name) -> Vec<NamespaceQuota> {
         let quota = |draw: &mut Self| {
             variant!(draw, NamespaceQuota {

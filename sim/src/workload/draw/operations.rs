@@ -35,6 +35,9 @@ impl Draw<'_> {
         let ((job_queue, job), jobs) = (self.job(), queues * self.on(Jobs));
         let (schedule, new_schedule, schedules) = (self.schedule_name(), self.new_schedule_name(), self.on(Schedules));
         let access = 24 * self.on(AccessChanges) + 4 * self.on(Namespaces) + 2 * self.on(Quotas);
+        if let Some(change) = self.rate_for_schedules().filter(|_| self.uses(Quotas, 0.1)) {
+            return Operation::Access(change);
+        }
         variant!(self, Operation {
             self.on(Queues) * (4 + self.demand(Role::Queue)) => CreateQueue {
                 queue: self.new_name(Role::Queue),

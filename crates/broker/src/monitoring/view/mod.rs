@@ -12,7 +12,7 @@ use restante_proto::cluster::{ClusterEvent, ClusterView, Health, Report, ServerD
 use restante_proto::{Name, Timestamp};
 
 pub(crate) use self::shared::SharedSurveys;
-pub(crate) use self::verdict::{add_problems, name_worst};
+pub(crate) use self::verdict::{add_problems, add_tenant_problems, name_worst};
 
 /// The maximum number of events in a report and in a view.
 pub(crate) const EVENTS_MAX: usize = 100;

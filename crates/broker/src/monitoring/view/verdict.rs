@@ -40,6 +40,16 @@ pub(crate) fn add_problems(view: &mut ClusterView, problems: Vec<Problem>) {
     (view.health, view.headline) = summarize(view);
 }
 
+/// Adds the problems of single namespaces and users, the worst first. They keep their severity, but do not change the
+/// cluster's health, so this must follow every [`add_problems`].
+pub(crate) fn add_tenant_problems(view: &mut ClusterView, problems: Vec<Problem>) {
+    if let Some((worst, others)) = problems.split_first().filter(|_| view.health == Health::Healthy) {
+        view.headline = format!("{}; {}", view.headline, name_worst(worst, others.len()));
+    }
+    view.problems.extend(problems);
+    view.problems.sort_by_key(|problem| Reverse(problem.severity));
+}
+
 fn names<'a>(servers: impl Iterator<Item = &'a ServerView>) -> String {
     servers.map(|server| server.name.as_str()).collect::<Vec<_>>().join(", ")
 }

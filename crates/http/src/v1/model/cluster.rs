@@ -10,8 +10,8 @@ use serde::Serialize;
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Cluster {
-    /// `healthy`; `degraded` if there is a problem of severity `warning` or higher; `unavailable` if no server accepts
-    /// sends.
+    /// `healthy`; `degraded` if there is a problem of severity `warning` or higher, except one of a single namespace or
+    /// user; `unavailable` if no server accepts sends.
     #[cfg_attr(test, schema(value_type = String))]
     health: &'static str,
     /// One sentence that explains the health.
