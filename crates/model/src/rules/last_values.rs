@@ -69,7 +69,7 @@ impl Model {
     /// from which a further command continues.
     pub(super) fn replay(&mut self, id: RegistrationId, reader: &Actor, filters: &[&str], from: &str) -> Option<Name> {
         let values = self.namespaces[&self.destinations[&id].namespace].last_values.clone();
-        self.entry.work.senders.insert((self.destinations[&id].namespace, None));
+        self.entry.work.senders.insert(((self.destinations[&id].namespace, false), None));
         for (topic, Kept { message, .. }) in values.iter().filter(|(topic, _)| ***topic >= *from) {
             if self.stops_at(Work::Replay, self.log_of(id), (0, message.id.0, 0)) {
                 self.require(**topic != *from, "every step of a replay makes progress");

@@ -133,7 +133,7 @@ impl Model {
         let (result, is_resend) = match self.earlier_outcome(call, numbering, fingerprint.as_ref()) {
             Err(failure) => (Err(failure), false),
             Ok(Some(ack)) => (Ok(ack), true),
-            Ok(None) if fans_out && !self.admits_fanout(call.namespace(), sequence.0) => {
+            Ok(None) if fans_out && !self.admits_fanout((call.namespace(), false), sequence.0) => {
                 (Err(SendFailure::Unavailable(ErrorCode::Busy)), false)
             }
             Ok(None) => {

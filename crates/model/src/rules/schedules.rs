@@ -116,7 +116,7 @@ impl Model {
     }
 
     pub(super) fn run_schedule(&mut self, id: Id, message: MessageId) -> Result<Outcome, ErrorCode> {
-        ensure(self.admits_fanout(self.schedules[&id].owner.namespace, message.0), ErrorCode::Busy)?;
+        ensure(self.admits_fanout((self.schedules[&id].owner.namespace, false), message.0), ErrorCode::Busy)?;
         self.send_occurrence(id, message, self.now.utc).map_err(ErrorCode::NotSent)?;
         self.schedules[&id].revision += 1;
         Ok(Outcome::Sent(message))
@@ -143,7 +143,7 @@ impl Model {
         for (message, at) in (first_id.0..).map(Id).zip(step.occurrences) {
             let outcome = match self.overlaps(&self.schedules[&id]) {
                 true => Occurrence::Overlapped,
-                false if !self.admits_fanout(namespace, message.0) => {
+                false if !self.admits_fanout((namespace, true), message.0) => {
                     self.schedules[&id].due = Some(now);
                     return;
                 }

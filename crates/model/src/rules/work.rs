@@ -83,15 +83,16 @@ impl Model {
         is_reached
     }
 
-    /// Whether the entry routes a message of `namespace`. Otherwise its sender must repeat it.
-    pub(super) fn admits_fanout(&mut self, namespace: NamespaceId, number: u64) -> bool {
+    /// Whether the entry routes a message. Otherwise its sender must repeat it. `turn` has its namespace, and whether it is an
+    /// occurrence of a schedule: those have a turn of their own.
+    pub(super) fn admits_fanout(&mut self, turn: (NamespaceId, bool), number: u64) -> bool {
         self.entry.work.has_progressed = true;
         if self.stops_at(Work::Fanout, 0, (0, number, 0)) {
-            let had_turn = self.entry.work.senders.iter().any(|(sender, _)| *sender == namespace);
+            let had_turn = self.entry.work.senders.iter().any(|(sender, _)| *sender == turn);
             self.require(had_turn, "every namespace has a turn");
             return false;
         }
-        self.entry.work.senders.insert((namespace, Some(self.entry.work.step)));
+        self.entry.work.senders.insert((turn, Some(self.entry.work.step)));
         true
     }
 
@@ -111,7 +112,7 @@ impl Model {
         let fits = |items: usize, budget: u64, turns: usize| items as u64 <= budget + turns as u64 * budget.div_ceil(8);
         let turns = BTreeSet::from_iter(own.items.iter().map(|(work, namespace, ..)| (work, namespace)));
         let sends = own.senders.iter().filter(|(_, step)| step.is_some());
-        let senders = BTreeSet::from_iter(sends.clone().map(|(namespace, _)| namespace));
+        let senders = BTreeSet::from_iter(sends.clone().map(|(turn, _)| turn));
         fits(own.items.len(), self.work_limit.unwrap_or(u64::MAX).min(ROWS + own.commands), turns.len())
             && fits(sends.count(), self.fanout_limit.unwrap_or(FANOUT_UNITS), senders.len())
     }

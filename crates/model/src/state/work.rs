@@ -148,8 +148,8 @@ pub(crate) struct EntryWork {
     pub namespace: Option<NamespaceId>,
     /// The items that have each taken at least a row of the budget, by kind and by the namespace of their command.
     pub items: BTreeSet<(Work, Option<NamespaceId>, u64, Position)>,
-    /// The namespaces that have routed messages with the steps in which they did, or `None` for a replay.
-    pub senders: BTreeSet<(NamespaceId, Option<u32>)>,
+    /// The turns that have routed messages with the steps in which they did, or `None` for a replay.
+    pub senders: BTreeSet<((NamespaceId, bool), Option<u32>)>,
     /// The number of commands in the entry.
     pub commands: u64,
     /// The number of messages, keys and results at its start.

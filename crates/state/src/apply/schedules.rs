@@ -16,6 +16,7 @@ use super::fanout::{self, Claims, NotSent, Outgoing};
 use crate::catalog::changes::DirtyKey;
 use crate::catalog::schedules::{StoredSchedule, schedule_bytes};
 use crate::entry::actor::Acting;
+use crate::entry::budget::Task;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::work::WorkBudget;
 use crate::index::store::inconsistent;
@@ -149,7 +150,7 @@ pub(super) fn run_schedule(
     emit: EffectSink<'_>,
 ) -> Result<Outcome, RequestError> {
     let id = changeable(logs, context, name)?;
-    match send_occurrence(logs, context, id, logs.catalog.utc, emit) {
+    match send_occurrence(logs, Task::Fanout, context, id, logs.catalog.utc, emit) {
         Ok(()) => {
             revise(logs, id, |_| {});
             Ok(Outcome::Sent(context.id))
@@ -188,20 +189,23 @@ pub(super) fn advance(
     });
     for at in step.occurrences {
         let overlaps = is_overlapping(logs, id)?;
-        let (blocked, wait_ms) = match if overlaps { Ok(()) } else { send_occurrence(logs, context, id, at, emit) } {
-            Ok(()) => {
-                update(logs, id, |stored| {
-                    stored.status.handled_up_to = at;
-                    stored.last_occurrence = if overlaps { stored.last_occurrence } else { Some(context.id) };
-                    stored.status.overlapped = stored.status.overlapped.saturating_add(overlaps.into());
-                });
-                context.id = Id(context.id.0 + 1);
-                continue;
-            }
-            Err(NotSent::Rejected(rejection)) => (Some(rejection), (now.0 - at.0).clamp(POSTPONE_MS.0, POSTPONE_MS.1)),
-            Err(NotSent::Busy) => (None, 0),
-            Err(NotSent::Read(error)) => return Err(error),
-        };
+        let (blocked, wait_ms) =
+            match if overlaps { Ok(()) } else { send_occurrence(logs, Task::Occur, context, id, at, emit) } {
+                Ok(()) => {
+                    update(logs, id, |stored| {
+                        stored.status.handled_up_to = at;
+                        stored.last_occurrence = if overlaps { stored.last_occurrence } else { Some(context.id) };
+                        stored.status.overlapped = stored.status.overlapped.saturating_add(overlaps.into());
+                    });
+                    context.id = Id(context.id.0 + 1);
+                    continue;
+                }
+                Err(NotSent::Rejected(rejection)) => {
+                    (Some(rejection), (now.0 - at.0).clamp(POSTPONE_MS.0, POSTPONE_MS.1))
+                }
+                Err(NotSent::Busy) => (None, 0),
+                Err(NotSent::Read(error)) => return Err(error),
+            };
         update(logs, id, |stored| (stored.due, stored.status.blocked) = (Some(now.plus_ms(wait_ms)), blocked));
         break;
     }
@@ -223,18 +227,19 @@ fn is_overlapping(logs: &Logs<'_>, id: Id) -> io::Result<bool> {
 /// Calls [`store_occurrence`] if the schedule's namespace has the budget for it.
 fn send_occurrence(
     logs: &mut Logs<'_>,
+    task: Task,
     context: CommandContext<'_>,
     id: Id,
     at: Timestamp,
     emit: EffectSink<'_>,
 ) -> Result<(), NotSent> {
     let namespace = logs.catalog.schedules.get(id).ok_or_else(|| inconsistent("a schedule is missing"))?.namespace;
-    if !logs.admit_fanout(namespace, context.id.0) {
+    if !logs.admit_fanout((task, namespace), context.id.0) {
         return Err(NotSent::Busy);
     }
     logs.work.sending = WorkBudget::ROW;
     let sent = store_occurrence(logs, context, id, at, emit);
-    logs.spend_fanout(namespace, 1);
+    logs.spend_fanout((task, namespace), 1);
     sent
 }
 

@@ -443,13 +443,13 @@ impl<'a> Sending<'a> {
                 Ok(recipient) => return self.append(logs, recipient, messages, digests.into_iter()),
                 Err(failure) => Err(failure),
             }
-        } else if fans_out && !logs.admit_fanout(self.context.namespace(), self.sequence.0) {
+        } else if fans_out && !logs.admit_fanout((Task::Fanout, self.context.namespace()), self.sequence.0) {
             Err(NotSent::Busy)
         } else {
             logs.work.sending = 1;
             let sent = self.once_per_key(logs, &send, messages.key_scope(), emit);
             if fans_out {
-                logs.spend_fanout(self.context.namespace(), messages.len());
+                logs.spend_fanout((Task::Fanout, self.context.namespace()), messages.len());
             }
             logs.work.headroom = None;
             sent

@@ -23,6 +23,8 @@ const UNSHARED_FANOUT_STEPS: u64 = 4;
 pub(crate) enum Task {
     /// Routes and copies messages, and replays last values.
     Fanout,
+    /// The same for the occurrences of schedules, which the sends of their namespace must not crowd out.
+    Occur,
     /// Delivers due messages.
     Deliver,
     /// Removes messages whose TTL has ended.
@@ -53,6 +55,10 @@ pub(crate) enum Task {
 }
 
 impl Task {
+    fn fans_out(self) -> bool {
+        matches!(self, Self::Fanout | Self::Occur)
+    }
+
     /// The rows that 0.2 allows, in place of a share of the budget.
     fn previous_limit(self) -> u64 {
         match self {
@@ -62,7 +68,7 @@ impl Task {
             Self::Deliver | Self::Expire | Self::Evict | Self::EndBackoffs | Self::Drop => 16_384,
             Self::ExpireKeys => 20_000,
             Self::Release => PREFETCH_MAX.into(),
-            Self::Fanout => u32::MAX.into(),
+            Self::Fanout | Self::Occur => u32::MAX.into(),
         }
     }
 
@@ -138,10 +144,10 @@ impl EntryBudget {
         let turn @ Turn(task, _) = self.key(turn.into());
         let spent = self.turns.get(&turn).copied().unwrap_or(0);
         if !self.is_shared {
-            let rows = if task == Task::Fanout { task.previous_limit() } else { self.lower(task.previous_limit()) };
+            let rows = if task.fans_out() { task.previous_limit() } else { self.lower(task.previous_limit()) };
             return (rows * WorkBudget::ROW).max(task.least()).saturating_sub(spent);
         }
-        let pool = if task == Task::Fanout { &self.fanout } else { &self.other };
+        let pool = if task.fans_out() { &self.fanout } else { &self.other };
         let reserve = pool.reserve.saturating_sub(spent).min(pool.reserves.left());
         pool.common.left().max(reserve).max(task.least().saturating_sub(spent))
     }
@@ -164,7 +170,7 @@ impl EntryBudget {
             return;
         }
         let turn = self.key(turn.into());
-        let pool = if turn.0 == Task::Fanout { &mut self.fanout } else { &mut self.other };
+        let pool = if turn.0.fans_out() { &mut self.fanout } else { &mut self.other };
         let spent = self.turns.entry(turn).or_default();
         pool.common.spend(units);
         pool.reserves.spend(units.min(pool.reserve.saturating_sub(*spent)));

@@ -110,9 +110,9 @@ impl<'a> Logs<'a> {
         Ok((result, granted - left))
     }
 
-    /// Whether `namespace` may route one more message, which is then sent whatever it costs. For `number`, see [`Work::Fanout`].
-    pub(crate) fn admit_fanout(&mut self, namespace: NamespaceId, number: u64) -> bool {
-        let has_budget = self.budget.allows((Task::Fanout, namespace));
+    /// Whether `turn` may route one more message, which is then sent whatever it costs. For `number`, see [`Work::Fanout`].
+    pub(crate) fn admit_fanout(&mut self, turn: (Task, NamespaceId), number: u64) -> bool {
+        let has_budget = self.budget.allows(turn);
         if !has_budget {
             self.report_stop(Work::Fanout, 0, (0, number, 0));
         }
@@ -120,9 +120,9 @@ impl<'a> Logs<'a> {
     }
 
     /// Spends what the current send of `messages` messages has taken.
-    pub(crate) fn spend_fanout(&mut self, namespace: NamespaceId, messages: usize) {
+    pub(crate) fn spend_fanout(&mut self, turn: (Task, NamespaceId), messages: usize) {
         let units = std::mem::take(&mut self.work.sending).saturating_sub(self.budget.free_units(messages));
-        self.budget.spend_units((Task::Fanout, namespace), units);
+        self.budget.spend_units(turn, units);
     }
 
     /// Reports that work on `log`, or on the cluster for 0, is left from `position` on.
