@@ -90,9 +90,9 @@ impl Clusters {
     }
 
     pub async fn identify(&self, store: &Store) -> Result<Identity, ObjectError> {
-        let markers = store.list::<ServerName>(None).await?.into_keys().map(|name| (name.replica_id, name));
+        let markers = store.list::<ServerName>(None).await?.into_keys().filter(|name| *name != ServerName::ACCEPTED);
         let mut servers = Vec::new();
-        for name in BTreeMap::from_iter(markers).into_values() {
+        for name in BTreeMap::from_iter(markers.map(|name| (name.replica_id, name))).into_values() {
             match store.get(name).await {
                 Err(error) if error.kind.concerns_object() => {}
                 marker => servers.push(marker?.server.to_string()),
@@ -111,7 +111,7 @@ impl Clusters {
         };
         let mut continued_until = None;
         if let Some(origin) = self.all.iter().find(|it| it.cluster() == name.cluster_id()) {
-            let later = origin.list(Some(LogName { last: name.index, ..LogName::default() })).await?.into_keys();
+            let later = origin.list::<LogName>(None).await?.into_keys();
             continued_until = later.filter(|it| it.last > name.index && it.until.0 > 0).map(|it| it.until).max();
         }
         Ok(Some(Origin {

@@ -168,9 +168,8 @@ pub(crate) fn local_problems(replica: &Replica, servers: &[ServerInfo], disk: Op
     }
     super::object_store::find_problems(replica, &mut add);
     problems.extend(servers.iter().filter_map(clock_skew));
-    if let Some(stamp) = replica.store.state_machine.lock().paused_at() {
-        let message =
-            format!("schedules, deliveries and expiry are paused: this cluster was restored as of {}", stamp.utc);
+    if replica.store.state_machine.lock().paused_at().is_some() {
+        let message = "schedules, deliveries and expiry are paused: the cluster was restored with --paused";
         problems.push(problem(Severity::Info, "paused", None, message, "Run `restante resume` to start them."));
     }
     problems

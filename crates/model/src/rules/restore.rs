@@ -1,6 +1,6 @@
 //! Restoring a backup: the data stays, but every id that a client holds becomes invalid, and all connections end.
 
-use restante_proto::{FeatureLevel, Id, IdBase, Offset, Stamp, Tag, Time, Timestamp};
+use restante_proto::{Id, IdBase, Offset, Stamp, Tag, Time, Timestamp};
 
 use crate::{Destination, Life, Model, Servers, Status, Tracked};
 
@@ -40,7 +40,6 @@ impl Model {
     /// arrives, no queue leases, a cursor reads nothing, and the time by which data expires stands still.
     pub fn pause(&mut self) {
         self.paused_at.get_or_insert(self.now);
-        self.feature_level = self.feature_level.max(FeatureLevel::V0_3);
     }
 
     /// The time by which stored data expires.

@@ -9,6 +9,7 @@ use crate::catalog::access::{Summary, User};
 use crate::catalog::consumers::{Life, QueueConsumer};
 use crate::catalog::cursors::Cursor;
 use crate::catalog::sessions::{Link, Session};
+use crate::entry::previous::Rules;
 use crate::index::records::{self, BadRecord, Kind};
 
 /// The log index and time of a stored state.
@@ -131,7 +132,7 @@ pub fn pause_changes<E: From<BadRecord>>(get: impl Fn(&[u8]) -> Result<Option<By
     let mut meta: MetaRecord = records::decode_all(&get(&key(Kind::Meta))?.unwrap_or_default())?;
     let globals = get(&key(Kind::Globals))?.map(|value| records::decode_all(&value));
     let mut globals: GlobalsRecord = globals.transpose()?.unwrap_or_default();
-    meta.feature_level = meta.feature_level.max(FeatureLevel::V0_3);
+    meta.feature_level = Rules::level_for_pause(meta.feature_level);
     globals.paused_at.get_or_insert(meta.time);
     let put = |kind, head| Change::Put { key: key(kind), head, content: Bytes::new() };
     Ok([put(Kind::Meta, records::encode(&meta)), put(Kind::Globals, records::encode(&globals))])

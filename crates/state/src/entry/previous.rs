@@ -19,6 +19,11 @@ impl Rules {
         Self { is_previous: level < FeatureLevel::V0_3 }
     }
 
+    /// 0.2 cannot pause, so a state at `level` needs this one in order to be restored paused.
+    pub fn level_for_pause(level: FeatureLevel) -> FeatureLevel {
+        level.max(FeatureLevel::V0_3)
+    }
+
     /// 0.2 has no effect hash, and no record for it.
     pub fn hashes_effects(self) -> bool {
         !self.is_previous

@@ -2,6 +2,5 @@
 
 pub(crate) mod access;
 mod monitoring;
-pub(crate) mod pause;
 mod queries;
 pub(crate) mod state;

@@ -26,6 +26,7 @@ use crate::entry::actor::Principal;
 use crate::entry::context::RequestError;
 use crate::entry::work::WorkLimits;
 use crate::index::log::LogId;
+use crate::read::overdue::Overdue;
 use crate::read::scan::{Scan, ScanStep, ScanStop};
 use crate::read::tiers::{TieredPage, TopicStorage};
 use crate::read::views::{
@@ -46,6 +47,28 @@ impl StateMachine {
     /// The stamp of the last applied entry.
     pub fn stamp(&self) -> Stamp {
         self.catalog.stamp()
+    }
+
+    /// While a restored cluster is paused, the last stamp of its backup.
+    ///
+    /// A paused cluster runs no schedule, releases no delayed message, gives its consumers nothing, and lets nothing expire
+    /// that it had then. Its clock goes on, so credentials and deduplication work as usual.
+    pub fn paused_at(&self) -> Option<Stamp> {
+        self.catalog.paused_at
+    }
+
+    /// The elapsed time by which messages expire, if it is `now` otherwise.
+    pub fn expiry_time(&self, now: Time) -> Time {
+        self.catalog.paused_at.map_or(now, |stamp| stamp.elapsed)
+    }
+
+    /// What is due at the instant `utc`, whether or not the cluster is paused. Reads one message of every log that has an
+    /// age limit, so it is not for a running server.
+    ///
+    /// # Errors
+    /// Fails if the checkpoint cannot be read.
+    pub fn overdue(&self, utc: Timestamp) -> io::Result<Overdue> {
+        self.reader().overdue(utc)
     }
 
     /// The current quotas.

@@ -3,6 +3,7 @@
 mod access;
 mod answers;
 mod listings;
+pub(crate) mod overdue;
 pub(crate) mod overview;
 mod pages;
 pub(crate) mod scan;

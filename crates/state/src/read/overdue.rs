@@ -1,11 +1,11 @@
-//! The pause of a restored cluster, and what it holds back.
+//! What a restored cluster does at once, unless it is paused.
 
 use std::io;
 
-use restante_proto::{NamespaceId, Stamp, Time, Timestamp};
+use restante_proto::{NamespaceId, Timestamp};
 use serde::Serialize;
 
-use super::state::StateMachine;
+use super::pages::Reader;
 use crate::index::timers::TimerKind;
 
 /// What has become due since a state was backed up, and so happens as soon as a cluster runs with it.
@@ -21,27 +21,10 @@ pub struct Overdue {
     pub schedules: u64,
 }
 
-impl StateMachine {
-    /// While a restored cluster is paused, the last stamp of its backup.
-    ///
-    /// A paused cluster runs no schedule, releases no delayed message, gives its consumers nothing, and lets nothing expire
-    /// that it had then. Its clock goes on, so credentials and deduplication work as usual.
-    pub fn paused_at(&self) -> Option<Stamp> {
-        self.catalog.paused_at
-    }
-
-    /// The elapsed time by which messages expire, if it is `now` otherwise.
-    pub fn expiry_time(&self, now: Time) -> Time {
-        self.catalog.paused_at.map_or(now, |stamp| stamp.elapsed)
-    }
-
-    /// What is due at the instant `utc`, whether or not the cluster is paused. Reads one message of every log that has an
-    /// age limit, so it is not for a running server.
-    ///
-    /// # Errors
-    /// Fails if the checkpoint cannot be read.
-    pub fn overdue(&self, utc: Timestamp) -> io::Result<Overdue> {
-        let now = self.stamp().plus_ms(utc.0.saturating_sub(self.catalog.utc.0));
+impl Reader<'_> {
+    /// See [`crate::StateMachine::overdue`].
+    pub(crate) fn overdue(&self, utc: Timestamp) -> io::Result<Overdue> {
+        let now = self.catalog.stamp().plus_ms(utc.0.saturating_sub(self.catalog.utc.0));
         let mut overdue = Overdue {
             message_ttls: self.index.timers.has_passed(TimerKind::Expiry, now),
             schedules: self.catalog.schedules.due(now.utc).count() as u64,
@@ -53,7 +36,7 @@ impl StateMachine {
                 None => (&mut overdue.topics, log.topic().and_then(|topic| topic.retention.max_age_ms)),
             };
             if let Some(max_age_ms) = max_age_ms
-                && let Some(oldest) = log.first_after(&self.index, 0)?
+                && let Some(oldest) = log.first_after(self.index, 0)?
                 && oldest.entered_at.0.saturating_add(max_age_ms) <= now.elapsed.0
             {
                 names.push(match self.catalog.access.namespaces.get(&log.namespace) {
