@@ -393,6 +393,7 @@ async fn restored_cluster_may_start_with_an_empty_store() {
 fn clean_stop_completes_the_backup_or_reports_the_gap() {
     let site = Site::new();
     let mut cluster = site.start(3, &[]);
+    wait_for("a snapshot", || site.objects("/manifests/").pop());
     cluster.run(&["queue", "create", "jobs"]).ok();
     (0..5).for_each(|_| drop(cluster.run(&["queue", "send", "jobs", "job"]).ok()));
     (0..3).for_each(|index| support::signal(cluster.pid(index), "TERM"));

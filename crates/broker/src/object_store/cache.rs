@@ -66,7 +66,13 @@ impl ObjectCache {
         loop {
             let started = runtime::now();
             runtime::sleep(EVICTION_INTERVAL).await;
-            self.0.lock().retain(|entry| entry.used_at >= started);
+            let mut entries = self.0.lock();
+            // A slow download counts as in use, or the next attempt of its reader would start it again.
+            entries
+                .iter_mut()
+                .filter(|it| it.download.peek().is_none())
+                .for_each(|it| it.used_at = runtime::now() + EVICTION_INTERVAL * 3 / 2);
+            entries.retain(|entry| entry.used_at >= started);
         }
     }
 }
