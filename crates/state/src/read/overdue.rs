@@ -27,7 +27,12 @@ impl Reader<'_> {
         let now = self.catalog.stamp().plus_ms(utc.0.saturating_sub(self.catalog.utc.0));
         let mut overdue = Overdue {
             message_ttls: self.index.timers.has_passed(TimerKind::Expiry, now),
-            schedules: self.catalog.schedules.due(now.utc).count() as u64,
+            schedules: self
+                .catalog
+                .schedules
+                .due_namespaces(now.utc)
+                .flat_map(|it| self.catalog.schedules.due(it, now.utc))
+                .count() as u64,
             ..Overdue::default()
         };
         for log in self.catalog.destinations.iter() {
