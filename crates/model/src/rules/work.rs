@@ -190,7 +190,7 @@ impl Model {
             self.work_limit.or(self.fanout_limit).is_some() || own.stored + own.commands >= MANY || is_cleaning;
         self.require(!has_stopped || may_stop, "work stops only under a small budget");
         self.require(
-            self.feature_level < FeatureLevel::V0_3 || self.is_within_budget(),
+            self.feature_level < FeatureLevel::SUPPORTED || self.is_within_budget(),
             "an entry stays within its budget",
         );
         self.require(!has_stopped || has_progressed, "every entry makes progress");
