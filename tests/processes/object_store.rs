@@ -374,7 +374,7 @@ async fn deleted_marker_is_written_again_and_an_outdated_copy_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restored_cluster_may_start_with_an_empty_store() {
+async fn restored_cluster_backs_up_to_an_empty_store_and_tiers_once_it_is_accepted() {
     let (site, other) = (Site::new(), Site::new());
     let mut old = site.start(1, &[]);
     let first = client(&old.addresses(), None).await;
@@ -386,6 +386,9 @@ async fn restored_cluster_may_start_with_an_empty_store() {
     new.start_all();
     let second = client(&new.addresses(), None).await;
     second.publish("orders", "more").await.expect("publish");
+    other.wait_for_backup(&new);
+    new.wait_until("the problem is reported", |status| problems(status).contains("the wrong one"));
+    new.run(&["object-store", "accept", "--object-store", &other.path("store")]).ok();
     wait_until_tiered(&second, 2).await;
 }
 

@@ -4,7 +4,7 @@
 //! lost. So once a cluster has had a store, a server writes only to one that holds proof, or that an operator has accepted.
 //! An upload that was in progress during an unmount may be in the wrong place, so not every object is proof.
 
-use restante_object_format::{Manifest, ManifestName, ObjectError, ServerName, TopicName};
+use restante_object_format::{Manifest, ManifestName, ObjectError, ObjectErrorKind, ServerName, TopicName};
 use restante_proto::Offset;
 use restante_runtime as runtime;
 use restante_storage::{has_object_store, set_has_object_store};
@@ -44,10 +44,6 @@ pub(super) async fn record(replica: &Replica, objects: &Objects, markers: &[Serv
     if objects.ownership.lock().is_recorded || !has_majority(replica, markers) {
         return Ok(());
     }
-    // The first store of a restored cluster need not be that of its origin.
-    if objects.is_restored && find_lost_object(replica, objects).await?.is_some() {
-        objects.store.accept().await?;
-    }
     let disk = replica.disk.files.clone();
     match runtime::blocking(move || set_has_object_store(&*disk)).await {
         Ok(()) => objects.ownership.lock().is_recorded = true,
@@ -86,17 +82,23 @@ pub(super) async fn prove(
 }
 
 /// Whether the store has a whole snapshot or a recorded object. Those remain if the markers were deleted.
-async fn has_our_data(replica: &Replica, Objects { store, .. }: &Objects) -> Result<bool, Failure> {
+async fn has_our_data(replica: &Replica, objects: &Objects) -> Result<bool, Failure> {
+    let store = &objects.store;
     for name in store.list::<ManifestName>(None).await?.into_keys().rev() {
         match store.get(name).await {
             Ok(Manifest::Complete(it)) if it.has_parts(name, &store.list(None).await?) => return Ok(true),
-            Err(error) if !error.kind.concerns_object() => return Err(error.into()),
+            Err(error) if error.kind == ObjectErrorKind::Unavailable => return Err(error.into()),
             _ => {}
         }
     }
     let newest = newest_objects(replica).await?;
-    Ok(!newest.is_empty()
-        && store.list::<TopicName>(None).await.map(|all| newest.iter().any(|name| all.contains_key(name)))?)
+    if newest.is_empty() {
+        return Ok(false);
+    }
+    let listed = store.list::<TopicName>(None).await?;
+    // The objects of a restored cluster may still be in the folder of its origin.
+    Ok(newest.iter().any(|name| listed.contains_key(name))
+        || (objects.is_restored && find_lost_object(replica, objects).await?.is_none()))
 }
 
 /// The last object of each topic that has tiered messages.
@@ -135,9 +137,10 @@ async fn find_lost_object(replica: &Replica, Objects { store, .. }: &Objects) ->
 /// Fails if the store lacks what was tiered last, as an outdated copy does, unless an operator has accepted it.
 pub(super) async fn check_current(replica: &Replica, objects: &Objects) -> Result<(), Failure> {
     match find_lost_object(replica, objects).await? {
-        Some(name) if !list_markers(objects).await?.contains(&ServerName::ACCEPTED) => {
-            Err(not_ours(format!("it may be an outdated copy, because it lacks {}", objects.store.name_of(name))))
-        }
+        Some(name) if !list_markers(objects).await?.contains(&ServerName::ACCEPTED) => Err(not_ours(format!(
+            "it may be the wrong one or an outdated copy, because it lacks {}",
+            objects.store.name_of(name)
+        ))),
         _ => Ok(()),
     }
 }

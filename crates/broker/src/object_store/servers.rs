@@ -172,7 +172,7 @@ pub(super) async fn confirm_shared(term: &Term<'_>) -> Result<(), Failure> {
     for id in membership.voter_ids() {
         let marker = match markers.iter().rfind(|name| name.replica_id == id) {
             Some(name) => match term.objects.store.get(*name).await {
-                Err(error) if !error.kind.concerns_object() => return Err(error.into()),
+                Err(error) if error.kind == ObjectErrorKind::Unavailable => return Err(error.into()),
                 result => result.ok(),
             },
             None => None,

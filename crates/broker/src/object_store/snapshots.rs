@@ -62,7 +62,7 @@ impl Snapshots {
                 match store.get(name).await {
                     Ok(manifest) => _ = entry.insert(manifest),
                     Err(error) if error.kind == ObjectErrorKind::Missing => {}
-                    Err(error) if !error.kind.concerns_object() => return Err(error.into()),
+                    Err(error) if error.kind == ObjectErrorKind::Unavailable => return Err(error.into()),
                     Err(error) => drop(self.unreadable.insert(name, error.into())),
                 }
             }
