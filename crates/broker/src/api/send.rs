@@ -317,11 +317,14 @@ impl Session {
     ) -> Result<Outcomes, RequestError> {
         let mut outcomes = Vec::with_capacity(sends.len());
         // One log entry has a fan-out limit. A send that exceeds it is resent, together with all sends after it.
+        // Those are logged in vain, so each round submits at most twice as many as the last one has completed.
+        let mut window = sends.len();
         while outcomes.len() < sends.len() {
             let (mut pending, mut capacity) = (Vec::new(), Ok(()));
             let mut index = outcomes.len();
+            let (start, end) = (index, sends.len().min(index + window));
             while let Some((run, send)) =
-                leading_run(&sends[index..], (producer, Sequence(first.0.saturating_add(index as u64)), confirmed))
+                leading_run(&sends[index..end], (producer, Sequence(first.0.saturating_add(index as u64)), confirmed))
             {
                 capacity = self.admit_sends(run).await;
                 match capacity {
@@ -346,6 +349,7 @@ impl Session {
                     });
                 }
             }
+            window = (2 * (outcomes.len() - start)).max(1);
             // The remaining messages were not admitted. The caller should retry only those.
             if let Err(failure) = capacity {
                 runtime::probe(Probe::HttpBatchOutOfCapacity);

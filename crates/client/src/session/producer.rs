@@ -157,6 +157,9 @@ pub(super) struct ProducerState {
     pub(super) gap_filled: u64,
     /// Two sequence numbers: of the send that exceeded the in-flight quota, and of the latest gap error that followed.
     pub(super) over_quota: Option<(u64, u64)>,
+    /// A further limit on the sends in flight, because all that follow one beyond the budget of a log entry are logged in vain.
+    /// It halves when that happens, and grows by one with each answer.
+    window: u64,
     /// When to resend all unanswered sends.
     pub(super) retry: Option<Duration>,
     /// Transmission is paused until `retry` because the server was temporarily unavailable.
@@ -205,6 +208,7 @@ impl ProducerState {
             last_send: Duration::ZERO,
             gap_filled: 0,
             over_quota: None,
+            window: u64::MAX,
             retry: None,
             held: false,
             backoff: BACKOFF_MIN,
@@ -230,7 +234,7 @@ impl ProducerState {
 
     /// The end of the sequence numbers that are queued and within the in-flight limit.
     fn window_end(&self) -> u64 {
-        self.next().min(self.base + u64::from(self.max_in_flight))
+        self.next().min(self.base + self.window.min(self.max_in_flight.into()))
     }
 
     pub(super) fn has_more(&self) -> bool {
@@ -305,6 +309,7 @@ impl ProducerState {
             while self.slots.front().is_some_and(|slot| slot.answered) {
                 self.slots.pop_front();
                 self.base += 1;
+                self.window = self.window.saturating_add(1);
             }
             self.cursor = self.cursor.max(self.base);
             self.resent_below = self.resent_below.max(self.base);
@@ -355,6 +360,7 @@ impl ProducerState {
 
     /// Like [`Self::retry_later`], for a send that only has to wait for the next log entry.
     pub(super) fn retry_soon(&mut self, now: Duration) -> Duration {
+        self.window = self.window.min(self.max_in_flight.into()).div_ceil(2);
         self.retry = Some(self.retry.filter(|_| self.held).unwrap_or(now + self.backoff / 32));
         self.retry_later(now, true)
     }

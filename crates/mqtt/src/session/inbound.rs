@@ -21,6 +21,8 @@ use crate::message::Message;
 pub(crate) const TOPIC_ALIAS_MAX: u16 = 64;
 /// Maximum number of sends that await their publish ack, unless the cluster's quota is lower.
 const IN_FLIGHT_MAX: usize = 1024;
+/// The number of messages in flight below which failures do not reduce it.
+const WINDOW_MIN: usize = 16;
 /// Memory that a waiting message takes besides its content, in bytes.
 const MESSAGE_OVERHEAD_BYTES: usize = 256;
 /// The usual size of a send command without its content, in bytes.
@@ -39,6 +41,9 @@ pub(super) struct Inbound {
     submitted: usize,
     bytes: usize,
     in_flight_max: usize,
+    /// A further limit, and `confirmed` when it was set. It halves with each pause, because the sends after a failed one are
+    /// logged in vain, and grows by one with each outcome.
+    window: (usize, u64),
     /// Whether a send has failed, so that nothing is submitted until [`Self::resume`].
     is_paused: bool,
     /// The QoS 2 packet ids that are not released, and whether each one's message is stored.
@@ -61,6 +66,7 @@ impl Inbound {
             submitted: 0,
             bytes: 0,
             in_flight_max: IN_FLIGHT_MAX,
+            window: (usize::MAX, 0),
             is_paused: false,
             received: received.iter().map(|id| (*id, true)).collect(),
             aliases: BTreeMap::new(),
@@ -126,9 +132,15 @@ impl Inbound {
         }
     }
 
+    /// The number of messages that may be in flight.
+    fn window(&self) -> usize {
+        let (size, since) = self.window;
+        size.saturating_add(self.confirmed.saturating_sub(since) as usize).min(self.in_flight_max)
+    }
+
     /// Appends the commands for the messages that may be submitted now.
     pub fn submit(&mut self, commands: &mut Vec<Bytes>) {
-        let (end, mut encoded) = (self.messages.len().min(self.in_flight_max), BytesMut::new());
+        let (end, mut encoded) = (self.messages.len().min(self.window()), BytesMut::new());
         if !self.is_paused && self.submitted < end {
             encoded.reserve(self.messages.range(self.submitted..end).map(|it| it.content.len() + COMMAND_BYTES).sum());
         }
@@ -229,6 +241,7 @@ impl Inbound {
 
     /// Ends a pause, so that every message without an outcome is submitted again.
     pub fn resume(&mut self) {
+        self.window = (self.window().div_ceil(2).max(WINDOW_MIN), self.confirmed);
         (self.is_paused, self.submitted) = (false, 0);
     }
 

@@ -13,18 +13,25 @@ use restante_proto::session::{
     Copied, Copies, Replay, SessionChange, SessionSubscription, Source, Superseded, plain_filters,
 };
 use restante_proto::sharing::WhenFull;
-use restante_proto::{ConsumerId, ErrorCode, Name, Offset, ProducerId, Tag};
+use restante_proto::{ConsumerId, ErrorCode, Name, NamespaceId, Offset, ProducerId, Tag};
 
 use super::{attach, deletion, wills};
 use crate::catalog::sessions::{Link, Session};
 use crate::catalog::topics::{Feed, Subscribed};
+use crate::entry::budget::Task;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::effect::Response;
+use crate::entry::work::WorkBudget;
 use crate::index::log::{CopyKind, Span};
 use crate::index::store::inconsistent;
 use crate::logs::Logs;
 use crate::logs::append::Arrival;
 use crate::logs::leases::Ending;
+
+/// A scan of a session that takes fewer units than this is never put off.
+const SHORT_SCAN_UNITS: u64 = WorkBudget::STEP / 32;
+/// The most that it may take to count a session's partly readable filters, which cannot be divided into steps.
+const PARTIAL_CHECK_UNITS_MAX: u64 = 8 * WorkBudget::STEP;
 
 pub(super) fn update_session(
     logs: &mut Logs<'_>,
@@ -133,15 +140,28 @@ fn change_session(
     Ok(Copied { copies, superseded, next })
 }
 
+/// Spends the budget for examining `items` of a session, each for `units`.
+fn admit_scan(logs: &mut Logs<'_>, namespace: NamespaceId, items: usize, units: u64) -> Result<(), ErrorCode> {
+    let (turn, total) = ((Task::Subscribe, namespace), items as u64 * units);
+    if !logs.budget.is_shared() {
+        logs.work.lookups += items;
+    } else if total < SHORT_SCAN_UNITS || logs.budget.allows(turn) {
+        logs.budget.spend_units(turn, total);
+    } else {
+        return Err(ErrorCode::Busy);
+    }
+    Ok(())
+}
+
 /// Checks that the entry and the session can take more copies, and forgets the copies that have left the inbox.
 fn check_copying(logs: &mut Logs<'_>, key: u32, session: &mut Session) -> Result<(), RequestError> {
     if logs.work.lookups >= FANOUT_ENTRY_MAX {
         return Err(ErrorCode::Busy.into());
     }
-    let log = &logs.catalog.destinations.get(key).inbox.log;
     // One unacked message holds the floor back, so the later copies must be looked up.
     if session.copies.len() >= SESSION_COPIES_MAX {
-        logs.work.lookups += session.copies.len();
+        admit_scan(logs, logs.catalog.destinations.get(key).namespace, session.copies.len(), 1)?;
+        let log = &logs.catalog.destinations.get(key).inbox.log;
         for copies in std::mem::take(&mut session.copies) {
             let pending = log.first(&logs.index.spans, copies.first.0, copies.last.0)?;
             session.copies.extend(pending.map(|_| copies));
@@ -227,7 +247,12 @@ fn check_partial_filters(
     let is_partial =
         |source: &&Source| matches!(source, Source::Topics(it) if !grants.allows(Action::Subscribe, Kind::Topic, it));
     if is_partial(&source) {
-        logs.work.lookups += session.subscriptions.len();
+        let check_units = logs.catalog.access.permission_count(&context.acting.actor).max(1);
+        let limit = PARTIAL_CHECK_UNITS_MAX / check_units;
+        if logs.budget.is_shared() && session.subscriptions.len() as u64 > limit {
+            return Err(ErrorCode::TooManySubscriptions { limit });
+        }
+        admit_scan(logs, context.namespace(), session.subscriptions.len(), check_units)?;
         if session.subscriptions.keys().filter(is_partial).count() >= SESSION_PARTIAL_FILTERS_MAX {
             return Err(ErrorCode::TooManySubscriptions { limit: SESSION_PARTIAL_FILTERS_MAX as u64 });
         }

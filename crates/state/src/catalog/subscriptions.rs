@@ -149,6 +149,12 @@ impl Catalog {
         let (&Destination { id: subscriber, namespace, .. }, filter) =
             (self.destinations.get(key), Filter::from(filter));
         self.remove_ended_filter(subscriber, filter.clone());
+        // Ended filters cost no quota, so new ones must not outpace their removal.
+        if let Some((client, ended)) =
+            self.topics.ended.iter().find_map(|(id, it)| Some((*id, it.filters.keys().next()?.clone())))
+        {
+            self.remove_ended_filter(client, ended);
+        }
         self.config_mut(key).filters.insert(filter.clone(), subscribed);
         self.topics.subscribe(namespace, filter.clone(), subscriber, key, subscribed);
         self.changes.touch(DirtyKey::Subscription(subscriber, filter));

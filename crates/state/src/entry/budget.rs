@@ -21,10 +21,12 @@ const UNSHARED_FANOUT_STEPS: u64 = 4;
 /// Work that an entry can leave to later entries or commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Task {
-    /// Routes and copies messages, and replays last values.
+    /// Routes and copies messages.
     Fanout,
     /// The same for the occurrences of schedules, which the sends of their namespace must not crowd out.
     Occur,
+    /// Replays last values, and examines a session's subscriptions.
+    Subscribe,
     /// Delivers due messages.
     Deliver,
     /// Removes messages whose TTL has ended.
@@ -56,7 +58,7 @@ pub(crate) enum Task {
 
 impl Task {
     fn fans_out(self) -> bool {
-        matches!(self, Self::Fanout | Self::Occur)
+        matches!(self, Self::Fanout | Self::Occur | Self::Subscribe)
     }
 
     /// The rows that 0.2 allows, in place of a share of the budget.
@@ -68,7 +70,7 @@ impl Task {
             Self::Deliver | Self::Expire | Self::Evict | Self::EndBackoffs | Self::Drop => 16_384,
             Self::ExpireKeys => 20_000,
             Self::Release => PREFETCH_MAX.into(),
-            Self::Fanout | Self::Occur => u32::MAX.into(),
+            Self::Fanout | Self::Occur | Self::Subscribe => u32::MAX.into(),
         }
     }
 

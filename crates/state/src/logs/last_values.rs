@@ -107,7 +107,7 @@ impl Logs<'_> {
         let start = from.unwrap_or(literal.unwrap_or(filter));
         let candidates = topics.range::<str, _>((Bound::Included(start), Bound::Unbounded));
         let (mut matching, mut next, grants) = (Vec::new(), None, self.catalog.access.grants_of_actor(reader));
-        let (turn, free) = (self.turn(Task::Fanout, key), self.budget.free_units(1));
+        let (turn, free) = (self.turn(Task::Subscribe, key), self.budget.free_units(1));
         let mut step = WorkBudget::of((self.budget.units_left(turn) + free).max(1));
         let check_units = self.catalog.access.permission_count(reader);
         for (examined, (topic, value)) in candidates.take_while(|(topic, _)| is_candidate(topic)).enumerate() {

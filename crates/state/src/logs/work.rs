@@ -31,7 +31,7 @@ pub(crate) const ENTRY_IDS_MAX: u32 = 1 << 15;
 pub(crate) struct EntryWork {
     /// Copies made by sends, excluding direct ones. Only 0.2 limits them.
     pub fanout: usize,
-    /// What changes to sessions have examined. 0.2 adds what it takes to resolve recipients.
+    /// What it has taken to resolve recipients and to change sessions. Only 0.2 counts that.
     pub lookups: usize,
     pub receipts_resent: usize,
     /// The units that the current send has taken. See [`Logs::spend_fanout`].
