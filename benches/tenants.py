@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares how long one tenant's work makes another tenant's send wait, in two builds.
 
-    benches/tenants.py BASELINE CANDIDATE [--rounds N] [--rows NAME,...] [--scale FRACTION] [--threads N]
+    benches/tenants.py BASELINE CANDIDATE [--rounds N] [--rows NAME,...] [--scale FRACTION] [--threads N] [--reads]
 
 Each row starts a server, fills the namespace `t`, and performs one action there. Meanwhile another process publishes in the
 namespace `default`, one message at a time. The row's result is the longest of those sends, from just before the action until the
@@ -277,9 +277,11 @@ FURTHER_ROWS = {
 }
 
 
-def send_until_told(server, pipe):
+def send_until_told(server, pipe, reads):
     """Runs in a process of its own, so that the action cannot delay it through the interpreter's lock."""
     send = functools.partial(server.call, "POST", "topics/other/messages", "x", server.root, server.connect())
+    if reads:
+        send = functools.partial(server.call, "GET", "queues", None, server.root, server.connect())
     wait = cpu = 0
     send()
     pipe.send("started")
@@ -295,7 +297,8 @@ def measure(binary, prepare, options):
         action = prepare(server)
         server.settle(0.2)
         pipe, other_end = multiprocessing.Pipe()
-        multiprocessing.get_context("fork").Process(target=send_until_told, args=(server, other_end), daemon=True).start()
+        arguments = (server, other_end, options.reads)
+        multiprocessing.get_context("fork").Process(target=send_until_told, args=arguments, daemon=True).start()
         other_end.close()
         pipe.recv()
         start = time.monotonic()
@@ -321,6 +324,7 @@ def main():
     parser.add_argument("--rows", type=lambda names: names.split(","), default=list(ROWS), help="default: all but the last two")
     parser.add_argument("--scale", type=float, default=1, help="the fraction of the objects to create; default: 1")
     parser.add_argument("--threads", type=int, default=1, help="of the server; default: 1")
+    parser.add_argument("--reads", action="store_true", help="the other tenant lists its queues instead of sending")
     options = parser.parse_args()
     if options.rounds < 1 or not 0 < options.scale <= 1 or not set(options.rows) <= set(rows):
         parser.error("use at least one round, a scale of at most 1, and the rows that --help lists")

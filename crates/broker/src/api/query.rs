@@ -35,6 +35,9 @@ use crate::request_error::RequestError;
 
 /// Number of occurrences that the description of one schedule shows.
 const NEXT_OCCURRENCES: usize = 5;
+/// How long a query waits for the unfinished work of its namespace, and how often it looks.
+const UNFINISHED_WORK_TIMEOUT: Duration = Duration::from_millis(500);
+const UNFINISHED_WORK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The result of [`Session::query`].
 #[derive(Debug)]
@@ -185,6 +188,7 @@ impl Session {
             *user = grants.actor().subject.as_ref().filter(|_| !grants.is_admin()).map(|subject| subject.name.clone());
         }
         self.read_barrier(Request::Query(&query)).await?;
+        self.wait_for_unfinished_work().await?;
         if let Query::Job { id, .. } = query {
             self.wait_for_end(&query, id, deadline).await?;
         }
@@ -207,6 +211,19 @@ impl Session {
             drop(result);
             tokio::task::yield_now().await;
         }
+    }
+
+    /// Waits briefly for purges and deletions in the caller's namespace, so that an answer rarely shows one half done. Those
+    /// of other namespaces do not delay it.
+    async fn wait_for_unfinished_work(&self) -> Result<(), RequestError> {
+        let deadline = runtime::now() + UNFINISHED_WORK_TIMEOUT;
+        while self.read_state(|state| state.has_unfinished_work_in(self.namespace())).await? == Some(true)
+            && self.node.replica.can_append(0)
+            && !self.must_answer(deadline)
+        {
+            runtime::sleep(UNFINISHED_WORK_POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Waits until the read `query` has something to report or must be answered. No memory is reserved meanwhile. The

@@ -23,6 +23,8 @@ use crate::raft::link::Link;
 use crate::random::new_request_id;
 use crate::registry::author::Author;
 
+/// A report omits its totals after this long, so that waiting for turns to scan does not make a server seem unreachable.
+const TOTALS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a server may take to compute the digest of a large state.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the log entry at which the servers take their digests may need to be committed, and to be applied by each.
@@ -69,7 +71,10 @@ pub(crate) async fn full_report(process: &Process, request: ReportRequest) -> Re
     // Counting the queues' messages takes time in proportion to their number, so a plain status omits it.
     if let Some((totals, node)) = report.totals.as_mut().zip(process.node()) {
         let mut scanner = Scanner::for_server(&node.replica);
-        totals.queue_backlog = scanner.run(Scan::queue_backlog()).await.unwrap_or_default();
+        match runtime::timeout(TOTALS_TIMEOUT, scanner.run(Scan::queue_backlog())).await {
+            Ok(Ok(backlog)) => totals.queue_backlog = backlog,
+            _ => report.totals = None,
+        }
     }
     let events = process.metrics.events.latest(EVENTS_MAX).into_iter();
     report.events = events.map(|event| event.reported_by(&process.settings.name)).collect();

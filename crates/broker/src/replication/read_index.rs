@@ -219,7 +219,7 @@ async fn wait_for_acks(replica: &Replica, term: u64, since: Instant) {
 fn has_overdue_timers(replica: &Replica) -> bool {
     let Some(now) = replica.leader_time() else { return true };
     let earlier = now.minus_ms(replica.settings.heartbeat.as_millis() as u64);
-    replica.store.state_machine.lock().is_timer_due(earlier)
+    replica.store.state_machine.lock().has_passed_deadline(earlier)
 }
 
 /// The server that confirms rounds.

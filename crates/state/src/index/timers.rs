@@ -281,13 +281,21 @@ impl Timers {
         Ok(Some((key, self.remove(key)?.ok_or_else(|| inconsistent("a timer is missing"))?)))
     }
 
-    /// The earliest deadline in elapsed time. `now` converts the deadlines that are in UTC.
+    /// The first log from `log` on that has a [`TimerKind::Trim`] timer.
+    pub fn trimmed_log_from(&self, log: u64) -> io::Result<Option<LogId>> {
+        let Some(TimerKey { ids: [first, _], .. }) = self.first[TimerKind::Trim as usize][0] else { return Ok(None) };
+        let (from, to) = (TimerKey::trim(LogId(log.max(first)), 0), TimerKey::review(LogId(u64::MAX)));
+        Ok(self.table.first(from.row(), to.row())?.map(|([_, _, log, _], _)| LogId(log)))
+    }
+
+    /// The earliest deadline in elapsed time, apart from unfinished work. `now` converts the deadlines that are in UTC.
     pub fn next_due(&self, now: Stamp, idempotency_window_ms: u64) -> Option<Time> {
         let deadline = |key: &TimerKey| match key.kind {
             TimerKind::IdempotencyKeys => key.deadline.plus_ms(idempotency_window_ms),
             _ => key.deadline,
         };
-        let running = self.first.iter().flatten().flatten().filter(|key| !self.holds(key.kind));
+        let running =
+            self.first.iter().flatten().flatten().filter(|key| key.kind != TimerKind::Trim && !self.holds(key.kind));
         running.map(|key| deadline(key).to_elapsed(now)).min()
     }
 

@@ -90,12 +90,35 @@ impl StateMachine {
     /// When the next tick should be proposed: the earliest timer, lease deadline or producer idle timeout. The lease
     /// may have been extended or the producer used since, in which case the tick only refiles it.
     pub fn next_due(&self) -> Option<Time> {
-        self.next_due_at(self.catalog.stamp())
+        if self.is_trimming() { Some(Time(0)) } else { self.next_due_at(self.catalog.stamp()) }
     }
 
     /// Whether an entry stamped `now` would fire a timer.
     pub fn is_timer_due(&self, now: Stamp) -> bool {
+        self.is_trimming() || self.has_passed_deadline(now)
+    }
+
+    /// Like [`Self::is_timer_due`], without the work that earlier entries have left.
+    pub fn has_passed_deadline(&self, now: Stamp) -> bool {
         self.next_due_at(now).is_some_and(|due| due <= now.elapsed)
+    }
+
+    /// Whether earlier entries have left work on the accounts or destinations of `namespace`, such as the rest of a purge. It
+    /// examines only the first 32 logs that have such work.
+    ///
+    /// # Errors
+    /// Fails if the checkpoint cannot be read.
+    pub fn has_unfinished_work_in(&self, namespace: NamespaceId) -> io::Result<bool> {
+        self.check_usable()?;
+        let mut from = 0;
+        for _ in 0..32 {
+            let Some(log) = self.index.timers.trimmed_log_from(from)? else { break };
+            if self.catalog.owner_of(log).is_some_and(|key| self.catalog.destinations.get(key).namespace == namespace) {
+                return Ok(true);
+            }
+            from = log.0.saturating_add(1);
+        }
+        Ok(self.catalog.accounts.next_ending(namespace).is_some_and(|((of, _), _)| of == namespace))
     }
 
     /// Whether a lease or a grace period is running, which an outage would extend.
@@ -135,7 +158,6 @@ impl StateMachine {
             .chain(self.index.timers.next_due(now, self.catalog.quotas.idempotency_window_ms))
             .chain(self.catalog.consumers.next_due().map(|(due, _)| due))
             .chain(self.catalog.sessions.next_due().map(|(due, _)| due).filter(|due| *due <= self.expiry_time(*due)))
-            .chain(self.is_trimming().then_some(Time(0)))
             .min()
     }
 
