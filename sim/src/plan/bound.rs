@@ -17,6 +17,8 @@ const COMMITS_PER_CALL: u32 = 6;
 const BURST_MESSAGES: u64 = 24;
 /// Number of checkpoint syncs in the installation of a snapshot.
 const SYNCS_PER_SNAPSHOT: u32 = 32;
+/// Number of consecutive syncs in a bootstrap: one server creates its files, then the others do, and they elect a leader.
+const SYNCS_PER_BOOTSTRAP: u32 = 96;
 /// The highest loss, latency and extra time per sync with which a majority counts as slow, and not as failed.
 pub(super) const SLOW_LOSS_MAX: Rate = Rate(1000);
 pub(super) const SLOW_LATENCY_MAX: Millis = Millis(150);
@@ -30,12 +32,16 @@ impl Plan {
     /// 3. A follower that the new majority needs installs a snapshot.
     /// 4. The client notices that its server is silent, and tries those outside a majority of voters in vain.
     /// 5. The call is repeated.
+    ///
+    /// If all syncs are very slow, the bootstrap takes longer than the first four steps, and counts instead.
     pub fn liveness_bound(&self) -> Duration {
         let (client, election) = (shipped_client(), self.longest_election_timeout());
         let detection = shipped_server().disk_stall_timeout.max(2 * election);
         let dispensable = self.servers.len() - self.voters.get().min(self.servers.len()).div_ceil(2);
         let failover = client.heartbeat_timeout + client.connect_timeout * dispensable as u32;
-        detection + election + self.snapshot_time() + failover + self.round_trip()
+        let mean_sync = (Duration::from(*self.sync_time.start()) + Duration::from(*self.sync_time.end())) / 2;
+        (detection + election + self.snapshot_time() + failover).max(mean_sync * SYNCS_PER_BOOTSTRAP)
+            + self.round_trip()
     }
 
     /// Whether deadlines apply. On other links, the time of a call depends on all that is queued ahead of it.
@@ -64,7 +70,7 @@ impl Plan {
 
     /// A generous time for one commit on the plan's slow disks, or zero if it has none.
     pub fn slow_commit_time(&self) -> Duration {
-        4 * Duration::from_millis(self.mix.slow_disk_ms)
+        4 * Duration::from_millis(self.mix.slow_disk_ms + self.sync_time.start().0)
     }
 
     /// A generous time for one call to a healthy cluster, at the end of a burst of the largest messages.

@@ -21,7 +21,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const CLIENT_MOVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a restarted server has to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Restarts the supervised servers that are cluster members, reporting to `progress`. Other members count towards the
 /// quorum but are not restarted.

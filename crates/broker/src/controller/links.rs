@@ -7,7 +7,7 @@ use restante_proto::health::{Impairment, PeerStatus, Reach};
 use restante_runtime::Instant;
 
 use super::absence::Absence;
-use super::time::{Stopwatch, Timing};
+use super::time::{STATUS_INTERVAL, Stopwatch, Timing};
 use super::view::{PeerVerdict, Standing};
 use crate::raft::PeerSignals;
 
@@ -23,6 +23,8 @@ pub(super) struct Peer<'a> {
     pub reach: Reach,
     /// What gets through whichever of the two connects.
     pub mutual_reach: Reach,
+    /// Whether it refuses connections and has missed a status, so that its last one no longer holds.
+    pub has_exited: bool,
     is_down: bool,
     is_out_of_service: bool,
 }
@@ -69,7 +71,9 @@ impl Link {
         timing: &Timing,
         elapsed: Duration,
     ) -> Peer<'a> {
-        let is_heard = self.unheard.run(Some(peer.heard_at), elapsed) < timing.answer;
+        let unheard = self.unheard.run(Some(peer.heard_at), elapsed);
+        let (is_heard, has_exited) =
+            (unheard < timing.answer, peer.refuses && unheard > STATUS_INTERVAL + timing.tick() / 2);
         let unanswered = self.unanswered.run(Some(peer.answered_at), elapsed);
         let answers = peer.answered_at.is_some() && unanswered < timing.answer && !peer.refuses;
         self.pending_probe.take_if(|answered| *answered != peer.probes_answered || !answers);
@@ -85,7 +89,7 @@ impl Link {
             (status.is_some_and(|status| status.condition.serves), timing.answer + timing.outage());
         let is_down = !serves && unanswered >= if peer.refuses { timing.answer } else { long_time };
         let is_out_of_service = self.out_of_service.has_held(!serves && is_serving, timing.outage(), elapsed);
-        Peer { status, reach, mutual_reach: reach.min(reverse), is_down, is_out_of_service }
+        Peer { status, reach, mutual_reach: reach.min(reverse), has_exited, is_down, is_out_of_service }
     }
 
     /// Returns whether to probe a link that is up. Probes are large, so they are rare unless the link `is_suspect`.

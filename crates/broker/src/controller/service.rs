@@ -26,8 +26,11 @@ impl Service {
         let rank = |impairments: &Impairments| Duty::Serve.rank(impairments, is_quorum_full);
         let works = Duty::Serve.is_possible(own);
         // Clients may share this server's trouble in reaching another, so they leave a working one only for a sound link.
-        let peers =
-            step.peers.values().filter(|peer| !works || peer.reach == Reach::Full).filter_map(|peer| peer.status);
+        let peers = step
+            .peers
+            .values()
+            .filter(|peer| !peer.has_exited && (!works || peer.reach == Reach::Full))
+            .filter_map(|peer| peer.status);
         let best = peers.filter(|it| it.condition.serves).map(|it| rank(&step.ranked(&it.condition.impairments))).min();
         let own_rank = rank(&if self.has_clients { step.reasons_to_move(own) } else { step.ranked(own) });
         // A server that is cut off from the majority must assume that the majority serves.

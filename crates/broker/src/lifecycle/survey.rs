@@ -84,7 +84,11 @@ pub(crate) async fn full_report(process: &Process, request: ReportRequest) -> Re
 /// Waits until this server has applied the entry `index`, and returns the digest that it took there.
 async fn taken_digest(node: &Node, index: u64) -> Option<u64> {
     let applied = node.replica.raft.wait(None);
-    runtime::timeout(TAKE_DIGEST_TIMEOUT, applied.applied_index_at_least(Some(index), "a digest")).await.ok()?.ok()?;
+    node.replica
+        .within(TAKE_DIGEST_TIMEOUT, applied.applied_index_at_least(Some(index), "a digest"))
+        .await
+        .ok()?
+        .ok()?;
     node.replica.store.taken_digest(index)
 }
 
@@ -111,7 +115,7 @@ async fn take_digests(process: &Process) -> Option<u64> {
         return None;
     }
     let results = node.registry.propose(Author::SERVER, &command);
-    match runtime::timeout(TAKE_DIGEST_TIMEOUT, results.response()).await.ok()?? {
+    match node.replica.within(TAKE_DIGEST_TIMEOUT, results.response()).await.ok()?? {
         Response::Operated(Outcome::DigestTaken { index }) => Some(index),
         _ => None,
     }

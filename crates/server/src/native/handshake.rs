@@ -43,7 +43,7 @@ pub(crate) async fn serve_client(
     let certificate = tls.and_then(|tls| tls.certificate);
     let presented = Presented { credentials, token_use: TokenUse::Api, certificate, namespace, remote };
     // Boxed, so that idle connections do not pay for the size of this future.
-    let admitted = runtime::timeout(LOGIN_TIMEOUT, Box::pin(admit(broker, presented))).await;
+    let admitted = broker.within(LOGIN_TIMEOUT, Box::pin(admit(broker, presented))).await;
     let (caller, _permit) = match admitted.unwrap_or(Err(RequestError::Busy)) {
         Ok(admitted) => admitted,
         Err(RequestError::Rejected(error_code)) => return reject(&mut writer, error_code).await,

@@ -271,3 +271,16 @@ fn one_candidate_of_a_split_vote_tries_again_early() {
     };
     assert!(first_attempt(1, 2) < SECOND / 2 && first_attempt(2, 1) > SECOND / 2);
 }
+
+#[test]
+fn clients_stay_while_slow_disks_replace_a_leader_that_has_exited() {
+    let mut cluster = cluster_with(&[(0, Fault::Down), (1, Fault::StuckDisk), (2, Fault::StuckDisk)]);
+    for id in [1, 2] {
+        cluster.view(id).leader.refuses = true;
+        cluster.view(id).peers.entry(0).or_default().refuses = true;
+    }
+    cluster.run(SECOND * 5);
+    assert_eq!(cluster.serving(), [1, 2]);
+    cluster.run(SECOND * 2);
+    assert!(cluster.serving().is_empty(), "the disks are stalled");
+}
