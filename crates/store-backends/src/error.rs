@@ -32,7 +32,7 @@ pub(crate) fn to_io_error(error: Error) -> io::Error {
     let element = |name| Some(text.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0);
     let detail =
         element("Code").zip(element("Message")).map_or(text.clone(), |(code, message)| format!("{code}: {message}"));
-    let detail = detail.split_whitespace().collect::<Vec<_>>().join(" ");
+    let detail = detail.split_whitespace().collect::<Vec<_>>().join(" ").replace("&#39;", "'");
     let says = |signs: &[&str]| signs.iter().any(|sign| text.contains(sign));
     let kind = match (error, system_kind) {
         // Without other credentials, object_store asks the metadata service of an EC2 instance for some.
