@@ -9,6 +9,11 @@ use restante_proto::{Name, Timestamp, limits};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::common::output;
+
+/// The header of an imported message that has the id and the timestamp of its original.
+const IMPORTED_FROM: &str = "imported-from";
+
 /// One line. Unknown fields are errors, so that neither a typo nor a newer export loses an option silently.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
@@ -47,7 +52,7 @@ impl Line {
             serde_json::from_slice(text).map_err(|error| format!("invalid JSON at column {}", error.column()))?;
         let Value::Object(mut fields) = parsed else { return Err("expected a JSON object".to_owned()) };
         fields.entry("type").or_insert("message".into());
-        serde_json::from_value(fields.into()).map_err(|error| error.to_string())
+        Self::deserialize(&Value::Object(fields)).map_err(|error| error.to_string())
     }
 
     /// The queue or topic that this line defines.
@@ -87,7 +92,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Record {
-    pub id: Option<u64>,
+    id: Option<u64>,
     timestamp: Option<Instant>,
     from: Option<String>,
     #[serde(skip_serializing_if = "is_default")]
@@ -144,6 +149,14 @@ impl Record {
         self.timestamp.map_or(Timestamp(0), |instant| instant.0)
     }
 
+    /// Identifies the [`message`](Self::message) of this line. It equals the [`fingerprint`] of the original and of its copies.
+    pub fn fingerprint(&self, message: &Message) -> u128 {
+        match self.id.zip(self.timestamp) {
+            Some((id, timestamp)) => fingerprint(id, timestamp.0, message.headers(), message.payload()),
+            None => key_hash(output::json(self).as_bytes()),
+        }
+    }
+
     /// The message to send, without the options that depend on the time.
     pub fn message(&self) -> Result<Message, String> {
         let payload = match (&self.payload, &self.payload_base64) {
@@ -168,25 +181,29 @@ impl Record {
                 return Err(format!("{what} is {value}, and may be at most {max}"));
             }
         }
+        if let (Some(id), Some(timestamp), None) = (self.id, self.timestamp, imported_from(&headers)) {
+            headers.push((IMPORTED_FROM.to_owned(), origin(id, timestamp.0)));
+            if encode_content(&headers, &[]).len() > limits::HEADERS_BYTES_MAX {
+                headers.pop();
+            }
+        }
         let message = Message::new(payload).priority(self.priority);
         Ok(headers.into_iter().fold(message, |message, (name, value)| message.header(name, value)))
     }
 }
 
-/// Hashes by which an import recognizes a message.
-#[derive(Debug, Clone, Copy)]
-pub struct Fingerprint {
-    /// Of its headers and its payload.
-    pub content: u128,
-    /// Also of its id and its timestamp, which only the original has.
-    pub original: u128,
+fn origin(id: u64, timestamp: Timestamp) -> String {
+    format!("{id} {timestamp}")
 }
 
-impl Fingerprint {
-    pub fn new(id: u64, timestamp: Timestamp, headers: &Headers, payload: &[u8]) -> Self {
-        let content = key_hash(&encode_content(headers, payload));
-        Self { content, original: key_hash(format!("{id} {} {content}", timestamp.0).as_bytes()) }
-    }
+fn imported_from(headers: &Headers) -> Option<&String> {
+    headers.iter().find(|(name, _)| name == IMPORTED_FROM).map(|(_, value)| value)
+}
+
+/// A hash that a message shares only with its imported copies.
+pub fn fingerprint(id: u64, timestamp: Timestamp, headers: &Headers, payload: &[u8]) -> u128 {
+    let origin = imported_from(headers).cloned().unwrap_or_else(|| origin(id, timestamp));
+    key_hash(format!("{origin} {}", key_hash(payload)).as_bytes())
 }
 
 /// The changes that give a new queue these settings.

@@ -29,11 +29,10 @@ pub struct Summary {
     pub destination: Address,
     /// The topics that an import publishes to.
     pub topics: BTreeSet<Name>,
-    /// The [`Fingerprint::content`] of each message.
-    pub contents: BTreeSet<u128>,
-    /// The range of the messages' timestamps.
-    pub earliest: Timestamp,
-    pub latest: Timestamp,
+    /// The number of messages with each fingerprint.
+    pub fingerprints: BTreeMap<u128, u64>,
+    /// About what the messages count against a limit, in bytes.
+    pub bytes: u64,
 }
 
 impl Input {
