@@ -115,7 +115,7 @@ def recover_one_queue_from_a_paused_copy(cluster):
     origins = lambda: [entry["origin"] for entry in query("object-store", "list", **staging)["clusters"]]
     wait_for("the copy is listed with its origin", lambda: any(it and it["cluster"] == origin for it in origins()))
     assert ticks() == ticks_at_start
-    ok("resume", "--yes", **staging)
+    ok("resume", **staging)
     wait_for("the copy's schedule runs", lambda: ticks() > ticks_at_start)
     copy.stop()
     return cluster

@@ -1,11 +1,14 @@
 //! Jobs whose message and result each take longer to transfer than their lease lasts.
 
+use std::process::Stdio;
+
 use serde_json::{Value, json};
 
+use super::cli_queues::Background;
 use super::http_api::Api;
 use super::http_inbox::{next_frame, send_frame, socket};
 use super::http_queues::with_queue;
-use crate::support::{Cluster, forwarder, restante, run_briefly, wait_for};
+use crate::support::{Cluster, forwarder, restante, wait_for};
 
 const JOB_BYTES: usize = 250_000;
 
@@ -44,8 +47,9 @@ fn websocket_consumer_completes_its_job() {
 #[test]
 fn native_worker_completes_its_job() {
     let (_cluster, api, slow) = with_job(JOB_BYTES);
-    run_briefly(restante().args(["work", "jobs", "--servers", &slow, "--count", "1", "--", "cat"])).ok();
-    assert_eq!(counters(&api)["acked"], 1);
+    let worker = restante().args(["work", "jobs", "--servers", &slow, "--", "cat"]).stdout(Stdio::null()).spawn();
+    let _worker = Background(worker.unwrap());
+    wait_for("the job to complete", || (counters(&api)["acked"] == 1).then_some(()));
 }
 
 #[test]

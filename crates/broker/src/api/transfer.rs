@@ -17,6 +17,8 @@ use crate::task::AbortOnDrop;
 
 /// A lease is renewed this often within its duration, so that one slow commit does not let it expire.
 const RENEWALS_PER_LEASE: u32 = 4;
+/// The latest first renewal. A transfer may start when little of a lease is left.
+const FIRST_RENEWAL: Duration = Duration::from_millis(250);
 /// The shortest interval between renewals.
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_millis(20);
 /// How many written bytes the sockets at both ends are assumed to hold at most.
@@ -28,7 +30,7 @@ const DOUBLINGS_MAX: u32 = 3;
 
 /// Renews the leases of a connection's queue consumers until it is dropped.
 ///
-/// A transfer that takes less than a quarter of a lease writes nothing to the log. The caller must end one that makes no progress.
+/// A fast transfer writes nothing to the log. The caller must end one that makes no progress.
 pub struct Transfer {
     /// When the written bytes are assumed to have arrived. `None` while the transfer is observed.
     arrival: Arc<Mutex<Option<Instant>>>,
@@ -86,7 +88,7 @@ impl Caller {
 
     async fn renew_leases(self, consumer: ConsumerId, lease_ms: u64, arrival: Arc<Mutex<Option<Instant>>>) {
         let interval = (Duration::from_millis(lease_ms) / RENEWALS_PER_LEASE).max(RENEWAL_INTERVAL_MIN);
-        let mut due = runtime::now() + interval;
+        let mut due = runtime::now() + interval.min(FIRST_RENEWAL);
         loop {
             runtime::sleep_until(due).await;
             due = runtime::now() + interval;

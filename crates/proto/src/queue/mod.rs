@@ -346,11 +346,6 @@ pub struct History {
 }
 
 impl History {
-    /// How often a lease of the message may have expired.
-    pub fn possible_expiries(&self) -> u32 {
-        if self.is_suspect || self.attempts == 0 { self.deliveries } else { 0 }
-    }
-
     /// An upper bound on the encoded size, in bytes.
     pub fn bytes(&self) -> usize {
         let dead_letter = self.dead_letter.as_ref();

@@ -6,7 +6,6 @@ use axum::Extension;
 use axum::http::StatusCode;
 use futures::future::join_all;
 use restante_broker::{Caller, ReceiveOptions, RequestError, Session};
-use restante_proto::client::Delivery;
 use restante_proto::queue::{LeaseStatus, Settlement, Tags};
 use restante_proto::sharing::Delivered;
 use restante_proto::{ConsumerId, ErrorCode, Tag, limits};
@@ -63,14 +62,11 @@ pub(super) async fn receive(
         lease_ms: received.lease_ms,
         message: Message::new(delivery, content),
     });
-    let expiries = possible_expiries(received.messages.iter().map(|(_, delivery, _)| delivery));
+    // A message whose lease has expired comes alone, as a suspect.
+    let suspect = received.messages.first().and_then(|(_, it, _)| it.history.as_ref()).filter(|it| it.is_suspect);
+    let expiries = suspect.map_or(0, |history| history.deliveries);
     let reply = Reply::json(StatusCode::OK, &LeasedMessages { messages: messages.collect() });
     Ok(reply.with_permit(received.permit).with_leases(&caller, received.consumer, expiries))
-}
-
-/// How often a lease of any of these messages may have expired.
-pub(super) fn possible_expiries<'a>(deliveries: impl Iterator<Item = &'a Delivery>) -> u32 {
-    deliveries.filter_map(|it| Some(it.history.as_ref()?.possible_expiries())).max().unwrap_or(0)
 }
 
 /// Acks a leased message, which removes it from its queue. Idempotent.

@@ -27,7 +27,6 @@ use serde::{Deserialize, Serialize};
 
 use super::events::push_permit;
 use super::frames::{self, Fields, FrameId};
-use super::leases::possible_expiries;
 use super::messages::request_id;
 use super::socket::{self, CONTROL_FRAME_OVERHEAD_BYTES, Ending, MISSED_PINGS_MAX, PING_INTERVAL, Stream, send_frame};
 use crate::transport::context::Context;
@@ -178,7 +177,8 @@ impl InTransit {
         }
         for event in events {
             if let Reply::Leased { deliveries, .. } = &event.reply {
-                self.expiries = self.expiries.max(possible_expiries(deliveries.iter().map(|(_, run)| &run.first)));
+                let histories = deliveries.iter().filter_map(|(_, run)| run.first.history.as_ref());
+                self.expiries = histories.map(|history| history.deliveries).fold(self.expiries, u32::max);
             }
         }
         self.transfer.get_or_insert_with(|| pipeline.start_transfer()).resume();
