@@ -68,7 +68,10 @@ impl From<ObjectError> for Failure {
             | ObjectErrorKind::WrongRegion
             | ObjectErrorKind::Untrusted => Exit::Failed,
             ObjectErrorKind::NoKey | ObjectErrorKind::WrongKey => Exit::Usage,
-            ObjectErrorKind::Missing | ObjectErrorKind::Damaged | ObjectErrorKind::NewerFormat => Exit::BadData,
+            ObjectErrorKind::Missing
+            | ObjectErrorKind::Damaged
+            | ObjectErrorKind::NewerFormat
+            | ObjectErrorKind::Inaccessible => Exit::BadData,
         };
         Self::new(exit, error.to_string()).hint(error.kind.action())
     }

@@ -52,6 +52,9 @@ pub enum ObjectErrorKind {
     /// A newer version has written the object.
     #[error("it was written by a newer version")]
     NewerFormat,
+    /// Requests for the object keep failing while others work, as with a bad sector or an archived object.
+    #[error("the object store does not return this object")]
+    Inaccessible,
 }
 
 impl ObjectErrorKind {
@@ -74,13 +77,19 @@ impl ObjectErrorKind {
             Self::NoKey | Self::WrongKey => {
                 "Add the key that it was written with to the file of --encryption-key, which may have several."
             }
+            Self::Inaccessible => {
+                "Check the permissions and the storage class of the object, or put it back from a copy."
+            }
             Self::NewerFormat => "Use that version.",
         }
     }
 
     /// Whether the store has answered, and the fault lies with this one object, so that others may be readable.
     pub fn concerns_object(self) -> bool {
-        matches!(self, Self::Missing | Self::Damaged | Self::NoKey | Self::WrongKey | Self::NewerFormat)
+        matches!(
+            self,
+            Self::Missing | Self::Damaged | Self::NoKey | Self::WrongKey | Self::NewerFormat | Self::Inaccessible
+        )
     }
 
     /// An error of this kind for the object or file `name`. `detail` may be empty.

@@ -192,6 +192,30 @@ impl Store {
         runtime::blocking(move || decode(&path, object, keys.as_deref())).await
     }
 
+    /// Like [`Self::get`], for a caller that may do without the object. If the request fails although the store answers
+    /// another, the error is [`ObjectErrorKind::Inaccessible`].
+    ///
+    /// # Errors
+    /// As for [`Self::get`].
+    pub async fn get_diagnosed<N: ObjectName>(&self, name: N) -> Result<N::Contents, ObjectError> {
+        let has_failed = |error: &ObjectError| !error.kind.concerns_object();
+        let error = match self.get(name).await {
+            Err(error) if has_failed(&error) => error,
+            result => return result,
+        };
+        let once = self.with_retry(RetryPolicy { timeout: std::time::Duration::ZERO, ..self.retry });
+        let once = Self { outages: Arc::default(), ..once };
+        // Any name serves, because "missing" is an answer too.
+        if once.get(ServerName::ACCEPTED).await.is_err_and(|error| has_failed(&error)) {
+            return Err(error);
+        }
+        // An outage may have ended just now.
+        match once.get(name).await {
+            Err(error) if has_failed(&error) => Err(ObjectError { kind: ObjectErrorKind::Inaccessible, ..error }),
+            result => result,
+        }
+    }
+
     /// Whether an object is encrypted as a new one would be. Downloads it if there are keys.
     ///
     /// # Errors

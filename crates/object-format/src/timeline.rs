@@ -116,7 +116,7 @@ impl Timeline {
         let (manifests, parts) = (store.list::<ManifestName>(None).await?, store.list(None).await?);
         let mut timeline = Self { log: store.list(None).await?, ..Self::default() };
         for name in manifests.into_keys() {
-            match store.get(name).await {
+            match store.get_diagnosed(name).await {
                 Ok(Manifest::Complete(snapshot)) => {
                     timeline.is_secured = snapshot.is_secured;
                     if snapshot.has_parts(name, &parts) {

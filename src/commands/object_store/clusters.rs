@@ -93,7 +93,7 @@ impl Clusters {
         let markers = store.list::<ServerName>(None).await?.into_keys().filter(|name| *name != ServerName::ACCEPTED);
         let mut servers = Vec::new();
         for name in BTreeMap::from_iter(markers.map(|name| (name.replica_id, name))).into_values() {
-            match store.get(name).await {
+            match store.get_diagnosed(name).await {
                 Err(error) if error.kind.concerns_object() => {}
                 marker => servers.push(marker?.server.to_string()),
             }

@@ -128,7 +128,7 @@ async fn find_unreadable<N: ObjectName>(store: &Store, names: Vec<N>) -> Result<
     let (bar, mut unreadable) =
         (progress_with(&format!("checking {}, {{pos}} of {}", N::DIRECTORY, names.len())), Vec::new());
     let mut reads =
-        stream::iter(names).map(async |name| (name, store.get(name).await.map(drop))).buffered(DOWNLOADS_MAX);
+        stream::iter(names).map(async |name| (name, store.get_diagnosed(name).await.map(drop))).buffered(DOWNLOADS_MAX);
     while let Some((name, read)) = reads.next().await {
         bar.inc(1);
         match read {

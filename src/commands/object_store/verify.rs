@@ -56,6 +56,7 @@ struct ClusterReport {
     snapshots: u64,
     digests_compared: u64,
     topic_objects: u64,
+    lost_topic_objects: u64,
     problems: Vec<String>,
 }
 
@@ -85,8 +86,16 @@ impl Verify {
     async fn verify(&self, store: &Store, scratch: &Path) -> Result<ClusterReport, Failure> {
         let bar = progress_with("verifying, at log index {human_pos}");
         let mut progress = |index| bar.set_position(index);
-        let Verified { windows, latest, snapshots, digests_compared, topic_objects, losses, mismatches } =
-            verify(store, open_disk(scratch)?, self.latest, WorkLimits::default(), &mut progress).await?;
+        let Verified {
+            windows,
+            latest,
+            snapshots,
+            digests_compared,
+            topic_objects,
+            lost_topic_objects,
+            losses,
+            mismatches,
+        } = verify(store, open_disk(scratch)?, self.latest, WorkLimits::default(), &mut progress).await?;
         Ok(ClusterReport {
             cluster: store.cluster().to_string(),
             restorable: windows.iter().map(Period::new).collect(),
@@ -95,6 +104,7 @@ impl Verify {
             snapshots,
             digests_compared,
             topic_objects,
+            lost_topic_objects,
             problems: [mismatches, losses].concat(),
         })
     }
@@ -111,7 +121,8 @@ impl Report {
                 counted(it.digests_compared, "digest"),
                 counted(it.topic_objects, "object")
             ));
-            lines.extend(it.restorable.iter().map(|period| format!("  restorable {}", period.text())));
+            let caveat = if it.lost_topic_objects > 0 { ", except for some tiered messages" } else { "" };
+            lines.extend(it.restorable.iter().map(|period| format!("  restorable {}{caveat}", period.text())));
             if let Some((index, digest)) = it.applied_index.zip(it.state_digest.as_ref()) {
                 lines.push(format!("  state digest {digest} at log index {}", grouped(index)));
             }

@@ -170,7 +170,7 @@ async fn paused_copy_keeps_everything_through_restarts_until_it_is_resumed() {
     wait_for("an occurrence", || (run_on(&new, "queue peek ticks").lines().count() > ticks).then_some(()));
     assert!(!run_on(&new, "queue peek jobs").contains("brief") && !run_on(&new, "replay events").contains("history"));
     new.wait_until("it has resumed", |status| !problems(status).contains("are paused"));
-    assert_eq!(call(&address, "POST", "/v1/resume", None).status, 204);
+    assert_eq!(call(&address, "POST", "/resume", None).status, 204);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -93,7 +93,7 @@ impl Replay {
         let limit = if let RestorePoint::Index(last) = point { last } else { u64::MAX };
         let download = |timeline: &Timeline, after| {
             let chain = stream::iter(covered_from(&timeline.log, after));
-            chain.map(move |name| async move { (name, store.get(name).await) }).buffered(DOWNLOADS_MAX)
+            chain.map(move |name| async move { (name, store.get_diagnosed(name).await) }).buffered(DOWNLOADS_MAX)
         };
         let (mut downloads, mut is_done) = (download(timeline, self.reached), false);
         while !is_done
@@ -178,7 +178,7 @@ async fn write_snapshot(
 ) -> Result<Header, RestoreError> {
     let target = checkpoint.clone();
     let mut writing = (Parser::default(), runtime::blocking(move || target.snapshot_writer()).await?, None);
-    let downloads = stream::iter(0..parts).map(|part| store.get(PartName { snapshot, part }));
+    let downloads = stream::iter(0..parts).map(|part| store.get_diagnosed(PartName { snapshot, part }));
     let mut downloads = downloads.buffered(DOWNLOADS_MAX);
     while let Some(part) = downloads.try_next().await? {
         writing = runtime::blocking(move || {

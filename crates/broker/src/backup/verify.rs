@@ -29,6 +29,8 @@ pub struct Verified {
     pub digests_compared: u64,
     /// The number of objects of topics that were requested.
     pub topic_objects: u64,
+    /// The number of those that are unreadable.
+    pub lost_topic_objects: u64,
     /// A description of each object that is unreadable, and of each gap.
     pub losses: Vec<String>,
     /// A description of each state that has the wrong digest although its objects are intact.
@@ -52,11 +54,17 @@ pub async fn verify(
     let guard = Arc::new(runtime::blocking(move || RestoreGuard::begin(vec![scratch])).await?);
     let (names, end) = (Vec::from_iter(timeline.snapshots.keys().copied()), timeline.end());
     let (mut unusable, unusable_end) = (std::mem::take(&mut timeline.unusable), timeline.unusable_end);
-    let mut verifier =
-        Verifier { store, timeline, next: (end, None), read: BTreeSet::new(), found: Verified::default() };
+    let mut verifier = Verifier {
+        store,
+        timeline,
+        next: (end, None),
+        read: BTreeSet::new(),
+        wrong: Vec::new(),
+        found: Verified::default(),
+    };
     let mut restored = BTreeSet::new();
     for name in names.into_iter().rev() {
-        let earlier_losses = verifier.found.losses.len();
+        let earlier = verifier.found.clone();
         let is_intact = match Replay::start(store, &mut verifier.timeline, name, guard.clone(), work_limits).await? {
             Some(replay) => verifier.check_segment(replay, progress).await?,
             None => false,
@@ -64,8 +72,8 @@ pub async fn verify(
         let Verifier { timeline, found, .. } = &mut verifier;
         found.losses.extend(timeline.unusable.drain(..).map(|error| error.to_string()));
         // A running cluster deletes an expired manifest before anything that the snapshot needs.
-        if found.losses.len() > earlier_losses && !store.list::<ManifestName>(None).await?.contains_key(&name) {
-            found.losses.truncate(earlier_losses);
+        if found.losses.len() > earlier.losses.len() && !store.list::<ManifestName>(None).await?.contains_key(&name) {
+            *found = earlier;
             break;
         }
         restored.extend(is_intact.then_some(name));
@@ -74,7 +82,8 @@ pub async fn verify(
             break;
         }
     }
-    let Verifier { mut timeline, mut found, read, .. } = verifier;
+    let Verifier { mut timeline, mut found, read, wrong, .. } = verifier;
+    timeline.log.retain(|name, _| !wrong.iter().any(|index| (name.first..=name.last).contains(index)));
     timeline.snapshots.retain(|name, _| restored.contains(name));
     found.losses.extend(unusable.iter().map(ToString::to_string));
     found.losses.extend(restored.is_empty().then(|| NotRestorable::NoSnapshot.to_string()));
@@ -93,6 +102,8 @@ struct Verifier<'a> {
     next: (u64, Option<u64>),
     /// The objects of topics that have been requested.
     read: BTreeSet<TopicName>,
+    /// The first log index of each segment whose log has led to the wrong state.
+    wrong: Vec<u64>,
     found: Verified,
 }
 
@@ -132,6 +143,7 @@ impl Verifier<'_> {
             let mismatch =
                 || format!("{subject} has the digest {digest:016x}, but the snapshot there has {expected:016x}");
             self.found.mismatches.extend((digest != expected).then(mismatch));
+            self.wrong.extend((digest != expected && start < end).then_some(start + 1));
         }
         self.found.latest.get_or_insert((index, digest));
         self.next = (start, Some(start_digest));
@@ -144,7 +156,10 @@ impl Verifier<'_> {
         let mut downloads = stream::iter(names).map(|name| store.get_inherited(name)).buffered(DOWNLOADS_MAX);
         while let Some(messages) = downloads.next().await {
             match messages {
-                Err(error) if error.kind.concerns_object() => self.found.losses.push(error.to_string()),
+                Err(error) if error.kind.concerns_object() => {
+                    self.found.lost_topic_objects += 1;
+                    self.found.losses.push(error.to_string());
+                }
                 messages => drop(messages?),
             }
         }
