@@ -159,7 +159,7 @@ pub(super) struct ProducerState {
     pub(super) over_quota: Option<(u64, u64)>,
     /// A further limit on the sends in flight, because all that follow one beyond the budget of a log entry are logged in vain.
     /// It halves when that happens, and grows by one with each answer.
-    window: u64,
+    pub(super) window: u64,
     /// When to resend all unanswered sends.
     pub(super) retry: Option<Duration>,
     /// Transmission is paused until `retry` because the server was temporarily unavailable.
