@@ -497,15 +497,29 @@ impl Session {
         Ok(())
     }
 
+    /// Counts a command of the pipeline `id` against the rate, as far as that has not paid for it before.
+    fn try_send_on(&self, id: SessionId, rate: u64, command: &Command<'_>, bytes: usize) -> Result<(), Duration> {
+        let (registry, rated) = (&self.node.registry, self.rated_messages(command, bytes));
+        if command.first_send().is_none() {
+            return self.try_send(rate, rated);
+        }
+        let covered =
+            registry.lock().session(id).and_then(|it| it.rate_credit.as_ref()).map_or(0, |it| it.covers(rated));
+        self.try_send(rate, rated - covered)?;
+        if let Some(session) = registry.lock().session(id) {
+            session.rate_credit.get_or_insert_default().on_admitted(covered, u64::from(command.id_count()) - rated);
+        }
+        Ok(())
+    }
+
     /// Waits until the namespace's rate allows the first of `commands`. Returns how many it allows, which are counted.
     async fn wait_for_rate(&self, id: SessionId, commands: &[EncodedCommand<'_>]) -> Result<usize, SubmitError> {
         let mut has_waited = false;
         loop {
             let standing = self.caller.standing(Some(&self.node)).map_err(|reason| self.close_revoked(id, reason))?;
             let Some(rate) = standing.quotas.messages_per_second else { return Ok(commands.len()) };
-            let mut results = commands
-                .iter()
-                .map(|(command, encoded)| self.try_send(rate, self.rated_messages(command, encoded.len())));
+            let mut results =
+                commands.iter().map(|(command, encoded)| self.try_send_on(id, rate, command, encoded.len()));
             let Some(Err(wait)) = results.next() else { return Ok(1 + results.take_while(Result::is_ok).count()) };
             if !std::mem::replace(&mut has_waited, true) {
                 self.metrics().limits.hit_in(Limit::NamespaceRate, Some(self.namespace()));

@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use crate::pool::{Holder, PoolPermit};
 use crate::registry::author::Author;
 use crate::registry::pace::Pace;
+use crate::registry::rate_credit::RateCredit;
 use crate::registry::send_window::SessionPending;
 use crate::registry::{RegistryState, SessionId, SessionRegistry};
 
@@ -131,6 +132,8 @@ pub(crate) struct Outbox {
     pub ending: bool,
     /// Whether the client has closed or reset the connection of its own accord.
     pub closed_by_client: bool,
+    /// `None` until the session has sent under a rate quota.
+    pub rate_credit: Option<Box<RateCredit>>,
     /// The requests to finish the input that its connection has not taken yet.
     pub finish_requests: Vec<FinishRequest>,
 }

@@ -153,6 +153,9 @@ impl RegistryState {
                 if *failure == SendFailure::ProducerClosed {
                     self.forget_producer(key);
                 }
+                if let Some(credit) = self.sessions.get_mut(&id).and_then(|it| it.rate_credit.as_mut()) {
+                    credit.on_failure(key.1, sequence, failure);
+                }
                 self.reply(id, Reply::SendFailed { producer: key.1, sequence, reason: failure.clone() });
             }
             Some(ReplyTo::Task(task)) => drop(task.unbounded_send(CommandResult::Sent(Err(failure.clone())))),
