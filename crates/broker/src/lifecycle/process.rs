@@ -25,6 +25,8 @@ pub(crate) struct Process {
     /// When a rejected peer was last logged.
     pub rejection_logged_at: Mutex<Option<Instant>>,
     pub started_at: Instant,
+    /// Set if the disk was slow when the identity was written. The controller measures it only after the start.
+    pub slow_start: Mutex<Option<restante_proto::cluster::Problem>>,
     pub surveys: SharedSurveys,
     pub account_scans: AccountScans,
     pub takeovers: Takeovers,
@@ -43,6 +45,7 @@ impl Process {
             bootstrapper,
             rejection_logged_at: Mutex::default(),
             started_at: restante_runtime::now(),
+            slow_start: Mutex::default(),
             surveys: SharedSurveys::default(),
             account_scans: AccountScans::default(),
             takeovers: Takeovers::default(),

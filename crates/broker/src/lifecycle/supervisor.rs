@@ -10,10 +10,12 @@ use restante_runtime::{Disk, Event, Probe};
 use restante_storage::{DataDirectory, OpenError, Wal};
 
 use crate::cluster::bootstrap::find_identity;
+use crate::controller::SLOW_SYNC_TIME;
 use crate::error::{ExitReason, ServerError, StartError, disk_failed};
 use crate::lifecycle::node::Node;
 use crate::lifecycle::process::Process;
 use crate::metrics::Metrics;
+use crate::monitoring::health::problem;
 use crate::recovery::log_settings;
 
 /// Restarts after a quarantine that happen without delay. Each further one waits a second longer, so that a disk that
@@ -43,6 +45,18 @@ pub(crate) async fn open_directory(
         report_quarantine(metrics, name, &*disk, &reason);
     }
     opened
+}
+
+/// Names the disk as the reason for a long first start, if a sync takes long.
+fn report_slow_start(process: &Process, sync_time: Duration) {
+    *process.slow_start.lock() = (sync_time >= SLOW_SYNC_TIME).then(|| {
+        let (name, path, seconds) = (&process.settings.name, process.disk.describe(), sync_time.as_secs_f64());
+        let message = format!("the disk of {name} is slow: a write to {path} takes {seconds:.1} s");
+        process.metrics.events.record(Severity::Warning, "disk_slow", Some(name), message.clone());
+        let action =
+            "Check the device, its I/O limits and what else uses it. A first start takes about 35 writes in a row.";
+        problem(Severity::Warning, "disk_slow", Some(name), message, action)
+    });
 }
 
 fn report_quarantine(metrics: &Metrics, name: &Name, disk: &dyn Disk, reason: &str) {
@@ -75,9 +89,11 @@ pub(crate) async fn supervise(process: &Process, mut directory: DataDirectory) -
                     }
                     Err(StartError::Other(error)) => return Err(error),
                 }
-                let to_write = identity.clone();
+                let (to_write, started) = (identity.clone(), runtime::now());
                 let set = runtime::blocking(move || directory.set_identity(to_write).map(|()| directory));
                 directory = set.await.map_err(disk_failed)?;
+                // That has synced a file and its directory.
+                report_slow_start(process, runtime::now().saturating_duration_since(started) / 2);
                 identity
             }
         };

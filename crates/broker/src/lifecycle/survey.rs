@@ -53,6 +53,9 @@ pub(crate) async fn local_report(process: &Process, detail: StatusDetail) -> Rep
         Some(node) => member_report(&node.replica, &node.registry, &node.status_probe, detail).await,
         None => startup_report(&process.settings, process.disk.clone(), process.bootstrapper.state(), detail).await,
     };
+    if process.node().is_none() {
+        report.problems.extend(process.slow_start.lock().clone());
+    }
     report.uptime_ms = runtime::now().saturating_duration_since(process.started_at).as_millis() as u64;
     report
 }

@@ -96,7 +96,7 @@ impl Driver {
         let round_trip = self.ctx.plan.round_trip();
         let started = runtime::now();
         let (mut attempts, mut is_refused) = (Attempts::new(&self.ctx.plan, Duration::ZERO), false);
-        let mut timeout = round_trip;
+        let mut is_slow = false;
         while !self.commands.is_closed() && !is_refused {
             let (mut sent, mut timeouts) = (0, 0);
             let mut addresses = self.ctx.addresses();
@@ -109,7 +109,15 @@ impl Driver {
                 let Some(address) = next.map(|index| addresses.remove(index)) else { break };
                 let opening = Socket::open(self.ctx.fork(), self.id, &address, (connect, is_bridge));
                 let Ok(Ok(mut socket)) = runtime::timeout(round_trip, opening).await else { continue };
-                let answer = runtime::timeout(timeout, socket.read()).await;
+                let patient_until = runtime::now() + self.ctx.plan.liveness_bound();
+                let mut answer = runtime::timeout(round_trip, socket.read()).await;
+                while answer.is_err()
+                    && is_slow
+                    && runtime::now() < patient_until
+                    && first_alive(&self.ctx, std::slice::from_ref(&address)).await.is_some()
+                {
+                    answer = runtime::timeout(round_trip, socket.read()).await;
+                }
                 (sent, timeouts) = (sent + 1, timeouts + u32::from(answer.is_err()));
                 match answer.unwrap_or(Err(Hangup::Timeout)) {
                     Ok(Packet::Connack(connack)) if connack.reason_code as u8 == 0 => return Ok((socket, connack)),
@@ -122,8 +130,8 @@ impl Driver {
                 }
                 attempts.is_uncertain = true;
             }
-            // If no server answers in time, the cluster may be slow.
-            timeout = if sent > 0 && timeouts == sent { round_trip * 4 } else { round_trip };
+            // If no server answers in time, the cluster may be slow, so the next round waits while a server is alive.
+            is_slow = sent > 0 && timeouts == sent;
             attempts.retry(false, NO_SERVER).await?;
         }
         Err(attempts.doubt(Failure::Unavailable(NO_SERVER.to_owned())))
