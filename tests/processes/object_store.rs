@@ -412,6 +412,18 @@ fn clean_stop_completes_the_backup_or_reports_the_gap() {
 }
 
 #[test]
+fn servers_that_stop_in_turn_report_no_gap() {
+    let site = Site::new();
+    let mut cluster = site.start(3, &[]);
+    wait_for("a snapshot", || site.objects("/manifests/").pop());
+    let leader = cluster.wait_for_leader();
+    for index in (0..3).map(|turn| (leader + turn) % 3) {
+        assert!(cluster.stop(index).success());
+        assert!(!cluster.log(index).contains("keep the data directory"), "{}", cluster.log(index));
+    }
+}
+
+#[test]
 fn full_disk_is_backed_up() {
     let (site, mut cluster) = (Site::new(), Cluster::start(1));
     cluster.run(&["queue", "create", "jobs"]).ok();

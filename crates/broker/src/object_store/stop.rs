@@ -26,16 +26,18 @@ pub(crate) async fn stop_with_backup(replica: &Arc<Replica>, stop: impl Future<O
     let (started, applied) = (runtime::now(), term.applied());
     objects.is_stopping.store(true, Ordering::Relaxed);
     objects.retry_now.notify_waiters();
-    // Only a leader can take a snapshot. One without a successor also finishes the upload that it has begun.
-    let lacks_snapshot = || term.lasts() && !objects.findings.lock().is_whole;
+    // Only a leader with a quorum can take a snapshot. One without a successor also finishes the upload that it has begun.
+    let leads = || term.lasts() && replica.leader_time().is_some();
+    let is_whole = || objects.findings.lock().is_whole;
     let is_alone = replica.verdict().status.condition.reaches.is_empty();
     let finish_term = async {
-        while lacks_snapshot() || (is_alone && term.lasts() && objects.backed_up() < applied) {
+        while leads() && (!is_whole() || (is_alone && objects.backed_up() < applied)) {
             runtime::sleep(POLL_INTERVAL).await;
         }
     };
     bounded(objects, wait, interval * 3 / 4, finish_term).await;
-    let (lacks_snapshot, waited) = (lacks_snapshot(), runtime::now().saturating_duration_since(started));
+    let lacks_snapshot = objects.findings.lock().lacks_snapshot_since.is_some();
+    let waited = runtime::now().saturating_duration_since(started);
     stop.await;
 
     let has_successor = replica.leader().current().is_some_and(|id| id != replica.me.replica_id);
