@@ -27,6 +27,10 @@ fn comparable(text: &str) -> Vec<Value> {
     for field in ["id", "timestamp", "expires_at"] {
         lines.iter_mut().filter_map(|line| line.get_mut(field)).for_each(|value| drop(value.take()));
     }
+    for line in lines.iter_mut().filter(|line| line["type"] == "message") {
+        let headers = line["headers"].as_array().cloned().unwrap_or_default();
+        line["headers"] = headers.into_iter().filter(|header| header[0] != "imported-from").collect();
+    }
     lines
 }
 
@@ -117,7 +121,8 @@ fn rejected_import_continues_even_after_the_idempotency_window() {
         &cluster,
         &["queue create jobs --max-messages 2", "queue create other", "quota set --idempotency-window 1s --yes"],
     );
-    let lines = ["a", "a", "a", "b"].map(|payload| format!("{}\n", json!({ "payload": payload })));
+    let lines = ["a", "a", "a", "b"]
+        .map(|payload| format!("{}\n", json!({ "id": 1, "timestamp": "2020-01-01T00:00:00Z", "payload": payload })));
     let text = lines.concat() + r#"{"payload": "old", "expires_at": "2020-01-01T00:00:00Z"}"#;
     import(&cluster, &text, "--queue jobs").fails(3, "line 3 of").fails(3, "imported 2 messages");
     wait_for("the keys to expire", || (stats(&cluster, "jobs")["oldest_age_ms"].as_u64() > Some(2000)).then_some(()));
@@ -125,4 +130,16 @@ fn rejected_import_continues_even_after_the_idempotency_window() {
     assert_eq!(import(&cluster, &text, "--queue jobs").json(), counts(2, 2, 1));
     assert_eq!(payloads(&cluster, "queue peek jobs"), ["a", "a", "a", "b"]);
     assert_eq!(import(&cluster, &text, "--queue other --no-expiry").json(), counts(5, 0, 0));
+}
+
+#[test]
+fn import_asks_before_it_displaces_newer_messages() {
+    let cluster = Cluster::start(1);
+    for (topic, limit, effect) in [("prices", "--last-per-key", "replace"), ("recent", "--max-messages 1", "drop")] {
+        run_all(&cluster, &[&format!("topic retain {topic} {limit}"), &format!("publish {topic} --key k old")]);
+        let text = cli(&cluster, &format!("export --topic {topic}")).ok();
+        assert_eq!(import(&cluster, &text, "").json(), counts(0, 1, 0));
+        run_all(&cluster, &[&format!("publish {topic} --key k new")]);
+        import(&cluster, &text, "").fails(2, effect);
+    }
 }

@@ -144,11 +144,6 @@ impl Record {
         }
     }
 
-    /// The timestamp of the original, or 0 if the line has none.
-    pub fn accepted_at(&self) -> Timestamp {
-        self.timestamp.map_or(Timestamp(0), |instant| instant.0)
-    }
-
     /// Identifies the [`message`](Self::message) of this line. It equals the [`fingerprint`] of the original and of its copies.
     pub fn fingerprint(&self, message: &Message) -> u128 {
         match self.id.zip(self.timestamp) {

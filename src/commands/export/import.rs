@@ -3,20 +3,19 @@
 //! Each message is sent with an idempotency key, so a repeated import stores nothing even if workers have taken the first. Keys
 //! last only for the idempotency window, and originals have none. So the destination is also searched for the messages.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use restante_client::{
-    Address, Answer, Client, Error, ErrorCode, Id, Message, Name, Offset, PublishAckFuture, Query, QueueOptions,
-    SendError, SendRejection, Start,
+    Address, Client, Error, ErrorCode, Id, Message, Name, Offset, Overflow, PublishAckFuture, QueueOptions,
+    QueueSettings, Retention, SendError, SendRejection, Start, Stats,
 };
-use restante_proto::internal::ANONYMOUS;
 use restante_proto::limits;
 use serde::Serialize;
 
-use super::format::{Fingerprint, Line, Record, changes_to};
+use super::format::{Line, Record, Subscription, changes_to, fingerprint};
 use super::input::{Input, Summary};
 use super::{address, now, scan};
 use crate::common::confirm::Confirm;
@@ -34,7 +33,7 @@ const BATCH_MESSAGES: usize = 500;
 /// one that exists keeps its own. Messages that it still holds, or that were imported before, are left out. So an interrupted
 /// import continues when it is run again.
 ///
-/// The messages get new ids and timestamps, and start with no failed attempts.
+/// The messages get new ids and timestamps, and start with no failed attempts. Their header `imported-from` has the old ones.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -53,7 +52,7 @@ pub struct Import {
     /// Import the messages without their TTLs, including those that have expired
     #[arg(long)]
     no_expiry: bool,
-    /// Import the messages once more, such as after a purge. Repeating it with the same label doubles nothing
+    /// Also import the messages that were imported before and are gone, as after a purge. Repeating it with the same label doubles nothing
     #[arg(long, value_name = "LABEL")]
     again: Option<String>,
     #[command(flatten)]
@@ -68,21 +67,6 @@ struct Counts {
     imported: u64,
     duplicates: u64,
     expired: u64,
-}
-
-/// The messages of the export that the destination holds, and that no idempotency key stands for.
-#[derive(Default)]
-struct Present {
-    originals: BTreeSet<u128>,
-    /// The number of copies by content, from an import that is older than the idempotency window.
-    copies: BTreeMap<u128, u64>,
-}
-
-impl Present {
-    fn take(&mut self, fingerprint: Fingerprint) -> bool {
-        self.originals.remove(&fingerprint.original)
-            || self.copies.get_mut(&fingerprint.content).filter(|count| **count > 0).map(|count| *count -= 1).is_some()
-    }
 }
 
 impl Import {
@@ -117,38 +101,51 @@ impl Import {
         counts: &mut Counts,
     ) -> Result<(), Failure> {
         let destination = &summary.destination;
-        self.confirm.ask(format!("importing into {destination}"), effect_on_subscribers(client, summary)).await?;
-        let id = prepare(client, summary).await?;
-        let mut present = self.find_present(client, summary).await?;
+        let existing = match find(client, destination).await {
+            Err(Error::Rejected(ErrorCode::NoSuchQueue | ErrorCode::NoSuchTopic | ErrorCode::NotRetained)) => None,
+            found => Some(found?),
+        };
+        let present = if existing.is_some() { find_present(client, summary).await? } else { BTreeMap::new() };
+        let missing = summary.fingerprints.values().sum::<u64>().saturating_sub(present.values().sum());
+        if missing > 0 {
+            self.confirm
+                .ask(format!("importing into {destination}"), side_effect(client, summary, existing, missing))
+                .await?;
+        }
+        if existing.is_none() {
+            create(client, summary).await?;
+        }
+        // The id is part of the keys, so that a destination that was deleted can be filled again.
+        let id = find(client, destination).await?.id;
         let producer = client.open_anonymous_producer().await?;
-        let (mut batch, mut repetitions, mut stored) = (Vec::new(), BTreeMap::<u128, u64>::new(), 0);
+        let (mut batch, mut repetitions) = (Vec::new(), BTreeMap::<u128, u64>::new());
         // Delayed messages go last. One that has become due would otherwise lie before the cursors, which have not passed it.
         for takes_delayed in [false, true] {
             for line in input.lines()? {
                 match (line?, destination) {
                     ((number, Line::Message(record)), _) if record.deliver_at.is_some() == takes_delayed => {
                         let (to, message, fingerprint) = input.message(number, &record, destination)?;
-                        let repetition =
-                            *repetitions.entry(fingerprint.original).and_modify(|it| *it += 1).or_default();
-                        if present.take(fingerprint) {
+                        let repetition = *repetitions.entry(fingerprint).and_modify(|it| *it += 1).or_default();
+                        if present.get(&fingerprint).is_some_and(|held| repetition < *held) {
                             counts.duplicates += 1;
                         } else if let Some(message) = self.with_times(message, &record) {
                             let label = self.again.as_deref().unwrap_or_default();
-                            let key = format!("import {id} {} {repetition} {label}", fingerprint.original);
+                            let key = format!("import {id} {fingerprint} {repetition} {label}");
                             let sent = producer.send_to(to, message.idempotency_key(key)).await;
                             let sent = sent.map(|ack| batch.push((number, ack)));
                             if sent.is_err() || batch.len() == BATCH_MESSAGES {
                                 await_acks(input, &mut batch, counts).await?;
                             }
                             sent.context(input.place(number))?;
-                            stored += 1;
                         } else {
                             counts.expired += 1;
                         }
                     }
                     ((number, Line::Cursor { name }), Address::Topic(topic)) if !takes_delayed => {
                         await_acks(input, &mut batch, counts).await?;
-                        create_cursor(client, topic, &name, Offset(stored)).await.context(input.place(number))?;
+                        create_cursor(client, topic, &name, Offset(counts.imported + counts.duplicates))
+                            .await
+                            .context(input.place(number))?;
                     }
                     _ => {}
                 }
@@ -167,79 +164,98 @@ impl Import {
         let Some(expiry) = record.expires_at.filter(|_| !self.no_expiry) else { return Some(message) };
         (expiry.0 > now()).then(|| message.ttl(Duration::from_millis(expiry.0.0.saturating_sub(due.0))))
     }
-
-    async fn find_present(&self, client: &Client, summary: &Summary) -> Result<Present, Failure> {
-        let window_ms = match client.query(Query::Quotas).await {
-            Ok(Answer::Quotas(quotas)) => quotas.idempotency_window_ms,
-            // Not every user may read the quotas.
-            _ => limits::IDEMPOTENCY_WINDOW_MS_DEFAULT,
-        };
-        let mut present = Present::default();
-        let scanned = scan::scan(client, &summary.destination, Start::Time(summary.earliest), |message, _| {
-            let timestamp = message.timestamp.into();
-            let found = Fingerprint::new(message.message_id.0, timestamp, &message.headers, &message.payload);
-            if summary.contents.contains(&found.content) {
-                present.originals.insert(found.original);
-                let may_be_copy = *message.from == *ANONYMOUS && timestamp > summary.latest;
-                if may_be_copy && timestamp.plus_ms(window_ms) <= now() && self.again.is_none() {
-                    *present.copies.entry(found.content).or_default() += 1;
-                }
-            }
-            Ok(())
-        });
-        match scanned.await {
-            Err(failure) if failure.exit == Exit::PermissionDenied => {
-                output::print_stderr(&format!("warning: cannot check which messages are already there: {failure}"));
-            }
-            scanned => scanned?,
-        }
-        Ok(present)
-    }
 }
 
-/// Says who gets the messages besides the destination, if anyone does.
-async fn effect_on_subscribers(client: &Client, summary: &Summary) -> Result<Option<String>, Failure> {
+/// The number of messages that the destination holds, for each fingerprint of the export.
+async fn find_present(client: &Client, summary: &Summary) -> Result<BTreeMap<u128, u64>, Failure> {
+    let mut present = BTreeMap::<u128, u64>::new();
+    let scanned = scan::scan(client, &summary.destination, |message, _| {
+        let found = fingerprint(message.message_id.0, message.timestamp.into(), &message.headers, &message.payload);
+        if summary.fingerprints.get(&found) > present.get(&found) {
+            *present.entry(found).or_default() += 1;
+        }
+        Ok(())
+    });
+    match scanned.await {
+        Err(failure) if failure.exit == Exit::PermissionDenied => {
+            output::print_stderr(&format!("warning: cannot check which messages are already there: {failure}"));
+        }
+        scanned => scanned?,
+    }
+    Ok(present)
+}
+
+/// A destination that exists.
+#[derive(Clone, Copy)]
+struct Existing {
+    id: Id,
+    stats: Stats,
+    /// The limits beyond which it drops messages, unless it rejects them.
+    drops_at: Option<Retention>,
+}
+
+async fn find(client: &Client, destination: &Address) -> Result<Existing, Error> {
+    let name = destination.name().expect("a queue or a topic");
+    if let Address::Topic(_) = destination {
+        let log = client.topic(name).info().await?.log.ok_or(ErrorCode::NotRetained)?;
+        return Ok(Existing { id: log.id, stats: log.stats, drops_at: Some(log.retention) });
+    }
+    // A dead-letter queue has the id 0 until it is created.
+    let queue =
+        Some(client.queue(name).info().await?).filter(|queue| queue.id != Id(0)).ok_or(ErrorCode::NoSuchQueue)?;
+    let QueueSettings { max_messages, max_bytes, overflow, .. } = queue.settings;
+    let drops_at =
+        (overflow == Overflow::DropOldest).then(|| Retention { max_messages, max_bytes, ..Retention::default() });
+    Ok(Existing { id: queue.id, stats: queue.stats, drops_at })
+}
+
+/// What sending `missing` messages does besides storing them, if anything.
+async fn side_effect(
+    client: &Client,
+    summary: &Summary,
+    existing: Option<Existing>,
+    missing: u64,
+) -> Result<Option<String>, Failure> {
+    let mut effects = Vec::new();
+    if let Some(Existing { stats, drops_at: Some(max), .. }) = existing {
+        let bytes = stats.bytes + stats.held() * limits::MESSAGE_OVERHEAD_BYTES + summary.bytes;
+        if max.last_per_key && stats.held() > 0 {
+            effects.push("replace the messages that have the same keys, even newer ones".to_owned());
+        } else if stats.held() + missing > max.max_messages.unwrap_or(u64::MAX)
+            || bytes > max.max_bytes.unwrap_or(limits::INBOX_BYTES_DEFAULT)
+        {
+            effects.push("drop its first messages as far as it exceeds its limits".to_owned());
+        }
+    }
     for topic in &summary.topics {
         if let Some(first) = client.topic(topic).subscriptions().await?.first() {
-            return Ok(Some(format!("also deliver the messages to its subscribers, such as {}", first.subscriber)));
+            effects.push(format!("deliver the messages to its subscribers, such as {}", first.subscriber));
+            break;
         }
     }
-    Ok(None)
+    Ok((!effects.is_empty()).then(|| effects.join(", and ")))
 }
 
-/// Creates the destination if it is missing. Returns its id, so that a destination that was deleted can be filled again.
-async fn prepare(client: &Client, summary: &Summary) -> Result<Id, Error> {
-    let name = summary.destination.name().expect("a queue or a topic");
-    let find = async || match summary.destination {
-        Address::Topic(_) => {
-            client.topic(name).info().await?.log.map(|log| log.id).ok_or(ErrorCode::NotRetained.into())
-        }
-        // A dead-letter queue has the id 0 until it is created.
-        _ => Some(client.queue(name).info().await?.id).filter(|id| *id != Id(0)).ok_or(ErrorCode::NoSuchQueue.into()),
-    };
-    match (find().await, &summary.definition) {
-        (
-            Err(Error::Rejected(ErrorCode::NoSuchTopic | ErrorCode::NotRetained)),
-            Some(Line::Topic { retention, .. }),
-        ) => {
-            client.topic(name).retain(*retention).await?;
-        }
-        (
-            Err(Error::Rejected(ErrorCode::NoSuchQueue)),
-            Some(Line::Queue { name: exported, settings, subscriptions }),
-        ) => {
+/// Creates the destination, if the export defines one of its kind.
+async fn create(client: &Client, summary: &Summary) -> Result<(), Error> {
+    match (&summary.destination, &summary.definition) {
+        (Address::Topic(name), Some(Line::Topic { retention, .. })) => client.topic(name).retain(*retention).await?,
+        (Address::Queue(name), Some(Line::Queue { name: exported, settings, subscriptions })) => {
             if let Some(dead_letters) = &settings.retry.dead_letter_queue {
                 client.queue(dead_letters).create(QueueOptions::new()).await?;
             }
             client.queue(name).create(changes_to(settings)).await?;
             // A copy under another name must not receive the original's traffic a second time.
-            for subscription in subscriptions.iter().filter(|_| name == exported) {
-                client.queue(name).subscribe(&subscription.topic, subscription.when_full).await?;
+            for Subscription { topic, when_full } in subscriptions.iter().filter(|_| name == exported) {
+                // A repeated import finds the queue and does not get here, so each failure is named.
+                if let Err(error) = client.queue(name).subscribe(topic, *when_full).await {
+                    output::print_stderr(&format!("warning: did not subscribe queue {name} to {topic}: {error}"));
+                }
             }
         }
-        (found, _) => return found,
+        _ => {}
     }
-    find().await
+    Ok(())
 }
 
 /// Counts the outcomes of the messages in `batch`, and fails with the first line that was not stored.
@@ -255,7 +271,7 @@ async fn await_acks(
                 counts.imported += 1;
                 overtaking += u64::from(result.is_err());
             }
-            // The key includes the content, so only what is left of the TTL or the delay differs.
+            // The key stands for the message, so only what is left of the TTL or the delay differs.
             Ok(_) | Err(SendError::Rejected(SendRejection::KeyReused)) => counts.duplicates += 1,
             Err(error) => result = result.and_then(|()| Err(error).context(input.place(number))),
         }

@@ -1,15 +1,15 @@
 //! Reads an export, and checks all of it before anything is imported.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _};
 use std::path::Path;
 
-use restante_client::{Address, Message, Name, Timestamp};
+use restante_client::{Address, Message, Name};
 use restante_proto::limits;
 use restante_proto::topic::{is_topic, matches_filter};
 
-use super::format::{Fingerprint, Line, Record};
+use super::format::{Line, Record};
 use crate::common::failure::{Exit, Failure};
 use crate::common::files;
 
@@ -75,13 +75,13 @@ impl Input {
         Ok(lines.flatten())
     }
 
-    /// The message of a line, and where it goes. A message keeps its own topic within a family.
+    /// The destination, the message and the fingerprint of a line. A message keeps its own topic within a family.
     pub fn message(
         &self,
         number: u64,
         record: &Record,
         destination: &Address,
-    ) -> Result<(Address, Message, Fingerprint), Failure> {
+    ) -> Result<(Address, Message, u128), Failure> {
         let to = match destination {
             Address::Topic(family) if !is_topic(family) => {
                 let topic = record.topic.clone().filter(|topic| is_topic(topic) && matches_filter(topic, family));
@@ -90,8 +90,7 @@ impl Input {
             _ => destination.clone(),
         };
         let message = record.message().map_err(|reason| self.bad_line(number, reason))?;
-        let fingerprint =
-            Fingerprint::new(record.id.unwrap_or(0), record.accepted_at(), message.headers(), message.payload());
+        let fingerprint = record.fingerprint(&message);
         Ok((to, message, fingerprint))
     }
 
@@ -110,8 +109,7 @@ impl Input {
                 format!("{} names no destination; pass --queue or --topic", self.name),
             ));
         };
-        let (mut topics, mut contents) = (BTreeSet::new(), BTreeSet::new());
-        let (mut earliest, mut latest, mut has_ended) = (Timestamp::MAX, Timestamp(0), false);
+        let (mut topics, mut fingerprints, mut bytes, mut has_ended) = (BTreeSet::new(), BTreeMap::new(), 0, false);
         for line in lines {
             let (number, line) = line?;
             (last, has_ended) = (number, matches!(line, Line::End { .. }));
@@ -119,18 +117,18 @@ impl Input {
                 return Err(self.bad_line(number, "only the first line may define a queue or a topic"));
             }
             let Line::Message(record) = line else { continue };
-            let (to, _, fingerprint) = self.message(number, &record, &destination)?;
+            let (to, message, fingerprint) = self.message(number, &record, &destination)?;
             if let Address::Topic(topic) = to {
                 topics.insert(topic);
             }
-            contents.insert(fingerprint.content);
-            (earliest, latest) = (earliest.min(record.accepted_at()), latest.max(record.accepted_at()));
+            *fingerprints.entry(fingerprint).or_default() += 1;
+            bytes += message.payload().len() as u64 + limits::MESSAGE_OVERHEAD_BYTES;
         }
         if definition.is_some() && !has_ended {
             return Err(
                 self.bad_line(last, "the export is cut off after this line; a complete one ends with the type `end`")
             );
         }
-        Ok(Summary { definition, destination, topics, contents, earliest, latest })
+        Ok(Summary { definition, destination, topics, fingerprints, bytes })
     }
 }

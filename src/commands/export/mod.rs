@@ -10,7 +10,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
-use restante_client::{Address, Client, CursorInfo, Error, ErrorCode, Name, Start, Timestamp};
+use restante_client::{Address, Client, CursorInfo, Error, ErrorCode, Name, Timestamp};
 use restante_runtime as runtime;
 
 use self::format::{Line, Record, Subscription};
@@ -94,7 +94,7 @@ async fn write(
     let (definition, mut cursors) = describe(client, source).await?;
     cursors.sort_by_key(|cursor| Reverse(cursor.bookmark.after));
     put(definition)?;
-    let scanned = scan::scan(client, source, Start::Earliest, |message, due| {
+    let scanned = scan::scan(client, source, |message, due| {
         while let Some(cursor) = cursors.pop_if(|cursor| cursor.bookmark.after < message.offset) {
             put(Line::Cursor { name: cursor.name })?;
         }

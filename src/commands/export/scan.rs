@@ -11,11 +11,10 @@ use crate::common::failure::{Exit, Failure};
 use crate::common::output::{self, counted};
 
 /// Calls `visit` with each message that `source` holds from the start of the scan to its end, and with its due time if it is
-/// delayed. A topic's log is read from `start` on.
+/// delayed.
 pub async fn scan(
     client: &Client,
     source: &Address,
-    start: Start,
     mut visit: impl FnMut(Delivery, Option<Timestamp>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     // Delayed messages come first, so that one that becomes due meanwhile is seen twice rather than never.
@@ -30,7 +29,7 @@ pub async fn scan(
     let visit_once = |message: Delivery| if seen.remove(&message.message_id) { Ok(()) } else { visit(message, None) };
     match source {
         Address::Queue(name) => scan_queue(client, name, visit_once).await,
-        Address::Topic(name) => scan_topic(client, name, start, visit_once).await,
+        Address::Topic(name) => scan_topic(client, name, visit_once).await,
         Address::Inbox(_) | Address::Broadcast => Ok(()),
     }
 }
@@ -55,10 +54,9 @@ async fn scan_queue(
 async fn scan_topic(
     client: &Client,
     name: &Name,
-    mut start: Start,
     mut visit: impl FnMut(Delivery) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let mut last = None;
+    let (mut start, mut last) = (Start::Earliest, None);
     loop {
         let read = Query::Read { topic: name.clone(), start, cursor: None, limit: u32::MAX };
         let (Answer::Read { next, missed, end }, messages) = client.query_messages(read, Duration::ZERO).await? else {
