@@ -85,9 +85,9 @@ fn failover_is_as_fast_after_slow_disks_or_a_long_partition() {
         let plan =
             format!("{LAN}\nprotocols library\nslow-disk-ms 5000\nduration 45s\n{earlier}at 36s for 9s pause leader");
         let (history, paused_at) = (passes(&plan).history, Duration::from_secs(36));
-        let is_election = |index| history.terms.values().any(|first| *first == index);
-        let elected =
-            history.ledger.iter().find(|it| it.at > paused_at && is_election(it.index)).expect("a new leader");
-        assert!(elected.at <= paused_at + TARGET / 2, "elected at {:?} after\n{earlier}", elected.at);
+        let is_election = |event: &_| matches!(event, restante_runtime::Event::Role { is_leader: true, .. });
+        let election = history.server_events.iter().find(|(at, _, event)| *at > paused_at && is_election(event));
+        let (at, ..) = election.expect("a new leader");
+        assert!(*at <= paused_at + TARGET / 2, "elected at {at:?} after\n{earlier}");
     }
 }
