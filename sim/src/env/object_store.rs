@@ -35,11 +35,13 @@ pub struct SimObjectStore {
 struct State {
     objects: Objects,
     /// What each server sees instead while the store is unmounted.
-    mount_points: Option<BTreeMap<String, Objects>>,
+    mount_points: BTreeMap<String, Objects>,
+    is_unmounted: bool,
     requests: u64,
     faults: Vec<StoreFault>,
-    /// The changes that have yet to take effect, by their time and their number, with their servers.
-    pending: BTreeMap<(Duration, u64), (String, Change)>,
+    /// The changes that have yet to take effect, by their time and their number, each with the server whose mount point
+    /// it goes to. A path is resolved when its request starts, so a later mount or unmount does not redirect it.
+    pending: BTreeMap<(Duration, u64), (Option<String>, Change)>,
     /// Whether each change that has taken effect has succeeded, until its request has seen that.
     results: BTreeMap<u64, bool>,
     changes: u64,
@@ -47,10 +49,14 @@ struct State {
 }
 
 impl State {
-    fn seen_by(&mut self, server: &str) -> &mut Objects {
+    fn mount_point_of(&self, server: &str) -> Option<String> {
+        self.is_unmounted.then(|| server.to_owned())
+    }
+
+    fn objects_in(&mut self, mount_point: Option<String>) -> &mut Objects {
         let foreign = || Objects::from([(format!("{:032}/servers/{:020}-{:020}", 1, 1, 1), Arc::default())]);
-        match &mut self.mount_points {
-            Some(all) => all.entry(server.to_owned()).or_insert_with(foreign),
+        match mount_point {
+            Some(server) => self.mount_points.entry(server).or_insert_with(foreign),
             None => &mut self.objects,
         }
     }
@@ -101,8 +107,7 @@ impl SimObjectStore {
     pub(crate) fn set_faults(&self, faults: Vec<StoreFault>) {
         let mut state = self.state.lock();
         let is_used = state.objects.keys().any(|name| !name.contains("/servers/"));
-        let earlier = state.mount_points.take().or_else(|| is_used.then(BTreeMap::new));
-        state.mount_points = earlier.filter(|_| faults.contains(&StoreFault::Unmounted));
+        state.is_unmounted = is_used && faults.contains(&StoreFault::Unmounted);
         state.faults = faults;
     }
 
@@ -114,10 +119,10 @@ impl SimObjectStore {
     /// Applies the changes that are due by `now`.
     pub(crate) fn advance(&self, now: Duration) {
         let mut state = self.state.lock();
-        while let Some(((_, number), (server, change))) =
+        while let Some(((_, number), (mount_point, change))) =
             state.pending.first_entry().filter(|first| first.key().0 <= now).map(|first| first.remove_entry())
         {
-            let (is_mounted, objects) = (state.mount_points.is_none(), state.seen_by(&server));
+            let (is_mounted, objects) = (mount_point.is_none(), state.objects_in(mount_point));
             let (kind, name, is_done) = match change {
                 Change::Create(name, _) if objects.contains_key(&name) => ("store.exists", name, false),
                 Change::Create(name, bytes) | Change::Replace(name, bytes) => {
@@ -171,7 +176,8 @@ impl SimObjectStore {
     async fn read<T>(&self, read: impl FnOnce(&Objects) -> io::Result<T>) -> io::Result<T> {
         let (treatment, start) = (self.draw_treatment(), now());
         self.wait(start + treatment.delay / 2).await;
-        let result = if treatment.fails { Err(failure()) } else { read(self.state.lock().seen_by(&self.server)) };
+        let mount_point = self.state.lock().mount_point_of(&self.server);
+        let result = if treatment.fails { Err(failure()) } else { read(self.state.lock().objects_in(mount_point)) };
         self.wait(start + treatment.delay).await;
         result
     }
@@ -191,8 +197,8 @@ impl SimObjectStore {
             let mut state = self.state.lock();
             for change in changes {
                 state.changes += 1;
-                let number = state.changes;
-                state.pending.insert((due + after, number), (self.server.clone(), change));
+                let (number, mount_point) = (state.changes, state.mount_point_of(&self.server));
+                state.pending.insert((due + after, number), (mount_point, change));
                 numbers.push(number);
             }
         }

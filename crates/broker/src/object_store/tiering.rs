@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesOrdered, StreamExt as _};
 use rand::Rng as _;
-use restante_object_format::{TopicMessages, TopicName, TopicRun};
+use restante_object_format::{RetryPolicy, TopicMessages, TopicName, TopicRun};
 use restante_proto::command::Command;
 use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
 use restante_proto::retention::TieredObject;
@@ -146,8 +146,16 @@ async fn upload(
             return removed.map(|()| None).map_err(|_| Failure::local("the contents of a message are missing"));
         }
     };
+    // A failed attempt may have left the object on a mount point, where it would be proof of ownership once it is recorded.
+    // So in a directory, each attempt needs a new name.
+    let (objects, retry) = (&term.objects.store, term.settings().retry);
+    let objects = objects.with_retry(if objects.is_directory() {
+        RetryPolicy { timeout: Duration::ZERO, ..retry }
+    } else {
+        retry
+    });
     let messages = TopicMessages { runs: runs.into_iter().filter_map(to_topic_run).collect() };
-    create_confirmed(term, &term.objects.store, name, messages).await?;
+    create_confirmed(term, &objects, name, messages).await?;
     Ok(Some(name))
 }
 
