@@ -94,7 +94,10 @@ impl Caller {
             due = runtime::now() + interval;
             let Ok(session) = self.connect() else { continue };
             let Some(view) = session.state().queue_consumer(consumer).filter(|view| !view.has_ended) else { return };
-            if view.held == 0 || arrival.lock().is_some_and(|arrival| arrival < runtime::now()) {
+            let soon = session.node.replica.clock.recent_time().0 + lease_ms - lease_ms / u64::from(RENEWALS_PER_LEASE);
+            if view.valid_until.is_none_or(|at| at.0 > soon)
+                || arrival.lock().is_some_and(|arrival| arrival < runtime::now())
+            {
                 continue;
             }
             runtime::probe(Probe::LeasesRenewedInTransit);

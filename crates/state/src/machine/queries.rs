@@ -471,6 +471,7 @@ impl StateMachine {
             has_ended: consumer.has_ended(),
             last_tag: Tag(consumer.last_tag),
             held: consumer.held,
+            valid_until: consumer.check_at,
             lease_ms: self.catalog.lease_ms(consumer),
         })
     }

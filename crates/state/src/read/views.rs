@@ -26,6 +26,8 @@ pub struct QueueConsumerView {
     pub last_tag: Tag,
     /// Number of leases that it holds.
     pub held: u64,
+    /// None of its leases expires before this time. `None` if it holds none.
+    pub valid_until: Option<Time>,
     /// The duration of its new leases, in milliseconds.
     pub lease_ms: u64,
 }
