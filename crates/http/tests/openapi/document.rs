@@ -271,7 +271,7 @@ mod tests {
             assert_eq!(routed, documented, "{path}");
             operations += documented.len();
         }
-        assert_eq!(operations, 144, "the number of documented operations changed");
+        assert_eq!(operations, 145, "the number of documented operations changed");
     }
 
     #[test]

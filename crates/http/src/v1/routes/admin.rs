@@ -192,6 +192,7 @@ pub(super) async fn set_voters(
     post, path = "/v1/resume", tag = "cluster", operation_id = "resumeCluster",
     responses(
         (status = 204, description = "The cluster is not paused."),
+        (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`feature_level`: not all servers have been upgraded, so it cannot be paused.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
