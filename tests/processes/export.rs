@@ -63,7 +63,7 @@ fn queue_moves_with_every_option_and_only_once() {
     assert_eq!(comparable(&cli(&to, "export --queue jobs").ok()), lines);
     run_all(&to, &["queue purge jobs --yes"]);
     assert_eq!(import(&to, &text, "").json(), counts(0, 1203, 0));
-    assert_eq!(import(&to, &text, "--again x").json(), counts(1203, 0, 0));
+    assert_eq!(import(&to, &text, "--again x").json(), counts(1202, 1, 0), "a purge leaves the delayed one");
     run_all(&to, &["queue delete jobs --yes"]);
     assert_eq!(import(&to, &text, "").json(), counts(1203, 0, 0));
     run_all(&from, &["queue remove jobs 7"]);

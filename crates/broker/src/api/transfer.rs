@@ -34,7 +34,7 @@ const DOUBLINGS_MAX: u32 = 3;
 pub struct Transfer {
     /// When the written bytes are assumed to have arrived. `None` while the transfer is observed.
     arrival: Arc<Mutex<Option<Instant>>>,
-    _renewals: Vec<AbortOnDrop<()>>,
+    renewals: Vec<AbortOnDrop<()>>,
 }
 
 impl Transfer {
@@ -45,6 +45,11 @@ impl Transfer {
     /// be slower than assumed, so each expiry lengthens the time.
     pub fn written(&self, bytes: usize, expiries: u32) {
         *self.arrival.lock() = Some(runtime::now() + time_in_buffers(bytes as u64, expiries));
+    }
+
+    /// Whether it has no consumer whose leases it could renew.
+    pub fn is_empty(&self) -> bool {
+        self.renewals.is_empty()
     }
 
     /// Whether bytes are still assumed to be on their way.
@@ -83,7 +88,7 @@ impl Caller {
             let lease_ms = replica.store.state_machine.lock().queue_consumer(consumer)?.lease_ms;
             Some(AbortOnDrop(runtime::spawn(self.clone().renew_leases(consumer, lease_ms, Arc::clone(&arrival)))))
         });
-        Transfer { _renewals: renewals.collect(), arrival }
+        Transfer { renewals: renewals.collect(), arrival }
     }
 
     async fn renew_leases(self, consumer: ConsumerId, lease_ms: u64, arrival: Arc<Mutex<Option<Instant>>>) {

@@ -6,7 +6,7 @@ use std::io;
 use bytes::Bytes;
 use restante_broker::metrics::limits::Limit;
 use restante_broker::raft::link::{FrameReader, decode_payload};
-use restante_broker::{Broker, Caller, Pipeline, PoolPermit, Replier, SubmitError};
+use restante_broker::{Broker, Caller, Pipeline, PoolPermit, Replier, SubmitError, Transfer};
 use restante_proto::client::{REQUEST_KIND, Reply, Request};
 use restante_proto::frame::Frame;
 use restante_proto::{ErrorCode, command, limits, mismatch};
@@ -155,7 +155,7 @@ impl Reader<'_> {
     /// Reads the next frame. For a large frame it first acquires a memory permit, because many clients could each send
     /// half of one.
     async fn next_frame(&self, reader: &mut FrameReader) -> io::Result<Option<(Frame, Option<PoolPermit>)>> {
-        let (mut permit, mut _transfer) = (None, None);
+        let (mut permit, mut transfer, mut keepalive_at) = (None, None::<Transfer>, None::<runtime::Instant>);
         // The progress that a large frame must reach, and the deadline for it.
         let mut due = (0, runtime::now());
         loop {
@@ -166,10 +166,16 @@ impl Reader<'_> {
             let (mut max, mut timeout) = (READ_CHUNK_BYTES, IDLE_TIMEOUT);
             if length > limits::FRAME_SMALL_BYTES {
                 if permit.is_none() {
-                    // The client's extensions wait behind this frame.
-                    _transfer = Some(self.pipeline.start_transfer());
                     permit = Some(self.with_keepalive(self.broker.reserve_frame(length)).await);
                 }
+                // The client's extensions and pings wait behind this frame. Its consumers may still be resuming.
+                if transfer.as_ref().is_none_or(Transfer::is_empty) {
+                    transfer = Some(self.pipeline.start_transfer());
+                }
+                if keepalive_at.take_if(|at| *at <= runtime::now()).is_some() {
+                    self.replier.send(Reply::Pong(0));
+                }
+                keepalive_at.get_or_insert_with(|| runtime::now() + KEEPALIVE_INTERVAL);
                 // Do not read past this frame: the next one has no permit.
                 max = length - reader.buffered_len();
                 // Require steady progress instead of a fixed timeout. A large message on a slow link would otherwise

@@ -12,5 +12,5 @@ pub(crate) const MIN_PROGRESS_BYTES: usize = 32 << 10;
 /// A connection that accepts no output for this long is closed.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often to send a keepalive while reads are paused: a third of the client's silence timeout.
+/// How often to send a keepalive while reads are paused or a large frame arrives: a third of the client's silence timeout.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(300);
