@@ -37,6 +37,7 @@ impl SplitMix64 {
 }
 
 thread_local! {
+    static WALL_CLOCK_STARTED: Cell<Option<runtime::Instant>> = const { Cell::new(None) };
     static RNG_STATE: Cell<u64> = const { Cell::new(1) };
 }
 
@@ -45,6 +46,11 @@ thread_local! {
 pub struct TestRuntime;
 
 impl TestRuntime {
+    /// Lets this thread's wall clock, which otherwise stands still, follow the monotonic one.
+    pub fn start_wall_clock() {
+        WALL_CLOCK_STARTED.set(Some(runtime::now()));
+    }
+
     /// Seeds this runtime and installs it for the rest of the thread's life. Each test runs on its own thread.
     pub fn install(seed: u64) {
         RNG_STATE.set(seed);
@@ -80,7 +86,8 @@ impl runtime::Runtime for TestRuntime {
     }
 
     fn unix_millis(&self) -> u64 {
-        1_700_000_000_000
+        let elapsed = WALL_CLOCK_STARTED.get().map(|started| runtime::now().saturating_duration_since(started));
+        1_700_000_000_000 + elapsed.unwrap_or_default().as_millis() as u64
     }
 }
 

@@ -21,6 +21,7 @@ use restante_proto::{
 };
 use restante_runtime as runtime;
 use restante_state::TokenUse;
+use restante_storage::testing::TestRuntime;
 
 use super::tests::{LONG, Server, jobs, message, name};
 use crate::metrics::limits::Limit;
@@ -536,6 +537,7 @@ async fn schedule_statuses(caller: &Caller) -> Vec<ScheduleStatus> {
 
 #[tokio::test(start_paused = true)]
 async fn schedules_share_the_rate_of_their_namespace_and_delay_no_other() {
+    TestRuntime::start_wall_clock();
     let server = start().await;
     let admin = tenant(&server, vec![NamespaceQuota::MessagesPerSecond(Some(5))]).await;
     for number in 0..30 {
@@ -551,6 +553,7 @@ async fn schedules_share_the_rate_of_their_namespace_and_delay_no_other() {
 
 #[tokio::test(start_paused = true)]
 async fn run_now_counts_as_a_send_and_neither_it_nor_blocked_schedules_make_an_occurrence_missed() {
+    TestRuntime::start_wall_clock();
     let server = start().await;
     let admin = tenant(&server, vec![NamespaceQuota::MessagesPerSecond(Some(2))]).await;
     let settings = vec![QueueSetting::MaxMessages(Some(1))];
