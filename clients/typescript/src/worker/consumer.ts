@@ -166,7 +166,8 @@ export class Consumer {
       if (++connection.silent === 2) connection.socket.send('{"type":"ping"}');
       promptBeats = connection.silent < usualMax ? promptBeats + 1 : 0;
       if (promptBeats > 2 * usualMax * this.#timeoutFactor) this.#timeoutFactor = 1;
-      const silentMax = (usualMax + (connection.unanswered === undefined ? 0 : connection.upload)) * this.#timeoutFactor;
+      const silentMax =
+        (usualMax + (connection.unanswered === undefined ? 0 : connection.upload)) * this.#timeoutFactor;
       const isStuck = connection.unanswered !== undefined && ++connection.unanswered > silentMax + ANSWER_MS / BEAT_MS;
       if (connection.silent < silentMax && !isStuck) return;
       this.#timeoutFactor = Math.min(2 * this.#timeoutFactor, TIMEOUT_FACTOR_MAX);
