@@ -68,6 +68,7 @@ impl CheckpointSchedule {
         let is_periodic = now >= self.last + interval || now >= self.applied.1 + replica.settings.idle_delay;
         let is_large =
             written - self.stored.1 >= replica.settings.checkpoint_interval_bytes || store.needs_checkpoint();
+        let is_large = is_large || store.state_machine.lock().has_many_changes();
         let started = (is_periodic || is_large) && store.damage().is_none() && store.start_checkpoint();
         if started && !is_large {
             runtime::probe(Probe::CheckpointForFastRestart);

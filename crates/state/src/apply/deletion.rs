@@ -114,7 +114,7 @@ pub(super) fn release_session(
     logs.catalog.remeasure_session(key, &session);
     wills::discard_will(logs, &mut session)?;
     if logs.budget.is_shared() {
-        let examined = logs.catalog.end_session_filters(key, &session);
+        let examined = logs.catalog.end_session_filters(key, &mut session);
         logs.budget.spend_units(logs.turn(Task::Release, key), examined);
         logs.remove_ended_filters(logs.catalog.destinations.get(key).log_id(), emit)?;
         let shared = Vec::from_iter(session.shared().cloned());

@@ -8,7 +8,7 @@ use std::ops::Bound;
 
 use restante_proto::auth::{Actor, Claims};
 use restante_proto::usage::{AccountUser, ObjectKey, Resource};
-use restante_proto::{MessageId, NamespaceId};
+use restante_proto::{MessageId, Name, NamespaceId};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 
@@ -218,11 +218,14 @@ impl Accounts {
     }
 
     /// Removes all objects of one kind and account whose keys have this `id`. It is much faster than one by one.
-    pub(super) fn refund_all(&mut self, owner: Principal, resource: Resource, id: u64) {
+    /// Their names are moved to `names`.
+    pub(super) fn refund_all(&mut self, owner: Principal, resource: Resource, id: u64, names: &mut Vec<Name>) {
         let [from, to] = [id, id + 1].map(|id| (owner, resource, ObjectKey(id, None)));
-        let removed = self.objects.extract_if(from..to, |_, _| true);
-        let sum =
-            removed.fold(Amount::ZERO, |sum, (_, bytes)| Amount { count: sum.count + 1, bytes: sum.bytes + bytes });
+        let mut sum = Amount::ZERO;
+        for ((_, _, key), bytes) in self.objects.extract_if(from..to, |_, _| true) {
+            sum = Amount { count: sum.count + 1, bytes: sum.bytes + bytes };
+            names.extend(key.1);
+        }
         self.replace_amount(owner, resource, sum, Amount::ZERO);
     }
 

@@ -66,6 +66,8 @@ pub(crate) struct Changes {
     pub producers: Vec<u32>,
     pub dirty_keys: BTreeSet<DirtyKey>,
     pub removed: Removed,
+    /// See [`crate::StateMachine::has_many_changes`].
+    pub bulk: u64,
     /// Objects created after this log index cannot be in the checkpoint.
     pub taken_up_to: u64,
 }

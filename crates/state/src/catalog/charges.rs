@@ -11,7 +11,7 @@ use restante_proto::limits::{IDEMPOTENCY_KEY_COST_BYTES, OBJECT_COST_BYTES, PERM
 use restante_proto::permission::Permission;
 use restante_proto::topic::excess_bytes;
 use restante_proto::usage::{ObjectKey, Resource};
-use restante_proto::{Id, Name, NamespaceId, RegistrationId};
+use restante_proto::{Name, NamespaceId, RegistrationId};
 
 use super::access::AccessKey;
 use super::accounts::{Account, AccountRecord, Amount};
@@ -68,22 +68,18 @@ impl Catalog {
         self.accounts.charge(owner, resource, key, log(before), log(after));
     }
 
-    /// Refunds all filter subscriptions of the client at `key`, and has those that it still has measured again.
-    pub(super) fn remeasure_filters(&mut self, key: u32) {
+    /// Refunds all filter subscriptions of the client at `key` to their `owners`, and has those that it still has measured
+    /// again. All must have been measured. The others keep their [`Charge`] until they are removed, without effect.
+    pub(super) fn remeasure_filters(&mut self, key: u32, owners: BTreeSet<Principal>) {
         let client = self.destinations.get(key);
-        let charged = |filter| Charged::Record(DirtyKey::Subscription(client.id, filter));
-        let next = client
-            .id
-            .0
-            .checked_add(1)
-            .map_or(DirtyKey::Settings(Id(0)), |id| DirtyKey::Subscription(Id(id), "".into()));
-        let all = charged("".into())..Charged::Record(next);
-        let mut owners = BTreeSet::new();
-        owners.extend(self.charges.extract_if(all, |_, _| true).map(|(_, charge)| charge.owner));
         for owner in owners {
-            self.accounts.refund_all(owner, Resource::Subscriptions, client.log_id().0 << 1);
+            self.accounts.refund_all(owner, Resource::Subscriptions, client.log_id().0 << 1, &mut self.ended_names);
         }
-        self.changes.uncharged.extend(client.config.iter().flat_map(|it| it.filters.keys().cloned()).map(charged));
+        for filter in client.config.iter().flat_map(|it| it.filters.keys()) {
+            let object = Charged::Record(DirtyKey::Subscription(client.id, filter.clone()));
+            self.charges.remove(&object);
+            self.changes.uncharged.push(object);
+        }
     }
 
     fn measure_object(&mut self, object: Charged) {
@@ -93,6 +89,12 @@ impl Catalog {
         };
         if self.charges.get(&object) == charge.as_ref() {
             return;
+        }
+        if matches!(
+            object,
+            Charged::Record(DirtyKey::Subscription(..) | DirtyKey::Subscriber(..) | DirtyKey::LastValue(..))
+        ) {
+            self.changes.bulk += u64::from(!self.charges.contains_key(&object));
         }
         if let Some(Charge { owner, resource, key, bytes }) = self.charges.remove(&object) {
             self.accounts.charge(owner, resource, key, Amount::one(bytes), Amount::ZERO);

@@ -69,6 +69,9 @@ pub(crate) struct Catalog {
     pub destinations: Destinations,
     pub producers: Producers,
     pub topics: Topics,
+    /// The names that ended filters had in their sessions and accounts. Freeing them takes most of the time that it takes to end
+    /// a session, so that follows the removal of the filters. Not replicated.
+    pub(super) ended_names: Vec<Name>,
     pub consumers: Consumers,
     pub cursors: Cursors,
     pub schedules: Schedules,

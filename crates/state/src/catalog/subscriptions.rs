@@ -3,15 +3,18 @@
 //! The log orders these changes with the messages: a publish reaches exactly those that are subscribed when it
 //! is applied.
 
+use std::collections::BTreeSet;
+
 use restante_proto::limits::{FANOUT_MAX, FANOUT_PER_USER_MAX, OBJECT_COST_BYTES, SUBSCRIPTIONS_MAX, TOPICS_MAX};
 use restante_proto::operation::Outcome;
 use restante_proto::retention::OpenCursor;
+use restante_proto::session::Source;
 use restante_proto::sharing::{Address, WhenFull, is_topic};
 use restante_proto::usage::Resource;
 use restante_proto::{BadName, ErrorCode, Name, NameKind, NamespaceId, Offset, RegistrationId};
 use rustc_hash::FxHashMap;
 
-use super::changes::DirtyKey;
+use super::changes::{Charged, DirtyKey};
 use super::destination::{Destination, Role};
 use super::objects::Catalog;
 use super::sessions::Session;
@@ -172,27 +175,50 @@ impl Catalog {
 
     /// Ends the subscriptions to topics of a `session` of the client at `key`. Most become [`EndedFilters`], which takes a
     /// fraction of the time that their removal does. Returns the number of filters examined.
-    pub(crate) fn end_session_filters(&mut self, key: u32, session: &Session) -> u64 {
-        let Destination { id, namespace, config, .. } = self.destinations.get_mut(key);
+    pub(crate) fn end_session_filters(&mut self, key: u32, session: &mut Session) -> u64 {
+        let Destination { id, namespace, config, .. } = self.destinations.get(key);
         let (id, namespace, Some(config)) = (*id, *namespace, config) else { return 0 };
-        let (examined, mut filters) = (config.filters.len(), std::mem::take(&mut config.filters));
-        config.filters.extend(filters.extract_if(.., |_, it| it.feed == Feed::Always));
+        let (examined, mut owners, mut others) = (config.filters.len() as u64, BTreeSet::new(), Vec::new());
+        for (filter, subscribed) in &config.filters {
+            owners.insert(subscribed.by);
+            others.extend((subscribed.feed == Feed::Always).then(|| filter.clone()));
+        }
         // A subscription that was made without the session can have replaced one of its own.
-        for filter in Vec::from_iter(config.filters.keys().filter(|it| session.settings_of(it).is_some()).cloned()) {
-            self.remove_filter(key, &filter);
+        for filter in &others {
+            if session.settings_of(filter).is_some() {
+                self.remove_filter(key, filter);
+            }
         }
-        if !filters.is_empty() {
-            self.topics.end_filters(id, EndedFilters { namespace, filters });
-            self.changes.dirty_keys.insert(DirtyKey::EndedFilters(id));
-            self.remeasure_filters(key);
+        if examined == others.len() as u64 {
+            return examined;
         }
-        examined as u64
+        // The session is out of its table for good, so it may be measured as missing.
+        self.measure();
+        let config = self.config_mut(key);
+        let mut filters = std::mem::take(&mut config.filters);
+        config.filters.extend(others.iter().filter_map(|filter| filters.remove_entry(filter)));
+        self.topics.end_filters(id, EndedFilters { namespace, filters });
+        self.changes.dirty_keys.insert(DirtyKey::EndedFilters(id));
+        self.remeasure_filters(key, owners);
+        for (source, subscription) in std::mem::take(&mut session.subscriptions) {
+            match source {
+                Source::Topics(name) => self.ended_names.push(name),
+                shared => _ = session.subscriptions.insert(shared, subscription),
+            }
+        }
+        examined
     }
 
     /// Removes a filter with its record, if it is one of the client's [`EndedFilters`].
     pub(crate) fn remove_ended_filter(&mut self, client: RegistrationId, filter: Filter) {
         if self.topics.remove_ended(client, &filter) {
-            self.changes.dirty_keys.extend([DirtyKey::EndedFilters(client), DirtyKey::Subscription(client, filter)]);
+            let record = DirtyKey::Subscription(client, filter);
+            self.charges.remove(&Charged::Record(record.clone()));
+            self.changes.dirty_keys.extend([DirtyKey::EndedFilters(client), record]);
+            self.ended_names.truncate(self.ended_names.len().saturating_sub(2));
+            if self.topics.ended.is_empty() {
+                self.ended_names = Vec::new();
+            }
         }
     }
 

@@ -9,7 +9,7 @@ use restante_proto::sharing::{InboxSettings, WhenFull};
 use restante_proto::topic::visit_filters;
 use restante_proto::{Id, Name, NamespaceId, RegistrationId};
 use rustc_hash::FxHashMap;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::meter::Observed;
 use crate::entry::actor::Principal;
@@ -91,7 +91,18 @@ impl Topic {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct EndedFilters {
     pub namespace: NamespaceId,
+    /// Only the keys matter and are stored. The map is that of the client, which is too large to copy.
+    #[serde(serialize_with = "serialize_filters", deserialize_with = "deserialize_filters")]
     pub filters: BTreeMap<Filter, Subscribed>,
+}
+
+fn serialize_filters<S: Serializer>(filters: &BTreeMap<Filter, Subscribed>, to: S) -> Result<S::Ok, S::Error> {
+    to.collect_seq(filters.keys())
+}
+
+fn deserialize_filters<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<Filter, Subscribed>, D::Error> {
+    let ended = Subscribed { when_full: WhenFull::Skip, by: Principal::default(), feed: Feed::Session };
+    Ok(Vec::<Filter>::deserialize(from)?.into_iter().map(|filter| (filter, ended)).collect())
 }
 
 /// All topics and filter subscriptions.

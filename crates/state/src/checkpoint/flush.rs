@@ -43,6 +43,7 @@ impl Flusher {
     /// See [`crate::StateMachine::take_changes`].
     pub fn take_changes(&mut self, catalog: &mut Catalog, index: &mut Index) -> Vec<Change> {
         self.changes_lost(catalog);
+        catalog.changes.bulk = 0;
         let mut out = Vec::new();
         // Bootstrap changes the servers and quotas without advancing `applied`.
         if catalog.applied == self.durable_up_to && !catalog.servers.dirty {

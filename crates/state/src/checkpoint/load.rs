@@ -25,7 +25,7 @@ use crate::catalog::meter::Observed;
 use crate::catalog::producers::Producer;
 use crate::catalog::schedules::StoredSchedule;
 use crate::catalog::servers::{Progress, ServerEntry, ServerHistory};
-use crate::catalog::topics::{ClientConfig, EndedFilters, Feed, Filter, Subscribed, Topic};
+use crate::catalog::topics::{ClientConfig, EndedFilters, Filter, Subscribed, Topic};
 use crate::entry::actor::Principal;
 use crate::entry::unsupported::Unsupported;
 use crate::index::Index;
@@ -373,7 +373,7 @@ impl Loader {
     /// Adds ended filters to the index, because a search must cost the same on every server.
     fn ended_filters(&mut self, client: Id, ended: EndedFilters) -> Result<(), LoadError> {
         for (filter, subscribed) in &ended.filters {
-            if !is_filter(filter) || subscribed.feed == Feed::Always {
+            if !is_filter(filter) {
                 return Err(LoadError::Inconsistent("an ended subscription is invalid"));
             }
             self.catalog.topics.subscribe(ended.namespace, filter.clone(), client, u32::MAX, *subscribed);

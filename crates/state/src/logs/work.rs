@@ -15,7 +15,7 @@ use crate::entry::actor::Principal;
 use crate::entry::budget::{EntryBudget, Task, Turn};
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
-use crate::entry::work::{Position, Work, WorkReport};
+use crate::entry::work::{Position, Work, WorkBudget, WorkReport};
 use crate::index::Index;
 use crate::index::delays::scheduled_log;
 use crate::index::inline::Inline;
@@ -273,6 +273,9 @@ impl<'a> Logs<'a> {
     /// Reports the jobs that the entry has ended, what it has appended with one effect for each destination, and the
     /// work that spans entries.
     pub(crate) fn report_changes(&mut self, emit: EffectSink<'_>) {
+        if self.is_behind {
+            self.catalog.changes.bulk += self.budget.spent() / WorkBudget::ROW;
+        }
         if !self.ended.is_empty() {
             emit(Effect::JobsEnded(std::mem::take(&mut self.ended)));
         }

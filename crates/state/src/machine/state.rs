@@ -27,6 +27,9 @@ use crate::index::timers::TimerKind;
 use crate::logs::Logs;
 use crate::read::Reader;
 
+/// Collecting this many changed rows or objects for a checkpoint takes about as long as two steps.
+const BULK_CHANGES_MAX: u64 = 8192;
+
 /// The replicated state. See the [crate documentation](crate).
 #[derive(Debug, Default)]
 pub struct StateMachine {
@@ -190,6 +193,12 @@ impl StateMachine {
     /// freed by the next checkpoint.
     pub fn unflushed_bytes(&self) -> u64 {
         self.index.unflushed_bytes()
+    }
+
+    /// Whether new subscriptions and last values, and work that spans entries, have changed so much that
+    /// [`Self::take_changes`] should not wait for more. It cannot be divided into steps.
+    pub fn has_many_changes(&self) -> bool {
+        self.catalog.changes.bulk >= BULK_CHANGES_MAX
     }
 
     /// Loads the catalog from a checkpoint. The message state stays in `store` and is read on demand, so the time does
