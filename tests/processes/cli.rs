@@ -447,7 +447,8 @@ fn config_check_reports_effective_values_and_all_errors() {
     assert!(setting("heartbeat")["location"].as_str().unwrap().ends_with("restante.toml:1"));
     assert_eq!(setting("cluster")["value"], "a=localhost:1");
     assert_eq!((&setting("segment")["source"], &setting("segment")["value"]), (&"environment".into(), &"64MiB".into()));
-    assert_eq!((&setting("timeout")["source"], &setting("timeout")["value"]), (&"default".into(), &"10s".into()));
+    let default = setting("connect-timeout");
+    assert_eq!((&default["source"], &default["value"]), (&"default".into(), &"500ms".into()));
     assert!(setting("name")["value"].is_null());
     assert!(run_args(&["config", "check", &good]).ok().contains("restante.toml is valid"));
 
