@@ -90,18 +90,26 @@ async fn check_pause(backup: &[u8], settings: &Settings) -> Result<(), String> {
     restore_with(&*file(backup)?, vec![Arc::new(drive.attach())], options).map_err(to_message)?;
     let (mut stored, ..) = start_restored(&drive, settings).await?;
     let state = &mut stored.state_machine;
-    let mut messages_after = |millis| {
-        let entry = encode_entry(state.stamp().plus_ms(millis), &[]);
-        for _ in 0..SETTLING_ENTRIES_MAX {
-            state.apply_entry(state.applied() + 1, &entry, &mut |_| {}).map_err(to_message)?;
-            apply(state, &Command::Tick);
-            if !state.is_timer_due(state.stamp()) {
-                return Ok((state.totals().backlog, state.totals().messages, state.tiered_bytes()));
-            }
+    let messages = |state: &StateMachine| (state.totals().backlog, state.totals().messages, state.tiered_bytes());
+    settle(state)?;
+    let (before, entry) = (messages(state), encode_entry(state.stamp().plus_ms(365 * 86_400_000), &[]));
+    // These entries have no `Tick`. That closes idle producers, whose receipts then become messages.
+    for _ in 0..16 {
+        state.apply_entry(state.applied() + 1, &entry, &mut |_| {}).map_err(to_message)?;
+    }
+    expect_equal("messages before and after a pause", &before, &messages(state))?;
+    settle(state)
+}
+
+/// Applies ticks until no timer is due.
+fn settle(state: &mut StateMachine) -> Result<(), String> {
+    for _ in 0..SETTLING_ENTRIES_MAX {
+        apply(state, &Command::Tick);
+        if !state.is_timer_due(state.stamp()) {
+            return Ok(());
         }
-        Err("a timer of a paused cluster stays due".to_owned())
-    };
-    expect_equal("messages before and after a pause", &messages_after(0)?, &messages_after(365 * 86_400_000)?)
+    }
+    Err("a timer of a paused cluster stays due".to_owned())
 }
 
 /// Cuts the power of a restored drive, bootstraps a single-server cluster on it and verifies its checkpoint.
