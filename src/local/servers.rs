@@ -21,7 +21,7 @@ use crate::local::process::{self, Server};
 
 /// How long the servers have to elect a leader or reach the same state.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Timeout for one server's status response.
+/// Timeout for one server's status response. It grows with the wait, because a busy machine may never meet it.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -149,7 +149,7 @@ impl Servers {
         let deadline = runtime::now() + CONVERGENCE_TIMEOUT;
         while runtime::now() < deadline {
             self.check_alive()?;
-            let statuses = self.query_all(StatusDetail::default()).await;
+            let statuses = self.query_all(StatusDetail::default(), deadline).await;
             let newest = statuses.iter().flatten().filter(|status| status.leader.is_some()).max_by_key(|a| a.term);
             if let Some(newest) = newest {
                 let agreed = statuses.iter().flatten().filter(|a| a.leader == newest.leader && a.term == newest.term);
@@ -177,7 +177,7 @@ impl Servers {
         let mut seen = String::new();
         while runtime::now() < deadline {
             self.check_alive()?;
-            let statuses = self.query_all(StatusDetail { digest: true, disk: false }).await;
+            let statuses = self.query_all(StatusDetail { digest: true, disk: false }, deadline).await;
             if let Some(all) = statuses.iter().cloned().collect::<Option<Vec<_>>>()
                 && all.iter().all(|a| (a.applied_index, a.digest) == (all[0].applied_index, all[0].digest))
                 && all.iter().all(|a| a.digest.is_some())
@@ -213,11 +213,12 @@ impl Servers {
         killed
     }
 
-    async fn query_all(&self, detail: StatusDetail) -> Vec<Option<Status>> {
+    async fn query_all(&self, detail: StatusDetail, deadline: runtime::Instant) -> Vec<Option<Status>> {
+        let waited = CONVERGENCE_TIMEOUT.saturating_sub(deadline.saturating_duration_since(runtime::now()));
+        let timeout = STATUS_TIMEOUT.max(waited / 2);
         let asking = self.all.iter().enumerate().map(async |(index, server)| {
             self.children[index].as_ref()?;
-            status_query::query_own_status(&self.security, &server.name, &server.address(), STATUS_TIMEOUT, detail)
-                .await
+            status_query::query_own_status(&self.security, &server.name, &server.address(), timeout, detail).await
         });
         futures::future::join_all(asking).await
     }
