@@ -109,6 +109,7 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
             let before = last_answered.values().filter(|it| it.connection == record.connection && it.id < record.id);
             start = before.map(|it| it.end.at).fold(start, Ord::max);
         }
+        start = start.max(last_window_opened(audit, record, start).unwrap_or_default());
         let throttled = last_throttled(audit, record.connection, record.start.at, record.end.at);
         let during = start.max(throttled.unwrap_or_default()).max(backpressured_until(audit, record));
         let store_outage_end = audit.store_outage_end(record, during, record.end.at);
@@ -130,6 +131,27 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
         });
     }
     waits
+}
+
+/// A call with more messages than a producer may have in flight needs a round trip for each window, which is time that a quota
+/// imposes. Returns when the log has last made room for one of them, after `since`.
+fn last_window_opened(audit: &Audit<'_>, record: &Record<'_>, since: Duration) -> Option<Duration> {
+    let Action::Send { messages, .. } = record.action else { return None };
+    let window = audit.state(record.start.applied).quotas.producer_max_in_flight as usize;
+    let held_back = messages.len().checked_sub(window)?;
+    let own = Vec::from_iter(commands_of(audit, audit.call(record.handle())).filter_map(|it| it.opened_producer()));
+    let mut outcomes = Vec::new();
+    for logged in audit.log.commands.iter().filter(|it| since < it.at && it.at <= record.end.at) {
+        for event in &logged.step.events {
+            if let restante_model::Event::Sent { producer, result: Ok(_), duplicate: false, .. } = event
+                && own.contains(producer)
+            {
+                outcomes.push((*producer, logged.at));
+            }
+        }
+    }
+    // Producers that were opened together under one name cannot be told apart.
+    own.iter().filter_map(|id| outcomes.iter().filter(|it| it.0 == *id).take(held_back).map(|it| it.1).max()).max()
 }
 
 /// The last time during a call at which the storage limits had no room for its result. The client library waits for room.
