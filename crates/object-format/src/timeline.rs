@@ -2,7 +2,7 @@
 //!
 //! A **window** starts at a snapshot and reaches as far as the log continues from there. Between two windows is a **gap**.
 //!
-//! A timeline starts from the names of the objects. Whoever finds one unreadable discards it, and plans again.
+//! A timeline starts from the names of the objects. A reader that finds one unreadable discards it, and plans again.
 
 use std::collections::BTreeMap;
 

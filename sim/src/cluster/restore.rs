@@ -82,7 +82,7 @@ async fn restore_cluster(
     Ok((contents, is_due))
 }
 
-/// Restores a backup paused. Once the cluster has finished what was under way, a year must cost it no message, and must
+/// Restores a backup paused. Once the cluster has finished its pending work, a year must cost it no message, and must
 /// leave no timer for which its leader would keep writing entries.
 async fn check_pause(backup: &[u8], settings: &Settings) -> Result<(), String> {
     let drive = Drive::new("a paused server", runtime::rng().random(), 0..=0);

@@ -12,7 +12,7 @@ import {
 } from "../errors.js";
 import { type HttpResponse, type Network, NotSent, type Platform } from "../platform/platform.js";
 import { checkToken, type Settings } from "../settings.js";
-import { Patience } from "./patience.js";
+import { RecentDelays } from "./recent-delays.js";
 import { Server, Silence } from "./server.js";
 
 /** A server answers within 4 s even without a quorum, unless its disks are slow. */
@@ -78,7 +78,7 @@ export class Transport {
   #current = 0;
   /** Until a server has answered or a worker starts, failures at all addresses mean that the addresses are wrong. */
   #trustsAddresses = false;
-  readonly #patience = new Patience();
+  readonly #delays = new RecentDelays();
   readonly #closed = new AbortController();
   /** What `Client.close` must end or await first, such as workers and iterators. */
   readonly resources = new Set<() => Promise<unknown>>();
@@ -169,7 +169,7 @@ export class Transport {
     const { action, effect, timeoutMs = this.settings.timeoutMs } = call;
     const due = performance.now() + timeoutMs;
     const isExtended = this.settings.extendsTimeout && (call.timeoutMs === undefined || call.isClientTimeout);
-    const deadline = () => due + (isExtended ? this.#patience.extraMs : 0);
+    const deadline = () => due + (isExtended ? this.#delays.extraMs : 0);
     const failures = new Map<Server, unknown>();
     let isUnknown = false;
     let mayRenewToken = typeof this.settings.token === "function";
@@ -228,9 +228,9 @@ export class Transport {
     const controller = new AbortController();
     const started = performance.now();
     const waitMs = call.waitMs ?? 0;
-    const answerMs = Math.min(ANSWER_MS + this.#patience.extraMs, Math.max(deadline - started, ATTEMPT_MS_MIN));
+    const answerMs = Math.min(ANSWER_MS + this.#delays.extraMs, Math.max(deadline - started, ATTEMPT_MS_MIN));
     const limit = Math.ceil(answerMs + waitMs);
-    const recordDelay = () => this.#patience.record(performance.now() - started - waitMs);
+    const recordDelay = () => this.#delays.record(performance.now() - started - waitMs);
     let isOver = false;
     const abort = (reason: unknown) => isOver || controller.abort(reason);
     // With one address there is nowhere else to go, and behind a load balancer the check may reach another server.

@@ -1,4 +1,4 @@
-//! Records in the store what a cluster was restored from, so that nobody mistakes a copy for its origin.
+//! Records in the store what a cluster was restored from, so that a copy is not mistaken for its origin.
 
 use restante_object_format::{OriginName, Store};
 use restante_proto::Timestamp;

@@ -15,12 +15,12 @@ pub mod link;
 mod log_store;
 mod messages;
 mod network;
-mod patience;
 mod records;
 mod serve;
 mod signals;
 mod state_machine;
 mod summary;
+mod timeout;
 mod types;
 
 use std::sync::Arc;
@@ -33,11 +33,11 @@ pub use failure::{FailureCause, StorageFailure};
 pub use identity::LocalServer;
 pub use log_store::LogStore;
 pub use network::{NetworkFactory, SpareLinks};
-pub use patience::{SYNCS_PER_COMMIT, timeout_with_allowance};
 pub use serve::{AdmissionChecks, SnapshotGate, end_lease, serve_raft, serve_snapshot};
 pub use signals::{LeaderSignals, PeerSignals, Signals};
 pub use state_machine::{ApplyListener, CheckpointMeta, SnapshotData, StateMachineHandle, StateStore, load};
 pub use summary::{EntryContent, EntrySummary, MessageSummary, summarize};
+pub use timeout::{SYNCS_PER_COMMIT, timeout_with_allowance};
 pub use types::*;
 
 /// Builds openraft's configuration.

@@ -14,7 +14,7 @@ use restante_runtime::Instant;
 use tokio::sync::Notify;
 
 use super::clock::{ClockReading, ClockSample};
-use super::patience::SYNCS_PER_COMMIT;
+use super::timeout::SYNCS_PER_COMMIT;
 
 /// The time assumed for a write of a server of release 0.2, which reports only that its disk is slow.
 const UNREPORTED_SYNC_TIME: Duration = Duration::from_secs(5);

@@ -192,7 +192,7 @@ impl Catalog {
         if examined == others.len() as u64 {
             return examined;
         }
-        // The session is out of its table for good, so it may be measured as missing.
+        // The session will not return to its table, so it may be measured as missing.
         self.measure();
         let config = self.config_mut(key);
         let mut filters = std::mem::take(&mut config.filters);

@@ -86,7 +86,7 @@ impl Topic {
     }
 }
 
-/// The filters of a client's ended sessions. They match nothing and are charged to nobody, but are still in the index and may
+/// The filters of a client's ended sessions. They match nothing and are charged to no account, but are still in the index and may
 /// still have records, until a sweep removes them.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct EndedFilters {

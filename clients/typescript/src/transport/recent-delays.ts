@@ -5,7 +5,7 @@ const EXTRA_MS_MAX = 50_000;
 const MEMORY_MS = 60_000;
 
 /** The time that is added to timeouts because servers have recently answered slowly, as they do on slow disks. */
-export class Patience {
+export class RecentDelays {
   #extraMs = 0;
   #until = 0;
 
