@@ -44,6 +44,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("peer-port-offset", "1000"),
     ("servers", "[\"127.0.0.1:8080\", \"127.0.0.1:8081\", \"127.0.0.1:8082\"]"),
     ("context", "\"production\""),
+    ("timeout", "\"10s\""),
     ("namespace", "\"default\""),
     ("token-file", "\"/etc/restante/app.token\""),
     ("ca", "\"/etc/restante/ca.pem\""),
