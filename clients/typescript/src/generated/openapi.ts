@@ -374,8 +374,8 @@ export interface components {
         /** @description The state of the whole cluster, which the responding server has gathered from the others. */
         Cluster: {
             /**
-             * @description `healthy`; `degraded` if there is a problem of severity `warning` or higher; `unavailable` if no server accepts
-             *     sends.
+             * @description `healthy`; `degraded` if there is a problem of severity `warning` or higher, except one of a single namespace or
+             *     user; `unavailable` if no server accepts sends.
              */
             health: string;
             /** @description One sentence that explains the health. */
