@@ -40,8 +40,8 @@ impl Model {
         due.sort_by_key(|key| self.position_of(&self.scheduled[key], self.time_of(self.scheduled[key].due)));
         for key in due {
             let position = self.position_of(&self.scheduled[&key], self.time_of(self.scheduled[&key].due));
-            if !self.reaches(Work::Delays, 0, position) {
-                break;
+            if !self.reaches_timer(Work::Delays, self.scheduled[&key].namespace, position) {
+                continue;
             }
             let delayed = &self.scheduled[&key];
             let is_will = delayed.destination.is_none() && delayed.stored.message.sequence == Sequence(0);

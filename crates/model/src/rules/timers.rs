@@ -71,7 +71,7 @@ impl Model {
             Some((self.time_of(deadline), stored.message.id, destination.id, offset))
         }));
         for (time, message, id, offset) in expired {
-            if self.reaches(Work::Expiry, 0, (time, message.0, 0)) {
+            if self.reaches_timer(Work::Expiry, self.destinations[&id].namespace, (time, message.0, 0)) {
                 self.withdraw(id, offset, Removal::Expired);
             }
         }
@@ -96,7 +96,11 @@ impl Model {
             _ => None,
         });
         for (at, id, offset) in Vec::from_iter(due) {
-            if self.reaches(Work::Backoffs, 0, (at.0.into(), self.log_of(id), offset.0)) {
+            if self.reaches_timer(
+                Work::Backoffs,
+                self.destinations[&id].namespace,
+                (at.0.into(), self.log_of(id), offset.0),
+            ) {
                 self.end_backoff(id, offset);
             }
         }

@@ -83,6 +83,17 @@ impl Model {
         is_reached
     }
 
+    /// Like [`Self::reaches`], for the timer of a message, which can also fire in the turn of its namespace.
+    pub(super) fn reaches_timer(&mut self, work: Work, namespace: NamespaceId, position: Position) -> bool {
+        let own = &mut self.entry.work;
+        if !own.reports.resumed.contains(&WorkReport { step: own.step, work, log: namespace.0.into(), position }) {
+            return self.reaches(work, 0, position);
+        }
+        own.has_progressed = true;
+        own.items.insert((work, Some(namespace), 0, position));
+        true
+    }
+
     /// Whether the entry routes a message. Otherwise its sender must repeat it. `turn` has its namespace, and whether it is an
     /// occurrence of a schedule: those have a turn of their own.
     pub(super) fn admits_fanout(&mut self, turn: (NamespaceId, bool), number: u64) -> bool {
@@ -143,7 +154,7 @@ impl Model {
     /// Continues the unfinished work that the state machine has resumed, in its order.
     pub(super) fn resume_work(&mut self) {
         let mut resumed = self.entry.work.reports.resumed.clone();
-        resumed.retain(|it| it.work != Work::DelayedSweep);
+        resumed.retain(|it| !matches!(it.work, Work::DelayedSweep | Work::Delays | Work::Expiry | Work::Backoffs));
         self.entry.work.is_behind = !self.unfinished.is_empty();
         self.require(self.unfinished.is_empty() || !resumed.is_empty(), "every entry resumes unfinished work");
         for WorkReport { work, log, .. } in resumed {

@@ -92,7 +92,8 @@ pub struct WorkReport {
     pub step: u32,
     /// The kind of work.
     pub work: Work,
-    /// The id of the destination without the cluster's base, or 0 for work on the whole cluster.
+    /// The id of the destination without the cluster's base, or 0 for work on the whole cluster. A timer that fires in the
+    /// turn of a namespace is reported as resumed, with that namespace here.
     pub log: u64,
     /// What is left starts here.
     pub position: Position,

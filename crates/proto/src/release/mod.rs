@@ -45,7 +45,7 @@ impl Release {
         match (enum_name, variant) {
             ("Settlement", "Renew") => Self::V0_3,
             ("Operation", "TakeDigest" | "Resume") | ("Outcome", "DigestTaken") => Self::V0_3,
-            ("Sweep", "EndedFilters") => Self::V0_3,
+            ("Sweep", "EndedFilters") | ("Timer", "Listed") => Self::V0_3,
             _ => Self::V0_2,
         }
     }

@@ -314,6 +314,7 @@ fn schedule(logs: &mut Logs<'_>, send: &Outgoing<'_>, route: &Route, labels: Lab
             was_due: None,
             backoff_from: None,
             is_at_most_once: is_at_most_once(send.contents),
+            listed_in: logs.timer_list(namespace),
         };
         logs.reserve_for(&delayed)?;
         logs.index.insert_delayed(due, delayed)?;

@@ -348,11 +348,7 @@ impl<'a> Sending<'a> {
             (logs.append(recipient, arrival)?, expires_at)
         };
         if let Some(deadline) = expires_at {
-            logs.index.expire_later(
-                id,
-                deadline,
-                vec![(logs.catalog.destinations.get(recipient).log_id(), offset.0)],
-            )?;
+            logs.expire_later(id, deadline, vec![(logs.catalog.destinations.get(recipient).log_id(), offset.0)])?;
         }
         match self.accepted.last_mut() {
             Some(last) if self.next_slot == (recipient, offset.0) => last.count += count,

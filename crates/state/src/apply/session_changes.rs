@@ -316,7 +316,7 @@ fn claim(
     logs.end_leases(&mut taken, tags, Ending::Ack, emit)?;
     // The ack of an inline message removes its timer, so this comes after it.
     if let Some(deadline) = expires_at {
-        logs.index.expire_later(span.run, deadline, vec![(logs.catalog.destinations.get(key).log_id(), offset)])?;
+        logs.expire_later(span.run, deadline, vec![(logs.catalog.destinations.get(key).log_id(), offset)])?;
     }
     logs.put_consumer(taken);
     Ok(())

@@ -67,9 +67,18 @@ pub(super) fn schedule_will(
     (extra.due, extra.expires_at) = (Some(due_at), (*ttl_ms > 0).then(|| deadline.plus_ms(*ttl_ms)));
     (run.timestamp, stored.due) = (timestamp, Some(due));
     let StoredWill { labels, is_at_most_once, .. } = *stored;
-    let owner = Some(owner);
-    let delayed =
-        Delayed { to, span, labels, history: None, owner, was_due: None, backoff_from: None, is_at_most_once };
+    let (owner, listed_in) = (Some(owner), to.namespace().and_then(|namespace| logs.timer_list(namespace)));
+    let delayed = Delayed {
+        to,
+        span,
+        labels,
+        history: None,
+        owner,
+        was_due: None,
+        backoff_from: None,
+        is_at_most_once,
+        listed_in,
+    };
     logs.reserve_for(&delayed)?;
     logs.index.insert_delayed(deadline, delayed)
 }

@@ -58,9 +58,11 @@ enum Relation {
     Results,
     /// A topic counts its tiered messages.
     Tiered,
+    /// A timer that names a namespace is listed under it.
+    Listed,
 }
 
-const MISMATCHES: [&str; 14] = [
+const MISMATCHES: [&str; 15] = [
     "the runs do not match the spans and timers that refer to them",
     "the runs do not match the retained messages",
     "the runs do not match the stored contents",
@@ -75,6 +77,7 @@ const MISMATCHES: [&str; 14] = [
     "the late jobs do not match their annotations",
     "the queues do not match their results",
     "the topics do not match their tiered messages",
+    "the timers do not match the lists of their namespaces",
 ];
 
 #[derive(Default)]
@@ -127,10 +130,17 @@ impl Verifier {
             }
             Kind::Timer => {
                 let timer: Timer = decode(&mut self.found.timers, key, value)?;
-                if timer.kind() as u64 != first {
+                let Some(kind) = timer.kind() else {
+                    self.subtract(Relation::Listed, first ^ third, second ^ fourth.rotate_left(32));
+                    return Ok(());
+                };
+                if let Some(namespace) = timer.listed_in() {
+                    self.add(Relation::Listed, kind.list_of(namespace) ^ third, second ^ fourth.rotate_left(32));
+                }
+                if kind as u64 != first {
                     return Err(LoadError::Inconsistent("a timer is filed under another kind"));
                 }
-                self.found.timer_counts[timer.kind() as usize] += 1;
+                self.found.timer_counts[kind as usize] += 1;
                 match &timer {
                     Timer::Delay(delayed) => {
                         self.subtract(Relation::PendingCopies, delayed.span.run.0, 1);
@@ -144,7 +154,7 @@ impl Verifier {
                     // The timers of a deleted queue still fire, while its annotations wait for their removal.
                     Timer::Retry { .. } if !self.is_live(third) => {}
                     Timer::Retry { .. } | Timer::Request { .. } => {
-                        self.subtract(Relation::Timers, timed(timer.kind(), third, fourth), 1);
+                        self.subtract(Relation::Timers, timed(kind, third, fourth), 1);
                     }
                     _ => {}
                 }

@@ -113,7 +113,8 @@ pub struct WorkReport {
     pub step: u32,
     /// The kind of work.
     pub work: Work,
-    /// The log that the work is on, or 0 if it is on the whole cluster.
+    /// The log that the work is on, or 0 if it is on the whole cluster. A timer that fires in the turn of a namespace is
+    /// reported as resumed, with that namespace here.
     pub log: u64,
     /// What is left starts here.
     pub position: Position,

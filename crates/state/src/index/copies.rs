@@ -3,8 +3,6 @@
 use std::borrow::Cow;
 use std::io;
 
-use restante_proto::MessageId;
-
 use super::annotations::{Annotation, ChainEnd, KeyLink, chain_key};
 use super::deadline::Deadline;
 use super::delays::{Delayed, Due};
@@ -49,25 +47,10 @@ impl Index {
         Ok(())
     }
 
-    /// Schedules the expiry of a message at these logs and offsets. Adds them to its expiry timer if it has one.
-    pub(crate) fn expire_later(
-        &mut self,
-        message: MessageId,
-        deadline: Deadline,
-        slots: Vec<(LogId, u64)>,
-    ) -> io::Result<()> {
-        let key = expiry_key(deadline, message);
-        match self.timers.get_mut(key)? {
-            Some(Timer::Expiry { slots: earlier }) => earlier.extend(slots),
-            _ => self.timers.insert(key, Timer::Expiry { slots }),
-        }
-        Ok(())
-    }
-
     /// Takes a copy that will return at another offset out of its expiry timer, so that retries do not grow the timer.
     pub(crate) fn cancel_expiry(&mut self, span: Span, slot: (LogId, u64)) -> io::Result<()> {
         let Some(deadline) = self.runs.get(span.run)?.expiry_of(span) else { return Ok(()) };
-        if let Some(Timer::Expiry { slots }) = self.timers.get_mut(expiry_key(deadline, span.run))? {
+        if let Some(Timer::Expiry { slots, .. }) = self.timers.get_mut(expiry_key(deadline, span.run))? {
             slots.retain(|other| *other != slot);
         }
         Ok(())

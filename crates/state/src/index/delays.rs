@@ -2,6 +2,7 @@
 
 use restante_proto::NamespaceId;
 use restante_proto::queue::History;
+use restante_proto::release::v0_3;
 use restante_proto::sharing::LastValue;
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +29,9 @@ pub(crate) struct Delayed {
     pub backoff_from: Option<restante_proto::Time>,
     /// Whether it was published at QoS 0.
     pub is_at_most_once: bool,
+    /// The namespace under which its timer is listed too.
+    #[serde(default, with = "v0_3")]
+    pub listed_in: Option<NamespaceId>,
 }
 
 /// The destination of a delayed message.

@@ -2,11 +2,15 @@
 //!
 //! Timers are rows of a table, ordered by kind and deadline. Only the first key of each kind and clock is kept in
 //! memory, so an entry reads nothing unless a timer is due.
+//!
+//! In a cluster with several namespaces, the timer of a message has a second row, which is ordered by namespace first. An entry
+//! that cannot fire all due timers uses those rows to give each namespace a turn.
 
 use std::borrow::Cow;
 use std::io;
 use std::ops::Range;
 
+use restante_proto::release::v0_3;
 use restante_proto::{MessageId, Name, NamespaceId, Stamp, Time};
 use serde::{Deserialize, Serialize};
 
@@ -39,6 +43,13 @@ const KINDS: [TimerKind; 9] = {
     use TimerKind::{Age, Delay, Expiry, IdempotencyKeys, Queue, Request, Retention, Retry, Trim};
     [Delay, Expiry, Retention, Trim, Retry, Age, IdempotencyKeys, Request, Queue]
 };
+
+impl TimerKind {
+    /// The number under which the timers of this kind in `namespace` are listed. No kind is that high.
+    pub fn list_of(self, namespace: NamespaceId) -> u64 {
+        (self as u64 + 1) << 32 | u64::from(namespace.0)
+    }
+}
 
 /// Identifies a timer. Timers of one kind with equal deadlines fire in the order of their ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,8 +108,18 @@ impl TimerKey {
         Self::trim(log, u64::MAX / 2 + kind)
     }
 
+    /// The order in which due timers fire, whatever their clocks.
+    pub fn order(self, now: Stamp) -> (i64, [u64; 2]) {
+        (self.deadline.remaining_ms(now), self.ids)
+    }
+
     fn row(self) -> [u64; 4] {
         [self.kind as u64, self.deadline.0, self.ids[0], self.ids[1]]
+    }
+
+    /// The key of its [`Timer::Listed`].
+    fn row_in(self, namespace: NamespaceId) -> [u64; 4] {
+        [self.kind.list_of(namespace), self.deadline.0, self.ids[0], self.ids[1]]
     }
 }
 
@@ -108,7 +129,11 @@ pub(crate) enum Timer {
     /// Delivers a delayed message.
     Delay(Delayed),
     /// Withdraws a message from these logs and offsets, where it is still pending.
-    Expiry { slots: Vec<(LogId, u64)> },
+    Expiry {
+        slots: Vec<(LogId, u64)>,
+        #[serde(default, with = "v0_3")]
+        listed_in: Option<NamespaceId>,
+    },
     /// Evicts a retained message.
     Retention,
     /// Continues to remove a log's messages, from this offset up to the one in the key.
@@ -120,7 +145,11 @@ pub(crate) enum Timer {
     /// Continues to apply a changed setting.
     Sweep(Sweep),
     /// Ends the backoff of a message in a queue.
-    Retry { priority: u8 },
+    Retry {
+        priority: u8,
+        #[serde(default, with = "v0_3")]
+        listed_in: Option<NamespaceId>,
+    },
     /// Checks the age of a log's oldest message.
     Age,
     /// Expires the idempotency keys that one sender has stored at one time. `checksum` is the wrapping sum of their hashes.
@@ -133,6 +162,8 @@ pub(crate) enum Timer {
     Request { owner: Principal },
     /// Reviews a queue, because its rate limit allows a lease, its suspects stop waiting, or a result expires.
     Queue,
+    /// Lists another timer under its namespace. It never fires.
+    Listed,
 }
 
 /// What a changed setting has yet to be applied to.
@@ -157,8 +188,19 @@ pub(crate) enum Sweep {
 }
 
 impl Timer {
-    pub fn kind(&self) -> TimerKind {
+    /// The namespace under which it has a second row.
+    pub fn listed_in(&self) -> Option<NamespaceId> {
         match self {
+            Self::Delay(Delayed { listed_in, .. }) | Self::Expiry { listed_in, .. } | Self::Retry { listed_in, .. } => {
+                *listed_in
+            }
+            _ => None,
+        }
+    }
+
+    pub fn kind(&self) -> Option<TimerKind> {
+        Some(match self {
+            Self::Listed => return None,
             Self::Delay(_) => TimerKind::Delay,
             Self::Expiry { .. } => TimerKind::Expiry,
             Self::Retention => TimerKind::Retention,
@@ -168,7 +210,7 @@ impl Timer {
             Self::IdempotencyKeys { .. } => TimerKind::IdempotencyKeys,
             Self::Request { .. } => TimerKind::Request,
             Self::Queue => TimerKind::Queue,
-        }
+        })
     }
 }
 
@@ -223,6 +265,9 @@ impl Timers {
 
     /// Adds a timer. Its key must be unused.
     pub fn insert(&mut self, key: TimerKey, timer: Timer) {
+        if let Some(namespace) = timer.listed_in() {
+            self.table.insert(key.row_in(namespace), Timer::Listed);
+        }
         self.table.insert(key.row(), timer);
         self.counts[key.kind as usize] = self.count(key.kind).saturating_add(1);
         let first = self.first_like(key);
@@ -236,6 +281,9 @@ impl Timers {
             return Ok(None);
         }
         let Some(timer) = self.table.remove(key.row())? else { return Ok(None) };
+        if let Some(namespace) = timer.listed_in() {
+            self.table.remove(key.row_in(namespace))?;
+        }
         self.counts[key.kind as usize] = self.count(key.kind).saturating_sub(1);
         if *self.first_like(key) == Some(key) {
             self.find_first(key)?;
@@ -245,10 +293,45 @@ impl Timers {
 
     /// The first timer of a kind, if its deadline has passed.
     pub fn first_due(&self, kind: TimerKind, now: Stamp) -> Option<TimerKey> {
-        let first = self.first[kind as usize].into_iter().flatten();
-        first
-            .min_by_key(|key| (key.deadline.remaining_ms(now), key.ids))
-            .filter(|key| key.deadline.remaining_ms(now) <= 0 && !self.holds(kind))
+        self.earliest_due(self.first[kind as usize].into_iter().flatten(), now)
+    }
+
+    /// The namespaces under which timers of a kind are listed.
+    pub fn namespaces_with(&mut self, kind: TimerKind) -> io::Result<Vec<NamespaceId>> {
+        let (mut from, last) = (kind.list_of(NamespaceId(0)), kind.list_of(NamespaceId(u32::MAX)));
+        let mut namespaces = Vec::new();
+        while from <= last
+            && let Some(([list, ..], _)) = self.table.first_in([from, 0, 0, 0], [last, u64::MAX, u64::MAX, u64::MAX])?
+        {
+            namespaces.push(NamespaceId(list as u32));
+            from = list + 1;
+        }
+        Ok(namespaces)
+    }
+
+    /// Like [`Self::first_due`], among the timers that are listed under `namespace`.
+    pub fn first_due_in(
+        &mut self,
+        kind: TimerKind,
+        namespace: NamespaceId,
+        now: Stamp,
+    ) -> io::Result<Option<TimerKey>> {
+        let (list, mut first) = (kind.list_of(namespace), Vec::new());
+        for from in Deadline::EARLIEST {
+            let found =
+                self.table.first_in([list, from.0, 0, 0], [list, from.plus_ms(u64::MAX).0, u64::MAX, u64::MAX])?;
+            first.extend(found.map(|([_, deadline, ids @ ..], _)| TimerKey {
+                kind,
+                deadline: Deadline(deadline),
+                ids,
+            }));
+        }
+        Ok(self.earliest_due(first, now))
+    }
+
+    fn earliest_due(&self, keys: impl IntoIterator<Item = TimerKey>, now: Stamp) -> Option<TimerKey> {
+        let earliest = keys.into_iter().min_by_key(|key| key.order(now));
+        earliest.filter(|key| key.deadline.remaining_ms(now) <= 0 && !self.holds(key.kind))
     }
 
     /// Whether the timers of a kind wait for the end of the cluster's pause.

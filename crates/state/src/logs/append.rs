@@ -93,7 +93,7 @@ impl Logs<'_> {
             last = Some(offset);
         }
         if let Some(expires_at) = expires_at.filter(|_| !slots.is_empty()) {
-            self.index.expire_later(arrival.span.run, expires_at, slots)?;
+            self.expire_later(arrival.span.run, expires_at, slots)?;
         }
         Ok(last)
     }

@@ -24,9 +24,10 @@ use restante_proto::sharing::{Address, WhenFull};
 use restante_proto::{ErrorCode, Id, NamespaceId, Offset, Sequence};
 
 use super::append::{Arrival, Route};
+use super::timers::DueTimers;
 use super::work::{Logs, log_or_zero};
 use crate::catalog::destination::{Role, counted_bytes};
-use crate::entry::budget::Task;
+use crate::entry::budget::{Task, Turn};
 use crate::entry::context::{EffectSink, RequestError};
 use crate::entry::work::{END, Position, Work};
 use crate::index::deadline::Deadline;
@@ -85,12 +86,12 @@ impl Logs<'_> {
 
     /// Moves the delayed messages that are due into their destinations.
     pub(crate) fn deliver_due(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
-        while self.budget.allows(Task::Deliver)
-            && let Some((TimerKey { ids: [message, schedule], deadline, .. }, Timer::Delay(delayed))) =
-                self.index.timers.pop_due(TimerKind::Delay, self.catalog.stamp())?
+        let mut due = DueTimers::new(TimerKind::Delay, Task::Deliver, Work::Delays);
+        while let Some((turn, TimerKey { ids: [message, schedule], deadline, .. }, Timer::Delay(delayed))) =
+            due.pop(self)?
         {
             self.index.due.remove([schedule, message])?;
-            self.budget.spend(Task::Deliver, 1);
+            self.budget.spend(turn, 1);
             // A will has no publish ack, and would be false if it came late.
             let is_will =
                 delayed.to.namespace().is_some() && self.index.runs.get(delayed.span.run)?.sequence == Sequence(0);
@@ -105,7 +106,7 @@ impl Logs<'_> {
                 self.end_delayed(&delayed, ReleaseReason::Deregistered, emit)?;
             } else if !is_permitted {
                 self.reschedule(Deadline::NEVER, Delayed { was_due: Some(was_due), ..delayed })?;
-            } else if let Some(route) = self.late_route(&delayed, is_will)? {
+            } else if let Some(route) = self.late_route(turn, &delayed, is_will)? {
                 self.deliver_along(delayed, &route, emit)?;
             } else {
                 let overdue_ms = was_due.remaining_ms(self.catalog.stamp()).unsigned_abs();
@@ -274,7 +275,7 @@ impl Logs<'_> {
                 let Offset(offset) = self.append(key, arrival)?;
                 *self.history_mut(key, offset)? = History::clone(history);
                 if let Some(expires_at) = expires_at {
-                    self.index.expire_later(span.run, expires_at, vec![(log, offset)])?;
+                    self.expire_later(span.run, expires_at, vec![(log, offset)])?;
                 }
             }
         }
@@ -283,7 +284,7 @@ impl Logs<'_> {
 
     /// The route of a message that is due, or `None` if a subscriber that must not be skipped has no share left for it.
     /// A will cannot wait, and skips that subscriber too.
-    fn late_route(&mut self, delayed: &Delayed, is_will: bool) -> io::Result<Option<Route>> {
+    fn late_route(&mut self, turn: Turn, delayed: &Delayed, is_will: bool) -> io::Result<Option<Route>> {
         let Some(namespace) = delayed.to.namespace() else { return Ok(Some(Route::default())) };
         let (topic, bytes) =
             (self.index.runs.get(delayed.span.run)?.topic().cloned(), self.index.content_bytes(delayed.span)?);
@@ -291,9 +292,9 @@ impl Logs<'_> {
         let audience = self.catalog.audience(namespace, topic.as_deref(), sender, delayed.is_at_most_once);
         if self.budget.is_shared() {
             let copies = self.copy_units(audience.subscribers.iter().map(|(key, _)| key));
-            self.budget.spend_units(Task::Deliver, audience.units + copies);
+            self.budget.spend_units(turn, audience.units + copies);
         } else {
-            self.budget.spend(Task::Deliver, audience.lookups as u64);
+            self.budget.spend(turn, audience.lookups as u64);
         }
         let mut route = Route {
             logs: topic.map_or_else(Vec::new, |name| self.catalog.destinations.logs_of_topic(namespace, &name)),

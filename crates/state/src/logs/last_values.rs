@@ -149,6 +149,6 @@ impl Logs<'_> {
         self.index.add_copies(span, 1)?;
         let Offset(offset) = self.append(key, Arrival { span, bytes, priority: 0, labels: &[] })?;
         let slot = (self.catalog.destinations.get(key).log_id(), offset);
-        expires_at.map_or(Ok(()), |deadline| self.index.expire_later(span.run, deadline, vec![slot]))
+        expires_at.map_or(Ok(()), |deadline| self.expire_later(span.run, deadline, vec![slot]))
     }
 }

@@ -19,6 +19,7 @@ mod retries;
 mod review;
 mod settings;
 mod tiers;
+mod timers;
 pub(crate) mod work;
 
 pub(crate) use self::work::Logs;

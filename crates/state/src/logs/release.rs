@@ -11,6 +11,7 @@ use std::io;
 
 use restante_proto::Offset;
 
+use super::timers::DueTimers;
 use super::work::Logs;
 use crate::catalog::destination::{Destination, Role, counted_bytes};
 use crate::entry::budget::Task;
@@ -176,11 +177,9 @@ impl Logs<'_> {
     /// Withdraws the messages whose TTL has elapsed.
     pub(crate) fn expire(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
         self.budget.start_pass(Task::Expire);
-        while self.budget.allows(Task::Expire)
-            && let Some((_, Timer::Expiry { slots })) =
-                self.index.timers.pop_due(TimerKind::Expiry, self.catalog.stamp())?
-        {
-            self.budget.spend(Task::Expire, 1 + slots.len() as u64);
+        let mut due = DueTimers::new(TimerKind::Expiry, Task::Expire, Work::Expiry);
+        while let Some((turn, _, Timer::Expiry { slots, .. })) = due.pop(self)? {
+            self.budget.spend(turn, 1 + slots.len() as u64);
             for (log, offset) in slots {
                 if let Some(key) = self.catalog.owner_of(log) {
                     self.withdraw(key, offset, ReleaseReason::Expired, emit)?;

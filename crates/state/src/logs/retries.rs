@@ -10,6 +10,7 @@ use restante_proto::queue::{DeadLetter, History, LeaseStatus, Nack, QueueSetting
 use restante_proto::{Offset, Time};
 
 use super::append::Arrival;
+use super::timers::DueTimers;
 use super::work::Logs;
 use crate::catalog::destination::{Role, counted_bytes};
 use crate::entry::budget::Task;
@@ -127,7 +128,8 @@ impl Logs<'_> {
         let destination = self.catalog.destination_mut(key);
         let (log, details) = (destination.log_id(), destination.details_mut());
         details.retrying = details.retrying.saturating_add(1);
-        self.index.timers.insert(TimerKey::retry(at, log, found.first), Timer::Retry { priority });
+        let listed_in = self.timer_list(self.catalog.destinations.get(key).namespace);
+        self.index.timers.insert(TimerKey::retry(at, log, found.first), Timer::Retry { priority, listed_in });
         Ok(())
     }
 
@@ -153,6 +155,7 @@ impl Logs<'_> {
             history,
             backoff_from,
             is_at_most_once: false,
+            listed_in: self.timer_list(self.catalog.destinations.get(key).namespace),
         };
         self.reserve_for(&delayed)?;
         match delay_ms {
@@ -232,10 +235,9 @@ impl Logs<'_> {
 
     /// Makes the messages whose backoff has ended ready.
     pub(crate) fn retry_due(&mut self) -> io::Result<()> {
-        while self.budget.allows(Task::EndBackoffs) {
-            let due = self.index.timers.pop_due(TimerKind::Retry, self.catalog.stamp())?;
-            let Some((TimerKey { ids: [log, offset], .. }, Timer::Retry { priority })) = due else { break };
-            self.budget.spend(Task::EndBackoffs, 1);
+        let mut due = DueTimers::new(TimerKind::Retry, Task::EndBackoffs, Work::Backoffs);
+        while let Some((turn, TimerKey { ids: [log, offset], .. }, Timer::Retry { priority, .. })) = due.pop(self)? {
+            self.budget.spend(turn, 1);
             let Some(key) = self.catalog.owner_of(LogId(log)) else { continue };
             self.end_backoff(key, offset, priority)?;
         }
@@ -248,7 +250,7 @@ impl Logs<'_> {
         let queue = self.catalog.destinations.get(key);
         let Some(at) = queue.annotation(self.index, offset)?.and_then(|it| it.retry_at) else { return Ok(()) };
         match self.index.timers.remove(TimerKey::retry(at, queue.log_id(), offset))? {
-            Some(Timer::Retry { priority }) => self.end_backoff(key, offset, priority),
+            Some(Timer::Retry { priority, .. }) => self.end_backoff(key, offset, priority),
             _ => Err(inconsistent("a retry has no timer")),
         }
     }

@@ -21,7 +21,7 @@ use crate::index::delays::scheduled_log;
 use crate::index::inline::Inline;
 use crate::index::log::{Located, LogId, Span};
 use crate::index::reason::ReleaseReason;
-use crate::index::timers::{Timer, TimerKey, TimerKind};
+use crate::index::timers::{Timer, TimerKey};
 
 /// Number of ids that the commands of one entry may take. The other half of the ordinals is for delivery receipts.
 pub(crate) const ENTRY_IDS_MAX: u32 = 1 << 15;
@@ -134,17 +134,6 @@ impl<'a> Logs<'a> {
     /// Reports that work on the log at `key` is left from the offset or message `next` on.
     pub(crate) fn report_stop_in(&mut self, work: Work, key: u32, next: u64) {
         self.report_stop(work, self.catalog.destinations.get(key).log_id().0, (0, next, 0));
-    }
-
-    /// Reports the first timer of a kind, if it is due but the entry has left it.
-    pub(super) fn report_overdue(&mut self, work: Work, kind: TimerKind) {
-        if let Some(TimerKey { deadline, ids: [first, second], .. }) =
-            self.index.timers.first_due(kind, self.catalog.stamp())
-        {
-            // Unlike a `Time`, this also orders the instants in UTC that precede the cluster.
-            let due = i128::from(self.catalog.time.0) + i128::from(deadline.remaining_ms(self.catalog.stamp()));
-            self.report_stop(work, 0, (due, first, if work == Work::Delays { log_or_zero(second) } else { second }));
-        }
     }
 
     pub(super) fn report_resumed(&mut self, work: Work, log: u64, position: Position) {

@@ -170,3 +170,25 @@ fn deletion_of_objects_spares_those_that_are_created_meanwhile() {
         fixture.operate_in(ACME, create_queues(step..step + 1));
     }
 }
+
+#[test]
+fn burst_of_timers_in_one_namespace_does_not_delay_another() {
+    let mut fixture = Fixture::with_budget();
+    for (namespace, jobs, delay_ms) in [(ACME, MANY, 10), (DEFAULT, 3, 20)] {
+        let producer = fixture.open_as(&server(namespace));
+        fixture.operate_in(namespace, create_queues(0..1));
+        fixture.run_in((1..=jobs).map(|sequence| {
+            let (to, options) = (Target::Queue("q0"), SendOptions { delay_ms, ..SendOptions::default() });
+            let (sequence, confirmed) = (Sequence(sequence), Sequence(sequence - 1));
+            (namespace, Command::SendWithOptions { producer, sequence, confirmed, to, options })
+        }));
+    }
+    fixture.restart();
+    fixture.time += 20;
+    fixture.entry(&[]);
+    fixture.restart();
+    let destinations = &fixture.state.catalog.destinations;
+    let ready = |namespace| destinations.get(destinations.queue_key(namespace, "q0").unwrap()).ready();
+    assert!(ready(ACME) < MANY);
+    assert_eq!(ready(DEFAULT), 3);
+}
