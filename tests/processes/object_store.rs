@@ -341,7 +341,9 @@ async fn restarted_cluster_uses_an_empty_store_only_once_it_is_accepted() {
     let site = Site::new();
     let mut cluster = site.start(3, &[]);
     site.wait_for_backup(&cluster);
-    wait_for("the records", || (0..3).all(|index| cluster.data(index).join("has-object-store").exists()).then_some(()));
+    wait_for("the records", || {
+        (0..3).all(|index| cluster.data(index).join("checkpoint/has-object-store").exists()).then_some(())
+    });
     cluster.kill_all();
     fs::rename(site.path("store"), site.path("away")).and_then(|()| fs::create_dir(site.path("store"))).expect("move");
     cluster.start_all();

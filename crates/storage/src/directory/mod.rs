@@ -8,10 +8,10 @@
 //! restored        present if the state came from a backup
 //! secured         present if the data must not be served without authentication
 //! diverged        present if the state differs from that of a majority; the server then applies nothing
-//! has-object-store  present once the cluster has used an object store
 //! admin-token     the hash of an admin token, from `restante auth recover` until it is installed
 //! log/            the write-ahead log
-//! checkpoint/     the state: the catalog `state.redb`, sorted files `<number>.sst` and message segments `<number>.msg`
+//! checkpoint/     the state: the catalog `state.redb`, sorted files `<number>.sst` and message segments `<number>.msg`;
+//!                 also `has-object-store`, once the cluster has used an object store
 //! quarantine/     damaged data, kept for inspection
 //! setting-aside   the destination of a move to quarantine that is in progress
 //! ```
@@ -50,7 +50,7 @@ const MANIFEST_KIND: FileKind = FileKind { magic: *b"RSTDATA\n", format: 10 };
 const IDENTITY: &str = "identity";
 const IDENTITY_KIND: FileKind = FileKind { magic: *b"RSTIDEN\n", format: 1 };
 /// The top-level entries of a data directory. Any other entry means that the directory is not one.
-const KNOWN_ENTRIES: [&str; 18] = [
+const KNOWN_ENTRIES: [&str; 17] = [
     addresses::FILE,
     addresses::TEMPORARY_FILE,
     ADMIN_TOKEN_FILE,
@@ -64,7 +64,6 @@ const KNOWN_ENTRIES: [&str; 18] = [
     "log",
     "checkpoint",
     "quarantine",
-    object_store::FILE,
     restore::FILE,
     "restored.new",
     secured::FILE,
