@@ -16,20 +16,24 @@ import django
 import pytest
 from django.conf import settings
 from django.core import checks
-from django.db import transaction
+from django.db import connections, transaction
 from django.test import override_settings
 from django.utils import timezone
 from django_project import settings as project_settings
 from support import eventually
 
 import restante
-from restante.django import RestanteBackend
+from restante._outbox import relay
+from restante.django import RestanteBackend, prepare, with_options
 from restante.django._api import TaskResult, TaskResultDoesNotExist, signals, task_backends
+from restante.pytest_plugin import Server
+from restante.tasks import TaskRun
 
 settings.configure(**{name: value for name, value in vars(project_settings).items() if name.isupper()})
 django.setup()
 
-from django_project.tasks import add, anything, calls, flaky, hopeless, note  # noqa: E402
+from django_project.api import task  # noqa: E402
+from django_project.tasks import add, anything, calls, decorated, endless, endless_async, flaky, hopeless, note  # noqa: E402
 
 pytestmark = pytest.mark.usefixtures("restante_server")
 BACKEND = "restante.django.RestanteBackend"
@@ -39,6 +43,12 @@ def backend() -> RestanteBackend:
     found = task_backends["default"]
     assert isinstance(found, RestanteBackend)
     return found
+
+
+def options(**given: object) -> override_settings:
+    """Also gives the backend a new `Tasks`, without the hooks and schedules of other tests."""
+    entry = project_settings.TASKS["default"]
+    return override_settings(TASKS={"default": {**entry, "OPTIONS": {**entry["OPTIONS"], **given}}})
 
 
 @pytest.fixture
@@ -108,6 +118,16 @@ def test_every_kind_of_parameter(work: Callable[[], None]) -> None:
     assert finished(anything.enqueue(1)).return_value == [1, 2, 3, [], 4, {}]
     assert finished(anything.enqueue(1, third=7, self_=8)).return_value == [1, 2, 7, [], 4, {"self_": 8}]
     assert finished(anything.enqueue(5, 6, 7, 8, 9, last=0)).return_value == [5, 6, 7, [8, 9], 0, {}]
+    assert finished(anything.enqueue(1, first=5)).return_value == [1, 2, 3, [], 4, {"first": 5}]
+
+
+def test_decorator_supplies_and_consumes_arguments(work: Callable[[], None]) -> None:
+    work()
+    assert finished(decorated.enqueue(7)).return_value == ["smtp", 7, "en"]
+    assert finished(decorated.enqueue(user=7, mailer="ses")).return_value == ["ses", 7, "en"]
+    assert finished(decorated.enqueue(7, "fr")).return_value == ["smtp", 7, "fr"]
+    assert prepare(decorated, 7, "fr").enqueue().result() == ["smtp", 7, "fr"]
+    assert backend().tasks.declare(decorated.module_path).enqueue(user=7).result() == ["smtp", 7, "en"]
 
 
 def test_wrong_arguments_raise_before_the_commit() -> None:
@@ -149,11 +169,136 @@ def test_rollback_enqueues_nothing(outer: str, inner: str) -> None:
     assert [job.json()["value"] for job in backend().tasks.client.queue("default").peek()] == ["both commit"]
 
 
-def test_priorities(work: Callable[[], None]) -> None:
-    results = [note.using(priority=priority).enqueue(priority) for priority in [-100, 0, 1, 50]]
+@pytest.mark.parametrize(("negative", "order"), [(False, [50, 1, -100, 0]), (True, [50, 1, 0, -100])])
+def test_priorities(work: Callable[[], None], negative: bool, order: list[int]) -> None:
+    with options(NEGATIVE_PRIORITIES=negative):
+        results = [note.using(priority=priority).enqueue(priority) for priority in [-100, 0, 1, 50]]
+        work()
+        assert [note.get_result(finished(result).id).task.priority for result in results] == [-100, 0, 1, 50]
+    assert calls == order
+
+
+def test_job_of_another_program_keeps_its_place(work: Callable[[], None]) -> None:
+    note.enqueue(1)
+    backend().tasks.declare(note.module_path).enqueue(value=2)
+    last = note.enqueue(3)
     work()
-    assert [note.get_result(finished(result).id).task.priority for result in results] == [-100, 0, 1, 50]
-    assert calls == [50, 1, 0, -100]
+    assert finished(last) and calls == [1, 2, 3]
+
+
+def test_options_of_a_job() -> None:
+    keyed = with_options(note, key="k", headers={"tenant": "7"}, idempotency_key="once").using(priority=50)
+    first, second = keyed.enqueue(1), keyed.enqueue(1)
+    (job,) = backend().tasks.client.queue("default").peek()
+    assert (job.key, job.headers["tenant"], note.get_result(first.id).id) == ("k", "7", second.id)
+
+
+def test_wrong_options_are_named(work: Callable[[], None]) -> None:
+    for wrong in list[dict[str, Any]]([{"time_limit": 3}, {"timeout": "3"}, {"discard_on": [1]}, {"key": 1}]):
+        with pytest.raises(TypeError, match=f"tasks.note: .*'{min(wrong)}'"):
+            task(**wrong)(note.func)
+    with options(TASK_OPTIONS={"no.such": {}}), pytest.raises(ValueError, match="'no.such'. matches no task"):
+        work()
+    with (
+        options(TASK_OPTIONS={"*": {"own_queue_only": True}}),
+        pytest.raises(ValueError, match="only in queue default"),
+    ):
+        note.using(queue_name="mail").enqueue(1)
+
+
+@pytest.mark.parametrize(
+    ("given", "status", "attempts"),
+    [
+        ({"max_attempts": 4}, "FAILED", 4),
+        ({"no_retry_on": [KeyError]}, "FAILED", 1),
+        ({"discard_on": [LookupError]}, "SUCCESSFUL", 1),
+    ],
+)
+def test_retry_settings(
+    work: Callable[[], None], events: list[tuple[str, str]], given: object, status: str, attempts: int
+) -> None:
+    with options(TASK_OPTIONS={"*.flaky": given}):
+        result = flaky.enqueue(9)
+        work()
+        assert (finished(result).status, result.attempts) == (status, attempts)
+    assert events[1:] == [("started", "RUNNING")] * attempts + [("finished", status)]
+
+
+@pytest.mark.parametrize("slow", [endless, endless_async], ids=["sync", "async"])
+def test_timeout_stops_the_code_first(work: Callable[[], None], slow: Any) -> None:
+    work()
+    assert (finished(slow.enqueue()).status, calls) == ("FAILED", ["cleaned up"])
+
+
+def test_schedules(work: Callable[[], None], restante_client: restante.Client) -> None:
+    with options():
+        backend().tasks.schedule("bare", endless, every=3600)
+        backend().tasks.schedule("prepared", prepare(note, 7), every=3600)
+        work()
+        restante_client.schedule("prepared").run_now()
+        eventually(lambda: calls == [7])
+    assert len(restante_client.schedules()) == 2
+
+
+def test_hook_that_fails_after_the_task_fails_the_attempt(work: Callable[[], None]) -> None:
+    def commit(run: TaskRun) -> Iterator[None]:
+        yield
+        if run.job.attempt == 1:
+            raise OSError
+
+    with options():
+        backend().tasks.around_task(commit)
+        work()
+        result = finished(note.enqueue(1))
+    assert (result.return_value, calls, [it.exception_class for it in result.errors]) == (1, [1, 1], [OSError])
+
+
+@pytest.fixture
+def outbox(tmp_path: Path, restante_server: Server, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    for alias in connections:
+        monkeypatch.setitem(connections[alias].settings_dict, "NAME", str(tmp_path / alias))
+    connections.close_all()
+    with options(OUTBOX=True):
+        yield
+        relay.close_all()
+    connections.close_all()
+
+
+def drained() -> list[object]:
+    eventually(lambda: backend().outbox_status()["default"].waiting == 0)
+    return [job.json()["value"] for job in backend().tasks.client.queue("default").peek()]
+
+
+@pytest.mark.usefixtures("outbox")
+def test_outbox_sends_only_committed_tasks() -> None:
+    for alias in ["default", "other"]:
+        with transaction.atomic(alias):
+            with transaction.atomic(alias):
+                undone = note.enqueue("the transaction rolls back")
+            transaction.set_rollback(True, alias)
+        with transaction.atomic(alias):
+            note.enqueue(alias)
+            with transaction.atomic(alias):
+                note.enqueue("the savepoint rolls back")
+                transaction.set_rollback(True, alias)
+        with pytest.raises(TaskResultDoesNotExist):
+            undone.refresh()
+    note.enqueue("no transaction")
+    assert drained() == ["default", "other", "no transaction"]
+
+
+@pytest.mark.usefixtures("outbox")
+def test_outbox_outlasts_an_outage(
+    restante_server: Server, work: Callable[[], None], events: list[tuple[str, str]]
+) -> None:
+    restante_server.stop()
+    with transaction.atomic():
+        result = note.enqueue("100%")
+    assert (note.get_result(result.id).args, events) == (["100%"], [("enqueued", "READY")])
+    restante_server.start()
+    assert (drained(), note.get_result(result.id).status) == (["100%"], "READY")
+    work()
+    assert finished(result).return_value == "100%"
 
 
 @pytest.mark.parametrize("use_tz", [True, False])
@@ -196,11 +341,13 @@ def test_only_declared_tasks_run(work: Callable[[], None], restante_client: rest
     work()
     queue = restante_client.queue("default")
     for name in ["django_project.tasks.undecorated", "django_project.trap.x", "os.abort", "note", ".", "sys.modules"]:
-        with pytest.raises(restante.JobFailedError, match=r"unknown task.*IMPORTS"):
-            queue.job(queue.send({}, headers={"task": name}).id).result()
-    for payload, headers in [({"wrong": 1}, {}), ({"value": 1}, {"django-task": "["})]:
-        with pytest.raises(restante.JobFailedError, match="does not fit"):
+        queue.send({}, headers={"task": name})
+    for name in [note.module_path, decorated.module_path]:
+        queue.send({"newer": 1}, headers={"task": name})
+    for payload, headers in [({"*": 1}, {}), ({"value": 1}, {"django-task": "["})]:
+        with pytest.raises(restante.JobFailedError, match="malformed"):
             queue.job(queue.send(payload, headers={"task": note.module_path, **headers}).id).result()
+    eventually(lambda: queue.info().declined == 8)
     assert calls == [] and "django_project.trap" not in sys.modules
 
 
@@ -259,6 +406,8 @@ def test_without_records(work: Callable[[], None], restante_client: restante.Cli
         ({"OPTIONS": {"QUEUE_SETTINGS": {"mail": {}}}}, "['mail']: add this queue to QUEUES"),
         ({"OPTIONS": {"QUEUE_SETTINGS": {"default": {"retries": 1}}}}, "'retries'"),
         ({"OPTIONS": {"RECORDS": {"max_age": 0}}}, "['RECORDS']['max_age']"),
+        ({"OPTIONS": {"OUTBOX": ["third"]}}, "['OUTBOX']: there is no database 'third'"),
+        ({"OPTIONS": {"TASK_OPTIONS": {"a.*": {"retries": 1}}}}, "task a.*: unexpected keyword argument 'retries'"),
         ({"OPTIONS": {"IMPORTS": ["no.such"]}}, "there is no module 'no.such'"),
     ],
 )
@@ -280,10 +429,10 @@ def test_worker_command_shares_no_database_connection(tmp_path: Path, restante_c
     assert failed.returncode == 1 and "set DJANGO_SETTINGS_MODULE" in failed.stderr
 
     variables = {"DJANGO_SETTINGS_MODULE": "django_project.settings", "TEST_DATABASE": str(tmp_path / "database")}
-    task = restante.Tasks(restante_client).declare("django_project.tasks.database.use_database")
+    use = restante.Tasks(restante_client).declare("django_project.tasks.database.use_database")
     with subprocess.Popen(command, cwd=Path(__file__).parent, env={**os.environ, **variables}) as worker:
         try:
-            for handle in [task.enqueue(), task.enqueue()]:
+            for handle in [use.enqueue(), use.enqueue()]:
                 assert handle.result() == {"supervisor": worker.pid, "inherited": False}
                 assert handle.info().attempts == 0
             assert finished(add.enqueue(1, 2)).return_value == 3

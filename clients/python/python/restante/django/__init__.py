@@ -5,6 +5,7 @@
 Its worker is `restante-worker restante.django.worker`. The guide is docs/how-to/use-django.md.
 """
 
-from ._backend import RestanteBackend
+from ._backend import RestanteBackend, prepare
+from ._task import JobOptions, with_options
 
-__all__ = ["RestanteBackend"]
+__all__ = ["JobOptions", "RestanteBackend", "prepare", "with_options"]

@@ -2,45 +2,69 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 import os
 import socket
+from collections.abc import Iterator
 from contextlib import suppress
+from contextvars import ContextVar
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
+from asgiref.sync import async_to_sync
 from django import db
 from django.core.cache import close_caches
 
-from .. import Job, PermanentFailure, Postpone, RestanteError
-from ..tasks import current_job
+from .. import Decline, Job, PermanentFailure, Postpone, RestanteError, Retry
+from .._async import running
+from .._native import RESULT_BYTES_MAX
+from ..tasks import TaskRun, _current, current_async_job, current_job
 from . import _format
-from ._api import Task, TaskContext, TaskResultStatus, signals
-from ._records import Record
+from ._api import Task, TaskContext, TaskResult, TaskResultStatus, signals
+from ._records import Record, log
+from ._task import Options
 
 if TYPE_CHECKING:
     from ._project import Project
 
-# The `max_attempts` of a new queue.
-_MAX_ATTEMPTS_DEFAULT = 5
+_result: ContextVar[TaskResult[Any]] = ContextVar("restante_django_result")
 
 
-def run(project: Project, task: Task[..., Any], arguments: dict[str, Any]) -> object:
-    """Treats connections as Django does around a request."""
+def around(project: Project, run: TaskRun) -> Iterator[None]:
+    """The outermost hook, so that records and signals include what the application's hooks do to an attempt.
+
+    It treats connections as Django does around a request.
+    """
+    if (task := project.find(run.name)) is None:
+        yield
+        return
     db.reset_queries()
     db.close_old_connections()
     try:
-        return _run(project, task, current_job(), arguments)
+        yield from _track(project, task, run)
     finally:
+        if run.job.interruption:
+            _discard_connections()
         db.close_old_connections()
         close_caches()
 
 
-def _run(project: Project, task: Task[..., Any], job: Job, arguments: dict[str, Any]) -> object:
-    record = _record(project, task, job, arguments)
+def _discard_connections() -> None:
+    """`TaskInterrupted` can be raised in the middle of a query, or between the steps of `atomic`."""
+    for connection in db.connections.all(initialized_only=True):
+        with suppress(db.Error):
+            connection.close()
+        if connection.in_atomic_block:
+            del db.connections[connection.alias]
+
+
+def _track(project: Project, task: Task[..., Any], run: TaskRun) -> Iterator[None]:
+    job = run.job
+    record = _record(project, task, job, run.arguments)
     record.start_attempt(job.attempt, f"{socket.gethostname()}:{os.getpid()}")
     project.write(record)
-    result = record.result(task, project.alias, TaskResultStatus.RUNNING)
+    _result.set(record.result(task, project.alias, TaskResultStatus.RUNNING))
 
     def finish(status: TaskResultStatus, value: object = None) -> None:
         # A receiver that fails must not make a finished task run again.
@@ -48,33 +72,67 @@ def _run(project: Project, task: Task[..., Any], job: Job, arguments: dict[str, 
         signals.task_finished.send_robust(project.sender, task_result=finished)
 
     try:
-        signals.task_started.send(project.sender, task_result=result)
-        context = [TaskContext(task_result=result)] if task.takes_context else []
-        value = task.call(*context, *result.args, **result.kwargs)
-        if job.interruption:
-            return None
-        value = _complete(job, value)
-    except Postpone:
+        signals.task_started.send(project.sender, task_result=_result.get())
+        yield
+    except (Postpone, Decline):
         raise
     except BaseException as error:
         if not job.interruption:
             record.fail_attempt(job.attempt, error)
             project.write(record)
-            if isinstance(error, PermanentFailure) or job.attempt == _max_attempts(project, job):
+            settings, plan = project.options_of(task).settings, _current.execution.get().worker.plan
+            limit = 1 if job.starts_once else settings.max_attempts or plan.max_attempts(job.queue)
+            if settings.is_permanent(error) or (limit is not None and job.attempt >= limit):
                 finish(TaskResultStatus.FAILED)
         raise
-    finish(TaskResultStatus.SUCCESSFUL, value)
-    return value
+    finish(TaskResultStatus.SUCCESSFUL, run.result)
 
 
-def _record(project: Project, task: Task[..., Any], job: Job, arguments: dict[str, Any]) -> Record:
-    """Raises `PermanentFailure` if no attempt could run the message."""
+def call(task: Task[..., Any], options: Options, arguments: dict[str, Any]) -> object:
+    """Runs inside all hooks, which may have changed `arguments`."""
+    job = current_job()
+    _, args, kwargs = _decode(task, job, arguments)
+    if task.takes_context:
+        args = [TaskContext(task_result=_result.get()), *args]
+    try:
+        if inspect.iscoroutinefunction(task.func):
+            value = _await(lambda _: task.func(*args, **kwargs))
+        else:
+            value = task.func(*args, **kwargs)
+    except (Postpone, Decline, Retry):
+        raise
+    except Exception as error:
+        if isinstance(error, TypeError) and _format.is_misfit(task, error):
+            raise Decline(f"the arguments do not fit: {error}") from None
+        if not isinstance(error, options.discard_on):
+            raise
+        log.info("discarding job %d of task %s: %r", job.id, task.module_path, error)
+        return None
+    return _checked_result(job, value)
+
+
+def _await(handler: running.Handler) -> object:
+    """An interruption cancels the coroutine. An exception on this thread would leave it running on its own."""
+    _current.execution.get().has_noticed = True
+    return async_to_sync(running.call)(handler, current_async_job())
+
+
+def _decode(
+    task: Task[..., Any], job: Job, arguments: dict[str, Any]
+) -> tuple[_format.Header, list[Any], dict[str, Any]]:
+    """Raises `Decline` if another version of the task might run the message, and `PermanentFailure` if none could."""
     try:
         text = job.headers.get(_format.HEADER)
         header = _format.Header(id=f"job-{job.id}") if text is None else _format.Header.model_validate_json(text)
-        args, kwargs = _format.split_arguments(task, arguments, header.positional)
-    except (TypeError, ValueError) as error:
-        raise PermanentFailure(f"task {task.module_path}: the message does not fit it: {error}") from None
+        return header, *_format.split_arguments(task, arguments, header.positional)
+    except TypeError as error:
+        raise Decline(f"the arguments do not fit: {error}") from None
+    except ValueError as error:
+        raise PermanentFailure(f"task {task.module_path}: the message is malformed: {error}") from None
+
+
+def _record(project: Project, task: Task[..., Any], job: Job, arguments: dict[str, Any]) -> Record:
+    header, args, kwargs = _decode(task, job, arguments)
     record = Record(
         **header.model_dump(exclude={"positional"}),
         task=task.module_path,
@@ -86,30 +144,20 @@ def _record(project: Project, task: Task[..., Any], job: Job, arguments: dict[st
     )
     if job.delivery_count > 1 and project.records:
         with suppress(RestanteError, ValueError):
-            if earlier := project.records.read(record.id):
+            if (earlier := project.records.read(record.id)) and earlier.job == job.id:
                 history = {"started_at", "worker_ids", "errors"}
                 record = record.model_copy(update=earlier.model_dump(include=history))
     return record
 
 
-def _complete(job: Job, value: object) -> object:
-    """Completes the job here, so that `task_finished` tells of a result that is too large. Returns the JSON value."""
+def _checked_result(job: Job, value: object) -> object:
+    """Returns the JSON value. Checking it here lets `task_finished` tell of a result that cannot be stored."""
     try:
         value = _format.to_json(value)
-        if value is not None and job.reply_to is None and not job.settled:
-            job.complete(json.dumps(value, separators=(",", ":"), ensure_ascii=False))
+        size = len(json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode())
+        if size > RESULT_BYTES_MAX and job.reply_to is None and not job.settled:
+            raise ValueError(f"it has {size} bytes as JSON, and the limit is {RESULT_BYTES_MAX}")
     except (TypeError, ValueError) as error:
         # Another attempt would only repeat the work.
         raise PermanentFailure(f"the task has finished, but what it returned is no result: {error}") from error
     return value
-
-
-def _max_attempts(project: Project, job: Job) -> int | None:
-    """Asks the cluster, because an operator may have changed it."""
-    try:
-        return project.client.queue(job.queue).info().settings.retry.max_attempts
-    except RestanteError:
-        declared: int | None = project.options.QUEUE_SETTINGS.get(job.queue, {}).get(
-            "max_attempts", _MAX_ATTEMPTS_DEFAULT
-        )
-        return declared

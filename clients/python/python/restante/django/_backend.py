@@ -6,19 +6,26 @@ import importlib.util
 import uuid
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, ParamSpec
 
 from django import db
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
+from django.db.models.signals import post_migrate
+from django.dispatch import receiver
 from django.utils import timezone
 
 from .. import NotFoundError
-from ..tasks import Tasks
+from .._outbox import OutboxStatus, digest, new_row
+from ..tasks import Call
 from . import _format, _options
-from ._api import BaseTaskBackend, Task, TaskResult, TaskResultDoesNotExist, TaskResultStatus, signals
+from ._api import BaseTaskBackend, Task, TaskResult, TaskResultDoesNotExist, TaskResultStatus, signals, task_backends
+from ._outbox import Outbox
 from ._project import Project
-from ._records import Record
+from ._records import KEYED_ID_PREFIX, Record
+from ._task import RestanteTask
+
+P = ParamSpec("P")
 
 _projects: dict[str, Project] = {}
 
@@ -26,6 +33,7 @@ _projects: dict[str, Project] = {}
 class RestanteBackend(BaseTaskBackend):
     """Enqueues Django's tasks to Restante's queues. It connects when it is first used, and again after a `fork`."""
 
+    task_class: Any = RestanteTask
     supports_defer = supports_async_task = supports_get_result = supports_priority = True
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
@@ -43,12 +51,14 @@ class RestanteBackend(BaseTaskBackend):
         return project
 
     @property
-    def tasks(self) -> Tasks:
-        """The `restante.Tasks` behind this backend, for its `client`, or to run a worker from code or in a test."""
+    def tasks(self) -> Project:
+        """The `restante.Tasks` behind this backend, for hooks, schedules and its `client`, or to run a worker."""
         return self._project
 
     def enqueue(self, task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult[Any]:
         """Enqueues a task and waits until it is durable. In a transaction, it does so when that commits.
+
+        With the option `OUTBOX`, it only writes a row in the current transaction, and raises no error of the cluster.
 
         The result has its final `id` at once. Its `enqueued_at` is `None` until the task is enqueued.
 
@@ -58,18 +68,11 @@ class RestanteBackend(BaseTaskBackend):
             OutcomeUnknownError: Likewise, if it may have been stored.
         """
         self.validate_task(task)
-        project, run_after = self._project, task.run_after
-        if run_after is not None and timezone.is_naive(run_after):
-            run_after = timezone.make_aware(run_after)
-        header = _format.Header(id=uuid.uuid4().hex, priority=task.priority, run_after=run_after, positional=len(args))
-        arguments = _format.name_arguments(task, args, kwargs)
-        outgoing = project.declared(task.module_path).options(
-            queue=task.queue_name,
-            priority=_format.queue_priority(task.priority),
-            deliver_at=run_after,
-            headers={_format.HEADER: header.model_dump_json(exclude_defaults=True)},
-        )
-        call = outgoing.prepare(**arguments)
+        project = self._project
+        key = project.options_of(task).of_job.get("idempotency_key")
+        id = uuid.uuid4().hex if key is None else KEYED_ID_PREFIX + digest(task.queue_name, key)
+        header = _format.Header(id=id, priority=task.priority, run_after=_format.run_after(task), positional=len(args))
+        call = project.prepare(task, args, kwargs, header)
         record = Record(
             **header.model_dump(exclude={"positional"}),
             task=task.module_path,
@@ -79,14 +82,32 @@ class RestanteBackend(BaseTaskBackend):
         )
         result = record.result(task, self.alias, TaskResultStatus.READY)
 
-        def send() -> None:
-            record.job, record.enqueued_at = call.enqueue().id, datetime.now(UTC)
-            project.write(record)
+        def announce() -> None:
             object.__setattr__(result, "enqueued_at", timezone.now())
             signals.task_enqueued.send(type(self), task_result=result)
 
-        _after_commit(send)
+        def send() -> None:
+            record.job, record.enqueued_at = call.enqueue().id, datetime.now(UTC)
+            project.write(record)
+            announce()
+
+        def store(outbox: Outbox) -> None:
+            record.enqueued_at = datetime.now(UTC)
+            outbox.insert(new_row(id, call, record.model_dump(mode="json") if project.records else None))
+            outbox.on_commit(outbox.relay.wake)
+            outbox.on_commit(announce)
+
+        if not (outboxes := project.outboxes):
+            _after_commit(send)
+        elif outbox := next((outbox for outbox in outboxes if outbox.in_transaction), None):
+            store(outbox)
+        else:
+            _after_commit(lambda: store(outboxes[0]))
         return result
+
+    def outbox_status(self) -> dict[str, OutboxStatus]:
+        """Counts the tasks in the outbox of each database that has one, without contacting the cluster."""
+        return {outbox.database: outbox.status() for outbox in self._project.outboxes}
 
     def get_result(self, result_id: str) -> TaskResult[Any]:
         """Returns the current state of a task. Any process may call this.
@@ -100,7 +121,14 @@ class RestanteBackend(BaseTaskBackend):
         if project.records is None:
             return super().get_result(result_id)
         # The id often comes from a URL, and may be too long for a key.
-        record = project.records.read(result_id) if len(result_id) < 64 and result_id.isascii() else None
+        if not (len(result_id) < 64 and result_id.isascii() and result_id.isprintable()):
+            raise TaskResultDoesNotExist(result_id)
+        # A relay writes the record before it deletes the row, so this order finds one of them.
+        for outbox in project.outboxes:
+            if stored := outbox.find(result_id):
+                waiting = Record.model_validate(stored)
+                return waiting.result(self._task_of(waiting), self.alias, TaskResultStatus.READY)
+        record = project.records.read(result_id)
         if record is None:
             raise TaskResultDoesNotExist(result_id)
         try:
@@ -112,11 +140,14 @@ class RestanteBackend(BaseTaskBackend):
         if job.ended or job.attempts:
             # A worker writes the record before it settles the job, so it may have done both since the first read.
             record = project.records.read(result_id) or record
-        task = project.find(record.task)
+        return record.result_of_job(self._task_of(record), self.alias, job)
+
+    def _task_of(self, record: Record) -> Task[..., Any]:
+        task = self._project.find(record.task)
         if task is None:
             imports = _options.place(self.alias, "OPTIONS", "IMPORTS")
             raise ImproperlyConfigured(f"task {record.task} is not imported; add its module to {imports}")
-        return record.result_of_job(task, self.alias, job)
+        return task
 
     def check(self, **kwargs: Any) -> Iterator[checks.CheckMessage]:
         """Reports wrong settings, without contacting the cluster."""
@@ -129,6 +160,26 @@ class RestanteBackend(BaseTaskBackend):
             if not _exists(module):
                 imports = _options.place(self.alias, "OPTIONS", "IMPORTS")
                 yield checks.Error(f"{imports}: there is no module {module!r}", id="restante.E002")
+
+
+def prepare(task: Task[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> Call[Any]:
+    """Checks and encodes a call of a Django task for a schedule: `tasks.schedule("sales", prepare(report, 7), ...)`.
+
+    Raises:
+        TypeError, ValueError: The task has another backend, or the arguments do not fit or are not JSON.
+    """
+    backend = task.get_backend()
+    if not isinstance(backend, RestanteBackend):
+        raise TypeError(f"task {task.module_path} has the backend {type(backend).__name__}, not RestanteBackend")
+    return backend.tasks.prepare(task, args, kwargs)
+
+
+@receiver(post_migrate)
+def _create_outbox_tables(using: str, **_: object) -> None:
+    for backend in task_backends.all():
+        for outbox in backend.tasks.outboxes if isinstance(backend, RestanteBackend) else []:
+            if outbox.database == using:
+                outbox.ensure_table()
 
 
 def _exists(module: str) -> bool:

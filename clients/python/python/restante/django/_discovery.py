@@ -30,7 +30,19 @@ def import_tasks(modules: Iterable[str]) -> None:
 
 def find_task(name: str) -> Task[..., Any] | None:
     """Returns the object that `@task` has made of the function `name`, if its module is imported."""
-    module = sys.modules.get(name.rpartition(".")[0])
+    module, _, attribute = name.rpartition(".")
+    # The module may also have copies with other options, from `using`.
+    found = {key: task for key, task in _tasks_in(module).items() if task.module_path == name}
+    return found.get(attribute) or next(iter(found.values()), None)
+
+
+def all_tasks() -> list[Task[..., Any]]:
+    """Returns what `find_task` can find now, sorted by name."""
+    names = {task.module_path for module in list(sys.modules) for task in _tasks_in(module).values()}
+    return [task for name in sorted(names) if (task := find_task(name))]
+
+
+def _tasks_in(module: str) -> dict[str, Task[..., Any]]:
+    members = dict(getattr(sys.modules.get(module), "__dict__", {}))
     # `isinstance` would evaluate the module's lazy objects.
-    tasks = (value for value in list(getattr(module, "__dict__", {}).values()) if issubclass(type(value), Task))
-    return next((task for task in tasks if task.module_path == name), None)
+    return {key: value for key, value in members.items() if issubclass(type(value), Task)}

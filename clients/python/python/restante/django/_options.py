@@ -6,6 +6,8 @@ from typing import Any
 import pydantic
 from django.core.exceptions import ImproperlyConfigured
 
+from .._outbox.records import MAX_AGE_DEFAULT, MAX_BYTES_DEFAULT
+
 
 class _Section(pydantic.BaseModel, extra="forbid"):
     pass
@@ -13,8 +15,8 @@ class _Section(pydantic.BaseModel, extra="forbid"):
 
 class Records(_Section):
     topic: str = pydantic.Field(default="django.task-records", pattern=r"^[^*>]+$")
-    max_age: timedelta = pydantic.Field(default=timedelta(days=7), gt=timedelta(0))
-    max_bytes: pydantic.PositiveInt = 1 << 30
+    max_age: timedelta = pydantic.Field(default=MAX_AGE_DEFAULT, gt=timedelta(0))
+    max_bytes: pydantic.PositiveInt = MAX_BYTES_DEFAULT
 
 
 class Options(_Section):
@@ -22,6 +24,11 @@ class Options(_Section):
     QUEUE_SETTINGS: dict[str, dict[str, Any]] = {}
     IMPORTS: list[str] = []
     RECORDS: Records | None = Records()
+    OUTBOX: pydantic.StrictBool | list[str] = False
+    TASK_OPTIONS: dict[str, dict[str, Any]] = {}
+    NEGATIVE_PRIORITIES: bool = False
+    APPLICATION: str | None = None
+    RELEASE: str | None = None
 
 
 class Settings(_Section):

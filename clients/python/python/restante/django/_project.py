@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, Unpack
+from fnmatch import fnmatchcase
+from typing import Any, Unpack, cast
 
 from django import db
 from django.core.cache import close_caches
@@ -13,10 +14,12 @@ from django.core.exceptions import ImproperlyConfigured
 
 from .. import InvalidArgumentError, _arguments, connect
 from .._errors import invalid
-from ..tasks import Tasks, TaskWorkerOptions
-from . import _attempt, _discovery, _options
+from .._message import native_options
+from ..tasks import Call, Tasks, TaskWorkerOptions
+from . import _attempt, _discovery, _format, _options, _task
 from ._api import Task
-from ._records import Record, Records
+from ._outbox import TYPES, Outbox
+from ._records import Record, Records, log
 
 
 class Project(Tasks):
@@ -33,18 +36,74 @@ class Project(Tasks):
         self._has_imported = False
         keys: tuple[str, ...] = ("OPTIONS", "CLIENT")
         try:
-            super().__init__(connect(**self.options.CLIENT))
+            client = connect(**self.options.CLIENT)
+            keys = ("OPTIONS",)
+            super().__init__(client, application=self.options.APPLICATION, release=self.options.RELEASE)
             for queue in settings.QUEUES:
                 keys = ("QUEUES",)
                 self.queue(queue)
             for queue, queue_settings in self.options.QUEUE_SETTINGS.items():
                 keys = ("OPTIONS", "QUEUE_SETTINGS", queue)
                 self.queue(queue, **queue_settings)
+            for pattern, task_options in self.options.TASK_OPTIONS.items():
+                keys = ("OPTIONS", "TASK_OPTIONS")
+                _task.Options(pattern, task_options)
         except (TypeError, InvalidArgumentError) as error:
             raise ImproperlyConfigured(f"{_options.place(alias, *keys)}: {error}") from None
-        self.records = Records(self.client, self.options.RECORDS) if self.options.RECORDS else None
+        records = self.options.RECORDS
+        self.records = Records(self.client, records.topic, records.max_age, records.max_bytes) if records else None
+        self._outboxes = [Outbox(self, alias, database, self.records) for database in self._outbox_databases()]
+        self.around_task(functools.partial(_attempt.around, self))
         # Declaring a task builds a schema, which takes longer than enqueueing it.
         self.declared = functools.cache(self.declare)
+
+    def _outbox_databases(self) -> list[str]:
+        given, place = self.options.OUTBOX, _options.place(self.alias, "OPTIONS", "OUTBOX")
+        databases = [db.DEFAULT_DB_ALIAS] if given is True else given or []
+        for database in databases:
+            if database not in db.connections:
+                raise ImproperlyConfigured(f"{place}: there is no database {database!r} in DATABASES")
+            if db.connections[database].vendor not in TYPES:
+                raise ImproperlyConfigured(f"{place}: database {database!r} is not PostgreSQL, MySQL or SQLite")
+        return databases
+
+    @property
+    def outboxes(self) -> list[Outbox]:
+        return [outbox for outbox in self._outboxes if outbox.is_durable]
+
+    def options_of(self, task: Task[..., Any]) -> _task.Options:
+        """Later entries of `TASK_OPTIONS` override earlier ones, and the task's own options override them all."""
+        merged: dict[str, Any] = {}
+        for pattern, options in self.options.TASK_OPTIONS.items():
+            if fnmatchcase(task.module_path, pattern):
+                merged.update(options)
+        return _task.Options(task.module_path, {**merged, **_task.options_of(task)})
+
+    def prepare(
+        self, task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], header: _format.Header | None = None
+    ) -> Call[Any]:
+        name, options = task.module_path, self.options_of(task)
+        if (
+            options.settings.own_queue_only
+            and (own := _discovery.find_task(name) or task).queue_name != task.queue_name
+        ):
+            raise invalid(f"task {name} has own_queue_only, so it runs only in queue {own.queue_name}")
+        if task.priority < 0 and not self.options.NEGATIVE_PRIORITIES:
+            _warn_of_negative_priority(self.alias, name)
+        of_job = native_options(cast(Any, options.of_job))
+        if header:
+            of_job["headers"].append((_format.HEADER, header.model_dump_json(exclude_defaults=True)))
+        outgoing = self.declared(name).options(
+            queue=task.queue_name,
+            priority=_format.queue_priority(task.priority, self.options.NEGATIVE_PRIORITIES),
+            deliver_at=_format.run_after(task),
+            **of_job,
+        )
+        return outgoing.prepare(**_format.name_arguments(task, args, kwargs, has_header=header is not None))
+
+    def schedule(self, name: str, call: Any, **options: Any) -> None:
+        """Like `Tasks.schedule`, and also takes a Django task that needs no arguments."""
+        super().schedule(name, self.prepare(call, (), {}) if isinstance(call, Task) else call, **options)
 
     def write(self, record: Record) -> None:
         if self.records:
@@ -67,10 +126,17 @@ class Project(Tasks):
             imports = _options.place(self.alias, "OPTIONS", "IMPORTS")
             raise ValueError(f"unknown task; if it is declared with @task, add its module to {imports}")
 
-        def run(**arguments: Any) -> Any:
-            return _attempt.run(self, task, arguments)
+        options = self.options_of(task)
 
-        return run
+        def run(**arguments: Any) -> Any:
+            return _attempt.call(task, options, arguments)
+
+        return cast(Callable[..., object], self._implement(run, name, task.queue_name, **options.of_worker))
+
+    def _build_parts(self) -> Iterator[object]:
+        for task in _discovery.all_tasks():
+            yield f"{task.module_path} {task.queue_name} {self.options_of(task).settings.own_queue_only}"
+            yield task.func
 
     def run_worker(
         self, queues: Iterable[str] | None = None, *, processes: int | None = None, **options: Unpack[TaskWorkerOptions]
@@ -91,8 +157,27 @@ class Project(Tasks):
             if self._queues and queue not in self._queues:
                 raise invalid(f"queue {queue} is not in {_options.place(self.alias, 'QUEUES')}")
         self.import_tasks()
+        self._check_task_options()
         options["lookup"] = self._lookup
         return queues
+
+    def _check_task_options(self) -> None:
+        tasks = _discovery.all_tasks()
+        for pattern in self.options.TASK_OPTIONS:
+            if not any(fnmatchcase(task.module_path, pattern) for task in tasks):
+                place = _options.place(self.alias, "OPTIONS", "TASK_OPTIONS", pattern)
+                raise invalid(f"{place} matches no task; correct it, or add the task's module to IMPORTS")
+        for task in tasks:
+            starts_once = self._settings.get(task.queue_name, {}).get("max_attempts") == 1
+            if (self.options_of(task).settings.max_attempts or 1) > 1 and starts_once and task.backend == self.alias:
+                problem = f"queue {task.queue_name} has max_attempts=1, so it never starts a job twice"
+                raise invalid(f"task {task.module_path}: argument 'max_attempts': {problem}; use another queue")
+
+
+@functools.cache
+def _warn_of_negative_priority(alias: str, task: str) -> None:
+    place = _options.place(alias, "OPTIONS", "NEGATIVE_PRIORITIES")
+    log.warning("task %s has a negative priority, which counts as 0 unless %s is True", task, place)
 
 
 def _close_connections() -> None:

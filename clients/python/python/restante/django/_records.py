@@ -7,7 +7,6 @@ arguments of a job. So a retained topic keeps a record for each id.
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
 from datetime import UTC, datetime
 from traceback import format_exception
 from typing import Any
@@ -16,11 +15,14 @@ import pydantic
 from django.conf import settings
 from django.utils import timezone
 
-from .. import Client, JobInfo, NotFoundError, PermissionDeniedError, RejectedError, RestanteError
-from . import _options
+from .. import JobInfo, RestanteError
+from .._outbox import RecordTopic
 from ._api import Task, TaskError, TaskResult, TaskResultStatus
 
 log = logging.getLogger("restante.django")
+
+# Starts the id of a task with an idempotency key, which all calls with that key share.
+KEYED_ID_PREFIX = "key-"
 
 _ERRORS_MAX = 20
 _TRACEBACK_CHARACTERS_MAX = 16 << 10
@@ -108,33 +110,24 @@ def _local(instant: datetime | None) -> datetime | None:
     return instant if instant is None or settings.USE_TZ else timezone.make_naive(instant)
 
 
-class Records:
+class Records(RecordTopic):
     """The topic of the records. A producer and a worker write under different keys, because either may be first."""
-
-    def __init__(self, client: Client, options: _options.Records) -> None:
-        self._topic, self._options = client.topic(options.topic), options
-        self._declared = client._connection.declarations()
 
     def write(self, record: Record) -> None:
         """Logs a failure, because the job exists and runs without its record."""
-        options = self._options
+        key = f"{'started' if record.started_at else 'enqueued'}:{record.id}"
         try:
-            if options.topic not in self._declared:
-                with suppress(PermissionDeniedError):
-                    self._topic.retain(max_age=options.max_age, max_bytes=options.max_bytes, last_per_key=True)
-                self._declared.add(options.topic)
-            key = f"{'started' if record.started_at else 'enqueued'}:{record.id}"
-            if not self._topic.publish(record.model_dump_json(), key=key).retained:
-                self._declared.discard(options.topic)
-                log.warning("cannot record task result %s: topic %s is not retained", record.id, options.topic)
+            self.declare()
+            problem = self.confirm(lambda: self.topic.publish(record.model_dump_json(), key=key))
         except RestanteError as error:
-            log.warning("cannot record task result %s in topic %s: %s", record.id, options.topic, error)
+            problem = str(error)
+        if problem:
+            log.warning("cannot record task result %s in topic %s: %s", record.id, self.topic.name, problem)
 
     def read(self, id: str) -> Record | None:
-        try:
-            found = self._topic.last_with_key(f"started:{id}") or self._topic.last_with_key(f"enqueued:{id}")
-        except RejectedError as error:
-            if isinstance(error, NotFoundError) or error.code == "not_retained":
-                return None
-            raise
-        return None if found is None else Record.model_validate_json(found.payload)
+        payloads = (self.last(f"{writer}:{id}") for writer in ["started", "enqueued"])
+        records = (Record.model_validate_json(payload) for payload in payloads if payload)
+        if id.startswith(KEYED_ID_PREFIX):
+            # After the idempotency window, the same id stands for a newer job.
+            return max(records, key=lambda record: record.job, default=None)
+        return next(records, None)

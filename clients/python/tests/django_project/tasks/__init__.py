@@ -1,4 +1,8 @@
 import asyncio
+import functools
+import time
+from collections.abc import Callable
+from typing import Any
 
 import restante
 from restante.django._api import TaskContext
@@ -42,3 +46,34 @@ def hopeless(how: str) -> object:
     if how == "permanent":
         raise restante.PermanentFailure("no such customer")
     return {"large": "x" * 300_000, "set": {1}}[how]
+
+
+def with_mailer(function: Callable[..., object]) -> Callable[..., object]:
+    @functools.wraps(function)
+    def wrapper(*args: Any, mailer: str = "smtp", **kwargs: Any) -> object:
+        return function(mailer, *args, **kwargs)
+
+    return wrapper
+
+
+@task()
+@with_mailer
+def decorated(connection: str, user: int, language: str = "en") -> object:
+    return [connection, user, language]
+
+
+@task(timeout=1, max_attempts=1)
+def endless() -> None:
+    try:
+        while True:
+            time.sleep(0.01)
+    finally:
+        calls.append("cleaned up")
+
+
+@task(timeout=1, max_attempts=1)
+async def endless_async() -> None:
+    try:
+        await asyncio.Event().wait()
+    finally:
+        calls.append("cleaned up")

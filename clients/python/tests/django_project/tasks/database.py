@@ -13,6 +13,7 @@ at_import.ensure_connection()
 
 @task()
 def use_database() -> object:
+    inherited = at_import.connection is not None
     with connections[DEFAULT_DB_ALIAS].cursor() as cursor:
         cursor.execute("CREATE TEMP TABLE once_per_connection (n)")
-    return {"supervisor": os.getppid(), "inherited": at_import.connection is not None}
+    return {"supervisor": os.getppid(), "inherited": inherited}

@@ -1,0 +1,11 @@
+"""The transactional outbox that `restante.django` and `restante.sqlalchemy` share.
+
+A job is first a row in the application's database, written in the application's transaction. A relay sends the
+committed rows with idempotency keys, and deletes each after its publish ack.
+"""
+
+from .records import RecordTopic
+from .relay import Relay
+from .table import Entry, Execute, OutboxStatus, Table, digest, new_row
+
+__all__ = ["Entry", "Execute", "OutboxStatus", "RecordTopic", "Relay", "Table", "digest", "new_row"]
