@@ -35,6 +35,10 @@ export function checkInteger(what: string, value: number | undefined, min = 0, m
   }
 }
 
+export function checkType(what: string, value: unknown, type: "boolean" | "function"): void {
+  if (value !== undefined && typeof value !== type) throw invalid(`${what} must be a ${type}, but is ${show(value)}`);
+}
+
 /** Returns a duration in whole milliseconds, rounded up. */
 export function milliseconds(what: string, value: number | undefined): number | undefined {
   if (value === undefined) return undefined;

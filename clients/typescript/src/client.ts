@@ -21,7 +21,8 @@ import { Topic } from "./topic.js";
 import { Transport } from "./transport/transport.js";
 import { type Camel, camel, type Wire } from "./wire.js";
 import type { Handler } from "./worker/job.js";
-import { Worker, type WorkerOptions } from "./worker/worker.js";
+import type { WorkerOptions } from "./worker/options.js";
+import { Worker } from "./worker/worker.js";
 
 /** A registered client, and whether it is online. */
 export type ClientInfo = Camel<Wire["Client"]>;

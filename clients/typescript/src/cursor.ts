@@ -1,8 +1,9 @@
 import { type CallOptions, checkOptions, show } from "./arguments.js";
-import { type Batcher, ignore } from "./async.js";
+import { abortable, type Batcher, ignore } from "./async.js";
 import { type Context, Handle } from "./handle.js";
 import { encodeAll, type Outgoing } from "./message.js";
 import { encodeStart, READ_OPTIONS, type ReadOptions, readPages, type Start, TopicMessage } from "./pages.js";
+import type { DeclaredQueues } from "./transport/declared-queues.js";
 import { confirmations, iterate } from "./transport/iterate.js";
 import type { Query, Request } from "./transport/transport.js";
 import { type Camel, camel, type Wire } from "./wire.js";
@@ -19,6 +20,7 @@ export interface CursorOptions extends ReadOptions {
 
 /** What the messages of one consumer share. */
 interface Opened {
+  declared: DeclaredQueues;
   commits: Batcher<number>;
   send(offset: number, messages: Wire["Part"][], signal: AbortSignal | undefined): Promise<void>;
 }
@@ -44,7 +46,9 @@ export class CursorMessage extends TopicMessage {
 
   /** Commits this message and sends up to 32 others: all of it exactly once, or none. Await it before the next. */
   async ackAndSend(messages: readonly Outgoing[], { signal }: CallOptions = {}): Promise<void> {
-    await this.#opened.send(this.offset, encodeAll(messages), signal);
+    const parts = encodeAll(messages);
+    const send = () => this.#opened.send(this.offset, parts, signal);
+    await abortable(this.#opened.declared.send(messages, send), signal);
   }
 }
 
@@ -116,6 +120,7 @@ export class Cursor extends Handle {
       await this.call("committing", "POST", "/commit", { body: { ...body, epoch }, signal });
     };
     return {
+      declared: this.context.transport.declared,
       commits: confirmations(iteration, (offsets) => commit({ up_to: offsets.reduce((a, b) => Math.max(a, b)) })),
       send: (offset, send, signal) => commit({ up_to: offset, from, send }, signal),
     };

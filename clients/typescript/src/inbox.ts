@@ -1,9 +1,10 @@
 import { type CallOptions, checkInteger, checkOptions, milliseconds, show } from "./arguments.js";
-import { type Batcher, ignore, randomId } from "./async.js";
+import { abortable, type Batcher, ignore, randomId } from "./async.js";
 import { hasCode } from "./errors.js";
 import { type Context, Recipient } from "./handle.js";
 import { type Destination, encodeAll, Message, type MessageOptions, type Outgoing, replyTo } from "./message.js";
 import type { Payload } from "./payload.js";
+import type { DeclaredQueues } from "./transport/declared-queues.js";
 import { streamMessages } from "./transport/events.js";
 import { confirmations, iterate } from "./transport/iterate.js";
 import { type Camel, camel, snake, type Wire } from "./wire.js";
@@ -33,6 +34,7 @@ const RANGES_MAX = 1000;
 
 /** What the messages of one consumer share. */
 interface Attachment {
+  declared: DeclaredQueues;
   acks: Batcher<number>;
   settle(offset: number, how: "ack" | "nack", body: object, signal: AbortSignal | undefined): Promise<void>;
 }
@@ -64,7 +66,9 @@ export class InboxMessage extends Message {
 
   /** Acks this message and sends up to 32 others from the inbox's client: all of it exactly once, or none. */
   async ackAndSend(messages: readonly Outgoing[], { signal }: CallOptions = {}): Promise<void> {
-    await this.#attachment.settle(this.offset, "ack", { send: encodeAll(messages) }, signal);
+    const body = { send: encodeAll(messages) };
+    const settle = () => this.#attachment.settle(this.offset, "ack", body, signal);
+    await abortable(this.#attachment.declared.send(messages, settle), signal);
   }
 
   /** Answers a message that is a request, and acks it, as `ackAndSend` does. */
@@ -164,6 +168,7 @@ export class Inbox extends Recipient {
     const { registration, epoch, acked } = attached;
     const query = { consumer: identity(attached) };
     return {
+      declared: this.context.transport.declared,
       acks: confirmations(iteration, async (offsets) => {
         const ranges = toRanges(offsets);
         while (ranges.length > 0) {

@@ -45,17 +45,20 @@ export type { Producer } from "./producer.js";
 export type { Queue, QueueInfo, QueueSettings, RedriveOptions } from "./queue.js";
 export type { Schedule, ScheduleDefinition, ScheduleInfo, ScheduleOptions } from "./schedule.js";
 export type { ConnectOptions, Logger, TlsOptions } from "./settings.js";
+export type { AroundHook, EnqueueHook, TaskHook, TaskRun } from "./tasks/hooks.js";
+export type { Jsonified } from "./tasks/json.js";
+export type { TaskContext, TaskHandler, TaskOptions } from "./tasks/runner.js";
 export type { Schema } from "./tasks/schema.js";
-export type { EnqueueOptions, Returned, Task } from "./tasks/task.js";
+export { instrumentSentry, type SentryOptions } from "./tasks/sentry.js";
+export type { EnqueueOptions, PrepareOptions, Returned, Task, TaskCall } from "./tasks/task.js";
 export {
-  type TaskContext,
-  type TaskHandler,
-  type TaskOptions,
   Tasks,
   type TasksOptions,
   type TaskWorkerOptions,
 } from "./tasks/tasks.js";
 export type { Retention, Topic, TopicInfo } from "./topic.js";
 export { type Handler, InterruptedError, type Interruption, type Job, type JobContext } from "./worker/job.js";
-export { DeadLetter, Postpone, Retry } from "./worker/verdicts.js";
-export type { Worker, WorkerOptions } from "./worker/worker.js";
+export type { WorkerOptions } from "./worker/options.js";
+export type { RetryOptions } from "./worker/policy.js";
+export { DeadLetter, Decline, Postpone, Retry } from "./worker/verdicts.js";
+export type { Worker, WorkerHealth } from "./worker/worker.js";

@@ -6,6 +6,8 @@ import { type Camel, camel, type Wire } from "./wire.js";
 
 /** How long a poll lasts when waits take turns, in milliseconds. */
 const SHORT_POLL_MS = 2000;
+/** The start of the result of a Python task that has returned the next step of a chain. */
+const CONTINUATION = ' {"continued_as":';
 
 /** What a queue knows of a job. */
 export type JobInfo = Camel<Omit<Wire["Job"], "result" | "result_json" | "result_base64">> & {
@@ -26,6 +28,7 @@ export interface WaitOptions extends CallOptions {
 export class JobHandle<Result = Content> {
   readonly #transport: Transport;
   readonly #decode: (result: Content) => Result;
+  readonly #followsChains: boolean;
 
   /** @internal */
   constructor(
@@ -35,10 +38,12 @@ export class JobHandle<Result = Content> {
     decode: (result: Content) => Result,
     /** Whether an earlier send with the same idempotency key, or an earlier attempt, had stored the job. */
     readonly duplicate = false,
+    followsChains = false,
   ) {
     checkInteger("the id of a job", id ?? Number.NaN);
     this.#transport = transport;
     this.#decode = decode;
+    this.#followsChains = followsChains;
   }
 
   get #path(): string {
@@ -86,7 +91,13 @@ export class JobHandle<Result = Content> {
    * @throws {@link JobError} if the job has ended without being acked, or has not ended within `timeoutMs`.
    */
   async result(options: WaitOptions = {}): Promise<Result> {
+    const started = performance.now();
     const job = await this.wait(options);
+    if (this.#followsChains && job.result?.text().startsWith(CONTINUATION)) {
+      const { queue, id } = job.result.json<{ continued_as: { queue: string; id: number } }>().continued_as;
+      const timeoutMs = options.timeoutMs && Math.max(started + options.timeoutMs - performance.now(), 0);
+      return new JobHandle(this.#transport, queue, id, this.#decode, false, true).result({ ...options, timeoutMs });
+    }
     switch (job.state) {
       case "acked":
         return this.#decode(job.result ?? new Content("", undefined));

@@ -6,8 +6,23 @@ import { invalid, messageOf } from "./errors.js";
 /** A string is sent as UTF-8, bytes as they are, and anything else as JSON. */
 export type Payload = string | Uint8Array | ArrayBuffer | number | boolean | object | null;
 
-const encoder = new TextEncoder();
-const decoder = new TextDecoder();
+let encoder: TextEncoder;
+let decoder: TextDecoder;
+let strictDecoder: TextDecoder;
+
+/** Sets the implementation of UTF-8, for a platform on which it may not be global. */
+export function provideCodecs({ TextEncoder, TextDecoder }: Pick<typeof globalThis, "TextEncoder" | "TextDecoder">) {
+  encoder = new TextEncoder();
+  decoder = new TextDecoder();
+  strictDecoder = new TextDecoder("utf-8", { fatal: true });
+}
+
+if (typeof TextEncoder === "function" && typeof TextDecoder === "function") provideCodecs(globalThis);
+
+/** Throws unless `bytes` are UTF-8. */
+export function checkUtf8(bytes: Uint8Array): void {
+  strictDecoder.decode(bytes);
+}
 
 export function toJson(what: string, value: unknown): string {
   let text: string | undefined;

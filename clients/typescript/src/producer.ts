@@ -185,6 +185,8 @@ export class Producer {
     const deadline = this.#deadline(batch);
     const left = () => deadline - performance.now();
     const action = batch.length === 1 && batch[0] ? sending(batch[0]) : "sending";
+    // A declaration that fails must not fail the other sends of the batch. Its own get their error from the cluster.
+    await Promise.allSettled(transport.declared.of(batch).map((it) => it.ensure()));
     this.#session ??= await this.#open(action, left());
     const session = this.#session;
     const body = `{"messages":[${batch.map((send) => send.json).join(",")}]}`;
@@ -211,6 +213,7 @@ export class Producer {
     this.#batchMax = isPartial ? outcomes.length : Math.min(this.#batchMax * 2, BATCH_MESSAGES_MAX);
     for (const [index, send] of this.#remove(outcomes.length).entries()) {
       const outcome = outcomes[index] as Wire["PartOutcome"];
+      if (outcome.problem?.code === "no_such_queue") transport.declared.of([send])[0]?.forget();
       if (outcome.problem) send.reject(fromProblem(sending(send), outcome.problem));
       else send.resolve(publishAck(outcome));
     }

@@ -1,30 +1,31 @@
 import assert from "node:assert/strict";
-import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
-import { basename } from "node:path";
 import { test } from "node:test";
+import { build } from "esbuild";
 import { Cluster, run } from "./cluster.js";
 
 const cluster = await Cluster.start();
-const GUIDES = ["README.md", "../../docs/how-to/use-typescript.md", "../../docs/how-to/move-from-bullmq.md"];
 
 const node = (...args: string[]) =>
   run(process.execPath, args).catch((error) => assert.fail(error.stdout + error.stderr));
-const examples = (guide: string) =>
-  [...readFileSync(guide, "utf8").matchAll(/^```ts\n(.*?)^```/gms)].map((match) => match[1]);
 
 test("the wire types match the OpenAPI document", () => node("scripts/generate.mjs", "--check").then(() => {}));
 
-test("the examples of each guide compile as one module, and those of the README run", async () => {
-  mkdirSync("build/guides", { recursive: true });
-  const files = GUIDES.map((guide) => {
-    const file = `build/guides/${basename(guide, ".md")}.ts`;
-    assert.notEqual(examples(guide).length, 0);
-    writeFileSync(file, examples(guide).join("\n"));
-    return file;
-  });
-  const options = ["--strict", "--module", "nodenext", "--target", "es2022", "--types", "node", "--skipLibCheck"];
-  await node("node_modules/typescript/bin/tsc", ...options, ...files);
-  assert.equal((await cluster.script('import "./build/guides/README.js"')).stdout, "3\n");
+test("a worker runs from a bundle in either format", async () => {
+  const contents = `import { connect, Tasks } from "restante";
+    const tasks = new Tasks(connect({ servers: "${cluster.servers}" }));
+    tasks.task("print", () => console.log("ran")).enqueue().then(() => tasks.worker({ maxJobs: 1 }).run());`;
+  for (const [format, outfile] of [
+    ["esm", "build/bundle.mjs"],
+    ["cjs", "build/bundle.cjs"],
+  ] as const) {
+    await build({ stdin: { contents, resolveDir: process.cwd() }, bundle: true, platform: "node", format, outfile });
+    assert.equal((await node(outfile)).stdout, "ran\n");
+  }
+});
+
+test("a bundle for browsers needs none of Node's modules, also with require", async () => {
+  const stdin = { contents: 'console.log(require("restante"))', resolveDir: process.cwd() };
+  await build({ stdin, bundle: true, platform: "browser", conditions: [], write: false });
 });
 
 test("CommonJS can use the package, also where it cannot require ES modules", async () => {

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { test } from "node:test";
 import { Tasks } from "restante";
 import { z } from "zod";
@@ -36,7 +37,7 @@ test("a task is enqueued in the shared format, and returns its result", async (t
   assert.throws(() => tasks.task("add", () => {}), /already a task "add"/);
 });
 
-test("what cannot run is dead-lettered with the reason, and the worker goes on", async (t) => {
+test("what no worker can run is dead-lettered with the reason, and the worker goes on", async (t) => {
   const client = cluster.connect(t);
   const tasks = new Tasks(client);
   const input = z.object({ width: z.number().default(640) });
@@ -53,20 +54,120 @@ test("what cannot run is dead-lettered with the reason, and the worker goes on",
     return queue.job((await queue.send(payload, { headers: task ? { task } : {} })).id).result();
   };
   await assert.rejects(outcome("{}"), /no task header/);
-  await assert.rejects(outcome("{}", "toString"), /unknown task "toString"/);
+  await assert.rejects(outcome("{", "toString"), /task "toString" is not JSON/);
   await assert.rejects(outcome("{", "resize"), /task "resize" is not JSON/);
   await assert.rejects(outcome(Buffer.from('{"a":"\xff"}', "latin1"), "resize"), /task "resize" is not JSON/);
   await assert.rejects(outcome("[]", "resize"), /task "resize" is not a JSON object/);
-  await assert.rejects(outcome('{"width":"wide"}', "resize"), /task "resize" are not valid: width: /);
   await assert.rejects(outcome("{}", "count"), /result of task "count" cannot be written as JSON/);
   assert.equal((await outcome("", "resize")).json(), 641);
   assert.ok((await collect(queue.deadLetters())).every((message) => message.deadLetter?.attempts === 1));
 });
 
+test("an old worker leaves new tasks and arguments to a new one, at no cost", async (t) => {
+  const client = cluster.connect(t);
+  const queues = { deploy: { maxAttempts: 1 } };
+  const [old, current] = [new Tasks(client, { queues }), new Tasks(client, { queues })];
+  const known = old.task("mail", () => "old", { queue: "deploy", input: z.strictObject({}) });
+  const mail = current.task("mail", () => "new", { queue: "deploy", input: z.strictObject({ language: z.string() }) });
+  const jobs = [
+    await mail.enqueue({ language: "fr" }),
+    await current.task("toString", () => "new", { queue: "deploy" }).enqueue(),
+  ];
+  await old.worker({ maxJobs: 2 }).start();
+  assert.equal(await (await known.enqueue()).result(), "old");
+  await until(async () => (await client.queue("deploy").info()).declinedByAll === 2);
+  await current.worker().start();
+  for (const job of jobs) assert.deepEqual([await job.result(), (await job.info()).attempts], ["new", 0]);
+});
+
+test("a task can be routed to another queue, unless it is restricted to its own", async (t) => {
+  const client = cluster.connect(t);
+  const tasks = new Tasks(client, { queues: { open: { declineTimeoutMs: 1000 } } });
+  const where = tasks.task("where", (_, { job }) => job.queue, { queue: "admin" });
+  const erase = tasks.task("erase", () => "erased", { queue: "admin", ownQueueOnly: true });
+  const { id } = await client.queue("open").send({}, { headers: { task: "erase" } });
+  await tasks.worker({ queues: ["admin", "open"] }).start();
+  assert.equal(await (await where.enqueue({}, { queue: "open" })).result(), "open");
+  assert.equal(await (await erase.enqueue()).result(), "erased");
+  await assert.rejects(erase.enqueue({}, { queue: "open" }), /ownQueueOnly/);
+  await assert.rejects(erase.job(id, { queue: "open" }).result(), /runs only in its own queue "admin"/);
+});
+
+test("a task's retry settings replace those of its queue", async (t) => {
+  const tasks = new Tasks(cluster.connect(t), { queues: { retries: { maxAttempts: 3, backoffMs: 300_000 } } });
+  const cases = [
+    { maxAttempts: 2 },
+    { maxAttempts: 5 },
+    { retryOn: [Error] },
+    { retryOn: [TypeError] },
+    { noRetryOn: [RangeError] },
+  ];
+  const attempts = cases.map(async (options, index) => {
+    const task = tasks.task(`fail${index}`, () => Promise.reject(new RangeError()), {
+      queue: "retries",
+      backoffMs: 1,
+      ...options,
+    });
+    return (await (await task.enqueue()).wait()).attempts;
+  });
+  await tasks.worker().start();
+  assert.deepEqual(await Promise.all(attempts), [2, 5, 3, 1, 1]);
+  assert.throws(() => tasks.task("x", () => {}, { maxAttempts: 0 }), /maxAttempts of task "x"/);
+  assert.throws(() => tasks.task("x", () => {}, { retryOn: Error as never }), /retryOn of task "x"/);
+});
+
+test("a chain declares the queue of its next step, also after that was deleted", async (t) => {
+  const client = cluster.connect(t);
+  const tasks = new Tasks(client);
+  const second = tasks.declare<{ n: number }>("second", { queue: "second" });
+  const first = tasks.task("first", (_, { job }) => job.ackAndSend([second.prepare({ n: 1 })]), {
+    queue: "first",
+    maxAttempts: 1,
+  });
+  await tasks.worker().start();
+  for (const _ of range(2)) {
+    await (await first.enqueue()).result();
+    const [message] = await collect(client.queue("second").peek());
+    assert.deepEqual([message?.headers.task, message?.json()], ["second", { n: 1 }]);
+    await client.queue("second").delete();
+  }
+  // @ts-expect-error: the arguments are typed.
+  second.prepare({ n: "1" });
+});
+
+test("a result follows the chain of a Python task", async (t) => {
+  const client = cluster.connect(t);
+  const step = new Tasks(client).declare("step", { queue: "python" });
+  const [first, { id }] = [await step.enqueue(), await step.enqueue()];
+  await client
+    .worker({ python: (job) => (job.id === id ? 7 : ` {"continued_as":{"queue":"python","id":${id}}}`) })
+    .start();
+  assert.equal(await first.result(), 7);
+});
+
+test("the types know that a Date travels as a string", async (t) => {
+  const tasks = new Tasks(cluster.connect(t));
+  const options = { queue: "dates" };
+  // @ts-expect-error: it would arrive as a string.
+  tasks.task("date", (input: { at: Date }) => input, options);
+  // @ts-expect-error: it would arrive empty.
+  tasks.task("nested", (input: { rows?: { tags: Set<string> }[] }) => input, options);
+  interface Tree {
+    pair?: readonly [string, number];
+    children: Tree[];
+    extra: Record<string, unknown>;
+  }
+  tasks.task("tree", (input: Tree) => input, options);
+  const echo = tasks.task("echo", ({ at }) => ({ at }), { ...options, input: z.object({ at: z.coerce.date<Date>() }) });
+  await tasks.worker().start();
+  const { at }: { at: string } = await (await echo.enqueue({ at: new Date(0) })).result();
+  assert.equal(at, "1970-01-01T00:00:00.000Z");
+});
+
 test("a task has a timeout of its own, and results can be turned off", async (t) => {
   const client = cluster.connect(t);
   const tasks = new Tasks(client, { queues: { plain: { resultTtlMs: null, maxAttempts: 1 } } });
-  const hang = tasks.task("hang", () => new Promise(() => {}), { queue: "plain", timeoutMs: 10 });
+  const hang = tasks.task("hang", (_, { signal }) => once(signal, "abort"), { queue: "plain", timeoutMs: 10 });
   const quick = tasks.task("quick", () => 1, { queue: "plain" });
   await tasks.worker({ concurrency: 2 }).start();
   await assert.rejects((await quick.enqueue()).result(), { name: "JobForgottenError" });

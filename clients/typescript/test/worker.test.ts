@@ -1,9 +1,20 @@
 import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { type TestContext, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { DeadLetter, type Job, JobCancelledError, NotFoundError, Postpone, type QueueSettings, Retry } from "restante";
-import { Cluster, collect, gate, range, until } from "./cluster.js";
+import {
+  DeadLetter,
+  type Job,
+  JobCancelledError,
+  type JobContext,
+  NotFoundError,
+  Postpone,
+  type QueueSettings,
+  Retry,
+} from "restante";
+import { isRunning } from "./application.js";
+import { Cluster, collect, gate, range, run, until } from "./cluster.js";
 import { FaultyProxy } from "./proxy.js";
 
 const cluster = await Cluster.start();
@@ -156,28 +167,66 @@ test("the signal tells of a cancellation and of a timeout", async (t) => {
   assert.deepEqual(reasons, ["cancelled", "timed_out"]);
 });
 
-test("a job is not started again while its first handler runs", async (t) => {
-  const { client, send } = await setUp(t, "twice");
-  const finish = gate();
-  const events: string[] = [];
-  const handler = async (job: Job) => {
-    events.push(`start ${job.attempt}`);
-    if (job.attempt === 1) {
-      job.setTimeout(10);
-      await finish.opened;
-    }
-    events.push(`end ${job.attempt}`);
-    return job.deliveryCount;
+for (const how of ["timeout", "cancellation", "shutdown"]) {
+  test(`after a ${how}, a job keeps its key until its handler has ended`, async (t) => {
+    const { client, send } = await setUp(t, `${how}-key`);
+    const [started, finish] = [gate<Job>(), gate()];
+    const stubborn = (job: Job) => {
+      started.open(job);
+      return finish.opened;
+    };
+    const worker = client.worker({ [`${how}-key`]: stubborn }, { shutdownTimeoutMs: 0, killAfterMs: 0 });
+    await worker.start();
+    assert.deepEqual(worker.health(), { live: true, ready: true });
+    const [first, second] = [await send("first", { key: "k" }), await send("second", { key: "k" })];
+    const job = await started.opened;
+    if (how === "timeout") job.setTimeout(1);
+    else if (how === "cancellation") await first.cancel();
+    else worker.stop();
+    await until(() => !worker.health().live);
+
+    const seen: string[] = [];
+    await client.worker({ [`${how}-key`]: (job) => seen.push(job.text()) }).start();
+    await (await send("other")).result();
+    assert.deepEqual(seen, ["other"]);
+    finish.open();
+    await second.result();
+    assert.equal((await first.info()).attempts, how === "timeout" ? 1 : 0);
+  });
+}
+
+test("an interrupted job ends with its subprocesses, and not with those of its neighbour", async (t) => {
+  const { client, send } = await setUp(t, "children", { maxAttempts: 1 });
+  const pids = new Map<string, number>();
+  const handler = async (job: Job, { signal }: JobContext) => {
+    // The signal ends only the outer shell.
+    const shell = spawn("sh", ["-c", `sh -c 'trap "" TERM; echo $$; exec sleep 600' & wait`], { signal });
+    pids.set(job.text(), Number(await once(shell.stdout, "data")));
+    const daemon = await run("sh", ["-c", "sleep 600 >/dev/null 2>&1 & echo $!"]);
+    if (process.platform === "linux") pids.set(`${job.text()} daemon`, Number(daemon.stdout));
+    if (job.text() === "slow") job.setTimeout(1);
+    await once(shell, "exit");
   };
-  await client.worker({ twice: handler }, { concurrency: 4 }).start();
-  const job = await send("x");
-  // The worker postpones the job that it cannot start, which is the only way to this state without a due retry.
-  await until(async () => {
-    const { due, state } = await job.info();
-    return events.length > 1 || (state === "retrying" && Date.parse(due ?? "") > Date.now() + 100);
-  }).finally(finish.open);
-  await job.result();
-  assert.deepEqual(events, ["start 1", "end 1", "start 2", "end 2"]);
+  await client.worker({ children: handler }, { concurrency: 2, killAfterMs: 200, shutdownTimeoutMs: 0 }).start();
+  await send("neighbour");
+  await until(() => pids.has(process.platform === "linux" ? "neighbour daemon" : "neighbour"));
+  await assert.rejects((await send("slow")).result(), /timed out/);
+  for (const [name, pid] of pids) assert.equal(isRunning(pid), name.startsWith("neighbour"), name);
+});
+
+test("queues with a backlog share the starts by their weights", async (t) => {
+  const queues = await Promise.all(["heavy", "light", "empty"].map((name) => setUp(t, name)));
+  await Promise.all(queues.slice(0, 2).map(({ queue }) => queue.sendMany(range(400))));
+  for (const concurrency of [1, 4]) {
+    let heavy = 0;
+    const handler = (job: Job) => {
+      if (job.queue === "heavy") heavy++;
+      return sleep(15);
+    };
+    const options = { weights: { heavy: 4, empty: 100 }, concurrency, maxJobs: 150 };
+    await cluster.connect(t).worker({ heavy: handler, light: handler, empty: handler }, options).run();
+    assert.ok(heavy >= 100 && heavy <= 135, `${heavy} of 150 at a concurrency of ${concurrency}`);
+  }
 });
 
 test("prefetched jobs go back when jobs turn slow, and stopping waits for the running one", async (t) => {
@@ -201,20 +250,19 @@ test("prefetched jobs go back when jobs turn slow, and stopping waits for the ru
   assert.deepEqual(new Set((await collect(queue.peek())).map((message) => message.attempt)), new Set([1]));
 });
 
-test("a job that outlasts the shutdown returns without an attempt", async (t) => {
-  const { client, send } = await setUp(t, "shutdown");
-  const started = gate<AbortSignal>();
+test("a hung job returns without an attempt when its stopped program exits", async (t) => {
+  const { send } = await setUp(t, "shutdown");
   const job = await send("x");
-  const worker = client.worker(
-    { shutdown: (_, { signal }) => new Promise(() => started.open(signal)) },
-    { shutdownTimeoutMs: 10 },
-  );
-  const finished = worker.run();
-  const signal = await started.opened;
-  worker.stop();
-  await finished;
-  const { state, attempts } = await job.info();
-  assert.deepEqual([signal.reason.code, state, attempts], ["shutdown", "ready", 0]);
+  const { stdout } = await cluster.script(`import { connect } from "restante";
+    const hang = (_, { signal }) => new Promise(() => {
+      signal.onabort = () => console.log(signal.reason.code);
+      worker.stop();
+    });
+    const worker = connect().worker({ shutdown: hang }, { shutdownTimeoutMs: 10, killAfterMs: 10 });
+    await worker.run();`);
+  await until(async () => (await job.info()).state !== "in_flight");
+  const { state, attempts, error } = await job.info();
+  assert.deepEqual([stdout, state, attempts, error ?? null], ["shutdown\n", "ready", 0, null]);
 });
 
 test("ack-and-send waits for a full queue without spending an attempt", async (t) => {
@@ -269,16 +317,16 @@ test("a worker that was away too long loses its lease, and goes on", async (t) =
   assert.equal((await job.result()).text(), "lease_lost");
 });
 
-test("a suspect runs alone across queues", async (t) => {
+test("a job that has met two deaths runs alone across queues", async (t) => {
   const [crashing, other] = [await setUp(t, "crashing"), await setUp(t, "other")];
   const suspect = await crashing.send("x");
   await other.queue.sendMany(range(2000));
   const crash = `import { connect } from "restante";
     await connect().worker({ crashing: (job) => new Promise(() => {
-      job.progress("started");
-      setInterval(async () => (await connect().queue("crashing").job(job.id).info()).progress && process.exit(), 50);
+      job.progress(process.pid);
+      setInterval(async () => (await connect().queue("crashing").job(job.id).info()).progress == process.pid && process.exit(), 50);
     }) }).run();`;
-  await cluster.script(crash);
+  for (const _ of range(2)) await cluster.script(crash);
   const worker = other.client.worker(
     {
       other: () => sleep(100),

@@ -4,6 +4,9 @@ export type paths = Record<string, never>;
 export type webhooks = Record<string, never>;
 export interface components {
     schemas: {
+        AnnouncedRelease: { id: number; pending: boolean; superseded: boolean };
+        Releases: { releases: { id: number; pending: boolean; contested: boolean }[] };
+        Declared: { paused: number; superseded: boolean };
         /** @description What one user, or the namespace itself, stores. */
         Account: {
             /** @description Identifies the account in `/v1/usage/objects`, and for paging. */
@@ -2218,6 +2221,8 @@ export interface components {
         };
         /** @description A queue. */
         Queue: {
+            declined: number;
+            declined_by_all: number;
             /** @description The queue's name. */
             name: string;
             /**
@@ -2404,6 +2409,8 @@ export interface components {
         };
         /** @description A frame from the server on a queue's WebSocket. Its `type` decides which fields it has. */
         QueueServerFrame: {
+            features?: string[] | null;
+            starts_once?: boolean | null;
             /** @description `attached`, `leased`, `settled`, `lost`, `pong`, `detached` or `problem`. */
             type: string;
             /** @description In a response: the `id` of the client's frame. It is null in a `problem` that closes the connection. */
@@ -2519,6 +2526,7 @@ export interface components {
          *     }
          */
         QueueSettingsRequest: {
+            decline_timeout_ms?: number | null;
             /**
              * Format: int64
              * @description A message is dead-lettered when this many attempts have failed. Null retries without limit.
@@ -3052,6 +3060,7 @@ export interface components {
         };
         /** @description A schedule. A listing has no payloads and headers, and neither does a caller who may only monitor the destination. */
         Schedule: {
+            warnings?: string[];
             /** @description The schedule's name. */
             name: string;
             /** @description Its cron expression, unless it has an interval. */
@@ -3173,6 +3182,7 @@ export interface components {
         };
         /** @description What a schedule has done so far. */
         ScheduleStatus: {
+            omitted_by?: null | { release: string };
             /** @description A paused schedule has no occurrences, so it misses none. */
             paused: boolean;
             /**
@@ -3358,9 +3368,11 @@ export interface components {
          * @description What to do with leases.
          * @enum {string}
          */
-        SettlementAction: "ack" | "retry" | "release" | "postpone" | "dead_letter" | "extend" | "progress" | "return";
+        SettlementAction: "ack" | "retry" | "release" | "postpone" | "dead_letter" | "extend" | "progress" | "return" | "decline";
         /** @description What to do with the leases that have consecutive tags. */
         SettlementRequest: {
+            build?: string | null;
+            max_attempts?: number | null;
             /**
              * Format: int64
              * @description The first tag. It must be above those of the previous settlement.
@@ -3966,6 +3978,7 @@ export type $defs = Record<string, never>;
 export type operations = Record<string, never>;
 /** The names of a queue's settings, as the client spells them. */
 export const QUEUE_SETTINGS = [
+    "declineTimeoutMs",
     "maxAttempts",
     "backoffMs",
     "maxBackoffMs",

@@ -5,13 +5,20 @@ import { readFileSync } from "node:fs";
 import http from "node:http";
 import https from "node:https";
 import { hostname } from "node:os";
-import WebSocket from "ws";
+import { setImmediate } from "node:timers";
+import { TextDecoder, TextEncoder } from "node:util";
 import { invalid, messageOf } from "../errors.js";
+import { provideCodecs } from "../payload.js";
 import type { TlsOptions } from "../settings.js";
 import { type HttpResponse, type Network, NotSent, type Platform } from "./platform.js";
+import { owner, runAs } from "./subprocesses.js";
+import { WebSocket } from "./websocket.js";
 
 /** Idle connections are closed before the server's 15 s, so that no request meets one that is closing. */
 const IDLE_MS = 10_000;
+
+// jsdom hides these globals, as it does `setImmediate`.
+provideCodecs({ TextDecoder, TextEncoder } as unknown as typeof globalThis);
 
 const exitTasks = new Set<() => void>();
 
@@ -59,6 +66,7 @@ function network({ ca, cert, key }: TlsOptions): Network {
       return {
         send: (text) => socket.send(text),
         bytesRead: () => upgraded?.bytesRead ?? 0,
+        unref: () => upgraded?.unref(),
         // A closing handshake with a server that hangs would keep the process alive.
         close: () => socket.terminate(),
       };
@@ -91,5 +99,11 @@ export const node: Platform = {
       if (exitTasks.size === 0) process.off("beforeExit", runExitTasks);
     };
   },
+  onTermination(task) {
+    process.on("exit", task);
+    return () => process.off("exit", task);
+  },
+  runAs,
+  owner,
   network,
 };

@@ -13,7 +13,29 @@ export interface Platform {
   defer(task: () => void): void;
   /** Runs `task` when the program is about to end. Returns a function that cancels that. */
   onExit(task: () => void): () => void;
+  /** Runs `task` as the process exits, when no asynchronous code can follow. Returns a function that cancels that. */
+  onTermination(task: () => void): () => void;
+  /** Calls `code`. It and its asynchronous continuations act for `owner`, which gets the subprocesses they start. */
+  runAs<T>(owner: Owner, code: () => T): T;
+  /** The owner for which the calling code acts. */
+  owner(): Owner | undefined;
   network(tls: TlsOptions): Network;
+}
+
+/** A running job. */
+export interface Owner {
+  readonly serial: number;
+  subprocesses: Subprocesses | undefined;
+}
+
+/** The processes that a job has started, and their descendants. */
+export interface Subprocesses {
+  /** Looks for descendants, and remembers them even if their parents end. */
+  refresh(): void;
+  /** Sends SIGTERM to all, and resolves when they are gone. */
+  terminate(): Promise<void>;
+  /** Sends SIGKILL to all. */
+  kill(): void;
 }
 
 export interface Network {
@@ -42,6 +64,8 @@ export interface Socket {
   send(text: string): void;
   /** Counts the received bytes, including those of an incomplete frame. Browsers do not tell. */
   bytesRead?(): number;
+  /** Lets the program end although the socket is open. */
+  unref?(): void;
   close(): void;
 }
 

@@ -50,6 +50,9 @@ export const web: Platform = {
     globalThis.addEventListener?.("pagehide", task);
     return () => globalThis.removeEventListener?.("pagehide", task);
   },
+  onTermination: () => () => {},
+  runAs: (_, code) => code(),
+  owner: () => undefined,
   network({ ca, cert }) {
     if (ca || cert) throw invalid("tls.ca and tls.cert need Node; a browser uses the certificates that it has");
     return network;

@@ -1,73 +1,25 @@
-import { type CallOptions, checkInteger, checkName, checkOptions, show } from "../arguments.js";
-import { abortable, ignore } from "../async.js";
+import { type CallOptions, checkName, checkOptions, checkType, show } from "../arguments.js";
+import { ignore } from "../async.js";
 import type { Client } from "../client.js";
-import {
-  InvalidArgumentError,
-  invalid,
-  messageOf,
-  OutcomeUnknownError,
-  PermissionDeniedError,
-  UnavailableError,
-} from "../errors.js";
-import { toJson } from "../payload.js";
-import { encodeSettings, type QueueSettings } from "../queue.js";
+import { invalid } from "../errors.js";
 import { encodeSchedule, type ScheduleDefinition, type ScheduleOptions } from "../schedule.js";
-import type { Handler, Job, JobContext } from "../worker/job.js";
-import { checkResultSize, DeadLetter } from "../worker/verdicts.js";
-import { Worker, type WorkerOptions } from "../worker/worker.js";
-import { type Schema, validate } from "./schema.js";
-import { type Declaration, Task } from "./task.js";
+import type { Handler, Run } from "../worker/job.js";
+import type { WorkerOptions } from "../worker/options.js";
+import { checkPolicy, POLICY_OPTIONS } from "../worker/policy.js";
+import { Worker } from "../worker/worker.js";
+import { buildOf } from "./build.js";
+import { DECLARATION_OPTIONS, type DeclarationOptions, Declarations } from "./declarations.js";
+import { type AroundHook, type EnqueueHook, Hooks, type TaskHook } from "./hooks.js";
+import type { SurvivesJson } from "./json.js";
+import { complete, type Implementation, Runner, type TaskHandler, type TaskOptions } from "./runner.js";
+import type { Schema } from "./schema.js";
+import { Task } from "./task.js";
 
-/** Every language declares a task's queue with this, so that their declarations do not undo each other. */
-const RESULT_TTL_MS = 3_600_000;
-
-const strictDecoder = new TextDecoder("utf-8", { fatal: true });
-
-export interface TasksOptions {
-  /** The settings to declare each queue with. Results are kept for an hour unless `resultTtlMs` is given, or `null`. */
-  queues?: Record<string, QueueSettings> | undefined;
-}
-
-export interface TaskOptions {
-  /** Default: `default`. */
-  queue?: string | undefined;
-  /** Replaces the worker's `jobTimeoutMs` for this task. */
-  timeoutMs?: number | undefined;
-}
+export interface TasksOptions extends DeclarationOptions {}
 
 export interface TaskWorkerOptions extends WorkerOptions {
   /** The queues to serve. Default: those of all tasks that have a handler. */
   queues?: readonly string[] | undefined;
-}
-
-/** The second argument of a task's handler. */
-export interface TaskContext extends JobContext {
-  readonly job: Job;
-}
-
-/** Runs one job of a task. It fails, postpones or dead-letters the job by throwing, as a {@link Handler} does. */
-export type TaskHandler<Input, Result> = (input: Input, context: TaskContext) => Result | Promise<Result>;
-
-interface Implementation {
-  queue: string;
-  handler: TaskHandler<never, unknown>;
-  schema: Schema | undefined;
-  timeoutMs: number | undefined;
-}
-
-class Context implements TaskContext {
-  readonly #context: JobContext;
-
-  constructor(
-    readonly job: Job,
-    context: JobContext,
-  ) {
-    this.#context = context;
-  }
-
-  get signal(): AbortSignal {
-    return this.#context.signal;
-  }
 }
 
 /**
@@ -82,18 +34,30 @@ class Context implements TaskContext {
  */
 export class Tasks {
   readonly #client: Client;
-  readonly #settings: Map<string, QueueSettings>;
+  readonly #hooks = new Hooks((message) => this.#client.context.transport.warn(message));
+  /** The queues that the options name, which a worker may serve for the jobs that are routed there. */
+  readonly #configured: string[];
   readonly #names = new Set<string>();
   readonly #implementations = new Map<string, Implementation>();
-  readonly #declarations = new Map<string, Declaration>();
-  readonly #schedules = new Map<string, { queue: string; put(signal: AbortSignal | undefined): Promise<void> }>();
+  readonly #declarations: Declarations;
 
   constructor(client: Client, options: TasksOptions = {}) {
     if (!client?.context) throw invalid(`Tasks needs the client that connect() returns, but got ${show(client)}`);
-    checkOptions("Tasks", options, ["queues"]);
+    checkOptions("Tasks", options, DECLARATION_OPTIONS);
     this.#client = client;
-    this.#settings = new Map(Object.entries(options.queues ?? {}));
-    for (const settings of this.#settings.values()) encodeSettings(settings);
+    this.#declarations = new Declarations(client, options, this.#implementations);
+    this.#configured = Object.keys(options.queues ?? {});
+    for (const queue of this.#configured) this.#register(queue);
+  }
+
+  /** The name from the options or the environment. */
+  get application(): string | undefined {
+    return this.#declarations.application;
+  }
+
+  /** The release from the options or the environment. */
+  get release(): string | undefined {
+    return this.#declarations.release;
   }
 
   /** Defines a task whose arguments are validated by `input`, both when it is enqueued and before it runs. */
@@ -105,16 +69,17 @@ export class Tasks {
   /** Defines a task. Its handler takes one object of arguments, and may return any JSON value. */
   task<Input extends object = Record<string, never>, Result = unknown>(
     name: string,
-    handler: TaskHandler<Input, Result>,
+    handler: TaskHandler<Input, Result> & SurvivesJson<Input>,
     options?: TaskOptions,
   ): Task<Input, Result>;
   task(name: string, handler: TaskHandler<never, unknown>, options: TaskOptions & { input?: Schema } = {}): Task {
-    checkOptions("a task", options, ["queue", "input", "timeoutMs"]);
-    const { timeoutMs, ...rest } = options;
-    checkInteger("timeoutMs", timeoutMs, 1);
-    if (typeof handler !== "function") throw invalid(`the handler of task ${show(name)} must be a function`);
-    const task = this.declare(name, rest as { input?: Schema<Record<string, unknown>> });
-    this.#implementations.set(name, { queue: task.queue, handler, schema: options.input, timeoutMs });
+    const what = `task ${show(name)}`;
+    checkOptions(what, options, ["queue", "input", "ownQueueOnly", ...POLICY_OPTIONS]);
+    checkPolicy(what, options);
+    checkType(`ownQueueOnly of ${what}`, options.ownQueueOnly, "boolean");
+    if (typeof handler !== "function") throw invalid(`the handler of ${what} must be a function`);
+    const task = this.#define<Record<string, unknown>, unknown>(name, options);
+    this.#implementations.set(name, { ...options, name, queue: task.queue, handler });
     return task;
   }
 
@@ -123,20 +88,68 @@ export class Tasks {
     name: string,
     options: { queue?: string | undefined; input?: Schema<Input, unknown> | undefined } = {},
   ): Task<Input, Result> {
-    checkOptions("a task", options, ["queue", "input"]);
-    const { queue = "default", input } = options;
+    checkOptions(`task ${show(name)}`, options, ["queue", "input"]);
+    return this.#define(name, options);
+  }
+
+  #define<Input, Result>(name: string, options: TaskOptions & { input?: Schema | undefined }): Task<Input, Result> {
+    const { queue = "default", input, ownQueueOnly } = options;
     if (this.#names.has(checkName("task", name))) throw invalid(`there is already a task ${show(name)}`);
     if (input !== undefined && typeof input?.["~standard"]?.validate !== "function") {
       throw invalid(`the input of task ${show(name)} must be a Standard Schema, such as one of Zod or Valibot`);
     }
-    const task = new Task<Input, Result>(this.#client.context, name, queue, this.#declaration(queue), input);
+    const own = this.#register(queue);
+    const declarationOf = (other: string) => (other === queue ? own : this.#register(other));
+    const definition = { declarationOf, hooks: this.#hooks, schema: input, ownQueueOnly };
     this.#names.add(name);
-    return task;
+    return new Task(this.#client.context, name, queue, definition);
+  }
+
+  /** Makes every send of the client declare this queue first. */
+  #register(queue: string) {
+    const declaration = this.#declarations.queue(queue);
+    this.#client.context.transport.declared.add(queue, declaration);
+    return declaration;
+  }
+
+  /** Adds a hook that runs before each attempt. An error in it is treated like one of the task, which is not called. */
+  beforeTask(hook: TaskHook): void {
+    this.#hooks.add("beforeTask", hook);
+  }
+
+  /** Adds a hook that wraps each attempt; the first is the outermost. It can replace the task's error, but not hide it. */
+  aroundTask(hook: AroundHook): void {
+    this.#hooks.add("aroundTask", hook);
+  }
+
+  /** Adds a hook that runs when a handler has ended in any way, before its job is settled. An error in it is logged. */
+  afterTask(hook: TaskHook): void {
+    this.#hooks.add("afterTask", hook);
+  }
+
+  /** Adds a hook that runs when an attempt fails or times out, before `afterTask`. An error in it is logged. */
+  onFailure(hook: TaskHook): void {
+    this.#hooks.add("onFailure", hook);
+  }
+
+  /** Adds a hook that can add headers to each job in `enqueue` and `prepare`, which throw its errors. */
+  beforeEnqueue(hook: EnqueueHook): void {
+    this.#hooks.add("beforeEnqueue", hook);
+  }
+
+  /** Adds a hook that runs before a worker takes jobs. An error in it ends the worker. */
+  onProcessStart(hook: () => unknown): void {
+    this.#hooks.add("onProcessStart", hook);
+  }
+
+  /** Adds a hook that runs after a worker's last job; the last one added runs first. An error in it is logged. */
+  onProcessStop(hook: () => unknown): void {
+    this.#hooks.add("onProcessStop", hook);
   }
 
   /**
-   * Declares a schedule that enqueues `task`. A worker for the task's queue puts it at its start, and so does
-   * `putSchedules`. It stays in the cluster until it is deleted with `client.schedule(name).delete()`.
+   * Declares a schedule that enqueues `task`. A worker puts it at its start, and so does `putSchedules`. One that is
+   * removed from the code is paused if the `application` has a name, and otherwise stays.
    */
   schedule<Input>(
     name: string,
@@ -144,8 +157,8 @@ export class Tasks {
     input: NoInfer<Input>,
     options: Omit<ScheduleOptions, "contentType">,
   ): void {
-    const schedule = this.#client.schedule(name);
-    if (this.#schedules.has(name)) throw invalid(`there is already a schedule ${show(name)}`);
+    checkName("schedule", name);
+    if (this.#declarations.schedules.has(name)) throw invalid(`there is already a schedule ${show(name)}`);
     if (!(task instanceof Task)) throw invalid(`schedule ${show(name)} needs a task, but got ${show(task)}`);
     const payload = task.encode(input);
     const definition: ScheduleDefinition = {
@@ -153,27 +166,22 @@ export class Tasks {
       to: { queue: task.queue },
       payload,
     };
-    encodeSchedule(name, definition);
+    const body = encodeSchedule(name, definition);
     // The failure of an asynchronous schema is reported when the schedule is put.
     const checked = Promise.resolve(task.check(payload));
     checked.catch(ignore);
-    const put = async (signal: AbortSignal | undefined) => {
-      await checked;
-      await abortable(this.#declaration(task.queue).ensure(), signal);
-      await schedule.put(definition, { signal });
-    };
-    this.#schedules.set(name, { queue: task.queue, put });
+    this.#declarations.schedules.set(name, { queue: task.queue, body, checked });
   }
 
-  /** Creates or replaces all declared schedules. It is needed for tasks that another program implements. */
+  /** Declares the schedules in a program that runs no worker, unless a newer release has superseded this one. */
   async putSchedules({ signal }: CallOptions = {}): Promise<void> {
-    await Promise.all([...this.#schedules.values()].map(({ put }) => put(signal)));
+    await this.#declarations.put(signal);
   }
 
   /**
    * Creates a worker for the tasks. Call `run` next, which first declares their queues and puts their schedules.
    *
-   * A job with an unknown task or invalid arguments is dead-lettered with the reason, and the worker goes on.
+   * It leaves a job with an unknown task, or with arguments that fail its `input`, to a worker of another build.
    */
   worker({ queues, ...options }: TaskWorkerOptions = {}): Worker {
     const served = new Set([...this.#implementations.values()].map((task) => task.queue));
@@ -182,91 +190,22 @@ export class Tasks {
       throw invalid(`queues must be an array, but is ${show(queues)}`);
     const names: readonly string[] = queues ?? [...served];
     for (const name of names) {
-      if (!served.has(name))
-        throw invalid(`no task uses queue ${show(name)}; the queues are ${[...served].join(", ")}`);
+      if (served.has(name) || this.#configured.includes(name)) continue;
+      const advice = `use one of ${[...served].join(", ")}, or add it to the queues of Tasks`;
+      throw invalid(`no task uses queue ${show(name)}; ${advice}`);
     }
-    const handler: Handler = (job, context) => this.#run(job, context);
+    const runner = new Runner(this.#client, this.#implementations, this.#hooks);
+    const handler: Handler = (job, context) => runner.run(job, context as Run);
+    options.build ??= buildOf(this.#implementations, this.release);
     const handlers = Object.fromEntries(names.map((name) => [name, handler]));
-    return new Worker(this.#client.context.transport, handlers, options, async (signal) => {
-      await abortable(Promise.all(names.map((name) => this.#declaration(name).ensure())), signal);
-      const schedules = [...this.#schedules.values()].filter(({ queue }) => names.includes(queue));
-      await Promise.all(schedules.map(({ put }) => put(signal)));
+    return new Worker(this.#client.context.transport, handlers, options, {
+      complete,
+      policyOf: ({ message }) => this.#implementations.get(message.headers.task ?? ""),
+      prepare: async (signal, defer) => {
+        await this.#hooks.start();
+        defer(() => this.#hooks.stop());
+        defer(await this.#declarations.start(names, signal));
+      },
     });
   }
-
-  async #run(job: Job, context: JobContext): Promise<string | undefined> {
-    const name = job.headers.task;
-    if (name === undefined) throw new DeadLetter("the message has no task header");
-    const task = this.#implementations.get(name);
-    if (!task) {
-      const known = [...this.#implementations.keys()].slice(0, 10).map(show).join(", ");
-      throw new DeadLetter(`unknown task ${show(name)}: this worker does not define it; its tasks include ${known}`);
-    }
-    if (task.timeoutMs !== undefined) job.setTimeout(task.timeoutMs);
-    let input = parseArguments(name, job);
-    try {
-      if (task.schema) input = await validate(name, task.schema, input);
-    } catch (error) {
-      throw error instanceof InvalidArgumentError ? new DeadLetter(error.message) : error;
-    }
-    const result = await task.handler(input as never, new Context(job, context));
-    return result === undefined || result === null ? undefined : encodeResult(name, result);
-  }
-
-  #declaration(name: string): Declaration {
-    const known = this.#declarations.get(name);
-    if (known) return known;
-    const queue = this.#client.queue(name);
-    const { resultTtlMs = RESULT_TTL_MS, ...settings } = this.#settings.get(name) ?? {};
-    let declared: Promise<void> | undefined;
-    const forget = () => {
-      declared = undefined;
-    };
-    const { resources } = this.#client.context.transport;
-    const settled = async () => declared?.catch(ignore);
-    const declare = async () => {
-      // Closing the client must wait for the jobs that wait for their queue.
-      resources.add(settled);
-      try {
-        await queue.declare({ ...settings, resultTtlMs });
-      } catch (error) {
-        // A user without the permission can still use a queue that exists.
-        if (error instanceof PermissionDeniedError) return;
-        forget();
-        // Whatever has become of the declaration, no job was sent.
-        throw error instanceof OutcomeUnknownError ? new UnavailableError(error.message, error) : error;
-      } finally {
-        resources.delete(settled);
-      }
-    };
-    const declaration = { forget, ensure: () => (declared ??= declare()) };
-    this.#declarations.set(name, declaration);
-    return declaration;
-  }
-}
-
-/** A result that cannot be stored is not retried, because that would repeat the task's effects in vain. */
-function encodeResult(task: string, result: unknown): string {
-  const what = `the result of task ${show(task)}`;
-  try {
-    const text = toJson(what, result);
-    checkResultSize(what, text);
-    return text;
-  } catch (error) {
-    throw new DeadLetter(messageOf(error), { cause: error });
-  }
-}
-
-function parseArguments(task: string, job: Job): unknown {
-  let input: unknown;
-  try {
-    const text = job.text();
-    // Bytes that are not UTF-8 must not pass as replacement characters.
-    if (text.includes("\ufffd")) strictDecoder.decode(job.bytes());
-    input = JSON.parse(text || "{}");
-  } catch (error) {
-    throw new DeadLetter(`the payload of task ${show(task)} is not JSON: ${messageOf(error)}`);
-  }
-  if (typeof input === "object" && input !== null && !Array.isArray(input)) return input;
-  throw new DeadLetter(`the payload of task ${show(task)} is not a JSON object`);
 }

@@ -12,6 +12,7 @@ import {
 } from "../errors.js";
 import { type HttpResponse, type Network, NotSent, type Platform } from "../platform/platform.js";
 import { checkToken, type Settings } from "../settings.js";
+import { DeclaredQueues } from "./declared-queues.js";
 import { RecentDelays } from "./recent-delays.js";
 import { Server, Silence } from "./server.js";
 
@@ -82,6 +83,7 @@ export class Transport {
   readonly #closed = new AbortController();
   /** What `Client.close` must end or await first, such as workers and iterators. */
   readonly resources = new Set<() => Promise<unknown>>();
+  readonly declared = new DeclaredQueues();
   readonly jobPolls = { long: new Semaphore(JOB_POLLS_MAX), short: new Semaphore(JOB_POLLS_MAX) };
 
   constructor(

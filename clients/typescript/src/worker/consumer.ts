@@ -8,6 +8,7 @@ import type { Server } from "../transport/server.js";
 import { ANSWER_MS, isTransient, type Query, type Transport } from "../transport/transport.js";
 import type { Wire } from "../wire.js";
 import { Leases } from "./leases.js";
+import { downgrade } from "./verdicts.js";
 
 /** The period of the check for silence, in milliseconds. It counts periods, so a blocked event loop is not silence. */
 const BEAT_MS = 1000;
@@ -15,6 +16,14 @@ const BEAT_MS = 1000;
 const UPLOAD_BYTES_PER_BEAT = 32 << 10;
 /** The limit of the factor by which timeouts grow. */
 const TIMEOUT_FACTOR_MAX = 64;
+/** The connections of a takeover are numbered from here, above all those of the consumer's first process. */
+const TAKEOVER_CONNECTION = 2 ** 30;
+
+/** What another process needs to resume a consumer. */
+export interface ConsumerIdentity {
+  requestId: string;
+  id: number | undefined;
+}
 
 export interface ConsumerEvents {
   /** Jobs have arrived, or leases have changed. */
@@ -33,6 +42,8 @@ interface Connection {
   unanswered: number | undefined;
   /** The beats that the upload of that frame may take. */
   upload: number;
+  /** Whether the server is of 0.2, and rejects the settlements that were added since. */
+  isOld?: boolean;
 }
 
 export class Consumer {
@@ -45,6 +56,11 @@ export class Consumer {
   #connection: Connection | undefined;
   #isClosing = false;
   #isDetaching = false;
+  #isTakenOver = false;
+  /** Resolved when a closing consumer has only the leases of hung handlers left. */
+  readonly #lingering = deferred<true>();
+  #isLingering = false;
+  #beats: ReturnType<typeof setInterval> | undefined;
   #answeredAt = 0;
   /** Doubles with each timeout, because a browser cannot tell a large frame that is arriving from silence. */
   #timeoutFactor = 1;
@@ -66,13 +82,28 @@ export class Consumer {
     return this.#connection !== undefined;
   }
 
+  get identity(): ConsumerIdentity {
+    return { requestId: this.#requestId, id: this.#id };
+  }
+
+  /** Like `start`, but resumes the consumer of another process in order to settle its leases. */
+  takeOver({ requestId, id }: ConsumerIdentity): Promise<void> {
+    this.#requestId = requestId;
+    this.#id = id;
+    this.#attempts = TAKEOVER_CONNECTION;
+    this.#isTakenOver = this.leases.isAbandoning = true;
+    this.leases.shut();
+    return this.start(this.#stop.signal);
+  }
+
   /** Attaches within the client's timeout. From then on the consumer reconnects without limit. */
   async start(signal: AbortSignal): Promise<void> {
     this.#served = this.#serve(await this.#connect(signal, this.transport.settings.timeoutMs));
   }
 
   /**
-   * Waits for the outcomes of all settlements, and detaches.
+   * Waits for the outcomes of all settlements, and detaches. If a handler still runs, the consumer detaches after it
+   * in the background, and does not keep the program alive.
    *
    * @throws {@link OutcomeUnknownError} if acks are left when the cluster has not answered for the client's timeout.
    */
@@ -86,8 +117,13 @@ export class Consumer {
       const patience = hasNothingToSay ? Math.min(timeoutMs, this.transport.settings.connectTimeoutMs) : timeoutMs;
       if (performance.now() - this.#answeredAt >= patience) this.#stop.abort();
     }, 100);
-    await this.#served;
+    this.#isLingering = (await Promise.race([this.#served, this.#lingering.promise])) === true;
     clearInterval(timer);
+    if (this.#isLingering) {
+      this.#beats?.unref?.();
+      this.#connection?.socket.unref?.();
+      return;
+    }
     const acks = this.leases.end();
     if (acks > 0) {
       const message = `${this.#action}: the acks of ${acks} jobs were not confirmed, so those may run again`;
@@ -109,15 +145,24 @@ export class Consumer {
     if (!connection || this.#isDetaching) return;
     const frame = this.leases.nextFrame(performance.now());
     if (frame) {
-      const text = JSON.stringify({ ...frame, id: "settle" });
+      const text = encodeFrame(connection, frame);
       connection.unanswered = 0;
       connection.upload = Math.floor(text.length / UPLOAD_BYTES_PER_BEAT);
       connection.socket.send(text);
     } else if (this.#isClosing && this.leases.isSettled && connection.unanswered === undefined) {
+      if (this.leases.hasRunning) {
+        this.#lingering.resolve(true);
+        return;
+      }
       this.#isDetaching = true;
       connection.unanswered = 0;
       connection.socket.send(JSON.stringify({ type: "detach", id: "detach", started: this.leases.started }));
     }
+  }
+
+  /** Sends the remaining settlements of a process that is exiting. If they are lost, the cluster sees a death. */
+  transmitLast(): void {
+    this.#connection?.socket.send(encodeFrame(this.#connection, this.leases.lastFrame()));
   }
 
   /** Keeps the consumer connected until it detaches, fails or is stopped. */
@@ -129,7 +174,7 @@ export class Consumer {
       for (let failures = 0; ; failures++) {
         const since = performance.now();
         const error = await this.#watch(connection);
-        if (error === undefined || signal.aborted) return;
+        if (error === undefined || signal.aborted || this.#isLingering) return;
         // After a token has expired, the next connection tells whether there is a new one.
         if (!isTransient(error) && !hasCode(error, "unauthenticated", "consumer_ended")) throw error;
         if (performance.now() - since > BEAT_MS) failures = 0;
@@ -173,6 +218,7 @@ export class Consumer {
       this.#timeoutFactor = Math.min(2 * this.#timeoutFactor, TIMEOUT_FACTOR_MAX);
       this.#end(connection, new Error(`${this.#action}: no answer`));
     }, BEAT_MS);
+    this.#beats = timer;
     return connection.ended.promise.then(ignore, (error) => error).finally(() => clearInterval(timer));
   }
 
@@ -190,7 +236,7 @@ export class Consumer {
         const call = { action: this.#action, effect: "none", signal, timeoutMs } as const;
         return await this.transport.retry(call, (server, attempt) => this.#attach(server, attempt));
       } catch (error) {
-        if (!hasCode(error, "consumer_ended") || this.#isClosing) throw error;
+        if (!hasCode(error, "consumer_ended") || this.#isClosing || this.#isTakenOver) throw error;
         this.transport.warn(`${this.#action}: the worker was away too long, so its unfinished jobs will run again`);
         const ended = this.leases;
         this.leases = this.#newLeases();
@@ -226,6 +272,7 @@ export class Consumer {
         if (frame.type === "attached" && !signal.aborted) {
           this.#connection = connection;
           this.#id = frame.consumer ?? undefined;
+          connection.isOld = !frame.features?.includes("decline");
           attached.resolve();
         }
         if (connection === this.#connection) this.#onFrame(connection, frame);
@@ -257,7 +304,7 @@ export class Consumer {
       case "pong":
         return;
       case "leased":
-        leases.receive(now, frame.messages ?? []);
+        leases.receive(now, frame.messages ?? [], frame.starts_once === true);
         break;
       case "settled":
         connection.unanswered = undefined;
@@ -280,4 +327,9 @@ export class Consumer {
     }
     this.events.changed();
   }
+}
+
+function encodeFrame({ isOld }: Connection, frame: Wire["SettleFrame"]): string {
+  const settlements = isOld ? frame.settlements?.map(downgrade) : frame.settlements;
+  return JSON.stringify({ ...frame, settlements, id: "settle" });
 }

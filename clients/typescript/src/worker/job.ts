@@ -3,10 +3,13 @@ import { backoff, sleep } from "../async.js";
 import { asUnknown, isFull, LeaseEndedError, OutcomeUnknownError, RestanteError } from "../errors.js";
 import { encodeAll, Message, type MessageOptions, type Outgoing, replyTo } from "../message.js";
 import { type Payload, truncate } from "../payload.js";
+import type { Owner, Subprocesses } from "../platform/platform.js";
 import { isOutage, type Transport } from "../transport/transport.js";
 import type { Consumer } from "./consumer.js";
 import { FULL_PAUSE_MAX, type Lease, type Leases } from "./leases.js";
-import type { Settlement } from "./verdicts.js";
+import { applyPolicy, type JobPolicy, judge } from "./policy.js";
+import type { Supervision } from "./supervision.js";
+import { RETURN, retry, type Settlement } from "./verdicts.js";
 
 const PROGRESS_BYTES_MAX = 256;
 
@@ -23,7 +26,8 @@ export class InterruptedError extends RestanteError {
 export interface JobContext {
   /**
    * Aborts with an {@link InterruptedError} when the job is cancelled, times out, loses its lease or outlasts a
-   * shutdown. The handler should then return soon: its result is ignored, and it occupies a slot until it does.
+   * shutdown. The handler should then return soon: its result is ignored, and the job keeps its lease, its key and
+   * its slot until the handler and its subprocesses have ended.
    */
   readonly signal: AbortSignal;
 }
@@ -32,7 +36,8 @@ export interface JobContext {
  * Runs one job. Returning acks it, and stores the returned value as its result if the queue has a `resultTtlMs`: a
  * string as UTF-8, bytes as they are, and anything else as JSON.
  *
- * Throwing fails the attempt. {@link Postpone}, {@link Retry} and {@link DeadLetter} choose what happens instead.
+ * Throwing fails the attempt. {@link Postpone}, {@link Retry}, {@link Decline} and {@link DeadLetter} choose what
+ * happens instead.
  */
 export type Handler = (job: Job, context: JobContext) => unknown;
 
@@ -41,17 +46,29 @@ export interface Source {
   transport: Transport;
   consumer: Consumer;
   sender: string | undefined;
-  /** Tells the worker that a lease has changed. */
-  changed(): void;
+  policyOf(lease: Lease): JobPolicy;
+  supervision?: Supervision;
 }
 
+let runs = 0;
+
 /** A job from its start until its handler has ended, which may be before or after its lease. */
-export class Run implements JobContext {
+export class Run implements JobContext, Owner {
+  /** A positive 32-bit number that no other running job of this process has. */
+  readonly serial = (runs++ % 0x3fffffff) + 1;
+  readonly policy: JobPolicy;
+  timeoutMs: number | undefined;
+  subprocesses: Subprocesses | undefined;
   /** Whether the lease has ended, or its settlement is queued. */
   isSettled = false;
   interruption: InterruptedError | undefined;
-  /** The handler has outlasted a timeout and may never end, so a shutdown does not wait for it. */
-  isAbandoned = false;
+  interruptedAt: number | undefined;
+  /** How an interrupted job is settled, whatever its handler returns. */
+  outcome: Settlement | undefined;
+  /** How the task has ended, while its last hooks run. An interruption of those does not change it. */
+  verdict: Settlement | undefined;
+  /** The handler has ignored its interruption and may never end, so a shutdown does not wait for it. */
+  isHung = false;
   /** The ack-and-send that has no outcome yet. */
   sending: Promise<void> | undefined;
   /** The consumer's leases are replaced if it ends. */
@@ -62,15 +79,16 @@ export class Run implements JobContext {
     readonly source: Source,
     readonly lease: Lease,
     readonly started: number,
-    public timeoutMs: number | undefined,
+    jobTimeoutMs: number | undefined,
   ) {
+    this.policy = source.policyOf(lease);
+    this.timeoutMs = this.policy.timeoutMs ?? jobTimeoutMs;
     this.#leases = source.consumer.leases;
     lease.onLost = (status) => {
+      if (status === "cancelled") return this.interrupt("cancelled", "was cancelled", RETURN);
       this.isSettled = true;
       // An extension can meet the job's own ack-and-send.
-      if (status === "acked") return;
-      if (status === "cancelled") this.interrupt("cancelled", "was cancelled");
-      else this.interrupt("lease_lost", "has lost its lease");
+      if (status !== "acked") this.interrupt("lease_lost", "has lost its lease", RETURN);
     };
   }
 
@@ -82,17 +100,31 @@ export class Run implements JobContext {
   }
 
   get name(): string {
-    return `job ${this.lease.message.message_id} of queue ${show(this.source.consumer.queue)}`;
+    const { message_id, headers } = this.lease.message;
+    const task = headers.task === undefined ? "" : ` (task ${show(headers.task)})`;
+    return `job ${message_id}${task} of queue ${show(this.source.consumer.queue)}`;
   }
 
-  interrupt(code: Interruption, what: string): void {
-    this.interruption ??= new InterruptedError(`${this.name} ${what}`, { code });
+  /** The settlement for a handler that has thrown `error`. */
+  failure(error: unknown): Settlement {
+    return applyPolicy(this.policy, this.lease, judge(this.policy, error));
+  }
+
+  /** The settlement for an attempt that the worker or its supervisor has stopped. */
+  failedAttempt(reason: string): Settlement {
+    return applyPolicy(this.policy, this.lease, retry(reason));
+  }
+
+  /** Tells the handler to stop, and fixes the outcome. The lease continues. Only the first call has an effect. */
+  interrupt(code: Interruption, what: string, outcome: Settlement): void {
+    if (this.interruption) return;
+    this.interruption = new InterruptedError(`${this.name} ${what}`, { code });
+    this.interruptedAt = performance.now();
+    this.outcome = this.verdict ?? outcome;
+    // The signal may end a shell, whose children can no longer be found afterwards.
+    this.subprocesses?.refresh();
+    this.source.supervision?.changed(this);
     this.#controller?.abort(this.interruption);
-  }
-
-  abandon(code: Interruption, what: string): void {
-    this.isAbandoned = true;
-    this.interrupt(code, what);
   }
 
   /** Ends the lease, unless it has ended. */
@@ -110,33 +142,33 @@ export class Run implements JobContext {
 
   async ackAndSend(messages: readonly Outgoing[]): Promise<void> {
     const body = { from: this.source.sender, send: encodeAll(messages) };
-    if (this.isSettled || this.sending) {
+    if (this.isSettled || this.interruption || this.sending) {
       const message = this.interruption?.message ?? `${this.name} is already settled`;
       throw new LeaseEndedError(`${message}; nothing was sent`, { code: "stale_lease" });
     }
-    this.sending = this.#sendUntilStored(body).finally(() => (this.sending = undefined));
+    this.sending = this.#sendUntilStored(messages, body).finally(() => (this.sending = undefined));
     await this.sending;
   }
 
-  async #sendUntilStored(body: object): Promise<void> {
+  async #sendUntilStored(messages: readonly Outgoing[], body: object): Promise<void> {
     const path = `/leases/${encodeURIComponent(this.lease.message.lease)}/ack`;
     const request = { action: `acking ${this.name}`, method: "POST", path, body } as const;
     let isUnknown = false;
     for (let failures = 0; ; failures++) {
       try {
-        await this.source.transport.request(request);
+        await this.source.transport.declared.send(messages, () => this.source.transport.request(request));
         break;
       } catch (error) {
         isUnknown ||= error instanceof OutcomeUnknownError;
         // Neither a full destination nor an outage costs an attempt.
         const mayPass = isFull(error) || isOutage(error);
-        if (mayPass && !this.isAbandoned) await sleep(backoff(failures, FULL_PAUSE_MAX));
+        if (mayPass && !this.interruption) await sleep(backoff(failures, FULL_PAUSE_MAX));
         else throw isUnknown && !(error instanceof LeaseEndedError) ? asUnknown(error) : error;
       }
     }
     this.isSettled = true;
+    // The worker's timer notices this. A job that started from here would inherit the handler's asynchronous context.
     this.#leases.forget(this.lease);
-    this.source.changed();
   }
 }
 
@@ -155,7 +187,12 @@ export class Job extends Message {
     return this.#run.source.consumer.queue;
   }
 
-  /** Whether a worker died, or lost its lease, while it ran this job. A worker runs such a job alone. */
+  /** Whether its queue has a `maxAttempts` of 1, and so never starts it again after a crash or a shutdown. */
+  get startsOnce(): boolean {
+    return this.#run.lease.startsOnce;
+  }
+
+  /** Whether workers have repeatedly died, or lost its lease, while they ran it. It runs only beside other suspects. */
   get suspect(): boolean {
     return this.#run.lease.message.suspect;
   }
@@ -169,11 +206,13 @@ export class Job extends Message {
   setTimeout(timeoutMs: number): void {
     checkInteger("timeoutMs", timeoutMs, 1);
     this.#run.timeoutMs = timeoutMs;
+    if (!this.#run.isSettled) this.#run.source.supervision?.changed(this.#run);
   }
 
   /**
    * Acks this job and sends up to 32 messages atomically, so that they appear exactly once. What the handler returns
    * afterwards is ignored. While a destination is full or the cluster is down, it waits, which costs no attempt.
+   * `Task.prepare` returns the message for a job of a task.
    *
    * @throws {@link LeaseEndedError} if the job is no longer this worker's.
    * @throws {@link RejectedError} if a message is rejected. Nothing was sent, and the job is still unsettled.

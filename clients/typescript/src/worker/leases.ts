@@ -2,7 +2,7 @@
 
 import { backoff } from "../async.js";
 import type { Wire } from "../wire.js";
-import { RELEASE, type Settlement } from "./verdicts.js";
+import { giveUp, RELEASE, RETURN, retry, type Settlement } from "./verdicts.js";
 
 const SETTLEMENTS_MAX = 1024;
 /** The space for the settlements of one frame. A larger result gets a frame of its own. */
@@ -15,13 +15,18 @@ export const FULL_PAUSE_MAX = 1000;
 export interface Lease {
   readonly message: Wire["TaggedMessage"];
   readonly arrived: number;
-  /** Called if the lease ends without a settlement by this worker. */
+  /** Whether the queue promises never to start a job twice. */
+  readonly startsOnce: boolean;
+  /** Set while the job runs. Called if it is cancelled, or if the lease ends without a settlement by this worker. */
   onLost: ((status: Wire["LeaseStatus"]) => void) | undefined;
 }
 
 interface Entry {
-  lease: Lease;
+  /** Missing if the job was not delivered to this process. */
+  lease?: Lease;
   tag: number;
+  /** The last tag, if the entry is for a range. */
+  to?: number;
   settlement: Settlement;
 }
 
@@ -32,6 +37,7 @@ interface InFlight {
   entries: Entry[];
   started: number;
   revision: number;
+  sentAt: number;
   /** When it was sent, if it extends all leases. */
   extendsFrom: number | undefined;
 }
@@ -43,6 +49,10 @@ export class Leases {
   readonly #held = new Map<number, Lease>();
   /** The duration of a lease in milliseconds. */
   duration = 0;
+  /** How long the last answer took, in milliseconds. */
+  roundTrip = 0;
+  /** The size of the largest recent delivery. It stays small if the queue is limited or nearly empty. */
+  burst = 0;
   #received = 0;
   /** The highest tag to report as started, and the highest that the cluster has recorded. */
   started = 0;
@@ -79,6 +89,17 @@ export class Leases {
     return this.#held.size > 0 || !this.isSettled;
   }
 
+  /** Whether a handler still runs under one of the leases. */
+  get hasRunning(): boolean {
+    return [...this.#held.values()].some((lease) => lease.onLost);
+  }
+
+  /** The tokens of the leases whose settlement has no outcome yet. */
+  get unconfirmed(): string[] {
+    const entries = [...(this.#inFlight?.entries ?? []), ...this.#unsent, ...this.#deferred];
+    return entries.flatMap(({ lease }) => lease?.message.lease ?? []);
+  }
+
   /** Whether a job waits for the cluster to record its start. */
   get awaitsStart(): boolean {
     return this.started > this.#startedDurable && this.waiting.some(({ message }) => message.tag === this.started);
@@ -89,10 +110,17 @@ export class Leases {
     this.#limit = limit;
   }
 
-  receive(now: number, messages: Wire["TaggedMessage"][]): void {
+  /** Sets the limit to 0 for good, whichever revisions another process has used. */
+  shut(): void {
+    this.#limit = 0;
+    this.#revision = Number.MAX_SAFE_INTEGER;
+  }
+
+  receive(now: number, messages: Wire["TaggedMessage"][], startsOnce: boolean): void {
+    this.burst = Math.max(messages.length, this.burst * 0.9);
     for (const message of messages) {
       if (message.tag <= this.#received) continue;
-      const lease = { message, arrived: now, onLost: undefined };
+      const lease = { message, arrived: now, startsOnce, onLost: undefined };
       this.#received = message.tag;
       this.#held.set(message.tag, lease);
       this.waiting.push(lease);
@@ -116,8 +144,8 @@ export class Leases {
           return undefined;
         }
         this.started = Math.max(this.started, tag);
-        // If a redelivered job kills the process at once, the attempt must still be counted.
-        if (delivery_count > 1 && this.#startedDurable < tag) {
+        // If such a job kills the process at once, the cluster must still know that it has started.
+        if ((delivery_count > 1 || lease.startsOnce) && this.#startedDurable < tag) {
           // The jobs that will start with it share the round trip.
           const last = this.waiting.slice(index, index + room).findLast(canStart) ?? lease;
           this.started = Math.max(this.started, last.message.tag);
@@ -148,6 +176,11 @@ export class Leases {
     this.#unsent.push({ lease, tag, settlement });
   }
 
+  /** Queues the end of leases that no handler of this process has. A range must not overlap an unsent settlement. */
+  settleTags(settlement: Settlement, tag: number, to?: number): void {
+    this.#unsent.push({ tag, to, settlement });
+  }
+
   /** Stops extending a lease. */
   forget(lease: Lease): void {
     lease.onLost = undefined;
@@ -162,20 +195,39 @@ export class Leases {
     else this.#unsent.push({ lease, tag: lease.message.tag, settlement });
   }
 
-  /** Records that the cluster has ended these leases. */
+  /** Records that the cluster has ended these leases, or cancelled their jobs. */
   lose({ from, to, status }: Wire["TagStatus"]): void {
+    this.waiting = this.waiting.filter(({ message }) => message.tag < from || message.tag > to);
+    if (status === "cancelled") {
+      for (let tag = from; tag <= to; tag++) this.#cancel(tag);
+      return;
+    }
     const lost: Lease[] = [];
     for (const [tag, lease] of this.#held) {
       if (tag > to) break;
       if (tag >= from) lost.push(lease);
     }
-    if (lost.length === 0) return;
-    this.waiting = this.waiting.filter(({ message }) => message.tag < from || message.tag > to);
     for (const lease of lost) {
       const { onLost } = lease;
       this.forget(lease);
       onLost?.(status);
     }
+  }
+
+  /** A cancelled job keeps its key and its slot until its lease is settled, which waits for its handler. */
+  #cancel(tag: number): void {
+    const onLost = this.#held.get(tag)?.onLost;
+    if (onLost) {
+      onLost("cancelled");
+    } else {
+      this.#held.delete(tag);
+      this.settleTags(RETURN, tag);
+    }
+  }
+
+  /** Returns a frame with the unsent settlements, for a process that is exiting and reads no more answers. */
+  lastFrame(): Frame {
+    return { type: "settle", started: this.started, settlements: coalesce(this.#sortUnsent())[0] };
   }
 
   /** Returns the next frame to send. There is at most one without an answer, so that the next collects more. */
@@ -198,7 +250,7 @@ export class Leases {
     if (isExtension) this.#extendAt = Number.POSITIVE_INFINITY;
     this.#hasJustExtended = isExtension;
     const entries = this.#unsent.splice(0, count);
-    this.#inFlight = { entries, started, revision, extendsFrom: isExtension ? now : undefined };
+    this.#inFlight = { entries, started, revision, sentAt: now, extendsFrom: isExtension ? now : undefined };
     return { type: "settle", started, prefetch: hasLimit ? { revision, limit: this.#limit } : undefined, settlements };
   }
 
@@ -224,7 +276,8 @@ export class Leases {
   /** Applies the answer to the frame in flight. */
   onSettled(now: number, statuses: Wire["TagStatus"][]): void {
     if (!this.#inFlight) return;
-    const { entries, started, revision, extendsFrom } = this.#inFlight;
+    const { entries, started, revision, sentAt, extendsFrom } = this.#inFlight;
+    this.roundTrip = now - sentAt;
     this.#inFlight = undefined;
     this.#startedDurable = started;
     this.#revisionDurable = revision;
@@ -243,7 +296,7 @@ export class Leases {
         this.#defer(now, entry);
       } else if (entry.settlement.action === "ack") {
         this.#held.delete(entry.tag);
-        if (status !== "acked") this.onRefused(entry.lease, status);
+        if (status !== "acked" && entry.lease) this.onRefused(entry.lease, status);
         else if (hasResult(entry.settlement)) this.#deferrals = 0;
       }
     }
@@ -261,7 +314,8 @@ export class Leases {
 
   #defer(now: number, entry: Entry): void {
     if (this.isAbandoning) {
-      this.settle(entry.lease, RELEASE);
+      if (entry.lease) this.settle(entry.lease, giveUp(entry.lease.startsOnce, "there was no room for its result"));
+      else this.settleTags(retry("there was no room for its result"), entry.tag);
       return;
     }
     if (this.#deferred.length === 0) this.#deferredUntil = now + backoff(this.#deferrals++, FULL_PAUSE_MAX);
@@ -298,17 +352,17 @@ function hasResult(settlement: Settlement): boolean {
 function coalesce(entries: Entry[]): [Wire["SettlementRequest"][], number] {
   const ranges: Wire["SettlementRequest"][] = [];
   let bytes = 0;
-  for (const [index, { tag, settlement }] of entries.entries()) {
+  for (const [index, { tag, to, settlement }] of entries.entries()) {
     const [last, previous] = [ranges.at(-1), entries[index - 1]];
     if (last && previous?.tag === tag - 1 && previous.settlement === settlement) {
-      last.to = tag;
+      last.to = to ?? tag;
       continue;
     }
     const text = settlement.result ?? settlement.result_base64 ?? settlement.reason ?? settlement.progress ?? "";
     // A character has at most three bytes of UTF-8.
     bytes += SETTLEMENT_BYTES + text.length * 3;
     if (index > 0 && (ranges.length === SETTLEMENTS_MAX || bytes > FRAME_BYTES_MAX)) return [ranges, index];
-    ranges.push({ from: tag, ...settlement });
+    ranges.push({ from: tag, to, ...settlement });
   }
   return [ranges, entries.length];
 }

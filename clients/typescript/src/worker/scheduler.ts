@@ -10,10 +10,12 @@ import { RETURN, type Settlement } from "./verdicts.js";
 const WAIT_MAX = 250;
 /** How long a free slot is kept for a queue that has missed its turn. It may have no job left. */
 const RESERVATION_MAX = 100;
+/** With weights, a slot is instead kept for this long and three round trips. */
+const RESERVATION_MIN = 10;
 /** For a job whose id or key is still running. If it were returned, it would come back at once. */
 const CONFLICT: Settlement = { action: "postpone", delay_ms: 1000 };
-/** A suspect that has not come back within this time has gone to another worker. */
-const SUSPECT_ABSENCE_MAX = 2000;
+/** After a group of suspects, the other queues get at least this long to deliver their jobs. */
+const RECESS_MIN = 250;
 /** How long the other queues are held back for a suspect at first. Each time that their jobs outlast it, it doubles. */
 const DRAIN_MIN = 30_000;
 export const PREFETCH_MAX = 65_536;
@@ -25,17 +27,24 @@ export class Lane {
   readonly keys = new Set<string>();
   suspects = 0;
   pace = new Pace();
-  /** The last limit was too low for another lease. */
-  wasShut = false;
-  /** It has given back a job for lack of a slot, and has started none since. */
-  missedTurn = false;
+  /** Its queue probably has a job: it has given one back for lack of a slot or, with weights, has just started one. */
+  expectsJob = false;
   /** Until when a free slot is kept for it. */
   reservedUntil: number | undefined;
+  /** With weights: no slot is kept for it before this time, because the last one stayed unused. */
+  reservesFrom = 0;
+  /** With weights: its starts divided by its weight. The lane with the lowest is asked first (stride scheduling). */
+  pass = 0;
 
   constructor(
     readonly source: Source,
     readonly handler: Handler,
+    readonly weight: number,
   ) {}
+
+  get hasWaitingSuspect(): boolean {
+    return this.source.consumer.leases.waiting[0]?.message.suspect === true;
+  }
 
   conflictsWith({ message }: Lease): boolean {
     return this.runs.has(message.message_id) || (typeof message.key === "string" && this.keys.has(message.key));
@@ -47,16 +56,23 @@ export class Scheduler {
   /** The index of the lane that is asked first for the next job. */
   #turn = 0;
   /** Holds back the other queues until their jobs have ended, so that a suspect of `lane` can run. */
-  #drain: { lane: Lane; until: number; lastSeen: number } | undefined;
+  #drain: { lane: Lane; until: number } | undefined;
   #drainMax = DRAIN_MIN;
+  /** The turn of the other queues between two groups of suspects. While they have jobs, it is as long as a group. */
+  #recess: { since: number; until: number } | undefined;
+  /** The lanes by their pass, if the worker has weights. */
+  readonly #byPass: Lane[] | undefined;
 
   /** @param toStart How many jobs may still start. It is 0 once the worker has stopped. */
   constructor(
     readonly lanes: Lane[],
-    private readonly concurrency: number,
+    public concurrency: number,
     public toStart: number,
     private readonly jobTimeoutMs: number | undefined,
-  ) {}
+    hasWeights: boolean,
+  ) {
+    this.#byPass = hasWeights ? [...lanes] : undefined;
+  }
 
   /** Whether `tick` may have something to do. */
   get isBusy(): boolean {
@@ -64,7 +80,7 @@ export class Scheduler {
     return this.running > 0 || this.#drain !== undefined || this.lanes.some(isLaneBusy);
   }
 
-  /** Starts the next job that can run, taking the queues in turn. */
+  /** Starts the next job that can run, taking the queues in turn or by their weights. */
   next(now: number): [Lane, Run] | undefined {
     if (this.toStart === 0) return undefined;
     for (const lane of this.lanes) this.#noteSuspect(now, lane);
@@ -72,17 +88,18 @@ export class Scheduler {
     const exclusive = this.#exclusiveLane();
     for (let step = 0; step < this.lanes.length; step++) {
       const index = (this.#turn + step) % this.lanes.length;
-      const lane = this.lanes[index] as Lane;
+      const lane = (this.#byPass?.[step] ?? this.lanes[index]) as Lane;
       const { consumer } = lane.source;
       // While the consumer resumes, its leases may have ended with the grace period.
       if ((exclusive && exclusive !== lane) || !consumer.isAttached) continue;
-      const isAlone = this.running === lane.runs.size;
+      const isAlone = this.running === lane.runs.size && !this.#recess;
       const canStart = (it: Lease) => !lane.conflictsWith(it) && (isAlone || !it.message.suspect);
       const lease = consumer.leases.take(now, Math.min(this.concurrency - this.running, this.toStart), canStart);
       if (!lease && this.#reserves(now, lane)) return undefined;
       if (!lease) continue;
-      lane.missedTurn = false;
+      lane.expectsJob = this.#byPass !== undefined;
       lane.reservedUntil = undefined;
+      this.#charge(lane);
       const { message_id, key, suspect } = lease.message;
       const run = new Run(lane.source, lease, now, this.jobTimeoutMs);
       lane.runs.set(message_id, run);
@@ -105,7 +122,10 @@ export class Scheduler {
     const { message_id, key, suspect } = run.lease.message;
     lane.runs.delete(message_id);
     if (typeof key === "string") lane.keys.delete(key);
-    if (suspect) lane.suspects--;
+    const endsGroup = suspect && --lane.suspects === 0 && !lane.hasWaitingSuspect;
+    if (endsGroup && this.lanes.length > 1) {
+      this.#recess = { since: now, until: now + Math.min(now - run.started, DRAIN_MIN) };
+    }
     lane.pace.record(now, now - run.started);
     this.running--;
   }
@@ -116,15 +136,20 @@ export class Scheduler {
     for (const lane of this.lanes) {
       const { leases } = lane.source.consumer;
       lane.pace.tick(now, this.concurrency, sharers);
-      const isOverdue = (lease: Lease) => lease.arrived + WAIT_MAX <= now;
+      // A suspect that was given back would make the next worker drain its other queues too.
+      const isKept = (lease: Lease) =>
+        lease.message.suspect && (this.#exclusiveLane() ?? lane) === lane && !lane.conflictsWith(lease);
+      const isOverdue = (lease: Lease) => lease.arrived + WAIT_MAX <= now && !isKept(lease);
       if (!leases.waiting[0] || !isOverdue(leases.waiting[0]) || leases.awaitsStart) continue;
       leases.giveBack((lease) => (isOverdue(lease) ? (lane.conflictsWith(lease) ? CONFLICT : RETURN) : undefined));
       // The lower limit keeps the jobs from coming back.
       lane.pace = new Pace();
-      lane.missedTurn = true;
+      lane.expectsJob = true;
     }
-    if (this.#drain?.lane.wasShut) this.#drain.lastSeen = now;
-    if (this.#drain && this.#drain.lastSeen + SUSPECT_ABSENCE_MAX <= now) this.#drain = undefined;
+    if (!this.#drain?.lane.hasWaitingSuspect) this.#drain = undefined;
+    if (this.#recess && now >= this.#recess.since + RECESS_MIN && (now >= this.#recess.until || this.running === 0)) {
+      this.#recess = undefined;
+    }
   }
 
   /**
@@ -143,11 +168,20 @@ export class Scheduler {
       const room = this.concurrency - taken - (lane.runs.size - leased);
       const isShut = room <= 0 || this.toStart === 0 || (exclusive !== undefined && exclusive !== lane);
       const limit = isShut ? 0 : Math.min(room + lane.pace.extra, this.toStart + leased, PREFETCH_MAX);
-      lane.wasShut = limit <= leased;
       const { leases } = lane.source.consumer;
       leases.setLimit(limit);
-      if (this.toStart === 0) leases.giveBack(() => RETURN);
+      if (this.toStart === 0 || this.concurrency === 0) leases.giveBack(() => RETURN);
     }
+  }
+
+  /** Counts a start against the weight of `lane`. */
+  #charge(lane: Lane): void {
+    if (!this.#byPass) return;
+    // A queue catches up on the starts that it has missed by a round trip, but not on those of an idle hour.
+    const creditMax = 2 * this.concurrency + 4;
+    for (const other of this.lanes) other.pass = Math.max(other.pass, lane.pass - creditMax / other.weight);
+    lane.pass += 1 / lane.weight;
+    this.#byPass.sort((a, b) => a.pass - b.pass);
   }
 
   /**
@@ -155,12 +189,17 @@ export class Scheduler {
    * whose lease always arrives first would otherwise starve the others.
    */
   #reserves(now: number, lane: Lane): boolean {
-    if (!lane.missedTurn || this.running + 1 < this.concurrency) return false;
+    // With weights, as many slots are kept as the queue has shown that it can fill.
+    const slots = this.#byPass ? 2 * lane.source.consumer.leases.burst : 1;
+    if (!lane.expectsJob || now < lane.reservesFrom || this.running + slots < this.concurrency) return false;
     // The time counts from when another queue could have used the slot.
     if (!this.lanes.some((other) => other !== lane && other.source.consumer.leases.waiting.length > 0)) return false;
-    lane.reservedUntil ??= now + RESERVATION_MAX;
+    // Weights keep a slot for most jobs, so an empty or rate-limited queue must cost the others little.
+    const duration = this.#byPass ? RESERVATION_MIN + 3 * lane.source.consumer.leases.roundTrip : RESERVATION_MAX;
+    lane.reservedUntil ??= now + duration;
     if (now < lane.reservedUntil) return true;
-    lane.missedTurn = false;
+    if (this.#byPass) lane.reservesFrom = now + 10 * duration;
+    lane.expectsJob = false;
     lane.reservedUntil = undefined;
     return false;
   }
@@ -170,16 +209,16 @@ export class Scheduler {
     return this.lanes.find((lane) => lane.suspects > 0) ?? this.#drain?.lane;
   }
 
-  /** Starts a drain if a suspect is next in `lane`, and postpones the suspect if the drain takes too long. */
+  /** Starts a drain if a suspect is next in `lane`, and returns the suspect if the drain takes too long. */
   #noteSuspect(now: number, lane: Lane): void {
     const { leases } = lane.source.consumer;
-    if (this.lanes.length === 1 || !leases.waiting[0]?.message.suspect) return;
+    if (this.lanes.length === 1 || this.#recess || !lane.hasWaitingSuspect) return;
     if ((this.#exclusiveLane() ?? lane) !== lane) return;
-    this.#drain ??= { lane, until: now + this.#drainMax, lastSeen: now };
-    this.#drain.lastSeen = now;
+    this.#drain ??= { lane, until: now + this.#drainMax };
     if (now < this.#drain.until) return;
-    const postponement = { action: "postpone", delay_ms: this.#drainMax } as const;
-    leases.giveBack((lease) => (lease.message.suspect ? postponement : undefined));
+    // A postponed job would no longer be a suspect. One that comes back is kept during the recess.
+    leases.giveBack((lease) => (lease.message.suspect ? RETURN : undefined));
+    this.#recess = { since: now, until: now + this.#drainMax };
     this.#drain = undefined;
     this.#drainMax *= 2;
   }

@@ -1,12 +1,15 @@
 // How the end of a handler settles its job.
 
-import { milliseconds } from "../arguments.js";
+import { checkInteger, milliseconds } from "../arguments.js";
 import { invalid, messageOf } from "../errors.js";
 import { asBytes, toBase64, toJson, truncate, utf8Length } from "../payload.js";
 import type { Wire } from "../wire.js";
 
 const RESULT_BYTES_MAX = 256 << 10;
 const REASON_BYTES_MAX = 8 << 10;
+export const ATTEMPTS_MAX = 2 ** 31 - 1;
+/** How long a declined job is postponed at a server of 0.2, in milliseconds. */
+const DECLINE_POSTPONE_MS = 5000;
 
 /** A handler throws this to have its job delivered again after a delay, without spending an attempt. */
 export class Postpone extends Error {
@@ -19,13 +22,19 @@ export class Postpone extends Error {
   }
 }
 
-/** A handler throws this to fail an attempt like any other error, but with a delay that replaces the backoff. */
+/**
+ * A handler throws this to fail an attempt like any other error. `delayMs` replaces the backoff, and `maxAttempts` the
+ * limit of the task or the queue.
+ */
 export class Retry extends Error {
   override name = "Retry";
   readonly delayMs: number | undefined;
+  readonly maxAttempts: number | undefined;
 
-  constructor(reason: string, options: { delayMs?: number; cause?: unknown } = {}) {
+  constructor(reason: string, options: { delayMs?: number; maxAttempts?: number; cause?: unknown } = {}) {
     super(reason, options);
+    checkInteger("maxAttempts", options.maxAttempts, 1, ATTEMPTS_MAX);
+    this.maxAttempts = options.maxAttempts;
     this.delayMs = milliseconds("delayMs", options.delayMs);
   }
 }
@@ -33,6 +42,14 @@ export class Retry extends Error {
 /** A handler throws this to move its job to the dead-letter queue now, with the message as the reason. */
 export class DeadLetter extends Error {
   override name = "DeadLetter";
+}
+
+/**
+ * A handler throws this to leave its job to a worker of another build, without spending an attempt. The queue
+ * dead-letters the job once no worker has been able to take it for its `declineTimeoutMs`.
+ */
+export class Decline extends Error {
+  override name = "Decline";
 }
 
 /** What to do with a lease. */
@@ -45,6 +62,22 @@ export const RETURN: Settlement = { action: "return" };
 
 export function retry(reason: string): Settlement {
   return { action: "retry", reason: truncate(reason, REASON_BYTES_MAX) };
+}
+
+/** The settlement for a started job that is stopped through no fault of its own. */
+export function giveUp(startsOnce: boolean, why: string): Settlement {
+  return startsOnce ? retry(`${why}, and the queue allows only one attempt`) : RELEASE;
+}
+
+export function isFailure({ action }: Settlement): boolean {
+  return action === "retry" || action === "dead_letter";
+}
+
+/** Returns the closest settlement that a server of 0.2 accepts. */
+export function downgrade(request: Wire["SettlementRequest"]): Wire["SettlementRequest"] {
+  const { from, to, action, max_attempts } = request;
+  if (action === "decline") return { from, to, action: "postpone", delay_ms: DECLINE_POSTPONE_MS };
+  return max_attempts === undefined ? request : { ...request, max_attempts: undefined };
 }
 
 export function checkResultSize(what: string, result: string | Uint8Array): void {
@@ -69,11 +102,14 @@ export function completion(result: unknown): Settlement {
 export function failure(error: unknown): Settlement {
   if (error instanceof Postpone) return error.delayMs > 0 ? { action: "postpone", delay_ms: error.delayMs } : RELEASE;
   if (error instanceof DeadLetter) return { ...retry(error.message), action: "dead_letter" };
-  if (error instanceof Retry) return { ...retry(error.message), delay_ms: error.delayMs };
+  if (error instanceof Decline) return { ...retry(error.message), action: "decline" };
+  if (error instanceof Retry) {
+    return { ...retry(error.message), delay_ms: error.delayMs, max_attempts: error.maxAttempts };
+  }
   return retry(describe(error));
 }
 
-function describe(error: unknown): string {
+export function describe(error: unknown): string {
   try {
     if (!(error instanceof Error)) return typeof error === "object" ? JSON.stringify(error) : String(error);
     // Only in V8 does the stack begin with the message.

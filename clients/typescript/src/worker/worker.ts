@@ -1,71 +1,61 @@
-import { checkInteger, checkName, checkOptions, show, TIMER_MS_MAX } from "../arguments.js";
-import { deferred, ignore, onAbort } from "../async.js";
+import { show } from "../arguments.js";
+import { abortable, deferred, ignore, onAbort } from "../async.js";
 import { invalid } from "../errors.js";
-import type { Transport } from "../transport/transport.js";
+import type { Query, Transport } from "../transport/transport.js";
 import { Consumer } from "./consumer.js";
 import { type Handler, Job, type Run } from "./job.js";
-import { Lane, PREFETCH_MAX, Scheduler } from "./scheduler.js";
-import { completion, failure, RELEASE, retry, type Settlement } from "./verdicts.js";
+import type { Lease } from "./leases.js";
+import { checkWorkerOptions, KILL_AFTER_MS, type WorkerOptions } from "./options.js";
+import type { JobPolicy } from "./policy.js";
+import { Lane, Scheduler } from "./scheduler.js";
+import type { Controls, Supervision } from "./supervision.js";
+import { completion, giveUp, isFailure, type Settlement } from "./verdicts.js";
 
 /** The period of the one timer that serves all jobs, in milliseconds. */
 const TICK_MS = 25;
 /** Jobs that never await I/O yield to the event loop after this many milliseconds, so that leases are extended. */
 const TURN_MS = 10;
 
-/** Options of a {@link Worker}. */
-export interface WorkerOptions {
-  /** The most jobs that run at once, over all queues. Default: 1. */
-  concurrency?: number | undefined;
-  /** A job that runs longer fails its attempt, and its signal aborts. Default: no limit. */
-  jobTimeoutMs?: number | undefined;
-  /**
-   * How long running jobs may continue after `stop`. Their signals then abort, and they return to their queues without
-   * spending an attempt. Default: no limit.
-   */
-  shutdownTimeoutMs?: number | undefined;
-  /**
-   * How long a lease lasts between extensions. A handler must not block the event loop for two thirds of it. Default:
-   * the queue's setting.
-   */
-  leaseMs?: number | undefined;
-  /** The worker stops after starting this many jobs. */
-  maxJobs?: number | undefined;
-  /** The name under which the console lists the worker, beside its host and pid. */
-  name?: string | undefined;
-  /** The registered client that the messages of `Job.ackAndSend` are from. Default: `anonymous`. */
-  sender?: string | undefined;
-  /** Stops the worker, like `stop`. */
-  signal?: AbortSignal | undefined;
-  /** Told of each error that fails an attempt or dead-letters a job. Default: the client's logger gets a warning. */
-  onError?: ((error: unknown, job: Job) => unknown) | undefined;
+/** How long a handler may take to notice that its subprocesses were killed, in milliseconds. */
+const REAP_MS = 1000;
+/** A deploy can decline thousands of jobs, so only one is logged in this many milliseconds. */
+const DECLINE_LOG_MS = 10_000;
+const NO_POLICY: JobPolicy = {};
+
+/** The state of a worker, for a liveness and a readiness probe. */
+export interface WorkerHealth {
+  /** False if the worker has ended or a handler is hung, which a restart cures. An outage does not affect it. */
+  live: boolean;
+  /** Whether the worker is live, is not stopping, and is connected to all of its queues. */
+  ready: boolean;
 }
 
-const OPTIONS = [
-  "concurrency",
-  "jobTimeoutMs",
-  "shutdownTimeoutMs",
-  "leaseMs",
-  "maxJobs",
-  "name",
-  "sender",
-  "signal",
-  "onError",
-];
+/** @internal What tasks add to a worker. */
+export interface Extension {
+  /** Runs before the first job. What it passes to `defer` runs after the last one, in reverse order. */
+  prepare?(signal: AbortSignal, defer: (cleanUp: () => unknown) => void): Promise<void>;
+  /** The settlement for a handler that has returned `result`. */
+  complete?(result: unknown, run: Run): Settlement;
+  policyOf?(lease: Lease): JobPolicy | undefined;
+}
 
 /**
  * Runs the jobs of one or more queues under one limit on concurrency.
  *
  * - It extends the leases of running jobs, and keeps them when it moves to another server.
+ * - A job that it stops keeps its lease until the handler and its subprocesses have ended.
  * - It never runs two jobs of a queue with the same id or key at once, even if a lease is lost and the job is
  *   redelivered while its first handler continues.
- * - It runs no job of another queue beside a {@link Job.suspect}, so a second crash is blamed on the right job.
+ * - It runs no job of another queue beside a {@link Job.suspect}, so another crash is blamed on the right job.
  * - It leases only as many jobs as it can start, and prefetches more only while they take less than 10 ms each. A job
  *   that has not started within 250 ms goes back to its queue, which counts neither an attempt nor a delivery.
  */
 export class Worker {
   readonly #transport: Transport;
   readonly #options: WorkerOptions;
-  readonly #prepare: (signal: AbortSignal) => Promise<unknown>;
+  readonly #extension: Extension;
+  readonly #query: Query;
+  #supervision: Supervision | undefined;
   readonly #scheduler: Scheduler;
   readonly #stopping = new AbortController();
   readonly #started = deferred();
@@ -73,7 +63,11 @@ export class Worker {
   readonly #drained = deferred();
   #finished: Promise<void> | undefined;
   #isStarted = false;
+  /** It starts no more jobs. */
+  #isRetiring = false;
   #isClosed = false;
+  #forgetExit = ignore;
+  #logsDeclineFrom = 0;
   readonly #errors: unknown[] = [];
   #ticker: ReturnType<typeof setInterval> | undefined;
   #shutdownAt = Number.POSITIVE_INFINITY;
@@ -87,21 +81,18 @@ export class Worker {
     transport: Transport,
     handlers: Record<string, Handler>,
     options: WorkerOptions,
-    prepare: (signal: AbortSignal) => Promise<unknown> = async () => {},
+    extension: Extension = {},
   ) {
-    checkOptions("a worker", options, OPTIONS);
-    const { concurrency = 1, maxJobs, jobTimeoutMs, leaseMs, name, sender } = options;
-    checkInteger("concurrency", concurrency, 1, PREFETCH_MAX);
-    checkInteger("maxJobs", maxJobs, 1);
-    checkInteger("jobTimeoutMs", jobTimeoutMs, 1);
-    checkInteger("shutdownTimeoutMs", options.shutdownTimeoutMs, 0, TIMER_MS_MAX);
-    checkInteger("leaseMs", leaseMs, 1);
-    if (name !== undefined) checkName("worker", name);
-    if (sender !== undefined) checkName("client", sender);
     const entries = typeof handlers === "object" ? Object.entries(handlers ?? {}) : [];
     if (entries.length === 0) throw invalid("a worker needs the handler of at least one queue, as { queue: handler }");
 
-    const query = { ...transport.platform.label(), name, lease_ms: leaseMs, shares_process: entries.length > 1 };
+    checkWorkerOptions(options, Object.keys(handlers));
+    const { concurrency = 1, maxJobs, jobTimeoutMs, leaseMs, name, sender } = options;
+    const weights = new Map(Object.entries(options.weights ?? {}));
+
+    const label = { ...transport.platform.label(), name };
+    this.#query = { ...label, lease_ms: leaseMs, shares_process: entries.length > 1, confirms_stops: true };
+    const policyOf = (lease: Lease) => extension.policyOf?.(lease) ?? NO_POLICY;
     const changed = () => this.#advance();
     const failed = (error: unknown) => {
       this.#errors.push(error);
@@ -109,13 +100,19 @@ export class Worker {
     };
     const lanes = entries.map(([queue, handler]) => {
       if (typeof handler !== "function") throw invalid(`the handler of queue ${show(queue)} must be a function`);
-      const consumer = new Consumer(transport, queue, query, { changed, failed });
-      return new Lane({ transport, consumer, sender, changed }, handler);
+      const consumer = new Consumer(transport, queue, this.#query, { changed, failed });
+      return new Lane({ transport, consumer, sender, policyOf }, handler, weights.get(queue) ?? 1);
     });
-    this.#scheduler = new Scheduler(lanes, concurrency, maxJobs ?? Number.POSITIVE_INFINITY, jobTimeoutMs);
+    this.#scheduler = new Scheduler(
+      lanes,
+      concurrency,
+      maxJobs ?? Number.POSITIVE_INFINITY,
+      jobTimeoutMs,
+      weights.size > 0,
+    );
     this.#transport = transport;
     this.#options = options;
-    this.#prepare = prepare;
+    this.#extension = extension;
   }
 
   /** The number of handlers that are running. */
@@ -123,9 +120,17 @@ export class Worker {
     return this.#scheduler.running;
   }
 
+  /** Returns the worker's state, without contacting the cluster. */
+  health(): WorkerHealth {
+    const live = !this.#isClosed && !this.#runs().some((run) => run.isHung);
+    return { live, ready: live && this.#isAttached() && !this.#isRetiring };
+  }
+
   /**
    * Runs jobs until the worker is stopped. It resolves when the running jobs have ended and their acks are confirmed.
    * Further calls return the same promise.
+   *
+   * It does not wait for a hung handler. That job keeps its lease until the handler ends or the process exits.
    *
    * @throws {@link NotFoundError} if a queue is missing or gets deleted, and likewise for other permanent errors.
    * @throws {@link UnavailableError} if the cluster cannot be reached within the client's `timeoutMs` at the start.
@@ -146,9 +151,46 @@ export class Worker {
   stop(): void {
     if (this.#stopping.signal.aborted) return;
     this.#stopping.abort();
-    this.#scheduler.toStart = 0;
     this.#shutdownAt = performance.now() + (this.#options.shutdownTimeoutMs ?? Number.POSITIVE_INFINITY);
+    this.#retire();
+  }
+
+  /** @internal Puts the worker under `restante-worker`, before it runs. */
+  supervise(supervision: Supervision): Controls {
+    if (this.#finished) throw invalid("the worker is already running; leave that to restante-worker");
+    this.#supervision = supervision;
+    for (const lane of this.#scheduler.lanes) lane.source.supervision = supervision;
+    return {
+      transport: this.#transport,
+      query: this.#query,
+      isAttached: () => this.#isAttached(),
+      unconfirmed: () => this.#scheduler.lanes.flatMap((lane) => lane.source.consumer.leases.unconfirmed),
+      retire: () => this.#retire(),
+      interrupt: () => {
+        this.stop();
+        this.#shutdownAt = 0;
+      },
+      leaveSlots: (count) => {
+        this.#scheduler.concurrency = Math.max((this.#options.concurrency ?? 1) - count, 0);
+        this.#advance();
+      },
+    };
+  }
+
+  #retire(): void {
+    if (this.#isRetiring) return;
+    this.#isRetiring = true;
+    this.#scheduler.toStart = 0;
+    this.#supervision?.retiring();
     this.#advance();
+  }
+
+  #isAttached(): boolean {
+    return this.#scheduler.lanes.every((lane) => lane.source.consumer.isAttached);
+  }
+
+  #runs(): Run[] {
+    return this.#scheduler.lanes.flatMap((lane) => [...lane.runs.values()]);
   }
 
   async #run(): Promise<void> {
@@ -166,9 +208,12 @@ export class Worker {
     const forget = onAbort(this.#options.signal, () => this.stop());
     this.#transport.resources.add(close);
 
-    await this.#prepare(signal).catch(fail);
+    const cleanUps: (() => unknown)[] = [];
+    await this.#extension.prepare?.(signal, (cleanUp) => cleanUps.unshift(cleanUp)).catch(fail);
+    if (this.#supervision && !signal.aborted) await abortable(this.#supervision.prepared(), signal).catch(fail);
     await Promise.all(consumers.map((consumer) => consumer.start(signal).catch(fail)));
     this.#isStarted = this.#errors.length === 0;
+    if (!signal.aborted) this.#supervision?.attached();
     if (this.#isStarted) this.#started.resolve();
     else this.#started.reject(this.#errors[0]);
     this.#advance();
@@ -176,15 +221,27 @@ export class Worker {
     await this.#drained.promise;
     await Promise.all(consumers.map((consumer) => consumer.close().catch((error) => this.#errors.push(error))));
     this.#isClosed = true;
-    clearInterval(this.#ticker);
+    this.#ticker?.unref?.();
+    if (this.running > 0) this.#forgetExit = this.#transport.platform.onTermination(() => this.#settleHung());
     forget();
+    // A cleanup may close the client, which must then not wait for this worker.
     this.#transport.resources.delete(close);
+    for (const cleanUp of cleanUps) await cleanUp();
     if (this.#errors.length > 0) throw this.#errors[0];
+  }
+
+  /** Settles the jobs of hung handlers, which end with the process. A supervisor does that after it has killed it. */
+  #settleHung(): void {
+    if (this.#supervision?.isAlive()) return;
+    for (const run of this.#runs()) {
+      run.subprocesses?.kill();
+      if (run.outcome) run.settle(run.outcome);
+    }
+    for (const lane of this.#scheduler.lanes) lane.source.consumer.transmitLast();
   }
 
   /** Starts the jobs that can start. All other work is done once per turn of the event loop, in `#review`. */
   #advance(): void {
-    if (this.#isClosed) return;
     let now = performance.now();
     if (this.#turnStarted === undefined) {
       this.#turnStarted = now;
@@ -193,7 +250,7 @@ export class Worker {
     for (; now - this.#turnStarted < TURN_MS; now = performance.now()) {
       const next = this.#isStarted && this.#scheduler.next(now);
       if (!next) return;
-      void this.#handle(...next);
+      this.#handle(...next);
     }
     this.#wasCutShort = true;
   }
@@ -201,19 +258,18 @@ export class Worker {
   #review(): void {
     const scheduler = this.#scheduler;
     this.#turnStarted = undefined;
-    if (this.#isClosed) return;
+    if (scheduler.toStart === 0) this.#retire();
     scheduler.updateLimits();
     for (const lane of scheduler.lanes) lane.source.consumer.transmit();
     if (scheduler.isBusy) {
       this.#ticker ??= setInterval(() => this.#tick(), TICK_MS);
+      if (this.#isClosed) this.#ticker.unref?.();
     } else {
       clearInterval(this.#ticker);
       this.#ticker = undefined;
+      this.#forgetExit();
     }
-    const isAbandoned = (run: Run) => run.isAbandoned;
-    if (scheduler.toStart === 0 && scheduler.lanes.every((lane) => [...lane.runs.values()].every(isAbandoned))) {
-      this.#drained.resolve();
-    }
+    if (this.#isRetiring && this.#runs().every((run) => run.isHung)) this.#drained.resolve();
     if (this.#wasCutShort) {
       this.#wasCutShort = false;
       this.#advance();
@@ -225,9 +281,11 @@ export class Worker {
     for (const lane of this.#scheduler.lanes) {
       if (now >= this.#shutdownAt) lane.source.consumer.leases.isAbandoning = true;
       for (const run of lane.runs.values()) {
-        if (now >= this.#shutdownAt) {
-          run.settle(RELEASE);
-          run.abandon("shutdown", "has outlasted the shutdown of its worker");
+        if (run.interruptedAt !== undefined) {
+          this.#enforce(run, now - run.interruptedAt);
+        } else if (now >= this.#shutdownAt) {
+          const outcome = giveUp(run.lease.startsOnce, "its worker has stopped");
+          run.interrupt("shutdown", "has outlasted the shutdown of its worker", outcome);
         } else if (run.timeoutMs !== undefined && now >= run.started + run.timeoutMs && !run.sending) {
           this.#timeOut(run);
         }
@@ -239,28 +297,82 @@ export class Worker {
 
   #timeOut(run: Run): void {
     const reason = `timed out after ${run.timeoutMs} ms`;
-    const wasSettled = run.isSettled;
-    run.timeoutMs = undefined;
-    run.settle(retry(reason));
-    run.abandon("timed_out", reason);
-    if (!wasSettled) void this.#report(run, run.interruption, reason);
+    run.interrupt("timed_out", reason, run.failedAttempt(reason));
+    if (!run.isSettled && !run.verdict) void this.#report(run, run.interruption, reason);
   }
 
-  async #handle(lane: Lane, run: Run): Promise<void> {
-    let settlement: Settlement;
+  /** Deals with a job that still runs `elapsed` milliseconds after its interruption. */
+  #enforce(run: Run, elapsed: number): void {
+    const { killAfterMs = KILL_AFTER_MS } = this.#options;
+    if (run.isHung || elapsed < killAfterMs) return;
+    run.subprocesses?.kill();
+    if (run.subprocesses && elapsed < killAfterMs + REAP_MS) return;
+    run.isHung = true;
+    const effect = this.#supervision
+      ? "its process is replaced"
+      : "it keeps its lease until it ends or the process exits. Use restante-worker to have such a process replaced";
+    this.#transport.warn(`${run.interruption?.message}, and its handler ignores the signal; ${effect}`);
+    if (this.#supervision) this.stop();
+  }
+
+  /** It is not `async`, because each promise adds to the cost of a quick job. */
+  #handle(lane: Lane, run: Run): void {
+    this.#supervision?.started(run);
+    let returned: unknown;
     try {
-      settlement = completion(await lane.handler(new Job(run), run));
+      returned = this.#transport.platform.runAs(run, () => lane.handler(new Job(run), run));
     } catch (error) {
-      // Even a handler that throws at once ends in a later microtask, so that `#advance` is not entered again.
-      await undefined;
-      settlement = failure(error);
-      if (typeof settlement.reason === "string" && !run.interruption) void this.#report(run, error, settlement.reason);
+      returned = Promise.reject(error);
     }
-    // The handler has not awaited its ack-and-send.
-    if (run.sending) settlement = await run.sending.then(() => settlement, failure);
+    // Even a handler that ends at once is finished in a later microtask, so that `#advance` is not entered again.
+    Promise.resolve(returned).then(
+      (result) => this.#onEnded(lane, run, run.outcome ?? run.verdict ?? this.#complete(run, result)),
+      (error) => this.#onEnded(lane, run, run.outcome ?? this.#fail(run, error)),
+    );
+  }
+
+  #complete(run: Run, result: unknown): Settlement {
+    try {
+      return (this.#extension.complete ?? completion)(result, run);
+    } catch (error) {
+      return this.#fail(run, error);
+    }
+  }
+
+  #onEnded(lane: Lane, run: Run, settlement: Settlement): void {
+    if (run.sending || run.outcome) void this.#finishLater(lane, run, settlement);
+    else this.#finish(lane, run, settlement);
+  }
+
+  /** Waits for an ack-and-send that the handler has not awaited, and for the subprocesses of an interrupted job. */
+  async #finishLater(lane: Lane, run: Run, settlement: Settlement): Promise<void> {
+    const failure = await run.sending?.then(
+      () => undefined,
+      (error) => run.failure(error),
+    );
+    if (run.outcome) await run.subprocesses?.terminate();
+    this.#finish(lane, run, run.outcome ?? failure ?? settlement);
+  }
+
+  #finish(lane: Lane, run: Run, settlement: Settlement): void {
     run.settle(settlement);
+    this.#supervision?.ended(run, settlement);
     this.#scheduler.finish(performance.now(), lane, run);
     this.#advance();
+  }
+
+  /** Reports what a handler has thrown, and returns the settlement for it. */
+  #fail(run: Run, error: unknown): Settlement {
+    const settlement = run.failure(error);
+    if (isFailure(settlement)) void this.#report(run, error, settlement.reason ?? "");
+    if (settlement.action !== "decline") return settlement;
+    // A declined job does not count towards `maxJobs`.
+    if (!this.#isRetiring) this.#scheduler.toStart++;
+    if (run.started >= this.#logsDeclineFrom) {
+      this.#logsDeclineFrom = run.started + DECLINE_LOG_MS;
+      this.#transport.warn(`${run.name} is left to another worker: ${settlement.reason}`);
+    }
+    return { ...settlement, build: this.#options.build };
   }
 
   async #report(run: Run, error: unknown, reason: string): Promise<void> {

@@ -1,0 +1,192 @@
+// Turns a job into a call of its task.
+
+import { show } from "../arguments.js";
+import { onAbort } from "../async.js";
+import type { Client } from "../client.js";
+import { InvalidArgumentError, messageOf } from "../errors.js";
+import { checkUtf8, toJson } from "../payload.js";
+import { DECLARATION } from "../transport/declared-queues.js";
+import type { Job, JobContext, Run } from "../worker/job.js";
+import type { JobPolicy } from "../worker/policy.js";
+import { ACK, checkResultSize, DeadLetter, Decline, isFailure, type Settlement } from "../worker/verdicts.js";
+import type { Hooks, TaskRun } from "./hooks.js";
+import { type Schema, validate } from "./schema.js";
+
+/** How long a queue's limit on attempts is cached, in milliseconds. */
+const LIMIT_CACHE_MS = 10_000;
+
+export interface TaskOptions extends JobPolicy {
+  /** Default: `default`. */
+  queue?: string | undefined;
+  /** Workers decline its jobs in any other queue, so the permission to send to one of those does not reach it. */
+  ownQueueOnly?: boolean | undefined;
+}
+
+/** The second argument of a task's handler. */
+export interface TaskContext extends JobContext {
+  readonly job: Job;
+}
+
+/** Runs one job of a task. It fails, postpones or dead-letters the job by throwing, as a queue's handler does. */
+export type TaskHandler<Input, Result> = (input: Input, context: TaskContext) => Result | Promise<Result>;
+
+export interface Implementation extends TaskOptions {
+  name: string;
+  queue: string;
+  handler: TaskHandler<never, unknown>;
+  input?: Schema | undefined;
+}
+
+type Attempt = { -readonly [K in keyof TaskRun]: TaskRun[K] };
+
+class Context implements TaskContext {
+  readonly #context: JobContext;
+
+  constructor(
+    readonly job: Job,
+    context: JobContext,
+  ) {
+    this.#context = context;
+  }
+
+  get signal(): AbortSignal {
+    return this.#context.signal;
+  }
+}
+
+export class Runner {
+  readonly #limits = new Map<string, { until: number; limit: Promise<number | undefined> }>();
+
+  constructor(
+    private readonly client: Client,
+    private readonly tasks: Map<string, Implementation>,
+    private readonly hooks: Hooks,
+  ) {}
+
+  /** Returns what the task returns. It is not `async`, because each promise adds to the cost of a quick job. */
+  run(job: Job, run: Run): unknown {
+    const name = job.headers.task;
+    if (name === undefined) throw new DeadLetter("the message has no task header");
+    let input: unknown;
+    try {
+      // No worker can run a malformed job, so this comes before any decline.
+      input = parseArguments(name, job);
+    } catch (error) {
+      return this.#fail(name, job, run, error);
+    }
+    const task = this.#find(name, job);
+    return task.input ? this.#validateAndCall(task, task.input, job, run, input) : this.#call(task, job, run, input);
+  }
+
+  async #validateAndCall(task: Implementation, schema: Schema, job: Job, run: Run, given: unknown): Promise<unknown> {
+    let input: unknown;
+    try {
+      input = await validate(task.name, schema, given);
+    } catch (error) {
+      if (error instanceof InvalidArgumentError) throw new Decline(error.message);
+      return this.#fail(task.name, job, run, error);
+    }
+    return this.#call(task, job, run, input);
+  }
+
+  #call({ name, handler }: Implementation, job: Job, run: Run, input: unknown): unknown {
+    const context = new Context(job, run);
+    if (!this.hooks.watchesRuns) return handler(input as never, context);
+    const attempt = { name, job, input, signal: run.signal };
+    return this.#observe(attempt, run, () => this.hooks.wrap(attempt, () => handler(input as never, context)));
+  }
+
+  /** Throws the error of a job whose task was not called, after telling the hooks. */
+  #fail(name: string, job: Job, run: Run, error: unknown): Promise<void> {
+    return this.#observe({ name, job, input: undefined, signal: run.signal }, run, () => Promise.reject(error));
+  }
+
+  #find(name: string, job: Job): Implementation {
+    const task = this.tasks.get(name);
+    if (!task) throw new Decline(`unknown task ${show(name)}: this worker does not define it`);
+    if (task.ownQueueOnly && job.queue !== task.queue) {
+      throw new Decline(`task ${show(name)} runs only in its own queue ${show(task.queue)}`);
+    }
+    return task;
+  }
+
+  /** Calls `execute`, records the verdict in `run`, and tells the hooks how it has ended. */
+  async #observe(attempt: Attempt, run: Run, execute: () => Promise<unknown>): Promise<void> {
+    let concluded: Promise<void> | undefined;
+    // A handler that has timed out may never end, so its failure is reported at once.
+    const forget = onAbort(attempt.signal, () => {
+      concluded = this.#conclude(attempt, run, run.isSettled ? ACK : (run.outcome ?? ACK), run.interruption);
+    });
+    try {
+      attempt.result = await execute().finally(forget);
+      run.verdict = complete(attempt.result, run);
+      attempt.outcome ??= "succeeded";
+    } catch (error) {
+      run.verdict = run.failure(error);
+      concluded ??= this.#conclude(attempt, run, run.verdict, error);
+      throw error;
+    } finally {
+      // A hook may block the event loop until the supervisor kills the process.
+      run.source.supervision?.changed(run);
+      await concluded;
+      await this.hooks.notify("afterTask", attempt);
+    }
+  }
+
+  async #conclude(attempt: Attempt, run: Run, settlement: Settlement, error: unknown): Promise<void> {
+    attempt.error = error;
+    if (!isFailure(settlement)) {
+      attempt.outcome = run.interruption ? "interrupted" : settlement.action === "decline" ? "declined" : "postponed";
+      return;
+    }
+    attempt.outcome = "failed";
+    const isLast = settlement.action === "dead_letter" || attempt.job.startsOnce;
+    const limit = isLast ? 0 : (settlement.max_attempts ?? (await this.#limitOf(attempt.job.queue)));
+    attempt.willRetry = limit === undefined ? undefined : attempt.job.attempt < limit;
+    await this.hooks.notify("onFailure", attempt);
+  }
+
+  /** Reads a queue's limit on attempts, which an operator may have changed. */
+  #limitOf(queue: string): Promise<number | undefined> {
+    const cached = this.#limits.get(queue);
+    if (cached && performance.now() < cached.until) return cached.limit;
+    const signal = AbortSignal.timeout(this.client.context.transport.settings.connectTimeoutMs);
+    const info = this.client.queue(queue).info({ signal });
+    const limit = info.then(
+      ({ settings }) => settings.maxAttempts ?? Number.POSITIVE_INFINITY,
+      () => cached?.limit,
+    );
+    this.#limits.set(queue, { until: performance.now() + LIMIT_CACHE_MS, limit });
+    return limit;
+  }
+}
+
+/** Acks with a task's result. One that cannot be stored is not retried, which would repeat its effects in vain. */
+export function complete(result: unknown, { lease }: Run): Settlement {
+  if (result === undefined || result === null) return ACK;
+  const what = `the result of task ${show(lease.message.headers.task)}`;
+  if (typeof result === "object" && DECLARATION in result) {
+    throw new DeadLetter(`${what} is a prepared job; send it with job.ackAndSend([...]) instead of returning it`);
+  }
+  try {
+    const text = toJson(what, result);
+    checkResultSize(what, text);
+    return { action: "ack", result: text };
+  } catch (error) {
+    throw new DeadLetter(messageOf(error), { cause: error });
+  }
+}
+
+function parseArguments(task: string, job: Job): unknown {
+  let input: unknown;
+  try {
+    const text = job.text();
+    // Bytes that are not UTF-8 must not pass as replacement characters.
+    if (text.includes("\ufffd")) checkUtf8(job.bytes());
+    input = JSON.parse(text || "{}");
+  } catch (error) {
+    throw new DeadLetter(`the payload of task ${show(task)} is not JSON: ${messageOf(error)}`);
+  }
+  if (typeof input === "object" && input !== null && !Array.isArray(input)) return input;
+  throw new DeadLetter(`the payload of task ${show(task)} is not a JSON object`);
+}
