@@ -13,6 +13,7 @@ REPLACEMENTS = [
     (r"\bGenerator, (.*\n.*\nfrom typing import )Any, ", r"\1"),
     (r"\b(async|await) ", ""),
     (r"__a(enter|exit|iter|next)__", r"__\1__"),
+    (r"\b_async_enqueuer\b", "_enqueuer"),
     (r"\bAsyncIterator\b", "Iterator"),
     (r"\bStopAsyncIteration\b", "StopIteration"),
     (r" *@opening\n", ""),

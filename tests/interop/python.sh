@@ -9,7 +9,7 @@ cd clients/python
 
 cargo fmt --check
 sources=(. ../../examples/{python,applications} ../../tests/interop/{workers,applications})
-sources+=(../../benches/peers/*.py ../../benches/peers/tasks)
+sources+=(../../tests/{fleet,wagtail} ../../benches/peers/*.py ../../benches/peers/tasks)
 ruff check --quiet --config pyproject.toml "${sources[@]}"
 ruff format --quiet --check --config pyproject.toml "${sources[@]}"
 
@@ -18,4 +18,8 @@ pip install --quiet --disable-pip-version-check --force-reinstall --no-index --n
 mypy --strict python tests generate_sync.py
 # The examples see the installed package, as a user's program does.
 (cd ../../examples/python && mypy --strict .)
-pytest --quiet --basetemp "$work/pytest"
+# These use Sentry's SDK, which must not reach the internet, and fixed ports.
+offline=(tests/test_sentry.py tests/test_documentation.py)
+pytest --quiet --basetemp "$work/pytest" "${offline[@]/#/--ignore=}"
+need_program ip iproute2
+isolated sh -ec 'ip link set lo up; pytest --quiet "$@"' - --basetemp "$work/pytest" "${offline[@]}"

@@ -36,6 +36,13 @@ def eventually(condition: Callable[[], object]) -> None:
         time.sleep(0.02)
 
 
+def is_alive(pid: int) -> bool:
+    try:
+        return "State:\tZ" not in Path(f"/proc/{pid}/status").read_text()
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+
+
 class Cluster:
     """Server processes. A secure cluster is set up by `restante init`."""
 

@@ -17,7 +17,14 @@ import restante.testing
 
 EXAMPLES = REPOSITORY / "examples/python"
 PACKAGE = REPOSITORY / "clients/python"
-GUIDES = ["how-to/use-python", "how-to/run-python-tasks", "how-to/move-from-celery", "reference/tasks"]
+GUIDES = [
+    "how-to/use-python",
+    "how-to/use-an-outbox",
+    "how-to/run-python-tasks",
+    "how-to/move-from-celery",
+    "reference/tasks",
+]
+GUIDES += ["how-to/run-python-workers", "how-to/hook-into-python-tasks"]
 DOCUMENTS = [PACKAGE / "README.md", *(REPOSITORY / f"docs/{guide}.md" for guide in GUIDES)]
 
 
@@ -37,6 +44,18 @@ def test_documented_program(code: str, output: str, request: pytest.FixtureReque
         if "until Ctrl-C" in code:
             program.process.send_signal(signal.SIGINT)
         assert (program.finish(), program.errors) == ([], "")
+
+
+@pytest.mark.parametrize(
+    "line", re.findall(r"(?m)^restante-worker (.*)", (REPOSITORY / "docs/how-to/run-python-workers.md").read_text())
+)
+def test_documented_worker_command(cluster: Cluster, line: str) -> None:
+    source = "import restante\ntasks = restante.Tasks()\ntasks.task(queue='urgent')(lambda: None)"
+    (cluster.directory / "app.py").write_text(source)
+    with cluster.python("-m", "restante.tasks", *line.split()) as worker:
+        worker.await_error("worker ready")
+        worker.process.terminate()
+        worker.finish()
 
 
 def test_job_queue_example(cluster: Cluster) -> None:

@@ -202,7 +202,7 @@ def test_wrong_declarations_fail_at_once() -> None:
     with pytest.raises(ValueError, match="already a task named test_task_types.*undefined"):
         tasks.task(undefined)
     with pytest.raises(ValueError, match="'timeout'"):
-        tasks.task(timeout=0)
+        tasks.task(timeout=0)(lambda: None)
     with pytest.raises(ValueError, match="'queue'"):
         tasks.declare("other", queue="")
     with pytest.raises(TypeError, match="'max_attempt'"):

@@ -4,18 +4,19 @@ import os
 import signal
 import sysconfig
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any, TypeAlias
 
 import pytest
-from support import Cluster, Program, eventually, free_ports
+from support import Cluster, Program, eventually, free_ports, is_alive
 
 import restante
 from restante.tasks import TaskHandle
 
 WORKER = Path(sysconfig.get_path("scripts"), "restante-worker")
-MODES = pytest.mark.parametrize("mode", [[], ["--processes", "1"]], ids=["alone", "supervised"])
+MODES = pytest.mark.parametrize("mode", [["--processes", "0"], ["--processes", "1"]], ids=["alone", "supervised"])
 Start: TypeAlias = Callable[..., Program]
 Enqueue: TypeAlias = Callable[..., TaskHandle[Any]]
 
@@ -25,14 +26,14 @@ def start(cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch) -> Itera
     monkeypatch.setitem(cluster.environment, "PYTHONPATH", str(Path(__file__).parent))
     with ExitStack() as stack:
         yield lambda *options: stack.enter_context(
-            cluster.python(WORKER, "worker_app:tasks", "--queue", name, *options)
+            cluster.python(WORKER, "worker_app:tasks", "--queue", name, "--kill-after", "500ms", *options)
         )
 
 
 @pytest.fixture
 def enqueue(client: restante.Client, name: str) -> Enqueue:
     tasks = restante.Tasks(client)
-    tasks.queue(name, max_attempts=1, backoff=0.01)
+    tasks.queue(name, max_attempts=2, backoff=0.01)
     return lambda task, **arguments: tasks.declare(task, queue=name).enqueue(**arguments)
 
 
@@ -40,13 +41,6 @@ def enqueue(client: restante.Client, name: str) -> Enqueue:
 def gate(tmp_path: Path) -> Path:
     """The file that the waiting tasks wait for."""
     return tmp_path / "gate"
-
-
-def is_alive(pid: int) -> bool:
-    try:
-        return "State:\tZ" not in Path(f"/proc/{pid}/status").read_text()
-    except (FileNotFoundError, ProcessLookupError):
-        return False
 
 
 @MODES
@@ -105,28 +99,159 @@ def test_supervisor_replaces_processes_and_leaves_no_orphans(start: Start, enque
 
 def test_hung_task_costs_its_neighbour_nothing(start: Start, enqueue: Enqueue, gate: Path) -> None:
     neighbour = enqueue("wait", path=gate)
-    worker = start("--processes", "1", "--concurrency", "2", "--grace", "0s")
+    worker = start("--processes", "1", "--concurrency", "2", "--grace", "1h")
     first = int(worker.line())
-    with pytest.raises(restante.JobFailedError, match="timed out after 100ms"):
-        enqueue("hang", hold_gil=False).result()
+    hung = enqueue("hang", hold_gil=False)
     assert enqueue("wait", path="/").result() != first, "the replacement does not wait for the neighbour"
+    assert hung.info().state == "in_flight"
     gate.touch()
     assert neighbour.result() == first
-    eventually(lambda: not is_alive(first))
-    worker.await_error("in hang")
+    with pytest.raises(restante.JobFailedError, match="timed out after 100ms"):
+        hung.result()
+    assert not is_alive(first)
+    for text in ["in hang", f"hang timed_out in {first}", f"inherited exit handler in {first}"]:
+        worker.await_error(text)
 
 
-def test_hung_task_that_holds_the_gil_costs_its_neighbour_no_attempt(
-    start: Start, enqueue: Enqueue, gate: Path
+@pytest.mark.parametrize("hold_gil", [False, True])
+def test_neighbour_that_is_killed_with_a_hung_task_loses_no_attempt(
+    start: Start, enqueue: Enqueue, gate: Path, hold_gil: bool
 ) -> None:
     neighbour = enqueue("wait", path=gate)
-    worker = start("--processes", "1")
+    worker = start("--processes", "1", "--grace", "1h" if hold_gil else "0s")
     first = int(worker.line())
     with pytest.raises(restante.JobFailedError, match="timed out after 100ms"):
-        enqueue("hang", hold_gil=True).result()
-    eventually(lambda: not is_alive(first))
+        enqueue("hang", hold_gil=hold_gil).result()
+    assert not is_alive(first)
     gate.touch()
     assert neighbour.result() != first
+    assert neighbour.info().attempts == 0
+
+
+def test_timeout_behind_a_blocked_event_loop_costs_no_attempt(start: Start, enqueue: Enqueue) -> None:
+    handle = enqueue("impatient")
+    worker = start("--processes", "1", "--grace", "1h", "--kill-after", "2s")
+    assert (handle.wait().state, handle.info().attempts) == ("acked", 0)
+    worker.await_error("block_loop timed_out")
+
+
+def test_shutdown_gives_back_a_job_that_holds_the_gil(start: Start, enqueue: Enqueue) -> None:
+    handle = enqueue("hold_gil")
+    worker = start("--processes", "1", "--grace", "0s")
+    worker.line()
+    worker.process.terminate()
+    worker.finish(status=1)
+    assert (handle.info().state, handle.info().attempts) == ("ready", 0)
+
+
+def test_soft_limit_ends_a_sleep_on_the_main_thread(start: Start, enqueue: Enqueue) -> None:
+    worker = start("--processes", "1", "--concurrency", "1", "--kill-after", "1h")
+    assert enqueue("sleep").wait().state == "dead_lettered"
+    assert int(worker.line()) == enqueue("wait", path="/").result()
+
+
+@pytest.mark.parametrize("cause", ["timeout", "cancel", "crash", "shutdown", "shutdown alone", "orphaned"])
+def test_key_stays_taken_until_the_process_and_its_subprocesses_are_gone(
+    start: Start, enqueue: Enqueue, client: restante.Client, name: str, cause: str
+) -> None:
+    enqueue("wait", path="/").cancel()
+    queue = client.queue(name)
+    job = queue.job(queue.send({"crash": cause == "crash"}, headers={"task": "spawn"}, key="k").id)
+    successor = queue.job(queue.send({"path": "/"}, headers={"task": "wait"}, key="k").id)
+    mode = ["--processes", "0"] if cause == "shutdown alone" else []
+    worker = start("--grace", "0s", "--timeout", "2s" if cause == "timeout" else "1h", *mode)
+    pids = [int(pid) for pid in worker.line().split()]
+    if cause == "cancel":
+        job.cancel()
+        eventually(lambda: successor.info().state != "blocked")
+    else:
+        if cause not in ("timeout", "crash"):
+            worker.process.send_signal(signal.SIGKILL if cause == "orphaned" else signal.SIGTERM)
+        eventually(lambda: job.info().state != "in_flight")
+    # Without a supervisor, the process itself gives the job back as its last step.
+    assert not any(map(is_alive, pids[1:] if cause in ("shutdown alone", "orphaned") else pids))
+    assert cause == "crash" or job.info().attempts == (cause == "timeout")
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
+def test_queue_with_one_attempt_starts_no_job_twice(
+    start: Start, client: restante.Client, name: str, gate: Path, number: int
+) -> None:
+    tasks = restante.Tasks(client)
+    tasks.queue(name, max_attempts=1)
+    running = [tasks.declare(task, queue=name).enqueue(path=gate) for task in ("wait", "async_wait")]
+    worker = start("--processes", "1", "--grace", "0s")
+    (pid,) = {int(worker.line()) for _ in running}
+    os.kill(pid, number)
+    assert [handle.wait().state for handle in running] == ["dead_lettered"] * 2
+
+
+@pytest.mark.parametrize("limit", ["--max-jobs=2", "--max-memory=200MiB"])
+def test_replacement_costs_no_capacity_and_runs_exit_handlers(
+    start: Start, enqueue: Enqueue, gate: Path, limit: str
+) -> None:
+    long = enqueue("wait", path=gate)
+    worker = start("--processes", "1", "--concurrency", "2", "--grace", "0s", limit)
+    first = int(worker.line())
+    assert enqueue("leak", size=200 << 20 if "memory" in limit else 0).result() == first
+    worker.await_error("starting no more jobs")
+    assert enqueue("wait", path="/").result() != first
+    gate.touch()
+    assert long.result() == first
+    for text in ["start hook", "stop hook", "own exit handler", "inherited exit handler"]:
+        worker.await_error(f"{text} in {first}")
+    eventually(lambda: not is_alive(first))
+    assert enqueue("leak", size=0).result(), "the supervisor's temporary folder is still there"
+
+
+def probe(port: int) -> list[int]:
+    statuses = []
+    for path in ["/health/live", "/health/ready"]:
+        with closing(HTTPConnection("127.0.0.1", port)) as connection:
+            connection.request("GET", path)
+            with connection.getresponse() as response:
+                statuses.append(response.status)
+    return statuses
+
+
+@MODES
+def test_outage_fails_only_the_readiness_probe(tmp_path: Path, mode: list[str]) -> None:
+    with Cluster(tmp_path, 1) as cluster:
+        cluster.environment["PYTHONPATH"], (port,) = str(Path(__file__).parent), free_ports(1)
+        with cluster.python(WORKER, "worker_app", "--health", f"127.0.0.1:{port}", *mode) as worker:
+            worker.await_error("worker ready")
+            eventually(lambda: probe(port) == [200, 200])
+            cluster.kill("a")
+            eventually(lambda: probe(port) == [200, 503])
+            cluster.start("a")
+            eventually(lambda: probe(port) == [200, 200])
+
+
+def test_hung_task_without_a_supervisor_keeps_its_lease_and_fails_the_probe(start: Start, enqueue: Enqueue) -> None:
+    hung, (port,) = enqueue("hang", hold_gil=False), free_ports(1)
+    worker = start("--processes", "0", "--health", f"127.0.0.1:{port}", "--grace", "1h")
+    worker.await_error("it keeps its lease")
+    eventually(lambda: probe(port) == [503, 503])
+    assert hung.info().state == "in_flight"
+    worker.process.terminate()
+    worker.finish(status=1)
+    assert "timed out" in str(hung.wait().error)
+
+
+def test_reloading_survives_a_syntax_error(cluster: Cluster, enqueue: Enqueue, name: str) -> None:
+    def write(result: str) -> None:
+        task = f"tasks.task(name='get', queue='{name}')(lambda: {result})"
+        (cluster.directory / f"{name}.py").write_text(f"import os, restante\ntasks = restante.Tasks()\n{task}")
+
+    write("0")
+    with cluster.python(WORKER, name, "--reload") as reloader:
+        assert enqueue("get").result() == 0
+        write("(")
+        reloader.await_error("waiting for a change")
+        write("os.getpid()")
+        pid = enqueue("get").result()
+        assert is_alive(pid)
+    eventually(lambda: not is_alive(pid))
 
 
 @pytest.mark.parametrize(
@@ -137,8 +262,10 @@ def test_hung_task_that_holds_the_gil_costs_its_neighbour_no_attempt(
         (["worker_app:app"], 2, "has no attribute app; try worker_app:tasks"),
         (["worker_app:announce"], 2, "is a function, not a restante.Tasks"),
         (["worker_app", "--timeout", "soon"], 2, "--timeout: 'soon' is not a duration"),
+        (["worker_app", "--max-memory", "500"], 2, "--max-memory: '500' is not a size"),
+        (["worker_app", "--weight", "typo=2"], 1, "does not serve queue typo"),
         (["broken"], 1, "No module named 'missing_dependency'"),
-        (["unreachable"], 1, "restante-worker: error: "),
+        (["unreachable", "--processes", "0"], 1, "restante-worker: error: "),
         (["unreachable", "--processes", "2"], 1, "before it was ready"),
     ],
 )
@@ -153,3 +280,19 @@ def test_worker_that_cannot_start_says_why(cluster: Cluster, arguments: list[str
         worker.finish(status)
     assert text in worker.errors
     assert ("Traceback" in worker.errors) == (arguments == ["broken"])
+
+
+def test_silent_process_loses_its_lease_and_then_ends_the_task(
+    start: Start, client: restante.Client, name: str
+) -> None:
+    tasks = restante.Tasks(client)
+    tasks.queue(name, lease=2)
+    handle = tasks.declare("spawn", queue=name).enqueue(crash=False)
+    worker = start()
+    pids = [int(pid) for pid in worker.line().split()]
+    os.kill(pids[0], signal.SIGSTOP)
+    eventually(lambda: handle.info().state != "in_flight")
+    os.kill(pids[0], signal.SIGCONT)
+    worker.await_error("(lease_lost)")
+    eventually(lambda: not any(map(is_alive, pids)))
+    assert handle.wait().state == "acked"

@@ -14,13 +14,14 @@ from support import Cluster, eventually
 import restante
 import restante.aio
 from restante import Client, Queue, Tasks
-from restante.tasks import current_async_job, current_job
+from restante.tasks import Call, current_async_job, current_job
+from restante.testing import FakeJob
 
 
 @pytest.fixture
 def tasks(client: Client, name: str) -> Tasks:
     tasks = Tasks(client)
-    tasks.queue(name, max_attempts=2, backoff=0.01)
+    tasks.queue(name, max_attempts=2, backoff=0.01, decline_timeout=1)
     return tasks
 
 
@@ -145,17 +146,14 @@ def test_exit_in_a_child_of_an_async_task_spares_the_event_loop(tasks: Tasks, na
         assert waiting.result() == 1
 
 
-def test_bad_jobs_are_dead_lettered_at_once_and_the_worker_goes_on(tasks: Tasks, name: str) -> None:
+def test_malformed_jobs_are_dead_lettered_at_once_and_the_worker_goes_on(tasks: Tasks, name: str) -> None:
     task, queue = tasks.task(queue=name, name="add")(add), tasks.queue(name)
     reasons = {
         (None, b"{}"): "the message has no header 'task'",
-        ("nope", b"{}"): "task nope: unknown task",
+        ("nope", b"{"): "task nope: the payload is not a JSON object",
         ("add", b"\xff"): "task add: the payload is not a JSON object",
         ("add", b"[1, 2]"): "task add: the payload is not a JSON object",
         ("add", b"null"): "task add: the payload is not a JSON object",
-        ("add", b""): "task add: the payload does not fit the parameters: argument 'a' is missing",
-        ("add", b'{"a": "x"}'): "task add: the payload does not fit the parameters: argument 'a': ",
-        ("add", b'{"a": 1, "c": 1}'): "task add: the payload does not fit the parameters: unexpected argument 'c'",
     }
     with tasks.background_worker(concurrency=1):
         for (header, payload), reason in reasons.items():
@@ -263,6 +261,8 @@ def test_worker_declares_schedules(tasks: Tasks, name: str) -> None:
 
 def test_lookup_finds_the_tasks_of_a_framework(tasks: Tasks, name: str) -> None:
     def lookup(task: str) -> Callable[..., Any] | None:
+        if task == "found" and current_job().attempt == 1:
+            raise ConnectionError
         if task == "broken":
             raise ImportError("no module shop")
         return (lambda **arguments: [task, arguments]) if task == "found" else None
@@ -276,7 +276,6 @@ def test_lookup_finds_the_tasks_of_a_framework(tasks: Tasks, name: str) -> None:
 
 def test_task_enqueues_its_successor_atomically(tasks: Tasks, queue: Queue) -> None:
     second = tasks.declare("second", queue=f"{queue.name}-next")
-    tasks.queue(second.queue).create()
 
     @tasks.task(queue=queue.name)
     def first() -> None:
@@ -285,3 +284,62 @@ def test_task_enqueues_its_successor_atomically(tasks: Tasks, queue: Queue) -> N
     with tasks.background_worker():
         assert first.enqueue().wait().state == "acked"
     assert [(it.headers["task"], it.json()) for it in tasks.queue(second.queue).peek()] == [("second", {"step": 2})]
+
+
+def test_every_way_to_send_declares_the_queue(tasks: Tasks, name: str) -> None:
+    def outgoing(queue: str) -> tuple[restante.Address, restante.Message]:
+        return tasks.declare("other", queue=queue).prepare().outgoing
+
+    @tasks.task(queue=name)
+    async def forward(queue: str) -> None:
+        await current_async_job().ack_and_send(outgoing(queue))
+
+    with tasks.background_worker(), tasks.client.producer() as producer:
+        ways: list[Callable[[str], object]] = [
+            lambda queue: producer.send(*outgoing(queue)).result(),
+            lambda queue: tasks.client.send(*outgoing(queue)),
+            lambda queue: tasks.queue(queue).send(b"{}"),
+            lambda queue: forward.enqueue(queue).result(),
+        ]
+        for index, send in enumerate(ways):
+            queue = tasks.queue(f"{name}-{index}", max_attempts=7)
+            # A producer does not wait for the publish ack, so it cannot notice a deletion.
+            for _ in range(2 if index else 1):
+                send(queue.name)
+                assert (queue.info().settings.retry.max_attempts, queue.delete()) == (7, 1)
+    assert outgoing(name)[0] == restante.Address("queue", name)
+
+
+def test_result_follows_a_chain_whose_steps_wait_for_space(tasks: Tasks, name: str) -> None:
+    last, returned = tasks.task(queue=f"{name}-last")(add), threading.Event()
+    tasks.queue(last.queue, max_messages=1)
+
+    @tasks.task(queue=name)
+    async def second(number: int) -> Call[int]:
+        assert not returned.is_set()
+        returned.set()
+        return last.prepare(number)
+
+    @tasks.task(queue=name)
+    def first() -> Call[int]:
+        return second.prepare(1)
+
+    last.enqueue(0)
+    with tasks.background_worker([name]):
+        handle = first.enqueue()
+        returned.wait()
+        with pytest.raises(TimeoutError):
+            handle.result(timeout=0.2)
+        with tasks.background_worker([last.queue]):
+            assert handle.result() == asyncio.run(handle.aresult()) == 11
+
+
+@pytest.mark.parametrize("headers_vary", [False, True])
+def test_repeated_step_of_a_chain_enqueues_its_successor_once(tasks: Tasks, name: str, headers_vary: bool) -> None:
+    call, job = tasks.task(queue=name)(add).prepare(1), FakeJob()._inner
+    results: list[bytes] = []
+    tasks.before_enqueue(lambda call, headers: headers.update(request=str(headers_vary and len(results))))
+    for _ in range(2):
+        results.append(call._enqueue_after(job))
+    assert tasks.queue(name).info().stats.ready == 1
+    assert (results[0] != results[1]) == headers_vary

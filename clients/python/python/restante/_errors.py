@@ -142,6 +142,29 @@ class Postpone(Exception):
         self.delay = delay
 
 
+class Decline(Exception):
+    """A handler raises this to leave a job that its code cannot run to another worker. See `Job.decline`."""
+
+
+class Retry(Exception):
+    """A handler raises this to fail its attempt, with a `delay` that replaces the backoff.
+
+    Unlike `Postpone`, it counts towards `max_attempts`.
+    """
+
+    def __init__(self, reason: object = "the handler has asked for a retry", *, delay: Duration | None = None) -> None:
+        super().__init__(reason)
+        self.delay = delay
+
+
+class TaskInterrupted(BaseException):
+    """Raised in a sync task whose job has timed out, was cancelled or has lost its lease, or whose worker must stop.
+
+    `current_job().interruption` says which. The task can clean up, but not change the job's outcome. Like
+    `asyncio.CancelledError`, it passes through `except Exception`.
+    """
+
+
 class PermanentFailure(Exception):
     """A handler raises this to have its job dead-lettered at once, because another attempt would fail too."""
 

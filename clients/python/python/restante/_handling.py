@@ -4,14 +4,14 @@ from contextvars import ContextVar
 from traceback import TracebackException
 
 from . import _native
-from ._errors import PermanentFailure, Postpone
+from ._errors import Decline, PermanentFailure, Postpone, Retry
 
 _ERROR_BYTES_MAX = 8 << 10
 # Bounds the text of each exception, so that a long one leaves room for the frames.
 _PART_BYTES_MAX = 2 << 10
 _OMISSION = b"[...]\n"
 
-# The job of the task that runs in this context.
+# The job that a test has made the current one in this context.
 current: ContextVar[_native.Delivery] = ContextVar("restante_job")
 
 
@@ -48,16 +48,21 @@ def settle(job: _native.Delivery, error: BaseException | None) -> None:
         return
     if error is None:
         job.ack()
-    elif isinstance(error, Postpone):
+    elif isinstance(error, Postpone | Retry):
         try:
-            job.postpone(error.delay)
+            if isinstance(error, Postpone):
+                job.postpone(error.delay)
+            else:
+                job.retry(describe(error), error.delay)
         except (TypeError, ValueError) as invalid:
             job.retry(describe(invalid), None)
             raise
+    elif isinstance(error, Decline):
+        job.decline(describe(str(error)), None)
     elif isinstance(error, PermanentFailure):
         job.dead_letter(describe(error))
     elif isinstance(error, Exception):
         job.retry(describe(error), None)
     else:
         # A cancellation or an exit is not the job's fault.
-        job.release()
+        job.give_up(f"the handler was stopped by {type(error).__name__}")

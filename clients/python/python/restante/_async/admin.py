@@ -45,6 +45,10 @@ class Admin(Handle):
         """Lets a drained server serve clients and lead again."""
         await self._request("undrain_server", name)
 
+    async def resume(self) -> None:
+        """Starts the schedules, deliveries and expiry of a cluster that was restored with `--paused`. Idempotent."""
+        await self._request("resume")
+
     async def set_inbox_quota(self, max_bytes: int, max_messages: int | None = None) -> None:
         """Replaces the cluster's limits for each inbox. An inbox with a byte limit of its own keeps it."""
         await self._request("set_inbox_quota", max_bytes, max_messages)

@@ -204,7 +204,7 @@ class Client(Handle):
             RejectedError: The message was not stored.
             OutcomeUnknownError: It may have been stored. So it may if the wait is interrupted.
         """
-        return PublishAck(*await self._request("send", _arguments.recipients(to), encode(payload, options)))
+        return await self._send_to(to, encode(payload, options))
 
     @opening
     async def producer(self, sender: str = "anonymous") -> Producer:

@@ -9,7 +9,7 @@ from .. import _arguments, _handling
 from .._arguments import Destination
 from .._background import Connection
 from .._decode import decode
-from .._errors import Postpone, job_error, naming
+from .._errors import Decline, Postpone, job_error, naming
 from .._message import Message, Payload, encode_result
 from .._types import Duration, Interruption, JobInfo, JobResult
 from .base import Handle, nothing
@@ -20,9 +20,9 @@ from .waiting import Pending, wait
 class Job(Nackable):
     """A queue's message that is leased to this consumer. It can be settled once, from any thread or task.
 
-    As a context manager, it is acked at the end of the block, retried after an exception, and released after a
-    cancellation or an exit. `Postpone` postpones it, and is not raised further. `PermanentFailure` dead-letters it. A
-    job that is garbage collected unsettled is retried.
+    As a context manager, it is acked at the end of the block, retried after an exception, and given up after a
+    cancellation or an exit. `Postpone` and `Decline` give it back, and are not raised further. `PermanentFailure`
+    dead-letters it. A job that is garbage collected unsettled is retried.
 
     For a unit test, construct a `restante.testing.FakeJob`.
     """
@@ -36,7 +36,7 @@ class Job(Nackable):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> bool:
         _handling.settle(self._inner, error)
-        return isinstance(error, Postpone)
+        return isinstance(error, Postpone | Decline)
 
     @property
     def queue(self) -> str:
@@ -45,8 +45,13 @@ class Job(Nackable):
 
     @property
     def suspect(self) -> bool:
-        """Whether a worker died, or lost its lease, while it ran this job. A worker runs such a job alone."""
+        """Whether workers have repeatedly died or lost the lease with this job. It runs only beside other suspects."""
         return self._inner.suspect
+
+    @property
+    def starts_once(self) -> bool:
+        """Whether its queue allows only one attempt, and so promises never to start a job twice."""
+        return self._inner.starts_once
 
     @property
     def settled(self) -> bool:
@@ -104,6 +109,23 @@ class Job(Nackable):
             RejectedError: A result was rejected. Nothing was sent, and the job is still unsettled.
         """
         await self._ack_and_send(results, wait_if_full)
+
+    def decline(self, reason: object, *, build: str | None = None) -> Pending[None]:
+        """Leaves a job that this code cannot run to a worker that can, without counting the attempt.
+
+        It is dead-lettered once no worker has been able to take it for the queue's `decline_timeout`. Until all servers
+        run 0.3, it is postponed by 5 s instead.
+
+        Args:
+            reason: What this code lacks. The first 256 bytes are stored.
+            build: Identifies the code, for example by its commit. The job is not given again to a consumer that has
+                named the same build, or with `None` to this consumer.
+        """
+        return Pending(self._inner.decline(_handling.describe(reason), build), nothing)
+
+    def give_up(self, reason: object) -> Pending[None]:
+        """Releases a job that was stopped through no fault of its own, or fails it with `reason` if `starts_once`."""
+        return Pending(self._inner.give_up(_handling.describe(reason)), nothing)
 
     def progress(self, progress: object) -> Pending[None]:
         """Stores the first 256 bytes of `str(progress)` as `JobInfo.progress`. A handler may call this often."""

@@ -18,15 +18,18 @@ class Nackable(Ackable):
 
     __slots__ = ()
 
-    def retry(self, error: object = None, *, delay: Duration | None = None) -> Pending[None]:
+    def retry(
+        self, error: object = None, *, delay: Duration | None = None, max_attempts: int | None = None
+    ) -> Pending[None]:
         """Counts a failed attempt. The message returns after the backoff, or is dead-lettered after its last attempt.
 
         Args:
             error: A text, or an exception with its traceback. A queue stores 8 KiB of it as the message's `last_error`,
                 and an inbox 256 bytes.
             delay: Replaces the backoff.
+            max_attempts: Replaces the limit of attempts. Until all servers run 0.3, it can only lower that.
         """
-        return Pending(self._inner.retry(None if error is None else describe(error), delay), nothing)
+        return Pending(self._inner.retry(None if error is None else describe(error), delay, max_attempts), nothing)
 
     def release(self) -> Pending[None]:
         """Makes the message available again at once, without counting the attempt."""

@@ -15,7 +15,7 @@ from .._decode import decode
 from .._errors import RestanteError, count_outcomes
 from .._message import Delivery, Message, MessageOptions, Payload, encode
 from .._types import DeliveryOutcome, Duration, PublishAck
-from .base import Resource, closed
+from .base import Resource, closed, declare
 from .waiting import Pending, wait
 
 T = TypeVar("T")
@@ -105,6 +105,7 @@ class Producer(Resource):
         """
         if self._forks != _native.forks():
             await self._reopen()
+        await declare(to)
         outcome = await wait(self._inner.send(recipients(to), encode(payload, options)))
         return self._track(Pending(outcome, _publish_ack))
 
@@ -118,6 +119,7 @@ class Producer(Resource):
             raise TypeError(f"expected a list of messages, not one {type(messages).__name__}")
         if self._forks != _native.forks():
             await self._reopen()
+        await declare(to)
         outcome = await wait(self._inner.send_batch(recipients(to), [encode(message, {}) for message in messages]))
         return self._track(Pending(outcome, lambda acks: [PublishAck(*fields) for fields in acks]))
 
@@ -130,6 +132,7 @@ class Producer(Resource):
         """
         if self._forks != _native.forks():
             await self._reopen()
+        await declare(to)
         ack, receipt = await wait(self._inner.send_with_receipt(recipients(to), encode(payload, options)))
         return TrackedSend(self._track(Pending(ack, _publish_ack)), Pending(receipt, self._delivery_outcome))
 
@@ -224,6 +227,7 @@ class Requester(Resource):
         """
         if self._forks != _native.forks():
             await self._reopen()
+        await declare(to)
         return Delivery(await wait(self._inner.request(recipients(to), encode(payload, options), timeout)))
 
     async def _reopen(self) -> None:

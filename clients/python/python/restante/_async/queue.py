@@ -26,7 +26,8 @@ class Queue(Subscriber):
         """Declares the queue, and returns whether it is new. Every program can call this at its start.
 
         If the queue exists, only the settings that differ from their last declaration are applied. So a change by
-        `update` or by an operator lasts until the program declares another value for that setting.
+        `update` or by an operator lasts until the program declares another value for that setting. Settings that a
+        task worker has declared for its release are left alone.
         """
         return bool(await self._call("create", options))
 

@@ -47,6 +47,10 @@ class Admin(Handle):
         """Lets a drained server serve clients and lead again."""
         self._request("undrain_server", name)
 
+    def resume(self) -> None:
+        """Starts the schedules, deliveries and expiry of a cluster that was restored with `--paused`. Idempotent."""
+        self._request("resume")
+
     def set_inbox_quota(self, max_bytes: int, max_messages: int | None = None) -> None:
         """Replaces the cluster's limits for each inbox. An inbox with a byte limit of its own keeps it."""
         self._request("set_inbox_quota", max_bytes, max_messages)

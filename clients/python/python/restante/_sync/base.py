@@ -7,16 +7,19 @@ from __future__ import annotations
 from collections.abc import Iterator, Callable, Iterable
 from contextlib import AbstractContextManager, suppress
 from types import TracebackType
-from typing import Any, ClassVar, Generic, Literal, Protocol, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, Protocol, Self, TypeVar, Unpack
 
 from .. import _arguments, _errors, _native
 from .._arguments import Destination
 from .._background import Connection
 from .._decode import decode
-from .._errors import AuthenticationError, ClosedError, ForkError
+from .._errors import AuthenticationError, ClosedError, ForkError, NotFoundError
 from .._message import Delivery, Message, MessageOptions, Payload, StoredMessage, encode
 from .._types import Address, Bookmark, Duration, PublishAck, Subscription, WhenFull
 from .waiting import wait
+
+if TYPE_CHECKING:
+    from ..tasks import Tasks
 
 T = TypeVar("T")
 Stored = TypeVar("Stored", bound=StoredMessage)
@@ -34,6 +37,14 @@ def closed(what: str) -> Exception:
 
 def ended() -> Exception:
     return _errors.build("closed", "Closed", "there is nothing more to receive: it was stopped or closed", [])
+
+
+def declare(to: Any, *, again: bool = False) -> bool:
+    """Declares `to` as `enqueue` would, if it is a queue from a `Tasks`, and returns whether it is one."""
+    tasks: Tasks | None = getattr(to, "_tasks", None)
+    if tasks and (again or to.name not in tasks._declared):
+        tasks._enqueuer.declare(to.name)
+    return tasks is not None
 
 
 class Handle:
@@ -54,11 +65,22 @@ class Handle:
     def _request(self, name: str, *arguments: object) -> Any:
         return self._run(lambda it: it.request(name, *arguments))
 
+    def _send_to(self, to: _arguments.Recipients, message: bytes | _native.Message) -> PublishAck:
+        declare(to)
+        try:
+            return PublishAck(*self._request("send", _arguments.recipients(to), message))
+        except NotFoundError:
+            # The queue may have been deleted after its declaration.
+            if not declare(to, again=True):
+                raise
+        return PublishAck(*self._request("send", _arguments.recipients(to), message))
+
 
 class Named(Handle):
     """An inbox, a queue or a topic. Creating the handle does not contact the cluster."""
 
     _kind: ClassVar[Literal["inbox", "queue", "topic"]]
+    _tasks: Tasks | None = None
 
     def __init__(self, connection: Connection, name: str) -> None:
         super().__init__(connection)
@@ -76,7 +98,7 @@ class Named(Handle):
             return self._request(f"{self._kind}_{request}", self.name, *arguments)
 
     def _send(self, payload: Payload | Message, options: MessageOptions) -> PublishAck:
-        return PublishAck(*self._request("send", _arguments.destination(self), encode(payload, options)))
+        return self._send_to(self, encode(payload, options))
 
     def purge(self) -> int:
         """Removes all messages that are neither leased nor delayed, and returns their number."""
@@ -217,5 +239,17 @@ class Ackable(Delivery):
         self._ack_and_send(results, wait_if_full=False)
 
     def _ack_and_send(self, results: Iterable[tuple[Destination, Payload | Message]], wait_if_full: bool) -> None:
+        results = list(results)
         encoded = [(_arguments.destination(to), encode(sent, {})) for to, sent in results]
-        wait(self._inner.ack_and_send(encoded, wait_if_full))
+        # A fake job needs no cluster.
+        destinations = [to for to, _ in results] if isinstance(self._inner, _native.Delivery) else []
+        declared = [to for to in destinations if declare(to)]
+        try:
+            wait(self._inner.ack_and_send(encoded, wait_if_full))
+        except NotFoundError:
+            # A queue may have been deleted after its declaration.
+            if not declared:
+                raise
+            for to in declared:
+                declare(to, again=True)
+            wait(self._inner.ack_and_send(encoded, wait_if_full))

@@ -202,7 +202,7 @@ class Client(Handle):
             RejectedError: The message was not stored.
             OutcomeUnknownError: It may have been stored. So it may if the wait is interrupted.
         """
-        return PublishAck(*self._request("send", _arguments.recipients(to), encode(payload, options)))
+        return self._send_to(to, encode(payload, options))
 
     def producer(self, sender: str = "anonymous") -> Producer:
         """Opens a producer that sends as a registered client. Reuse it, because opening is a replicated write."""

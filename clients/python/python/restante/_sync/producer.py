@@ -17,7 +17,7 @@ from .._decode import decode
 from .._errors import RestanteError, count_outcomes
 from .._message import Delivery, Message, MessageOptions, Payload, encode
 from .._types import DeliveryOutcome, Duration, PublishAck
-from .base import Resource, closed
+from .base import Resource, closed, declare
 from .waiting import Pending, wait
 
 T = TypeVar("T")
@@ -107,6 +107,7 @@ class Producer(Resource):
         """
         if self._forks != _native.forks():
             self._reopen()
+        declare(to)
         outcome = wait(self._inner.send(recipients(to), encode(payload, options)))
         return self._track(Pending(outcome, _publish_ack))
 
@@ -120,6 +121,7 @@ class Producer(Resource):
             raise TypeError(f"expected a list of messages, not one {type(messages).__name__}")
         if self._forks != _native.forks():
             self._reopen()
+        declare(to)
         outcome = wait(self._inner.send_batch(recipients(to), [encode(message, {}) for message in messages]))
         return self._track(Pending(outcome, lambda acks: [PublishAck(*fields) for fields in acks]))
 
@@ -132,6 +134,7 @@ class Producer(Resource):
         """
         if self._forks != _native.forks():
             self._reopen()
+        declare(to)
         ack, receipt = wait(self._inner.send_with_receipt(recipients(to), encode(payload, options)))
         return TrackedSend(self._track(Pending(ack, _publish_ack)), Pending(receipt, self._delivery_outcome))
 
@@ -226,6 +229,7 @@ class Requester(Resource):
         """
         if self._forks != _native.forks():
             self._reopen()
+        declare(to)
         return Delivery(wait(self._inner.request(recipients(to), encode(payload, options), timeout)))
 
     def _reopen(self) -> None:

@@ -17,6 +17,22 @@ from .._types import Duration, ScheduleInfo, ScheduleOptions
 from .base import Handle
 
 
+def definition(
+    to: Addressed, payload: Payload, cron: str | None, zone: str | tzinfo | None, every: Duration | None, **options: Any
+) -> object:
+    """The arguments of `Schedule.put`, as the native module takes them."""
+    if (cron is None) == (every is None):
+        raise invalid("give either cron or every")
+    if cron is None and zone is not None:
+        raise invalid("an interval has no time zone; use cron, or leave out zone")
+    timing = every if cron is None else (cron, "UTC" if zone is None else str(zone))
+    rest = _arguments.without_none(options)
+    content = MessageOptions(
+        headers=rest.pop("headers", None), key=rest.pop("key", None), group=rest.pop("group", None)
+    )
+    return timing, _arguments.destination(to), encode(payload, content), rest
+
+
 class Schedule(Handle):
     """A message that the cluster sends once for each occurrence, through failovers and with no program running.
 
@@ -56,7 +72,8 @@ class Schedule(Handle):
         Args:
             to: A `Queue` or a `Topic`.
             payload: With the headers, at most 12 KiB.
-            cron: Five fields from the minute to the day of the week, or six with the second first.
+            cron: Five fields from the minute to the day of the week, or six with the second first. Check a
+                line from another scheduler with the `warnings` and `next` of `info`.
             zone: The time zone of `cron`, as an IANA name or a `ZoneInfo`. Default: UTC.
             every: An interval of at least 1 s, in place of `cron`. The occurrences are its multiples since the Unix
                 epoch, so an hourly schedule is due on the hour.
@@ -65,18 +82,9 @@ class Schedule(Handle):
             InvalidArgumentError: There is not exactly one of `cron` and `every`.
             RejectedError: The expression, the zone or an option is not valid. Nothing was changed.
         """
-        if (cron is None) == (every is None):
-            raise invalid("give either cron or every")
-        if cron is None and zone is not None:
-            raise invalid("an interval has no time zone; use cron, or leave out zone")
-        timing = every if cron is None else (cron, "UTC" if zone is None else str(zone))
-        rest = _arguments.without_none(options)
-        content = MessageOptions(
-            headers=rest.pop("headers", None), key=rest.pop("key", None), group=rest.pop("group", None)
-        )
-        destination = _arguments.destination(to)
-        with naming(*destination):
-            return bool(self._call("put", (timing, destination, encode(payload, content), rest)))
+        schedule = definition(to, payload, cron, zone, every, **options)
+        with naming(*_arguments.destination(to)):
+            return bool(self._call("put", schedule))
 
     def info(self) -> ScheduleInfo:
         """Returns the definition, the next occurrences and what it has done so far."""

@@ -36,13 +36,15 @@ class Worker(Resource):
     """Runs the jobs of one or more queues, each on a thread, or as a task in `restante.aio`.
 
     It extends their leases without the GIL, and holds no more jobs than it can start soon. It never runs one job or key
-    twice at once, and runs a job alone if an earlier worker has died with it.
+    twice at once, and isolates the jobs with which workers have repeatedly died.
 
     | The handler               | The job                                                                         |
     |---------------------------|---------------------------------------------------------------------------------|
     | returns `None`            | is acked.                                                                       |
     | returns another value     | gets it as its result; see `Job.complete`. A request gets it as its reply.      |
     | raises `Postpone`         | runs again later, without spending an attempt.                                  |
+    | raises `Decline`          | is left to another worker, without spending an attempt.                         |
+    | raises `Retry`            | is retried after the given delay, or dead-lettered after its last attempt.      |
     | raises `PermanentFailure` | is dead-lettered at once.                                                       |
     | raises another exception  | is retried or dead-lettered. The exception is logged, and stored with the job.  |
     | settles the job itself    | stays as the handler has settled it.                                            |
@@ -50,7 +52,7 @@ class Worker(Resource):
     A return value that cannot be stored dead-letters the job at once, since a retry would only repeat the work.
 
     If a job is cancelled, loses its lease or exceeds `job_timeout`, a task is cancelled. A thread cannot be, so it
-    should watch `Job.interruption`. Either counts against the concurrency until it has ended.
+    should watch `Job.interruption`. Either keeps its slot, and the lease unless that is lost, until it has ended.
     """
 
     _inner: _native.Worker
@@ -71,6 +73,11 @@ class Worker(Resource):
         """The number of handlers that have started and not ended."""
         return self._inner.running()
 
+    @property
+    def connected(self) -> bool:
+        """Whether the worker is connected to a server and attached to all of its queues, for a readiness probe."""
+        return self._inner.healthy()
+
     def stop(self) -> None:
         """Starts no more jobs, and gives back the unstarted ones at once. Threads and signal handlers may call it."""
         self._inner.stop()
@@ -83,7 +90,7 @@ class Worker(Resource):
         * when blocking the main thread, by the first SIGINT or SIGTERM, unless the program has its own handler for it.
           This then returns normally. A second signal has its usual effect.
         * in `restante.aio`, when its task is cancelled, as `asyncio.run` does on Ctrl-C. A second cancellation cancels
-          the handlers and releases their jobs.
+          the handlers and gives up their jobs; see `Job.give_up`.
 
         Raises:
             NotFoundError: One of the queues was deleted.

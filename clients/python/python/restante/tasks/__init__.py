@@ -12,12 +12,13 @@ A task's job is an ordinary message in a queue: the header `task` has the task's
 of its named arguments. So any client can enqueue it, or implement it.
 
 A framework with its own registry of tasks enqueues with `Tasks.declare`, and calls `Tasks.run_worker` with a `lookup`.
-For OpenTelemetry, see `restante.tasks.tracing`.
+For OpenTelemetry, see `restante.tasks.tracing`, and for Sentry `restante.tasks.sentry`.
 """
 
 from ._current import current_async_job, current_job
 from ._handle import TaskHandle
-from ._options import Lookup, TaskOptions, TaskWorkerOptions
+from ._hooks import TaskRun
+from ._options import Lookup, TaskOptions, TaskSettings, TaskWorkerOptions
 from ._registry import Tasks
 from ._task import AsyncTask, Call, SyncTask, Task
 
@@ -29,6 +30,8 @@ __all__ = [
     "Task",
     "TaskHandle",
     "TaskOptions",
+    "TaskRun",
+    "TaskSettings",
     "TaskWorkerOptions",
     "Tasks",
     "current_async_job",

@@ -10,10 +10,13 @@ import sys
 from collections.abc import Sequence
 
 from .._errors import RestanteError
+from . import _reload
+from ._plan import CONCURRENCY_DEFAULT, GRACE_SECONDS_DEFAULT, KILL_AFTER_SECONDS_DEFAULT
 from ._registry import Tasks
-from ._worker import CONCURRENCY_DEFAULT, GRACE_SECONDS_DEFAULT
 
 _UNITS = {"ms": 0.001, "s": 1, "": 1, "m": 60, "h": 3600, "d": 86400}
+_SIZES = {"kb": 10**3, "mb": 10**6, "gb": 10**9, "kib": 1 << 10, "mib": 1 << 20, "gib": 1 << 30}
+_LOG_FORMAT = "%(asctime)s %(levelname)s [%(process)d] %(name)s: %(message)s"
 
 
 def _duration(text: str) -> float:
@@ -28,6 +31,25 @@ def _count(text: str) -> int:
     return int(text)
 
 
+def _size(text: str) -> int:
+    if not (parts := re.fullmatch(r"(\d+(?:\.\d+)?)([kmg]i?b)", text.lower())):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a size; write 500MiB or 2GB")
+    return int(float(parts[1]) * _SIZES[parts[2]])
+
+
+def _weight(text: str) -> tuple[str, int]:
+    queue, _, weight = text.rpartition("=")
+    if not queue:
+        raise argparse.ArgumentTypeError(f"{text!r} is not QUEUE=WEIGHT; write urgent=3")
+    return queue, _count(weight)
+
+
+def _folder(text: str) -> str:
+    if not os.path.isdir(text):
+        raise argparse.ArgumentTypeError(f"there is no folder {text}")
+    return text
+
+
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="restante-worker",
@@ -39,13 +61,27 @@ def _parser() -> argparse.ArgumentParser:
     add("app", metavar="MODULE:NAME", help="the restante.Tasks object, such as app:tasks; NAME defaults to tasks")
     add("-q", "--queue", action="append", help="serve this queue; may be repeated (default: the queues of all tasks)")
     add(
+        "--weight",
+        type=_weight,
+        action="append",
+        metavar="QUEUE=N",
+        help="this queue's share of the job starts while several have a backlog; may be repeated (default: 1)",
+    )
+    add(
         "-c",
         "--concurrency",
         type=_count,
         metavar="N",
         help=f"jobs at once in each process (default: {CONCURRENCY_DEFAULT})",
     )
-    add("-p", "--processes", type=_count, metavar="N", help="run N processes, and replace those that die or hang")
+    add(
+        "-p",
+        "--processes",
+        type=lambda text: 0 if text == "0" else _count(text),
+        metavar="N",
+        help="fork N processes, and replace those that die or hang; with 0, run the jobs in this process "
+        "(default: 1; on macOS or with --max-jobs, 0)",
+    )
     add("--timeout", type=_duration, metavar="DURATION", help="the timeout of tasks that have none, such as 30s")
     add(
         "--grace",
@@ -53,7 +89,28 @@ def _parser() -> argparse.ArgumentParser:
         metavar="DURATION",
         help=f"wait this long for running jobs when stopping (default: {GRACE_SECONDS_DEFAULT:g}s)",
     )
+    add(
+        "--kill-after",
+        type=_duration,
+        metavar="DURATION",
+        help=f"let an interrupted task clean up for this long (default: {KILL_AFTER_SECONDS_DEFAULT:g}s)",
+    )
     add("--max-jobs", type=_count, metavar="N", help="stop after N jobs; with --processes, replace a process after N")
+    add(
+        "--max-memory",
+        type=_size,
+        metavar="SIZE",
+        help="replace a process whose resident memory exceeds this, such as 500MiB",
+    )
+    add("--health", metavar="[HOST:]PORT", help="answer GET /health/live and /health/ready there")
+    add("--reload", action="store_true", help="restart when a Python file changes; for development")
+    add(
+        "--reload-dir",
+        type=_folder,
+        action="append",
+        metavar="FOLDER",
+        help="like --reload, and watch this folder instead of the current one; may be repeated",
+    )
     add("--name", help="the name under which the cluster lists this worker (default: MODULE:NAME)")
     add("--log-level", choices=["debug", "info", "warning", "error"], type=str.lower, help="(default: info)")
     add("--version", action="version", version=f"%(prog)s {importlib.metadata.version('restante')}")
@@ -93,25 +150,35 @@ def main(arguments: Sequence[str] | None = None) -> None:
     """Exits with 0 after a graceful shutdown, 1 after a failure or a forced shutdown, and 2 for wrong arguments."""
     parser = _parser()
     options = parser.parse_args(arguments)
+    level = (options.log_level or "info").upper()
+    if (options.reload or options.reload_dir) and not _reload.follow_reloader():
+        logging.basicConfig(level=level, format=_LOG_FORMAT)
+        sys.exit(_reload.run(sys.argv[1:] if arguments is None else arguments, options.reload_dir or ["."]))
     try:
         tasks = _load(options.app)
     except _WrongApp as error:
         parser.exit(2, f"{parser.prog}: error: {error}\n")
     # This does nothing if the application has configured logging.
-    level = (options.log_level or "info").upper()
-    logging.basicConfig(level=level, format="%(asctime)s %(levelname)s [%(process)d] %(name)s: %(message)s")
+    logging.basicConfig(level=level, format=_LOG_FORMAT)
     if options.log_level:
         logging.getLogger("restante").setLevel(level)
     if tasks._implemented:
         logging.getLogger("restante.tasks").info("tasks: %s", ", ".join(sorted(tasks._implemented)))
+    # On macOS, system libraries may crash after a fork. --max-jobs alone asks the worker to exit.
+    if options.processes is None and sys.platform != "darwin" and options.max_jobs is None:
+        options.processes = 1
     try:
         tasks.run_worker(
             options.queue,
-            processes=options.processes,
+            processes=options.processes or None,
             concurrency=options.concurrency,
             timeout=options.timeout,
             grace=options.grace,
             max_jobs=options.max_jobs,
+            max_memory=options.max_memory,
+            kill_after=options.kill_after,
+            weights=dict(options.weight or ()),
+            health=options.health,
             name=options.name or options.app,
         )
     except RestanteError as error:

@@ -12,8 +12,9 @@ from typing import Any, NotRequired, cast
 
 import pydantic
 import typing_extensions
-from pydantic_core import PydanticSerializationError, SchemaSerializer, SchemaValidator
+from pydantic_core import PydanticSerializationError, SchemaSerializer, SchemaValidator, from_json
 
+from .._errors import Decline
 from ._losses import MASK, losses
 
 _CONFIG = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", ser_json_inf_nan="strings")
@@ -24,9 +25,9 @@ if sys.version_info >= (3, 14):
     import annotationlib
 
     # By default this evaluates the annotations, which may name something that is not defined yet.
-    _signature = functools.partial(inspect.signature, annotation_format=annotationlib.Format.FORWARDREF)
+    signature = functools.partial(inspect.signature, annotation_format=annotationlib.Format.FORWARDREF)
 else:
-    _signature = inspect.signature
+    signature = inspect.signature
 
 
 def _anything(**arguments: Any) -> Any:
@@ -53,6 +54,17 @@ def _problems(error: pydantic.ValidationError, subject: str) -> str:
     return "; ".join(found)
 
 
+def check_object(payload: bytes) -> None:
+    """Raises `ValueError` if no task could take this payload."""
+    try:
+        value = from_json(payload or b"{}")
+    except ValueError as error:
+        raise ValueError(f"the payload is not a JSON object: {error}") from None
+    if not isinstance(value, dict):
+        kind = "null" if value is None else f"a {type(value).__name__}"
+        raise ValueError(f"the payload is not a JSON object: it is {kind}")
+
+
 class _Schema:
     """The parts of a `TypeAdapter` for a type or `None`. Calling them directly saves its overhead per job."""
 
@@ -60,6 +72,7 @@ class _Schema:
         # A task that settles its job itself has no result. Also, a bare model or `TypedDict` takes no configuration.
         adapter: pydantic.TypeAdapter[Any] = pydantic.TypeAdapter(typing.Optional[annotation], config=_CONFIG)  # noqa: UP045
         adapter.rebuild(raise_errors=True)
+        self.definition = adapter.core_schema
         self.validator = cast(SchemaValidator, adapter.validator)
         self.serializer: SchemaSerializer = adapter.serializer
 
@@ -74,7 +87,7 @@ class Codec:
     def __init__(self, task: str, function: Callable[..., Any] | None) -> None:
         self._task = task
         self._function = function or _anything
-        self._parameters = _signature(self._function).parameters.values()
+        self._parameters = signature(self._function).parameters.values()
         for parameter in self._parameters:
             if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.VAR_POSITIONAL):
                 advice = "use a list" if parameter.kind == parameter.VAR_POSITIONAL else "remove the /"
@@ -87,6 +100,11 @@ class Codec:
     def check(self) -> None:
         """Raises if an annotation cannot be used."""
         _ = self._arguments, self._result
+
+    @property
+    def schema(self) -> object:
+        """Describes which arguments are accepted."""
+        return self._arguments.definition
 
     def _schema(self, subject: str, annotation: Callable[[dict[str, Any]], Any]) -> _Schema:
         try:
@@ -151,7 +169,7 @@ class Codec:
             raise TypeError(f"task {self._task}: argument '{name}' cannot be written as JSON: {error}") from None
         try:
             received = self.decode_arguments(payload)
-        except ValueError as error:
+        except (Decline, ValueError) as error:
             raise TypeError(f"task {self._task}: a worker could not read these arguments: {error}") from None
         for place, loss in losses(validated, received):
             raise TypeError(f"task {self._task}: argument '{place}': {loss}")
@@ -170,13 +188,16 @@ class Codec:
         return f"argument '{next(name for name in self._positional if name in named)}' was given twice"
 
     def decode_arguments(self, payload: bytes) -> dict[str, Any]:
-        """Raises `ValueError` with the cause."""
+        """Raises `Decline` if the arguments do not fit, and `ValueError` if the payload is malformed."""
         try:
             arguments: dict[str, Any] | None = self._arguments.validator.validate_json(payload or b"{}", by_name=True)
         except pydantic.ValidationError as error:
             if error.errors()[0]["loc"]:
-                raise ValueError(f"the payload does not fit the parameters: {_problems(error, 'argument')}") from None
+                raise Decline(f"the payload does not fit the parameters: {_problems(error, 'argument')}") from None
             raise ValueError(f"the payload is not a JSON object: {_problems(error, '')}") from None
+        except (LookupError, TypeError) as error:
+            # Pydantic passes these on from a validator, such as a `KeyError` for a value that is new.
+            raise Decline(f"the payload does not fit the parameters: {type(error).__name__}: {error}") from error
         if arguments is None:
             raise ValueError("the payload is not a JSON object: it is null")
         return arguments

@@ -2,61 +2,99 @@
 
 from __future__ import annotations
 
-import asyncio
+import contextvars
 import logging
+import threading
 import time
 from collections.abc import Callable, Coroutine
-from types import CoroutineType
-from typing import Any
+from concurrent.futures import Future
+from types import CoroutineType, TracebackType
+from typing import TYPE_CHECKING, Any
 
 from .. import _handling, _native, _polling
 from .._async import running
 from .._async.job import Job as AsyncJob
-from .._errors import LeaseEndedError, PermanentFailure, Postpone, RestanteError
-from . import _spans
-from ._task import Implemented
+from .._errors import Decline, LeaseEndedError, Postpone, RestanteError, Retry, TaskInterrupted
+from .._sync.job import Job
+from . import _current, _hooks, _spans
+from ._hooks import FAILURES, Outcome, TaskRun, log
+from ._loop import drive
+from ._task import AsyncTask, Call
 
-log = logging.getLogger("restante.tasks")
+if TYPE_CHECKING:
+    from ._stopping import Stop
+    from ._worker import Worker
+
+_reporting = threading.Lock()
 
 
 class Execution:
-    """Lives from the start of a job until its function has ended. Its methods run in a context of its own.
+    """Lives from the start of a job until its code has ended. Its methods run in `context`.
 
     Attributes:
         thread: The id of the thread that calls the function, or `None` once its coroutine is on the event loop.
-        is_hung: Whether the worker has reported that the function outlasts its timeout.
+        is_in_function: Whether `TaskInterrupted` may be raised on that thread.
+        has_noticed: Whether the task has seen its job's interruption, and so ends by itself.
+        has_ended: Whether the function of an interrupted job has ended.
+        thread_calls: What an async task has passed to `asyncio.to_thread`.
+        forks: The pids of what the task has started with `multiprocessing`.
+        stop: Set once the worker has begun to stop the job.
     """
 
-    __slots__ = ("_end_span", "_started", "_task", "is_hung", "job", "name", "slot", "thread")
+    # Few jobs change these, so they are not initialized for each.
+    is_in_function = has_noticed = has_ended = was_interrupted = _is_reported = _is_permanent = False
+    thread_calls: tuple[Future[Any], ...] = ()
+    forks: tuple[int, ...] = ()
+    stop: Stop | None = None
+    _run: TaskRun | None = None
 
-    def __init__(self, job: _native.Delivery, slot: _native.Slot, thread: int) -> None:
-        self.job, self.slot, self.is_hung = job, slot, False
+    def __init__(self, worker: Worker, job: _native.Delivery, slot: _native.Slot, thread: int) -> None:
+        self.worker, self.job, self.slot = worker, job, slot
         self.thread: int | None = thread
         self.name = job.header("task")
+        self.started = time.monotonic()
+        self.context = contextvars.Context()
 
     def __str__(self) -> str:
         return f"task {self.name} (job {self.job.id} of queue {self.job.queue})"
 
-    def start(
-        self, find: Callable[[str], Implemented[..., Any]], default_timeout: float | None
-    ) -> Coroutine[Any, Any, object] | None:
+    @property
+    def owner(self) -> str:
+        """Identifies this attempt in the environment of its subprocesses."""
+        return f"{self.worker.owner}/{id(self):x}-{int(self.started * 1e6):x}"
+
+    def start(self) -> Coroutine[Any, Any, object] | None:
         """Calls the function. If that returns a coroutine, the caller passes it to `complete` on the event loop."""
-        job = self.job
-        self._started = time.perf_counter()
+        job, plan = self.job, self.worker.plan
         self._end_span = _spans.active and _spans.active.process(job, self.name)
-        _handling.current.set(job)
+        self._end_report = _spans.sentry and _spans.sentry.process(job, self.name)
+        _current.execution.set(self)
         try:
             if self.name is None:
                 raise ValueError("the message has no header 'task'")
-            task = self._task = find(self.name)
+            task = self._task = plan.find(self.name, job)
             arguments = task._codec.decode_arguments(job.payload)
         except BaseException as error:
             self._reject(error)
             return None
-        if timeout := task.timeout or default_timeout:
-            self.slot.set_timeout(timeout)
+        self.worker.jobs += 1
+        settings, tasks = task.settings, plan.tasks
+        if timeout := settings.timeout or plan.timeout:
+            self.slot.set_timeout(timeout, settings.max_attempts, settings.delay_after(job.attempt))
+        if tasks._around or tasks._after or tasks._on_failure:
+            self._run = TaskRun(self.name, Job(job), arguments)
+            if type(task) is AsyncTask:
+                return self._call_within_hooks(self._run)
         try:
-            value = task.function(**arguments)
+            try:
+                self.is_in_function = True
+                if self.stop:
+                    raise TaskInterrupted
+                value = drive(self._call_within_hooks(self._run)) if self._run else task.function(**arguments)
+            finally:
+                self.is_in_function = False
+                if self.stop:
+                    self.stop.receive_exception()
         except BaseException as error:
             self._finish(None, error)
             return None
@@ -65,61 +103,142 @@ class Execution:
         self._finish(value, None)
         return None
 
+    async def _call_within_hooks(self, run: TaskRun) -> object:
+        loop = self.worker.loop
+
+        async def call() -> None:
+            value = self._task.function(**run.arguments)
+            if type(value) is CoroutineType and self.thread is not None:
+                # A plain function has returned the coroutine, so `complete` is not there to cancel it.
+                self.has_noticed = True
+                run.result = await loop.call(running.call(lambda _: value, AsyncJob(self.job)))
+            else:
+                run.result = await value if type(value) is CoroutineType else value
+            if self.job.interruption:
+                # A hook must not commit the work of a task that has returned early.
+                raise TaskInterrupted
+
+        await _hooks.run_within(self.worker.plan.tasks._around, loop, run, call)
+        return run.result
+
     async def complete(self, coroutine: Coroutine[Any, Any, object]) -> None:
         """Awaits the coroutine, and cancels it if the job is interrupted."""
+        value, error = None, None
         try:
             value = await running.call(lambda _: coroutine, AsyncJob(self.job))
-        except BaseException as error:
-            self._finish(None, error)
+        except BaseException as raised:
+            error = raised
+        # Hooks and requests to the cluster may wait, which must not block the event loop.
+        sends = value is not None and (self.job.reply_to is not None or type(value) is Call)
+        if self._run or sends or (self._end_report and error is not None):
+            await self.worker.loop.to_thread(lambda: self._finish(value, error))
         else:
-            # A reply waits for the cluster, which must not block the event loop.
-            if value is not None and self.job.reply_to is not None:
-                await asyncio.to_thread(self._finish, value, None)
-            else:
-                self._finish(value, None)
+            self._finish(value, error)
 
     def _reject(self, error: BaseException) -> None:
-        """Dead-letters a job that no attempt could run."""
-        cause = str(error) if type(error) is ValueError else _handling.describe(error)
-        reason = cause if self.name is None else f"task {self.name[:200]}: {cause}"
-        log.error("dead-lettering job %d of queue %s: %s", self.job.id, self.job.queue, reason)
-        self._settle(self.job.dead_letter, _handling.describe(reason))
+        """Declines a job that other code might run, and dead-letters one that none could."""
+        if isinstance(error, Decline):
+            return self._report(self._decline(error), error)
+        if type(error) is ValueError:
+            self._dead_letter(str(error) if self.name is None else f"task {self.name[:200]}: {error}")
+        else:
+            # A validator or the lookup may depend on something that is only briefly unavailable.
+            log.error("%s could not start in attempt %d", self, self.job.attempt, exc_info=error)
+            self._settle(self.job.retry, _handling.describe(error), None)
         if self._end_span:
             self._end_span("invalid_job")
+        if self._end_report:
+            self._end_report("failed", error)
+
+    def _decline(self, error: Decline) -> Outcome:
+        job, reason = self.job, _handling.describe(f"task {str(self.name)[:200]}: {error}")
+        level = logging.WARNING if self.worker.is_new_decline(reason) else logging.DEBUG
+        log.log(level, "leaving job %d of queue %s to another worker: %s", job.id, job.queue, reason)
+        self._settle(job.decline, reason, self.worker.plan.build)
+        return "declined"
+
+    def _dead_letter(self, reason: str) -> None:
+        self._is_permanent = True
+        log.error("dead-lettering job %d of queue %s: %s", self.job.id, self.job.queue, reason)
+        self._settle(self.job.dead_letter, _handling.describe(reason))
 
     def _finish(self, value: object, error: BaseException | None) -> None:
         job = self.job
+        if interruption := job.interruption:
+            # The outcome is sent when the slot is freed.
+            self.was_interrupted = True
+            log.warning("%s was interrupted in attempt %d: %s", self, job.attempt, interruption)
+            return self.report_interruption(None if error is None else error.__traceback__)
+        outcome: Outcome = "succeeded"
         try:
-            if interruption := job.interruption:
-                log.warning("%s was interrupted in attempt %d: %s", self, job.attempt, interruption)
-                self._settle(job.release)
-            elif error is not None:
-                self._fail(error)
-            elif value is not None:
-                error = self._store(value)
-            else:
+            if error is not None:
+                outcome = self._fail(error)
+            elif value is None:
                 self._settle(job.ack)
+            elif (error := self._store(value)) is not None:
+                outcome = "failed"
         except Exception as failure:
             # The task's exception or result is the application's object, which must not end the worker.
-            self._fail(error := failure)
-        if error is None and not interruption and log.isEnabledFor(logging.INFO):
-            log.info("%s finished in %.3f s", self, time.perf_counter() - self._started)
-        if self._end_span:
-            self._end_span(interruption or error)
+            outcome = self._fail(error := failure)
+        if error is None and log.isEnabledFor(logging.INFO):
+            log.info("%s finished in %.3f s", self, time.monotonic() - self.started)
+        if self._run or self._end_span or self._end_report:
+            self._report(outcome, error)
 
-    def _fail(self, error: BaseException) -> None:
+    def report_interruption(self, traceback: TracebackType | None) -> None:
+        """Tells the hooks once: when the function has ended, or else when it counts as hung."""
+        with _reporting:
+            is_first, self._is_reported = not self._is_reported, True
+        if is_first and (interruption := self.job.interruption):
+            reason = "shutdown" if self.stop and self.stop.is_excused else interruption
+            self._report(reason, TaskInterrupted(reason).with_traceback(traceback))
+
+    def _report(self, outcome: Outcome, error: BaseException | None) -> None:
+        if run := self._run:
+            tasks, has_failed = self.worker.plan.tasks, outcome in FAILURES
+            hooks = [*tasks._on_failure, *tasks._after] if has_failed else tasks._after
+            run.outcome, run.error = outcome, error
+            run.will_retry = bool(hooks) and has_failed and self._will_retry()
+            for hook in hooks:
+                hook.notify(self.worker.loop, run)
+        if self._end_span:
+            self._end_span(outcome if isinstance(error, TaskInterrupted) else error)
+        if self._end_report:
+            # A retry that the task has asked for is no error until the attempts run out.
+            self._end_report(outcome, None if isinstance(error, Retry) and self._will_retry() else error)
+
+    def _will_retry(self) -> bool:
+        if self._is_permanent or self.job.starts_once:
+            return False
+        limit = self._task.settings.max_attempts or self.worker.plan.max_attempts(self.job.queue)
+        return limit is None or self.job.attempt < limit
+
+    def _fail(self, error: BaseException) -> Outcome:
+        job, settings = self.job, self._task.settings
         if isinstance(error, Postpone):
-            self._settle(self.job.postpone, error.delay)
-            return log.info("%s was postponed by %s", self, error.delay)
+            self._settle(job.postpone, error.delay)
+            log.info("%s was postponed by %s", self, error.delay)
+            return "postponed"
+        if isinstance(error, Decline):
+            self.worker.jobs -= 1
+            return self._decline(error)
         # The first frame is the worker's. An assignment would fail if the exception is a frozen dataclass.
         error.with_traceback(error.__traceback__ and error.__traceback__.tb_next)
-        if isinstance(error, PermanentFailure):
+        if settings.is_permanent(error):
+            self._is_permanent = True
             log.error("%s failed permanently", self, exc_info=error)
-            self._settle(self.job.dead_letter, _handling.describe(error))
+            self._settle(job.dead_letter, _handling.describe(error))
         else:
             # That includes `SystemExit`: releasing the job would repeat it without end.
-            log.error("%s failed in attempt %d", self, self.job.attempt, exc_info=error)
-            self._settle(self.job.retry, _handling.describe(error), None)
+            self._retry(error)
+        return "failed"
+
+    def _retry(self, error: BaseException) -> None:
+        job, settings = self.job, self._task.settings
+        log.error("%s failed in attempt %d", self, job.attempt, exc_info=error)
+        chosen = error.delay if isinstance(error, Retry) else None
+        delay = settings.delay_after(job.attempt) if chosen is None else chosen
+        self._settle(job.retry, _handling.describe(error), delay, settings.max_attempts)
 
     def _store(self, value: object) -> Exception | None:
         """Acks the job with its result. If there can be none, another attempt would only repeat the work."""
@@ -127,21 +246,18 @@ class Execution:
         try:
             if job.settled:
                 return None
-            result = self._task._codec.encode_result(value)
+            result = value._enqueue_after(job) if type(value) is Call else self._task._codec.encode_result(value)
             if job.reply_to is None:
                 self._settle(job.complete, result)
             else:
                 headers = [("content-type", "application/json")]
                 self._settle(lambda: _polling.wait(job.reply(_native.Message(result, {"headers": headers}))))
         except ValueError as error:
-            reason = (
-                f"task {self.name} has finished, but the {type(value).__name__} that it returned is no result: {error}"
-            )
-            log.error("dead-lettering job %d of queue %s: %s", job.id, job.queue, reason)
-            self._settle(job.dead_letter, _handling.describe(reason))
+            kind = type(value).__name__
+            self._dead_letter(f"task {self.name} has finished, but the {kind} that it returned is no result: {error}")
             return error
         except RestanteError as error:
-            self._fail(error)
+            self._retry(error)
             return error
         return None
 
@@ -150,5 +266,5 @@ class Execution:
         try:
             settle(*arguments)
         except LeaseEndedError:
-            # The task has settled the job itself, or it has just timed out.
+            # The task has settled the job itself.
             pass

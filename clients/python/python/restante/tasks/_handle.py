@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import json
+import time
 from typing import Generic, TypeVar, cast
 
+from .. import _arguments
 from .._async.job import JobHandle as AsyncJobHandle
 from .._background import Connection
 from .._sync.job import JobHandle
@@ -11,6 +14,29 @@ from .._types import Duration, JobInfo
 from ._codec import Codec
 
 R = TypeVar("R", covariant=True)
+
+# No encoded return value starts with a space, so a task cannot return this by accident.
+_CONTINUATION = b' {"continued_as":'
+
+
+def continuation(step: TaskHandle[object] | None) -> bytes:
+    """The result of a job that has continued with `step`, or with a job whose id is not known."""
+    pointer = step and {"queue": step.queue, "id": step.id}
+    return _CONTINUATION + json.dumps(pointer, separators=(",", ":")).encode() + b"}"
+
+
+def _next_step(result: bytes) -> tuple[str, int] | None:
+    if not result.startswith(_CONTINUATION):
+        return None
+    step = json.loads(result)["continued_as"]
+    if step is None:
+        raise ValueError("the chain continues, but cannot be followed: a step was repeated with other headers")
+    return step["queue"], step["id"]
+
+
+def _left(timeout: Duration | None, started: float) -> float | None:
+    seconds = _arguments.seconds(timeout)
+    return None if seconds is None else max(0.0, round(started + seconds - time.monotonic(), 3))
 
 
 class TaskHandle(Generic[R]):
@@ -45,6 +71,8 @@ class TaskHandle(Generic[R]):
     def result(self, timeout: Duration | None = None) -> R:
         """Waits through retries and failovers until the task has ended, and returns what it has returned.
 
+        If the task has returned a `Call`, this follows the chain to its last step. The other methods do not.
+
         Raises:
             JobFailedError: It was dead-lettered. The text and `job.error` have the start of its last error.
             JobCancelledError: It was cancelled.
@@ -53,11 +81,17 @@ class TaskHandle(Generic[R]):
             TimeoutError: It has not ended within `timeout`. The job is not affected.
             ValueError: The stored result does not fit the function's return annotation.
         """
-        return cast(R, self._codec.decode_result(self._job.result(timeout).payload))
+        started, result = time.monotonic(), self._job.result(timeout)
+        while step := _next_step(result.payload):
+            result = JobHandle(self._connection, *step).result(_left(timeout, started))
+        return cast(R, self._codec.decode_result(result.payload))
 
     async def aresult(self, timeout: Duration | None = None) -> R:
         """Like `result`, for asyncio."""
-        return cast(R, self._codec.decode_result((await self._async_job.result(timeout)).payload))
+        started, result = time.monotonic(), await self._async_job.result(timeout)
+        while step := _next_step(result.payload):
+            result = await AsyncJobHandle(self._connection, *step).result(_left(timeout, started))
+        return cast(R, self._codec.decode_result(result.payload))
 
     def info(self) -> JobInfo:
         """Returns the job's `state`, `progress`, failed `attempts` and last `error`, without waiting."""
@@ -76,7 +110,7 @@ class TaskHandle(Generic[R]):
         return await self._async_job.wait(timeout)
 
     def cancel(self) -> None:
-        """Removes the job. If it is running, an async task is cancelled, and another sees `Job.interruption`.
+        """Removes the job. A running async task is cancelled, and `TaskInterrupted` is raised in a sync one.
 
         Raises:
             RejectedError: It has already ended. The code is `"wrong_job_state"`.

@@ -11,6 +11,27 @@ Lookup: TypeAlias = Callable[[str], Callable[..., Any] | None]
 """Returns the function for a task's name, or `None` if there is no such task. See `Tasks.run_worker`."""
 
 
+class TaskSettings(TypedDict, total=False):
+    """The keyword arguments of `Tasks.task` that say how its jobs are run. `None` selects the default."""
+
+    timeout: Duration | None
+    """An attempt that runs for this long is interrupted, and has failed. Default: that of the worker."""
+    max_attempts: int | None
+    """A job is dead-lettered when this many attempts have failed. Default: that of its queue, which also limits
+    the attempts in which the task crashes its process."""
+    backoff: Duration | None
+    """The delay after the first failed attempt. It doubles with each further one, and is shortened by up to 25 % at
+    random. Default: the queue's backoff, or 1 s if `max_backoff` is given."""
+    max_backoff: Duration | None
+    """The longest delay that `backoff` reaches. Default: 5 minutes, or `backoff` if that is longer."""
+    retry_on: type[BaseException] | Iterable[type[BaseException]] | None
+    """Only these exceptions, `Retry` and timeouts are retried. Others dead-letter the job. Default: all are retried."""
+    no_retry_on: type[BaseException] | Iterable[type[BaseException]] | None
+    """These exceptions dead-letter the job at once, even if `retry_on` includes them."""
+    own_queue_only: bool | None
+    """Workers decline its jobs in other queues, so only those who may send to its own can run it. Default: `False`."""
+
+
 class TaskOptions(TypedDict, total=False):
     """The keyword arguments of `Task.options`. `None` removes an option that was set before."""
 
@@ -42,7 +63,16 @@ class TaskWorkerOptions(TypedDict, total=False):
     timeout: Duration | None
     """The timeout of the tasks that have none of their own. Default: no limit."""
     grace: Duration | None
-    """How long a stopping worker waits for its running jobs, before it gives them back. Default: 25 s."""
+    """How long a stopping worker waits for its running jobs, before it interrupts them. Default: 25 s."""
+    kill_after: Duration | None
+    """How long an interrupted task may clean up. Its subprocesses are then killed, and a supervisor replaces its
+    process. Default: 5 s."""
+    weights: Mapping[str, int] | None
+    """Each queue's share of the job starts while several have a backlog, from 1 to 1,000. Default: 1."""
+    health: int | str | None
+    """The `PORT` or `HOST:PORT` on which to answer `GET /health/live` and `/health/ready`. Default: none."""
+    max_memory: int | None
+    """Like `max_jobs`, for a process whose resident memory exceeds this many bytes. Default: no limit."""
     max_jobs: int | None
     """A process stops after it has started this many jobs, and a supervisor then replaces it. Default: no limit."""
     name: str | None
@@ -70,9 +100,11 @@ def seconds(name: str, duration: object, *, may_be_zero: bool = False) -> float:
     return value
 
 
-def count(name: str, value: object) -> int:
+def count(name: str, value: object, most: int | None = None) -> int:
     if not isinstance(value, int):
         raise TypeError(f"argument '{name}': expected an int, not {type(value).__name__}")
     if value < 1:
         raise invalid(f"argument '{name}': expected at least 1, not {value}")
+    if most is not None and value > most:
+        raise invalid(f"argument '{name}': expected at most {most}, not {value}")
     return value

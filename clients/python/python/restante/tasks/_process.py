@@ -1,29 +1,27 @@
-"""The ways to run a process's worker: alone, under a supervisor, or in the background."""
+"""Runs a worker without a supervisor, and ends a worker's process."""
 
 from __future__ import annotations
 
-import logging
+import atexit
 import os
+import secrets
 import signal
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
-from multiprocessing.connection import Connection
+from concurrent.futures import Future
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from typing import NoReturn
 
 from .. import _background
-from .._errors import RestanteError
-from . import _spans
-from ._execution import log
-from ._worker import HUNG_SECONDS, Plan, Worker
+from . import _health, _spans, _subprocesses
+from ._hooks import log
+from ._plan import Plan
+from ._worker import Worker
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
-# Makes a supervised process give back its running jobs. A second SIGTERM cannot, because a terminal or a service
-# manager signals all processes of the group, and the supervisor then repeats the signal.
-FORCE_SIGNAL = signal.SIGQUIT
-# What a supervised process tells its supervisor.
-READY, RETIRING = b"ready", b"retiring"
+# How long the exit handlers may take in a process whose tasks do not end, and may hold locks that the handlers need.
+BRIEF_EXIT_SECONDS = 2.0
 
 
 @contextmanager
@@ -67,78 +65,107 @@ class StopRequests:
             self._logged += 1
 
 
+def report(problem: str) -> None:
+    """Logs the loss of a worker process, which that process cannot report itself."""
+    log.error("%s", problem)
+    if _spans.sentry:
+        _spans.sentry.report(problem)
+
+
+def flush_output() -> None:
+    for stream in (sys.stdout, sys.stderr):
+        with suppress(Exception):
+            stream.flush()
+
+
+def run_exit_handlers(worker: Worker) -> None:
+    """Does what the interpreter would do at its exit, but leaves the clients open, because they may hold leases."""
+    worker.finish()
+    if _spans.active:
+        _spans.active.flush()
+    atexit.unregister(_background.close_all)
+    atexit._run_exitfuncs()
+    flush_output()
+
+
+def run_exit_handlers_briefly(worker: Worker) -> None:
+    thread = threading.Thread(target=run_exit_handlers, args=[worker], name="restante-worker-exit", daemon=True)
+    thread.start()
+    thread.join(BRIEF_EXIT_SECONDS)
+
+
+def kill_subprocesses(worker: Worker) -> None:
+    _subprocesses.kill(worker.created, worker.owner, lambda it: it.parent == os.getpid())
+
+
+def abandon(worker: Worker) -> NoReturn:
+    """Ends a process whose tasks do not end. No Python code runs once their jobs are settled."""
+    kill_subprocesses(worker)
+    worker.native.abandon(1)
+
+
+def _probes(worker: Worker) -> AbstractContextManager[object]:
+    def liveness() -> str | None:
+        return next((f"{execution} is hung" for execution in worker.hung), None)
+
+    return _health.serving(worker.plan.health, liveness, lambda: worker.is_ready)
+
+
 def run_alone(plan: Plan) -> None:
-    worker, requests = Worker(plan), StopRequests(plan.grace)
+    worker, requests = Worker(plan, secrets.token_hex(8), "alone"), StopRequests(plan.grace)
 
     def stop(number: int) -> None:
         worker.stop(0 if requests.signals else plan.grace)
         requests.signals.append(number)
 
-    worker.prepare()
-    with handling(STOP_SIGNALS, stop):
-        worker.attach()
-        worker.start()
-        if not worker.wait(requests.log):
-            _exit(1)
+    with _probes(worker):
+        try:
+            worker.prepare()
+            with handling(STOP_SIGNALS, stop):
+                worker.attach()
+                worker.start()
+                if not worker.wait(requests.log):
+                    run_exit_handlers_briefly(worker)
+                    abandon(worker)
+                worker.close()
+            if worker.was_forced:
+                # The interpreter would wait for threads that the interrupted tasks have started.
+                run_exit_handlers_briefly(worker)
+                _background.close_all()
+                os._exit(1)
+        finally:
+            worker.finish()
     log.info("worker stopped")
-
-
-def run_supervised(plan: Plan, supervisor: int, pipe: Connection) -> NoReturn:
-    """Runs in a new process, whose signals the supervisor has blocked."""
-    worker = Worker(plan)
-
-    def tell(message: bytes) -> None:
-        with suppress(OSError):
-            pipe.send_bytes(message)
-
-    def stop_if_orphaned() -> None:
-        if os.getppid() != supervisor:
-            worker.stop(plan.grace)
-
-    def retire(is_async: bool) -> None:
-        tell(RETIRING)
-        # A hung async task may block the event loop, and then the others never end.
-        worker.stop(plan.grace if is_async else None)
-
-    try:
-        for number in (*STOP_SIGNALS, FORCE_SIGNAL):
-            signal.signal(number, lambda *_: os._exit(0))
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, (*STOP_SIGNALS, FORCE_SIGNAL))
-        worker.prepare()
-        with handling((*STOP_SIGNALS, FORCE_SIGNAL), lambda got: worker.stop(0 if got == FORCE_SIGNAL else plan.grace)):
-            # Both must precede the first job, which may hold the GIL or end the process.
-            worker.attach().guard(supervisor, HUNG_SECONDS, 1)
-            tell(READY)
-            worker.start()
-            _exit(0 if worker.wait(stop_if_orphaned, retire) else 1)
-    except RestanteError as error:
-        log.error("the worker has failed: %s", error)
-    except BaseException:
-        log.exception("the worker has failed")
-    _exit(1)
-
-
-def _exit(status: int) -> NoReturn:
-    """Ends the process without waiting for its threads, and without the exit handlers that it may have inherited."""
-    try:
-        _background.close_all()
-        if _spans.active:
-            _spans.active.flush()
-        logging.shutdown()
-        sys.stdout.flush()
-        sys.stderr.flush()
-    finally:
-        os._exit(status)
 
 
 @contextmanager
 def in_background(plan: Plan) -> Iterator[None]:
-    worker = Worker(plan)
-    worker.prepare()
-    worker.attach()
-    worker.start()
-    try:
-        yield
-    finally:
-        worker.stop(plan.grace)
-        worker.wait()
+    worker = Worker(plan, secrets.token_hex(8), "background")
+    stopped: Future[None] = Future()
+
+    def watch(finishing: ExitStack) -> None:
+        try:
+            with finishing:
+                if not worker.wait():
+                    log.warning("%d jobs keep their leases until their tasks have ended", worker.native.running())
+                    stopped.set_result(None)
+                    worker.linger()
+                worker.close()
+        except BaseException as error:
+            if stopped.done():
+                return log.warning("the worker has failed after its end: %s", error)
+            stopped.set_exception(error)
+        if not stopped.done():
+            stopped.set_result(None)
+
+    with _probes(worker), ExitStack() as finishing:
+        finishing.callback(worker.finish)
+        worker.prepare()
+        worker.attach()
+        worker.start()
+        threading.Thread(target=watch, args=[finishing.pop_all()], name="restante-worker-watch", daemon=True).start()
+        try:
+            yield
+        finally:
+            worker.stop(plan.grace)
+            stopped.result()

@@ -13,17 +13,19 @@ from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
 from .. import _arguments, _native
 from .._async import client as async_client
 from .._async import enqueuing as async_enqueuing
-from .._background import log
-from .._errors import PermissionDeniedError, RestanteError, invalid
+from .._errors import invalid
 from .._sync import enqueuing
 from .._sync.client import Client, connect
 from .._sync.queue import Queue
 from .._types import Duration, MissedPolicy, OverlapPolicy, QueueOptions
 from . import _options, _process, _spans, _supervisor
+from ._declarations import Declarations, name_option
 from ._handle import TaskHandle
-from ._options import TaskWorkerOptions
+from ._hooks import Hooks
+from ._options import TaskSettings, TaskWorkerOptions
+from ._plan import Plan
+from ._settings import Settings
 from ._task import AsyncTask, Call, Implemented, SyncTask, Task
-from ._worker import Plan
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -33,6 +35,10 @@ _QUEUE_DEFAULTS: QueueOptions = {"result_ttl": timedelta(hours=1)}
 
 
 class _Decorator(Protocol):
+    @overload
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, Call[R]]], /) -> AsyncTask[P, R]: ...  # type: ignore[overload-overlap]
+    @overload
+    def __call__(self, function: Callable[P, Call[R]], /) -> SyncTask[P, R]: ...
     @overload
     def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...  # type: ignore[overload-overlap]
     @overload
@@ -56,7 +62,7 @@ def _checked_name(name: str) -> str:
     return name
 
 
-class Tasks:
+class Tasks(Hooks):
     """An application's tasks, with the settings of their queues and their schedules.
 
     Creating it and declaring things on it does not contact the cluster, so do that at module level. It serves threads
@@ -64,30 +70,52 @@ class Tasks:
 
     Args:
         client: A client of either API. Default: `restante.connect()`.
+        application: Names this program. When a new release omits a schedule or a queue setting, the schedule is then
+            paused and the setting reset. Default: `RESTANTE_APPLICATION`, or none.
+        release: A version or a commit. Workers of a release that the cluster saw earlier do not undo its declarations.
+            Default: `RESTANTE_RELEASE`, or a hash of the declarations.
+        complete: Pass `False` if some workers load only a part of the application's schedules and queue settings.
 
     Attributes:
         client: The client, in the blocking API.
     """
 
-    def __init__(self, client: Client | async_client.Client | None = None) -> None:
+    def __init__(
+        self,
+        client: Client | async_client.Client | None = None,
+        *,
+        application: str | None = None,
+        release: str | None = None,
+        complete: bool = True,
+    ) -> None:
         if not isinstance(client, Client | async_client.Client | None):
             raise TypeError(f"argument 'client': expected the result of restante.connect, not {type(client).__name__}")
+        super().__init__()
+        if not isinstance(complete, bool):
+            raise TypeError(f"argument 'complete': expected a bool, not {type(complete).__name__}")
+        self.application, self.release = name_option("application", application), name_option("release", release)
+        self._is_complete = complete
         self._connection = (client or connect())._connection
         self.client = client if isinstance(client, Client) else Client(self._connection)
         self._implemented: dict[str, Implemented[..., Any]] = {}
         self._schedules: dict[str, tuple[Call[Any], dict[str, Any]]] = {}
         self._settings: dict[str, QueueOptions] = {}
+        self._given_settings: dict[str, QueueOptions] = {}
         self._named_queues: set[str] = set()
         self._declared = self._connection.declarations()
         shared = self._connection, self._settings, _QUEUE_DEFAULTS, self._declared
         self._enqueuer, self._async_enqueuer = enqueuing.Enqueuer(*shared), async_enqueuing.Enqueuer(*shared)
 
     @overload
+    def task(self, function: Callable[P, Coroutine[Any, Any, Call[R]]], /) -> AsyncTask[P, R]: ...  # type: ignore[overload-overlap]
+    @overload
+    def task(self, function: Callable[P, Call[R]], /) -> SyncTask[P, R]: ...
+    @overload
     def task(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...  # type: ignore[overload-overlap]
     @overload
     def task(self, function: Callable[P, R], /) -> SyncTask[P, R]: ...
     @overload
-    def task(self, /, *, name: str | None = ..., queue: str = ..., timeout: Duration | None = ...) -> _Decorator: ...
+    def task(self, /, *, name: str | None = ..., queue: str = ..., **settings: Unpack[TaskSettings]) -> _Decorator: ...
 
     def task(
         self,
@@ -96,29 +124,28 @@ class Tasks:
         *,
         name: str | None = None,
         queue: str = DEFAULT_QUEUE,
-        timeout: Duration | None = None,
+        **settings: Unpack[TaskSettings],
     ) -> Any:
         """Makes a function, sync or async, a task. Use it as `@tasks.task` or `@tasks.task(queue="images")`.
 
         Arguments and results travel as JSON, and are converted by the function's annotations: any type that pydantic
         supports will do. A parameter without an annotation takes plain JSON values.
 
-        A task that raises is retried by its queue's settings. It can raise `Postpone` or `PermanentFailure` instead.
+        A task that raises is retried. It can choose otherwise with `Retry`, `Postpone` or `PermanentFailure`.
 
         Args:
             name: Identifies the task in its jobs. Default: `MODULE.QUALIFIED_NAME`, which changes if the function
                 moves.
             queue: The queue that its jobs go to.
-            timeout: An attempt that runs for this long has failed. Default: that of the worker.
+            settings: Its timeout and retry settings. See `TaskSettings`.
 
         Raises:
             TypeError: The function has `*args`, or an annotation that cannot be written as JSON.
             InvalidArgumentError: The name is taken, or an option is not valid.
         """
-        limit = None if timeout is None else _options.seconds("timeout", timeout)
 
         def register(function: Callable[..., Any]) -> Task[..., Any]:
-            task = self._implement(function, name, queue, limit)
+            task = self._implement(function, name, queue, **settings)
             if self._implemented.setdefault(task.name, task) is not task:
                 raise invalid(f"there is already a task named {task.name}; pass another name=")
             self._named_queues.add(queue)
@@ -127,7 +154,11 @@ class Tasks:
         return register if function is None else register(function)
 
     def _implement(
-        self, function: Callable[..., Any], name: str | None, queue: str = DEFAULT_QUEUE, timeout: float | None = None
+        self,
+        function: Callable[..., Any],
+        name: str | None,
+        queue: str = DEFAULT_QUEUE,
+        **settings: Unpack[TaskSettings],
     ) -> Implemented[..., Any]:
         if not callable(function):
             raise TypeError(f"a task is a function, not a {type(function).__name__}; pass options by keyword")
@@ -135,7 +166,16 @@ class Tasks:
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError(f"task {name} is a generator; return a list instead")
         kind = AsyncTask if inspect.iscoroutinefunction(function) else SyncTask
-        return kind(self, name, queue, function, timeout)
+        return kind(self, name, queue, function, Settings(name, settings))
+
+    def _build_parts(self) -> Iterable[object]:
+        """Texts that differ if a `lookup` can run other jobs. A function stands for its source file."""
+        return ()
+
+    def _declaring_handle(self, name: str) -> Queue:
+        queue = self.client.queue(name)
+        queue._tasks = self
+        return queue
 
     @overload
     def declare(self, name: str, *, queue: str = ...) -> Task[..., Any]: ...
@@ -159,7 +199,8 @@ class Tasks:
         """Sets how a queue is declared, and returns its handle: `tasks.queue("emails", max_attempts=10, rate_limit=5)`.
 
         Each process declares a queue before it first uses it, as `Queue.create` does, unless its user lacks the
-        permission. Results are kept for an hour by default; `result_ttl=None` keeps none.
+        permission. Results are kept for an hour by default; `result_ttl=None` keeps none. Once a worker has declared a
+        setting, only a worker of the same or a newer release changes it.
 
         Raises:
             TypeError, InvalidArgumentError: The name or a setting is not valid. The text names it.
@@ -167,8 +208,9 @@ class Tasks:
         _native.check_queue(name, settings)
         if settings:
             self._settings[name] = {**self._settings.get(name, _QUEUE_DEFAULTS), **settings}
+            self._given_settings[name] = {**self._given_settings.get(name, {}), **settings}
             self._declared.discard(name)
-        return self.client.queue(name)
+        return self._declaring_handle(name)
 
     def schedule(
         self,
@@ -186,8 +228,9 @@ class Tasks:
 
             tasks.schedule("sales-report", report.prepare("sales"), cron="0 9 * * MON-FRI", zone="Europe/Paris")
 
-        Each worker declares the schedule when it starts, and fails if the cluster rejects it. A schedule that is
-        removed from the code stays in the cluster until it is deleted there. For the options, see `Schedule.put`.
+        A worker declares the schedule when it starts, logs its next times, and fails if the cluster rejects it. One
+        that is removed from the code is paused if the `application` has a name, and otherwise stays.
+        For the options, see `Schedule.put`.
 
         Args:
             name: Identifies the schedule in the cluster.
@@ -236,20 +279,21 @@ class Tasks:
 
         The worker declares the queues and the schedules, and runs jobs until SIGTERM or SIGINT. It then gives back the
         unstarted jobs, waits up to `grace` for the running ones, and returns. After `grace`, or a second signal, it
-        gives those back too, without counting their attempts, and ends the process with status 1.
+        interrupts those, gives them back without counting their attempts, and ends the process with status 1.
 
         A framework with its own registry passes a `lookup`. That is called with the name of each task that is not
         registered here, from any thread, and its answer is kept unless it is `None`. The function that it returns is
         treated as if it were decorated, so `def run(**arguments)` receives the payload's members as plain JSON, and can
-        use `current_job`. If `lookup` raises or returns `None`, the job is dead-lettered with the reason.
+        use `current_job`. If `lookup` returns `None`, or raises an error such as `LookupError`, `ImportError` or
+        `ValueError`, the job is left to another worker. One such as `OSError` fails the attempt.
 
             tasks.run_worker(["default"], processes=4, lookup=lambda name: registry.get(name))
 
         Args:
             queues: The queues to serve. Default: those of the registered tasks.
             processes: Forks this many processes and supervises them. One that dies is replaced, and so is one in which
-                a task continues for 5 s after its timeout. Close database connections first, since the processes
-                inherit them. Default: the jobs run in this process, where a task that hangs keeps its thread.
+                a task outlasts its interruption by `kill_after`. Close database connections first, since the processes
+                inherit them. Default: the jobs run in this process, where a hung task keeps its thread and its lease.
 
         Raises:
             RestanteError: The worker could not start, or one of its queues was deleted.
@@ -268,22 +312,14 @@ class Tasks:
     ) -> Iterator[None]:
         """Runs a worker on threads of this process during a `with` block, as in a test. It handles no signals.
 
-        The end of the block waits up to `grace` for the running jobs, and then gives them back.
+        The end of the block waits up to `grace` for the running jobs, and then interrupts them. A task that does not
+        end then keeps its lease until it does.
         """
         with _process.in_background(Plan(self, queues, options)):
             yield
 
-    def _declare_all(self, queues: Iterable[str]) -> None:
-        for queue in dict.fromkeys([*queues, *(call.queue for call, _ in self._schedules.values())]):
-            self._enqueuer.declare(queue)
-        for name, (call, options) in self._schedules.items():
-            try:
-                self.client.schedule(name).put(self.client.queue(call.queue), call.payload, **options)
-            except PermissionDeniedError as error:
-                log.warning("cannot declare schedule %s: %s", name, error)
-            except (RestanteError, TypeError) as error:
-                error.args = (f"cannot declare schedule {name}: {error}",)
-                raise
+    def _declare_all(self, queues: Iterable[str]) -> Declarations:
+        return Declarations(self, queues, _QUEUE_DEFAULTS)
 
 
 def _checked_calls(calls: Iterable[Call[R]]) -> list[Call[R]]:

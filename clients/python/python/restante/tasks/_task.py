@@ -4,23 +4,42 @@ from __future__ import annotations
 
 import copy
 import functools
+import hashlib
 from collections.abc import Callable, Coroutine, Mapping
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast, get_args
 
 from .. import _native
-from .._errors import invalid
+from .._errors import LimitExceededError, OutcomeUnknownError, RejectedError, invalid
 from .._message import Message, native_options
+from .._sync.job import Job
 from .._types import Address
 from . import _spans
 from ._codec import Codec
-from ._handle import TaskHandle
+from ._handle import TaskHandle, continuation
 from ._options import TaskOptions, check_names
+from ._settings import Settings
 
 if TYPE_CHECKING:
     from ._registry import Tasks
 
 P = ParamSpec("P")
 R = TypeVar("R", covariant=True)
+
+# How often the next step of a chain is sent again while its queue is full.
+_RESEND_SECONDS = 1.0
+
+
+class _QueueOfTasks(Address):
+    """The address of a queue that is declared before something is sent to it."""
+
+    def __init__(self, name: str, tasks: Tasks) -> None:
+        super().__init__("queue", name)
+        object.__setattr__(self, "_tasks", tasks)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Address) and (self.kind, self.name) == (other.kind, other.name)
+
+    __hash__ = Address.__hash__
 
 
 class Task(Generic[P, R]):
@@ -102,15 +121,20 @@ class Implemented(Task[P, R]):
     Attributes:
         function: The function that was decorated.
         timeout: After how many seconds an attempt has failed, or `None` for the worker's default.
+        settings: How its jobs are run and retried.
     """
 
-    def __init__(
-        self, tasks: Tasks, name: str, queue: str, function: Callable[..., Any], timeout: float | None
-    ) -> None:
+    def __init__(self, tasks: Tasks, name: str, queue: str, function: Callable[..., Any], settings: Settings) -> None:
         functools.update_wrapper(cast(Any, self), function, updated=())
         super().__init__(tasks, name, queue, function)
         self.function = function
-        self.timeout = timeout
+        self.settings, self.timeout = settings, settings.timeout
+
+    def options(self, **options: Unpack[TaskOptions]) -> Self:
+        """See `Task.options`. A task with `own_queue_only` cannot be given another queue."""
+        if self.settings.own_queue_only and options.get("queue", self.queue) != self.queue:
+            raise invalid(f"argument 'queue': task {self.name} has own_queue_only, so it runs only in {self.queue}")
+        return super().options(**options)
 
 
 class SyncTask(Implemented[P, R]):
@@ -130,6 +154,8 @@ class AsyncTask(Implemented[P, R]):
 class Call(Generic[R]):
     """A task with its options and its encoded arguments, from `Task.prepare`.
 
+    A task that returns a call continues with it: the worker enqueues the call, and `TaskHandle.result` follows it.
+
     Attributes:
         task: The task.
         payload: The arguments as a JSON object.
@@ -144,6 +170,11 @@ class Call(Generic[R]):
     def __repr__(self) -> str:
         return f"<Call of {self.task.name!r}>"
 
+    @classmethod
+    def __get_pydantic_core_schema__(cls, source: Any, handler: Any) -> Any:
+        """The result of a task that returns `Call[R]` is an `R`."""
+        return handler.generate_schema(next(iter(get_args(source)), Any))
+
     @property
     def queue(self) -> str:
         """The name of the queue that it goes to."""
@@ -151,15 +182,43 @@ class Call(Generic[R]):
 
     @property
     def outgoing(self) -> tuple[Address, Message]:
-        """The destination and the message, for `Job.ack_and_send` or a `Producer`. Those do not declare the queue."""
-        return Address("queue", self.queue), Message._wrap(self._encode())
+        """The destination and the message, for `Job.ack_and_send` or a `Producer`. Those declare the queue first."""
+        return _QueueOfTasks(self.queue, self.task._tasks), Message._wrap(self._encode())
 
     def _encode(self, headers: Mapping[str, str] | None = None) -> _native.Message:
-        options = self.task._native_options
+        options, hooks = self.task._native_options, self.task._tasks._before_enqueue
+        if hooks or _spans.sentry:
+            headers = dict(headers or {})
+            if _spans.sentry:
+                _spans.sentry.add_headers(headers, has_key="idempotency_key" in options)
+            for hook in hooks:
+                hook.function(self, headers)
+                if any(str(name).lower() in ("task", "content-type") for name in headers):
+                    raise invalid(f"the {hook.name} must not set the headers task and content-type")
         if headers:
             kept = [header for header in options["headers"] if header[0] not in headers]
             options = {**options, "headers": [*kept, *headers.items()]}
         return _native.Message(self.payload, options)
+
+    def _enqueue_after(self, job: _native.Delivery) -> bytes:
+        """Enqueues the call that `job` has returned, once even if that runs again. Returns the result for `job`."""
+        call = self
+        if "idempotency_key" not in self.task._native_options:
+            identity = job.queue, job.id, job.producer, job.sequence, self.task.name, self.queue, self.payload
+            key = hashlib.sha256(repr(identity).encode()).hexdigest()[:32]
+            call = Call(self.task.options(idempotency_key=key), self.payload)
+        while True:
+            try:
+                return continuation(call.enqueue())
+            except (LimitExceededError, OutcomeUnknownError) as error:
+                # Failing the attempt would repeat work that is done.
+                if error.code == "payload_too_large" or Job(job).wait_for_interruption(_RESEND_SECONDS):
+                    raise
+            except RejectedError as error:
+                if call is self or error.code != "key_reused":
+                    raise
+                # An earlier attempt has enqueued it with other headers or options.
+                return continuation(None)
 
     def enqueue(self) -> TaskHandle[R]:
         """Enqueues a job for this call. See `Task.enqueue`."""

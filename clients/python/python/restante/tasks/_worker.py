@@ -2,216 +2,288 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextvars
-import difflib
+import math
 import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable, Coroutine, Iterable
-from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Coroutine
+from contextlib import ExitStack
+from types import TracebackType
+from typing import Any, Literal
 
 from .. import _arguments, _native
-from .._errors import OutcomeUnknownError, invalid, naming
+from .._errors import OutcomeUnknownError, naming
 from .._polling import wait
-from . import _options
-from ._execution import Execution, log
-from ._options import TaskWorkerOptions
-from ._task import Implemented
+from . import _current, _subprocesses
+from ._execution import Execution
+from ._hooks import log
+from ._loop import EventLoop, drive
+from ._plan import Plan
+from ._stopping import Stop
 
-if TYPE_CHECKING:
-    from ._registry import Tasks
-
-CONCURRENCY_DEFAULT = 8
-# Kubernetes and ECS kill a process 30 s after SIGTERM.
-GRACE_SECONDS_DEFAULT = 25.0
-# A task that runs for this long after its timeout is hung.
-HUNG_SECONDS = 5.0
-# How long the tasks get to clean up after their jobs were given back.
-CLEANUP_SECONDS = 1.0
+# How long the tasks get to clean up after the grace has ended.
+CLEANUP_SECONDS = 2.0
 # How long a forced shutdown waits for the cluster.
 CLOSE_SECONDS = 3.0
 TICK_SECONDS = 0.05
-
-
-class Plan:
-    """The checked arguments of a worker. Each of its processes makes a `Worker` of them."""
-
-    def __init__(self, tasks: Tasks, queues: Iterable[str] | None, options: TaskWorkerOptions) -> None:
-        _options.check_names(options, TaskWorkerOptions)
-        given = _arguments.without_none(options)
-        registered = [task.queue for task in tasks._implemented.values()]
-        self.tasks = tasks
-        self.queues = list(dict.fromkeys(registered if queues is None else _arguments.names(queues)))
-        self.concurrency = _options.count("concurrency", given.get("concurrency", CONCURRENCY_DEFAULT))
-        self.grace = _options.seconds("grace", given.get("grace", GRACE_SECONDS_DEFAULT), may_be_zero=True)
-        self.timeout = _options.seconds("timeout", given["timeout"]) if "timeout" in given else None
-        self.max_jobs = _options.count("max_jobs", given["max_jobs"]) if "max_jobs" in given else None
-        self.name, self.lookup = options.get("name"), options.get("lookup")
-        self.on_start, self.on_ready = options.get("on_start"), options.get("on_ready")
-        if not registered and self.lookup is None:
-            raise invalid("no task is registered; import the modules that define the tasks before the worker starts")
-        if not self.queues:
-            raise invalid("argument 'queues': name at least one queue")
-        for queue in self.queues:
-            _native.check_queue(queue, {})
-        for task in tasks._implemented.values():
-            task._codec.check()
-        # These are only warnings, because a job can be sent to another queue than that of its task.
-        if self.lookup is None:
-            known = ", ".join(sorted(set(registered)))
-            for queue in sorted(set(self.queues) - set(registered)):
-                log.warning("serving queue %s, which no task names; the tasks use %s", queue, known)
-            for queue in sorted(tasks._settings.keys() - tasks._named_queues - set(self.queues)):
-                log.warning("queue %s has settings, but no task names it; the tasks use %s", queue, known)
+# While interrupted jobs remain, listing the processes takes at most this share of the time.
+_LISTING_SHARE = 0.2
+_LOGGED_DECLINES_MAX = 1000
+_NO_CONTEXT = contextvars.Context()
 
 
 class Worker:
-    """The worker of one process. Call `prepare`, `attach`, `start` and `wait` in this order."""
+    """The worker of one process. Call `prepare`, `attach`, `start` or `serve`, `wait`, `close` and `finish`.
 
-    def __init__(self, plan: Plan) -> None:
-        self._plan = plan
-        self._found = dict(plan.tasks._implemented)
+    Attributes:
+        owner: Identifies the worker in the environment of its subprocesses.
+        mode: Whether the process is the worker's own, and whether it can be replaced.
+        jobs: How many jobs it has started and not declined.
+        was_forced: Whether it has interrupted jobs in order to stop.
+        hung: The jobs that have outlasted their interruption by `kill_after`.
+    """
+
+    def __init__(self, plan: Plan, owner: str, mode: Literal["background", "alone", "supervised"]) -> None:
+        self.plan, self.owner, self.mode = plan, owner, mode
+        self.created = time.monotonic()
+        self.loop = EventLoop()
+        self.jobs = 0
+        self.was_forced = False
+        self.hung: list[Execution] = []
         self._running: set[Execution] = set()
         # Those of the running tasks that occupy a thread.
         self._on_threads: set[Execution] = set()
         self._threads = 0
         self._lock = threading.Lock()
-        self._loop: _EventLoop | None = None
         self._error: BaseException | None = None
+        self._stopping = False
         # Set once the Rust worker yields no more jobs.
         self._drained = threading.Event()
-        self._deadline: float | None = None
+        self._deadline = math.inf
+        self._next_listing = 0.0
         self._native: _native.Worker | None = None
+        self._declarations = ExitStack()
+        self._is_prepared = False
+        self._declines: set[str] = set()
+        self._reports: list[threading.Thread] = []
+
+    @property
+    def native(self) -> _native.Worker:
+        assert self._native is not None
+        return self._native
+
+    @property
+    def is_stopping(self) -> bool:
+        return self._stopping or self._drained.is_set()
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether it is connected and takes jobs."""
+        return self._native is not None and not self.is_stopping and self._native.healthy()
 
     def prepare(self) -> None:
-        if self._plan.on_start:
-            self._plan.on_start()
-        self._plan.tasks._declare_all(self._plan.queues)
+        _subprocesses.mark_subprocesses()
+        for hook in self.plan.on_start:
+            drive(hook.call(self.loop))
+        self._is_prepared = True
+        self._declarations.callback(self.plan.tasks._declare_all(self.plan.queues).close)
 
-    def attach(self) -> _native.Worker:
-        plan = self._plan
-        options = _arguments.without_none({"name": plan.name, "max_jobs": plan.max_jobs})
+    def attach(self) -> None:
+        plan = self.plan
+        options = _arguments.without_none(
+            {"name": plan.name, "max_jobs": plan.max_jobs, "weights": plan.weights or None}
+        )
         with naming("queue", " or ".join(plan.queues)):
             self._native = wait(plan.tasks._connection.native.worker(plan.queues, plan.concurrency, options))
-        if self._deadline is not None:
+        if self._stopping:
             self._native.stop()
         log.info("worker ready: queues %s, concurrency %d", ", ".join(plan.queues), plan.concurrency)
         if plan.on_ready:
-            plan.on_ready()
-        return self._native
+            drive(plan.on_ready.call(self.loop))
 
     def start(self) -> None:
-        assert self._native is not None
-        self._add_thread(self._native)
+        """Adds a thread. Threads start as they are needed, so that a high concurrency of async tasks costs none."""
+        with self._lock:
+            if self._threads < self.plan.concurrency:
+                threading.Thread(target=self._serve, name=f"restante-worker-{self._threads}", daemon=True).start()
+                self._threads += 1
 
-    def stop(self, grace: float | None) -> None:
-        """Starts no more jobs, and gives up the running ones after `grace` seconds. A signal handler may call this."""
-        deadline = float("inf") if grace is None else time.monotonic() + grace
-        self._deadline = deadline if self._deadline is None else min(deadline, self._deadline)
+    def serve(self) -> None:
+        """Like `start`, on the calling thread. Another thread must `wait`."""
+        self._threads += 1
+        self._serve()
+
+    def stop(self, grace: float = math.inf) -> None:
+        """Starts no more jobs, and interrupts the running ones after `grace` seconds. Safe in a signal handler."""
+        self._deadline = min(time.monotonic() + grace, self._deadline)
+        self._stopping = True
         if self._native:
             self._native.stop()
 
-    def wait(self, tick: Callable[[], object] = lambda: None, on_hung: Callable[[bool], object] | None = None) -> bool:
-        """Waits until the worker has stopped, closes it, and returns whether all of its tasks have ended.
+    def is_new_decline(self, reason: str) -> bool:
+        """A deploy can decline thousands of jobs for one reason, which is worth one warning."""
+        if is_new := reason not in self._declines and len(self._declines) < _LOGGED_DECLINES_MAX:
+            self._declines.add(reason)
+        return is_new
+
+    def wait(self, tick: Callable[[], object] = lambda: None) -> bool:
+        """Watches the jobs until the worker has stopped, and returns whether all of them have ended.
 
         Args:
             tick: Called several times a second.
-            on_hung: Called when a task hangs, with whether it is async. Hung tasks are then not waited for.
         """
-        native = self._native
-        assert native is not None
-        is_stopping = False
-        while True:
-            native.heartbeat()
-            tick()
-            if not is_stopping and (is_stopping := self._drained.is_set() or self._deadline is not None):
-                log.info("starting no more jobs; %d are running", native.running())
-            for execution in self._running.copy():
-                if not execution.is_hung and execution.slot.overdue() >= HUNG_SECONDS:
-                    self._report_hung(execution, on_hung)
-            hung = sum(execution.is_hung for execution in self._running.copy()) if on_hung else 0
-            if not self._drained.is_set() and self._deadline is None:
-                self._drained.wait(TICK_SECONDS)
-            elif native.running() <= hung or (self._deadline is not None and time.monotonic() >= self._deadline):
-                return self._close(native)
-            else:
-                time.sleep(TICK_SECONDS / 5)
+        while not self.is_stopping:
+            self._watch(tick)
+            self._drained.wait(TICK_SECONDS)
+        tick()
+        self._declarations.close()
+        log.info("starting no more jobs; %d are running", self.native.running())
+        self._watch_until(self._is_out_of_grace, tick)
+        for execution in self._running.copy():
+            if not execution.job.settled and not execution.job.interruption:
+                log.warning("interrupting %s, which is still running", execution)
+                self.was_forced = True
+        self.native.interrupt_running()
+        deadline = time.monotonic() + min(CLEANUP_SECONDS, self.plan.kill_after)
+        return self._watch_until(lambda: time.monotonic() >= deadline or self._has_only_hung_jobs(), tick)
 
-    def _report_hung(self, execution: Execution, on_hung: Callable[[bool], object] | None) -> None:
-        execution.is_hung = True
-        thread = execution.thread or (self._loop and self._loop.thread.ident)
-        frame = sys._current_frames().get(thread or 0)
-        stack = "".join(traceback.format_stack(frame, limit=10)).rstrip() if frame else ""
-        effect = (
-            "replacing this process" if on_hung else "it keeps its slot, unless the worker has processes to replace"
-        )
-        log.error("%s still runs %g s after its timeout; %s\n%s", execution, HUNG_SECONDS, effect, stack)
-        if on_hung:
-            on_hung(execution.thread is None)
+    def linger(self) -> None:
+        """Keeps the leases of the jobs that `wait` has left, until they have ended."""
+        self._watch_until(lambda: False, lambda: time.sleep(TICK_SECONDS))
 
-    def _close(self, native: _native.Worker) -> bool:
-        unfinished = [execution for execution in self._running.copy() if not execution.job.settled]
-        for execution in unfinished:
-            log.warning("giving back %s, which is still running", execution)
-        native.release_running()
-        deadline = time.monotonic() + (CLEANUP_SECONDS if unfinished else 0)
-        while native.running() and time.monotonic() < deadline:
+    def _has_only_hung_jobs(self) -> bool:
+        return self.native.running() <= len(self.hung)
+
+    def _is_out_of_grace(self) -> bool:
+        if time.monotonic() >= self._deadline or self._has_only_hung_jobs():
+            return True
+        if self.mode != "supervised" or not self.hung:
+            return False
+        # Jobs that wait for a blocked event loop cannot use their grace.
+        is_blocked = self._blocker() in self.hung and self._on_threads.copy() <= set(self.hung)
+        return is_blocked or any(it.slot.overdue() >= self.plan.kill_after + self.plan.grace for it in self.hung)
+
+    def _watch_until(self, condition: Callable[[], bool], tick: Callable[[], object]) -> bool:
+        while self.native.running() and not condition():
             time.sleep(TICK_SECONDS / 5)
-        ended = not native.running()
-        self._await_cluster(native)
-        if self._loop:
-            self._loop.close(CLEANUP_SECONDS if ended else 0)
-        if self._error:
-            raise self._error
-        return ended and not unfinished
+            self._watch(tick)
+        return not self.native.running()
 
-    def _await_cluster(self, native: _native.Worker) -> None:
-        """Waits until the acks are durable, but not for long after the deadline."""
+    def _watch(self, tick: Callable[[], object]) -> None:
+        self.native.heartbeat()
+        if self.plan.max_memory and self.jobs:
+            self._check_memory(self.plan.max_memory)
+        if self.plan.max_jobs and self.jobs >= self.plan.max_jobs and not self._stopping:
+            # The Rust worker would first wait whether its last job is declined, which delays the successor.
+            self.stop()
+        interrupted = [it for it in self._running.copy() if it.job.interruption]
+        if interrupted and time.monotonic() >= self._next_listing:
+            self._stop_jobs(interrupted)
+        self.hung = [it for it in interrupted if it.stop and it.stop.is_hung and it in self._running]
+        tick()
+
+    def _blocker(self) -> Execution | None:
+        context = self.loop.blocker()
+        return context.get(_current.execution) if context else None
+
+    def _stop_jobs(self, interrupted: list[Execution]) -> None:
+        # This precedes the listing, because code that still runs can start a subprocess after it.
+        ended = {it for it in interrupted if it.has_ended and all(call.done() for call in it.thread_calls)}
+        started = time.thread_time()
+        table = _subprocesses.processes(self.created)
+        self._next_listing = time.monotonic() + (time.thread_time() - started) / _LISTING_SHARE
+        is_alone = self.mode != "background" and self._running.copy() <= set(interrupted)
+        is_supervised, blocker = self.mode == "supervised", self._blocker()
+        for execution in interrupted:
+            stop = execution.stop = execution.stop or Stop()
+            was_hung = stop.is_hung
+            has_subprocesses = stop.advance(execution, table, self.plan.kill_after, is_alone)
+            is_blocked = blocker is not execution and execution.thread is None and not execution.was_interrupted
+            if blocker and is_blocked and (blocker.stop or stop.is_hung) and execution.job.interruption == "timed_out":
+                stop.is_excused = True
+                execution.slot.excuse()
+            # Later jobs might rely on a subprocess that was ended, such as a member of a pool.
+            if is_supervised and (stop.signalled or stop.is_hung):
+                self.stop()
+            if execution in ended and not has_subprocesses:
+                self._free(execution)
+            elif stop.is_hung and not was_hung and not stop.is_excused:
+                self._report_hung(execution)
+
+    def _report_hung(self, execution: Execution) -> None:
+        thread = None if execution.has_ended else execution.thread or self.loop.thread.ident
+        frame, stack = sys._current_frames().get(thread or 0), None
+        while frame:
+            stack = TracebackType(stack, frame, frame.f_lasti, frame.f_lineno or 0)
+            frame = frame.f_back
+        is_supervised = self.mode == "supervised"
+        log.error(
+            "%s still runs %g s after its interruption (%s); %s\n%s",
+            execution,
+            self.plan.kill_after,
+            execution.job.interruption,
+            "replacing this process" if is_supervised else "it keeps its lease. Use --processes to have it killed",
+            "".join(traceback.format_tb(stack, limit=-10)).rstrip(),
+        )
+        arguments = [execution.report_interruption, stack]
+        report = threading.Thread(target=execution.context.copy().run, args=arguments, daemon=True)
+        report.start()
+        self._reports = [*filter(threading.Thread.is_alive, self._reports), report]
+
+    def _check_memory(self, limit: int) -> None:
+        if not self._stopping and (used := _subprocesses.resident_bytes()) > limit:
+            self.stop()
+            log.warning("this process uses %d MiB, which exceeds its max_memory of %d MiB", used >> 20, limit >> 20)
+
+    def close(self) -> None:
+        """Waits until the acks are durable, but not for long after the grace. Raises what has stopped the worker."""
         unconfirmed = "the cluster has not confirmed the worker's last acks, so their jobs may run again"
-        started, closed = time.monotonic(), native.closing()
-        while self._deadline is None or time.monotonic() < max(self._deadline, started + CLOSE_SECONDS):
-            native.heartbeat()
+        started, closed = time.monotonic(), self.native.closing()
+        while time.monotonic() < max(self._deadline, started + CLOSE_SECONDS):
+            self.native.heartbeat()
             try:
                 wait(closed.wait(), TICK_SECONDS)
-                return
+                break
             except OutcomeUnknownError as error:
                 error.args = (f"{unconfirmed}: {error}",)
                 raise
             except TimeoutError:
                 continue
-        log.warning(unconfirmed)
+        else:
+            log.warning(unconfirmed)
+        if self._error:
+            raise self._error
 
-    def _add_thread(self, native: _native.Worker) -> None:
-        """Threads start as they are needed, so that a high concurrency of async tasks costs none."""
-        with self._lock:
-            if self._threads < self._plan.concurrency:
-                name = f"restante-worker-{self._threads}"
-                threading.Thread(target=self._serve, args=[native], name=name, daemon=True).start()
-                self._threads += 1
+    def finish(self) -> None:
+        """Runs the hooks for the end of the process, if those for its start have run."""
+        self._declarations.close()
+        for report in self._reports:
+            report.join(CLEANUP_SECONDS / 2)
+        for hook in self.plan.tasks._on_stop if self._is_prepared else []:
+            hook.notify(self.loop)
+        self.loop.close(0 if self._running else CLEANUP_SECONDS)
 
-    def _serve(self, native: _native.Worker) -> None:
-        plan, on_threads, thread = self._plan, self._on_threads, threading.get_ident()
+    def _serve(self) -> None:
+        native, plan, on_threads, thread = self.native, self.plan, self._on_threads, threading.get_ident()
         try:
             while started := wait(native.next()):
-                execution = Execution(*started, thread)
+                execution = Execution(self, *started, thread)
                 self._running.add(execution)
                 on_threads.add(execution)
-                coroutine = None
+                context, coroutine = execution.context, None
                 try:
                     if len(on_threads) >= self._threads < plan.concurrency:
-                        self._add_thread(native)
-                    context = contextvars.Context()
-                    coroutine = context.run(execution.start, self._find, plan.timeout)
+                        self.start()
+                    coroutine = context.run(execution.start)
                 finally:
                     on_threads.discard(execution)
                     if coroutine is None:
                         self._end(execution)
                 if coroutine is not None:
                     execution.thread = None
-                    self._event_loop().start(self._complete(execution, coroutine), context)
+                    self.loop.start(self._complete(execution, coroutine), context)
         except BaseException as error:
             self._error = self._error or error
             native.stop()
@@ -225,57 +297,16 @@ class Worker:
             self._end(execution)
 
     def _end(self, execution: Execution) -> None:
+        if self.plan.max_memory:
+            self._check_memory(self.plan.max_memory)
+        if execution.was_interrupted:
+            # `_stop_jobs` frees it once its threads and subprocesses have ended too.
+            execution.has_ended = True
+        else:
+            self._free(execution)
+
+    def _free(self, execution: Execution) -> None:
         self._running.discard(execution)
         execution.slot.free()
-
-    def _event_loop(self) -> _EventLoop:
-        with self._lock:
-            self._loop = self._loop or _EventLoop()
-            return self._loop
-
-    def _find(self, name: str) -> Implemented[..., Any]:
-        if task := self._found.get(name):
-            return task
-        function = self._plan.lookup and self._plan.lookup(name)
-        if function is None:
-            similar = difflib.get_close_matches(name, self._plan.tasks._implemented, cutoff=0.5)
-            advice = f", but has {', '.join(similar)}" if similar else ""
-            raise ValueError(f"unknown task; this worker has none of that name{advice}")
-        task = function if isinstance(function, Implemented) else self._plan.tasks._implement(function, name)
-        self._found[name] = task
-        return task
-
-
-class _EventLoop:
-    """The one event loop of a process's async tasks, on a thread of its own."""
-
-    def __init__(self) -> None:
-        self._loop = asyncio.new_event_loop()
-        self._tasks: set[asyncio.Task[None]] = set()
-        self._is_closing = False
-        self.thread = threading.Thread(target=self._run, name="restante-worker-asyncio", daemon=True)
-        self.thread.start()
-
-    def _run(self) -> None:
-        with asyncio.Runner(loop_factory=lambda: self._loop):
-            while not self._is_closing:
-                # asyncio raises these from any of its tasks here too, besides raising them where that task is awaited.
-                with suppress(SystemExit, KeyboardInterrupt):
-                    self._loop.run_forever()
-
-    def _stop(self) -> None:
-        self._is_closing = True
-        self._loop.stop()
-
-    def start(self, coroutine: Coroutine[Any, Any, None], context: contextvars.Context) -> None:
-        self._loop.call_soon_threadsafe(self._start, coroutine, context)
-
-    def _start(self, coroutine: Coroutine[Any, Any, None], context: contextvars.Context) -> None:
-        task = self._loop.create_task(coroutine, context=context)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-
-    def close(self, timeout: float) -> None:
-        """Cancels what the tasks have left running."""
-        self._loop.call_soon_threadsafe(self._stop)
-        self.thread.join(timeout)
+        # The context refers to the execution, and the cycle would keep the payload until a garbage collection.
+        execution.context = _NO_CONTEXT

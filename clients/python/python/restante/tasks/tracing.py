@@ -21,7 +21,7 @@ except ModuleNotFoundError as error:
     raise ModuleNotFoundError("tracing needs OpenTelemetry: pip install 'restante[opentelemetry]'") from error
 
 from .. import _native
-from .._errors import Postpone
+from .._errors import Decline, Postpone
 from . import _spans
 
 if TYPE_CHECKING:
@@ -105,13 +105,13 @@ class Spans:
         context.attach(trace.set_span_in_context(span, parent))
 
         def end(error: BaseException | str | None) -> None:
-            if error is not None and not isinstance(error, Postpone):
+            if error is not None and not isinstance(error, Postpone | Decline):
                 _record(span, error)
             span.end()
 
         return end
 
     def flush(self) -> None:
-        """Exports the ended spans, for a process that ends without running its exit handlers."""
+        """Exports the ended spans, for a worker process that ends."""
         if flush := getattr(self._provider or trace.get_tracer_provider(), "force_flush", None):
             flush()

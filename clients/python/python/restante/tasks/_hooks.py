@@ -1,0 +1,188 @@
+"""The functions that an application runs around its tasks."""
+
+from __future__ import annotations
+
+import contextvars
+import inspect
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias, TypeVar
+
+from .._sync.job import Job
+from . import _spans
+from ._codec import signature
+from ._loop import EventLoop, drive
+
+if TYPE_CHECKING:
+    from ._task import Call
+
+log = logging.getLogger("restante.tasks")
+
+Outcome: TypeAlias = Literal[
+    "succeeded", "failed", "postponed", "declined", "timed_out", "cancelled", "shutdown", "lease_lost"
+]
+FAILURES = ("failed", "timed_out")
+
+
+class TaskRun:
+    """One attempt of a task, as its hooks see it.
+
+    Attributes:
+        name: The task's name.
+        job: The job, with its `id`, `queue`, `attempt` and `headers`.
+        arguments: The decoded arguments by name. A hook that runs before the task may change them.
+        result: What the task has returned, or `None`.
+        error: What the attempt has raised, or `None`. After an interruption it is a `TaskInterrupted`.
+        outcome: `"succeeded"`, `"failed"`, `"postponed"`, `"declined"` or the job's `interruption`, such as
+            `"timed_out"`. It is set for `Tasks.after_task` and `Tasks.on_failure`, and `None` before.
+        will_retry: Whether the attempt has failed or timed out and another follows. It is set with `outcome`.
+    """
+
+    __slots__ = ("arguments", "error", "job", "name", "outcome", "result", "will_retry")
+
+    def __init__(self, name: str, job: Job, arguments: dict[str, Any]) -> None:
+        self.name, self.job, self.arguments = name, job, arguments
+        self.result: Any = None
+        self.error: BaseException | None = None
+        self.outcome: Outcome | None = None
+        self.will_retry = False
+
+    def __repr__(self) -> str:
+        return f"<TaskRun of {self.name!r}, job {self.job.id}>"
+
+
+_TaskHook = TypeVar("_TaskHook", bound=Callable[[TaskRun], object])
+_AroundHook = TypeVar("_AroundHook", bound=Callable[[TaskRun], Iterator[None] | AsyncIterator[None]])
+_EnqueueHook = TypeVar("_EnqueueHook", bound="Callable[[Call[Any], dict[str, str]], None]")
+_ProcessHook = TypeVar("_ProcessHook", bound=Callable[[], object])
+
+
+class Hook:
+    """Raises `TypeError` unless `function` suits the `kind` of hook, which passes `parameters`."""
+
+    def __init__(self, kind: str, function: Callable[..., Any], *parameters: str) -> None:
+        self.kind, self.function = kind, function
+        self.name = f"{kind} hook {getattr(function, '__qualname__', repr(function))}"
+        if not callable(function):
+            raise TypeError(f"{self.name}: expected a function, not {type(function).__name__}")
+        try:
+            signature(function, follow_wrapped=False).bind(*parameters)
+        except TypeError as error:
+            raise TypeError(f"{self.name} must take the arguments ({', '.join(parameters)}): {error}") from None
+        except ValueError:
+            # Some built-in functions have no signature.
+            pass
+        self.is_async_generator = inspect.isasyncgenfunction(function)
+        is_generator = self.is_async_generator or inspect.isgeneratorfunction(function)
+        if is_generator != (kind == "around_task"):
+            advice = "must not yield; use around_task" if is_generator else "must be a generator that yields once"
+            raise TypeError(f"{self.name} {advice}")
+        if is_generator:
+            self.function = asynccontextmanager(function) if self.is_async_generator else contextmanager(function)
+        if kind == "before_enqueue" and inspect.iscoroutinefunction(function):
+            raise TypeError(f"{self.name} must not be async, because enqueue calls it too")
+
+    async def call(self, loop: EventLoop, *arguments: object) -> None:
+        try:
+            if inspect.isawaitable(result := self.function(*arguments)):
+                await loop.call(result)
+        except Exception as error:
+            # Unlike `add_note`, this works if the exception is a frozen dataclass.
+            vars(error).setdefault("__notes__", []).append(f"raised by the {self.name}")
+            raise
+
+    def notify(self, loop: EventLoop, *arguments: object) -> None:
+        """Calls the hook from another thread than the loop's, and only logs its failure."""
+        try:
+            drive(self.call(loop, *arguments))
+        except BaseException as error:
+            log.exception("the %s has failed", self.name)
+            if _spans.sentry:
+                _spans.sentry.capture(error)
+
+
+async def run_within(hooks: list[Hook], loop: EventLoop, run: TaskRun, task: Callable[[], Awaitable[None]]) -> None:
+    """Runs `task` after each `before_task` and inside each `around_task` of `hooks`."""
+    if not hooks:
+        return await task()
+    hook = hooks[0]
+    if hook.kind == "before_task":
+        await hook.call(loop, run)
+        return await run_within(hooks[1:], loop, run, task)
+    manager, context = hook.function(run), contextvars.copy_context()
+
+    async def step(name: str, *arguments: object) -> None:
+        if hook.is_async_generator:
+            await loop.call(getattr(manager, f"__a{name}__")(*arguments), context)
+        else:
+            getattr(manager, f"__{name}__")(*arguments)
+
+    await step("enter")
+    try:
+        await run_within(hooks[1:], loop, run, task)
+    except BaseException as error:
+        run.error = error
+        # The error is raised even if the hook swallows it, or a job whose work was not done would be acked.
+        await step("exit", type(error), error, error.__traceback__)
+        raise
+    await step("exit", None, None, None)
+
+
+class Hooks:
+    """The decorators of `Tasks` that register hooks. Each raises `TypeError` if its function does not fit.
+
+    Hooks run in the order of their registration, and all but `before_enqueue` may be async. They run in workers, and
+    not when a task is called directly.
+    """
+
+    def __init__(self) -> None:
+        self._around: list[Hook] = []
+        self._after: list[Hook] = []
+        self._on_failure: list[Hook] = []
+        self._before_enqueue: list[Hook] = []
+        self._on_start: list[Hook] = []
+        self._on_stop: list[Hook] = []
+
+    def before_task(self, hook: _TaskHook, /) -> _TaskHook:
+        """Calls `hook(run)` before each attempt. If it raises, the attempt ends as if the task had raised that."""
+        self._around.append(Hook("before_task", hook, "run"))
+        return hook
+
+    def around_task(self, hook: _AroundHook, /) -> _AroundHook:
+        """Runs each attempt at the `yield` of the generator `hook(run)`, where the task's exception is raised too.
+
+        The hook is part of the attempt: the job is settled after it, and fails if it raises. It can replace an
+        exception, but not suppress it. A sync hook shares the task's thread and context variables.
+        """
+        self._around.append(Hook("around_task", hook, "run"))
+        return hook
+
+    def after_task(self, hook: _TaskHook, /) -> _TaskHook:
+        """Calls `hook(run)` once an attempt has its `TaskRun.outcome`. If it raises, that is only logged."""
+        self._after.append(Hook("after_task", hook, "run"))
+        return hook
+
+    def on_failure(self, hook: _TaskHook, /) -> _TaskHook:
+        """Like `after_task`, and before it, for an attempt that has failed or timed out. See `TaskRun.will_retry`."""
+        self._on_failure.append(Hook("on_failure", hook, "run"))
+        return hook
+
+    def before_enqueue(self, hook: _EnqueueHook, /) -> _EnqueueHook:
+        """Calls `hook(call, headers)` in the producer for each job, which gets the entries that it adds to `headers`.
+
+        If it raises, so does `enqueue`, and nothing is sent. The jobs of a schedule do not pass through it. Calls
+        that share an idempotency key must get the same headers, except for `traceparent` and `tracestate`.
+        """
+        self._before_enqueue.append(Hook("before_enqueue", hook, "call", "headers"))
+        return hook
+
+    def on_process_start(self, hook: _ProcessHook, /) -> _ProcessHook:
+        """Calls `hook()` in each worker process before it takes jobs. If it raises, the process does not start."""
+        self._on_start.append(Hook("on_process_start", hook))
+        return hook
+
+    def on_process_stop(self, hook: _ProcessHook, /) -> _ProcessHook:
+        """Calls `hook()` in each worker process after its last job. If it raises, that is only logged."""
+        self._on_stop.append(Hook("on_process_stop", hook))
+        return hook
