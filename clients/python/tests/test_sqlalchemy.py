@@ -23,6 +23,10 @@ from restante.sqlalchemy import Outbox
 from restante.tasks import Call, Task
 
 
+def echo(value: Any) -> Any:
+    return value
+
+
 class Application:
     """Its outbox sends only when it is flushed."""
 
@@ -31,7 +35,7 @@ class Application:
         self.outbox = Outbox(self.tasks, self.engine, sa.MetaData(), relay=False)
         self.outbox.table.drop(self.engine, checkfirst=True)
         self.outbox.table.create(self.engine)
-        self.echo: Task[..., Any] = self.tasks.task(name="echo")(lambda value: value)
+        self.echo: Task[..., Any] = self.tasks.task(name="echo")(echo)
         self.queue = client.queue("default")
         self.queue.create(result_ttl=3600)
 

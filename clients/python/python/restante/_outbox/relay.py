@@ -130,9 +130,9 @@ class Relay:
 
     def _send_up_to(self, table: Table, last: int) -> int:
         """Tries each row at most once, so that any number of rejected rows cannot starve the later ones."""
-        after, sent, producer = 0, 0, None
+        sent, producer = 0, None
         with ExitStack() as stack:
-            while after < last and (ids := table.next_batch(after, last)):
+            for ids in table.batches(last):
                 if producer is None:
                     # This needs the cluster, so a relay that cannot reach it leases nothing.
                     producer = self._tasks.client.producer()
@@ -143,7 +143,11 @@ class Relay:
                         batch.send(rows)
                     finally:
                         table.settle(rows, batch.sent, batch.rejected)
-                    after, sent = ids[-1], sent + len(batch.sent)
+                    sent += len(batch.sent)
+                else:
+                    # Another relay has taken some of the rows, and the others should not wait for the next poll.
+                    with self._state.changed:
+                        self._state.is_woken = True
         return sent
 
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 import hashlib
 import json
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
@@ -32,6 +32,8 @@ BATCH_ROWS = 500
 BATCH_BYTES = 2 << 20
 LEASE_SECONDS = 15
 _BACKOFF_SECONDS_MAX = 60
+# A pass has the database skip the rows of about this many blocked keys, and reads those of further ones.
+_BLOCKED_KEYS_MAX = 400
 _ERROR_CHARACTERS_MAX = 1000
 
 Execute: TypeAlias = Callable[[str, Mapping[str, Any]], Any]
@@ -130,6 +132,12 @@ def _among(ids: Iterable[int]) -> str:
     return f"id IN ({', '.join(f'{id:d}' for id in ids)})"
 
 
+def _has_key(keys: set[str]) -> tuple[str, dict[str, str]]:
+    """Returns a condition and its parameters."""
+    values = {f"key{number}": key for number, key in enumerate(keys)}
+    return f"order_key IN (:{', :'.join(values)})" if keys else "1 = 0", values
+
+
 class _Taken(Exception):
     """Another relay was faster."""
 
@@ -151,24 +159,35 @@ class Table:
         ((waiting, rejected, created),) = self._run(f"SELECT COUNT(*), COUNT(error), MIN(created_ms) FROM {self._name}")
         return OutboxStatus(waiting, rejected, timedelta(milliseconds=max(0, _now_ms() - created)) if waiting else None)
 
-    def next_batch(self, after: int, last: int) -> list[int]:
-        """Returns the ids of rows that are due, except those behind a row of their key that is not in the batch."""
-        found = self._run(
-            f"SELECT id, size FROM {self._name} later WHERE id > :after AND id <= :last AND retry_ms <= :now"
-            f" AND (order_key = '' OR NOT EXISTS (SELECT 1 FROM {self._name} earlier"
-            " WHERE earlier.order_key = later.order_key AND earlier.id < later.id"
-            " AND (earlier.retry_ms > :now OR earlier.id <= :after)))"
-            f" ORDER BY id LIMIT {BATCH_ROWS}",
-            after=after,
-            last=last,
-            now=_now_ms(),
-        )
-        ids, total = list[int](), 0
-        for id, size in found:
-            if (total := total + size) > BATCH_BYTES and ids:
+    def batches(self, last: int) -> Iterator[list[int]]:
+        """Yields the ids of the rows up to `last` that are due, except those that wait for another row of their key.
+
+        One query with `NOT EXISTS` would do, but takes quadratic time while a sudden backlog has no statistics.
+        """
+        after, blocked = 0, set[str]()
+        while after < last and (page := self._page(after, last, blocked)):
+            after, left_behind = max(page), {}
+            if keys := set(page.values()) - {""}:
+                has_key, values = _has_key(keys)
+                others = f"{has_key} AND id < :after AND NOT ({_among(page)})"
+                query = f"SELECT order_key, MIN(id) FROM {self._name} WHERE {others} GROUP BY order_key"
+                left_behind = dict(self._run(query, after=after, **values))
+            if len(blocked) < _BLOCKED_KEYS_MAX:
+                blocked.update(left_behind)
+            if ids := [id for id, key in page.items() if id <= left_behind.get(key, id)]:
+                yield ids
+
+    def _page(self, after: int, last: int, blocked: set[str]) -> dict[int, str]:
+        """Returns the `order_key` of the next due rows, by id."""
+        is_blocked, values = _has_key(blocked)
+        due = f"id > :after AND id <= :last AND retry_ms <= :now AND NOT ({is_blocked})"
+        query = f"SELECT id, order_key, size FROM {self._name} WHERE {due} ORDER BY id LIMIT {BATCH_ROWS}"
+        page, total = dict[int, str](), 0
+        for id, key, size in self._run(query, after=after, last=last, now=_now_ms(), **values):
+            if (total := total + size) > BATCH_BYTES and page:
                 break
-            ids.append(id)
-        return ids
+            page[id] = key
+        return page
 
     def lease(self, ids: Sequence[int]) -> list[Row]:
         """Leases all of the rows or none, because a part could overtake the other rows of its key."""
