@@ -10,6 +10,8 @@ use restante_proto::limits::CRON_BYTES_MAX;
 
 pub(crate) const DAY_SECONDS: i64 = 24 * 60 * 60;
 
+const WEEKDAY_ADVICE: &str = "write days of the week as names, because 1 is Sunday there and Monday here";
+
 /// Describes a field for error messages.
 struct Field {
     name: &'static str,
@@ -108,12 +110,24 @@ fn six_fields(text: &str) -> Result<[&str; 6], String> {
             _ => Err("use @hourly, @daily, @weekly, @monthly or @yearly, five fields, or an interval".to_owned()),
         },
         [minute, hour, day, month, weekday] => Ok(["0", minute, hour, day, month, weekday]),
+        // EventBridge requires `?` in one of its day fields, where this dialect has the hour and the month.
+        [minute, hour, day, month, weekday, year] if day == "?" || weekday == "?" || is_year(year) => Err(format!(
+            "it seems to end with a year field, as in EventBridge, but six fields start with the second here; \
+             leave the year out, as in \"{minute} {hour} {day} {month} {weekday}\", and {WEEKDAY_ADVICE}"
+        )),
+        [_, _, _, _, _, _, _] => Err(format!(
+            "use 5 or 6 fields, not 7: there is no year field as in Quartz; leave it out, and {WEEKDAY_ADVICE}"
+        )),
         [second, minute, hour, day, month, weekday] => Ok([second, minute, hour, day, month, weekday]),
         ref fields => Err(format!(
             "use 5 fields (minute, hour, day of month, month, day of week) or 6 with the second first, not {}",
             fields.len()
         )),
     }
+}
+
+fn is_year(field: &str) -> bool {
+    field.split([',', '-', '/']).next().is_some_and(|first| first.parse::<u32>().is_ok_and(|year| year >= 1970))
 }
 
 fn parse_fields(fields: [&str; 6]) -> Option<CronPattern> {

@@ -4,9 +4,6 @@ export type paths = Record<string, never>;
 export type webhooks = Record<string, never>;
 export interface components {
     schemas: {
-        AnnouncedRelease: { id: number; pending: boolean; superseded: boolean };
-        Releases: { releases: { id: number; pending: boolean; contested: boolean }[] };
-        Declared: { paused: number; superseded: boolean };
         /** @description What one user, or the namespace itself, stores. */
         Account: {
             /** @description Identifies the account in `/v1/usage/objects`, and for paging. */
@@ -169,6 +166,41 @@ export interface components {
          * @enum {string}
          */
         All: "clients";
+        /** @description The state of a release after its announcement. */
+        AnnouncedRelease: {
+            /**
+             * Format: int64
+             * @description The release's id.
+             */
+            id: number;
+            /** @description Whether another release of the application has taken effect since this one did. */
+            superseded: boolean;
+            /** @description Whether the caller should declare its queue settings and schedules now, and then finish the declaration. */
+            pending: boolean;
+        };
+        /** @description A release of an application. */
+        ApplicationRelease: {
+            /**
+             * Format: int64
+             * @description Its id.
+             */
+            id: number;
+            /** @description The application, or null if it has no name. */
+            application?: string | null;
+            /** @description Its name. */
+            release: string;
+            /**
+             * Format: date-time
+             * @description When it was first announced, in RFC 3339.
+             */
+            created_at: string;
+            /** @description The release of the application that is in effect instead. */
+            superseded_by?: string | null;
+            /** @description Whether a process has yet to make or finish its declaration. */
+            pending: boolean;
+            /** @description Whether it is superseded, or another release of the application was announced more recently. */
+            contested: boolean;
+        };
         /**
          * @description A request to attach as an inbox's consumer.
          * @example {
@@ -860,6 +892,16 @@ export interface components {
              */
             at: string;
         };
+        /** @description The result of a step of a declaration. */
+        Declared: {
+            /** @description Whether a newer release has kept some or all of it from taking effect. */
+            superseded: boolean;
+            /**
+             * Format: int64
+             * @description Number of omitted schedules that the end of the declaration has paused.
+             */
+            paused: number;
+        };
         /** @description A delayed message that is not due yet. */
         DelayedMessage: {
             /**
@@ -960,8 +1002,8 @@ export interface components {
             /** @description Why the previous attempt failed, if known. */
             last_error?: string | null;
             /**
-             * @description Whether a consumer died, or let the lease expire, while it worked on the message. A queue leases such a suspect
-             *     alone, and a worker should run nothing else beside it.
+             * @description Whether consumers have repeatedly died, or let the lease expire, while they worked on the message. A queue leases such a
+             *     suspect only with other suspects, and a worker should run nothing else beside them.
              */
             suspect: boolean;
             dead_letter?: components["schemas"]["DeadLetter"] | null;
@@ -1080,6 +1122,16 @@ export interface components {
              * @description The new deadline, in milliseconds from now. Defaults to the duration with which the message was received.
              */
             lease_ms?: number | null;
+        };
+        /**
+         * @description The end of a declaration.
+         * @example {
+         *       "complete": true
+         *     }
+         */
+        FinishDeclarationRequest: {
+            /** @description Whether the release has declared all schedules of its named application, so that the others are paused. */
+            complete: boolean;
         };
         /** @description Rates, backlog and latency over time. */
         History: {
@@ -1595,7 +1647,7 @@ export interface components {
          * @description What to do with a message that was not processed.
          * @enum {string}
          */
-        NackAction: "release" | "postpone" | "retry" | "dead_letter";
+        NackAction: "release" | "postpone" | "retry" | "dead_letter" | "decline";
         /** @description A WebSocket frame that nacks one message. */
         NackFrame: {
             /** @description `nack` */
@@ -1615,6 +1667,11 @@ export interface components {
             delay_ms?: number | null;
             /** @description Why the attempt failed. */
             reason?: string | null;
+            /**
+             * Format: int64
+             * @description For `retry`: the number of failed attempts after which the message is dead-lettered, in place of the retry policy's.
+             */
+            max_attempts?: number | null;
         };
         /**
          * @description A nack.
@@ -1635,6 +1692,16 @@ export interface components {
              *     release or a postponement stores none.
              */
             reason?: string | null;
+            /**
+             * Format: int64
+             * @description For `retry`: the number of failed attempts after which the message is dead-lettered, in place of the retry policy's.
+             */
+            max_attempts?: number | null;
+            /**
+             * @description For `decline`: identifies the worker's code. No consumer that has named the same build gets the job again. Without it,
+             *     that holds only for this consumer.
+             */
+            build?: string | null;
         };
         /** @description A namespace: a tenant's own names, users and quotas. */
         Namespace: {
@@ -2221,8 +2288,6 @@ export interface components {
         };
         /** @description A queue. */
         Queue: {
-            declined: number;
-            declined_by_all: number;
             /** @description The queue's name. */
             name: string;
             /**
@@ -2244,7 +2309,7 @@ export interface components {
             dead_letters: number;
             /**
              * Format: int64
-             * @description Number of ready messages that wait to be leased alone, because a consumer died with them.
+             * @description Number of ready messages that wait to be isolated, because consumers have repeatedly died with them.
              */
             suspects: number;
             /**
@@ -2263,6 +2328,22 @@ export interface components {
              *     listing of queues.
              */
             pollers?: components["schemas"]["QueuePoller"][];
+            /**
+             * Format: int64
+             * @description Number of ready messages that a worker has declined, because it does not know their task or their arguments.
+             */
+            declined?: number;
+            /**
+             * Format: int64
+             * @description How many of `declined` every connected worker has declined.
+             */
+            declined_by_all?: number;
+            /**
+             * Format: int64
+             * @description How much of the dead-letter queue's limits this queue's dead letters take, in percent. What exceeds 100 counts against
+             *     the limits of this queue.
+             */
+            dead_letter_percent?: number;
         };
         /** @description A frame from the client of a queue's WebSocket. */
         QueueClientFrame: components["schemas"]["SettleFrame"] | components["schemas"]["PingFrame"] | components["schemas"]["DetachFrame"];
@@ -2309,6 +2390,19 @@ export interface components {
             pollers: components["schemas"]["QueuePoller"][];
             /** @description Whether another page follows. */
             more: boolean;
+        };
+        /**
+         * @description The settings that a release declares for a queue.
+         * @example {
+         *       "settings": {
+         *         "concurrency_limit": 5
+         *       }
+         *     }
+         */
+        QueueDeclarationRequest: {
+            /** @description The settings that the application's code gives. */
+            settings: components["schemas"]["QueueSettingsRequest"];
+            defaults?: components["schemas"]["QueueSettingsRequest"] | null;
         };
         /**
          * @description A limit that keeps a queue from leasing.
@@ -2390,9 +2484,25 @@ export interface components {
             fullness: number;
             /**
              * Format: int64
-             * @description Number of ready messages that wait to be leased alone, because a consumer died with them.
+             * @description Number of ready messages that wait to be isolated, because consumers have repeatedly died with them.
              */
             suspects: number;
+            /**
+             * Format: int64
+             * @description Number of ready messages that a worker has declined, because it does not know their task or their arguments.
+             */
+            declined: number;
+            /**
+             * Format: int64
+             * @description How many of `declined` every connected worker has declined.
+             */
+            declined_by_all: number;
+            /**
+             * Format: int64
+             * @description How much of the dead-letter queue's limits this queue's dead letters take, in percent. What exceeds 100 counts against
+             *     the limits of this queue.
+             */
+            dead_letter_percent: number;
             /**
              * Format: int64
              * @description Number of ended jobs whose record it keeps.
@@ -2409,8 +2519,6 @@ export interface components {
         };
         /** @description A frame from the server on a queue's WebSocket. Its `type` decides which fields it has. */
         QueueServerFrame: {
-            features?: string[] | null;
-            starts_once?: boolean | null;
             /** @description `attached`, `leased`, `settled`, `lost`, `pong`, `detached` or `problem`. */
             type: string;
             /** @description In a response: the `id` of the client's frame. It is null in a `problem` that closes the connection. */
@@ -2425,6 +2533,13 @@ export interface components {
              * @description In `attached`, `leased` and `settled`: the duration of a new lease in milliseconds, or 0 if the consumer has ended.
              */
             lease_ms?: number | null;
+            /** @description In `attached`: which of `decline`, `max_attempts` and `confirms_stops` this server accepts. Release 0.2 omits it. */
+            features?: string[] | null;
+            /**
+             * @description In `leased`: true if the queue allows only one attempt. Report each start and await the answer before the job runs, and
+             *     do not release a job that has started.
+             */
+            starts_once?: boolean | null;
             /** @description In `leased`: the messages, in the order of their tags. */
             messages?: components["schemas"]["TaggedMessage"][] | null;
             /** @description In `settled`: the status of every tag that the frame has named, in order. */
@@ -2497,7 +2612,14 @@ export interface components {
             max_result_bytes?: number | null;
             /**
              * Format: int64
-             * @description The message is dead-lettered when this many attempts have failed. `null` retries without limit.
+             * @description A job that workers have declined, because they do not know its task or its arguments, is dead-lettered once no
+             *     worker has been able to take it for this long. If unset, that is one day.
+             */
+            decline_timeout_ms?: number | null;
+            /**
+             * Format: int64
+             * @description The message is dead-lettered when this many attempts have failed. `null` retries without limit. With 1, a queue never
+             *     starts a job twice: one that was running when its worker died or stopped is dead-lettered too.
              */
             max_attempts?: number | null;
             /**
@@ -2526,7 +2648,6 @@ export interface components {
          *     }
          */
         QueueSettingsRequest: {
-            decline_timeout_ms?: number | null;
             /**
              * Format: int64
              * @description A message is dead-lettered when this many attempts have failed. Null retries without limit.
@@ -2593,6 +2714,11 @@ export interface components {
              * @description The queue leases nothing while its results have this many bytes. Each job counts 64 bytes more than its result and its error. If unset, the cluster's quota for inboxes applies. Null unsets it.
              */
             max_result_bytes?: number | null;
+            /**
+             * Format: int64
+             * @description A job that workers have declined, because they do not know its task or its arguments, is dead-lettered once no worker has been able to take it for this long. If unset, that is one day. In milliseconds. Null unsets it.
+             */
+            decline_timeout_ms?: number | null;
         };
         /** @description A message in a queue, and its state. */
         QueuedMessage: components["schemas"]["Delivery"] & {
@@ -2887,6 +3013,38 @@ export interface components {
              */
             server?: string | null;
         };
+        /** @description Identifies a release among those of one user. */
+        ReleaseName: {
+            /** @description The application, or null if it has no name. */
+            application?: string | null;
+            /** @description A version, a commit, or a hash of what the release declares. */
+            release: string;
+        };
+        /**
+         * @description A release of which a process is running.
+         * @example {
+         *       "application": "shop",
+         *       "queues": [
+         *         "jobs"
+         *       ],
+         *       "release": "1.4.0"
+         *     }
+         */
+        ReleaseRequest: {
+            /** @description The application's name, if it has one. */
+            application?: string | null;
+            /** @description A version, a commit, or a hash of what the release declares. */
+            release: string;
+            /** @description Its queues, by which an application without a name is recognized. The caller needs `send` or `consume` on the first. */
+            queues: string[];
+        };
+        /** @description A page of releases. */
+        Releases: {
+            /** @description The releases, oldest first. */
+            releases: components["schemas"]["ApplicationRelease"][];
+            /** @description Whether another page follows. */
+            more: boolean;
+        };
         /** @description The result of a purge, a deletion or a cancellation. */
         Removed: {
             /**
@@ -2985,7 +3143,8 @@ export interface components {
         RetryPolicy: {
             /**
              * Format: int64
-             * @description The message is dead-lettered when this many attempts have failed. `null` retries without limit.
+             * @description The message is dead-lettered when this many attempts have failed. `null` retries without limit. With 1, a queue never
+             *     starts a job twice: one that was running when its worker died or stopped is dead-lettered too.
              */
             max_attempts?: number | null;
             /**
@@ -3060,7 +3219,6 @@ export interface components {
         };
         /** @description A schedule. A listing has no payloads and headers, and neither does a caller who may only monitor the destination. */
         Schedule: {
-            warnings?: string[];
             /** @description The schedule's name. */
             name: string;
             /** @description Its cron expression, unless it has an interval. */
@@ -3111,6 +3269,8 @@ export interface components {
             status: components["schemas"]["ScheduleStatus"];
             /** @description The next occurrences in RFC 3339: five, or in a listing one. Empty if it is paused. */
             next: string[];
+            /** @description Where `cron` means something else in other schedulers, and how to write it unambiguously. */
+            warnings?: string[];
         };
         /**
          * @description What a schedule sends, and when. Give either `cron` or `every_ms`. The payload and the headers may have 12 KiB.
@@ -3182,7 +3342,6 @@ export interface components {
         };
         /** @description What a schedule has done so far. */
         ScheduleStatus: {
-            omitted_by?: null | { release: string };
             /** @description A paused schedule has no occurrences, so it misses none. */
             paused: boolean;
             /**
@@ -3216,6 +3375,8 @@ export interface components {
              */
             overlapped: number;
             blocked?: components["schemas"]["Problem"] | null;
+            declared_by?: components["schemas"]["ReleaseName"] | null;
+            omitted_by?: components["schemas"]["ReleaseName"] | null;
         };
         /** @description A page of schedules. */
         Schedules: {
@@ -3371,8 +3532,6 @@ export interface components {
         SettlementAction: "ack" | "retry" | "release" | "postpone" | "dead_letter" | "extend" | "progress" | "return" | "decline";
         /** @description What to do with the leases that have consecutive tags. */
         SettlementRequest: {
-            build?: string | null;
-            max_attempts?: number | null;
             /**
              * Format: int64
              * @description The first tag. It must be above those of the previous settlement.
@@ -3401,6 +3560,16 @@ export interface components {
             delay_ms?: number | null;
             /** @description For a nack: why the attempt failed. The first 8 KiB are stored for one tag, and 256 bytes for several. */
             reason?: string | null;
+            /**
+             * Format: int64
+             * @description For `retry`: the number of failed attempts after which the message is dead-lettered, in place of the retry policy's.
+             */
+            max_attempts?: number | null;
+            /**
+             * @description For `decline`: identifies the worker's code. No consumer that has named the same build gets the job again. Without it,
+             *     that holds only for this consumer.
+             */
+            build?: string | null;
             /**
              * Format: int64
              * @description For `extend`: the new deadline, in milliseconds from now. Defaults to the duration of a new lease.
@@ -3978,7 +4147,6 @@ export type $defs = Record<string, never>;
 export type operations = Record<string, never>;
 /** The names of a queue's settings, as the client spells them. */
 export const QUEUE_SETTINGS = [
-    "declineTimeoutMs",
     "maxAttempts",
     "backoffMs",
     "maxBackoffMs",
@@ -3995,4 +4163,5 @@ export const QUEUE_SETTINGS = [
     "concurrencyLimit",
     "resultTtlMs",
     "maxResultBytes",
+    "declineTimeoutMs",
 ];
