@@ -314,6 +314,10 @@ pub enum Reply {
         lease_ms: u64,
         /// The messages in tag order, each run with the tag of its first message. Leases that have ended are left out.
         deliveries: Vec<(Tag, DeliveryRun)>,
+        /// Whether the queue allows only one attempt. The consumer must then report each start in advance, and must not release a
+        /// job that it has started.
+        #[serde(default, with = "crate::release::v0_3")]
+        starts_once: bool,
     },
     /// Reply to [`super::command::Command::Settle`].
     Settled {

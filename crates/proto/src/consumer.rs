@@ -92,6 +92,10 @@ pub enum ConsumerSource {
         shares_process: bool,
         /// How listings show the consumer.
         label: ConsumerLabel,
+        /// Whether the consumer settles the lease of a cancelled job once the job's code has ended. Until then, or until the lease
+        /// expires, the job keeps its key and its slot. The lease has the status `Cancelled` meanwhile, but can be extended.
+        #[serde(default, with = "crate::release::v0_3")]
+        confirms_stops: bool,
     },
     /// A named cursor of a retained topic, over [`Transport::Poll`]. The consumer detaches with its last commit.
     Cursor {

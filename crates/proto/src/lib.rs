@@ -12,6 +12,7 @@
 //! * [`consumer`]: how consumers attach, are lost and resume.
 //! * [`queue`]: queue settings, leases, acks and nacks.
 //! * [`job`] and [`schedule`]: the state and result of a job, and recurring messages.
+//! * [`declaration`]: the releases of applications, which declare queue settings and schedules.
 //! * [`retention`]: retained topics and the places from which they are read.
 //! * [`operation`] and [`query`]: the changes and the reads that are requested once and answered once.
 //! * [`overview`] and [`history`]: sorted listings, and the rates, backlog and latency of the last hour.
@@ -35,6 +36,8 @@ pub mod client;
 pub mod cluster;
 pub mod command;
 pub mod consumer;
+mod cron_dialects;
+pub mod declaration;
 pub mod frame;
 pub mod health;
 pub mod history;

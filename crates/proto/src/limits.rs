@@ -100,7 +100,7 @@ pub const LAST_VALUES_MAX: u64 = 1 << 20;
 /// against the limits of their destination instead.
 pub const SCHEDULED_MAX: u32 = 16_384;
 /// A due publish that exceeds a subscriber's share is tried again after as long as it is overdue, within these bounds in
-/// milliseconds.
+/// milliseconds. So is a declined job that its queue cannot keep from a consumer, and one that cannot be dead-lettered yet.
 pub const POSTPONE_MS: (u64, u64) = (1000, 60_000);
 /// Maximum number of reply inboxes in the cluster. They do not count against the client quota.
 pub const REPLY_INBOXES_MAX: u64 = 65_536;
@@ -161,6 +161,24 @@ pub const POLLED_QUEUES_MAX: usize = 16_384;
 pub const FAMILIES_MAX: usize = 64;
 /// Maximum number of schedules in the cluster.
 pub const SCHEDULES_MAX: u64 = 1 << 18;
+/// Number of releases of one application that the cluster remembers.
+pub const RELEASES_PER_APPLICATION_MAX: usize = 16;
+/// Number of releases of one user that the cluster remembers.
+pub const RELEASES_PER_USER_MAX: usize = 256;
+/// Maximum number of releases in one page of a listing.
+pub const RELEASES_PER_PAGE_MAX: usize = 100;
+/// Maximum number of queues in the announcement of a release.
+pub const RELEASE_QUEUES_MAX: usize = 32;
+/// What a release counts against storage quotas, in bytes.
+pub const RELEASE_COST_BYTES: u64 = 1024;
+/// A release takes effect again once it has been running for this many milliseconds while no newer one was announced.
+pub const RELEASE_SILENCE_MS: u64 = 120_000;
+/// A release counts as running while its announcements are at most this many milliseconds apart.
+pub const RELEASE_GAP_MS_MAX: u64 = 45_000;
+/// Maximum number of declared settings whose release a queue remembers, over all applications.
+pub const QUEUE_CLAIMS_MAX: usize = 64;
+/// Maximum number of omitted schedules that one operation pauses.
+pub const OMITTED_PER_STEP_MAX: usize = 64;
 /// Maximum size of a schedule's payload and headers, in bytes. Schedules are kept in memory.
 pub const SCHEDULE_CONTENT_BYTES_MAX: usize = 12 << 10;
 /// Maximum size of a cron expression, and of the name of a time zone, in bytes.
@@ -258,6 +276,30 @@ pub const LEASE_MS_DEFAULT: u64 = 30_000;
 pub const GRACE_MS_DEFAULT: u64 = 10_000;
 /// Default number of attempts after which a queue dead-letters a message.
 pub const MAX_ATTEMPTS_DEFAULT: u32 = 5;
+
+/// One in this many of a queue's consumers may isolate suspects at once, but at least one.
+pub const ISOLATING_CONSUMERS_DIVISOR: usize = 4;
+
+/// How often a queue checks whether its workers have finished the suspects of another queue, in milliseconds.
+pub const ISOLATION_REVIEW_MS: u64 = 1000;
+
+/// How long a declined job waits for a consumer that can take it, unless its queue says otherwise, in milliseconds.
+pub const DECLINE_TIMEOUT_MS_DEFAULT: u64 = 24 * 60 * 60 * 1000;
+
+/// How long a declined message is postponed in an inbox, or by a cluster that is not fully upgraded, in milliseconds.
+pub const DECLINE_POSTPONE_MS: u64 = 5000;
+
+/// Maximum number of builds that a declined job remembers.
+pub const DECLINING_BUILDS_MAX: usize = 16;
+
+/// Maximum number of combinations of a priority and builds among a queue's declined jobs.
+pub const DECLINED_LANES_MAX: usize = 64;
+
+/// Number of a queue's latest leases whose rate is refunded if their job is returned unstarted.
+pub const REFUNDABLE_LEASES_MAX: usize = 1024;
+
+/// The share of their limit from which a queue's dead letters are reported as a problem, in percent.
+pub const DEAD_LETTER_WARNING_PERCENT: u64 = 50;
 /// Default delay after the first failed attempt, in milliseconds.
 pub const BACKOFF_MS_DEFAULT: u64 = 1000;
 /// Default part of the backoff that is pseudo-random, in percent.

@@ -12,6 +12,7 @@ use crate::access::{AccessChange, ListChange, TokenKind};
 use crate::auth::TokenId;
 use crate::cluster::VoterCount;
 use crate::command::Command;
+use crate::declaration::{Announced, Announcement, ReleaseChange};
 use crate::internal::is_reply_name;
 use crate::limits;
 use crate::permission::{Action, Authorizer, Kind, Need, check_subscription, not_for_clients, on_address};
@@ -36,7 +37,8 @@ pub enum Operation {
     /// Declares a queue, and returns [`Outcome::Created`] or [`Outcome::Done`]. An application can do this at every start.
     ///
     /// If the queue exists, only the settings that differ from their last declaration are applied. So a change by
-    /// [`Self::UpdateQueue`] lasts until the application declares another value.
+    /// [`Self::UpdateQueue`] lasts until the application declares another value. Settings that a
+    /// [release](crate::declaration) has declared are left alone.
     CreateQueue {
         /// The queue's name. Queues, clients and topics have separate names.
         queue: Name,
@@ -291,6 +293,15 @@ pub enum Operation {
     TakeDigest,
     /// Ends the pause of a cluster that was restored with `--paused`, from the next log entry on. Does nothing in any other.
     Resume,
+    /// Says that a process of an application's release is running. Returns [`Outcome::Announced`].
+    AnnounceRelease(Box<Announcement>),
+    /// Declares something for a release, or changes the release. A declaration may return [`Outcome::Superseded`].
+    ChangeRelease {
+        /// The release's id.
+        release: Id,
+        /// The change.
+        change: Box<ReleaseChange>,
+    },
 }
 
 /// A change to the cluster's servers.
@@ -385,6 +396,10 @@ pub enum Outcome {
         /// The log index at which they do.
         index: u64,
     },
+    /// The cluster knows the release.
+    Announced(Announced),
+    /// A newer release has kept some or all of a declaration from taking effect.
+    Superseded,
 }
 
 /// How a server admits an operation while sends wait under backpressure.
@@ -412,11 +427,21 @@ impl Operation {
         let manage_queue = |queue| Need::On(Action::Manage, Kind::Queue, queue);
         match self {
             Self::CreateQueue { queue, settings } | Self::UpdateQueue { queue, settings } => {
-                checker.require(manage_queue(queue))?;
-                // No other kind of setting can name anything.
-                let mut retry = settings.iter().filter_map(QueueSetting::as_retry);
-                retry.try_for_each(|setting| check_retry_setting(checker, (Kind::Queue, queue), setting))
+                check_queue_settings(checker, queue, settings)
             }
+            Self::AnnounceRelease(announcement) => {
+                announcement.queues.first().map_or(Ok(()), |queue| checker.require(Need::Jobs(queue)))
+            }
+            Self::ChangeRelease { change, .. } => match &**change {
+                ReleaseChange::Queue { queue, settings, defaults } => {
+                    check_queue_settings(checker, queue, settings.iter().chain(defaults.iter().flatten()))
+                }
+                ReleaseChange::Schedule { schedule, .. } => {
+                    checker.require(on_address(&schedule.to, Action::Send, Action::Publish))
+                }
+                // The state machine lets only its user and administrators change a release.
+                ReleaseChange::Finish { .. } | ReleaseChange::Activate | ReleaseChange::Delete => Ok(()),
+            },
             Self::UpdateInboxRetry { client, settings } => {
                 checker.require(Need::On(Action::Manage, Kind::Client, client))?;
                 settings.iter().try_for_each(|setting| check_retry_setting(checker, (Kind::Client, client), setting))
@@ -498,7 +523,28 @@ impl Operation {
             Self::UpdateQuotas(changes) => validate_settings(changes.len()),
             Self::Access(change) => validate_access_change(change),
             Self::PutSchedule { schedule, .. } => schedule.check(),
+            Self::AnnounceRelease(announcement) => announcement.check(),
+            Self::ChangeRelease { change, .. } => match &**change {
+                ReleaseChange::Queue { settings, defaults, .. } => {
+                    validate_settings(settings.len() + defaults.as_ref().map_or(0, Vec::len))
+                }
+                ReleaseChange::Schedule { name, schedule } => {
+                    Name::check(name).map_err(malformed).and(schedule.check())
+                }
+                ReleaseChange::Finish { .. } | ReleaseChange::Activate | ReleaseChange::Delete => Ok(()),
+            },
             _ => Ok(()),
+        }
+    }
+
+    /// The schedule that the operation defines.
+    pub fn schedule(&self) -> Option<&Schedule> {
+        match self {
+            Self::PutSchedule { schedule, .. } => Some(schedule),
+            Self::ChangeRelease { change, .. } if let ReleaseChange::Schedule { schedule, .. } = &**change => {
+                Some(schedule)
+            }
+            _ => None,
         }
     }
 
@@ -553,6 +599,7 @@ impl Operation {
             Self::UpdateQueue { settings, .. } if matches!(settings[..], [QueueSetting::ResultTtlMs(_)]) => {
                 Admission::Reserved
             }
+            Self::ChangeRelease { change, .. } if **change == ReleaseChange::Delete => Admission::Reserved,
             _ => Admission::Waits,
         }
     }
@@ -581,6 +628,17 @@ impl Operation {
             _ => true,
         }
     }
+}
+
+fn check_queue_settings<'a>(
+    checker: &mut dyn Authorizer,
+    queue: &str,
+    settings: impl IntoIterator<Item = &'a QueueSetting>,
+) -> Result<(), ErrorCode> {
+    checker.require(Need::On(Action::Manage, Kind::Queue, queue))?;
+    // No other kind of setting can name anything.
+    let mut retry = settings.into_iter().filter_map(QueueSetting::as_retry);
+    retry.try_for_each(|setting| check_retry_setting(checker, (Kind::Queue, queue), setting))
 }
 
 fn check_retry_setting(

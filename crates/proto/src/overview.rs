@@ -133,7 +133,7 @@ pub struct QueueDetails {
     pub max_bytes: u64,
     /// How much of the tighter limit is used, in millionths.
     pub fullness_ppm: u64,
-    /// Number of ready messages that wait to be leased alone, because a consumer died with them.
+    /// Number of ready messages that wait to be isolated, because consumers have repeatedly died with them.
     pub suspects: u64,
     /// Number of ended jobs whose record it keeps.
     pub results: u64,
@@ -141,6 +141,16 @@ pub struct QueueDetails {
     pub result_bytes: u64,
     /// The limit that keeps it from leasing its ready messages, if there is one.
     pub limited_by: Option<QueueLimit>,
+    /// Number of ready messages that a worker has declined, because it does not know their task or their arguments.
+    #[serde(default, with = "crate::release::v0_3")]
+    pub declined: u64,
+    /// How many of `declined` every connected worker has declined.
+    #[serde(default, with = "crate::release::v0_3")]
+    pub declined_by_all: u64,
+    /// How much of the dead-letter queue's limits this queue's dead letters take, in percent. What exceeds 100 counts against
+    /// the limits of this queue.
+    #[serde(default, with = "crate::release::v0_3")]
+    pub dead_letter_percent: u64,
 }
 
 impl QueueDetails {

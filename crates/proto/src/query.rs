@@ -207,6 +207,13 @@ pub enum Query {
     },
     /// Describes a schedule.
     Schedule(Name),
+    /// Lists the caller's releases of applications in id order, or for an administrator those of the namespace.
+    Releases {
+        /// Start after this id.
+        after: Option<Id>,
+        /// Maximum number of results.
+        limit: u32,
+    },
 }
 
 /// The answer to a [`Query`]. Messages, if it has any, accompany it as a list of runs.
@@ -309,6 +316,8 @@ pub enum Answer {
     Schedules(Page<ScheduleInfo>),
     /// One schedule.
     Schedule(Box<ScheduleInfo>),
+    /// A page of releases.
+    Releases(Page<crate::declaration::ReleaseInfo>),
 }
 
 /// An MQTT session.
@@ -479,7 +488,7 @@ pub struct QueueInfo {
     pub stats: Stats,
     /// Number of messages in its dead-letter queue, wherever they came from.
     pub dead_letters: u64,
-    /// Number of ready messages that wait to be leased alone, because a consumer died with them.
+    /// Number of ready messages that wait to be isolated, because consumers have repeatedly died with them.
     pub suspects: u64,
     /// Number of ended jobs whose record it keeps.
     pub results: u64,
@@ -491,6 +500,16 @@ pub struct QueueInfo {
     /// listing of queues.
     #[serde(default)]
     pub pollers: Vec<Poller>,
+    /// Number of ready messages that a worker has declined, because it does not know their task or their arguments.
+    #[serde(default, with = "crate::release::v0_3")]
+    pub declined: u64,
+    /// How many of `declined` every connected worker has declined.
+    #[serde(default, with = "crate::release::v0_3")]
+    pub declined_by_all: u64,
+    /// How much of the dead-letter queue's limits this queue's dead letters take, in percent. What exceeds 100 counts against
+    /// the limits of this queue.
+    #[serde(default, with = "crate::release::v0_3")]
+    pub dead_letter_percent: u64,
 }
 
 /// A worker that receives from a queue one request at a time. Requests with the same label count as one worker.

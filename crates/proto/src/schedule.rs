@@ -10,6 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Headers, MESSAGE_KEY, encode_content};
+use crate::declaration::ReleaseName;
 use crate::limits;
 use crate::sharing::Address;
 use crate::time::Timestamp;
@@ -193,6 +194,12 @@ pub struct ScheduleStatus {
     pub overlapped: u64,
     /// Why the occurrence that is due could not be sent. It is tried again with a backoff.
     pub blocked: Option<crate::SendRejection>,
+    /// The release that last declared it.
+    #[serde(default, with = "crate::release::v0_3")]
+    pub declared_by: Option<ReleaseName>,
+    /// Set while it is paused because this release no longer declares it.
+    #[serde(default, with = "crate::release::v0_3")]
+    pub omitted_by: Option<ReleaseName>,
 }
 
 /// A stored schedule.

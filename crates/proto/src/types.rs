@@ -539,7 +539,10 @@ pub enum SendRejection {
     #[error("the queue does not exist; create it with `restante queue create`")]
     NoSuchQueue,
     /// The queue has reached its message or byte limit.
-    #[error("the queue is full: consume its messages, or raise its limits with `restante queue set`")]
+    #[error(
+        "the queue is full: consume its messages, or raise its limits with `restante queue set`. Dead letters beyond their own limit \
+         count too: remove them with `restante queue redrive`, or purge the dead-letter queue"
+    )]
     QueueFull,
     /// A subscriber that has chosen [`crate::sharing::WhenFull::Reject`] is full, so no subscriber got the message.
     #[error("a subscriber of the topic is full and rejects publishes; consume its messages, or raise its limits")]
@@ -1000,6 +1003,9 @@ pub enum ErrorCode {
         /// The cause, and what an operator can do.
         reason: String,
     },
+    /// The release of an application is unknown, or belongs to another user.
+    #[error("the release does not exist; list them with `restante release list`")]
+    NoSuchRelease,
 }
 
 /// The kinds of object that access control consists of.

@@ -36,7 +36,7 @@ pub enum Resource {
     Subscriptions,
     /// Settings that name another dead-letter queue than the default one.
     DeadLetterRoutes,
-    /// Schedules.
+    /// Schedules, and the releases of applications that declare them.
     Schedules,
     /// Named cursors.
     Cursors,

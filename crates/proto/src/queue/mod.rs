@@ -20,7 +20,8 @@ use crate::types::{ErrorCode, MessageId, Name, Tag};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RetryPolicy {
-    /// The message is dead-lettered when this many attempts have failed. `None` retries without limit.
+    /// The message is dead-lettered when this many attempts have failed. `None` retries without limit. With 1, a queue never
+    /// starts a job twice: one that was running when its worker died or stopped is dead-lettered too.
     #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
     pub max_attempts: Option<u32>,
     /// The delay after the first failed attempt, in milliseconds. It doubles with each further one.
@@ -206,12 +207,59 @@ pub enum Nack {
         /// The delay in milliseconds.
         delay_ms: u64,
     },
+    /// Like [`Self::Retry`], with a limit on attempts that replaces that of the retry policy for this message.
+    RetryUpTo {
+        /// The message is dead-lettered when this many attempts have failed.
+        max_attempts: u32,
+        /// The delay in milliseconds, which replaces the backoff. `None` uses the backoff.
+        delay_ms: Option<u64>,
+        /// Why the attempt failed.
+        error: Option<String>,
+    },
+    /// Leaves a job that this consumer cannot run to one that can. It counts no attempt and costs no rate. The queue
+    /// dead-letters the job once no consumer has been able to take it for [`QueueSettings::decline_timeout_ms`].
+    ///
+    /// For a consumer that polls, and in an inbox, it postpones the message instead.
+    Decline {
+        /// Identifies the consumer's code; see [`build_id`]. No consumer that has named the same build is given the job again.
+        /// `None` stands for this consumer alone.
+        build: Option<u64>,
+        /// What the consumer lacks, such as the task. Truncated to [`limits::SHORT_ERROR_BYTES`].
+        reason: String,
+    },
+}
+
+/// The number that stands for a **build** in [`Nack::Decline`]. Workers have the same build if they can run the same jobs.
+pub fn build_id(build: &str) -> u64 {
+    xxh3_64(build.as_bytes())
 }
 
 impl Nack {
+    /// Replaces a nack that 0.2 lacks with the closest one that it has, for a cluster that is not fully upgraded.
+    pub fn downgrade(&mut self) {
+        match self {
+            Self::RetryUpTo { delay_ms, error, .. } => *self = Self::Retry { delay_ms: *delay_ms, error: error.take() },
+            Self::Decline { .. } => *self = Self::Postpone { delay_ms: limits::DECLINE_POSTPONE_MS },
+            _ => {}
+        }
+    }
+
+    /// The text of the error, if it has one.
+    pub fn error(&self) -> Option<&str> {
+        match self {
+            Self::Retry { error, .. } | Self::RetryUpTo { error, .. } => error.as_deref(),
+            Self::DeadLetter { reason } | Self::Decline { reason, .. } => Some(reason),
+            Self::Release | Self::Postpone { .. } => None,
+        }
+    }
+
     /// Shortens the text of the error to at most `max_bytes`.
     pub fn truncate_error(&mut self, max_bytes: usize) {
-        if let Self::Retry { error: Some(text), .. } | Self::DeadLetter { reason: text } = self {
+        if let Self::Retry { error: Some(text), .. }
+        | Self::RetryUpTo { error: Some(text), .. }
+        | Self::DeadLetter { reason: text }
+        | Self::Decline { reason: text, .. } = self
+        {
             text.truncate(text.floor_char_boundary(max_bytes));
         }
     }
@@ -256,8 +304,8 @@ impl Settlement {
     pub fn bytes(&self) -> usize {
         48 + match self {
             Self::Complete(result) => result.len(),
-            Self::Progress(text)
-            | Self::Nack(Nack::Retry { error: Some(text), .. } | Nack::DeadLetter { reason: text }) => text.len(),
+            Self::Progress(text) => text.len(),
+            Self::Nack(nack) => nack.error().map_or(0, str::len),
             _ => 0,
         }
     }
@@ -270,7 +318,8 @@ impl Settlement {
             (Self::Ack | Self::Complete(_), Acked)
                 | (Self::Nack(Nack::Release | Nack::Postpone { .. }) | Self::Return, Released)
                 // A dead letter that exceeds a share of the storage is retried instead.
-                | (Self::Nack(Nack::Retry { .. } | Nack::DeadLetter { .. }), Retrying | DeadLettered)
+                | (Self::Nack(Nack::Retry { .. } | Nack::RetryUpTo { .. } | Nack::DeadLetter { .. }), Retrying | DeadLettered)
+                | (Self::Nack(Nack::Decline { .. }), Released | DeadLettered)
                 | (Self::Extend { .. } | Self::Progress(_) | Self::Renew, Leased)
         )
     }
@@ -303,7 +352,7 @@ pub enum LeaseStatus {
     /// The consumer acked the message.
     #[error("the message was already acked")]
     Acked,
-    /// The consumer released, postponed or returned the message.
+    /// The consumer released, postponed, declined or returned the message.
     #[error("the message was already released")]
     Released,
     /// The consumer nacked the message for a retry.
@@ -340,8 +389,8 @@ pub struct History {
     pub last_error: Option<String>,
     /// Set while the message is in a dead-letter queue.
     pub dead_letter: Option<DeadLetter>,
-    /// Whether a consumer died, or let the lease expire, while it worked on the message. A queue leases such a **suspect**
-    /// alone, and a process with several consumers should run nothing else beside it.
+    /// Whether consumers have repeatedly died, or let the lease expire, while they worked on the message. A queue leases such a
+    /// **suspect** only with other suspects, and a process with several consumers should run nothing else beside them.
     pub is_suspect: bool,
 }
 

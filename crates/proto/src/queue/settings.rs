@@ -65,6 +65,11 @@ macro_rules! with_queue_settings {
                 /// result and its error. If unset, the cluster's quota for inboxes applies.
                 MaxResultBytes(Option<u64>) max_result_bytes: Bytes = None, max_result_bytes,
                     ["max-result-bytes" "Start no jobs while the kept results have this size, e.g. 1GiB, or `default` for the cluster's inbox quota"];
+                /// A job that workers have declined, because they do not know its task or its arguments, is dead-lettered once no
+                /// worker has been able to take it for this long. If unset, that is one day.
+                DeclineTimeoutMs(Option<u64>) decline_timeout_ms: Duration = None, decline_timeout,
+                    ["decline-timeout" "Dead-letter a job that no worker has been able to take for this long, or `none` for the default [initially: 1d]"]
+                    added "crate::release::v0_3";
             ]
         }
     };
@@ -187,6 +192,20 @@ macro_rules! define {
         }
 
         impl QueueSettings {
+            /// The current value of the field that `setting` changes.
+            pub fn value_of(&self, setting: &QueueSetting) -> QueueSetting {
+                match setting {
+                    QueueSetting::Retry(setting) => QueueSetting::Retry(match setting {
+                        RetrySetting::MaxAttempts(_) => RetrySetting::MaxAttempts(self.retry.max_attempts),
+                        RetrySetting::BackoffMs(_) => RetrySetting::BackoffMs(self.retry.backoff_ms),
+                        RetrySetting::MaxBackoffMs(_) => RetrySetting::MaxBackoffMs(self.retry.max_backoff_ms),
+                        RetrySetting::JitterPercent(_) => RetrySetting::JitterPercent(self.retry.jitter_percent),
+                        RetrySetting::DeadLetterQueue(_) => RetrySetting::DeadLetterQueue(self.retry.dead_letter_queue.clone()),
+                    }),
+                    $($(QueueSetting::$variant(_) => QueueSetting::$variant(self.$field),)*)*
+                }
+            }
+
             /// Applies a change.
             ///
             /// # Errors
@@ -244,10 +263,22 @@ macro_rules! define {
 
 with_queue_settings!(define);
 
+impl QueueSettings {
+    /// [`Self::decline_timeout_ms`], or its default if it is unset.
+    pub fn effective_decline_timeout_ms(&self) -> u64 {
+        self.decline_timeout_ms.unwrap_or(limits::DECLINE_TIMEOUT_MS_DEFAULT)
+    }
+}
+
 impl QueueSetting {
     /// The change to the retry policy, if it is one.
     pub fn as_retry(&self) -> Option<&RetrySetting> {
         if let Self::Retry(change) = self { Some(change) } else { None }
+    }
+
+    /// The value that its field has in a new queue.
+    pub fn initial(&self) -> Self {
+        QueueSettings::default().value_of(self)
     }
 
     /// Whether both change the same field.

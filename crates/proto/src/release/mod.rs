@@ -43,6 +43,9 @@ impl Release {
     #[inline]
     pub fn of_variant(enum_name: &str, variant: &str) -> Self {
         match (enum_name, variant) {
+            ("Nack", "RetryUpTo" | "Decline") | ("QueueSetting", "DeclineTimeoutMs") => Self::V0_3,
+            ("Operation", "AnnounceRelease" | "ChangeRelease") | ("Outcome", "Announced" | "Superseded") => Self::V0_3,
+            ("Query" | "Answer", "Releases") | ("ErrorCode", "NoSuchRelease") => Self::V0_3,
             ("Settlement", "Renew") => Self::V0_3,
             ("Operation", "TakeDigest" | "Resume") | ("Outcome", "DigestTaken") => Self::V0_3,
             ("Sweep", "EndedFilters") | ("Timer", "Listed") => Self::V0_3,

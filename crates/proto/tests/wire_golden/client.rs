@@ -447,7 +447,17 @@ mod replies {
             (".topic-and-receipt", Reply::Deliver { registration, epoch, deliveries: shared }, b"\x00x"),
             ("", Reply::Answer { request_id, answer, messages: vec![delivery(3, false, 2).into()] }, b"\x00x"),
             (".queue", Reply::Attached { request_id, attached: Attached::queue(consumer, 0, 300) }, b""),
-            ("", Reply::Leased { consumer, lease_ms: 300, deliveries: vec![(Tag(2), leased.into())] }, b"\x00x"),
+            (
+                "",
+                Reply::Leased {
+                    consumer,
+                    lease_ms: 300,
+                    deliveries: vec![(Tag(2), leased.into())],
+                    starts_once: false,
+                },
+                b"\x00x",
+            ),
+            (".starts-once", Reply::Leased { consumer, lease_ms: 300, deliveries: Vec::new(), starts_once: true }, b""),
             ("", Reply::Settled { request_id, lease_ms: 5000, statuses: vec![(tags, LeaseStatus::Acked)] }, b""),
             ("", Reply::LeasesExpired { consumer, tags, cancelled: true }, b""),
             ("", Reply::ConsumerDetached(Link { consumer, epoch: Epoch(0), connection: 300 }), b""),
@@ -588,7 +598,7 @@ mod error_codes {
         NoSuchCursor, CursorTaken, CursorMoved, TooManyCursors, Unauthenticated, PermissionDenied, PermissionsChanged,
         NotOwner, NotFound, AlreadyExists, InUse, TooMany, QuotaExceeded, TlsRequired, ShareExceeded, Unrecognized,
         PayloadTooLarge, NoSuchSession, NoLastValue, WrongJobState, NoSuchSchedule, NotSent, NoSuchKey,
-        StaleAttach, Tiered, ObjectStoreUnavailable, ObjectUnreadable,
+        StaleAttach, Tiered, ObjectStoreUnavailable, ObjectUnreadable, NoSuchRelease,
     );
 
     #[test]
@@ -674,6 +684,7 @@ mod error_codes {
             ErrorCode::Tiered,
             ErrorCode::ObjectStoreUnavailable { reason: "timeout".into() },
             ErrorCode::ObjectUnreadable { reason: "missing".into() },
+            ErrorCode::NoSuchRelease,
         ] {
             golden.value(variant(&value), &value);
         }

@@ -191,6 +191,7 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
                         lease_ms,
                         reports_starts: true,
                         shares_process: true,
+                        confirms_stops: false,
                         label: queues::label(),
                     },
                     Transport::Push("a"),
@@ -205,6 +206,40 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
             b"",
         ),
         ("", Command::Settle { request_id, consumer: ID, started: Tag(300), settlements, prefetch: None }, b""),
+        (
+            ".confirms-stops",
+            Command::Attach(Attach::new(
+                request_id,
+                queue,
+                ConsumerSource::Queue {
+                    lease_ms,
+                    reports_starts: true,
+                    shares_process: false,
+                    label: queues::label(),
+                    confirms_stops: true,
+                },
+                Transport::Push("a"),
+                300,
+            )),
+            b"",
+        ),
+        (
+            ".decline",
+            Command::Settle {
+                request_id,
+                consumer: ID,
+                started: Tag(2),
+                settlements: vec![
+                    (
+                        Tag(1).into(),
+                        Settlement::Nack(Nack::RetryUpTo { max_attempts: 3, delay_ms: Some(300), error: None }),
+                    ),
+                    (Tag(2).into(), Settlement::Nack(Nack::Decline { build: Some(300), reason: "unknown".into() })),
+                ],
+                prefetch: None,
+            },
+            b"",
+        ),
         (
             ".renew",
             Command::Settle {

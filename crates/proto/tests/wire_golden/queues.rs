@@ -4,6 +4,7 @@ use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery};
 use restante_proto::client::{ClientInfo, PresenceChange, PresenceEvent, Subscriber, TopicInfo};
 use restante_proto::cluster::{Health, NamespaceStatus};
 use restante_proto::consumer::ConsumerLabel;
+use restante_proto::declaration::{Announced, Announcement, ReleaseChange, ReleaseInfo, ReleaseName};
 use restante_proto::history::{Counts, History, Latency, Point, Subject};
 use restante_proto::job::{JobInfo, JobState};
 use restante_proto::operation::{MembershipChange, Operation, Outcome};
@@ -36,6 +37,10 @@ pub fn cursor() -> OpenCursor {
 
 pub fn label() -> ConsumerLabel {
     ConsumerLabel { name: Some("mailer".into()), host: Some("web-1".into()), pid: Some(300) }
+}
+
+fn release() -> ReleaseName {
+    ReleaseName { application: Some(name("shop")), release: name("1.4") }
 }
 
 fn schedule() -> Schedule {
@@ -77,11 +82,12 @@ goldens!(operations, "operations.hex", Operation:
     UpdateInboxRetry, NackInbox, SetRetention, MoveCursor, CommitCursor, DeleteCursor, CancelScheduled,
     UpdateQuotas, Access, Register, Deregister, AssignServer, SetInbox, OpenProducer, CloseProducer, CreateTopic,
     DeleteTopic, ReadClock, TakeDigest, Membership, DeleteObjects, EndSession, DeleteLastValues, CancelJob, RunNow, PutSchedule,
-    PauseSchedule, RunSchedule, DeleteSchedule, Resume;
+    PauseSchedule, RunSchedule, DeleteSchedule, Resume, AnnounceRelease, ChangeRelease;
     operation_examples());
 
 fn operation_examples() -> Vec<Operation> {
     let (queue, topic) = (|| name("jobs"), || name("events"));
+    let change = |change| Operation::ChangeRelease { release: ID, change: Box::new(change) };
     let nack = |nack| Operation::NackInbox {
         client: name("bob"),
         registration: ID,
@@ -152,11 +158,23 @@ fn operation_examples() -> Vec<Operation> {
         Operation::PauseSchedule { name: name("nightly"), paused: true },
         Operation::RunSchedule { name: name("nightly") },
         Operation::DeleteSchedule { name: name("nightly") },
+        Operation::AnnounceRelease(Box::new(Announcement { name: release(), queues: vec![queue()] })),
+        change(ReleaseChange::Queue {
+            queue: queue(),
+            settings: vec![QueueSetting::LeaseMs(300)],
+            defaults: Some(Vec::new()),
+        }),
+        change(ReleaseChange::Schedule { name: name("nightly"), schedule: Box::new(schedule()) }),
+        change(ReleaseChange::Finish { is_complete: true }),
+        change(ReleaseChange::Activate),
+        change(ReleaseChange::Delete),
     ]
 }
 
 goldens!(outcomes, "operation-outcomes.hex", Outcome: Done, Created, Removed, Redriven, Nacked, Cursor, Registered,
-    ProducerOpened, Clock, TokenCreated, Readied, Sent, DigestTaken; [
+    ProducerOpened, Clock, TokenCreated, Readied, Sent, DigestTaken, Announced, Superseded; [
+    Outcome::Announced(Announced { id: ID, superseded: true, pending: false }),
+    Outcome::Superseded,
     Outcome::Readied { jobs: 300 },
     Outcome::Sent(ID),
     Outcome::Registered { registration: ID },
@@ -174,7 +192,7 @@ goldens!(outcomes, "operation-outcomes.hex", Outcome: Done, Created, Removed, Re
 
 goldens!(settings, "queue-settings.hex", QueueSetting:
     LeaseMs, GraceMs, Retry, TtlMs, MaxMessages, MaxBytes, Overflow, Paused, RateLimit, ConcurrencyLimit, ResultTtlMs,
-    MaxResultBytes; [
+    MaxResultBytes, DeclineTimeoutMs; [
     QueueSetting::LeaseMs(300),
     QueueSetting::GraceMs(300),
     QueueSetting::Retry(RetrySetting::MaxAttempts(Some(300))),
@@ -191,6 +209,7 @@ goldens!(settings, "queue-settings.hex", QueueSetting:
     QueueSetting::ConcurrencyLimit(Some(300)),
     QueueSetting::ResultTtlMs(Some(300)),
     QueueSetting::MaxResultBytes(Some(300)),
+    QueueSetting::DeclineTimeoutMs(Some(300)),
 ]);
 
 goldens!(job_states, "job-states.hex", JobState:
@@ -228,7 +247,7 @@ goldens!(cluster_quotas, "cluster-quotas.hex", ClusterQuota:
 goldens!(queries, "queries.hex", Query:
     Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access,
     Overview, History, Quotas, Clients, Topics, Subscribers, Backlog, Retained, Presence, Usage, NamespaceStatus,
-    Sessions, LastValues, LastValue, Job, LastWithKey, Schedules, Schedule; [
+    Sessions, LastValues, LastValue, Job, LastWithKey, Schedules, Schedule, Releases; [
     Query::Queues { after: Some(name("jobs")), limit: 300 },
     Query::Queue(name("jobs")),
     Query::Consumers { queue: name("jobs"), after: Some(ID), limit: 300 },
@@ -270,12 +289,13 @@ goldens!(queries, "queries.hex", Query:
     Query::LastWithKey { topic: name("events"), key: "order-7".into() },
     Query::Schedules { after: Some(name("nightly")), limit: 300 },
     Query::Schedule(name("nightly")),
+    Query::Releases { after: Some(ID), limit: 300 },
 ]);
 
 goldens!(answers, "answers.hex", Answer:
     Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access,
     Overview, History, Quotas, Clients, Topics, Subscribers, Backlog, Retained, Presence, Usage, NamespaceStatus,
-    Sessions, LastValues, LastValue, Job, LastWithKey, Schedules, Schedule;
+    Sessions, LastValues, LastValue, Job, LastWithKey, Schedules, Schedule, Releases;
     answer_examples());
 
 fn client() -> ClientInfo {
@@ -343,6 +363,7 @@ fn answer_examples() -> Vec<Answer> {
         concurrency_limit: Some(32),
         result_ttl_ms: Some(33),
         max_result_bytes: Some(34),
+        decline_timeout_ms: None,
     };
     let schedule = ScheduleInfo {
         name: name("nightly"),
@@ -355,6 +376,7 @@ fn answer_examples() -> Vec<Answer> {
             missed: 5,
             overlapped: 6,
             blocked: Some(restante_proto::SendRejection::QueueFull),
+            ..ScheduleStatus::default()
         },
         next: vec![INSTANT],
     };
@@ -370,6 +392,9 @@ fn answer_examples() -> Vec<Answer> {
         result_bytes: 4,
         limited_by: Some(QueueLimit::Results),
         pollers: vec![Poller { label: label(), servers: vec![name("a")], polls: 5, in_flight: 6 }],
+        declined: 0,
+        declined_by_all: 0,
+        dead_letter_percent: 0,
     };
     let consumer = ConsumerInfo {
         id: ID,
@@ -408,6 +433,9 @@ fn answer_examples() -> Vec<Answer> {
             max_bytes: 3,
             fullness_ppm: 4,
             suspects: 5,
+            declined: 0,
+            declined_by_all: 0,
+            dead_letter_percent: 0,
             results: 6,
             result_bytes: 7,
             limited_by: Some(QueueLimit::Rate),
@@ -529,6 +557,14 @@ fn answer_examples() -> Vec<Answer> {
         Answer::LastWithKey,
         Answer::Schedules(page(schedule.clone())),
         Answer::Schedule(Box::new(schedule)),
+        Answer::Releases(page(ReleaseInfo {
+            id: ID,
+            name: release(),
+            created_at: INSTANT,
+            superseded_by: Some(name("1.5")),
+            pending: false,
+            contested: true,
+        })),
     ]
 }
 
