@@ -129,6 +129,9 @@ impl fmt::Display for Event {
                 write!(f, "{message} in {place} was leased to consumer {consumer} until {} ms", lease.deadline)?;
                 write!(f, " (tag {tag}, delivery {}, attempt {})", history.deliveries + 1, history.attempts + 1)
             }
+            Self::LeaseCancelled { consumer, tag, message, .. } => {
+                write!(f, "{message} was cancelled, and consumer {consumer} must stop it and settle lease {tag}")
+            }
             Self::LeaseExtended { consumer, tag, lease, message, .. } => {
                 write!(f, "lease {tag} of consumer {consumer} on {message} now ends at {} ms", lease.deadline)
             }

@@ -259,6 +259,8 @@ pub enum Event {
     Leased { place: Place, consumer: ConsumerId, tag: Tag, lease: Lease, stored: Stored },
     /// A lease was extended: by its consumer, or among the timers after an outage.
     LeaseExtended { place: Place, consumer: ConsumerId, tag: Tag, lease: Lease, message: Arc<Message> },
+    /// A running job was cancelled. Its lease lasts until its consumer has stopped it.
+    LeaseCancelled { place: Place, consumer: ConsumerId, tag: Tag, message: Arc<Message> },
     /// A lease ended. What becomes of the message follows.
     LeaseEnded { place: Place, consumer: ConsumerId, tag: Tag, lease: Lease, message: Arc<Message>, cause: Ending },
     /// The consumer of an inbox or a queue attached or resumed.
@@ -305,6 +307,7 @@ impl Event {
             | Self::WillPublished { message, .. }
             | Self::BackoffEnded { message, .. }
             | Self::LeaseExtended { message, .. }
+            | Self::LeaseCancelled { message, .. }
             | Self::LeaseEnded { message, .. } => Some(message),
             Self::LastValue { message, .. } => message.as_ref(),
             Self::Receipt { tracked, .. } => Some(&tracked.message),
@@ -326,6 +329,7 @@ impl Event {
             | Self::BackoffEnded { place, .. }
             | Self::Leased { place, .. }
             | Self::LeaseExtended { place, .. }
+            | Self::LeaseCancelled { place, .. }
             | Self::LeaseEnded { place, .. }
             | Self::Attached { place, .. }
             | Self::Disconnected { place, .. }

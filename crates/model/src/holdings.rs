@@ -172,11 +172,19 @@ impl Model {
             Resource::DelayedMessages => all.extend(self.scheduled.values().filter_map(|it| {
                 Some(Holding::unlisted(it.owner.as_ref()?, it.destination.map_or(it.stored.message.cost(), |_| 0)))
             })),
-            Resource::Schedules => all.extend(
-                self.schedules
-                    .iter()
-                    .map(|(id, it)| Holding::named(&it.owner, id.0, &it.name, schedule_bytes(&it.schedule))),
-            ),
+            Resource::Schedules => {
+                for (id, it) in self.schedules.iter() {
+                    all.push(Holding::named(&it.owner, id.0, &it.name, schedule_bytes(&it.schedule)));
+                }
+                for (id, it) in self.releases.iter() {
+                    all.push(Holding::named(
+                        &it.owner,
+                        id.0,
+                        &it.name.release,
+                        restante_proto::limits::RELEASE_COST_BYTES,
+                    ));
+                }
+            }
             Resource::OperationResults => all.extend(self.requests.keys().map(|it| Holding::unlisted(&it.owner, 0))),
             Resource::Tokens => all.extend(self.tokens.iter().filter(|(_, it)| it.is_api()).map(|(id, it)| {
                 Holding::named(&Owner::of_namespace(it.subject.namespace), id.0, &it.subject.name, OBJECT_COST_BYTES)

@@ -7,6 +7,7 @@ use restante_proto::auth::{Proof, TokenId};
 use restante_proto::client::Request;
 use restante_proto::command::{Command, REPLY_TO, RESPONSE_TOPIC, decode_content};
 use restante_proto::consumer::{Attach, ConsumerSource};
+use restante_proto::declaration::ReleaseChange;
 use restante_proto::history::Subject;
 use restante_proto::internal::is_reply_name;
 use restante_proto::mqtt_topic::address_of;
@@ -239,6 +240,17 @@ pub fn operation(operation: &Operation) -> Vec<Need> {
             let replies = schedule.headers.iter().filter_map(|(name, value)| reply_address(name, value.clone()));
             std::iter::once(to_send(&schedule.to)).chain(replies).collect()
         }
+        Operation::AnnounceRelease(announcement) => {
+            Vec::from_iter(announcement.queues.first().cloned().map(Need::Jobs))
+        }
+        Operation::ChangeRelease { change, .. } => match (**change).clone() {
+            ReleaseChange::Queue { queue, settings, defaults } => self::operation(&Operation::CreateQueue {
+                queue,
+                settings: [settings, defaults.unwrap_or_default()].concat(),
+            }),
+            ReleaseChange::Schedule { name, schedule } => self::operation(&Operation::PutSchedule { name, schedule }),
+            ReleaseChange::Finish { .. } | ReleaseChange::Activate | ReleaseChange::Delete => vec![],
+        },
         // The rules decide who may change a schedule.
         Operation::PauseSchedule { .. } | Operation::RunSchedule { .. } | Operation::DeleteSchedule { .. } => vec![],
         Operation::Subscribe { subscriber, filter, when_full } => {
@@ -288,7 +300,7 @@ pub fn query(query: &Query) -> Vec<Need> {
     match query {
         Query::Clients { .. } | Query::Topics { .. } | Query::Queues { .. } => vec![],
         Query::Sessions { .. } | Query::LastValues { .. } => vec![],
-        Query::Schedules { .. } | Query::Schedule(_) => vec![],
+        Query::Releases { .. } | Query::Schedules { .. } | Query::Schedule(_) => vec![],
         Query::Job { queue, .. } => vec![Need::Jobs(queue.clone())],
         Query::LastValue(topic) | Query::LastWithKey { topic, .. } => vec![on(Subscribe, Topic, topic)],
         Query::NamespaceStatus | Query::Presence { .. } | Query::Overview(_) => vec![],

@@ -238,6 +238,7 @@ fn changed_grace_period_still_excludes_an_outage() {
         lease_ms: None,
         reports_starts: false,
         shares_process: false,
+        confirms_stops: false,
         label: ConsumerLabel::default(),
     };
     let attach = Attach::new(2, "jobs", source, Transport::Push("a"), 1);

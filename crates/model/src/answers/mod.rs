@@ -92,6 +92,9 @@ impl Model {
             Query::Queue(name) => Answer::Queue(self.queue_info(&self.shown_queue(namespace, name)?).into()),
             Query::Job { queue, id } => Answer::Job(self.job(self.queue(namespace, queue)?, *id)?.into()),
             Query::LastWithKey { topic, key } => return self.topic_log(namespace, topic)?.last_with_key(key),
+            Query::Releases { after, limit } => {
+                Answer::Releases(page(self.list_releases(actor, *after), *limit, limits::RELEASES_PER_PAGE_MAX))
+            }
             Query::Schedule(name) => Answer::Schedule(self.describe_schedule(actor, name)?.into()),
             Query::Schedules { after, limit } => {
                 Answer::Schedules(page(self.list_schedules(actor, after.as_ref()), *limit, limits::QUERY_RESULTS_MAX))

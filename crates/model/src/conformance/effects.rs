@@ -127,6 +127,7 @@ fn ended_job(event: &Event) -> Option<MessageId> {
     match event {
         Event::Removed { place: Place { address: Address::Queue(_), .. }, stored, .. }
         | Event::Unscheduled { delayed: Delayed { to: Address::Queue(_), stored, .. }, .. } => Some(stored.message.id),
+        Event::LeaseCancelled { message, .. } => Some(message.id),
         _ => None,
     }
 }
@@ -279,6 +280,9 @@ fn effect(event: &Event, caller: Option<(Origin, Principal)>) -> Option<Effect> 
         }
         Event::LeaseEnded { consumer, tag, cause: cause @ (Ending::Expired | Ending::Cancelled), .. } => {
             Effect::LeasesExpired { consumer, tags: tag.into(), cancelled: cause == Ending::Cancelled }
+        }
+        Event::LeaseCancelled { consumer, tag, .. } => {
+            Effect::LeasesExpired { consumer, tags: tag.into(), cancelled: true }
         }
         Event::Disconnected { link, server, .. } => Effect::ConsumerDetached { link, server },
         Event::Fenced { place, epoch, by } => Effect::Fenced { registration: place.id, epoch, by },

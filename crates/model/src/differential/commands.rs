@@ -22,7 +22,7 @@ use crate::{Producer, Role};
 type DrawCommand = fn(&Draw<'_>) -> Option<Bytes>;
 
 /// The kinds of command, with their usual weights.
-pub(super) const KINDS: [(usize, DrawCommand); 24] = [
+pub(super) const KINDS: [(usize, DrawCommand); 25] = [
     (14, |draw| draw.send_with_options()),
     (6, |draw| draw.send_plain()),
     (3, |draw| draw.ack_and_send()),
@@ -33,6 +33,7 @@ pub(super) const KINDS: [(usize, DrawCommand); 24] = [
     (2, |draw| draw.attach_worker()),
     (4, |draw| draw.operate(draw.job_operation())),
     (3, |draw| draw.operate(draw.schedule_operation())),
+    (6, |draw| draw.operate(draw.release_operation())),
     (4, |draw| encode(Command::AdvanceSchedule(draw.step()?), &[])),
     (7, |draw| draw.attach()),
     (2, |draw| draw.receive()),
@@ -243,6 +244,7 @@ impl Draw<'_> {
             reports_starts: self.flag(),
             shares_process: self.flag(),
             label: self.label(),
+            confirms_stops: self.flag(),
         }
     }
 

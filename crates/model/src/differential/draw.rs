@@ -309,7 +309,13 @@ impl Draw<'_> {
 
     pub fn nack(&self) -> Nack {
         let error = || "€".repeat(self.dice.pick(&[1, 1, 90, 400, 3000]));
-        match self.dice.below(6) {
+        match self.dice.below(10) {
+            7.. => Nack::Decline { build: self.dice.maybe(|| self.dice.below(3)), reason: error() },
+            6 => Nack::RetryUpTo {
+                max_attempts: self.dice.pick(&[0, 2, 9]),
+                delay_ms: self.dice.maybe(|| self.millis()),
+                error: None,
+            },
             0 => Nack::Release,
             1 => Nack::DeadLetter { reason: error() },
             2 => Nack::Postpone { delay_ms: self.millis() },

@@ -15,7 +15,11 @@ use super::draw::Draw;
 impl Draw<'_> {
     pub(super) fn label(&self) -> ConsumerLabel {
         let text = || self.dice.rarely(|| self.dice.pick(&["worker", "worker", "host", "host", ""]).to_owned());
-        ConsumerLabel { name: text(), host: text(), pid: self.dice.maybe(|| 7) }
+        ConsumerLabel {
+            name: text(),
+            host: text().or(self.dice.maybe(|| "host".to_owned())),
+            pid: self.dice.maybe(|| 7),
+        }
     }
 
     /// Mostly a setting of the limits on leases, or of the results.
@@ -78,7 +82,7 @@ impl Draw<'_> {
         self.dice.name(&["nightly", "nightly", "hourly", "report"])
     }
 
-    fn schedule(&self) -> Schedule {
+    pub(super) fn schedule(&self) -> Schedule {
         let dice = self.dice;
         let cron = Timing::Cron { expression: "* * * * *".into(), zone: "UTC".into() };
         let timing = dice.pick(&[cron, Timing::Interval { every_ms: dice.mostly(1000) }]);

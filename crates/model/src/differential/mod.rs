@@ -10,6 +10,7 @@ mod jobs;
 mod operations;
 mod queries;
 mod reads;
+mod releases;
 mod replica;
 
 use std::fmt;

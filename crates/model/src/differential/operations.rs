@@ -47,6 +47,7 @@ impl Draw<'_> {
         let settings = [
             QueueSetting::LeaseMs(40),
             QueueSetting::GraceMs(10),
+            QueueSetting::DeclineTimeoutMs(Some(20)),
             QueueSetting::Retry(RetrySetting::BackoffMs(self.dice.pick(&[0, 8]))),
             QueueSetting::ResultTtlMs(Some(self.dice.pick(&[100, 100_000]))),
         ];
@@ -67,7 +68,7 @@ impl Draw<'_> {
         }
     }
 
-    fn queue_setting(&self) -> QueueSetting {
+    pub(super) fn queue_setting(&self) -> QueueSetting {
         match self.dice.below(15) {
             10.. => self.job_setting(),
             0 => QueueSetting::LeaseMs(self.millis()),

@@ -176,6 +176,7 @@ fn compare_leases(replica: &Replica, draw: &Draw<'_>) {
     let expected = consumer
         .leases
         .iter()
+        .filter(|(_, it)| !it.is_cancelled)
         .map(|(tag, it)| (tag.0, draw.model.destinations[&consumer.queue.id].delivery(it.offset)));
     assert_eq!(Vec::from_iter(actual), Vec::from_iter(expected), "consumer {id}");
 }

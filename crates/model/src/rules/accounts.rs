@@ -229,7 +229,7 @@ impl Model {
                 // The next declaration sets the route again.
                 of.queue.declared.retain(|it| !matches!(it.as_retry(), Some(RetrySetting::DeadLetterQueue(_))));
             }
-            Resource::Schedules => _ = self.schedules.take(&Id(key.0)),
+            Resource::Schedules => _ = (self.schedules.take(&Id(key.0)), self.releases.take(&Id(key.0))),
             Resource::Cursors => self.delete_cursor(id, name).expect("the cursor exists"),
             Resource::Queues => _ = self.delete_queue(id),
             Resource::RetainedTopics => self.delete(id),

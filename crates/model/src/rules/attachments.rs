@@ -44,12 +44,13 @@ impl Model {
         };
         match attach.source.clone() {
             ConsumerSource::Inbox { registration } => self.attach_inbox(call, attach, new, registration),
-            ConsumerSource::Queue { lease_ms, reports_starts, shares_process, label } => self.attach_queue(
-                call,
-                attach,
-                new,
-                ConsumerOptions { lease_ms, reports_starts, shares_process, label },
-            ),
+            ConsumerSource::Queue { lease_ms, reports_starts, shares_process, label, confirms_stops } => self
+                .attach_queue(
+                    call,
+                    attach,
+                    new,
+                    ConsumerOptions { lease_ms, reports_starts, shares_process, label, confirms_stops },
+                ),
             ConsumerSource::Cursor { cursor, start } => self.attach_cursor(call, attach, new, &cursor, start),
             ConsumerSource::Session { is_clean, expiry_ms, will } => {
                 let topic = will.as_ref().map_or(0, |it| it.topic.len().saturating_sub(limits::NAME_BYTES_MAX));

@@ -92,7 +92,34 @@ impl Model {
         self.destinations[&id].drops_oldest() && (self.reserved(id) + more).fits(self.limit(id))
     }
 
+    /// The dead letters that count against a queue, and the queue that holds them.
+    fn dead_letters_of(&self, id: Id) -> Option<(Load, &Destination)> {
+        let holder =
+            self.destinations.get(&self.id_base.apply(Id(self.destinations.get(&id)?.queue.dead_letters_in?)))?;
+        let own = holder.messages.values().filter(|stored| stored.charged_to == Some(self.log_of(id)));
+        Some((own.fold(Load::default(), |sum, stored| sum + Load::of(&stored.message)), holder))
+    }
+
+    pub(crate) fn dead_letter_percent(&self, id: Id) -> u64 {
+        self.dead_letters_of(id).filter(|(_, holder)| !holder.drops_oldest()).map_or(0, |(used, holder)| {
+            let limit = self.limit(holder.id);
+            (used.messages * 100 / limit.messages.max(1)).max(used.bytes * 100 / limit.bytes.max(1))
+        })
+    }
+
+    /// The dead letters beyond the limits of their own queue count too.
     pub(super) fn is_full(&self, id: Id, more: Load) -> bool {
+        let excess = self.dead_letters_of(id).map_or(Load::default(), |(used, holder)| {
+            let limit = self.limit(holder.id);
+            Load {
+                messages: used.messages.saturating_sub(limit.messages),
+                bytes: used.bytes.saturating_sub(limit.bytes),
+            }
+        });
+        self.is_full_itself(id, more + excess)
+    }
+
+    pub(super) fn is_full_itself(&self, id: Id, more: Load) -> bool {
         !self.has_capacity(id, more) && !self.can_free_capacity(id, more)
     }
 

@@ -1,8 +1,4 @@
 //! Which consumer gets which of a queue's ready messages, within the queue's limits.
-//!
-//! A suspect goes to a consumer that holds nothing, and that consumer gets nothing else meanwhile. If none is idle, one is
-//! drained. If no suspect has found an idle consumer for the duration of a lease, they are leased like other messages.
-//! The other messages have a turn between two rounds of suspects.
 
 use restante_proto::query::QueueLimit;
 use restante_proto::queue::RateLimit;
@@ -25,23 +21,28 @@ impl Model {
 
     /// The ready messages that a queue may lease now, in order. A receive would get the first.
     pub fn leasable(&self, of: &Destination) -> Vec<Offset> {
-        self.leasable_from(of, 0)
+        self.within_limits(of, of.ready())
     }
 
-    /// Like [`Self::leasable`], without the first `held_back` ready messages.
-    pub(super) fn leasable_from(&self, of: &Destination, held_back: usize) -> Vec<Offset> {
+    /// As many of some `ready` messages as the queue may lease now.
+    pub(super) fn within_limits(&self, of: &Destination, ready: Vec<Offset>) -> Vec<Offset> {
         let is_paused = of.queue.settings.paused || self.paused_at.is_some();
         let allowed = if is_paused || of.purge.is_some() { 0 } else { self.allowance(of).0 };
-        of.ready().into_iter().skip(held_back).take(allowed as usize).collect()
+        ready.into_iter().take(allowed as usize).collect()
     }
 
     /// Shares the ready messages equally among the consumers that have credit, in turn.
     pub(super) fn dispatch(&mut self, queue: Id) {
         self.isolate_suspects(queue);
         let of = &self.destinations[&queue];
-        let held_back = self.isolation_deadline(of).map_or(0, |_| of.suspects().len());
-        let draining = self.consumer_to_drain(queue).filter(|_| held_back > 0 && !of.is_turn_of_others());
-        let mut ready = self.leasable_from(of, held_back).into_iter();
+        let (holds_back, draining) = self.hold_back_suspects(of);
+        if !of.declined().is_empty() {
+            let priority = of.ordinary().first().map_or(0, |offset| of.messages[offset].message.priority);
+            self.dispatch_declined(queue, priority, draining);
+        }
+        let of = &self.destinations[&queue];
+        let suspects = if holds_back { Vec::new() } else { of.suspects() };
+        let mut ready = self.within_limits(of, [suspects, of.ordinary()].concat()).into_iter();
         'rounds: loop {
             let others = self.in_turn(queue).into_iter().filter(|id| Some(*id) != draining);
             let takers = Vec::from_iter(others.take(ready.len()));
@@ -56,6 +57,7 @@ impl Model {
                 self.destinations[&queue].queue.last_served = Some(id);
             }
         }
+        self.dispatch_declined(queue, 0, draining);
         self.isolate_suspects(queue);
         if !self.leasable(&self.destinations[&queue]).is_empty() {
             self.emit(Event::Woken { place: self.place(queue) });
@@ -64,49 +66,13 @@ impl Model {
     }
 
     /// The consumers that have credit, starting after the one whose turn was last.
-    fn in_turn(&self, queue: Id) -> Vec<ConsumerId> {
+    pub(super) fn in_turn(&self, queue: Id) -> Vec<ConsumerId> {
         let mut ids = self.consumers.keys_where(|consumer| consumer.queue.id == queue && consumer.credit() > 0);
         ids.sort_by_key(|id| Some(*id) <= self.destinations[&queue].queue.last_served);
         ids
     }
 
-    /// Gives one suspect to each idle consumer, unless it is the turn of the other messages.
-    fn isolate_suspects(&mut self, queue: Id) {
-        let is_their_turn = !self.destinations[&queue].is_turn_of_others();
-        for id in self.in_turn(queue) {
-            if is_their_turn && self.consumers[&id].leases.is_empty() && self.isolate_suspect(id) {
-                self.destinations[&queue].queue.last_served = Some(id);
-            }
-        }
-    }
-
-    /// Leases the first suspect to an idle consumer. Returns whether there was one that the limits allow.
-    pub(super) fn isolate_suspect(&mut self, id: ConsumerId) -> bool {
-        let of = &self.destinations[&self.consumers[&id].queue.id];
-        let (queue, suspect) = (of.id, of.suspects().first().copied().filter(|_| !self.leasable(of).is_empty()));
-        let suspect = suspect.filter(|offset| !self.withholds(queue, *offset));
-        if let Some(offset) = suspect {
-            self.lease(id, offset);
-            self.consumers[&id].is_isolating = true;
-            self.destinations[&queue].queue.suspects_since = self.now.elapsed;
-            self.destinations[&queue].queue.has_served_suspect = true;
-        }
-        suspect.is_some()
-    }
-
-    /// Until when the ready suspects of a queue wait for an idle consumer, if they still do.
-    pub fn isolation_deadline(&self, of: &Destination) -> Option<Time> {
-        let deadline = later(of.queue.suspects_since, of.queue.settings.lease_ms);
-        (deadline > self.now.elapsed && !of.suspects().is_empty()).then_some(deadline)
-    }
-
-    /// A consumer that has a suspect will be idle next. Otherwise it is the one with the fewest leases.
-    fn consumer_to_drain(&self, queue: Id) -> Option<ConsumerId> {
-        let receiving = self.consumers.iter().filter(|(_, it)| it.queue.id == queue && it.is_receiving());
-        receiving.min_by_key(|(_, it)| (!it.is_isolating, it.leases.count())).map(|(id, _)| *id)
-    }
-
-    /// When a queue next has a token for a ready message, stops waiting for an idle consumer, or loses a result.
+    /// When a queue next has a token for a ready message, stops waiting for a consumer, or loses a result.
     fn next_review(&self, of @ Destination { queue, .. }: &Destination) -> Option<Time> {
         if let Some(stamp) = self.paused_at {
             return Some(stamp.elapsed);
@@ -116,27 +82,49 @@ impl Model {
             (missing > 0).then(|| later(self.now.elapsed, missing.div_ceil(limit.count.into())))
         });
         let expiry = queue.records.values().next().map(|it| later(it.since, queue.settings.result_ttl_ms.unwrap_or(0)));
-        [token, self.isolation_deadline(of), expiry].into_iter().flatten().min()
+        [token, self.suspects_review(of), self.declined_review(of), expiry].into_iter().flatten().min()
     }
 
     /// Takes units from the bucket of a queue that has a rate limit, to lease the message at `leased` or for another reason.
     pub(super) fn spend(&mut self, id: Id, leased: Option<Offset>, units: impl Fn(RateLimit) -> u64) {
+        let refundable = leased.filter(|_| !self.follows_previous_release());
         let queue = &mut self.destinations[&id].queue;
         if let Some(limit) = queue.settings.rate_limit {
+            let next = queue.refundable.last().map_or(0, |(last, _)| last + 1);
+            match refundable {
+                Some(offset) => queue.refundable.put(next, (offset, self.now.elapsed, queue.bucket)),
+                None => queue.refundable = Default::default(),
+            }
+            if let Some((&oldest, _)) = queue.refundable.first()
+                && queue.refundable.size() > limits::REFUNDABLE_LEASES_MAX
+            {
+                queue.refundable.take(&oldest);
+            }
             queue.bucket.take(limit, self.now.elapsed, units(limit));
             queue.bucket.last_leased = leased;
         }
     }
 
-    /// Gives back a message that its consumer has not started. If it took the latest token, that is refunded.
+    /// Gives back a message that its consumer has not started.
     pub(super) fn return_unstarted(&mut self, id: Id, offset: Offset) {
-        let queue = &mut self.destinations[&id].queue;
-        if let Some(limit) = queue.settings.rate_limit
-            && queue.bucket.last_leased.take_if(|last| *last == offset).is_some()
-        {
-            queue.bucket.lacking = queue.bucket.lacking.saturating_sub(limit.per_ms);
-        }
+        self.refund(id, offset);
         self.give_back(id, offset, 0);
+    }
+
+    /// Leaves the bucket as it would be without the lease on a message.
+    pub(super) fn refund(&mut self, id: Id, offset: Offset) {
+        let is_previous = self.follows_previous_release();
+        let queue = &mut self.destinations[&id].queue;
+        let Some(limit) = queue.settings.rate_limit else { return };
+        if is_previous && queue.bucket.last_leased.take_if(|last| *last == offset).is_some() {
+            queue.bucket.lacking = queue.bucket.lacking.saturating_sub(limit.per_ms);
+        } else if let Some(undone) = queue.refundable.keys_where(|(leased, ..)| *leased == offset).pop() {
+            (_, _, queue.bucket) = queue.refundable.take(&undone).expect("the lease is listed");
+            for (number, (offset, at, _)) in queue.refundable.clone().range(undone..) {
+                queue.refundable.put(*number, (*offset, *at, queue.bucket));
+                queue.bucket.take(limit, *at, limit.per_ms);
+            }
+        }
     }
 
     /// The tokens that were in use under the `old` limit stay in use, so a change grants no second burst.

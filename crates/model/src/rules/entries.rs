@@ -153,7 +153,13 @@ impl Model {
             }),
             Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms, label } => {
                 let attachment = Attachment::polling(call, queue, request_id, max_messages);
-                let options = ConsumerOptions { lease_ms, reports_starts: false, shares_process: false, label };
+                let options = ConsumerOptions {
+                    lease_ms,
+                    reports_starts: false,
+                    shares_process: false,
+                    label,
+                    confirms_stops: false,
+                };
                 self.respond(call, request_id, |model| model.receive(call, queue, attachment, max_bytes, options));
             }
             Command::Settle { request_id, consumer, started, settlements, prefetch } => {

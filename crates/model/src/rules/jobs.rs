@@ -52,7 +52,11 @@ impl Model {
     fn pending_job(&self, of: &Destination, id: MessageId) -> Option<JobInfo> {
         let (offset, Stored { status, history, progress, .. }) = of.copy_of(id)?;
         let job = match *status {
-            Status::Leased(consumer, _) => JobInfo { consumer: Some(consumer), ..JobInfo::new(id, JobState::InFlight) },
+            Status::Leased(consumer, tag) => {
+                let is_cancelled = self.consumers[&consumer].leases[&tag].is_cancelled;
+                let state = if is_cancelled { JobState::Cancelled } else { JobState::InFlight };
+                JobInfo { consumer: Some(consumer), ..JobInfo::new(id, state) }
+            }
             Status::Retrying(at) => {
                 JobInfo { due: Some(Deadline::Elapsed(at).utc(self.now)), ..JobInfo::new(id, JobState::Retrying) }
             }
@@ -135,6 +139,7 @@ impl Model {
     pub(super) fn cancel_job(&mut self, queue: Id, id: MessageId) -> Result<(), ErrorCode> {
         let of = &self.destinations[&queue];
         match (self.job(of, id)?.state, of.copy_of(id).map(|(offset, stored)| (offset, stored.status))) {
+            (JobState::Cancelled, Some(_)) => {}
             (_, Some((_, Status::Leased(consumer, tag)))) => self.cancel_lease(consumer, tag),
             (_, Some((offset, _))) => self.withdraw(queue, offset, Removal::Cancelled),
             (JobState::Delayed, _) => {

@@ -26,6 +26,7 @@ pub(crate) struct ConsumerOptions {
     pub reports_starts: bool,
     pub shares_process: bool,
     pub label: ConsumerLabel,
+    pub confirms_stops: bool,
 }
 
 impl Consumer {
@@ -131,6 +132,7 @@ impl Model {
             Some(id) => {
                 ensure(resumes, ErrorCode::ConsumerEnded)?;
                 self.consumers[&id].life = Life::Running;
+                self.consumers[&id].confirms_stops = options.confirms_stops;
                 self.resume(id, new);
                 id
             }
@@ -144,7 +146,7 @@ impl Model {
         call: &Applied,
         queue: &str,
         attachment: Attachment,
-        ConsumerOptions { lease_ms, reports_starts, shares_process, label }: ConsumerOptions,
+        ConsumerOptions { lease_ms, reports_starts, shares_process, label, confirms_stops }: ConsumerOptions,
     ) -> Result<ConsumerId, ErrorCode> {
         let consumer = Consumer {
             queue: self.queue(call.namespace(), queue)?.place(),
@@ -166,6 +168,8 @@ impl Model {
             forgotten: Tag(0),
             check_at: None,
             progress_at: self.now.elapsed,
+            confirms_stops,
+            build: None,
         };
         let id = self.new_id(call);
         self.consumers.put(id, consumer);
@@ -188,9 +192,10 @@ impl Model {
         }
         let (max_messages, id) = (new.prefetch, self.add_consumer(call, queue, new, options)?);
         let (queue, mut bytes) = (self.consumers[&id].queue.id, 0);
-        let is_isolating = !self.destinations[&queue].is_turn_of_others() && self.isolate_suspect(id);
+        let is_isolating = !self.destinations[&queue].is_turn_of_others() && self.isolate_group(id);
         let of = &self.destinations[&queue];
-        let others = if is_isolating { Vec::new() } else { self.leasable_from(of, of.suspects().len()) };
+        let others =
+            if is_isolating { Vec::new() } else { self.within_limits(of, of.ready().split_off(of.suspects().len())) };
         self.entry.to_review.insert(queue);
         for (index, offset) in (0..max_messages).zip(others) {
             bytes += self.destinations[&queue].messages[&offset].message.bytes() as usize;
@@ -198,13 +203,16 @@ impl Model {
                 break;
             }
             self.lease(id, offset);
+            if self.destinations[&queue].messages[&offset].declined_by().is_some() {
+                self.destinations[&queue].queue.taker_left_at = self.now.elapsed;
+            }
         }
         self.consumer_changed(id);
         Ok(Response::Attached(self.consuming(id)))
     }
 
     pub(super) fn lease(&mut self, id: ConsumerId, offset: Offset) {
-        let lease = Lease { offset, deadline: later(self.now.elapsed, self.lease_ms(id)) };
+        let lease = Lease { offset, deadline: later(self.now.elapsed, self.lease_ms(id)), is_cancelled: false };
         let consumer = &mut self.consumers[&id];
         if consumer.leases.is_empty() {
             consumer.progress_at = self.now.elapsed;
@@ -217,9 +225,9 @@ impl Model {
         }
         self.destinations[&place.id].messages[&offset].status = Status::Leased(id, tag);
         let stored = self.destinations[&place.id].messages[&offset].clone();
-        if !stored.history.is_suspect {
+        self.destinations[&place.id].queue.has_served_suspect &= stored.history.is_suspect;
+        if !stored.history.is_suspect && stored.declined_by().is_none() {
             self.destinations[&place.id].queue.last_group.insert(stored.message.priority, stored.group);
-            self.destinations[&place.id].queue.has_served_suspect = false;
         }
         self.spend(place.id, Some(offset), |limit| limit.per_ms);
         self.emit(Event::Leased { place, consumer: id, tag, lease, stored });
@@ -244,9 +252,17 @@ impl Model {
         for (tags, mut settlement) in settlements.iter().cloned() {
             let Consumer { queue, leases, .. } = self.consumers[&id].clone();
             match (&mut settlement, leases.get(&tags.first)) {
-                (Settlement::Complete(result), Some(lease)) if !self.admits_result(queue.id, lease.offset, result) => {
+                (Settlement::Complete(result), Some(lease))
+                    if !lease.is_cancelled && !self.admits_result(queue.id, lease.offset, result) =>
+                {
                     statuses.push((tags, LeaseStatus::Backpressure));
                     continue;
+                }
+                (Settlement::Nack(Nack::Decline { build, .. }), _)
+                    if leases.range(tags.first..=tags.last).next().is_some() =>
+                {
+                    let named = build.map(|build| *self.consumers[&id].build.get_or_insert(build));
+                    *build = self.consumers[&id].attachment.is_pushed.then_some(named.unwrap_or(self.log_of(id)));
                 }
                 (Settlement::Nack(nack), _) if tags.first != tags.last => {
                     nack.truncate_error(limits::SHORT_ERROR_BYTES)
@@ -268,10 +284,24 @@ impl Model {
     }
 
     pub(super) fn cancel_lease(&mut self, id: ConsumerId, tag: Tag) {
-        let (queue, offset) = self.end_lease(id, tag, Ending::Cancelled);
-        self.consumers[&id].endings.put(tag, LeaseStatus::Cancelled);
-        self.withdraw(queue, offset, Removal::Cancelled);
+        let consumer = &mut self.consumers[&id];
+        if consumer.confirms_stops {
+            consumer.leases[&tag].is_cancelled = true;
+            let (place, offset) = (consumer.queue.clone(), consumer.leases[&tag].offset);
+            let message = self.destinations[&place.id].messages[&offset].message.clone();
+            self.emit(Event::LeaseCancelled { place, consumer: id, tag, message });
+        } else {
+            self.end_cancelled(id, tag, Ending::Cancelled);
+        }
         self.consumer_changed(id);
+    }
+
+    fn end_cancelled(&mut self, id: ConsumerId, tag: Tag, cause: Ending) {
+        let (queue, offset) = self.end_lease(id, tag, cause);
+        self.consumers[&id].endings.put(tag, LeaseStatus::Cancelled);
+        if cause != Ending::QueueDeleted {
+            self.withdraw(queue, offset, Removal::Cancelled);
+        }
     }
 
     fn settle_lease(&mut self, id: ConsumerId, tag: Tag, settlement: &Settlement) {
@@ -288,6 +318,7 @@ impl Model {
                 self.destinations[&queue].messages[&lease.offset].progress = Some(text.as_str().into());
                 return self.extend(id, tag, lease.deadline.max(later(now, default_ms)));
             }
+            _ if self.consumers[&id].leases[&tag].is_cancelled => return self.end_cancelled(id, tag, Ending::Returned),
             Settlement::Ack | Settlement::Complete(_) => {
                 let (queue, offset) = self.end_lease(id, tag, Ending::Acked);
                 self.remove(queue, offset, Removal::Acked);
@@ -356,11 +387,14 @@ impl Model {
     }
 
     /// Ends a lease that was not settled. A message that was started counts an attempt if its consumer has closed. If
-    /// that has died or hung, the message is a suspect, and counts one only if it was held alone.
-    fn lapse(&mut self, id: ConsumerId, tag: Tag, cause: Ending) {
+    /// that has died or hung with `among` leases, it counts a death.
+    fn lapse(&mut self, id: ConsumerId, tag: Tag, cause: Ending, among: usize) {
         let consumer = &mut self.consumers[&id];
         consumer.has_shared_lapse |= consumer.leases.count() > 1 || (consumer.shares_process && !consumer.is_isolating);
         let (is_started, is_alone) = (tag <= consumer.started, !consumer.has_shared_lapse);
+        if consumer.leases[&tag].is_cancelled {
+            return self.end_cancelled(id, tag, cause);
+        }
         let (queue, offset) = self.end_lease(id, tag, cause);
         self.consumers[&id].endings.put(tag, LeaseStatus::Expired);
         match cause {
@@ -369,7 +403,7 @@ impl Model {
                 _ = self.nack(queue, offset, &Nack::Retry { delay_ms: None, error: Some(cause.to_string()) })
             }
             Ending::Closed => self.return_unstarted(queue, offset),
-            _ if is_started => self.suspect(queue, offset, &cause.to_string(), is_alone),
+            _ if is_started => self.count_death(queue, offset, &cause.to_string(), is_alone, among),
             // The consumer may have started the message without reporting it, so it counts as a delivery.
             _ => _ = self.nack(queue, offset, &Nack::Release),
         }
@@ -386,8 +420,9 @@ impl Model {
                 self.end_consumer(id, Ending::Died);
                 continue;
             }
+            let among = self.consumers[&id].leases.size();
             for tag in self.consumers[&id].leases.keys_where(|lease| lease.deadline <= now) {
-                self.lapse(id, tag, Ending::Expired);
+                self.lapse(id, tag, Ending::Expired, among);
             }
             self.consumers[&id].check_at = self.consumers[&id].leases.values().map(|lease| lease.deadline).min();
             self.consumer_changed(id);
@@ -399,6 +434,7 @@ impl Model {
         let grace_ms = self.destinations[&self.consumers[&id].queue.id].queue.settings.grace_ms;
         let (since, max_ms) = (self.now.elapsed, if closed_by_client { limits::CLOSED_GRACE_MS } else { u64::MAX });
         self.consumers[&id].life = Life::Lost { until: later(since, grace_ms.min(max_ms)), since, max_ms };
+        self.lose_taker(id);
         self.disconnect(id);
         self.consumer_changed(id);
     }
@@ -415,7 +451,9 @@ impl Model {
     }
 
     pub(super) fn end_consumer(&mut self, id: ConsumerId, cause: Ending) {
-        self.consumers[&id].leases.clone().keys().for_each(|tag| self.lapse(id, *tag, cause));
+        let leases = self.consumers[&id].leases.clone();
+        leases.keys().for_each(|tag| self.lapse(id, *tag, cause, leases.size()));
+        self.lose_taker(id);
         self.disconnect(id);
         self.consumers[&id].life = Life::Ended(self.now.elapsed);
         self.emit(Event::ConsumerEnded { place: self.consumers[&id].queue.clone(), consumer: id, cause });
@@ -425,6 +463,10 @@ impl Model {
     /// A consumer that polled ends with its last lease. One with credit is served at the end of the entry, and one that
     /// stops receiving may be the one that was being drained.
     fn consumer_changed(&mut self, id: ConsumerId) {
+        let consumer = &self.consumers[&id];
+        if consumer.is_isolating && consumer.leases.is_empty() && !self.follows_previous_release() {
+            self.destinations[&consumer.queue.id].queue.suspects_since = self.now.elapsed;
+        }
         let consumer = &mut self.consumers[&id];
         if consumer.leases.is_empty() {
             (consumer.check_at, consumer.is_isolating, consumer.has_shared_lapse) = (None, false, false);

@@ -59,13 +59,13 @@ fn valid_rate(limit @ RateLimit { count, per_ms, burst }: RateLimit) -> Result<R
 }
 
 /// The last value of each field among `settings`, in their order.
-fn last_of_each(settings: &[QueueSetting]) -> Vec<QueueSetting> {
+pub(super) fn last_of_each(settings: &[QueueSetting]) -> Vec<QueueSetting> {
     let is_last = |at: usize| settings[at + 1..].iter().all(|later| !later.has_field_of(&settings[at]));
     (0..settings.len()).filter(|at| is_last(*at)).map(|at| settings[at].clone()).collect()
 }
 
 impl Model {
-    /// Declares a queue. If it exists, only the settings that differ from their last declaration are applied.
+    /// Declares a queue. If it exists, the settings that a release holds are left alone.
     pub(super) fn create_queue(
         &mut self,
         call: &Applied,
@@ -74,12 +74,9 @@ impl Model {
     ) -> Result<Outcome, ErrorCode> {
         let (namespace, mut changes) = (call.namespace(), last_of_each(&changes));
         if let Ok(Destination { id, queue, .. }) = self.queue(namespace, name).cloned() {
-            changes.retain(|change| !queue.declared.contains(change));
-            if !changes.is_empty() {
-                self.update_queue(call, id, changes.clone())?;
-                self.destinations[&id].queue.declared = last_of_each(&[queue.declared, changes].concat());
-            }
-            return Ok(Outcome::Done);
+            let held = || queue.claims.iter().filter(|(_, release)| self.releases.contains_key(release));
+            changes.retain(|change| !held().any(|(setting, _)| setting.has_field_of(change)));
+            return self.redeclare_queue(call, id, changes).map(|()| Outcome::Done);
         }
         ensure(!name.ends_with(".inbox"), invalid("a queue's name must not end in .inbox"))?;
         let settings = self.changed_settings(namespace, name, QueueSettings::default(), changes.clone())?;
@@ -89,6 +86,22 @@ impl Model {
         let id = self.new_id(call);
         self.destinations[&id].queue.declared = changes;
         Ok(Outcome::Created)
+    }
+
+    /// Applies the settings that differ from their last declaration.
+    pub(super) fn redeclare_queue(
+        &mut self,
+        call: &Applied,
+        id: Id,
+        mut changes: Vec<QueueSetting>,
+    ) -> Result<(), ErrorCode> {
+        let declared = self.destinations[&id].queue.declared.clone();
+        changes.retain(|change| !declared.contains(change));
+        if !changes.is_empty() {
+            self.update_queue(call, id, changes.clone())?;
+            self.destinations[&id].queue.declared = last_of_each(&[declared, changes].concat());
+        }
+        Ok(())
     }
 
     pub(super) fn update_queue(&mut self, call: &Applied, id: Id, changes: Vec<QueueSetting>) -> Result<(), ErrorCode> {

@@ -117,6 +117,8 @@ impl Model {
             RunNow { queue, job } => return self.run_now(self.queue(namespace, &queue)?.id, job),
             PutSchedule { name, schedule } => return self.put_schedule(call, name, *schedule),
             RunSchedule { name } => return self.run_schedule(self.changeable_schedule(&call.actor, &name)?, call.id),
+            AnnounceRelease(announcement) => return self.announce_release(call, *announcement),
+            ChangeRelease { release, change } => return self.change_release(call, release, *change),
             ReadClock => return Ok(Outcome::Clock(self.now.elapsed)),
             Resume => self.entry.is_resuming = true,
             TakeDigest => return Ok(Outcome::DigestTaken { index: self.applied }),

@@ -41,7 +41,20 @@ impl Model {
             Nack::Postpone { delay_ms } => {
                 // The consumer has run the message and survived.
                 self.destinations[&id].messages[&offset].history.is_suspect = false;
+                self.destinations[&id].messages[&offset].declined = None;
                 self.release(id, offset, *delay_ms)
+            }
+            Nack::Decline { .. } if self.destinations[&id].is_inbox() => {
+                self.release(id, offset, limits::DECLINE_POSTPONE_MS)
+            }
+            Nack::Decline { build, reason } => self.decline(id, offset, *build, reason),
+            Nack::RetryUpTo { max_attempts, delay_ms, error } => {
+                self.fail_attempt(id, offset, error.as_deref());
+                let is_queue = !self.destinations[&id].is_inbox();
+                let stored = &mut self.destinations[&id].messages[&offset];
+                stored.max_attempts = is_queue.then_some(*max_attempts);
+                let is_last = stored.history.attempts >= *max_attempts;
+                self.retry_or_dead_letter(id, offset, is_last, *delay_ms)
             }
             Nack::Retry { delay_ms, error } => {
                 let is_last = self.fail_attempt(id, offset, error.as_deref());
@@ -62,24 +75,49 @@ impl Model {
         LeaseStatus::Released
     }
 
-    /// A suspect waits for its backoff. It counts an attempt only if its consumer held it alone.
-    pub(super) fn suspect(&mut self, id: Id, offset: Offset, error: &str, is_alone: bool) {
-        let is_last = is_alone && self.fail_attempt(id, offset, Some(error));
-        if !is_alone {
+    /// Whether a destination is a queue that never starts a job twice.
+    pub fn starts_once(&self, id: Id) -> bool {
+        let of = &self.destinations[&id];
+        of.role == Role::Queue && of.retry().max_attempts == Some(1) && !self.follows_previous_release()
+    }
+
+    /// Whether a job has had its only start. It waits until it can be dead-lettered.
+    fn is_used_up(&self, id: Id, offset: Offset) -> bool {
+        self.starts_once(id) && is_exhausted(self.destinations[&id].retry(), &self.destinations[&id].messages[&offset])
+    }
+
+    /// A job whose consumer has died with `among` leases waits for its backoff, and is a suspect unless that was its first
+    /// death. It counts an attempt only if it was held alone, or must not start again.
+    pub(super) fn count_death(&mut self, id: Id, offset: Offset, error: &str, is_alone: bool, among: usize) {
+        let Stored { died_among, max_attempts, .. } = self.destinations[&id].messages[&offset];
+        let is_attempt = is_alone || (self.starts_once(id) && max_attempts <= Some(1));
+        let is_last = is_attempt && self.fail_attempt(id, offset, Some(error));
+        if !is_attempt {
             self.fail_delivery(id, offset, Some(error));
         }
-        self.destinations[&id].messages[&offset].history.is_suspect = true;
-        let stored = self.destinations[&id].messages[&offset].clone();
-        self.emit(Event::Suspected { place: self.place(id), offset, stored });
+        let is_previous = self.follows_previous_release();
+        let stored = &mut self.destinations[&id].messages[&offset];
+        (stored.history.is_suspect, stored.died_among) = if is_previous { (true, 0) } else { (died_among > 0, among) };
+        if stored.history.is_suspect {
+            let stored = stored.clone();
+            self.emit(Event::Suspected { place: self.place(id), offset, stored });
+        }
         self.retry_or_dead_letter(id, offset, is_last, None);
     }
 
-    fn retry_or_dead_letter(&mut self, id: Id, offset: Offset, is_last: bool, delay_ms: Option<u64>) -> LeaseStatus {
+    pub(super) fn retry_or_dead_letter(
+        &mut self,
+        id: Id,
+        offset: Offset,
+        is_last: bool,
+        delay_ms: Option<u64>,
+    ) -> LeaseStatus {
         let (destination, stored) = (&self.destinations[&id], &self.destinations[&id].messages[&offset]);
         if is_last && self.can_dead_letter(id, stored) {
             self.dead_letter(id, offset);
             return LeaseStatus::DeadLettered;
         }
+        let delay_ms = if self.is_used_up(id, offset) { Some(limits::POSTPONE_MS.1) } else { delay_ms };
         let backoff_ms = destination.retry().backoff_after(stored.message.id, stored.history.attempts);
         self.destinations[&id].messages[&offset].backoff_from = delay_ms.is_none().then_some(self.now.elapsed);
         self.give_back(id, offset, delay_ms.unwrap_or(backoff_ms));
@@ -87,13 +125,14 @@ impl Model {
     }
 
     /// Counts a delivery and stores its error. Only a queue keeps a long one, and only within the limits of its owner.
-    fn fail_delivery(&mut self, id: Id, offset: Offset, error: Option<&str>) {
+    pub(super) fn fail_delivery(&mut self, id: Id, offset: Offset, error: Option<&str>) {
         let error = error.map(|text| {
             let long = shortened(text, limits::ERROR_BYTES_MAX);
             let excess = long.len().saturating_sub(limits::SHORT_ERROR_BYTES) as u64;
             let fits = self.destinations[&id].role == Role::Queue && self.admits_more(id, excess);
             if fits { long } else { shortened(text, limits::SHORT_ERROR_BYTES) }.to_owned()
         });
+        self.destinations[&id].messages[&offset].declined = None;
         let history = &mut self.destinations[&id].messages[&offset].history;
         (history.deliveries, history.last_error, history.is_suspect) = (history.deliveries + 1, error, false);
     }
@@ -102,10 +141,10 @@ impl Model {
     fn fail_attempt(&mut self, id: Id, offset: Offset, error: Option<&str>) -> bool {
         self.fail_delivery(id, offset, error);
         let stored = &mut self.destinations[&id].messages[&offset];
-        stored.history.attempts += 1;
-        let (attempts, stored) = (stored.history.attempts, stored.clone());
+        (stored.history.attempts, stored.died_among) = (stored.history.attempts + 1, 0);
+        let stored = stored.clone();
         self.emit(Event::AttemptFailed { place: self.place(id), offset, stored });
-        is_exhausted(self.destinations[&id].retry(), attempts)
+        is_exhausted(self.destinations[&id].retry(), &self.destinations[&id].messages[&offset])
     }
 
     /// An inbox's consumer works in order. If it ends with unacked messages up to `seen`, it failed on the first.
@@ -161,6 +200,9 @@ impl Model {
     fn make_ready(&mut self, id: Id, offset: Offset) {
         let of = &mut self.destinations[&id];
         of.messages[&offset].status = Status::Waiting;
+        if of.messages[&offset].declined.is_some() && of.declined().len() > limits::DECLINED_LANES_MAX {
+            of.messages[&offset].declined.iter_mut().for_each(|(_, builds)| builds.clear());
+        }
         if of.suspects() == [offset] {
             of.queue.suspects_since = self.now.elapsed;
         }
@@ -168,6 +210,10 @@ impl Model {
     }
 
     pub(super) fn end_backoff(&mut self, id: Id, offset: Offset) {
+        if self.is_used_up(id, offset) && !self.awaits_purge(id, offset) {
+            self.retry_or_dead_letter(id, offset, true, None);
+            return;
+        }
         self.make_ready(id, offset);
         let message = self.destinations[&id].messages[&offset].message.clone();
         self.emit(Event::BackoffEnded { place: self.place(id), offset, message });
@@ -196,6 +242,11 @@ impl Model {
         let stored = self.remove(id, offset, Removal::DeadLettered);
         let (attempts, error) = (stored.history.attempts, stored.history.last_error.clone());
         self.move_to(target, stored, Some(DeadLetter { origin, attempts, error, at: self.now.utc }));
+        if self.destinations[&id].role == Role::Queue && !self.follows_previous_release() {
+            let offset = self.destinations[&target].end;
+            self.destinations[&target].messages[&offset].charged_to = Some(self.log_of(id));
+            self.destinations[&id].queue.dead_letters_in = Some(self.log_of(target));
+        }
     }
 
     /// A moved message keeps its delivery count, but starts over with its attempts and its age.
@@ -203,6 +254,7 @@ impl Model {
         let cause = if dead_letter.is_some() { Arrival::DeadLettered } else { Arrival::Redriven };
         let history = History { deliveries: stored.history.deliveries, dead_letter, ..History::default() };
         let (entered_at, status) = (self.now.elapsed, Status::Waiting);
+        let stored = Stored { died_among: 0, max_attempts: None, declined: None, charged_to: None, ..stored };
         let moved = Stored { is_moved: true, entered_at, history, status, progress: None, ..stored };
         self.free_capacity(target, Load::of(&moved.message));
         self.append(target, moved, cause);
@@ -233,7 +285,7 @@ impl Model {
                 Some(target)
                     if target != queue.id
                         && !self.awaits_purge(queue.id, *offset)
-                        && !self.is_full(target, load)
+                        && !self.is_full_itself(target, load)
                         && self.admits_move(queue.id, target, load.bytes) =>
                 {
                     let stored = self.remove(queue.id, *offset, Removal::Redriven);

@@ -61,11 +61,8 @@ impl Model {
         schedule: Schedule,
     ) -> Result<Outcome, ErrorCode> {
         let (owner, bytes, now) = (call.owner(), schedule_bytes(&schedule), self.now.utc);
-        schedule.check()?;
-        let declared = (owner.clone(), schedule.clone());
-        if let Address::Queue(queue) = &schedule.to {
-            self.queue(owner.namespace, queue)?;
-        }
+        self.check_schedule(call, &schedule)?;
+        let declared = (owner.clone(), Some(schedule.clone()));
         let Some((id, old)) = self.find_schedule(owner.namespace, &name) else {
             self.check_storage(call, bytes)?;
             let (status, due) =
@@ -76,6 +73,7 @@ impl Model {
                     name,
                     owner,
                     creator: declared,
+                    claim: None,
                     last_occurrence: None,
                     schedule,
                     status,
@@ -89,28 +87,45 @@ impl Model {
             return Ok(Outcome::Done);
         }
         ensure(old.creator.0 == owner || self.may_change_schedule(&call.actor, old), ErrorCode::NotOwner)?;
+        let is_creator = old.creator.0 == owner;
+        if self.replace_schedule(call, id, schedule)? && is_creator {
+            self.schedules[&id].creator = declared;
+        }
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn check_schedule(&self, call: &Applied, schedule: &Schedule) -> Result<(), ErrorCode> {
+        schedule.check()?;
+        if let Address::Queue(queue) = &schedule.to {
+            self.queue(call.namespace(), queue)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the owner or the definition has changed.
+    pub(super) fn replace_schedule(&mut self, call: &Applied, id: Id, schedule: Schedule) -> Result<bool, ErrorCode> {
+        let (old, owner, bytes) = (&self.schedules[&id], call.owner(), schedule_bytes(&schedule));
+        if (&old.owner, &old.schedule) == (&owner, &schedule) {
+            return Ok(false);
+        }
         let charged = if old.owner == owner { schedule_bytes(&old.schedule) } else { 0 };
         if bytes > charged {
             self.check_storage(call, bytes - charged)?;
         }
         let stored = &mut self.schedules[&id];
         if stored.schedule.timing != schedule.timing {
-            stored.skip_to(now);
+            stored.skip_to(self.now.utc);
         }
-        if (&stored.owner, &stored.schedule) != (&owner, &schedule) {
-            if stored.creator.0 == owner {
-                stored.creator = declared;
-            }
-            (stored.owner, stored.schedule) = (owner, schedule);
-            stored.revise();
-        }
-        Ok(Outcome::Done)
+        (stored.owner, stored.schedule) = (owner, schedule);
+        stored.revise();
+        Ok(true)
     }
 
     pub(super) fn pause_schedule(&mut self, id: Id, paused: bool) {
         let stored = &mut self.schedules[&id];
-        if std::mem::replace(&mut stored.status.paused, paused) != paused {
+        if std::mem::replace(&mut stored.status.paused, paused) != paused || stored.status.omitted_by.is_some() {
             stored.skip_to(self.now.utc);
+            stored.status.omitted_by = None;
             stored.revise();
         }
     }

@@ -228,7 +228,7 @@ impl Model {
     /// Moves a leased message into the inbox, whatever its limits. It keeps its TTL.
     fn claim(&mut self, call: &Applied, id: RegistrationId, consumer: ConsumerId, tag: Tag) {
         if let Some(holder) = self.own_consumer(&call.owner(), consumer)
-            && let Some(lease) = holder.leases.get(&tag)
+            && let Some(lease) = holder.leases.get(&tag).filter(|lease| !lease.is_cancelled)
         {
             let leased = &self.destinations[&holder.queue.id].messages[&lease.offset];
             let copy = Stored {

@@ -7,8 +7,8 @@ use super::capacity::Load;
 use crate::state::{Rest, later};
 use crate::{Deadline, Life, Model, Removal, Role, Status, Stored, Work};
 
-pub(super) fn is_exhausted(policy: &RetryPolicy, attempts: u32) -> bool {
-    policy.max_attempts.is_some_and(|max| attempts >= max)
+pub(super) fn is_exhausted(policy: &RetryPolicy, stored: &Stored) -> bool {
+    stored.max_attempts.or(policy.max_attempts).is_some_and(|max| stored.history.attempts >= max)
 }
 
 impl Model {
@@ -116,7 +116,7 @@ impl Model {
     pub(super) fn apply_retry_policy_from(&mut self, id: Id, from: u64) {
         let before = self.destinations[&id].clone();
         let backoff = |model: &Self, stored: &Stored| {
-            let ends = is_exhausted(before.retry(), stored.history.attempts) && model.can_dead_letter(id, stored);
+            let ends = is_exhausted(before.retry(), stored) && model.can_dead_letter(id, stored);
             let millis = before.retry().backoff_after(stored.message.id, stored.history.attempts);
             ((!ends).then_some(millis), stored.backoff_from)
         };

@@ -107,7 +107,7 @@ pub struct Consumer {
     pub prefetch_revision: u64,
     /// The highest prefetch that it has had.
     pub highest_prefetch: u32,
-    /// Whether it was given a suspect alone. It then gets nothing else until that lease ends.
+    /// Whether it was given a group of suspects. It then gets nothing else until their leases end.
     pub is_isolating: bool,
     /// Whether a lease has lapsed while it held others, since it last held none. No lapse counts an attempt then.
     pub has_shared_lapse: bool,
@@ -125,6 +125,10 @@ pub struct Consumer {
     pub check_at: Option<Time>,
     /// When it last acked or nacked, or got a lease while it had none.
     pub progress_at: Time,
+    /// Whether the lease of a cancelled job lasts until it is settled.
+    pub confirms_stops: bool,
+    /// The build that it first named when it declined a job.
+    pub build: Option<u64>,
 }
 
 /// Whether a consumer is running.
@@ -152,6 +156,8 @@ pub struct Lease {
     pub offset: Offset,
     /// When the lease expires.
     pub deadline: Time,
+    /// Whether the job was cancelled. It is removed when the lease ends, however that happens.
+    pub is_cancelled: bool,
 }
 
 impl Consumer {
@@ -176,6 +182,7 @@ impl Consumer {
         match self.endings.get(&tag) {
             Some(status) => *status,
             None if tag == Tag(0) || tag > self.last_tag => LeaseStatus::NotGranted,
+            None if self.leases.get(&tag).is_some_and(|lease| lease.is_cancelled) => LeaseStatus::Cancelled,
             None if self.leases.contains_key(&tag) => LeaseStatus::Leased,
             None if tag <= self.forgotten => LeaseStatus::Forgotten,
             None => LeaseStatus::Acked,

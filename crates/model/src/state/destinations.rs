@@ -122,11 +122,13 @@ pub struct Queue {
     pub settings: QueueSettings,
     /// The last value that was declared for each setting.
     pub declared: Vec<QueueSetting>,
+    /// The settings that releases have declared, each with the release's id.
+    pub claims: Vec<(QueueSetting, Id)>,
     /// For each priority, the group whose turn was last.
     pub last_group: BTreeMap<u8, u64>,
     /// Since when its ready suspects have found no idle consumer.
     pub suspects_since: Time,
-    /// Whether a suspect was leased alone since the last other message was leased.
+    /// Whether a suspect was isolated since the last other message was leased.
     pub has_served_suspect: bool,
     /// The state of its rate limit.
     pub bucket: Bucket,
@@ -142,6 +144,12 @@ pub struct Queue {
     pub last_served: Option<ConsumerId>,
     /// Whether the first member of a group has created it.
     pub ends_with_group: bool,
+    /// Its latest leases with their times, and the bucket as it was before each.
+    pub refundable: Table<u64, (Offset, Time, Bucket)>,
+    /// When it last lost a consumer that might have taken a declined job.
+    pub taker_left_at: Time,
+    /// The log of the queue that took its last dead letter.
+    pub dead_letters_in: Option<u64>,
 }
 
 impl Queue {
@@ -255,10 +263,34 @@ impl Destination {
     /// The messages of a queue that can be leased, in the order in which they are. The suspects come first. The others
     /// go by priority, and within one the groups take turns, each with its oldest message.
     pub fn ready(&self) -> Vec<Offset> {
+        let mut others = [self.declined().concat(), self.ordinary()].concat();
+        others.sort_by_key(|offset| Reverse(self.messages[offset].message.priority));
+        [self.suspects(), others].concat()
+    }
+
+    /// The ready, declined messages, with one lane for each priority and set of builds.
+    pub fn declined(&self) -> Vec<Vec<Offset>> {
+        let mut lanes = BTreeMap::<_, Vec<Offset>>::new();
+        for (offset, stored) in
+            self.messages.iter().filter(|(_, it)| it.status == Status::Waiting && !it.history.is_suspect)
+        {
+            if let Some(builds) = stored.declined_by() {
+                lanes.entry((Reverse(stored.message.priority), builds)).or_default().push(*offset);
+            }
+        }
+        lanes.into_values().collect()
+    }
+
+    /// The ready messages that are neither suspects nor declined.
+    pub fn ordinary(&self) -> Vec<Offset> {
         let (mut keys, mut rounds, mut others) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
         for (offset, stored @ Stored { message, group, .. }) in self.messages.iter() {
             let is_first_of_key = stored.key.as_ref().is_none_or(|key| keys.insert(key));
-            if is_first_of_key && stored.status == Status::Waiting && !stored.history.is_suspect {
+            if is_first_of_key
+                && stored.status == Status::Waiting
+                && !stored.history.is_suspect
+                && stored.declined_by().is_none()
+            {
                 let round: &mut u64 = rounds.entry((message.priority, group)).or_default();
                 let has_had_turn = group <= self.queue.last_group.get(&message.priority).unwrap_or(&0);
                 others.push((Reverse(message.priority), *round, has_had_turn, group, *offset));
@@ -266,15 +298,15 @@ impl Destination {
             }
         }
         others.sort();
-        self.suspects().into_iter().chain(others.into_iter().map(|(.., offset)| offset)).collect()
+        others.into_iter().map(|(.., offset)| offset).collect()
     }
 
-    /// Whether messages that are not suspects are ready, and go before the next suspect.
+    /// Whether ordinary messages are ready, and go before the next suspect.
     pub fn is_turn_of_others(&self) -> bool {
-        self.queue.has_served_suspect && self.ready().len() > self.suspects().len()
+        self.queue.has_served_suspect && !self.ordinary().is_empty()
     }
 
-    /// The ready messages of a queue with which a consumer has died, oldest first.
+    /// The ready messages of a queue with which consumers have repeatedly died, oldest first.
     pub fn suspects(&self) -> Vec<Offset> {
         self.messages.keys_where(|stored| stored.status == Status::Waiting && stored.history.is_suspect)
     }

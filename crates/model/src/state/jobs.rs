@@ -1,9 +1,10 @@
 //! What a queue knows of its jobs, its rate limit, and schedules.
 
+use restante_proto::declaration::ReleaseName;
 use restante_proto::job::JobInfo;
 use restante_proto::queue::RateLimit;
 use restante_proto::schedule::{Schedule, ScheduleStatus};
-use restante_proto::{Name, Time, Timestamp, limits};
+use restante_proto::{Id, Name, Time, Timestamp, limits};
 
 use crate::Owner;
 
@@ -65,8 +66,10 @@ pub struct StoredSchedule {
     pub name: Name,
     /// Who last defined it. It sends with the permissions that this user has at the time.
     pub owner: Owner,
-    /// Who created it, and the definition that this user last declared.
-    pub creator: (Owner, Schedule),
+    /// Who created it, and the definition that this user last declared without a release.
+    pub creator: (Owner, Option<Schedule>),
+    /// The release that last declared it, with that definition, unless a later one has omitted it.
+    pub claim: Option<(Id, Schedule)>,
     /// The message of the last occurrence, not counting runs on request.
     pub last_occurrence: Option<restante_proto::MessageId>,
     /// Its definition.
@@ -77,4 +80,27 @@ pub struct StoredSchedule {
     pub revision: u64,
     /// When the leader must propose a step. `None` if it is paused or has no further occurrence.
     pub due: Option<Timestamp>,
+}
+
+/// A release of an application.
+#[derive(Debug, Clone)]
+pub struct StoredRelease {
+    /// Who announced it.
+    pub owner: Owner,
+    /// Its name and its application.
+    pub name: ReleaseName,
+    /// The queues of its first announcement.
+    pub queues: Vec<Name>,
+    /// When that was.
+    pub created_at: Timestamp,
+    /// The command that created or last activated it. The release with the higher rank is the newer one.
+    pub rank: Id,
+    /// The command at which it last took effect.
+    pub epoch: Id,
+    /// Whether it has not finished a declaration since then.
+    pub is_pending: bool,
+    /// The start of its latest uninterrupted series of announcements.
+    pub running_since: Time,
+    /// Its last announcement.
+    pub announced_at: Time,
 }

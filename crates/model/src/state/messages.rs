@@ -1,5 +1,6 @@
 //! Messages and their copies.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -93,6 +94,14 @@ pub struct Stored {
     pub status: Status,
     /// When its last backoff began. `None` if the consumer chose the delay, which a new retry policy does not change.
     pub backoff_from: Option<Time>,
+    /// How many leases the last consumer had that died with it, or 0 if none has died since its last nack for a retry.
+    pub died_among: usize,
+    /// The limit that replaces that of its queue's retry policy.
+    pub max_attempts: Option<u32>,
+    /// When it was first declined and by which builds, until a consumer runs it.
+    pub declined: Option<(Time, BTreeSet<u64>)>,
+    /// For a dead letter, the log of the queue that it counts against.
+    pub charged_to: Option<u64>,
 }
 
 /// The status of a message in a queue.
@@ -107,6 +116,11 @@ pub enum Status {
 }
 
 impl Stored {
+    /// The builds that are not given it, if there are any.
+    pub fn declined_by(&self) -> Option<&BTreeSet<u64>> {
+        self.declined.as_ref().map(|(_, builds)| builds).filter(|builds| !builds.is_empty())
+    }
+
     /// A new copy that has the key and the group in the headers of `message`.
     pub(crate) fn with_key(message: Message) -> Self {
         let key = message_key(&message.content).map(|key| key.escape_ascii().to_string().into());
@@ -128,6 +142,10 @@ impl Stored {
             history,
             status: Status::Waiting,
             backoff_from: None,
+            died_among: 0,
+            max_attempts: None,
+            declined: None,
+            charged_to: None,
         }
     }
 

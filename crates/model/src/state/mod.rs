@@ -72,6 +72,8 @@ pub struct Model {
     pub scheduled: Table<u64, Delayed>,
     /// The schedules, by the id of the command that created each. A restore does not change these ids.
     pub schedules: Table<Id, StoredSchedule>,
+    /// The releases of applications, with ids like those of schedules.
+    pub releases: Table<Id, StoredRelease>,
     /// The messages whose delivery receipt is outstanding.
     pub tracked: Table<MessageId, Tracked>,
     /// When each idempotency key was first used, and by which send.

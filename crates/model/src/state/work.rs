@@ -66,7 +66,7 @@ work! {
     RetryPolicy,
     /// Ends all backoffs of a queue: offset, and the offset at which the work ends.
     RetryNow,
-    /// Redrives a queue: offset.
+    /// Redrives a queue, or dead-letters its declined jobs: offset.
     Redrive,
     /// Replays last values. It stops before the message.
     Replay,

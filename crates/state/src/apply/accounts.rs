@@ -9,7 +9,7 @@ use restante_proto::queue::{QueueSetting, RetrySetting};
 use restante_proto::usage::{AccountUser, ObjectKey, Resource};
 use restante_proto::{ErrorCode, Id, Name, NamespaceId};
 
-use super::{attach, deletion, schedules, sessions, topics, wills};
+use super::{attach, deletion, releases, schedules, sessions, topics, wills};
 use crate::catalog::changes::DirtyKey;
 use crate::catalog::charges::split_subscription_key;
 use crate::catalog::sessions::Link;
@@ -203,6 +203,7 @@ fn delete_object(
             });
             logs.catalog.record_route(key, owner, [&RetrySetting::DeadLetterQueue(None)]);
         }
+        (Resource::Schedules, ..) if logs.catalog.releases.get(Id(*id)).is_some() => releases::remove(logs, Id(*id)),
         (Resource::Schedules, ..) => schedules::remove_schedule(logs, Id(*id)),
         (Resource::Cursors, Some(key), Some(name)) => _ = logs.catalog.delete_cursor(key, name, emit),
         (Resource::Queues, Some(key), _) => {

@@ -21,8 +21,14 @@ pub(super) fn attach(
     let new = Attachment::requested(context.principal().scope_consumer(attach.name, attach.request_id), attach)?;
     match attach.source {
         ConsumerSource::Inbox { registration } => inboxes::attach_inbox(logs, context, attach, new, registration, emit),
-        ConsumerSource::Queue { lease_ms, reports_starts, shares_process, ref label } => {
-            let options = consumers::ConsumerOptions { lease_ms, reports_starts, shares_process, label: label.clone() };
+        ConsumerSource::Queue { lease_ms, reports_starts, shares_process, ref label, confirms_stops } => {
+            let options = consumers::ConsumerOptions {
+                lease_ms,
+                reports_starts,
+                shares_process,
+                label: label.clone(),
+                confirms_stops,
+            };
             consumers::attach_queue(logs, context, attach, new, options, emit)
         }
         ConsumerSource::Cursor { ref cursor, start } => {

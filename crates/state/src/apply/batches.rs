@@ -36,8 +36,8 @@ pub(crate) fn apply_batches(
     logs.expire(effect)?;
     logs.evict_expired_retained()?;
     logs.expire_leases(effect)?;
-    logs.retry_due()?;
-    logs.wake_queues()?;
+    logs.retry_due(effect)?;
+    logs.wake_queues(effect)?;
     logs.check_ages(effect)?;
     remembered::forget_requests(logs, REQUEST_RESULTS_MAX)?;
     logs.expire_keys()?;

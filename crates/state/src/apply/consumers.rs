@@ -17,6 +17,7 @@ use crate::entry::actor::Principal;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::effect::Response;
 use crate::entry::work::SETTLED_PER_ENTRY_MAX;
+use crate::index::ready::Lane;
 use crate::index::store::inconsistent;
 use crate::logs::Logs;
 use crate::logs::leases::{Ending, tags_of};
@@ -31,6 +32,7 @@ pub(super) struct ConsumerOptions {
     pub reports_starts: bool,
     pub shares_process: bool,
     pub label: ConsumerLabel,
+    pub confirms_stops: bool,
 }
 
 /// Adds a consumer to a queue, or resumes it.
@@ -50,6 +52,7 @@ pub(super) fn attach_queue(
             let mut taken = logs.catalog.consumers.take(id).ok_or_else(|| inconsistent("a consumer is missing"))?;
             logs.catalog.unlink(&mut taken, Life::Running, emit);
             taken.consumer.attachment.resume(new);
+            taken.consumer.confirms_stops = options.confirms_stops;
             taken
         }
         // A queue has no epoch that would tell a delayed first copy from a new consumer.
@@ -74,24 +77,29 @@ pub(super) fn receive(
     if let Some(id) = logs.catalog.consumers.id_of(new.request_id) {
         return Ok(consuming(logs, id));
     }
-    let options = ConsumerOptions { lease_ms, reports_starts: false, shares_process: false, label };
+    let options =
+        ConsumerOptions { lease_ms, reports_starts: false, shares_process: false, label, confirms_stops: false };
     let (key, mut taken) = new_consumer(logs, context, queue, new, options)?;
     let (mut wanted, mut bytes) = (logs.catalog.leasable(key)?.min(taken.consumer.attachment.prefetch.into()), 0);
     let suspects = logs.catalog.queue(key)?.suspects;
     if wanted > 0 && suspects > 0 && !logs.is_turn_of_others(key)? && !logs.withholds_suspect(key)? {
-        logs.grant_alone(key, &mut taken, emit)?;
+        logs.grant_suspects(key, &mut taken, emit)?;
         wanted = 0;
     } else {
         wanted = wanted.min(logs.catalog.destinations.get(key).ready().saturating_sub(suspects));
     }
     logs.review_later(key);
     for _ in 0..wanted {
-        let (lane, offsets) = logs.first_ready(key, false)?;
+        let (lane, offsets) = logs.first_for_poller(key)?;
         bytes += logs.index.bytes_of(&logs.message_at(key, offsets.start)?)?;
         if (bytes > max_bytes.into() && taken.consumer.held > 0) || logs.withholds(key, offsets.start)? {
             break;
         }
         logs.grant(key, &mut taken, lane, offsets.start..offsets.start + 1, emit)?;
+        if let Lane::Declined(_) = lane {
+            // A worker that polls is not connected while it is busy.
+            logs.catalog.queue_mut(key)?.taker_left_at = logs.catalog.time;
+        }
     }
     logs.put_consumer(taken);
     Ok(consuming(logs, context.id))
@@ -103,7 +111,7 @@ fn new_consumer(
     context: CommandContext<'_>,
     queue: &str,
     attachment: Attachment,
-    ConsumerOptions { lease_ms, reports_starts, shares_process, label }: ConsumerOptions,
+    ConsumerOptions { lease_ms, reports_starts, shares_process, label, confirms_stops }: ConsumerOptions,
 ) -> Result<(u32, Taken), ErrorCode> {
     let key = logs.catalog.destinations.queue_key(context.namespace(), queue).ok_or(ErrorCode::NoSuchQueue)?;
     lease_ms.map(check_lease).transpose()?;
@@ -133,6 +141,8 @@ fn new_consumer(
         progress_at: logs.catalog.time,
         endings: RangeMap::new(),
         forgotten: 0,
+        confirms_stops,
+        build: None,
     };
     Ok((key, Taken::new(context.id, consumer)))
 }
@@ -210,13 +220,21 @@ fn apply_settlement(
     let (offset, lease_ms) = (lease.offsets(&first).start, logs.catalog.lease_ms(&taken.consumer));
     let after = |millis: u64| Time(logs.catalog.time.0.saturating_add(millis.min(LEASE_MS_MAX)));
     match settlement {
-        Settlement::Complete(result) if logs.catalog.queue(key)?.settings.result_ttl_ms.is_some() => {
+        Settlement::Complete(result)
+            if !lease.is_cancelled && logs.catalog.queue(key)?.settings.result_ttl_ms.is_some() =>
+        {
             if !budget::admits_result(logs, key, offset, result.len() as u64)? {
                 return Ok(false);
             }
             logs.end_leases(taken, tags, Ending::Complete(result), emit)?
         }
         Settlement::Ack | Settlement::Complete(_) => logs.end_leases(taken, tags, Ending::Ack, emit)?,
+        Settlement::Nack(Nack::Decline { build, reason }) => {
+            // A consumer that changed its build would be given the jobs that it has declined again.
+            let build = build.map_or(taken.id.0, |build| *taken.consumer.build.get_or_insert(build));
+            let build = taken.consumer.attachment.is_pushed.then_some(build);
+            logs.end_leases(taken, tags, Ending::Nack(&Nack::Decline { build, reason: reason.clone() }), emit)?
+        }
         Settlement::Nack(nack) if tags.end - tags.start == 1 => {
             logs.end_leases(taken, tags, Ending::Nack(nack), emit)?
         }

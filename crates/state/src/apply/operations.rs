@@ -5,7 +5,7 @@ use restante_proto::operation::{Admission, Operation, Outcome};
 use restante_proto::sharing::Address;
 use restante_proto::{ErrorCode, RequestId};
 
-use super::{accounts, clients, inboxes, jobs, producers, queues, remembered, schedules, servers, topics};
+use super::{accounts, clients, inboxes, jobs, producers, queues, releases, remembered, schedules, servers, topics};
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::logs::Logs;
 
@@ -126,6 +126,10 @@ fn apply_operation(
         Operation::PauseSchedule { name, paused } => Ok(schedules::pause_schedule(logs, context, &name, paused)?),
         Operation::RunSchedule { name } => schedules::run_schedule(logs, context, &name, emit),
         Operation::DeleteSchedule { name } => Ok(schedules::delete_schedule(logs, context, &name)?),
+        Operation::AnnounceRelease(announcement) => {
+            Ok(Outcome::Announced(releases::announce(logs, context, *announcement)?))
+        }
+        Operation::ChangeRelease { release, change } => releases::change(logs, context, release, *change, emit),
         Operation::ReadClock => Ok(Outcome::Clock(logs.catalog.time)),
         Operation::TakeDigest => Ok(Outcome::DigestTaken { index: logs.catalog.applied }),
         Operation::Resume => {

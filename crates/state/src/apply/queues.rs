@@ -12,7 +12,7 @@ use crate::entry::work::Work;
 use crate::index::reason::ReleaseReason;
 use crate::logs::Logs;
 
-/// Creates a queue, or applies those of `settings` that differ from their last declaration.
+/// Creates a queue, or declares those of `settings` again that no release holds.
 pub(super) fn declare_queue(
     logs: &mut Logs<'_>,
     context: CommandContext<'_>,
@@ -24,17 +24,31 @@ pub(super) fn declare_queue(
     let Some(key) = logs.catalog.destinations.queue_key(context.namespace(), &name) else {
         return logs.catalog.create_queue(context, name, changes);
     };
+    for (claimed, release) in &logs.catalog.queue(key)?.claims {
+        changes.retain(|setting| !setting.has_field_of(claimed) || logs.catalog.releases.get(*release).is_none());
+    }
+    redeclare(logs, context, (key, &name), changes, emit)
+}
+
+/// Applies those of `changes` that differ from their last declaration.
+pub(super) fn redeclare(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    (key, name): (u32, &Name),
+    mut changes: Vec<QueueSetting>,
+    emit: EffectSink<'_>,
+) -> Result<Outcome, RequestError> {
     let declared = logs.catalog.queue(key)?.declared.clone();
     changes.retain(|setting| !declared.contains(setting));
     if !changes.is_empty() {
-        update_queue(logs, context, &name, changes.clone(), emit)?;
+        update_queue(logs, context, name, changes.clone(), emit)?;
         logs.catalog.queue_mut(key)?.declared = merged(declared, changes);
     }
     Ok(Outcome::Done)
 }
 
 /// Adds `changes` to `settings`, keeping only the last value of each field.
-fn merged(mut settings: Vec<QueueSetting>, changes: Vec<QueueSetting>) -> Vec<QueueSetting> {
+pub(super) fn merged(mut settings: Vec<QueueSetting>, changes: Vec<QueueSetting>) -> Vec<QueueSetting> {
     for change in changes {
         settings.retain(|setting| !setting.has_field_of(&change));
         settings.push(change);
@@ -126,7 +140,7 @@ pub(super) fn redrive(
         let history = logs.catalog.destinations.get(key).history(logs.index, found.first)?.unwrap_or_default();
         let origin = || logs.catalog.destinations.resolve(namespace, &history.dead_letter.as_ref()?.origin);
         let bytes = logs.index.bytes_of(&found)?;
-        let target = to.or_else(origin).filter(|to| *to != key && !logs.catalog.is_full(*to, bytes, 0));
+        let target = to.or_else(origin).filter(|to| *to != key && !logs.catalog.is_full_itself(*to, bytes, 0));
         let target = target.filter(|_| !logs.awaits_purge(key, found.first));
         let Some(target) = target.filter(|to| logs.catalog.admits_move(key, *to, counted_bytes(1, bytes))) else {
             skipped += 1;

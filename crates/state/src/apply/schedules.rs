@@ -8,7 +8,7 @@ use restante_proto::permission::Action;
 use restante_proto::schedule::{OverlapPolicy, Schedule, ScheduleStatus, ScheduleStep};
 use restante_proto::sharing::{Address, SendOptions};
 use restante_proto::usage::Resource;
-use restante_proto::{ErrorCode, Id, Name, SendRejection, Sequence, Timestamp};
+use restante_proto::{ErrorCode, Id, Name, NamespaceId, SendRejection, Sequence, Timestamp};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::budget;
@@ -25,7 +25,7 @@ use crate::logs::Logs;
 /// The `due` of a schedule whose next occurrence the leader has yet to compute.
 const AT_ONCE: Option<Timestamp> = Some(Timestamp(0));
 
-/// Changes a schedule and raises its revision. A command does this once.
+/// Changes a schedule and raises its revision.
 fn revise(logs: &mut Logs<'_>, id: Id, change: impl FnOnce(&mut StoredSchedule)) {
     update(logs, id, |stored| {
         stored.revision = stored.revision.wrapping_add(1);
@@ -33,7 +33,7 @@ fn revise(logs: &mut Logs<'_>, id: Id, change: impl FnOnce(&mut StoredSchedule))
     });
 }
 
-fn update(logs: &mut Logs<'_>, id: Id, change: impl FnOnce(&mut StoredSchedule)) {
+pub(super) fn update(logs: &mut Logs<'_>, id: Id, change: impl FnOnce(&mut StoredSchedule)) {
     logs.catalog.schedules.update(id, change);
     logs.catalog.changes.touch(DirtyKey::Schedule(id));
 }
@@ -45,7 +45,7 @@ fn restart(stored: &mut StoredSchedule, now: Timestamp) {
 }
 
 /// The id of a schedule that the actor may change.
-fn changeable(logs: &Logs<'_>, context: CommandContext<'_>, name: &Name) -> Result<Id, ErrorCode> {
+pub(super) fn changeable(logs: &Logs<'_>, context: CommandContext<'_>, name: &Name) -> Result<Id, ErrorCode> {
     let (caller, grants) = (context.principal(), logs.catalog.access.grants_of_actor(&context.acting.actor));
     match logs.catalog.schedules.find(context.namespace(), name) {
         Some((id, stored)) if stored.may_change(caller, &grants) => Ok(id),
@@ -54,40 +54,30 @@ fn changeable(logs: &Logs<'_>, context: CommandContext<'_>, name: &Name) -> Resu
     }
 }
 
+pub(super) fn digest(schedule: &Schedule) -> u128 {
+    xxh3_128(&restante_proto::frame::encode(schedule))
+}
+
+/// Checks a definition, and that its queue exists.
+pub(super) fn check(logs: &Logs<'_>, namespace: NamespaceId, schedule: &Schedule) -> Result<(), ErrorCode> {
+    schedule.check()?;
+    if let Address::Queue(queue) = &schedule.to {
+        logs.catalog.queue_key(namespace, queue)?;
+    }
+    Ok(())
+}
+
 pub(super) fn put_schedule(
     logs: &mut Logs<'_>,
     context: CommandContext<'_>,
     name: Name,
     schedule: Schedule,
 ) -> Result<Outcome, ErrorCode> {
-    let ((namespace, owner), now, bytes) = (context.account(), logs.catalog.utc, schedule_bytes(&schedule));
-    schedule.check()?;
-    let declared = (owner, xxh3_128(&restante_proto::frame::encode(&schedule)));
-    if let Address::Queue(queue) = &schedule.to {
-        logs.catalog.queue_key(namespace, queue)?;
-    }
+    let (namespace, owner) = context.account();
+    check(logs, namespace, &schedule)?;
+    let declared = (owner, digest(&schedule));
     let Some((id, stored)) = logs.catalog.schedules.find(namespace, &name) else {
-        if logs.catalog.schedules.len() >= SCHEDULES_MAX {
-            return Err(ErrorCode::InvalidSetting(format!(
-                "the cluster has reached its limit of {SCHEDULES_MAX} schedules; delete some"
-            )));
-        }
-        logs.catalog.check_new(context.acting, Resource::Schedules, bytes)?;
-        let status = ScheduleStatus { handled_up_to: now, ..ScheduleStatus::default() };
-        let stored = StoredSchedule {
-            namespace,
-            name,
-            owner,
-            creator: declared,
-            last_occurrence: None,
-            schedule,
-            status,
-            revision: 0,
-            due: AT_ONCE,
-        };
-        logs.catalog.schedules.insert(context.id, stored);
-        logs.catalog.changes.touch(DirtyKey::Schedule(context.id));
-        return Ok(Outcome::Created);
+        return create(logs, context, name, schedule, declared.1).map(|()| Outcome::Created);
     };
     // An application declares its schedules at every start, also after an operator has replaced them.
     let is_creator = stored.creator.0 == owner;
@@ -97,20 +87,65 @@ pub(super) fn put_schedule(
     if !is_creator {
         changeable(logs, context, &name).map_err(|_| ErrorCode::NotOwner)?;
     }
-    let charged = if stored.owner == owner { schedule_bytes(&stored.schedule) } else { 0 };
+    replace(logs, context, id, schedule)?;
+    if is_creator {
+        update(logs, id, |stored| stored.creator = declared);
+    }
+    Ok(Outcome::Done)
+}
+
+/// Stores a schedule whose name is free. `declared` is the digest for [`StoredSchedule::creator`], or 0 for none.
+pub(super) fn create(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    name: Name,
+    schedule: Schedule,
+    declared: u128,
+) -> Result<(), ErrorCode> {
+    if logs.catalog.schedules.len() >= SCHEDULES_MAX {
+        return Err(ErrorCode::InvalidSetting(format!(
+            "the cluster has reached its limit of {SCHEDULES_MAX} schedules; delete some"
+        )));
+    }
+    logs.catalog.check_new(context.acting, Resource::Schedules, schedule_bytes(&schedule))?;
+    let (namespace, owner) = context.account();
+    let stored = StoredSchedule {
+        namespace,
+        name,
+        owner,
+        creator: (owner, declared),
+        last_occurrence: None,
+        schedule,
+        status: ScheduleStatus { handled_up_to: logs.catalog.utc, ..ScheduleStatus::default() },
+        revision: 0,
+        due: AT_ONCE,
+        claim: None,
+    };
+    logs.catalog.schedules.insert(context.id, stored);
+    logs.catalog.changes.touch(DirtyKey::Schedule(context.id));
+    Ok(())
+}
+
+/// Replaces the definition of a schedule, which passes to the actor.
+pub(super) fn replace(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    id: Id,
+    schedule: Schedule,
+) -> Result<(), ErrorCode> {
+    let (owner, now, bytes) = (context.account().1, logs.catalog.utc, schedule_bytes(&schedule));
+    let charged =
+        logs.catalog.schedules.get(id).filter(|it| it.owner == owner).map_or(0, |it| schedule_bytes(&it.schedule));
     if bytes > charged {
         logs.catalog.check_storage(context.acting, bytes - charged)?;
     }
     revise(logs, id, |stored| {
-        if is_creator {
-            stored.creator = declared;
-        }
         if stored.schedule.timing != schedule.timing {
             restart(stored, now);
         }
         (stored.owner, stored.schedule, stored.due) = (owner, schedule, AT_ONCE.filter(|_| !stored.status.paused));
     });
-    Ok(Outcome::Done)
+    Ok(())
 }
 
 pub(super) fn pause_schedule(
@@ -119,14 +154,23 @@ pub(super) fn pause_schedule(
     name: &Name,
     paused: bool,
 ) -> Result<Outcome, ErrorCode> {
-    let (id, now) = (changeable(logs, context, name)?, logs.catalog.utc);
-    if logs.catalog.schedules.get(id).is_some_and(|stored| stored.status.paused != paused) {
+    set_paused(logs, changeable(logs, context, name)?, paused);
+    Ok(Outcome::Done)
+}
+
+pub(super) fn set_paused(logs: &mut Logs<'_>, id: Id, paused: bool) {
+    let now = logs.catalog.utc;
+    if logs
+        .catalog
+        .schedules
+        .get(id)
+        .is_some_and(|stored| stored.status.paused != paused || stored.status.omitted_by.is_some())
+    {
         revise(logs, id, |stored| {
             restart(stored, now);
-            (stored.status.paused, stored.due) = (paused, AT_ONCE.filter(|_| !paused));
+            (stored.status.paused, stored.status.omitted_by, stored.due) = (paused, None, AT_ONCE.filter(|_| !paused));
         });
     }
-    Ok(Outcome::Done)
 }
 
 pub(super) fn delete_schedule(

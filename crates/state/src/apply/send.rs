@@ -290,7 +290,7 @@ impl<'a> Sending<'a> {
         }
         let Ok(recipient) = self.recipient(logs, messages.to) else { return Ok(0) };
         let (count, bytes, keys) = (messages.len() as u64, messages.contents.len() as u64, messages.keys.len() as u64);
-        if logs.catalog.lacks_capacity(recipient, bytes, count - 1)
+        if !logs.catalog.has_capacity(recipient, bytes, count - 1)
             || (keys > 0 && keys > logs.keys_left(self.sender))
             || !budget::take_headroom(
                 logs,
@@ -402,7 +402,7 @@ impl<'a> Sending<'a> {
             let offline = route.recipients.iter().filter(is_offline).count();
             let others = cost.saturating_mul(offline.saturating_sub(1) as u64);
             let total = cost.saturating_mul((route.recipients.len() + route.logs.len()) as u64);
-            route.recipients.iter().all(|key| !logs.catalog.lacks_capacity(*key, bytes, count - 1))
+            route.recipients.iter().all(|key| logs.catalog.has_capacity(*key, bytes, count - 1))
                 && route.offline.iter().all(|key| logs.catalog.fits_offline(*key, cost, others))
                 && budget::take_headroom(logs, self.context.namespace(), total)
         });

@@ -36,6 +36,7 @@ pub(crate) enum DirtyKey {
     Account(Principal),
     Schedule(Id),
     EndedFilters(RegistrationId),
+    Release(Id),
 }
 
 /// An object other than a destination that may be charged to an account.

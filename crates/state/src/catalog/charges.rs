@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 
 use restante_proto::access::TokenKind;
 use restante_proto::auth::Actor;
-use restante_proto::limits::{IDEMPOTENCY_KEY_COST_BYTES, OBJECT_COST_BYTES, PERMISSION_COST_BYTES};
+use restante_proto::limits::{
+    IDEMPOTENCY_KEY_COST_BYTES, OBJECT_COST_BYTES, PERMISSION_COST_BYTES, RELEASE_COST_BYTES,
+};
 use restante_proto::permission::Permission;
 use restante_proto::topic::excess_bytes;
 use restante_proto::usage::{ObjectKey, Resource};
@@ -146,6 +148,10 @@ impl Catalog {
             Charged::Record(DirtyKey::Schedule(id)) => {
                 let StoredSchedule { owner, name, schedule, .. } = self.schedules.get(*id)?;
                 charge(*owner, Resource::Schedules, id.0, Some(name.clone()), schedule_bytes(schedule))
+            }
+            Charged::Record(DirtyKey::Release(id)) => {
+                let stored = self.releases.get(*id)?;
+                charge(stored.owner, Resource::Schedules, id.0, Some(stored.name.release.clone()), RELEASE_COST_BYTES)
             }
             Charged::Record(DirtyKey::Session(log)) => {
                 let session = self.sessions.by_log.get(log)?;

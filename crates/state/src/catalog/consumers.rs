@@ -35,9 +35,16 @@ pub(crate) struct Lease {
     /// A message's offset minus its tag, wrapping.
     pub shift: u64,
     pub deadline: Time,
+    /// Whether the jobs were cancelled, and the consumer is yet to confirm that their code has ended.
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub is_cancelled: bool,
 }
 
 impl Lease {
+    fn status(self) -> LeaseStatus {
+        if self.is_cancelled { LeaseStatus::Cancelled } else { LeaseStatus::Leased }
+    }
+
     /// The offsets of the leases with these tags.
     pub fn offsets(self, tags: &Range<u64>) -> Range<u64> {
         tags.start.wrapping_add(self.shift)..tags.end.wrapping_add(self.shift)
@@ -70,7 +77,7 @@ pub(crate) struct QueueConsumer {
     /// The revision of the last change to its prefetch, and the highest prefetch that it has had.
     pub prefetch_revision: u64,
     pub highest_prefetch: u32,
-    /// Whether its only lease is on a suspect, so that it gets no other.
+    /// Whether it holds a group of suspects, so that it gets nothing else.
     pub is_isolating: bool,
     /// Whether one of its leases has lapsed while it held others. The last of them to lapse was not alone either.
     pub has_shared_lapse: bool,
@@ -89,9 +96,24 @@ pub(crate) struct QueueConsumer {
     #[serde(with = "as_list")]
     pub endings: RangeMap<u64, LeaseStatus>,
     pub forgotten: u64,
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub confirms_stops: bool,
+    /// The build that it first named when it declined a job.
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub build: Option<u64>,
 }
 
 impl QueueConsumer {
+    /// Whether it may be given a job that these builds have declined. Its `id` stands for the build of this consumer alone.
+    pub fn may_take(&self, id: Id, builds: &[u64]) -> bool {
+        !builds.iter().any(|build| *build == id.0 || Some(*build) == self.build)
+    }
+
+    /// Identifies the process that it shares with consumers of other queues, if that is known.
+    pub fn process(&self) -> Option<(Principal, &str, u32)> {
+        self.shares_process.then_some((self.principal, self.label.host.as_deref()?, self.label.pid?))
+    }
+
     /// Number of further leases that it may be given.
     pub fn credit(&self) -> u64 {
         let is_open = self.is_receiving() && !self.is_isolating;
@@ -109,6 +131,11 @@ impl QueueConsumer {
 
     pub fn has_ended(&self) -> bool {
         matches!(self.life, Life::Ended { .. })
+    }
+
+    /// See [`Lease::is_cancelled`].
+    pub fn is_cancelled(&self, tag: u64) -> bool {
+        self.leases.get(&tag).is_some_and(|lease| lease.is_cancelled)
     }
 
     /// Adds or replaces leases.
@@ -130,7 +157,7 @@ impl QueueConsumer {
             return (LeaseStatus::NotGranted, if tag == 0 { 1 } else { u64::MAX });
         }
         let rest = tag..self.last_tag + 1;
-        let lease = self.leases.overlapping(&rest).next().map(|(tags, _)| (tags, LeaseStatus::Leased));
+        let lease = self.leases.overlapping(&rest).next().map(|(tags, lease)| (tags, lease.status()));
         let ending = self.endings.overlapping(&rest).next().map(|(tags, status)| (tags, *status));
         match lease.into_iter().chain(ending).min_by_key(|(tags, _)| tags.start) {
             Some((tags, status)) if tags.start <= tag => (status, tags.end),
@@ -163,7 +190,14 @@ impl QueueConsumer {
             Life::Ended { at } => (None, Some(at)),
             _ => (self.check_at, None),
         };
-        Filing { due, ended, is_live: ended.is_none(), server: self.server().cloned(), has_credit: self.credit() > 0 }
+        Filing {
+            due,
+            ended,
+            is_live: ended.is_none(),
+            server: self.server().cloned(),
+            has_credit: self.credit() > 0,
+            is_isolating: self.is_isolating && self.server().is_some(),
+        }
     }
 }
 
@@ -199,6 +233,7 @@ struct Filing {
     is_live: bool,
     server: Option<Name>,
     has_credit: bool,
+    is_isolating: bool,
 }
 
 /// A consumer that is being changed. It must be given back with [`Consumers::put`].
@@ -214,6 +249,11 @@ impl Taken {
     pub fn new(id: Id, consumer: QueueConsumer) -> Self {
         Self { id, consumer: Box::new(consumer), filed: Filing::default() }
     }
+
+    /// Whether it has lost or closed its connection since it was taken.
+    pub fn has_left(&self) -> bool {
+        self.filed.server.is_some() && self.consumer.server().is_none()
+    }
 }
 
 /// All queue consumers.
@@ -225,6 +265,7 @@ pub(crate) struct Consumers {
     /// Those that have not ended, by queue.
     live: BTreeSet<(LogId, Id)>,
     with_credit: BTreeSet<(LogId, Id)>,
+    isolating: BTreeSet<Id>,
     /// By the time at which a lease or a grace period may end.
     due: BTreeSet<(Time, Id)>,
     ended: BTreeSet<(Time, Id)>,
@@ -264,6 +305,16 @@ impl Consumers {
     pub fn of_queue(&self, queue: LogId, after: Id) -> impl Iterator<Item = Id> {
         let range = (Bound::Excluded((queue, after)), Bound::Included((queue, Id(u64::MAX))));
         self.live.range(range).map(|(_, id)| *id)
+    }
+
+    /// The connected consumers of a queue.
+    pub fn connected(&self, queue: LogId) -> impl Iterator<Item = (Id, &QueueConsumer)> {
+        self.of_queue(queue, Id(0)).filter_map(|id| Some((id, self.get(id).filter(|it| it.server().is_some())?)))
+    }
+
+    /// The connected consumers of all queues that hold a group of suspects.
+    pub fn isolating(&self) -> impl Iterator<Item = &QueueConsumer> {
+        self.isolating.iter().filter_map(|id| self.get(*id))
     }
 
     /// The consumers that have not ended, with their queues.
@@ -314,6 +365,7 @@ impl Consumers {
         refile(&mut self.ended, before.ended.map(|at| (at, id)), after.ended.map(|at| (at, id)));
         refile(&mut self.live, before.is_live.then_some(queue), after.is_live.then_some(queue));
         refile(&mut self.with_credit, before.has_credit.then_some(queue), after.has_credit.then_some(queue));
+        refile(&mut self.isolating, before.is_isolating.then_some(id), after.is_isolating.then_some(id));
         if before.server != after.server {
             if let Some(server) = before.server
                 && self.by_server.get_mut(&server).is_some_and(|ids| ids.remove(&id) && ids.is_empty())

@@ -10,7 +10,9 @@ use std::sync::LazyLock;
 use rangemap::RangeSet;
 use restante_proto::client::ClientInfo;
 use restante_proto::internal::INTERNAL_REQUEST_ID_MIN;
-use restante_proto::limits::{DESTINATION_COST_BYTES, MESSAGE_OVERHEAD_BYTES, PRIORITY_MAX, TIERED_COST_DIVISOR};
+use restante_proto::limits::{
+    DECLINED_LANES_MAX, DESTINATION_COST_BYTES, MESSAGE_OVERHEAD_BYTES, PRIORITY_MAX, TIERED_COST_DIVISOR,
+};
 use restante_proto::queue::{History, QueueSetting, QueueSettings, RetryPolicy};
 use restante_proto::retention::{Bookmark, Retention, Start};
 use restante_proto::sharing::Address;
@@ -18,7 +20,7 @@ use restante_proto::{ErrorCode, Id, MessageId, Name, NamespaceId, Offset, Regist
 use serde::{Deserialize, Serialize};
 
 use super::inbox::Inbox;
-use super::limiter::TokenBucket;
+use super::limiter::{Refunds, TokenBucket};
 use super::meter::{Meter, Observed};
 use super::topics::ClientConfig;
 use crate::entry::actor::Principal;
@@ -350,9 +352,9 @@ pub(crate) struct Queue {
     /// Number of suspects that are ready, and since when none of them has found an idle consumer.
     pub suspects: u64,
     pub suspects_since: Time,
-    /// Whether a suspect was leased alone since the last other message was leased.
+    /// Whether a suspect was isolated since the last other message was leased.
     pub has_served_suspect: bool,
-    /// No higher offset has a group or is a suspect.
+    /// No higher offset has a group, is a suspect or was declined.
     pub last_with_lane: u64,
     /// The highest id that has entered its log.
     pub newest: MessageId,
@@ -370,6 +372,23 @@ pub(crate) struct Queue {
     pub last_served: Id,
     /// Whether the first member of a group has created it, and not an operator.
     pub ends_with_group: bool,
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub refunds: Refunds,
+    /// The lanes that have ready, declined messages: by descending priority, and then by their builds.
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub declined: Vec<DeclinedLane>,
+    /// When it last lost a consumer that might have taken a declined message.
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub taker_left_at: Time,
+    /// The queue that took its last dead letter.
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub dead_letters_in: Option<LogId>,
+    /// The number and the counted bytes of the dead letters that it holds, by the queue that they count against.
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub dead_letters_from: BTreeMap<LogId, (u64, u64)>,
+    /// The settings that releases have declared, each with the release's id. A claim is void once its release is deleted.
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub claims: Vec<(QueueSetting, Id)>,
     /// The offsets that are leased, and their number. Both are derived from the consumers.
     #[serde(skip)]
     pub leased: RangeSet<u64>,
@@ -380,7 +399,32 @@ pub(crate) struct Queue {
     pub unleased_from: u64,
 }
 
+/// The ready messages of one priority that the same builds have declined.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DeclinedLane {
+    pub priority: u8,
+    pub builds: Vec<u64>,
+    /// See [`crate::index::ready::Lane::Declined`].
+    pub number: u32,
+    pub ready: u64,
+}
+
 impl Queue {
+    /// Number of declined messages that are ready.
+    pub fn declined_count(&self) -> u64 {
+        self.declined.iter().fold(0, |sum, lane| sum.saturating_add(lane.ready))
+    }
+
+    /// Whether the lane for these declined messages exists, or can be added.
+    pub fn has_lane_for(&self, priority: u8, builds: &[u64]) -> bool {
+        self.declined.len() < DECLINED_LANES_MAX || self.find_declined(priority, builds).is_ok()
+    }
+
+    /// The position of a lane in [`Self::declined`], or else where it belongs.
+    pub fn find_declined(&self, priority: u8, builds: &[u64]) -> Result<usize, usize> {
+        self.declined.binary_search_by(|lane| priority.cmp(&lane.priority).then(lane.builds[..].cmp(builds)))
+    }
+
     /// Extends [`Self::job_ids`] to these ids.
     pub fn add_job_ids(&mut self, ids: Range<u64>) {
         let Range { start, end } = if self.job_ids.is_empty() { &ids } else { &self.job_ids };

@@ -94,6 +94,9 @@ impl Catalog {
         let annotation = queue.annotation(index, offset)?.unwrap_or_default().into_owned();
         let holder = self.holder_of(queue, offset);
         let state = match (holder, annotation.retry_at) {
+            (Some((id, tag)), _) if self.consumers.get(id).is_some_and(|it| it.is_cancelled(tag)) => {
+                JobState::Cancelled
+            }
             (Some(_), _) => JobState::InFlight,
             (_, Some(_)) => JobState::Retrying,
             _ if annotation.is_blocked() => JobState::Blocked,

@@ -1,8 +1,10 @@
 //! The token bucket behind a queue's rate limit.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 
 use restante_proto::Time;
+use restante_proto::limits::REFUNDABLE_LEASES_MAX;
 use restante_proto::queue::RateLimit;
 use serde::{Deserialize, Serialize};
 
@@ -43,9 +45,9 @@ impl TokenBucket {
         self.last_leased = offsets.last();
     }
 
-    /// Returns the latest token if it was taken for one of these messages, which were not started. Otherwise a busy worker
-    /// could use up every token of a slow queue. An earlier token may have been replaced already, so it is not refunded.
-    pub fn refund(&mut self, limit: RateLimit, offsets: Range<u64>) {
+    /// Returns the latest token if it was taken for one of these messages, which were not started. This is what 0.2 does
+    /// in place of [`Refunds`].
+    pub fn refund_latest(&mut self, limit: RateLimit, offsets: Range<u64>) {
         if self.last_leased.take_if(|last| offsets.contains(last)).is_some() {
             self.spent = self.spent.saturating_sub(limit.per_ms);
         }
@@ -66,5 +68,43 @@ impl TokenBucket {
         let used = old.map_or(0, |old| self.spent_at(old, now).div_ceil(old.per_ms.max(1)));
         *self = Self::default();
         new.into_iter().for_each(|new| self.spend(new, now, used.saturating_mul(new.per_ms)));
+    }
+}
+
+/// Undoes the leases of jobs that were never started. Otherwise a busy worker could use up every token of a slow queue.
+///
+/// A refund leaves the bucket as it would be without that lease. That is less than a token if the bucket has been nearly full
+/// since, so each of the latest leases has its offset and the fewest units that the bucket has lacked since. Those ascend.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Refunds(VecDeque<(u64, u64)>);
+
+impl Refunds {
+    /// Remembers leases for which `bucket` is about to give tokens.
+    pub fn record(&mut self, bucket: TokenBucket, limit: RateLimit, now: Time, offsets: Range<u64>) {
+        let mut spent = bucket.spent_at(limit, now);
+        self.lower_to(spent);
+        for offset in offsets {
+            if self.0.len() >= REFUNDABLE_LEASES_MAX {
+                self.0.pop_front();
+            }
+            spent = spent.saturating_add(limit.per_ms);
+            self.0.push_back((offset, spent));
+        }
+    }
+
+    pub fn refund(&mut self, bucket: &mut TokenBucket, limit: RateLimit, now: Time, offset: u64) {
+        self.lower_to(bucket.spent_at(limit, now));
+        let Some(index) = self.0.iter().rposition(|(leased, _)| *leased == offset) else { return };
+        let least = self.0[index].1;
+        let units = least.min(limit.per_ms);
+        self.0.range_mut(..index).for_each(|(_, earlier)| *earlier = (least - units).min(*earlier));
+        self.0.range_mut(index..).for_each(|(_, later)| *later = later.saturating_sub(units));
+        self.0.remove(index);
+        bucket.spent = bucket.spent.saturating_sub(units);
+    }
+
+    fn lower_to(&mut self, spent: u64) {
+        self.0.iter_mut().rev().take_while(|(_, least)| *least > spent).for_each(|(_, least)| *least = spent);
+        self.0.drain(..self.0.partition_point(|(_, least)| *least == 0));
     }
 }

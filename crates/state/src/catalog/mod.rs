@@ -26,6 +26,7 @@ mod offline;
 mod owners;
 pub(crate) mod producers;
 pub(crate) mod queues;
+pub(crate) mod releases;
 pub(crate) mod schedules;
 pub(crate) mod servers;
 pub(crate) mod sessions;

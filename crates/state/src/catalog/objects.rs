@@ -18,6 +18,7 @@ use super::inbox::Inbox;
 use super::last_values::LastValues;
 use super::meter::{Meter, Observed};
 use super::producers::Producers;
+use super::releases::Releases;
 use super::schedules::Schedules;
 use super::servers::Servers;
 use super::sessions::Sessions;
@@ -75,6 +76,7 @@ pub(crate) struct Catalog {
     pub consumers: Consumers,
     pub cursors: Cursors,
     pub schedules: Schedules,
+    pub releases: Releases,
     pub sessions: Sessions,
     pub last_values: LastValues,
     pub changes: Changes,

@@ -13,7 +13,7 @@ use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Name, NamespaceId, Tag};
 
 use super::attachment::disconnect;
 use super::consumers::{Life, QueueConsumer, Taken};
-use super::destination::{Destination, Queue, Role};
+use super::destination::{DeclinedLane, Destination, Queue, Role};
 use super::objects::Catalog;
 use crate::entry::actor::Principal;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
@@ -46,6 +46,27 @@ impl Catalog {
             return Ok(0);
         }
         Ok(destination.ready().min(self.allowance(queue).0))
+    }
+
+    /// Number of a queue's ready messages that any consumer may be given: neither suspects nor declined ones.
+    pub(crate) fn ordinary(&self, key: u32) -> io::Result<u64> {
+        let queue = self.queue(key)?;
+        Ok(self.destinations.get(key).ready().saturating_sub(queue.suspects).saturating_sub(queue.declined_count()))
+    }
+
+    /// Whether the destination at `key` is a queue that never starts a job twice.
+    pub(crate) fn starts_once(&self, key: u32) -> bool {
+        let queue = self.destinations.get(key).queue();
+        self.rules().isolates_by_halving() && queue.is_some_and(|queue| queue.settings.retry.max_attempts == Some(1))
+    }
+
+    /// The lanes of a queue that all of its connected consumers have declined. Without consumers there is none, because
+    /// every other job waits then too.
+    pub(crate) fn declined_by_all<'a>(&'a self, of: &'a Destination) -> impl Iterator<Item = &'a DeclinedLane> {
+        of.queue().into_iter().flat_map(|queue| &queue.declined).filter(move |lane| {
+            let mut connected = self.consumers.connected(of.log_id()).peekable();
+            connected.peek().is_some() && !connected.any(|(id, consumer)| consumer.may_take(id, &lane.builds))
+        })
     }
 
     /// Whether the results of a queue have reached their limit.

@@ -19,7 +19,8 @@ pub(crate) struct StoredSchedule {
     pub name: Name,
     /// The account that it is charged to, and with whose permissions it sends.
     pub owner: Principal,
-    /// Who created it, and the digest of the definition that this user last declared.
+    /// Who created it, and the digest of the definition that this user last declared without a release. So a worker of 0.2
+    /// that repeats its declaration does not undo that of a release.
     pub creator: (Principal, u128),
     /// The message of the last occurrence. Unlike `status.last`, it ignores runs on request.
     pub last_occurrence: Option<Id>,
@@ -29,6 +30,9 @@ pub(crate) struct StoredSchedule {
     pub revision: u64,
     /// When the leader must compute the next step. `None` if it is paused or has no further occurrence.
     pub due: Option<Timestamp>,
+    /// The release that last declared it, and the digest of that definition. `None` once a later release has omitted it.
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub claim: Option<(Id, u128)>,
 }
 
 /// What a schedule counts against storage quotas, in bytes.
@@ -62,6 +66,7 @@ pub(crate) struct Schedules {
     by_name: BTreeMap<NamespaceId, BTreeMap<Name, Id>>,
     by_due: BTreeMap<NamespaceId, BTreeSet<(Timestamp, Id)>>,
     blocked: BTreeSet<(NamespaceId, Id)>,
+    by_release: BTreeSet<(Id, Id)>,
 }
 
 impl Schedules {
@@ -111,11 +116,17 @@ impl Schedules {
         ids.filter_map(|(_, id)| Some((*id, self.get(*id)?)))
     }
 
+    /// The schedules that a release holds, in id order.
+    pub fn declared_by(&self, release: Id) -> impl Iterator<Item = Id> {
+        self.by_release.range((release, Id(0))..=(release, Id(u64::MAX))).map(|(_, id)| *id)
+    }
+
     /// Adds a schedule whose id and name are unused.
     pub fn insert(&mut self, id: Id, stored: StoredSchedule) {
         self.by_name.entry(stored.namespace).or_default().insert(stored.name.clone(), id);
         self.by_due.entry(stored.namespace).or_default().extend(stored.due.map(|due| (due, id)));
         self.blocked.extend(stored.status.blocked.map(|_| (stored.namespace, id)));
+        self.by_release.extend(stored.claim.map(|(release, _)| (release, id)));
         self.by_id.insert(id, Box::new(stored));
     }
 
@@ -124,7 +135,9 @@ impl Schedules {
         let Some(stored) = self.by_id.get_mut(&id) else { return };
         stored.due.map(|due| self.by_due.entry(stored.namespace).or_default().remove(&(due, id)));
         self.blocked.remove(&(stored.namespace, id));
+        stored.claim.map(|(release, _)| self.by_release.remove(&(release, id)));
         change(stored);
+        self.by_release.extend(stored.claim.map(|(release, _)| (release, id)));
         self.blocked.extend(stored.status.blocked.map(|_| (stored.namespace, id)));
         self.by_due.entry(stored.namespace).or_default().extend(stored.due.map(|due| (due, id)));
     }
@@ -133,6 +146,7 @@ impl Schedules {
         let Some(stored) = self.by_id.remove(&id) else { return };
         stored.due.map(|due| self.by_due.entry(stored.namespace).or_default().remove(&(due, id)));
         self.blocked.remove(&(stored.namespace, id));
+        stored.claim.map(|(release, _)| self.by_release.remove(&(release, id)));
         let names = self.by_name.entry(stored.namespace).or_default();
         names.remove(&stored.name);
         if names.is_empty() {

@@ -118,7 +118,45 @@ impl Catalog {
 
     /// Whether a log cannot take the message and `extra_slots` slots, even by dropping older ones.
     pub(crate) fn is_full(&self, key: u32, bytes: u64, extra_slots: u64) -> bool {
+        self.is_full_itself(key, bytes, extra_slots) || self.is_full_of_dead_letters(key, bytes, extra_slots)
+    }
+
+    /// Like [`Self::is_full`], without its dead letters. A redrive must not be refused because of what it removes.
+    pub(crate) fn is_full_itself(&self, key: u32, bytes: u64, extra_slots: u64) -> bool {
         self.lacks_capacity(key, bytes, extra_slots) && !self.can_free_capacity(key, bytes, extra_slots)
+    }
+
+    /// Whether a log takes the message and `extra_slots` slots without dropping anything.
+    pub(crate) fn has_capacity(&self, key: u32, bytes: u64, extra_slots: u64) -> bool {
+        !self.lacks_capacity(key, bytes, extra_slots) && !self.is_full_of_dead_letters(key, bytes, extra_slots)
+    }
+
+    /// Whether a queue is full if the dead letters that exceed their own limits count against it. It drops no message for them.
+    fn is_full_of_dead_letters(&self, key: u32, bytes: u64, extra_slots: u64) -> bool {
+        let destination = self.destinations.get(key);
+        let Some(((count, size), allowed)) = self.dead_letters_of(destination) else { return false };
+        let (mut limits, inbox) = (self.limits(key), &destination.inbox);
+        limits.max_messages = limits.max_messages.saturating_sub(count.saturating_sub(allowed.max_messages));
+        limits.max_bytes = limits.max_bytes.saturating_sub(size.saturating_sub(allowed.max_bytes));
+        match limits.overflow == Overflow::DropOldest {
+            true => limits.are_exceeded(inbox.usage.reserved + extra_slots, inbox.usage.reserved_bytes, bytes),
+            false => limits.are_exceeded(inbox.used_slots() + extra_slots, inbox.used_bytes(), bytes),
+        }
+    }
+
+    /// The number and the counted bytes of a queue's dead letters, and the limits of the queue that holds them.
+    fn dead_letters_of(&self, origin: &Destination) -> Option<((u64, u64), Limits)> {
+        let key = self.owner_of(origin.queue()?.dead_letters_in?)?;
+        Some((*self.destinations.get(key).queue()?.dead_letters_from.get(&origin.log_id())?, self.limits(key)))
+    }
+
+    /// How much of their limits a queue's dead letters take, in percent. It is 0 if the oldest are dropped.
+    pub(crate) fn dead_letter_percent(&self, origin: &Destination) -> u64 {
+        let percent = |used: u64, limit: u64| used.saturating_mul(100) / limit.max(1);
+        let kept = self.dead_letters_of(origin).filter(|(_, limits)| limits.overflow != Overflow::DropOldest);
+        kept.map_or(0, |((count, size), limits)| {
+            percent(count, limits.max_messages).max(percent(size, limits.max_bytes))
+        })
     }
 
     /// A client's inbox settings, or the defaults.

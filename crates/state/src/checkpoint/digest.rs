@@ -79,6 +79,8 @@ enum DigestCursor {
     Schedule(restante_proto::Id),
     /// Those of the first client from this bound on.
     EndedFilters(Bound<restante_proto::Id>),
+    /// The first release with at least this id.
+    Release(restante_proto::Id),
     Done,
 }
 
@@ -224,10 +226,15 @@ fn digest_at(catalog: &Catalog, index: &Index, progress_state: &mut DigestProgre
         }
         DigestCursor::EndedFilters(from) => {
             let Some((id, ended)) = catalog.topics.ended.range((from, Bound::Unbounded)).next() else {
-                return (DigestCursor::Done, 0);
+                return (DigestCursor::Release(restante_proto::Id(0)), 0);
             };
             to.put(Kind::EndedFilters, Id::Numbers(&[id.0]), ended);
             (DigestCursor::EndedFilters(Bound::Excluded(*id)), ended.filters.len())
+        }
+        DigestCursor::Release(id) => {
+            let Some((id, stored)) = catalog.releases.at_or_after(id) else { return (DigestCursor::Done, 0) };
+            to.put(Kind::Release, Id::Numbers(&[id.0]), stored);
+            (DigestCursor::Release(restante_proto::Id(id.0 + 1)), 1)
         }
         DigestCursor::Done => (DigestCursor::Done, 0),
     }

@@ -275,6 +275,10 @@ impl Loader {
                 }
                 self.catalog.schedules.insert(self.checked_id(ids, IdBase(0))?, stored);
             }
+            Kind::Release => {
+                let stored = records::decode_all(value).map_err(bad("release"))?;
+                self.catalog.releases.insert(self.checked_id(ids, IdBase(0))?, stored);
+            }
             Kind::Globals => {
                 let GlobalsRecord { effect_hash, paused_at, turns } =
                     records::decode_all(value).map_err(bad("globals"))?;
@@ -522,6 +526,7 @@ fn charged(kind: Kind, ids: &[u8]) -> Option<Charged> {
         Kind::Subscriber => DirtyKey::Subscriber(Id(id), Id(records::id_at(ids, 1))),
         Kind::Subscription => DirtyKey::Subscription(Id(id), name()?.as_str().into()),
         Kind::Consumer => DirtyKey::Consumer(Id(id)),
+        Kind::Release => DirtyKey::Release(Id(id)),
         Kind::Schedule => DirtyKey::Schedule(Id(id)),
         Kind::Cursor => DirtyKey::Cursor(LogId(id), name()?),
         Kind::Session => DirtyKey::Session(LogId(id)),

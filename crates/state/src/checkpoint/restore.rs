@@ -90,6 +90,7 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
         | Kind::Ready
         | Kind::Rank
         | Kind::Due
+        | Kind::Release
         | Kind::Schedule
         | Kind::Globals
         | Kind::Late
@@ -212,7 +213,7 @@ impl IdRenewal {
             | Kind::Ready
             | Kind::Rank => return Ok(()),
             Kind::Due | Kind::IdempotencyKey | Kind::Request | Kind::Session | Kind::LastValue => return Ok(()),
-            Kind::Schedule | Kind::Late | Kind::Ended | Kind::EndOrder | Kind::Tiered => return Ok(()),
+            Kind::Release | Kind::Schedule | Kind::Late | Kind::Ended | Kind::EndOrder | Kind::Tiered => return Ok(()),
             Kind::Access => {
                 self.access = records::decode_all(value)?;
                 return Ok(());

@@ -254,6 +254,10 @@ pub(crate) fn dirty_key(catalog: &Catalog, dirty: &DirtyKey, to: &mut Vec<Change
                 .for_each(|consumer| to.put(Kind::Consumer, Id::Numbers(&[id.0]), consumer));
             records::key(Kind::Consumer, &[id.0])
         }
+        DirtyKey::Release(id) => {
+            catalog.releases.get(*id).into_iter().for_each(|it| to.put(Kind::Release, Id::Numbers(&[id.0]), it));
+            records::key(Kind::Release, &[id.0])
+        }
         DirtyKey::Schedule(id) => {
             catalog.schedules.get(*id).into_iter().for_each(|it| to.put(Kind::Schedule, Id::Numbers(&[id.0]), it));
             records::key(Kind::Schedule, &[id.0])

@@ -48,6 +48,8 @@ pub(crate) enum Task {
     /// Deletes objects of accounts, and last values.
     Delete,
     Redrive,
+    /// Dead-letters declined jobs.
+    DeadLetter,
     /// Continues the work of earlier entries.
     Continue,
     /// Cancels delayed messages.
@@ -64,7 +66,7 @@ impl Task {
     /// The rows that 0.2 allows, in place of a share of the budget.
     fn previous_limit(self) -> u64 {
         match self {
-            Self::Redrive => 2048,
+            Self::Redrive | Self::DeadLetter => 2048,
             Self::WakeQueues | Self::EndSessions | Self::Remove | Self::Delete | Self::Continue => 4096,
             Self::CheckLeases | Self::Sweep | Self::SweepDelayed | Self::Cancel => 8192,
             Self::Deliver | Self::Expire | Self::Evict | Self::EndBackoffs | Self::Drop => 16_384,

@@ -4,7 +4,7 @@
 //! nothing that it cannot read. Every rule that differs has a method here, and no other module compares feature levels. The
 //! release after 0.3 deletes this module, with the branches that ask it.
 //!
-//! The reference model specifies only the newest level. `tests/corpus` holds these rules in place.
+//! The reference model has only those of these rules that a simulated upgrade cannot avoid. `tests/corpus` holds them all in place.
 
 use restante_proto::FeatureLevel;
 
@@ -37,6 +37,22 @@ impl Rules {
 
     /// 0.2 leases, moves and delivers messages that unfinished work is about to remove.
     pub fn withholds_removed_messages(self) -> bool {
+        !self.is_previous
+    }
+
+    /// 0.2 makes a job a suspect at its first death, gives one suspect to every idle consumer, and can start the job of a queue
+    /// with a single attempt twice.
+    pub fn isolates_by_halving(self) -> bool {
+        !self.is_previous
+    }
+
+    /// 0.2 refunds the rate of a queue's latest lease only.
+    pub fn refunds_every_lease(self) -> bool {
+        !self.is_previous
+    }
+
+    /// 0.2 does not record which queue a dead letter counts against, so those that it has stored never block one.
+    pub fn limits_dead_letters(self) -> bool {
         !self.is_previous
     }
 

@@ -30,6 +30,26 @@ pub(crate) struct Annotation {
     pub late: Option<Late>,
     /// What a consumer last reported.
     pub progress: Option<Box<str>>,
+    /// How many leases the last consumer had that died with it, or 0 if none has died since its last nack for a retry.
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub died_among: u32,
+    /// Replaces the limit of the queue's retry policy.
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub max_attempts: Option<u32>,
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub declined: Option<Box<Declined>>,
+    /// For a dead letter, the queue that it counts against, and with how many bytes.
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub charge: Option<(LogId, u64)>,
+}
+
+/// Marks a job that consumers have declined, until one runs it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Declined {
+    /// When the first one declined it.
+    pub since: Time,
+    /// The builds that are not given the job, in ascending order. If there is none, it is in an ordinary lane.
+    pub builds: Vec<u64>,
 }
 
 /// Marks a job that has entered its queue after one with a higher id, as a delayed or a redriven job may.

@@ -21,8 +21,11 @@ pub(crate) enum Lane {
     /// The messages of one priority and group. A queue can have any number of groups, so they have no tail, and a row for
     /// each message.
     Group(u8, u64),
-    /// The messages with which a consumer has died.
+    /// The messages with which consumers have repeatedly died.
     Suspects,
+    /// The messages of one priority that the same builds have declined, by the number that the queue has given that
+    /// combination. Like a group, it has a row for each message.
+    Declined(u32),
 }
 
 /// Number of lanes that have a tail.
@@ -36,6 +39,7 @@ impl Lane {
         match self {
             Self::Plain(priority) => priority.into(),
             Self::Suspects => TAILS as u64 - 1,
+            Self::Declined(number) => TAILS as u64 + u64::from(number),
             Self::Group(priority, group) => (u64::from(priority) + 1) << 60 | group,
         }
     }

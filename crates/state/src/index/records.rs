@@ -35,6 +35,7 @@ pub(crate) enum Kind {
     Topic = 12,
     Subscriber = 13,
     Subscription = 14,
+    Release = 16,
     Settings = 17,
     Consumer = 18,
     Cursor = 19,
@@ -73,12 +74,12 @@ impl Kind {
     /// The release that added the kind.
     pub fn since(self) -> Release {
         match self {
-            Self::Globals | Self::EndedFilters => Release::V0_3,
+            Self::Release | Self::Globals | Self::EndedFilters => Release::V0_3,
             _ => Release::V0_2,
         }
     }
 
-    pub const ALL: [Self; 42] = [
+    pub const ALL: [Self; 43] = [
         Self::Meta,
         Self::Progress,
         Self::Disk,
@@ -90,6 +91,7 @@ impl Kind {
         Self::Topic,
         Self::Subscriber,
         Self::Subscription,
+        Self::Release,
         Self::Settings,
         Self::Consumer,
         Self::Cursor,
@@ -208,7 +210,7 @@ pub(crate) fn split_key(key: &[u8]) -> Result<(Kind, &[u8]), BadRecord> {
     let kind = Kind::ALL.into_iter().find(|existing| *existing as u8 == *kind).ok_or_else(bad)?;
     let expected = match kind {
         Kind::Meta | Kind::Access | Kind::Globals | Kind::Messages => 0,
-        Kind::Namespace | Kind::Token | Kind::Session | Kind::Schedule | Kind::EndedFilters => 8,
+        Kind::Release | Kind::Namespace | Kind::Token | Kind::Session | Kind::Schedule | Kind::EndedFilters => 8,
         Kind::Server => ids.len(),
         Kind::Progress | Kind::Registration | Kind::Inbox | Kind::Producer | Kind::Retired => 8,
         Kind::Topic | Kind::Settings | Kind::Consumer | Kind::Run | Kind::Contents => 8,

@@ -160,7 +160,7 @@ pub(crate) enum Timer {
     },
     /// Forgets the result of an operation.
     Request { owner: Principal },
-    /// Reviews a queue, because its rate limit allows a lease, its suspects stop waiting, or a result expires.
+    /// Reviews a queue, because its rate limit allows a lease, its suspects or declined jobs stop waiting, or a result expires.
     Queue,
     /// Lists another timer under its namespace. It never fires.
     Listed,

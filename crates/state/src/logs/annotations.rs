@@ -86,6 +86,11 @@ impl Logs<'_> {
             }
             let Some(queue) = &mut details.queue else { continue };
             queue.error_bytes = queue.error_bytes.saturating_sub(annotation.error_bytes());
+            if let Some((origin, bytes)) = annotation.charge
+                && let Some((count @ 2.., size)) = queue.dead_letters_from.remove(&origin)
+            {
+                queue.dead_letters_from.insert(origin, (count - 1, size.saturating_sub(bytes)));
+            }
             if let Some(KeyLink { previous, next, .. }) = annotation.link {
                 queue.blocked = queue.blocked.saturating_sub((previous != 0 || next != 0).into());
                 if previous == 0 && next != 0 {

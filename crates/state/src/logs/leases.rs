@@ -35,11 +35,11 @@ pub(crate) enum Ending<'a> {
     Nack(&'a Nack),
     /// Without the consumer's word, with the effect of this nack.
     Lapse(&'a Nack),
-    /// The consumer has died or hung after it started the messages, which makes them suspects. That counts an attempt only
-    /// for a message that it held alone.
+    /// The consumer has died or hung after it started the messages, while it held `among` leases.
     Crash {
         error: &'a str,
         is_alone: bool,
+        among: u32,
     },
     /// The consumer has not shown the messages to its application. They get this status.
     Unseen(LeaseStatus),
@@ -51,7 +51,12 @@ pub(crate) fn tags_of(range: &Range<u64>) -> Tags {
 }
 
 impl Logs<'_> {
+    pub(super) fn take_consumer(&mut self, id: Id) -> io::Result<Taken> {
+        self.catalog.consumers.take(id).ok_or_else(|| inconsistent("a consumer is missing"))
+    }
+
     pub(crate) fn put_consumer(&mut self, mut taken: Taken) {
+        self.restart_waits(&taken);
         let consumer = &mut taken.consumer;
         if consumer.held == 0 {
             (consumer.check_at, consumer.is_isolating, consumer.has_shared_lapse) = (None, false, false);
@@ -73,6 +78,27 @@ impl Logs<'_> {
         }
     }
 
+    /// Restarts the waits of a queue's suspects and declined jobs, if those were waiting for this consumer.
+    fn restart_waits(&mut self, taken: &Taken) {
+        let (now, consumer) = (self.catalog.time, &taken.consumer);
+        let has_isolated = consumer.is_isolating && consumer.held == 0;
+        if (has_isolated || taken.has_left())
+            && self.catalog.rules().isolates_by_halving()
+            && let Some(key) = self.catalog.owner_of(consumer.queue)
+            && let Ok(queue) = self.catalog.queue_mut(key)
+        {
+            if has_isolated {
+                queue.suspects_since = now;
+            }
+            // Its leases may be on declined jobs too.
+            let is_taker =
+                consumer.held > 0 || queue.declined.iter().any(|lane| consumer.may_take(taken.id, &lane.builds));
+            if taken.has_left() && is_taker {
+                queue.taker_left_at = now;
+            }
+        }
+    }
+
     pub(crate) fn grant(
         &mut self,
         key: u32,
@@ -84,8 +110,13 @@ impl Logs<'_> {
         let (consumer, count) = (&mut taken.consumer, offsets.end - offsets.start);
         self.take_ready(key, lane, offsets.clone())?;
         self.end_turn(key, lane)?;
-        let (now, queue) = (self.catalog.time, self.catalog.queue_mut(key)?);
-        queue.settings.rate_limit.into_iter().for_each(|limit| queue.bucket.take(limit, now, offsets.clone()));
+        let (now, rules, queue) = (self.catalog.time, self.catalog.rules(), self.catalog.queue_mut(key)?);
+        if let Some(limit) = queue.settings.rate_limit {
+            if rules.refunds_every_lease() {
+                queue.refunds.record(queue.bucket, limit, now, offsets.clone());
+            }
+            queue.bucket.take(limit, now, offsets.clone());
+        }
         queue.leased.insert(offsets.clone());
         queue.in_flight += count;
         queue.has_served_suspect &= lane == Lane::Suspects;
@@ -94,6 +125,7 @@ impl Logs<'_> {
         let lease = Lease {
             shift: offsets.start.wrapping_sub(tags.start),
             deadline: Time(self.catalog.time.0.saturating_add(lease_ms)),
+            is_cancelled: false,
         };
         consumer.set_lease(tags.clone(), lease);
         if consumer.held == 0 {
@@ -127,6 +159,7 @@ impl Logs<'_> {
         loop {
             let Some((ended, lease)) = consumer.leases_in(tags.clone()).next() else { break };
             let (mut offsets, count) = (lease.offsets(&ended), ended.end - ended.start);
+            let ending = if lease.is_cancelled { Ending::Cancel } else { ending };
             tags.start = ended.end;
             consumer.leases.remove(ended.clone());
             consumer.held = consumer.held.saturating_sub(count);
@@ -176,20 +209,16 @@ impl Logs<'_> {
                 }
                 Ok((removed.filter(|removed| removed.first == first).ok_or_else(missing)?.count(), status))
             }
-            Ending::Crash { error, is_alone } => {
-                self.suspect(key, first, error, is_alone, emit).map(|()| (1, LeaseStatus::Expired))
+            Ending::Crash { error, is_alone, among } => {
+                self.count_death(key, first, error, (is_alone, among), emit).map(|()| (1, LeaseStatus::Expired))
             }
             Ending::Nack(nack) => Ok((1, self.nack(key, first, nack, emit)?)),
             Ending::Lapse(nack) => self.nack(key, first, nack, emit).map(|_| (1, LeaseStatus::Expired)),
             Ending::Unseen(status) => {
                 let found = self.catalog.destinations.get(key).inbox.log.first(&self.index.spans, first, last)?;
                 let found = found.filter(|found| found.first == first).ok_or_else(missing)?;
-                let (count, queue) = (found.count(), self.catalog.queue_mut(key)?);
-                queue
-                    .settings
-                    .rate_limit
-                    .into_iter()
-                    .for_each(|limit| queue.bucket.refund(limit, first..first + count));
+                let count = found.count();
+                self.refund_rate(key, found.offsets())?;
                 self.return_to_queue(key, found, 0).map(|()| (count, status))
             }
         }
@@ -208,11 +237,17 @@ impl Logs<'_> {
         self.end_leases(taken, split..tags.end, unstarted, emit)
     }
 
-    /// Ends the leases of a consumer that has died or hung.
-    fn lapse(&mut self, taken: &mut Taken, tags: Range<u64>, error: &str, emit: EffectSink<'_>) -> io::Result<()> {
+    /// Ends the leases of a consumer that has died or hung while it held `among` leases.
+    fn lapse(
+        &mut self,
+        taken: &mut Taken,
+        tags: Range<u64>,
+        (error, among): (&str, u64),
+        emit: EffectSink<'_>,
+    ) -> io::Result<()> {
         let consumer = &mut taken.consumer;
         consumer.has_shared_lapse |= consumer.held > 1 || (consumer.shares_process && !consumer.is_isolating);
-        let crash = Ending::Crash { error, is_alone: !consumer.has_shared_lapse };
+        let crash = Ending::Crash { error, is_alone: !consumer.has_shared_lapse, among: among as u32 };
         // The consumer may have started a message without reporting it, so it counts as a delivery.
         self.end_unsettled(taken, tags, [crash, Ending::Lapse(&Nack::Release)], emit)
     }
@@ -229,7 +264,9 @@ impl Logs<'_> {
                 && let Some(key) = self.catalog.owner_of(log)
                 && let Some(limit) = self.catalog.queue(key)?.settings.rate_limit
             {
-                self.catalog.queue_mut(key)?.bucket.forfeit(limit, now, (now.0 - since.0).min(LEASE_TICK_MS));
+                let queue = self.catalog.queue_mut(key)?;
+                queue.bucket.forfeit(limit, now, (now.0 - since.0).min(LEASE_TICK_MS));
+                queue.refunds = Default::default();
                 self.review_later(key);
             }
             let is_idle = self.catalog.consumers.get(id).is_none_or(|it| it.held == 0 && it.life == Life::Running);
@@ -254,16 +291,17 @@ impl Logs<'_> {
             && let Some((_, id)) = self.catalog.consumers.next_due().filter(|(due, _)| *due <= self.catalog.time)
             && let Some(mut taken) = self.catalog.consumers.take(id)
         {
-            self.budget.spend(Task::CheckLeases, 1 + taken.consumer.held);
+            let held = taken.consumer.held;
+            self.budget.spend(Task::CheckLeases, 1 + held);
             if matches!(taken.consumer.life, Life::Lost { until, .. } if until <= self.catalog.time) {
-                self.lapse(&mut taken, 1..u64::MAX, CONSUMER_DIED, emit)?;
+                self.lapse(&mut taken, 1..u64::MAX, (CONSUMER_DIED, held), emit)?;
                 taken.consumer.life = Life::Ended { at: self.catalog.time };
             }
             let expired = taken.consumer.leases.iter().filter(|(_, lease)| lease.deadline <= self.catalog.time);
             for tags in expired.map(|(tags, _)| tags.clone()).collect::<Vec<_>>() {
                 let consumer = self.catalog.id_base.apply(id);
                 emit(Effect::LeasesExpired { consumer, tags: tags_of(&tags), cancelled: false });
-                self.lapse(&mut taken, tags, "the lease expired", emit)?;
+                self.lapse(&mut taken, tags, ("the lease expired", held), emit)?;
             }
             taken.consumer.check_at = taken.consumer.leases.iter().map(|(_, lease)| lease.deadline).min();
             self.put_consumer(taken);
@@ -277,7 +315,8 @@ impl Logs<'_> {
     /// Ends a running consumer as if it had died.
     pub(crate) fn evict_consumer(&mut self, id: Id, emit: EffectSink<'_>) -> io::Result<()> {
         let Some(mut taken) = self.catalog.consumers.take(id) else { return Ok(()) };
-        self.lapse(&mut taken, 1..u64::MAX, CONSUMER_DIED, emit)?;
+        let held = taken.consumer.held;
+        self.lapse(&mut taken, 1..u64::MAX, (CONSUMER_DIED, held), emit)?;
         self.catalog.unlink(&mut taken, Life::Ended { at: self.catalog.time }, emit);
         self.put_consumer(taken);
         Ok(())
@@ -289,8 +328,11 @@ impl Logs<'_> {
             self.catalog.consumers.of_queue(self.catalog.destinations.get(key).log_id(), Id(0)).collect::<Vec<_>>()
         {
             let Some(mut taken) = self.catalog.consumers.take(id) else { continue };
-            for (tags, _) in std::mem::take(&mut taken.consumer.leases) {
-                taken.consumer.endings.insert(tags, LeaseStatus::Expired);
+            for (tags, lease) in std::mem::take(&mut taken.consumer.leases) {
+                taken
+                    .consumer
+                    .endings
+                    .insert(tags, if lease.is_cancelled { LeaseStatus::Cancelled } else { LeaseStatus::Expired });
             }
             taken.consumer.held = 0;
             self.catalog.unlink(&mut taken, Life::Ended { at: self.catalog.time }, emit);

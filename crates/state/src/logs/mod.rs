@@ -5,6 +5,7 @@
 
 mod annotations;
 pub(crate) mod append;
+mod declined;
 mod delayed;
 mod dispatch;
 mod keys;
@@ -18,8 +19,10 @@ mod retention;
 mod retries;
 mod review;
 mod settings;
+mod suspects;
 mod tiers;
 mod timers;
+mod withheld;
 pub(crate) mod work;
 
 pub(crate) use self::work::Logs;

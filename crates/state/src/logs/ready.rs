@@ -12,13 +12,14 @@
 //! Nothing but the end of its lease removes a leased message. Otherwise the next message with its key could start while
 //! the consumer is still working on it.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 
 use restante_proto::limits::PRIORITY_MAX;
 
 use super::work::Logs;
-use crate::catalog::destination::{Destination, Groups};
+use crate::catalog::destination::{DeclinedLane, Destination, Groups};
 use crate::catalog::queues::not_a_queue;
 use crate::index::annotations::Annotation;
 use crate::index::log::Located;
@@ -45,16 +46,58 @@ impl Logs<'_> {
     }
 
     /// The lane of the first of some messages, and those of them that are known to share it.
-    fn lane_of(&self, key: u32, priority: u8, offsets: Range<u64>) -> io::Result<(Lane, Range<u64>)> {
+    fn lane_of(&mut self, key: u32, priority: u8, offsets: Range<u64>) -> io::Result<(Lane, Range<u64>)> {
         if offsets.start > self.catalog.queue(key)?.last_with_lane {
             return Ok((Lane::Plain(priority), offsets));
         }
-        let lane = match self.catalog.destinations.get(key).annotation(self.index, offsets.start)?.as_deref() {
+        let annotation = self.catalog.destinations.get(key).annotation(self.index, offsets.start)?;
+        let lane = match annotation.as_deref() {
             Some(Annotation { history: Some(history), .. }) if history.is_suspect => Lane::Suspects,
+            Some(Annotation { declined: Some(declined), .. }) if !declined.builds.is_empty() => {
+                let builds = declined.builds.clone();
+                if !self.catalog.queue(key)?.has_lane_for(priority, &builds) {
+                    // The job was leased when its lane was given to others.
+                    let row = [self.catalog.destinations.get(key).log_id().0, offsets.start];
+                    let declined = self.index.annotations.get_mut(row)?.and_then(|it| it.declined.as_mut());
+                    declined.ok_or_else(|| inconsistent("an annotation is missing"))?.builds.clear();
+                    return self.lane_of(key, priority, offsets);
+                }
+                self.declined_lane(key, priority, builds)?
+            }
             Some(&Annotation { group: group @ 1.., .. }) => Lane::Group(priority, group),
             _ => Lane::Plain(priority),
         };
         Ok((lane, offsets.start..offsets.start + 1))
+    }
+
+    /// The lane of the messages that these builds have declined, which is added if it is missing.
+    fn declined_lane(&mut self, key: u32, priority: u8, builds: Vec<u64>) -> io::Result<Lane> {
+        let queue = self.catalog.queue_mut(key)?;
+        let position = queue.find_declined(priority, &builds).unwrap_or_else(|position| {
+            let used = BTreeSet::from_iter(queue.declined.iter().map(|lane| lane.number));
+            let number = used.iter().zip(0..).take_while(|(used, next)| *used == next).count() as u32;
+            queue.declined.insert(position, DeclinedLane { priority, builds, number, ready: 0 });
+            position
+        });
+        Ok(Lane::Declined(queue.declined[position].number))
+    }
+
+    /// Counts a message into or out of a lane that has a row for each.
+    fn count_row(&mut self, key: u32, lane: Lane, by: i64) -> io::Result<()> {
+        if let Lane::Group(priority, _) = lane {
+            return self.groups_mut(key, priority).map(|groups| groups.ready = groups.ready.saturating_add_signed(by));
+        }
+        self.catalog.queue_mut(key)?.declined.retain_mut(|it| {
+            it.ready = it.ready.saturating_add_signed(if Lane::Declined(it.number) == lane { by } else { 0 });
+            it.ready > 0
+        });
+        Ok(())
+    }
+
+    /// The first offset in a lane of declined messages.
+    pub(super) fn first_declined(&mut self, key: u32, number: u32) -> io::Result<Option<u64>> {
+        let (log, lane) = (self.catalog.destinations.get(key).log_id().0, Lane::Declined(number).number());
+        Ok(self.index.ready.first_in([log, lane, 0], [log, lane, u64::MAX])?.map(|([.., offset], _)| offset))
     }
 
     /// Lets a queue lease messages that are in no other state.
@@ -62,11 +105,10 @@ impl Logs<'_> {
         while !offsets.is_empty() {
             let (lane, part) = self.lane_of(key, priority, offsets.clone())?;
             offsets.start = part.end;
-            if let Lane::Group(..) = lane {
+            if let Lane::Group(..) | Lane::Declined(_) = lane {
                 let log = self.catalog.destinations.get(key).log_id();
                 self.index.ready.insert([log.0, lane.number(), part.start], ReadyRange(part.start));
-                let groups = self.groups_mut(key, priority)?;
-                groups.ready = groups.ready.saturating_add(1);
+                self.count_row(key, lane, 1)?;
                 continue;
             }
             self.ready_set(key, lane)?.insert(part);
@@ -80,14 +122,12 @@ impl Logs<'_> {
         Ok(())
     }
 
-    /// Takes ready messages out of their lane. A group gives up one at a time.
+    /// Takes ready messages out of their lane. One without a tail gives up one at a time.
     pub(super) fn take_ready(&mut self, key: u32, lane: Lane, offsets: Range<u64>) -> io::Result<()> {
-        if let Lane::Group(priority, _) = lane {
+        if let Lane::Group(..) | Lane::Declined(_) = lane {
             let row = [self.catalog.destinations.get(key).log_id().0, lane.number(), offsets.start];
-            self.index.ready.remove(row)?.ok_or_else(|| inconsistent("a ready message is missing from its group"))?;
-            let groups = self.groups_mut(key, priority)?;
-            groups.ready = groups.ready.saturating_sub(1);
-            return Ok(());
+            self.index.ready.remove(row)?.ok_or_else(|| inconsistent("a ready message is missing from its lane"))?;
+            return self.count_row(key, lane, -1);
         }
         if lane == Lane::Suspects {
             let queue = self.catalog.queue_mut(key)?;
@@ -144,7 +184,7 @@ impl Logs<'_> {
         match lane {
             Lane::Plain(priority) => self.groups_mut(key, priority)?.last_served = 0,
             Lane::Group(priority, group) => self.groups_mut(key, priority)?.last_served = group,
-            Lane::Suspects => {}
+            Lane::Suspects | Lane::Declined(_) => {}
         }
         Ok(())
     }

@@ -4,8 +4,11 @@
 //! in offset order, so a nacked message leaves its offset and is scheduled like a delayed one.
 
 use std::io;
+use std::ops::Range;
 
-use restante_proto::limits::{ERROR_BYTES_MAX, SHORT_ERROR_BYTES};
+use restante_proto::limits::{
+    DECLINE_POSTPONE_MS, DECLINING_BUILDS_MAX, ERROR_BYTES_MAX, POSTPONE_MS, SHORT_ERROR_BYTES,
+};
 use restante_proto::queue::{DeadLetter, History, LeaseStatus, Nack, QueueSettings, RetryPolicy};
 use restante_proto::{Offset, Time};
 
@@ -16,7 +19,7 @@ use crate::catalog::destination::{Role, counted_bytes};
 use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::work::Work;
-use crate::index::annotations::Labels;
+use crate::index::annotations::{Declined, Labels};
 use crate::index::deadline::Deadline;
 use crate::index::delays::{Delayed, DelayedTo};
 use crate::index::log::{CopyKind, Located, LogId, Span};
@@ -35,36 +38,122 @@ impl Logs<'_> {
                 history.deliveries = history.deliveries.saturating_add(1);
                 // A released message may not have run.
                 history.is_suspect &= delay_ms.is_none();
-                self.annotate(key, offset)?.backoff_from = None;
+                let annotation = self.annotate(key, offset)?;
+                annotation.declined.take_if(|_| delay_ms.is_some());
+                annotation.backoff_from = None;
                 return self.give_back(key, found, delay_ms.unwrap_or(0), emit).map(|()| LeaseStatus::Released);
+            }
+            Nack::Decline { .. } if self.catalog.destinations.get(key).role != Role::Queue => {
+                return self.nack(key, offset, &Nack::Postpone { delay_ms: DECLINE_POSTPONE_MS }, emit);
+            }
+            Nack::Decline { build, reason } => return self.decline(key, found, *build, reason, emit),
+            Nack::RetryUpTo { max_attempts, delay_ms, error } => {
+                self.annotate(key, offset)?.max_attempts = Some(*max_attempts);
+                let attempts = self.count_failure(key, offset, error.as_deref(), true)?;
+                (attempts, *delay_ms, attempts >= *max_attempts)
             }
             Nack::Retry { delay_ms, error } => {
                 let attempts = self.count_failure(key, offset, error.as_deref(), true)?;
-                (attempts, *delay_ms, self.catalog.destinations.get(key).retry_policy().is_exhausted(attempts))
+                (attempts, *delay_ms, self.is_exhausted(key, offset, attempts)?)
             }
             Nack::DeadLetter { reason } => (self.count_failure(key, offset, Some(reason), true)?, None, true),
         };
+        self.annotate(key, offset)?.died_among = 0;
         self.retry_or_dead_letter(key, found, (attempts, is_last), delay_ms, emit)
     }
 
-    /// Makes a message whose lease has just been removed a suspect. It counts an attempt only if it was held alone.
-    pub(super) fn suspect(
+    /// Whether the message at `offset` is dead-lettered after this many failed attempts.
+    pub(super) fn is_exhausted(&self, key: u32, offset: u64, attempts: u32) -> io::Result<bool> {
+        let destination = self.catalog.destinations.get(key);
+        let own = destination.annotation(self.index, offset)?.and_then(|annotation| annotation.max_attempts);
+        Ok(own.or(destination.retry_policy().max_attempts).is_some_and(|max| attempts >= max))
+    }
+
+    /// Whether the job at `offset` has had the only start that its queue allows. It waits until it can be dead-lettered.
+    fn is_used_up(&self, key: u32, offset: u64) -> io::Result<bool> {
+        if !self.catalog.starts_once(key) {
+            return Ok(false);
+        }
+        let history = self.catalog.destinations.get(key).history(self.index, offset)?;
+        self.is_exhausted(key, offset, history.map_or(0, |history| history.attempts))
+    }
+
+    /// Records that a consumer has died with a message whose lease has just been removed, while it held `among` leases. A
+    /// repeated death makes the message a suspect. It counts an attempt only if it was held alone, or must not start again.
+    pub(super) fn count_death(
         &mut self,
         key: u32,
         offset: u64,
         error: &str,
-        is_alone: bool,
+        (is_alone, among): (bool, u32),
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
-        let attempts = self.count_failure(key, offset, Some(error), is_alone)?;
-        self.history_mut(key, offset)?.is_suspect = true;
+        let is_attempt = is_alone || (self.catalog.starts_once(key) && self.is_exhausted(key, offset, 1)?);
+        let attempts = self.count_failure(key, offset, Some(error), is_attempt)?;
+        let is_suspect = !self.catalog.rules().isolates_by_halving()
+            || std::mem::replace(&mut self.annotate(key, offset)?.died_among, among) > 0;
+        self.history_mut(key, offset)?.is_suspect = is_suspect;
         let queue = self.catalog.queue_mut(key)?;
         queue.last_with_lane = queue.last_with_lane.max(offset);
-        let is_last = is_alone && queue.settings.retry.is_exhausted(attempts);
+        let is_last = is_attempt && self.is_exhausted(key, offset, attempts)?;
         self.retry_or_dead_letter(key, self.message_at(key, offset)?, (attempts, is_last), None, emit).map(drop)
     }
 
-    fn retry_or_dead_letter(
+    /// Keeps a job from the consumers of a build. If the consumer polls and so has none, or the queue has too many builds to
+    /// tell apart, the job is postponed instead.
+    fn decline(
+        &mut self,
+        key: u32,
+        found: Located,
+        build: Option<u64>,
+        reason: &str,
+        emit: EffectSink<'_>,
+    ) -> io::Result<LeaseStatus> {
+        let (offset, now, priority) = (found.first, self.catalog.time, self.index.run_of(&found)?.priority());
+        let was_suspect = self.history_mut(key, offset)?.is_suspect;
+        let earlier = self.annotate(key, offset)?.declined.take();
+        let Declined { since, mut builds } = earlier.map_or(Declined { since: now, builds: Vec::new() }, |it| *it);
+        self.count_failure(key, offset, Some(&reason[..reason.floor_char_boundary(SHORT_ERROR_BYTES)]), false)?;
+        self.refund_rate(key, found.offsets())?;
+        builds.extend(build);
+        builds.sort_unstable();
+        builds.dedup();
+        let log = self.catalog.destinations.get(key).log_id();
+        let has_taker = self.catalog.consumers.connected(log).any(|(id, consumer)| consumer.may_take(id, &builds));
+        // Without a taker, a suspect would hold up those behind it, and never time out.
+        self.history_mut(key, offset)?.is_suspect = was_suspect && has_taker;
+        let queue = self.catalog.queue_mut(key)?;
+        queue.last_with_lane = queue.last_with_lane.max(offset);
+        let mut delay_ms = 0;
+        if build.is_none() || builds.len() > DECLINING_BUILDS_MAX || !queue.has_lane_for(priority, &builds) {
+            let waited_ms = now.0.saturating_sub(since.0);
+            if waited_ms >= queue.settings.effective_decline_timeout_ms()
+                && !has_taker
+                && self.can_dead_letter(key, self.index.bytes_of(&found)?)
+            {
+                return self.dead_letter(key, found, emit).map(|()| LeaseStatus::DeadLettered);
+            }
+            (builds, delay_ms) = (Vec::new(), waited_ms.clamp(POSTPONE_MS.0, POSTPONE_MS.1));
+        }
+        let annotation = self.annotate(key, offset)?;
+        (annotation.declined, annotation.backoff_from) = (Some(Box::new(Declined { since, builds })), None);
+        self.return_to_queue(key, found, delay_ms).map(|()| LeaseStatus::Released)
+    }
+
+    /// Returns to a queue's rate limit what it took to lease messages that were not started.
+    pub(super) fn refund_rate(&mut self, key: u32, offsets: Range<u64>) -> io::Result<()> {
+        let (now, rules, queue) = (self.catalog.time, self.catalog.rules(), self.catalog.queue_mut(key)?);
+        match queue.settings.rate_limit {
+            Some(limit) if rules.refunds_every_lease() => {
+                offsets.for_each(|offset| queue.refunds.refund(&mut queue.bucket, limit, now, offset))
+            }
+            Some(limit) => queue.bucket.refund_latest(limit, offsets),
+            None => {}
+        }
+        Ok(())
+    }
+
+    pub(super) fn retry_or_dead_letter(
         &mut self,
         key: u32,
         found: Located,
@@ -75,6 +164,7 @@ impl Logs<'_> {
         if is_last && self.can_dead_letter(key, self.index.bytes_of(&found)?) {
             return self.dead_letter(key, found, emit).map(|()| LeaseStatus::DeadLettered);
         }
+        let delay_ms = if self.is_used_up(key, found.first)? { Some(POSTPONE_MS.1) } else { delay_ms };
         let policy = self.catalog.destinations.get(key).retry_policy();
         let (backoff_ms, now) = (policy.backoff_after(found.span.first_message(), attempts), self.catalog.time);
         self.annotate(key, found.first)?.backoff_from = delay_ms.is_none().then_some(now);
@@ -92,6 +182,7 @@ impl Logs<'_> {
     fn count_failure(&mut self, key: u32, offset: u64, error: Option<&str>, is_attempt: bool) -> io::Result<u32> {
         let error = error.map(|error| self.admitted_part(key, error).to_owned());
         let mut attempts = 0;
+        self.annotate(key, offset)?.declined = None;
         self.change_errors(key, offset, |history| {
             history.deliveries = history.deliveries.saturating_add(1);
             history.attempts = history.attempts.saturating_add(is_attempt.into());
@@ -188,7 +279,23 @@ impl Logs<'_> {
         });
         let dead_letter = Some(DeadLetter { origin, attempts, error, at: self.catalog.utc });
         let history = History { deliveries, dead_letter, ..History::default() };
-        self.move_message(key, found, target, ReleaseReason::DeadLettered, history, emit)
+        let bytes = counted_bytes(1, self.index.bytes_of(&found)?);
+        self.move_message(key, found, target, ReleaseReason::DeadLettered, history, emit)?;
+        self.charge_dead_letter(key, target, bytes)
+    }
+
+    /// Counts the last message of the queue at `target` as a dead letter of the destination at `key`, if that is a queue.
+    fn charge_dead_letter(&mut self, key: u32, target: u32, bytes: u64) -> io::Result<()> {
+        let (origin, holder) = (self.catalog.destinations.get(key), self.catalog.destinations.get(target));
+        if origin.role != Role::Queue || !self.catalog.rules().limits_dead_letters() {
+            return Ok(());
+        }
+        let (origin, log, offset) = (origin.log_id(), holder.log_id(), holder.inbox.end());
+        self.catalog.queue_mut(key)?.dead_letters_in = Some(log);
+        self.annotate(target, offset)?.charge = Some((origin, bytes));
+        let (count, size) = self.catalog.queue_mut(target)?.dead_letters_from.entry(origin).or_default();
+        (*count, *size) = (count.saturating_add(1), size.saturating_add(bytes));
+        Ok(())
     }
 
     /// Moves one message that is neither ready nor leased to the end of another log. Its content stays where it is.
@@ -234,31 +341,34 @@ impl Logs<'_> {
     }
 
     /// Makes the messages whose backoff has ended ready.
-    pub(crate) fn retry_due(&mut self) -> io::Result<()> {
+    pub(crate) fn retry_due(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
         let mut due = DueTimers::new(TimerKind::Retry, Task::EndBackoffs, Work::Backoffs);
         while let Some((turn, TimerKey { ids: [log, offset], .. }, Timer::Retry { priority, .. })) = due.pop(self)? {
             self.budget.spend(turn, 1);
             let Some(key) = self.catalog.owner_of(LogId(log)) else { continue };
-            self.end_backoff(key, offset, priority)?;
+            self.end_backoff(key, offset, priority, emit)?;
         }
         self.report_overdue(Work::Backoffs, TimerKind::Retry);
         Ok(())
     }
 
     /// Makes the message at `offset` of a queue ready, if it waits for a retry.
-    pub(crate) fn retry_now(&mut self, key: u32, offset: u64) -> io::Result<()> {
+    pub(crate) fn retry_now(&mut self, key: u32, offset: u64, emit: EffectSink<'_>) -> io::Result<()> {
         let queue = self.catalog.destinations.get(key);
         let Some(at) = queue.annotation(self.index, offset)?.and_then(|it| it.retry_at) else { return Ok(()) };
         match self.index.timers.remove(TimerKey::retry(at, queue.log_id(), offset))? {
-            Some(Timer::Retry { priority, .. }) => self.end_backoff(key, offset, priority),
+            Some(Timer::Retry { priority, .. }) => self.end_backoff(key, offset, priority, emit),
             _ => Err(inconsistent("a retry has no timer")),
         }
     }
 
-    fn end_backoff(&mut self, key: u32, offset: u64, priority: u8) -> io::Result<()> {
+    fn end_backoff(&mut self, key: u32, offset: u64, priority: u8, emit: EffectSink<'_>) -> io::Result<()> {
         self.annotate(key, offset)?.retry_at = None;
         let details = self.catalog.destination_mut(key).details_mut();
         details.retrying = details.retrying.saturating_sub(1);
+        if self.is_used_up(key, offset)? && !self.awaits_purge(key, offset) {
+            return self.retry_or_dead_letter(key, self.message_at(key, offset)?, (1, true), None, emit).map(drop);
+        }
         self.make_ready(key, priority, offset..offset.saturating_add(1))
     }
 }

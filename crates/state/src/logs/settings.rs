@@ -80,6 +80,7 @@ impl Logs<'_> {
         let (now, queue) = (self.catalog.time, self.catalog.queue_mut(key)?);
         if queue.settings.rate_limit != old.rate_limit {
             queue.bucket.convert(old.rate_limit, queue.settings.rate_limit, now);
+            queue.refunds = Default::default();
         }
         self.expire_results(key)?;
         if grace_ms != old.grace_ms {
@@ -115,7 +116,7 @@ impl Logs<'_> {
             (Sweep::DeletedResults { rows }, _) => self.sweep_deleted_results(log, rows)?,
             (Sweep::EndedFilters, _) => self.sweep_ended_filters(log),
             (_, None) => None,
-            (Sweep::RetryNow { offsets }, Some(key)) => self.sweep_retry_now(key, offsets)?,
+            (Sweep::RetryNow { offsets }, Some(key)) => self.sweep_retry_now(key, offsets, emit)?,
             (Sweep::InboxSize, Some(key)) => (!self.shrink_inbox(key, emit)?).then_some(Sweep::InboxSize),
             (Sweep::RetentionTime { from }, Some(key)) => self.sweep_retained(key, from)?,
             (Sweep::Retries { from }, Some(key)) => match self.catalog.destinations.get(key).role {
@@ -262,14 +263,19 @@ impl Logs<'_> {
         self.sweep(queue.log_id(), Sweep::RetryNow { offsets }, emit)
     }
 
-    fn sweep_retry_now(&mut self, key: u32, mut offsets: Range<u64>) -> io::Result<Option<Sweep>> {
+    fn sweep_retry_now(
+        &mut self,
+        key: u32,
+        mut offsets: Range<u64>,
+        emit: EffectSink<'_>,
+    ) -> io::Result<Option<Sweep>> {
         while self.catalog.destinations.get(key).details().retrying > 0
             && let Some(found) = self.first_unleased(key, offsets.start, offsets.end.saturating_sub(1))?
         {
             if !self.take_sweep_budget() {
                 return Ok(Some(Sweep::RetryNow { offsets }));
             }
-            self.retry_now(key, found.first)?;
+            self.retry_now(key, found.first, emit)?;
             offsets.start = found.first + 1;
         }
         Ok(None)
@@ -302,7 +308,8 @@ impl Logs<'_> {
             }
             let annotation = self.index.annotations.get([log.0, found.first])?.unwrap_or_default().into_owned();
             let attempts = annotation.history.map_or(0, |history| history.attempts);
-            if policy.is_exhausted(attempts) && self.can_dead_letter(key, self.index.bytes_of(&found)?) {
+            if self.is_exhausted(key, found.first, attempts)? && self.can_dead_letter(key, self.index.bytes_of(&found)?)
+            {
                 self.unready(key, found.clone())?;
                 self.dead_letter(key, found, emit)?;
             } else if let (Some(old), Some(since)) = (annotation.retry_at, annotation.backoff_from) {

@@ -473,6 +473,7 @@ impl StateMachine {
             held: consumer.held,
             valid_until: consumer.check_at,
             lease_ms: self.catalog.lease_ms(consumer),
+            starts_once: self.catalog.owner_of(consumer.queue).is_some_and(|key| self.catalog.starts_once(key)),
         })
     }
 

@@ -55,6 +55,9 @@ impl Reader<'_> {
                     dead_letter_queue,
                     stats: Stats::default(),
                     suspects: 0,
+                    declined: 0,
+                    declined_by_all: 0,
+                    dead_letter_percent: 0,
                     results: 0,
                     result_bytes: 0,
                     limited_by: None,
@@ -79,6 +82,7 @@ impl Reader<'_> {
                 self.add_range(&mut page, topic, offset, offset)?;
                 return Ok((Answer::LastWithKey, page.runs));
             }
+            Query::Releases { after, limit } => Answer::Releases(self.catalog.releases.page(grants, *after, *limit)),
             Query::Schedule(name) => {
                 let (caller, found) = (Principal::of(grants.actor()), self.catalog.schedules.find(namespace, name));
                 let found = found.filter(|(_, stored)| stored.is_visible(caller, grants));
@@ -224,6 +228,9 @@ impl Reader<'_> {
             stats: self.stats(destination, now)?,
             dead_letters,
             suspects: queue.suspects,
+            declined: queue.declined_count(),
+            declined_by_all: self.catalog.declined_by_all(destination).map(|lane| lane.ready).sum(),
+            dead_letter_percent: self.catalog.dead_letter_percent(destination),
             results: queue.results.jobs,
             result_bytes: queue.results.bytes,
             limited_by: self.catalog.limited_by(destination),

@@ -65,6 +65,12 @@ pub struct Summary<'a> {
     pub limited_by: Option<QueueLimit>,
     /// Number of a queue's suspects.
     pub suspects: u64,
+    /// Number of a queue's ready messages that a consumer has declined.
+    pub declined: u64,
+    /// How many of those every connected consumer has declined.
+    pub declined_by_all: u64,
+    /// How much of their limits a queue's dead letters take, in percent.
+    pub dead_letter_percent: u64,
     /// What a queue's results count against its limit, in bytes.
     pub result_bytes: u64,
     /// A topic's cursors, in name order.
@@ -162,6 +168,9 @@ impl<'a> Scan<'a, ()> {
                             stalled_ms: 0,
                             limited_by: None,
                             suspects: 0,
+                            declined: 0,
+                            declined_by_all: 0,
+                            dead_letter_percent: 0,
                             result_bytes: 0,
                             cursors: Vec::new(),
                         },
@@ -257,6 +266,9 @@ impl Reader<'_> {
             stalled_ms,
             limited_by: self.catalog.limited_by(destination),
             suspects: destination.queue().map_or(0, |queue| queue.suspects),
+            declined: destination.queue().map_or(0, |queue| queue.declined_count()),
+            declined_by_all: self.catalog.declined_by_all(destination).map(|lane| lane.ready).sum(),
+            dead_letter_percent: self.catalog.dead_letter_percent(destination),
             result_bytes: destination.queue().map_or(0, |queue| queue.results.bytes),
             cursors: Vec::new(),
         }
@@ -312,6 +324,9 @@ impl Reader<'_> {
                     max_bytes: limits.max_bytes,
                     fullness_ppm: ppm(inbox.used_slots(), limits.max_messages).max(ppm(bytes, limits.max_bytes)),
                     suspects: queue.suspects,
+                    declined: queue.declined_count(),
+                    declined_by_all: self.catalog.declined_by_all(destination).map(|lane| lane.ready).sum(),
+                    dead_letter_percent: self.catalog.dead_letter_percent(destination),
                     results: queue.results.jobs,
                     result_bytes: queue.results.bytes,
                     limited_by: self.catalog.limited_by(destination),

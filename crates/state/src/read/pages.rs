@@ -125,7 +125,9 @@ impl<'a> Reader<'a> {
         };
         let Some(key) = self.catalog.owner_of(consumer.queue) else { return Ok(Vec::new()) };
         let (queue, mut page) = (self.catalog.destinations.get(key), MessagePage::answer(max_messages, max_bytes));
-        for (tags, lease) in consumer.leases_in(from.0.min(u64::MAX - 1)..u64::MAX) {
+        for (tags, lease) in
+            consumer.leases_in(from.0.min(u64::MAX - 1)..u64::MAX).filter(|(_, lease)| !lease.is_cancelled)
+        {
             let (offsets, before) = (lease.offsets(&tags), page.runs.len());
             let is_whole = self.add_range(&mut page, queue, offsets.start, offsets.end - 1)?;
             for run in &mut page.runs[before..] {

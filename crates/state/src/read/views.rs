@@ -30,6 +30,8 @@ pub struct QueueConsumerView {
     pub valid_until: Option<Time>,
     /// The duration of its new leases, in milliseconds.
     pub lease_ms: u64,
+    /// Whether its queue allows only one attempt.
+    pub starts_once: bool,
 }
 
 /// A registration.

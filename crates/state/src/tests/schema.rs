@@ -8,7 +8,7 @@ use restante_proto::permission::Permission;
 use restante_proto::sharing::InboxSettings;
 
 use self::tracer::Schema;
-use crate::catalog::{access, accounts, consumers, cursors, last_values, schedules, sessions, topics};
+use crate::catalog::{access, accounts, consumers, cursors, last_values, releases, schedules, sessions, topics};
 use crate::checkpoint::values;
 use crate::index::records::Kind;
 use crate::index::{
@@ -43,6 +43,7 @@ fn every_change_to_a_released_record_names_its_release() {
             Kind::LastValue => schema.root::<last_values::StoredValue>(name),
             Kind::Account => schema.root::<accounts::AccountRecord>(name),
             Kind::Schedule => schema.root::<schedules::StoredSchedule>(name),
+            Kind::Release => schema.root::<releases::StoredRelease>(name),
             Kind::Globals => schema.root::<values::GlobalsRecord>(name),
             Kind::EndedFilters => schema.root::<topics::EndedFilters>(name),
             Kind::Messages => schema.root::<tables::IndexRecord>(name),

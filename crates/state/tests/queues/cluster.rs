@@ -64,6 +64,15 @@ impl Cluster {
         cluster
     }
 
+    /// Raises the feature level to the newest, by recording a first member that starts there.
+    pub fn upgrade(&mut self) {
+        let (quotas, feature_level) = (*self.state.quotas(), restante_proto::FeatureLevel::SUPPORTED);
+        let settings = restante_proto::peer::InitialSettings { quotas, feature_level, ..Default::default() };
+        for state in [&mut self.state, &mut self.unflushed] {
+            state.bootstrap([(1, "server".parse().unwrap(), String::new())].into_iter(), Some(settings));
+        }
+    }
+
     fn from_backup(backup: MemoryStore, time: u64) -> Self {
         let disk = Arc::new(Disk { records: backup.records().into_iter().collect(), ..Disk::default() });
         let backup = Arc::new(backup);

@@ -1,4 +1,6 @@
 //! Which consumer gets which message, and when: suspects, outages, limits and groups.
+//!
+//! These run at the initial feature level. `workers` has the rules that differ at the newest.
 
 use std::collections::BTreeSet;
 
@@ -23,13 +25,13 @@ impl Fixture {
         self.run(Command::ConsumerLost { link, server: "server", closed_by_client });
     }
 
-    fn crash(&mut self, consumer: ConsumerId) {
+    pub fn crash(&mut self, consumer: ConsumerId) {
         self.lose(consumer, true);
         self.advance(CLOSED_GRACE_MS);
     }
 
     /// Acks all that a consumer holds, and returns the offsets.
-    fn ack_all(&mut self, consumer: ConsumerId) -> Vec<u64> {
+    pub fn ack_all(&mut self, consumer: ConsumerId) -> Vec<u64> {
         let (leased, offsets) = (self.leased(consumer), self.offsets(consumer));
         if let (Some((first, _)), Some((last, _))) = (leased.first(), leased.last()) {
             self.settle(consumer, *first..=*last, Settlement::Ack);
@@ -64,7 +66,13 @@ fn crash_of_a_worker_of_several_queues_counts_only_for_a_suspect() {
     fixture.send_runs(JOBS, &[""]);
     for dead_letters in [0, 1] {
         let label = Default::default();
-        let source = ConsumerSource::Queue { lease_ms: None, reports_starts: true, shares_process: true, label };
+        let source = ConsumerSource::Queue {
+            lease_ms: None,
+            reports_starts: true,
+            shares_process: true,
+            label,
+            confirms_stops: false,
+        };
         let attach = Attach::new(fixture.request_id(), "jobs", source, Transport::Push("server"), 1);
         let consumer = fixture.attach(Command::Attach(Attach { connection: 1, ..attach }));
         fixture.crash(consumer);

@@ -268,6 +268,7 @@ pub fn consume(request_id: RequestId, connection: u32, resumes: Option<ConsumerI
                 reports_starts: true,
                 shares_process: false,
                 label: Default::default(),
+                confirms_stops: false,
             },
             Transport::Push(server),
             prefetch,

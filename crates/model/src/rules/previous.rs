@@ -1,0 +1,12 @@
+//! The one place in which the model asks for the rules of the previous release, 0.2.
+
+use restante_proto::FeatureLevel;
+
+use crate::Model;
+
+impl Model {
+    /// Whether the rules of 0.2 for deaths, refunds and dead letters apply. An upgrade under traffic cannot avoid those.
+    pub(super) fn follows_previous_release(&self) -> bool {
+        self.feature_level < FeatureLevel::V0_3
+    }
+}
