@@ -45,6 +45,7 @@ pub use restante_proto::client::{
     TopicInfo,
 };
 pub use restante_proto::consumer::ConsumerLabel;
+pub use restante_proto::declaration::{Announced, Announcement, ReleaseInfo, ReleaseName};
 pub use restante_proto::job::{JobInfo, JobState};
 pub use restante_proto::operation::{Operation, Outcome};
 pub use restante_proto::permission::Permission;
@@ -74,7 +75,7 @@ pub use self::api::{
     Access, AckAndSendError, AckAndSendFuture, AckFuture, Admin, Backup, BackupError, BatchAckFuture, BatchError,
     CORRELATION_ID, Client, Consumer, Cursor, DEADLINE_MS, InboxPage, Interrupted, Job, JobContext, JobHandle,
     NackFuture, NewToken, Outgoing, Presence, PresenceChange, Producer, PublishAckFuture, Queue, QueueConsumer,
-    QueueOptions, QueuePage, QueuedMessage, REPLY_TO, ReceiptFuture, Redriven, RequestError, Requester,
+    QueueOptions, QueuePage, QueuedMessage, REPLY_TO, ReceiptFuture, Redriven, ReleaseHandle, RequestError, Requester,
     RetentionOptions, RetryOptions, ScheduleHandle, ScheduledMessage, Slot, Topic, TopicEvent, TopicReader, Totals,
     TrackedSend, Verdict, Worker,
 };

@@ -293,6 +293,7 @@ pub struct Delivery {
     pub payload: Bytes,
     /// Whether the sender encoded the message incorrectly. If so, `headers` is empty and `payload` holds the raw bytes.
     pub malformed: bool,
+    pub(crate) starts_once: bool,
     pub(crate) acker: Acker,
 }
 
@@ -307,10 +308,27 @@ impl Delivery {
         self.header(MESSAGE_GROUP)
     }
 
-    /// Whether a consumer died, or let its lease expire, while it worked on this job. The queue leases such a job alone,
-    /// and a [`Worker`](crate::Worker) runs no job of another queue beside it.
+    /// Whether consumers have repeatedly died, or let the lease expire, while they worked on this job. The queue leases it only
+    /// with other suspects, and a [`Worker`](crate::Worker) runs no job of another queue beside it.
     pub fn is_suspect(&self) -> bool {
         self.history.as_ref().is_some_and(|history| history.is_suspect)
+    }
+
+    /// Whether the job's queue allows only one attempt, and so promises never to start a job twice.
+    pub fn starts_once(&self) -> bool {
+        self.starts_once
+    }
+
+    /// The nack for a failed attempt of a message that has its own limit of attempts. `delay` replaces the backoff.
+    ///
+    /// Until all servers run 0.3, a lower limit of the queue still applies.
+    pub fn limited_retry(&self, max_attempts: u32, delay: Option<Duration>, error: impl fmt::Display) -> Nack {
+        match self.attempt() < max_attempts {
+            true => {
+                Nack::RetryUpTo { max_attempts, delay_ms: delay.map(millis_rounded_up), error: Some(error.to_string()) }
+            }
+            false => Nack::DeadLetter { reason: error.to_string() },
+        }
     }
 
     /// Which delivery of the message this is, counting from 1. Releases count too. In an inbox it is a lower bound.
@@ -346,15 +364,19 @@ impl Delivery {
     }
 }
 
-/// Why a job's lease has ended before its handler settled it. The handler's work can no longer be acked, so it should stop.
+/// Why a handler should stop. Its work can no longer be acked.
+///
+/// Unless the lease was lost, a [`Worker`](crate::Worker) keeps it until the handler has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Interruption {
     /// The lease has expired or its consumer has ended. The job may already run elsewhere.
     LeaseLost,
     /// The job was [cancelled](crate::JobHandle::cancel).
     Cancelled,
-    /// The job has reached its worker's [timeout](crate::WorkerOptions::job_timeout), and was retried.
+    /// The job has reached its worker's [timeout](crate::WorkerOptions::job_timeout), which counts an attempt.
     TimedOut,
+    /// The worker [shuts down](crate::Worker::interrupt) without waiting for the job.
+    Shutdown,
 }
 
 impl fmt::Display for Interruption {
@@ -363,7 +385,16 @@ impl fmt::Display for Interruption {
             Self::LeaseLost => "the lease was lost",
             Self::Cancelled => "the job was cancelled",
             Self::TimedOut => "the job timed out",
+            Self::Shutdown => "the worker is shutting down",
         })
+    }
+}
+
+/// The nack for a started job that is given up through no fault of its own.
+pub(crate) fn give_up(starts_once: bool, reason: impl fmt::Display) -> Nack {
+    match starts_once {
+        true => Nack::Retry { delay_ms: None, error: Some(reason.to_string()) },
+        false => Nack::Release,
     }
 }
 

@@ -1,5 +1,6 @@
 //! Client configuration.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::credentials::Credentials;
@@ -154,11 +155,20 @@ pub struct ConsumeOptions {
     pub(crate) sender: Option<String>,
     pub(crate) name: Option<String>,
     pub(crate) shares_process: bool,
+    pub(crate) confirms_stops: bool,
 }
 
 impl Default for ConsumeOptions {
     fn default() -> Self {
-        Self { prefetch: 16, lease_ms: None, auto_extend: true, sender: None, name: None, shares_process: false }
+        Self {
+            prefetch: 16,
+            lease_ms: None,
+            auto_extend: true,
+            sender: None,
+            name: None,
+            shares_process: false,
+            confirms_stops: false,
+        }
     }
 }
 
@@ -200,6 +210,8 @@ impl ConsumeOptions {
 
 /// By default, a worker leases at most this many jobs of a queue beyond its concurrency.
 const EXTRA_PREFETCH_DEFAULT: u32 = 4096;
+/// The highest weight of a queue.
+const WEIGHT_MAX: u32 = 1000;
 
 /// The options of a [`Worker`](crate::Worker).
 ///
@@ -214,24 +226,43 @@ pub struct WorkerOptions {
     pub(crate) job_timeout: Option<Duration>,
     pub(crate) max_jobs: Option<u64>,
     max_prefetch: Option<u32>,
+    pub(crate) weights: BTreeMap<String, u32>,
     consumer: ConsumeOptions,
 }
 
 impl WorkerOptions {
     /// A worker that runs up to `concurrency` jobs at once, over all of its queues: 1 to 65,536.
     pub fn new(concurrency: u32) -> Self {
-        Self { concurrency, job_timeout: None, max_jobs: None, max_prefetch: None, consumer: ConsumeOptions::default() }
+        Self {
+            concurrency,
+            job_timeout: None,
+            max_jobs: None,
+            max_prefetch: None,
+            weights: BTreeMap::new(),
+            consumer: ConsumeOptions::default(),
+        }
     }
 
-    /// Retries a job whose handler runs longer than this, which counts an attempt. Time during which its results wait for
-    /// space does not count. Default: `None`, so a handler that hangs keeps its lease.
+    /// Interrupts a handler that runs longer than this, and retries its job once it has ended, which counts an attempt. Time
+    /// during which its results wait for space does not count. Default: `None`, so a handler that hangs keeps its lease.
     pub fn job_timeout(self, timeout: impl Into<Option<Duration>>) -> Self {
         Self { job_timeout: timeout.into().map(|timeout| timeout.min(DURATION_MAX)), ..self }
     }
 
     /// Stops the worker once it has started this many jobs. Default: `None`.
+    ///
+    /// [Declined](crate::Job::decline) jobs do not count. After the last start, the worker waits up to 1 s for a decline.
     pub fn max_jobs(self, jobs: impl Into<Option<u64>>) -> Self {
         Self { max_jobs: jobs.into(), ..self }
+    }
+
+    /// Sets the weight of one of the worker's queues: 1 to 1,000. Default: 1.
+    ///
+    /// While several queues have jobs waiting, each starts a share of the jobs in proportion to its weight. A queue without
+    /// jobs leaves its share to the others.
+    pub fn weight(mut self, queue: impl Into<String>, weight: u32) -> Self {
+        self.weights.insert(queue.into(), weight);
+        self
     }
 
     /// Limits the leases per queue, including those of running jobs. A value below the concurrency has the effect of the
@@ -271,8 +302,13 @@ impl WorkerOptions {
         if self.job_timeout == Some(Duration::ZERO) {
             return Err(Error::InvalidWorker("job_timeout must be longer than 0, or unset".to_owned()));
         }
+        if let Some((queue, weight)) = self.weights.iter().find(|(_, weight)| !(1..=WEIGHT_MAX).contains(*weight)) {
+            let rule = format!("the weight of queue {queue} must be between 1 and {WEIGHT_MAX}, not {weight}");
+            return Err(Error::InvalidWorker(rule));
+        }
         let prefetch = self.max_jobs.map_or(concurrency, |jobs| jobs.clamp(1, concurrency.into()) as u32);
-        Ok(ConsumeOptions { shares_process: queues > 1, ..self.consumer.clone() }.prefetch(prefetch))
+        Ok(ConsumeOptions { shares_process: queues > 1, confirms_stops: true, ..self.consumer.clone() }
+            .prefetch(prefetch))
     }
 }
 

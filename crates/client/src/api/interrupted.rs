@@ -1,4 +1,4 @@
-//! The future with which a handler learns that its lease has ended.
+//! The future with which a handler learns that it should stop.
 
 use std::fmt;
 use std::pin::Pin;
@@ -15,7 +15,7 @@ use crate::session::{LeaseId, Response};
 
 type Watch = future::Shared<Map<ResponseFuture, fn(Result<Response, Error>) -> Option<Interruption>>>;
 
-/// Resolves once a job's lease has ended without the job being settled. See [`Job::interrupted`](crate::Job::interrupted).
+/// Resolves once the handler of an unsettled job should stop. See [`Job::interrupted`](crate::Job::interrupted).
 ///
 /// It is cancel safe, and may be polled again after it has resolved.
 #[derive(Clone)]

@@ -14,9 +14,9 @@ use super::ack_and_send::{AckFuture, Outgoing, check_results};
 use super::interrupted::Interrupted;
 use crate::connection::shared::Shared;
 use crate::error::Error;
-use crate::message::{Delivery, Interruption, Message, millis_rounded_up};
+use crate::message::{Delivery, Interruption, Message, give_up, millis_rounded_up};
 use crate::session::{FULL_PAUSE_MAX, FULL_PAUSE_MIN, LeaseId, Response, Session, Token};
-use restante_proto::queue::{Nack, check_lease};
+use restante_proto::queue::{Nack, build_id, check_lease};
 use restante_proto::sharing::{Address, Delivered};
 use restante_proto::{ConsumerId, MessageId, Name, Tag, limits};
 use restante_runtime as runtime;
@@ -78,10 +78,21 @@ impl Verdict {
         Self::Nack(Nack::Postpone { delay_ms: millis_rounded_up(delay) })
     }
 
+    /// See [`Job::decline`].
+    pub fn decline(build: Option<&str>, reason: impl Display) -> Self {
+        Self::Nack(decline(build, reason))
+    }
+
     /// See [`Job::dead_letter`].
     pub fn dead_letter(reason: impl Display) -> Self {
         Self::Nack(Nack::DeadLetter { reason: reason.to_string() })
     }
+}
+
+fn decline(build: Option<&str>, reason: impl Display) -> Nack {
+    let mut nack = Nack::Decline { build: build.map(build_id), reason: reason.to_string() };
+    nack.truncate_error(limits::SHORT_ERROR_BYTES);
+    nack
 }
 
 impl From<()> for Verdict {
@@ -222,13 +233,13 @@ impl Job {
         JobContext { delivery, lease: self.lease, source, interrupted: self.interrupted() }
     }
 
-    /// Why the lease has ended, if the client knows that it has. See [`Job::interrupted`].
+    /// Why the handler should stop, if it should. See [`Job::interrupted`].
     pub fn interruption(&self) -> Option<Interruption> {
         self.watch().peek()
     }
 
-    /// Resolves once the client learns that the lease has ended without the job being settled. It never resolves if the job
-    /// is settled first.
+    /// Resolves once the job is cancelled, times out or loses its lease, or its worker is [interrupted](crate::Worker::interrupt).
+    /// It never resolves if the job is settled first.
     ///
     /// A client that is cut off learns this when it reconnects. Until then it cannot tell a lost lease from an outage of
     /// the cluster, during which leases do not expire.
@@ -267,7 +278,7 @@ impl Job {
     /// queue without a [result TTL](crate::QueueOptions::result_ttl) discards it.
     ///
     /// While a quota or a disk is full, the client keeps the lease and offers the result again at least once per second,
-    /// even if the future is dropped. If the consumer closes meanwhile, the job is released. Neither costs an attempt.
+    /// even if the future is dropped. If the consumer closes meanwhile, the job is [given up](Job::give_up).
     ///
     /// A result of more than 256 KiB fails with [`Error::TooLarge`], and the [`AckAndSendError`] gives the job back.
     pub fn complete(mut self, result: impl Into<Bytes>) -> AckAndSendFuture {
@@ -314,6 +325,29 @@ impl Job {
     /// Like [`Job::retry`], with a `delay` that replaces the backoff. It is rounded up to milliseconds.
     pub fn retry_after(self, delay: Duration, error: impl Display) -> AckFuture {
         self.nack(Nack::Retry { delay_ms: Some(millis_rounded_up(delay)), error: Some(error.to_string()) })
+    }
+
+    /// Like [`Job::retry`], with a limit of attempts that replaces the queue's. See [`Delivery::limited_retry`].
+    pub fn retry_up_to(self, max_attempts: u32, delay: Option<Duration>, error: impl Display) -> AckFuture {
+        let nack = self.limited_retry(max_attempts, delay, error);
+        self.nack(nack)
+    }
+
+    /// Leaves a job that this code cannot run, such as one of an unknown task, to a worker that can. It costs no attempt. The
+    /// job is dead-lettered once no worker has been able to take it for the queue's decline timeout.
+    ///
+    /// `build` identifies the code, for example by its commit. The job is not given again to a consumer that has named the same
+    /// build, or with `None` to this consumer. The first 256 bytes of `reason` are stored. Until all servers run 0.3, the job is
+    /// postponed by 5 s instead.
+    pub fn decline(self, build: Option<&str>, reason: impl Display) -> AckFuture {
+        self.nack(decline(build, reason))
+    }
+
+    /// Gives up a job that has started, through no fault of its own. It is [released](Job::release), or fails with `reason` if it
+    /// [must not start twice](Delivery::starts_once).
+    pub fn give_up(self, reason: impl Display) -> AckFuture {
+        let nack = give_up(self.starts_once(), reason);
+        self.nack(nack)
     }
 
     /// Moves the message to the dead-letter queue now. The first 8 KiB of `reason` are stored with it.

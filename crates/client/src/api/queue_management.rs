@@ -66,7 +66,8 @@ impl Queue {
     /// Declares the queue, and returns whether it is new. It is safe to call this at every start of a program.
     ///
     /// If the queue exists, only those settings in `options` are applied that differ from their last declaration. So an
-    /// operator's [update](Queue::update) lasts until the program declares another value.
+    /// operator's [update](Queue::update) lasts until the program declares another value. Settings that a
+    /// [release](crate::ReleaseHandle) has declared are left alone.
     ///
     /// # Errors
     /// The same as [`Queue::update`].

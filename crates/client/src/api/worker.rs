@@ -13,23 +13,29 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 
+use super::ack_and_send::AckFuture;
 use super::client::Client;
 use super::job::{Job, JobContext, Source, Verdict};
 use super::queue_consumer::QueueConsumer;
 use crate::connection::shared::Shared;
 use crate::error::Error;
-use crate::session::{NextWork, Session, Work};
+use crate::message::Interruption;
+use crate::session::{LeaseId, NextWork, Session, Work};
 use crate::settings::WorkerOptions;
-use restante_proto::Name;
-use restante_proto::queue::Nack;
+use restante_proto::queue::{LeaseStatus, Nack};
+use restante_proto::{ConsumerId, Name, Tag};
 use restante_runtime as runtime;
+
+/// How often [`Worker::hand_over`] looks whether the earlier settlements are answered.
+const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs the jobs of one or more queues under one limit on concurrency. Clones are handles to the same worker.
 ///
 /// * It extends the leases of running jobs, and [tells their handlers](Job::interrupted) if one is lost.
+/// * A job that is cancelled or times out keeps its lease, and so its key, until its handler has ended.
 /// * It never runs two jobs of a queue with the same id or key at once, even if a lease is lost and the job is redelivered
 ///   while its first handler continues.
-/// * It runs no job of another queue beside a [suspect](crate::Delivery::is_suspect), so a second crash is blamed on the
+/// * It runs no job of another queue beside a [suspect](crate::Delivery::is_suspect), so a further crash is blamed on the
 ///   right job.
 /// * It leases only as many jobs as it can start, and prefetches more only while they take less than 10 ms each. A job that
 ///   has not started within 250 ms goes back to its queue, which counts neither an attempt nor a delivery.
@@ -87,11 +93,21 @@ impl fmt::Debug for Worker {
 /// One place of a [`Worker`]'s concurrency, with the id and the key of the job that has it. Dropping it frees them.
 ///
 /// Keep it for as long as the handler runs, even after its job is settled or interrupted. The worker takes the time until
-/// the drop as the job's duration, so drop it before awaiting the outcome of an ack.
+/// the drop as the job's duration, so drop it before awaiting the outcome of an ack. The drop also ends the lease of an
+/// interrupted job.
 #[must_use = "dropping the slot tells the worker that the handler has ended"]
 pub struct Slot {
     worker: Arc<Inner>,
     index: usize,
+    lease: LeaseId,
+}
+
+impl Slot {
+    /// Interrupts the handler with [`Interruption::TimedOut`], for a job that has a timeout of its own. The job ends with `nack`
+    /// when the slot is dropped. A later call replaces `nack`. It does nothing if the job is settled or otherwise interrupted.
+    pub fn time_out(&self, nack: Nack) {
+        self.worker.change(|session, _| session.interrupt_work(self.lease, Interruption::TimedOut, nack));
+    }
 }
 
 impl fmt::Debug for Slot {
@@ -107,7 +123,7 @@ impl Drop for Slot {
 }
 
 impl Client {
-    /// Starts a worker for `queues`, which it serves in turn. A queue that is named twice counts once.
+    /// Starts a worker for `queues`, which it serves in turn or by [weight](WorkerOptions::weight). A queue that is named twice counts once.
     ///
     /// # Errors
     /// [`Error::InvalidWorker`] if there is no queue or an option is out of range, and those of
@@ -121,11 +137,22 @@ impl Client {
         let names: Result<Vec<Name>, _> = names.collect();
         async move { Worker::start(&client, names?, options).await }
     }
+
+    /// Nacks a lease of any consumer of the same user, such as one from [`Worker::hand_over`]. The command is queued at once.
+    ///
+    /// The future fails with [`Error::LeaseEnded`] if the lease has ended otherwise. A consumer's leases end 2 s after its process.
+    pub fn nack_lease(&self, consumer: ConsumerId, tag: Tag, nack: Nack) -> AckFuture {
+        if !(1..u64::MAX).contains(&tag.0) {
+            return AckFuture::new(Err(Error::LeaseEnded(LeaseStatus::NotGranted)));
+        }
+        let lease = LeaseId { consumer, tag };
+        AckFuture::new(Ok(self.handle.0.request(|session, _, token| session.end_lease(lease, Some(nack), Some(token)))))
+    }
 }
 
 impl Worker {
     async fn start(client: &Client, names: Vec<Name>, options: WorkerOptions) -> Result<Self, Error> {
-        let mut queues = Vec::new();
+        let mut queues = Vec::<Name>::new();
         for name in names {
             if !queues.contains(&name) {
                 queues.push(name);
@@ -133,6 +160,9 @@ impl Worker {
         }
         if queues.is_empty() {
             return Err(Error::InvalidWorker("name at least one queue".to_owned()));
+        }
+        if let Some(queue) = options.weights.keys().find(|name| queues.iter().all(|it| it.as_str() != name.as_str())) {
+            return Err(Error::InvalidWorker(format!("queue {queue} has a weight, but the worker does not serve it")));
         }
         let consumer = options.consumer(queues.len())?;
         let starts = queues.iter().map(|queue| QueueConsumer::start(client, queue.clone(), consumer.clone()));
@@ -160,11 +190,17 @@ impl Worker {
         self.0.shared.with_lazy_time(|state, _| state.session.running_work(self.0.key))
     }
 
+    /// Whether the worker is connected to a server and attached to all of its queues, for a readiness probe. It is false during
+    /// a failover, and once the worker is closed.
+    pub fn is_connected(&self) -> bool {
+        self.0.shared.with_lazy_time(|state, _| state.session.is_worker_attached(self.0.key))
+    }
+
     /// Waits until a slot is free and a job can start in it, or returns `None` once the worker has stopped. It is cancel
     /// safe, and any number of tasks may wait at once.
     ///
-    /// The caller settles the job. At the [job timeout](WorkerOptions::job_timeout) the worker retries it instead, and the
-    /// caller should end its handler; see [`Job::interrupted`].
+    /// The caller settles the job. Once that is [interrupted](Job::interrupted), the caller should end its handler, and the
+    /// worker settles the job when the slot is dropped.
     ///
     /// If a consumer ends abnormally, the worker stops and one call returns the error: for example [`Error::Rejected`]
     /// with `NoSuchQueue` after a queue was deleted.
@@ -185,7 +221,7 @@ impl Worker {
         });
         match next {
             NextWork::Start(Work { queue, slot, lease, delivery }) => {
-                let slot = Slot { worker: Arc::clone(&self.0), index: slot };
+                let slot = Slot { worker: Arc::clone(&self.0), index: slot, lease };
                 Poll::Ready(Some(Ok((Job::new(&sources[queue].1, lease, delivery), slot))))
             }
             NextWork::Pending => Poll::Pending,
@@ -238,8 +274,35 @@ impl Worker {
         self.0.change(|session, now| session.stop_worker(now, self.0.key));
     }
 
+    /// Stops the worker, and interrupts its handlers with [`Interruption::Shutdown`]. Each job keeps its lease until its handler
+    /// has ended or the worker is closed, and is then [given up](Job::give_up).
+    pub fn interrupt(&self) {
+        self.0.change(|session, now| session.interrupt_worker(now, self.0.key));
+    }
+
+    /// Prepares for a supervisor to kill this process: [interrupts](Worker::interrupt) the worker, waits up to `timeout` for the
+    /// outcomes of its settlements, and returns the leases of the handlers that still run.
+    ///
+    /// The worker goes on extending them. After the kill, the supervisor passes each to [`Client::nack_lease`], so that a job
+    /// which has timed out loses an attempt and the others do not.
+    pub async fn hand_over(&self, timeout: Duration) -> Vec<(ConsumerId, Tag, Nack)> {
+        self.interrupt();
+        let mut left = timeout;
+        loop {
+            let pending = self.0.shared.with_lazy_time(|state, _| {
+                (left.is_zero() || state.session.is_worker_flushed(self.0.key))
+                    .then(|| state.session.pending_nacks(self.0.key))
+            });
+            if let Some(pending) = pending {
+                return pending;
+            }
+            runtime::sleep(FLUSH_POLL_INTERVAL).await;
+            left = left.saturating_sub(FLUSH_POLL_INTERVAL);
+        }
+    }
+
     /// Stops the worker, waits for the outcomes of all settlements so far, and ends its consumers. Call it once the handlers
-    /// have ended: a job that is still unsettled loses its lease, and counts an attempt.
+    /// have ended: a job that is neither settled nor interrupted loses its lease, and counts an attempt.
     ///
     /// # Errors
     /// The same as [`QueueConsumer::close`].
@@ -264,7 +327,8 @@ async fn handle<V: Into<Verdict>, E: Display>(handler: impl Future<Output = Resu
     };
     let Some(verdict) = verdict else {
         // The session's timer may not have fired yet.
-        return slot.worker.change(|session, now| session.time_out_work(now, slot.worker.key, slot.index));
+        slot.worker.change(|session, _| session.time_out_work(slot.worker.key, slot.index));
+        return drop(job);
     };
     let may_wait_for_space = !matches!(verdict, Verdict::Ack | Verdict::Nack(_));
     let finished = job.finish(verdict);

@@ -155,8 +155,8 @@ impl Session {
     pub fn consume_queue(&mut self, now: Duration, queue: &Name, options: &ConsumeOptions, token: Token) {
         let defaults = self.settings.consumer_label.clone();
         let label = ConsumerLabel { name: options.name.clone().or(defaults.name), ..defaults };
-        let ConsumeOptions { lease_ms, shares_process, .. } = *options;
-        let source = ConsumerSource::Queue { lease_ms, reports_starts: true, shares_process, label };
+        let ConsumeOptions { lease_ms, shares_process, confirms_stops, .. } = *options;
+        let source = ConsumerSource::Queue { lease_ms, reports_starts: true, shares_process, label, confirms_stops };
         let consumer = Consumer { auto_extend: options.auto_extend, ..Consumer::new(queue, source, options.prefetch) };
         self.add_consumer(Some(now), consumer, token);
     }
@@ -217,7 +217,9 @@ impl Session {
         self.consumers.by_id.insert((id, epoch), key);
         if is_queue {
             let (prefetch, limit, auto_extend) = (consumer.prefetch, consumer.lease_limit, consumer.auto_extend);
+            let confirms_stops = matches!(consumer.source, ConsumerSource::Queue { confirms_stops: true, .. });
             self.change_leases(id, |leases| {
+                leases.confirms_stops = confirms_stops;
                 leases.attach(key, prefetch, auto_extend, attached.lease_ms);
                 leases.set_prefetch(limit);
             });

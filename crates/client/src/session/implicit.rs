@@ -60,6 +60,9 @@ impl Session {
         token: Token,
     ) {
         let lease = if let Delivered::Lease { consumer, tag } = ack { Some(LeaseId { consumer, tag }) } else { None };
+        if let Some(error) = lease.and_then(|lease| self.interrupted(lease)) {
+            return self.respond(Some(token), Err(error));
+        }
         let key = match self.shared_producer(sender, true) {
             Ok(key) => key,
             Err(error) => return self.respond(Some(token), Ok(Response::NotAcked { lease, error })),

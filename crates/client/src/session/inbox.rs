@@ -305,6 +305,7 @@ pub(super) fn unpack(delivery: client::Delivery, mut payload: Bytes) -> Delivery
         headers,
         payload,
         malformed,
+        starts_once: false,
         acker: Acker::default(),
     }
 }

@@ -1,6 +1,6 @@
 //! The messages of queue consumers: routes jobs, settlements and their replies to and from [`Leases`].
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -47,6 +47,7 @@ impl Session {
         now: Duration,
         id: ConsumerId,
         lease_ms: u64,
+        starts_once: bool,
         runs: &[(Tag, DeliveryRun)],
         mut contents: Bytes,
     ) -> Result<(), &'static str> {
@@ -60,7 +61,7 @@ impl Session {
             for (tag, delivery) in (first.0..=u64::MAX).zip(run.iter()) {
                 let content = contents.split_to(delivery.content_bytes as usize);
                 if leases.is_new(tag) {
-                    leases.receive(now, tag, unpack(delivery, content));
+                    leases.receive(now, tag, Delivery { starts_once, ..unpack(delivery, content) });
                 }
             }
         }
@@ -87,8 +88,10 @@ impl Session {
     }
 
     pub(super) fn on_leases_expired(&mut self, id: ConsumerId, tags: Tags, cancelled: bool) {
-        let interruption = if cancelled { Interruption::Cancelled } else { Interruption::LeaseLost };
-        self.change_leases(id, |leases| leases.forget(tags, Some(interruption)));
+        self.change_leases(id, |leases| match cancelled {
+            true => leases.on_cancelled(tags, |_| false),
+            false => leases.forget(tags, Some(Interruption::LeaseLost)),
+        });
         self.wake_owner(id);
     }
 
@@ -102,7 +105,7 @@ impl Session {
     pub fn next_job(&mut self, now: Duration, key: usize) -> NextJob {
         let Some(consumer) = self.consumers.all.get_mut(key) else { return NextJob::Ended(None) };
         match (consumer.phase, consumer.id) {
-            (Phase::Attached, Some(id)) => match self.change_leases(id, |leases| leases.take(now, |_| true)) {
+            (Phase::Attached, Some(id)) => match self.change_leases(id, |leases| leases.take(now, 1, |_| true)) {
                 Some((tag, delivery)) => NextJob::Job(LeaseId { consumer: id, tag }, delivery),
                 None => NextJob::Pending,
             },
@@ -113,7 +116,25 @@ impl Session {
     }
 
     /// Acks a lease, or nacks it if there is a `nack`. Completes with [`Response::Done`], however long that takes.
-    pub fn settle_lease(&mut self, lease: LeaseId, mut nack: Option<Nack>, token: Option<Token>) {
+    pub fn settle_lease(&mut self, lease: LeaseId, nack: Option<Nack>, token: Option<Token>) {
+        if let Some(error) = self.interrupted(lease) {
+            return self.respond(token, Err(error));
+        }
+        if let Some(Nack::Decline { .. }) = nack
+            && let Some(worker) = self.worker_of(lease.consumer)
+        {
+            self.workers[worker].on_declined();
+        }
+        self.end_lease(lease, nack, token);
+    }
+
+    /// The error for settling a job whose handler was interrupted and still runs.
+    pub(super) fn interrupted(&self, lease: LeaseId) -> Option<Error> {
+        self.jobs.leases.get(&lease.consumer)?.stop_status(lease.tag.0).map(Error::LeaseEnded)
+    }
+
+    /// Like [`Session::settle_lease`], even if the lease waits for its handler or belongs to another session.
+    pub fn end_lease(&mut self, lease: LeaseId, mut nack: Option<Nack>, token: Option<Token>) {
         if let Some(error) = self.ended.clone() {
             return self.respond(token, Err(error));
         }
@@ -122,9 +143,11 @@ impl Session {
         self.change_leases(lease.consumer, |leases| leases.settle(lease.tag.0, settlement, token));
     }
 
-    /// Gives back a job whose ack-and-send has failed with `error`. A full destination costs a worker's job no attempt.
+    /// Gives back a job whose ack-and-send has failed with `error`. A full destination costs a worker's job no attempt,
+    /// unless it must not start twice.
     pub fn abandon_lease(&mut self, lease: LeaseId, error: &Error) {
-        let nack = match error.is_full() && self.worker_of(lease.consumer).is_some() {
+        let starts_once = self.jobs.leases.get(&lease.consumer).is_some_and(|leases| leases.starts_once);
+        let nack = match error.is_full() && !starts_once && self.worker_of(lease.consumer).is_some() {
             true => Nack::Postpone { delay_ms: FULL_PAUSE_MAX.as_millis() as u64 },
             false => Nack::Retry { delay_ms: None, error: Some(error.to_string()) },
         };
@@ -134,7 +157,7 @@ impl Session {
     /// Acks a lease with a result of at most [`limits::JOB_RESULT_BYTES_MAX`]. Completes with [`Response::Done`] once the
     /// cluster has had room for it.
     pub fn complete_lease(&mut self, lease: LeaseId, result: Bytes, token: Token) {
-        if let Some(error) = self.ended.clone() {
+        if let Some(error) = self.ended.clone().or_else(|| self.interrupted(lease)) {
             return self.respond(Some(token), Err(error));
         }
         self.change_leases(lease.consumer, |leases| leases.complete(lease.tag.0, result, token));
@@ -249,18 +272,20 @@ impl Session {
         let entries = leases.in_flight(request_id).map_or(&[][..], |settle| &settle.entries);
         let found: Option<Vec<LeaseStatus>> = entries.iter().map(|entry| status_of(entry.tag)).collect();
         let found = found.ok_or("the reply lacks the status of a lease")?;
+        let cancelled = entries.iter().zip(&found).filter(|(_, status)| **status == LeaseStatus::Cancelled);
+        let confirmed = BTreeSet::from_iter(cancelled.filter(|(it, _)| it.is_final()).map(|(entry, _)| entry.tag));
         for (tags, status) in statuses {
             match status {
                 // An extension also names future tags, which may have been granted since.
                 LeaseStatus::Leased | LeaseStatus::NotGranted | LeaseStatus::Backpressure => {}
-                LeaseStatus::Cancelled => leases.forget(*tags, Some(Interruption::Cancelled)),
+                LeaseStatus::Cancelled => leases.on_cancelled(*tags, |tag| confirmed.contains(&tag)),
                 LeaseStatus::Acked | LeaseStatus::Released | LeaseStatus::Retrying | LeaseStatus::DeadLettered => {
                     leases.forget(*tags, None)
                 }
                 _ => leases.forget(*tags, Some(Interruption::LeaseLost)),
             }
         }
-        for (entry, status) in leases.on_settled(request_id, lease_ms).into_iter().zip(found) {
+        for (entry, status) in leases.on_settled(now, request_id, lease_ms).into_iter().zip(found) {
             let entry = match (&entry.settlement, status) {
                 (Settlement::Complete(_), LeaseStatus::Backpressure) => leases.defer(now, entry),
                 _ => Some(entry),

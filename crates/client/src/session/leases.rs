@@ -1,14 +1,18 @@
 //! The leases of one of the cluster's queue consumers: prefetched messages, extensions, acks and nacks.
 
+mod stops;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use rustc_hash::FxHashSet;
 
+use self::stops::Stop;
 use super::Token;
 use super::ranges::Ranges;
 use crate::error::Error;
-use crate::message::{Delivery, Interruption, millis_rounded_up};
+use crate::message::{Delivery, Interruption, give_up, millis_rounded_up};
 use restante_proto::command::Command;
 use restante_proto::queue::{Nack, PrefetchChange, Settlement, Tags};
 use restante_proto::{ConsumerId, RequestId, Tag, limits};
@@ -46,6 +50,11 @@ impl Entry {
         Self { tag, settlement, token, maybe_applied: false }
     }
 
+    /// Whether it ends its lease.
+    pub(super) fn is_final(&self) -> bool {
+        !matches!(self.settlement, Settlement::Extend { .. } | Settlement::Progress(_))
+    }
+
     /// Whether a server with a full disk rejects it. Such entries get commands of their own, so that the others pass.
     pub(super) fn needs_disk(&self) -> bool {
         matches!(&self.settlement, Settlement::Complete(result) if result.len() as u64 > limits::MESSAGE_OVERHEAD_BYTES)
@@ -61,6 +70,7 @@ impl Entry {
 #[derive(Debug)]
 pub(super) struct Settle {
     pub(super) request_id: RequestId,
+    sent_at: Duration,
     started: u64,
     revision: u64,
     pub(super) entries: Vec<Entry>,
@@ -109,6 +119,16 @@ pub(super) struct Leases {
     held: Ranges,
     /// The held tags whose handler is done, and whose result or ack-and-send waits for its outcome or for space.
     finishing: Ranges,
+    /// The consumer is a worker's, which tells the cluster when the handler of a cancelled job has ended.
+    pub(super) confirms_stops: bool,
+    /// The queue allowed only one attempt at the last delivery.
+    pub(super) starts_once: bool,
+    /// The tags for which a worker's handler runs. They are never iterated.
+    handled: FxHashSet<u64>,
+    /// Those of `handled` that were interrupted.
+    stops: BTreeMap<u64, Stop>,
+    /// How long the cluster takes to answer a command. It rises at once and falls slowly.
+    pub(super) round_trip: Duration,
     /// Why leases have ended whose jobs are still unsettled, unless it is [`Interruption::LeaseLost`].
     interruptions: BTreeMap<u64, Interruption>,
     /// The futures that wait for the end of a held lease, by tag.
@@ -156,9 +176,7 @@ fn reliable_part(duration: Duration) -> Duration {
 fn spans_tags(settlement: &Settlement) -> bool {
     match settlement {
         Settlement::Complete(_) | Settlement::Progress(_) => false,
-        Settlement::Nack(Nack::Retry { error: Some(text), .. } | Nack::DeadLetter { reason: text }) => {
-            text.len() <= limits::SHORT_ERROR_BYTES
-        }
+        Settlement::Nack(nack) => nack.error().is_none_or(|text| text.len() <= limits::SHORT_ERROR_BYTES),
         _ => true,
     }
 }
@@ -198,7 +216,7 @@ impl Leases {
         if self.prefetched.len() >= self.highest_prefetch as usize {
             self.release(0);
         }
-        self.received = tag;
+        (self.received, self.starts_once) = (tag, delivery.starts_once);
         self.held.insert(tag, tag);
         let valid_until = now + reliable_part(self.duration);
         self.prefetched.push_back(Prefetched { tag, arrived: now, valid_until, delivery });
@@ -231,7 +249,14 @@ impl Leases {
     /// A redelivered message is held back until the cluster knows that it has started. If it kills the process at once,
     /// the attempt is then still counted. A message whose lease may have ended is held back while an extension can tell,
     /// because the cluster extends leases by the length of an outage.
-    pub(super) fn take(&mut self, now: Duration, can_start: impl Fn(&Delivery) -> bool) -> Option<(Tag, Delivery)> {
+    ///
+    /// A message that must not start twice is held back like a redelivered one. One report covers up to `slots` of those.
+    pub(super) fn take(
+        &mut self,
+        now: Duration,
+        slots: usize,
+        can_start: impl Fn(&Delivery) -> bool,
+    ) -> Option<(Tag, Delivery)> {
         self.is_awaited = true;
         loop {
             let index = self.prefetched.iter().position(|message| can_start(&message.delivery))?;
@@ -247,6 +272,11 @@ impl Leases {
                 return None;
             }
             self.started = self.started.max(next.tag);
+            if next.delivery.starts_once && self.started_durable < next.tag {
+                let startable = self.prefetched.range(index..).take(slots).take_while(|it| can_start(&it.delivery));
+                self.started = startable.fold(self.started, |started, message| started.max(message.tag));
+                return None;
+            }
             if next.delivery.delivery_count() > 1 && self.started_durable < next.tag {
                 return None;
             }
@@ -270,6 +300,12 @@ impl Leases {
     /// Whether a message that the application has asked for waits for the cluster to record its start.
     pub(super) fn awaits_start(&self) -> bool {
         self.started > self.taken.max(self.started_durable)
+    }
+
+    /// Number of prefetched messages that wait for the cluster to record their start.
+    pub(super) fn starting(&self) -> usize {
+        let up_to = |tag| self.prefetched.partition_point(|message| message.tag <= tag);
+        up_to(self.started).saturating_sub(up_to(self.taken.max(self.started_durable)))
     }
 
     /// Gives back prefetched messages from the first on, for as long as `how` returns a settlement for one and the time of
@@ -326,21 +362,11 @@ impl Leases {
         }
     }
 
-    /// Retries a job whose handler has taken too long, unless its lease has ended or the handler is done.
-    pub(super) fn time_out(&mut self, tag: u64, error: String) {
-        if self.holds(tag) && !self.finishing.contains(tag) {
-            self.forget(Tag(tag).into(), Some(Interruption::TimedOut));
-            self.unsent.push(Entry::new(
-                tag,
-                Settlement::Nack(Nack::Retry { delay_ms: None, error: Some(error) }),
-                None,
-            ));
-        }
-    }
-
     /// Answers `token` when the lease of an unsettled job has ended. A lease has at most one watcher.
     pub(super) fn watch(&mut self, tag: u64, token: Token) {
-        if self.holds(tag) {
+        if let Some(stop) = self.stops.get(&tag) {
+            self.ended_watches.push((token, Some(stop.interruption)));
+        } else if self.holds(tag) {
             self.ended_watches.extend(self.watchers.insert(tag, token).map(|earlier| (earlier, None)));
         } else {
             let interruption = self.interruptions.get(&tag).copied().unwrap_or(Interruption::LeaseLost);
@@ -386,10 +412,11 @@ impl Leases {
     }
 
     /// Keeps a result for which the cluster had no room, to send it again after a pause. Returns it if the consumer is
-    /// closing: its job is then released, which costs no attempt.
+    /// closing: its job is then given up.
     pub(super) fn defer(&mut self, now: Duration, entry: Entry) -> Option<Entry> {
         if self.is_closing || self.owner.is_none() {
-            self.settle(entry.tag, Settlement::Nack(Nack::Release), None);
+            let nack = give_up(self.starts_once, "the job has finished, but there was no room for its result");
+            self.settle(entry.tag, Settlement::Nack(nack), None);
             return Some(entry);
         }
         if self.deferred_until.is_none() {
@@ -417,6 +444,7 @@ impl Leases {
         self.forget(Tags { first: Tag(self.taken + 1), last: Tag(TAG_MAX) }, None);
         self.resend_deferred();
         self.is_closing = true;
+        self.end_stops();
     }
 
     /// Forgets all leases, because the cluster's consumer has ended.
@@ -486,7 +514,7 @@ impl Leases {
         let mut put = |settlements, entries, extends_from| {
             let request_id = next_request_id();
             Command::Settle { request_id, consumer, started: Tag(started), settlements, prefetch }.put(out, &[]);
-            Settle { request_id, started, revision, entries, extends_from }
+            Settle { request_id, sent_at: now, started, revision, entries, extends_from }
         };
         let commands_before = self.in_flight.len();
         let mut unsent = std::mem::take(&mut self.unsent);
@@ -547,9 +575,10 @@ impl Leases {
     }
 
     /// Records that a command was applied, and returns its entries.
-    pub(super) fn on_settled(&mut self, request_id: RequestId, lease_ms: u64) -> Vec<Entry> {
+    pub(super) fn on_settled(&mut self, now: Duration, request_id: RequestId, lease_ms: u64) -> Vec<Entry> {
         let Some(settle) = self.take_in_flight(request_id) else { return Vec::new() };
         self.set_duration(lease_ms);
+        self.round_trip = now.saturating_sub(settle.sent_at).max(self.round_trip - self.round_trip / 8);
         self.started_durable = self.started_durable.max(settle.started);
         self.revision_durable = self.revision_durable.max(settle.revision);
         if self.finishing.is_empty() {

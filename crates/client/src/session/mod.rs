@@ -13,6 +13,7 @@ mod consumers;
 mod heartbeat;
 mod implicit;
 mod inbox;
+mod isolation;
 mod jobs;
 mod leases;
 mod link;
@@ -30,6 +31,7 @@ mod requests;
 mod servers;
 #[cfg(test)]
 mod tests;
+mod turns;
 mod worker;
 mod workers;
 
@@ -60,6 +62,7 @@ use crate::error::{AbortReason, Error, ReceiptError, SendError};
 use crate::message::{Delivery, Interruption, PublishAck, Registration};
 use crate::settings::ClientSettings;
 use restante_proto::client::{REPLY_KIND, Reply, Status, StatusDetail};
+use restante_proto::command::{self, Command};
 use restante_proto::frame::Frame;
 use restante_proto::operation::Outcome;
 use restante_proto::query::Answer;
@@ -285,8 +288,8 @@ impl Session {
             Reply::Answer { request_id, answer, messages } => {
                 self.on_answer(request_id, answer, &messages, contents)?
             }
-            Reply::Leased { consumer, lease_ms, deliveries } => {
-                self.on_leased(now, consumer, lease_ms, &deliveries, contents)?;
+            Reply::Leased { consumer, lease_ms, deliveries, starts_once } => {
+                self.on_leased(now, consumer, lease_ms, starts_once, &deliveries, contents)?;
             }
             Reply::Settled { request_id, lease_ms, statuses } => {
                 self.on_settled(now, request_id, lease_ms, &statuses)?
@@ -367,12 +370,18 @@ impl Session {
     }
 
     /// Removes the frames from `out[start..]` that the server is too old to decode, and answers each as a newer server would.
-    /// The old one would close the connection.
+    /// The old one would close the connection. A command that has an older form is sent in that form.
     fn withhold_unsupported(&mut self, now: Duration, out: &mut BytesMut, start: usize) {
         let (mut frames, mut rejections) = (out.split_off(start).freeze(), Vec::new());
         while let Ok(Some(Frame { kind, payload })) = frame::split_bytes(&mut frames) {
             match mismatch::reject_unsupported(kind, &payload, self.link.server_versions) {
-                Some(rejection) => rejections.push(rejection),
+                Some(rejection) => {
+                    let command = Command::take(&payload).ok().filter(|_| kind == command::KIND);
+                    match command.and_then(|(command, _)| command.downgraded()) {
+                        Some(command) => command.put(out, &[]),
+                        None => rejections.push(rejection),
+                    }
+                }
                 None => frame::put(out, kind, &(), &payload),
             }
         }

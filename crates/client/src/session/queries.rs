@@ -84,6 +84,7 @@ fn answers(answer: &Answer, query: &Query) -> bool {
         Query::Job { .. } => matches!(answer, Answer::Job(_)),
         Query::LastWithKey { .. } => matches!(answer, Answer::LastWithKey),
         Query::Schedules { .. } => matches!(answer, Answer::Schedules(_)),
+        Query::Releases { .. } => matches!(answer, Answer::Releases(_)),
         Query::Schedule(_) => matches!(answer, Answer::Schedule(_)),
     }
 }

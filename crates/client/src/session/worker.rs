@@ -7,8 +7,10 @@ use std::time::Duration;
 use rustc_hash::FxHashSet;
 use slab::Slab;
 
+use super::isolation::{Isolation, Suspects};
 use super::leases::LeaseId;
 use super::pace::Pace;
+use super::turns::Turns;
 use crate::message::{Delivery, millis_rounded_up};
 use crate::settings::WorkerOptions;
 use restante_proto::MessageId;
@@ -19,10 +21,8 @@ pub(super) const WAIT_MAX: Duration = Duration::from_millis(250);
 /// A job whose id or key is still running is postponed by this much. If it were returned, it would come back at once and
 /// take the place of jobs that can start.
 const CONFLICT_DELAY: Duration = Duration::from_secs(1);
-/// A suspect that has not come back within this time has gone to another worker.
-pub(super) const SUSPECT_ABSENCE_MAX: Duration = Duration::from_secs(2);
-/// How long the other queues are held back for a suspect at first. Each time that their jobs outlast this, it doubles.
-pub(super) const DRAIN_MIN: Duration = Duration::from_secs(30);
+/// How long a worker that has started its last job waits for that to be declined, before it stops.
+pub(super) const DECLINE_WAIT: Duration = Duration::from_secs(1);
 
 /// One of a worker's queues.
 #[derive(Debug, Default)]
@@ -37,8 +37,6 @@ pub(super) struct Lane {
     ids: FxHashSet<MessageId>,
     keys: FxHashSet<String>,
     pace: Pace,
-    /// The last limit was too low for another lease.
-    was_shut: bool,
 }
 
 impl Lane {
@@ -56,17 +54,9 @@ struct Run {
     key: Option<String>,
     started: Duration,
     is_suspect: bool,
+    starts_once: bool,
     is_leaseless: bool,
     has_timed_out: bool,
-}
-
-/// Holds back the other queues until their jobs have ended, so that a suspect can run.
-#[derive(Debug, Clone, Copy)]
-struct Drain {
-    /// The suspect's queue.
-    lane: usize,
-    until: Duration,
-    last_seen: Duration,
 }
 
 #[derive(Debug)]
@@ -76,18 +66,18 @@ pub(super) struct WorkerState {
     concurrency: u32,
     max_prefetch: u32,
     job_timeout: Option<Duration>,
-    /// Number of jobs that may still start. It is 0 once the worker has stopped.
+    /// Number of jobs that may still start.
     pub(super) to_start: u64,
-    /// The lane that is asked first for the next job.
-    pub(super) turn: usize,
-    drain: Option<Drain>,
-    drain_max: Duration,
+    last_start: Duration,
+    pub(super) is_stopped: bool,
+    pub(super) turns: Turns,
+    isolation: Isolation,
     /// The application has left a job waiting that could start, and has not asked for one since.
     pub(super) is_stalled: bool,
 }
 
 impl WorkerState {
-    pub(super) fn new(consumers: &[usize], options: &WorkerOptions) -> Self {
+    pub(super) fn new(consumers: &[usize], weights: &[Option<u32>], options: &WorkerOptions) -> Self {
         Self {
             lanes: consumers.iter().map(|&consumer| Lane { consumer, ..Lane::default() }).collect(),
             runs: Slab::new(),
@@ -95,9 +85,10 @@ impl WorkerState {
             max_prefetch: options.prefetch_max(),
             job_timeout: options.job_timeout,
             to_start: options.max_jobs.unwrap_or(u64::MAX),
-            turn: 0,
-            drain: None,
-            drain_max: DRAIN_MIN,
+            last_start: Duration::ZERO,
+            is_stopped: false,
+            turns: Turns::new(weights),
+            isolation: Isolation::default(),
             is_stalled: false,
         }
     }
@@ -106,22 +97,25 @@ impl WorkerState {
         self.runs.len()
     }
 
-    /// The only lane that may start jobs, because it has a suspect.
-    fn exclusive_lane(&self) -> Option<usize> {
-        self.lanes.iter().position(|lane| lane.suspects > 0).or(self.drain.map(|drain| drain.lane))
+    pub(super) fn free_slots(&self) -> usize {
+        self.concurrency as usize - self.runs.len()
+    }
+
+    /// The only lane that may start jobs, because it has suspects.
+    pub(super) fn exclusive_lane(&self) -> Option<usize> {
+        self.isolation.exclusive_lane()
     }
 
     /// Whether the lane may start a job now.
     pub(super) fn has_room(&self, lane: usize) -> bool {
-        self.to_start > 0
-            && self.runs.len() < self.concurrency as usize
-            && self.exclusive_lane().is_none_or(|exclusive| exclusive == lane)
+        self.to_start > 0 && self.free_slots() > 0 && self.exclusive_lane().is_none_or(|exclusive| exclusive == lane)
     }
 
     /// Whether `job` may run beside the running ones.
     pub(super) fn can_start(&self, lane: usize, job: &Delivery) -> bool {
-        let lane = &self.lanes[lane];
-        !lane.conflicts_with(job) && (!job.is_suspect() || self.runs.len() == lane.running as usize)
+        let is_isolated =
+            || self.exclusive_lane() == Some(lane) && self.runs.len() == self.lanes[lane].running as usize;
+        !self.lanes[lane].conflicts_with(job) && (!job.is_suspect() || self.lanes.len() == 1 || is_isolated())
     }
 
     /// Records that a job starts. Returns its slot, and when it times out.
@@ -139,17 +133,27 @@ impl WorkerState {
         lane.ids.insert(id);
         lane.keys.extend(key.clone());
         if is_suspect {
-            (self.drain, self.drain_max) = (None, DRAIN_MIN);
+            self.isolation.on_suspect_started(now);
         }
-        (self.to_start, self.turn) = (self.to_start - 1, index + 1);
-        let run =
-            Run { lane: index, lease, id, key, started: now, is_suspect, is_leaseless: false, has_timed_out: false };
+        (self.to_start, self.last_start) = (self.to_start - 1, now);
+        self.turns.on_start(index, self.concurrency, self.free_slots() == 1);
+        let run = Run {
+            lane: index,
+            lease,
+            id,
+            key,
+            started: now,
+            is_suspect,
+            starts_once: job.starts_once,
+            is_leaseless: false,
+            has_timed_out: false,
+        };
         (self.runs.insert(run), self.job_timeout.map(|timeout| now + timeout))
     }
 
-    /// Records that the handler in `slot` has ended.
-    pub(super) fn finish(&mut self, now: Duration, slot: usize) {
-        let Some(run) = self.runs.try_remove(slot) else { return };
+    /// Records that the handler in `slot` has ended, and returns its lease.
+    pub(super) fn finish(&mut self, now: Duration, slot: usize) -> Option<LeaseId> {
+        let run = self.runs.try_remove(slot)?;
         let lane = &mut self.lanes[run.lane];
         lane.running -= 1;
         lane.suspects -= u32::from(run.is_suspect);
@@ -157,63 +161,71 @@ impl WorkerState {
         lane.ids.remove(&run.id);
         run.key.map(|key| lane.keys.remove(&key));
         lane.pace.record(now, now.saturating_sub(run.started));
+        Some(run.lease)
     }
 
     /// The lane's limit of leases: those of its running jobs, the free concurrency, and a prefetch if its jobs are quick.
     ///
     /// Every lane is offered all of the free concurrency, because the worker cannot know which queue has jobs.
-    pub(super) fn limit(&mut self, index: usize) -> u32 {
+    pub(super) fn limit(&self, index: usize) -> u32 {
         let lane = &self.lanes[index];
         // Quick jobs free their slots before a new lease arrives.
         let is_slow_neighbour = |(other, lane): &(usize, &Lane)| *other != index && lane.pace.extra == 0;
         let taken: u32 = self.lanes.iter().enumerate().filter(is_slow_neighbour).map(|(_, lane)| lane.running).sum();
         let (room, leased) = (self.concurrency.saturating_sub(taken + lane.leaseless), lane.running - lane.leaseless);
         let is_held_back = self.is_stalled || self.exclusive_lane().is_some_and(|exclusive| exclusive != index);
-        let limit = match room == 0 || self.to_start == 0 || is_held_back {
+        match room == 0 || self.to_start == 0 || is_held_back {
             true => 0,
             false => {
                 let wanted = u32::try_from(self.to_start).unwrap_or(u32::MAX).saturating_add(leased);
                 (room + lane.pace.extra).min(wanted).min(self.max_prefetch)
             }
-        };
-        self.lanes[index].was_shut = limit <= leased;
-        limit
+        }
     }
 
-    /// Records that a suspect is next in the lane. Returns a settlement for it if the other queues take too long to drain.
-    pub(super) fn on_suspect(&mut self, now: Duration, lane: usize) -> Option<Settlement> {
-        if self.lanes.len() == 1 || self.exclusive_lane().is_some_and(|exclusive| exclusive != lane) {
-            return None;
-        }
-        let drain = self.drain.get_or_insert(Drain { lane, until: now + self.drain_max, last_seen: now });
-        drain.last_seen = now;
-        if now < drain.until {
-            return None;
-        }
-        let delay_ms = millis_rounded_up(self.drain_max);
-        (self.drain, self.drain_max) = (None, self.drain_max * 2);
-        Some(Settlement::Nack(Nack::Postpone { delay_ms }))
+    /// Reviews the lane's suspects. Returns whether to return those that wait, because the other queues take too long to drain.
+    /// Postponing them would make them ordinary jobs.
+    pub(super) fn review_suspects(&mut self, now: Duration, lane: usize, waiting_since: Option<Duration>) -> bool {
+        let suspects = Suspects { running: self.lanes[lane].suspects, waiting_since };
+        self.lanes.len() > 1 && self.isolation.review(now, lane, suspects, !self.runs.is_empty())
     }
 
-    /// Ends a drain whose suspect stays away although its queue could lease it here. Returns whether it did.
-    pub(super) fn review_drain(&mut self, now: Duration) -> bool {
-        if let Some(drain) = &mut self.drain
-            && self.lanes[drain.lane].was_shut
-        {
-            drain.last_seen = now;
-        }
-        self.drain.take_if(|drain| drain.last_seen + SUSPECT_ABSENCE_MAX <= now).is_some()
-    }
-
-    /// Returns how to give back a job that has waited for [`WAIT_MAX`], and lowers the limit so that it stays away.
-    pub(super) fn give_up(&mut self, index: usize, job: &Delivery) -> Settlement {
-        self.is_stalled |= self.has_room(index) && self.can_start(index, job);
-        let lane = &mut self.lanes[index];
-        lane.pace = Pace::default();
-        match lane.conflicts_with(job) {
+    /// Returns how to give back a job that has waited for [`WAIT_MAX`], and lowers the limit so that it stays away. Returns
+    /// `None` if the worker keeps it.
+    pub(super) fn give_back(&mut self, index: usize, job: &Delivery) -> Option<Settlement> {
+        let settlement = match self.lanes[index].conflicts_with(job) {
             true => Settlement::Nack(Nack::Postpone { delay_ms: millis_rounded_up(CONFLICT_DELAY) }),
+            false if job.is_suspect() && self.isolation.keeps_suspects(index) => return None,
             false => Settlement::Return,
-        }
+        };
+        self.is_stalled |= self.has_room(index) && self.can_start(index, job);
+        self.lanes[index].pace = Pace::default();
+        Some(settlement)
+    }
+
+    /// Whether the lanes after this one must wait for its next job. Quick jobs are prefetched, so their lane needs no wait.
+    pub(super) fn waits_for(&mut self, now: Duration, lane: usize, round_trip: Duration) -> bool {
+        self.lanes[lane].pace.extra == 0 && self.turns.waits_for(now, lane, round_trip)
+    }
+
+    pub(super) fn stop(&mut self) {
+        (self.to_start, self.is_stopped) = (0, true);
+    }
+
+    /// Takes a declined job out of the count of started ones.
+    pub(super) fn on_declined(&mut self) {
+        self.to_start = self.to_start.saturating_add(u64::from(!self.is_stopped));
+    }
+
+    /// When the worker stops, if it has started its last job.
+    pub(super) fn stops_at(&self) -> Option<Duration> {
+        let wait = if self.runs.is_empty() { Duration::ZERO } else { DECLINE_WAIT };
+        (self.to_start == 0 && !self.is_stopped).then(|| self.last_start + wait)
+    }
+
+    /// The leases of the running jobs, each with whether its job must not start twice.
+    pub(super) fn leases(&self) -> Vec<(LeaseId, bool)> {
+        self.runs.iter().map(|(_, run)| (run.lease, run.starts_once)).collect()
     }
 
     /// Finds the handlers that run on after their lease. The cluster does not count those against the limit.
@@ -247,9 +259,9 @@ impl WorkerState {
         self.lanes.iter_mut().for_each(|lane| lane.pace.tick(now, self.concurrency, sharers));
     }
 
-    /// When [`Self::measure`] or [`Self::review_drain`] is due next.
+    /// When the next timer is due, apart from those of single jobs.
     pub(super) fn next_tick(&self) -> Option<Duration> {
         let windows = self.lanes.iter().filter_map(|lane| lane.pace.window_end);
-        windows.chain(self.drain.map(|drain| drain.last_seen + SUSPECT_ABSENCE_MAX)).min()
+        windows.chain(self.turns.next_tick()).chain(self.stops_at()).min()
     }
 }

@@ -5,12 +5,13 @@
 use std::time::Duration;
 
 use super::consumers::Phase;
-use super::leases::LeaseId;
+use super::leases::{LeaseId, Leases};
 use super::worker::{WAIT_MAX, WorkerState};
 use super::{Error, Output, Session};
-use crate::message::Delivery;
+use crate::message::{Delivery, Interruption, give_up};
 use crate::settings::WorkerOptions;
-use restante_proto::ConsumerId;
+use restante_proto::queue::{Nack, Settlement};
+use restante_proto::{ConsumerId, Tag, limits};
 
 /// A job that a worker has started.
 #[derive(Debug)]
@@ -36,7 +37,9 @@ pub enum NextWork {
 impl Session {
     /// Creates a worker that takes the messages of these queue consumers, and returns its key.
     pub fn add_worker(&mut self, now: Duration, consumers: &[usize], options: &WorkerOptions) -> usize {
-        let key = self.workers.insert(WorkerState::new(consumers, options));
+        let weight = |key: &usize| options.weights.get(self.consumers.all.get(*key)?.name.as_str()).copied();
+        let weights = Vec::from_iter(consumers.iter().map(weight));
+        let key = self.workers.insert(WorkerState::new(consumers, &weights, options));
         for consumer in consumers {
             self.consumers.all.get_mut(*consumer).into_iter().for_each(|consumer| consumer.worker = Some(key));
         }
@@ -54,7 +57,7 @@ impl Session {
 
     /// Makes a worker start no more jobs, and give back those that it has not started.
     pub fn stop_worker(&mut self, now: Duration, key: usize) {
-        self.workers[key].to_start = 0;
+        self.workers[key].stop();
         self.review_worker(now, key);
     }
 
@@ -66,28 +69,51 @@ impl Session {
     /// Starts the next job that can run, taking the queues in turn.
     pub fn next_work(&mut self, now: Duration, key: usize) -> NextWork {
         let worker = &mut self.workers[key];
-        if worker.to_start == 0 {
+        if worker.is_stopped {
             return NextWork::Ended(None);
         }
         worker.is_stalled = false;
-        let (turn, count) = (worker.turn, worker.lanes.len());
+        let count = worker.lanes.len();
         if let Some(ended) = (0..count).find(|lane| self.lane_consumer(key, *lane).is_none()) {
             let consumer = self.consumers.all.get_mut(self.workers[key].lanes[ended].consumer);
             let error = consumer.filter(|it| it.worker == Some(key)).and_then(|it| it.error.take());
             self.stop_worker(now, key);
             return NextWork::Ended(error);
         }
-        let work = (turn..turn + count).find_map(|lane| self.start_work(now, key, lane % count));
+        let work = self.start_in_turn(now, key);
         self.review_worker(now, key);
         work.map_or(NextWork::Pending, NextWork::Start)
     }
 
-    fn start_work(&mut self, now: Duration, key: usize, lane: usize) -> Option<Work> {
+    fn start_in_turn(&mut self, now: Duration, key: usize) -> Option<Work> {
+        let (mut slots, count) = (self.workers[key].free_slots(), self.workers[key].lanes.len());
+        for position in 0..count {
+            let lane = self.workers[key].turns.order[position];
+            if slots == 0 || !self.workers[key].has_room(lane) {
+                continue;
+            }
+            if let Some(work) = self.start_work(now, key, lane, slots) {
+                return Some(work);
+            }
+            let Some(leases) = self.lane_leases(key, lane) else { continue };
+            let (starting, round_trip) = (leases.starting(), leases.round_trip);
+            // Jobs keep their slots while their start is reported, or a busy neighbour would always take them.
+            slots = slots.saturating_sub(starting);
+            if starting == 0 && position + 1 < count && self.workers[key].waits_for(now, lane, round_trip) {
+                break;
+            }
+        }
+        None
+    }
+
+    fn start_work(&mut self, now: Duration, key: usize, lane: usize, slots: usize) -> Option<Work> {
         let worker = &mut self.workers[key];
         let consumer = &self.consumers.all[worker.lanes[lane].consumer];
         // While the consumer resumes, its leases may have ended with the grace period.
-        let id = consumer.id.filter(|_| consumer.phase == Phase::Attached && worker.has_room(lane))?;
-        let taken = self.jobs.leases.get_mut(&id)?.take(now, |job| worker.can_start(lane, job));
+        let id = consumer.id.filter(|_| consumer.phase == Phase::Attached)?;
+        let leases = self.jobs.leases.get_mut(&id)?;
+        let taken = leases.take(now, slots, |job| worker.can_start(lane, job));
+        taken.iter().for_each(|(tag, _)| leases.on_handler_started(tag.0));
         self.advance_leases(id);
         let (tag, delivery) = taken?;
         let lease = LeaseId { consumer: id, tag };
@@ -98,25 +124,67 @@ impl Session {
 
     /// Frees the slot of a job whose handler has ended.
     pub fn finish_work(&mut self, now: Duration, key: usize, slot: usize) {
-        self.workers[key].finish(now, slot);
+        if let Some(lease) = self.workers[key].finish(now, slot) {
+            self.change_leases(lease.consumer, |leases| leases.on_handler_ended(lease.tag.0));
+        }
         self.review_worker(now, key);
         if (0..self.workers[key].lanes.len()).any(|lane| self.first_of_lane(key, lane).is_some()) {
             self.wake_worker(key);
         }
     }
 
-    /// Retries the job in `slot` because it has reached the job timeout.
-    pub fn time_out_work(&mut self, now: Duration, key: usize, slot: usize) {
-        if let Some((lease, error)) = self.workers[key].time_out(slot) {
-            self.change_leases(lease.consumer, |leases| leases.time_out(lease.tag.0, error));
-            self.find_leaseless(key);
-            self.review_worker(now, key);
+    /// Interrupts the job in `slot` because it has reached the job timeout.
+    pub fn time_out_work(&mut self, key: usize, slot: usize) {
+        if let Some((lease, error)) = self.workers[key].time_out(slot)
+            && self.interrupted(lease).is_none()
+        {
+            self.interrupt_work(lease, Interruption::TimedOut, Nack::Retry { delay_ms: None, error: Some(error) });
         }
+    }
+
+    /// Interrupts the handler of an unsettled job. Once that has ended, the lease ends with `nack`.
+    pub fn interrupt_work(&mut self, lease: LeaseId, interruption: Interruption, mut nack: Nack) {
+        nack.truncate_error(limits::ERROR_BYTES_MAX);
+        self.change_leases(lease.consumer, |leases| leases.interrupt(lease.tag.0, interruption, nack));
+    }
+
+    /// Stops a worker, and interrupts all of its handlers.
+    pub fn interrupt_worker(&mut self, now: Duration, key: usize) {
+        self.stop_worker(now, key);
+        for (lease, starts_once) in self.workers[key].leases() {
+            let nack = give_up(starts_once, "the worker shut down while the job was running");
+            self.interrupt_work(lease, Interruption::Shutdown, nack);
+        }
+    }
+
+    /// The leases that wait for a worker's interrupted handlers, each with the nack that will end it.
+    pub fn pending_nacks(&self, key: usize) -> Vec<(ConsumerId, Tag, Nack)> {
+        let pending = |(LeaseId { consumer, tag }, _)| {
+            Some((consumer, tag, self.jobs.leases.get(&consumer)?.pending_nack(tag.0)?.clone()))
+        };
+        self.workers[key].leases().into_iter().filter_map(pending).collect()
+    }
+
+    /// Whether a server serves all consumers of a worker.
+    pub fn is_worker_attached(&self, key: usize) -> bool {
+        let is_attached = |consumer: usize| self.consumers.all[consumer].phase == Phase::Attached;
+        self.link.is_up()
+            && (0..self.workers[key].lanes.len()).all(|it| self.lane_consumer(key, it).is_some_and(is_attached))
+    }
+
+    /// Whether the cluster has answered all settlements of a worker.
+    pub fn is_worker_flushed(&self, key: usize) -> bool {
+        (0..self.workers[key].lanes.len()).filter_map(|lane| self.lane_leases(key, lane)).all(Leases::is_idle)
+    }
+
+    fn lane_leases(&self, key: usize, lane: usize) -> Option<&Leases> {
+        self.jobs.leases.get(&self.consumers.all[self.lane_consumer(key, lane)?].id?)
     }
 
     fn find_leaseless(&mut self, key: usize) {
         let leases = &self.jobs.leases;
-        self.workers[key].find_leaseless(|lease| leases.get(&lease.consumer).is_some_and(|it| it.holds(lease.tag.0)));
+        self.workers[key]
+            .find_leaseless(|lease| leases.get(&lease.consumer).is_some_and(|it| it.is_counted(lease.tag.0)));
     }
 
     /// The key of a lane's consumer, unless that has closed or ended.
@@ -137,28 +205,33 @@ impl Session {
 
     /// Brings the limits and the timers of a worker up to date.
     pub(super) fn review_worker(&mut self, now: Duration, key: usize) {
-        let (lanes, is_stopped) = (0..self.workers[key].lanes.len(), self.workers[key].to_start == 0);
+        let worker = &mut self.workers[key];
+        if worker.stops_at().is_some_and(|at| at <= now) {
+            worker.stop();
+        }
+        let (lanes, exclusive) = (0..worker.lanes.len(), worker.exclusive_lane());
         for lane in lanes.clone() {
-            let Some((id, arrived, job)) = self.first_of_lane(key, lane) else { continue };
-            if job.is_suspect()
-                && let Some(settlement) = self.workers[key].on_suspect(now, lane)
-            {
+            let first = self.first_of_lane(key, lane).map(|(id, arrived, job)| (id, arrived, job.is_suspect()));
+            let waiting_since = first.and_then(|(_, arrived, is_suspect)| is_suspect.then_some(arrived));
+            let returns_suspects = self.workers[key].review_suspects(now, lane, waiting_since);
+            let Some((id, arrived, _)) = first else { continue };
+            if returns_suspects {
                 self.change_leases(id, |leases| {
-                    leases.give_back(|_, job| job.is_suspect().then(|| settlement.clone()))
+                    leases.give_back(|_, job| job.is_suspect().then_some(Settlement::Return))
                 });
-                self.wake_worker(key);
             }
-            // A job that is overdue waits for the cluster to record its start. It is examined again later.
+            // A job that is overdue is a suspect, or waits for the cluster to record its start. It is examined again later.
             self.arm(if arrived + WAIT_MAX > now { arrived + WAIT_MAX } else { now + WAIT_MAX / 4 });
         }
-        if self.workers[key].review_drain(now) || is_stopped {
+        let worker = &mut self.workers[key];
+        if worker.turns.tick(now) || worker.exclusive_lane() != exclusive || worker.is_stopped {
             self.wake_worker(key);
         }
         for lane in lanes {
             let Some(consumer) = self.lane_consumer(key, lane) else { continue };
             let limit = self.workers[key].limit(lane);
             self.set_prefetch(consumer, limit);
-            if is_stopped {
+            if self.workers[key].to_start == 0 {
                 self.return_prefetched(consumer);
             }
         }
@@ -168,7 +241,7 @@ impl Session {
     pub(super) fn tick_workers(&mut self, now: Duration) {
         for key in Vec::from_iter(self.workers.iter().map(|(key, _)| key)) {
             for (slot, deadline) in self.workers[key].deadlines() {
-                if deadline <= now { self.time_out_work(now, key, slot) } else { self.arm(deadline) }
+                if deadline <= now { self.time_out_work(key, slot) } else { self.arm(deadline) }
             }
             self.workers[key].measure(now);
             (0..self.workers[key].lanes.len()).for_each(|lane| self.give_back_overdue(now, key, lane));
@@ -184,7 +257,7 @@ impl Session {
         };
         let Some(leases) = self.jobs.leases.get_mut(&id).filter(|leases| !leases.awaits_start()) else { return };
         let worker = &mut self.workers[key];
-        leases.give_back(|arrived, job| is_overdue(arrived).then(|| worker.give_up(lane, job)));
+        leases.give_back(|arrived, job| is_overdue(arrived).then(|| worker.give_back(lane, job))?);
         self.advance_leases(id);
         self.find_leaseless(key);
         // An application that is waiting for a job polls again, which shows that it is not stalled.

@@ -43,7 +43,8 @@ impl Replica {
     /// Applies a command as a log entry of its own, and returns the replies for its sender.
     fn apply(&mut self, command: &Command<'_>, content: &[u8]) -> Vec<Reply> {
         let mut frames = BytesMut::new();
-        command.put(&mut frames, content);
+        // The state machine stays at the initial feature level, so this does what a server's gate would.
+        command.downgraded().as_ref().unwrap_or(command).put(&mut frames, content);
         let index = self.machine.applied() + 1;
         let origin = Origin { replica_id: 1, boot: 1 };
         let header = BatchHeader {
@@ -379,7 +380,8 @@ impl Handler {
             *next = Tag(view.last_tag.0 + 1);
             if !runs.is_empty() {
                 let deliveries = runs.iter().map(|run| (run.tag, run.deliveries.clone())).collect();
-                let leased = Reply::Leased { consumer, lease_ms: view.lease_ms, deliveries };
+                let leased =
+                    Reply::Leased { consumer, lease_ms: view.lease_ms, deliveries, starts_once: view.starts_once };
                 frame::put(&mut self.out, REPLY_KIND, &leased, &contents(&runs));
             }
             true

@@ -60,7 +60,10 @@ impl Harness {
     fn lease_as(&mut self, messages: impl IntoIterator<Item = client::Delivery>) {
         let deliveries: Vec<_> = messages.into_iter().map(|first| (Tag(first.offset.0), first.into())).collect();
         let contents = b"\0x".repeat(deliveries.len());
-        self.reply_with(&Reply::Leased { consumer: CONSUMER, lease_ms: LEASE_MS, deliveries }, &contents);
+        self.reply_with(
+            &Reply::Leased { consumer: CONSUMER, lease_ms: LEASE_MS, deliveries, starts_once: false },
+            &contents,
+        );
     }
 
     /// Takes all available jobs and returns their tags.

@@ -2,8 +2,10 @@
 
 use restante_proto::queue::{History, LeaseStatus, Nack, Settlement, Tags};
 
+use super::super::isolation::{DRAIN_MIN, TURN_IDLE_MAX};
 use super::super::pace::WINDOW;
-use super::super::worker::{DRAIN_MIN, SUSPECT_ABSENCE_MAX, WAIT_MAX};
+use super::super::turns::DUE_WAIT_MAX;
+use super::super::worker::{DECLINE_WAIT, WAIT_MAX};
 use super::*;
 use crate::{Interruption, WorkerOptions};
 
@@ -16,6 +18,8 @@ struct Fixture {
     /// The prefetch of each queue, as the cluster knows it.
     limits: Vec<u32>,
     last_tags: Vec<u64>,
+    /// What the next deliveries say.
+    starts_once: bool,
     /// What was settled, as `(queue, tag, settlement)`.
     settled: Vec<(usize, u64, Settlement)>,
 }
@@ -31,7 +35,13 @@ impl Fixture {
                 .reply(&Reply::Attached { request_id, attached: Attached::queue(Id(queue as u64 + 1), 0, LEASE_MS) });
         }
         harness.session.add_worker(harness.now, &Vec::from_iter(0..queues), &options);
-        Self { harness, limits: vec![consumer.prefetch; queues], last_tags: vec![0; queues], settled: Vec::new() }
+        Self {
+            harness,
+            limits: vec![consumer.prefetch; queues],
+            last_tags: vec![0; queues],
+            starts_once: false,
+            settled: Vec::new(),
+        }
     }
 
     fn lease_as(&mut self, queue: usize, id: u64, key: Option<&str>, is_suspect: bool) {
@@ -40,8 +50,15 @@ impl Fixture {
         let first = client::Delivery { message: Id(id), history, ..delivery(id, content.len() as u32) };
         self.last_tags[queue] += 1;
         let deliveries = vec![(Tag(self.last_tags[queue]), first.into())];
-        self.harness
-            .reply_with(&Reply::Leased { consumer: Id(queue as u64 + 1), lease_ms: LEASE_MS, deliveries }, &content);
+        self.harness.reply_with(
+            &Reply::Leased {
+                consumer: Id(queue as u64 + 1),
+                lease_ms: LEASE_MS,
+                deliveries,
+                starts_once: self.starts_once,
+            },
+            &content,
+        );
     }
 
     fn lease(&mut self, queue: usize, ids: impl IntoIterator<Item = u64>) {
@@ -62,7 +79,11 @@ impl Fixture {
     }
 
     fn finish(&mut self, work: Work) {
-        self.harness.session.settle_lease(work.lease, None, None);
+        self.end(work, None);
+    }
+
+    fn end(&mut self, work: Work, nack: Option<Nack>) {
+        self.harness.session.settle_lease(work.lease, nack, None);
         self.harness.session.finish_work(self.harness.now, 0, work.slot);
         self.answer();
     }
@@ -109,6 +130,10 @@ impl Fixture {
         self.answer();
         std::mem::take(&mut self.settled)
     }
+}
+
+fn decline() -> Nack {
+    Nack::Decline { build: None, reason: "unknown task".to_owned() }
 }
 
 fn postpone(delay: Duration) -> Settlement {
@@ -180,8 +205,13 @@ fn worker_leases_no_more_than_its_remaining_jobs() {
     let first = it.start(1);
     it.finish(first);
     assert_eq!(it.limits, [1]);
-    it.start(2);
+    let declined = it.start(2);
     assert_eq!(it.limits, [0]);
+    it.end(declined, Some(decline()));
+    assert_eq!(it.limits, [1], "a declined job does not count");
+    it.lease(0, [3]);
+    it.start(3);
+    it.advance(DECLINE_WAIT);
     assert!(matches!(it.harness.session.next_work(it.harness.now, 0), NextWork::Ended(None)));
 }
 
@@ -210,43 +240,138 @@ fn id_or_key_of_a_running_handler_does_not_start_again() {
 }
 
 #[test]
-fn suspect_runs_with_nothing_from_other_queues() {
+fn suspects_are_kept_until_they_can_run_without_other_queues() {
     let mut it = Fixture::new(2, WorkerOptions::new(4));
     it.lease(1, [11]);
     let other = it.start(11);
-    it.lease_as(0, 1, None, true);
+    (1..=2).for_each(|id| it.lease_as(0, id, None, true));
     it.lease(1, [12]);
     assert!(it.next().is_none());
-    it.advance(WAIT_MAX);
-    assert_eq!((it.given_back(), &it.limits[..]), (vec![(0, 1, RETURN), (1, 2, RETURN)], &[3, 0][..]));
-    it.lease_as(0, 1, None, true);
+    it.advance(WAIT_MAX * 10);
+    assert_eq!((it.given_back(), &it.limits[..]), (vec![(1, 2, RETURN)], &[3, 0][..]));
     it.finish(other);
-    let suspect = it.start(1);
+    let group = [1, 2].map(|id| it.start(id));
     it.lease(1, [12]);
     assert!(it.next().is_none());
-    it.finish(suspect);
+    group.into_iter().for_each(|work| it.finish(work));
     it.start(12);
 }
 
 #[test]
-fn other_queues_resume_if_the_suspect_stays_away_or_they_do_not_drain() {
+fn other_queues_have_a_turn_between_two_groups_of_suspects() {
+    let mut it = Fixture::new(2, WorkerOptions::new(4));
+    it.lease_as(0, 1, None, true);
+    let suspect = it.start(1);
+    it.advance(ms(10_000));
+    it.lease_as(0, 2, None, true);
+    it.finish(suspect);
+    for id in 11..21 {
+        it.lease(1, [id]);
+        let other = it.start(id);
+        it.advance(ms(1000));
+        it.finish(other);
+    }
+    let suspect = it.start(2);
+    it.advance(ms(10_000));
+    it.finish(suspect);
+    it.lease_as(0, 3, None, true);
+    assert!(it.next().is_none());
+    it.advance(TURN_IDLE_MAX);
+    it.start(3);
+    assert_eq!(it.given_back(), []);
+}
+
+#[test]
+fn other_queues_resume_if_they_do_not_drain() {
     let mut it = Fixture::new(2, WorkerOptions::new(4));
     it.lease(1, [11]);
     let _long = it.start(11);
-    it.lease_as(0, 1, None, true);
-    it.advance(WAIT_MAX + SUSPECT_ABSENCE_MAX);
-    assert_eq!((it.given_back(), &it.limits[..]), (vec![(0, 1, RETURN)], &[3, 4][..]));
-
-    for drain_max in [DRAIN_MIN, DRAIN_MIN * 2] {
-        let (started, mut given_back) = (it.harness.now, RETURN);
-        while given_back == RETURN {
-            it.lease_as(0, 1, None, true);
-            it.advance(WAIT_MAX);
-            given_back = it.given_back().remove(0).2;
-        }
-        assert!(it.harness.now >= started + drain_max);
-        assert_eq!((given_back, &it.limits[..]), (postpone(drain_max), &[3, 4][..]));
+    for (tag, drain_max) in [(1, DRAIN_MIN), (2, DRAIN_MIN * 2)] {
+        it.lease_as(0, 1, None, true);
+        it.advance(drain_max - WAIT_MAX);
+        assert_eq!((it.given_back(), &it.limits[..]), (vec![], &[3, 0][..]));
+        it.advance(WAIT_MAX * 2);
+        assert_eq!((it.given_back(), &it.limits[..]), (vec![(0, tag, RETURN)], &[3, 4][..]));
+        it.advance(drain_max);
     }
+}
+
+#[test]
+fn weights_hold_although_the_jobs_of_the_light_queue_arrive_first() {
+    let mut it = Fixture::new(2, WorkerOptions::new(1).weight("q1", 3));
+    let mut starts = [0, 0];
+    it.lease(1, [1000]);
+    for id in 1..=40 {
+        it.lease(0, [id]);
+        let work = it.next().unwrap_or_else(|| {
+            it.lease(1, [100 + id]);
+            it.start(100 + id)
+        });
+        starts[work.queue] += 1;
+        it.advance(if id == 1 { ms(20) } else { WAIT_MAX });
+        it.finish(work);
+    }
+    assert_eq!(starts, [10, 30]);
+
+    let mut waits = 0;
+    for id in 50..60 {
+        it.lease(0, [id]);
+        let work = it.next().unwrap_or_else(|| {
+            waits += 1;
+            it.advance(DUE_WAIT_MAX);
+            it.start(id)
+        });
+        it.advance(WAIT_MAX);
+        it.finish(work);
+    }
+    assert_eq!(waits, 1, "an empty queue leaves its share to the others");
+}
+
+#[test]
+fn cancellation_is_confirmed_when_no_handler_runs() {
+    let mut it = Fixture::new(1, WorkerOptions::new(3));
+    it.lease(0, [1, 2]);
+    let running = it.start(1);
+    let tags = Tags { first: Tag(1), last: Tag(3) };
+    it.harness.reply(&Reply::LeasesExpired { consumer: Id(1), tags, cancelled: true });
+    it.harness.session.settle_lease(running.lease, Some(Nack::Release), None);
+    assert_eq!(it.given_back(), [(0, 2, RETURN), (0, 3, RETURN)], "one is prefetched, and one has not arrived");
+    it.harness.advance(ms(LEASE_MS / 3));
+    let sent = it.harness.commands();
+    assert!(
+        matches!(&sent[..], [Sent::Settle { ranges, .. }] if ranges[0] == (1, 1, Settlement::Extend { lease_ms: None }))
+    );
+    it.finish(running);
+    assert_eq!(it.given_back(), [(0, 1, RETURN)]);
+}
+
+#[test]
+fn single_attempts_keep_their_slots_until_their_start_is_durable_and_fail_at_a_shutdown() {
+    let mut it = Fixture::new(2, WorkerOptions::new(3));
+    it.lease(1, [11, 12, 13]);
+    it.starts_once = true;
+    it.lease(0, [1, 2]);
+    let NextWork::Start(ordinary) = it.harness.session.next_work(it.harness.now, 0) else { panic!("no start") };
+    assert_eq!(ordinary.queue, 1);
+    assert!(it.next().is_none());
+    let single = it.start(1);
+    it.harness.session.interrupt_worker(it.harness.now, 0);
+    assert!(it.given_back().iter().all(|(_, tag, settlement)| *tag > 1 && *settlement == RETURN));
+    [ordinary, single].into_iter().for_each(|work| it.finish(work));
+    assert!(matches!(
+        it.given_back()[..],
+        [(1, 1, Settlement::Nack(Nack::Release)), (0, 1, Settlement::Nack(Nack::Retry { .. }))]
+    ));
+}
+
+#[test]
+fn server_of_release_0_2_gets_a_postponement_for_a_decline() {
+    let mut it = Fixture::new(1, WorkerOptions::new(1));
+    it.harness.session.link.server_versions = restante_proto::VersionRange { min: 13, max: 13 };
+    it.lease(0, [1]);
+    let work = it.start(1);
+    it.end(work, Some(decline()));
+    assert_eq!(it.given_back(), [(0, 1, postpone(ms(limits::DECLINE_POSTPONE_MS)))]);
 }
 
 #[test]
@@ -269,13 +394,30 @@ fn timeout_retries_a_running_job_but_not_one_whose_result_waits() {
     assert_eq!(it.given_back(), []);
     it.advance(ms(1));
     let retry = Settlement::Nack(Nack::Retry { delay_ms: None, error: Some("timed out after 5s".to_owned()) });
-    assert_eq!((it.given_back(), &it.limits[..]), (vec![(0, 1, retry)], &[1][..]));
+    assert_eq!(it.given_back(), [], "the handler still runs");
     it.harness.session.watch_lease(hung.lease, 0);
     let last = it.harness.take_outputs().pop();
     assert!(matches!(
         last,
         Some(Output::Response { result: Ok(Response::LeaseEnded(Some(Interruption::TimedOut))), .. })
     ));
+    it.finish(hung);
+    assert_eq!(it.given_back(), [(0, 1, retry)]);
+}
+
+#[test]
+fn finished_single_attempt_fails_if_its_result_never_finds_room() {
+    let mut it = Fixture::new(1, WorkerOptions::new(2));
+    it.starts_once = true;
+    it.lease(0, [1, 2]);
+    assert!(it.next().is_none());
+    let [sent, completed] = [1, 2].map(|id| it.start(id));
+    it.harness.session.abandon_lease(sent.lease, &SendError::Rejected(SendRejection::QueueFull).into());
+    it.harness.session.complete_lease(completed.lease, Bytes::new(), 0);
+    it.harness.session.detach(0, None);
+    it.answer();
+    let failed = it.given_back().into_iter().map(|(.., it)| matches!(it, Settlement::Nack(Nack::Retry { .. })));
+    assert_eq!(Vec::from_iter(failed), [true, true]);
 }
 
 #[test]
