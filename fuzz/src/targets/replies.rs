@@ -243,7 +243,12 @@ impl ArbitraryReply {
                 };
                 let deliveries: Vec<_> = runs.into_iter().take(8).map(run).collect();
                 contents.resize(deliveries.iter().map(|(_, run)| run.count()).sum(), 0);
-                Reply::Leased { consumer: id(consumer), lease_ms: lease_ms.into(), deliveries }
+                Reply::Leased {
+                    consumer: id(consumer),
+                    lease_ms: lease_ms.into(),
+                    deliveries,
+                    starts_once: lease_ms % 2 == 1,
+                }
             }
             Self::Settled { request_id: n, lease_ms, statuses } => {
                 use LeaseStatus::{Acked, DeadLettered, Expired, Forgotten, Leased, NotGranted, Released, Retrying};

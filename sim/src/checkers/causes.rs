@@ -18,7 +18,7 @@ use super::audit::{Audit, Checked, Record, ensure};
 use super::authorized::{check_admitted, is_denied, needs_of};
 use super::deliveries::topics::skippable_end;
 use super::failures::{may_be_interrupted, may_change_sockets};
-use super::links::{Link, at_tag, commands_of, highest_received, is_command_of, settles_in};
+use super::links::{Link, at_tag, commands_of, highest_received, is_cancelled, is_command_of, settles_in, starts_once};
 use super::log::{Logged, deletes_by_account};
 use super::sends::sender_of;
 use crate::guarantee::{Guarantee, Subject, Violation};
@@ -344,7 +344,13 @@ impl<'b, 'a> Suspect<'b, 'a> {
                 }
                 Some(Settlement::Return) => {
                     let adapts = holder.protocol() == Protocol::Library && self.audit.plan.has(Feature::Workers);
-                    (adapts && !has_received(holder)) || self.may_release(holder, consumer, tag)
+                    // A worker confirms a cancellation only once the application is done with the job.
+                    let confirms = || {
+                        holder.is_worker()
+                            && is_cancelled(self.audit, consumer, tag, self.logged.state)
+                            && (self.has_left(holder) || self.has_asked(job, |_| true))
+                    };
+                    (adapts && !has_received(holder)) || confirms() || self.may_release(holder, consumer, tag)
                 }
                 // A worker postpones a job whose id or key is still running, or whose messages found no room.
                 Some(Settlement::Nack(Nack::Postpone { .. })) => {
@@ -353,7 +359,12 @@ impl<'b, 'a> Suspect<'b, 'a> {
                     holder.is_worker() && (!has_received(holder) || is_dropped())
                 }
                 Some(Settlement::Nack(Nack::Retry { delay_ms: None, error: Some(error) })) => {
-                    holder.protocol() == Protocol::Library && self.has_dropped(holder, job, error)
+                    // A job that must not start twice fails where another would be released.
+                    let grant = self.audit.log.grants.get(&(consumer, tag));
+                    let is_given_up = self.is_completing(holder, job)
+                        && self.may_have_left(holder)
+                        && grant.is_some_and(|it| starts_once(self.audit, it, self.logged.state).contains(&true));
+                    is_given_up || (holder.protocol() == Protocol::Library && self.has_dropped(holder, job, error))
                 }
                 _ => false,
             };
@@ -412,12 +423,13 @@ impl<'b, 'a> Suspect<'b, 'a> {
         highest_received(holder.received().filter(|(at, _)| at.applied < self.logged.state).map(|(_, it)| it), link)
     }
 
-    /// Only a redelivered message is reported as started before the application has it.
+    /// Only a message that is redelivered, or must not start twice, is reported as started before the application has it.
     fn check_started(self, consumer: Id, started: Tag) -> Checked {
         let mut holders = self.audit.holders(consumer, Epoch(0));
-        let is_true = self.audit.log.grants.get(&(consumer, started)).is_none_or(|it| it.stored.history.deliveries > 0)
-            || holders
-                .any(|(holder, link)| holder.protocol() != Protocol::Library || started.0 <= self.taken(holder, link));
+        let is_true = self.audit.log.grants.get(&(consumer, started)).is_none_or(|it| {
+            it.stored.history.deliveries > 0 || starts_once(self.audit, it, self.logged.state).contains(&true)
+        }) || holders
+            .any(|(holder, link)| holder.protocol() != Protocol::Library || started.0 <= self.taken(holder, link));
         // Any connection may name a lease, and then vouches for its start.
         let names_lease = |record: &Record<'_>| matches!(record.action, Action::Settle { delivery, .. } if *delivery == DeliveryId::Lease(consumer, started));
         self.require(

@@ -6,6 +6,7 @@ use restante_model::{Event, Model, Owner, Role, needs};
 use restante_proto::access::{AccessChange, TokenKind};
 use restante_proto::auth::{Actor, TokenHash};
 use restante_proto::command::{Command, encode_content};
+use restante_proto::declaration::ReleaseChange;
 use restante_proto::internal::requester_of;
 use restante_proto::operation::Operation;
 use restante_proto::query::Query;
@@ -114,7 +115,16 @@ pub(super) fn has_invalid_arguments(audit: &Audit<'_>, record: &Record<'_>) -> b
         }
         Action::Operate(Operation::UpdateQuotas(quotas)) => quotas.iter().any(|quota| quota.check().is_err()),
         Action::Operate(Operation::Redrive { queue, to, .. }) => to.as_ref() == Some(queue),
-        Action::Operate(Operation::PutSchedule { schedule, .. }) if Occurrences::of(&schedule.timing).is_none() => true,
+        Action::Operate(Operation::ChangeRelease { change, .. })
+            if let ReleaseChange::Queue { settings, defaults, .. } = &**change =>
+        {
+            // Only HTTP checks the values before it is known which of them apply.
+            let mut all = settings.iter().chain(defaults.iter().flatten());
+            record.is_http() && all.any(|setting| QueueSettings::default().set(setting.clone()).is_err())
+        }
+        Action::Operate(operation) if operation.schedule().is_some_and(|it| Occurrences::of(&it.timing).is_none()) => {
+            true
+        }
         Action::Operate(operation) => operation.validate().is_err(),
         // The name of its reply inbox would have the prefix that is reserved for MQTT.
         Action::Request { from, .. } if is_assigned_name(from) => true,

@@ -9,15 +9,16 @@ use restante_broker::hash_token;
 use restante_proto::access::{AccessChange, TokenKind};
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, ConsumerLabel, ConsumerSource};
+use restante_proto::declaration::ReleaseChange;
 use restante_proto::limits::{ERROR_BYTES_MAX, SHORT_ERROR_BYTES};
 use restante_proto::operation::{Operation, Outcome};
-use restante_proto::queue::{Nack, Settlement, Tags};
+use restante_proto::queue::{LeaseStatus, Nack, Settlement, Tags};
 use restante_proto::retention::Start;
 use restante_proto::sharing::Delivered;
-use restante_proto::{Epoch, Id, Offset, Tag, limits};
+use restante_proto::{Epoch, FeatureLevel, Id, Offset, Tag, limits};
 
 use super::audit::{Audit, Record};
-use super::log::Logged;
+use super::log::{Grant, Logged};
 use super::logins::is_hash_of;
 use crate::history::{Action, CallId, DeliveryId, Failure, Received, Reply, Settle, Source};
 use crate::plan::{Feature, Protocol};
@@ -164,6 +165,16 @@ fn is_same_operation(record: &Record<'_>, asked: &Operation, applied: &Operation
             sorted.headers.sort();
             record.is_http() && (name, schedule) == (other, &sorted)
         }
+        (
+            Operation::ChangeRelease { release, change },
+            Operation::ChangeRelease { release: other, change: applied },
+        ) => {
+            let mut sorted = applied.clone();
+            if let ReleaseChange::Schedule { schedule, .. } = &mut *sorted {
+                schedule.headers.sort();
+            }
+            record.is_http() && (release, change) == (other, &sorted)
+        }
         _ => false,
     }
 }
@@ -214,7 +225,7 @@ fn is_attach_of(audit: &Audit<'_>, record: &Record<'_>, source: &Source, logged:
         (Source::Inbox { client, prefetch }, ConsumerSource::Inbox { .. }) => is_for(client, *prefetch),
         (
             Source::Queue { queue, prefetch, lease_ms, label, is_worker, .. },
-            ConsumerSource::Queue { lease_ms: asked, reports_starts, shares_process, label: named },
+            ConsumerSource::Queue { lease_ms: asked, reports_starts, shares_process, label: named, confirms_stops },
         ) => {
             let may_adapt =
                 record.protocol() == Protocol::Library && audit.plan.has(Feature::Workers) && !record.spans(logged);
@@ -226,6 +237,9 @@ fn is_attach_of(audit: &Audit<'_>, record: &Record<'_>, source: &Source, logged:
                 && (asked, named) == (lease_ms, &ConsumerLabel { host, ..label.clone() })
                 && *reports_starts == (is_socket || record.protocol() == Protocol::Library)
                 && (is_socket || !shares_process)
+                && (record.protocol() != Protocol::Library
+                    || confirms_stops == is_worker
+                    || (*is_worker && may_be_downgraded(audit, record)))
         }
         (Source::Topic { topic, cursor: Some(name), start }, ConsumerSource::Cursor { cursor, start: asked }) => {
             *attach.name == **topic && name == cursor && (start == asked || follows_move(audit, record, logged))
@@ -267,6 +281,11 @@ pub(super) fn at_tag<T>(ranges: &[(Tags, T)], tag: Tag) -> Option<&T> {
     ranges.iter().find(|(tags, _)| (tags.first..=tags.last).contains(&tag)).map(|(_, value)| value)
 }
 
+/// Whether the server that got a command of `record` may have been below the feature level of 0.3.
+fn may_be_downgraded(audit: &Audit<'_>, record: &Record<'_>) -> bool {
+    audit.state(record.start.everywhere).feature_level < FeatureLevel::V0_3
+}
+
 fn is_settlement_of(
     audit: &Audit<'_>,
     record: &Record<'_>,
@@ -274,6 +293,13 @@ fn is_settlement_of(
     settle: &Settle,
     logged: &Logged<'_>,
 ) -> bool {
+    if let Settle::Nack(nack @ (Nack::RetryUpTo { .. } | Nack::Decline { .. })) = settle {
+        let mut older = nack.clone();
+        older.downgrade();
+        if may_be_downgraded(audit, record) && is_settlement_of(audit, record, delivery, &Settle::Nack(older), logged) {
+            return true;
+        }
+    }
     let offset = match (delivery, &logged.command) {
         (DeliveryId::Lease(id, tag), Command::Settle { consumer, settlements, .. }) if id == *consumer => {
             return settlement_of(settle)
@@ -331,4 +357,28 @@ pub(super) fn highest_received<'a>(received: impl Iterator<Item = &'a Received>,
         _ => None,
     });
     numbers.max().unwrap_or(0)
+}
+
+/// Whether the job of a lease was cancelled by the state with the number `until`.
+pub(super) fn is_cancelled(audit: &Audit<'_>, consumer: Id, tag: Tag, until: usize) -> bool {
+    let Some(grant) = audit.log.grants.get(&(consumer, tag)) else { return false };
+    audit.log.between(grant.state - 1, until).iter().any(|logged| {
+        let cancels =
+            matches!(logged.operation(), Some(Operation::CancelJob { job, .. }) if *job == grant.stored.message.id);
+        cancels && logged.error().is_none()
+    })
+}
+
+/// Whether a worker has rightly answered a settlement by itself, because sending it would end a cancelled lease too early.
+pub(super) fn is_refused_by_worker(audit: &Audit<'_>, record: &Record<'_>) -> bool {
+    let Action::Settle { consumer, delivery: DeliveryId::Lease(id, tag), .. } = *record.action else { return false };
+    matches!(record.outcome, Some(Ok(Reply::DeliveryEnded(seen))) if seen.matches(&LeaseStatus::Cancelled))
+        && audit.call(consumer).is_worker()
+        && is_cancelled(audit, id, tag, record.end.known)
+}
+
+/// For each state from the grant of a lease up to `until`, whether its queue allowed only one attempt.
+pub(super) fn starts_once(audit: &Audit<'_>, grant: &Grant<'_>, until: usize) -> Vec<bool> {
+    let queues = audit.states(grant.state..=until).map(|state| state.destinations.get(&grant.queue));
+    queues.map(|queue| queue.is_some_and(|it| it.queue.settings.retry.max_attempts == Some(1))).collect()
 }

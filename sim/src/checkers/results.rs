@@ -7,7 +7,7 @@ use super::audit::{Audit, Checked, Record, ensure};
 use super::authorized::is_revoked;
 use super::deliveries::Owed;
 use super::failures::{self, has_invalid_arguments};
-use super::links::{Link, at_tag, commands_of, settlement_of};
+use super::links::{Link, at_tag, commands_of, is_refused_by_worker, settlement_of};
 use super::log::Logged;
 use super::queries;
 use crate::guarantee::Guarantee;
@@ -47,6 +47,7 @@ pub(super) fn check(audit: &Audit<'_>, record: &Record<'_>) -> Checked {
         (Action::Consume(_), _) => record.links.iter().any(|link| link.state <= record.end.known),
         (Action::Settle { settle: Settle::AckAndSend { .. }, .. }, _) => true,
         (Action::Settle { settle: Settle::Progress(_), .. }, Reply::Done) if is_superseded(audit, record) => true,
+        _ if expected.is_none() && is_refused_by_worker(audit, record) => true,
         (Action::Settle { delivery: DeliveryId::Lease(_, tag), settle, .. }, _) => results.any(|result| {
             let Ok(Response::Settled(_, statuses)) = result else { return false };
             at_tag(statuses, *tag).zip(settlement_of(settle)).is_some_and(|(status, asked)| match reply {

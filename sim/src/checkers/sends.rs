@@ -293,6 +293,7 @@ fn check_outcome(audit: &Audit<'_>, asked: &Asked<'_, '_>, sends: &[Sent<'_>]) -
         {
             true
         }
+        (Reply::DeliveryEnded(_), _) if own.is_empty() => super::links::is_refused_by_worker(audit, record),
         (Reply::DeliveryEnded(status), _) => own.iter().any(|sent| match sent.ack.outcome {
             SendOutcome::Rejected(SendRejection::DeliveryEnded(ended)) => status.matches(&ended),
             // Over HTTP, an idempotency key recognizes the second ack-and-send of an inbox's message.

@@ -66,6 +66,7 @@ pub(super) fn has_occurred(feature: Feature, history: &History, succeeded: &[&Ca
         }
         Feature::Workers => commands().any(|it| matches!(it.command().0, Command::Settle { prefetch: Some(_), .. })),
         Feature::Schedules => before.iter().any(|it| it.state.schedules.values().any(|it| it.status.sent > 0)),
+        Feature::Releases => before.iter().any(|it| !it.state.releases.is_empty()),
         Feature::Families => event(
             |it| matches!(it, Event::Stored { place, .. } if matches!(&place.address, Address::Topic(log) if is_filter(log))),
         ),

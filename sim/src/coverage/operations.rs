@@ -76,10 +76,11 @@ operations! {
     Action::Settle { settle: Settle::Ack, .. } => "ack";
     Action::Settle { settle: Settle::AckUpTo, .. } => "ack up to";
     Action::Settle { settle: Settle::Nack(Nack::Release), .. } => "release";
-    Action::Settle { settle: Settle::Nack(Nack::Retry { .. }), .. } => "retry";
+    Action::Settle { settle: Settle::Nack(Nack::Retry { .. } | Nack::RetryUpTo { .. }), .. } => "retry";
     Action::Settle { settle: Settle::Nack(Nack::DeadLetter { .. }), .. } => "dead-letter";
     Action::Settle { settle: Settle::Extend(_), .. } => "extend";
     Action::Settle { settle: Settle::Nack(Nack::Postpone { .. }), .. } => "postpone";
+    Action::Settle { settle: Settle::Nack(Nack::Decline { .. }), .. } => "decline";
     Action::Settle { settle: Settle::Complete(_), .. } => "complete";
     Action::Settle { settle: Settle::Progress(_), .. } => "report progress";
     Action::Settle { settle: Settle::Return { .. }, .. } => "return";
@@ -109,6 +110,8 @@ operations! {
     Operate(Op::PauseSchedule { .. }) => "pause schedule", FOR_OWNER;
     Operate(Op::RunSchedule { .. }) => "run schedule";
     Operate(Op::DeleteSchedule { .. }) => "delete schedule", FOR_OWNER;
+    Operate(Op::AnnounceRelease(_)) => "announce release";
+    Operate(Op::ChangeRelease { .. }) => "change release";
     Operate(Op::CreateTopic { .. }) => "create topic";
     Operate(Op::DeleteTopic { .. }) => "delete topic";
     Operate(Op::Subscribe { .. }) => "subscribe";
@@ -151,6 +154,7 @@ operations! {
     Query { query: Q::Job { .. }, .. } => "wait for a job";
     Query { query: Q::Schedules { .. }, .. } => "query schedules", FILTERED, INFALLIBLE;
     Query { query: Q::Schedule(_), .. } => "query schedule", FILTERED;
+    Query { query: Q::Releases { .. }, .. } => "query releases", FILTERED, INFALLIBLE;
     Query { query: Q::LastWithKey { .. }, .. } => "query last with key";
     Query { query: Q::Topics { .. }, .. } => "query topics", FILTERED, INFALLIBLE;
     Query { query: Q::Topic(_), .. } => "query topic";

@@ -291,6 +291,8 @@ pub enum Source {
 
 /// The error with which the client library nacks a job that the application drops.
 pub const DROPPED: &str = "dropped without an ack";
+/// The builds that consumers name when they decline a job.
+pub const BUILDS: [&str; 2] = ["old", "new é"];
 
 /// What a consumer does with a delivery.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -23,8 +23,8 @@ use restante_proto::sharing::DeliveryOutcome;
 pub use self::backup::Backup;
 pub use self::brief::brief;
 pub use self::call::{
-    Action, ActionKind, Call, CallId, Closing, Connect, DROPPED, Label, Message, Sender, SessionOptions, Settle,
-    Source, SubscribeOptions,
+    Action, ActionKind, BUILDS, Call, CallId, Closing, Connect, DROPPED, Label, Message, Sender, SessionOptions,
+    Settle, Source, SubscribeOptions,
 };
 pub use self::gate::Decided;
 pub use self::health::{Health, Pace, RequiredTime, StartedFault};

@@ -47,6 +47,8 @@ pub enum Feature {
     Workers,
     /// Schedules by cron expressions and intervals.
     Schedules,
+    /// Releases of applications, which declare queue settings and schedules.
+    Releases,
     /// Retained families of topics.
     Families,
     /// MQTT wills.

@@ -39,6 +39,8 @@ mix! {
     dense = 0, 0..=1;
     /// If 1, consumers often make a second call during a settlement, or right after it.
     overlaps = 0, 0..=1;
+    /// If 1, consumers also decline messages, retry them with limits of their own, and confirm stops on every protocol that can.
+    deploys = 0, 0..=1;
     /// Percentage of connections with unusual settings: small in-flight limits, small buffers, short timeouts.
     odd_settings = 0, 0..=100;
     /// Sends per thousand with a payload near the maximum size.

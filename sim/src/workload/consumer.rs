@@ -11,7 +11,7 @@ use restante_proto::operation::Operation;
 use restante_proto::query::QueueLimit;
 use restante_proto::queue::{LeaseStatus, Nack};
 use restante_proto::sharing::Address;
-use restante_proto::{NamespaceId, Offset};
+use restante_proto::{Id, NamespaceId, Offset};
 use restante_runtime as runtime;
 
 use super::connection::{Connection, Slot};
@@ -157,6 +157,15 @@ impl Task {
         let action = |settle| Action::Settle { consumer: consumer.id, delivery: id, settle };
         if consumer.progress.lock().deliveries[0] == id && self.uses(Feature::AccessChanges, 0.25) {
             self.settle_while_revoked(&connection, action).await;
+        }
+        // Random cancellations hardly ever meet a running job.
+        if let Some(Source::Queue { queue, .. }) = &consumer.source
+            && self.plan().mix.deploys > 0
+            && self.is_in_faults()
+            && self.uses(Feature::Jobs, 0.15)
+            && let Some(job) = delivery.metadata.pattern()["message"].as_u64().map(Id)
+        {
+            self.call(&connection, Action::Operate(Operation::CancelJob { queue: queue.clone(), job })).await;
         }
         loop {
             let is_hoarded = self.rng.random_bool(consumer.temperament.hoarded_share);

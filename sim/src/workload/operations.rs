@@ -218,6 +218,9 @@ fn query_after(action: &Action) -> Option<Query> {
             Operation::PutSchedule { name, .. }
             | Operation::PauseSchedule { name, .. }
             | Operation::RunSchedule { name } => Query::Schedule(name),
+            Operation::AnnounceRelease(_) | Operation::ChangeRelease { .. } => {
+                Query::Releases { after: None, limit: 100 }
+            }
             Operation::MoveCursor { topic, name, .. } => Query::Cursor { topic, name },
             _ => return None,
         },

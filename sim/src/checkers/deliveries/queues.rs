@@ -11,7 +11,7 @@ use restante_proto::{Id, Tag};
 use super::{Arrival, Owed, owed_to_consumer};
 use crate::checkers::audit::{Audit, Checked, Record};
 use crate::checkers::failures::may_be_interrupted;
-use crate::checkers::links::{Link, at_tag, highest_received};
+use crate::checkers::links::{Link, at_tag, highest_received, starts_once};
 use crate::checkers::log::Grant;
 use crate::guarantee::Guarantee;
 use crate::history::{Action, Delivery, DeliveryId, Reply, Settle, Source};
@@ -83,7 +83,7 @@ fn check_running(arrival: Arrival<'_, '_>) -> Checked {
 
 /// Whether a lease is running in a state, on a message that no server may withhold for its TTL.
 fn is_deliverable(audit: &Audit<'_>, id: Id, tag: Tag, state: usize) -> bool {
-    audit.state(state).consumers.get(&id).is_some_and(|it| it.leases.contains_key(&tag))
+    audit.state(state).consumers.get(&id).is_some_and(|it| it.leases.get(&tag).is_some_and(|it| !it.is_cancelled))
         && audit.log.grants[&(id, tag)].stored.expires().is_none()
 }
 
@@ -100,16 +100,16 @@ fn is_settled(audit: &Audit<'_>, id: Id, tag: Tag) -> bool {
         .any(|it| !matches!(it, Settlement::Extend { .. } | Settlement::Progress(_) | Settlement::Renew))
 }
 
-/// The cluster learns of a start within a round trip, and of that of a redelivered message in advance.
+/// The cluster learns of a start within a round trip, and of that of a redelivered message or a single attempt in advance.
 fn check_start(arrival: Arrival<'_, '_>, id: Id, tag: Tag, grant: &Grant<'_>) -> Checked {
     let Arrival { audit, record, at, .. } = arrival;
-    let is_redelivered = grant.stored.history.deliveries > 0;
-    let due = if is_redelivered { at } else { audit.moment(at.at + audit.round_trip) };
+    let is_in_advance = grant.stored.history.deliveries > 0 || !starts_once(audit, grant, at.known).contains(&false);
+    let due = if is_in_advance { at } else { audit.moment(at.at + audit.round_trip) };
     let is_reported = audit.state(due.known).consumers.get(&id).is_none_or(|it| tag <= it.started);
     let is_end = |event: &Event| matches!(event, Event::ConsumerEnded { consumer, .. } if *consumer == id);
     let is_deleted = || audit.log.deletions_between(grant.state, due.known).any(is_end);
     let is_excused = || {
-        !is_redelivered && (record.ended().at <= due.at || is_deleted() || may_be_interrupted(audit, record, at, due))
+        !is_in_advance && (record.ended().at <= due.at || is_deleted() || may_be_interrupted(audit, record, at, due))
     };
     arrival.require(is_reported || is_excused(), Guarantee::Honest, "the start of a job was not reported")
 }

@@ -30,6 +30,7 @@ const STEPS: &[Step] = &[
     ("workload", 1.0, workload),
     ("dense traffic", 0.3, dense_traffic),
     ("overlaps", 0.5, |plan, _| plan.mix.overlaps = 1),
+    ("deploys", 0.6, |plan, _| plan.mix.deploys = 1),
     ("delays", 1.0, settings::delays),
     ("short timeouts", 0.25, settings::short_timeouts),
     ("storage", 1.0, settings::storage),
@@ -113,6 +114,7 @@ fn dense_traffic(plan: &mut Plan, rng: &mut SeededRng) {
     let focus = pick(rng, Feature::VARIANTS);
     let needed: &[Feature] = match focus {
         Jobs | QueueLimits | MessageGroups | Workers => &[Queues],
+        Feature::Releases => &[Queues, Feature::Schedules],
         Families | Retention => &[Topics, Retention],
         Wills | LastValues | Groups => &[Topics, Queues],
         AccessChanges => &[Users, Queues],

@@ -63,6 +63,7 @@ fn translate(query: &Query, json: &Value) -> Decoded<Value> {
         Query::Peek { .. } => json!({ "Peek": { "id": json["queue_id"], "states": page(json, "messages", state)? } }),
         Query::Job { .. } => json!({ "Job": jobs::job(json)? }),
         Query::Schedules { .. } => json!({ "Schedules": page(json, "schedules", jobs::schedule)? }),
+        Query::Releases { .. } => json!({ "Releases": page(json, "releases", jobs::release)? }),
         Query::Schedule(_) => json!({ "Schedule": jobs::schedule(json)? }),
         Query::LastWithKey { .. } => json!("LastWithKey"),
         Query::Inbox(_) => json!({ "Inbox": json }),

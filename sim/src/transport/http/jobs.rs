@@ -70,6 +70,8 @@ pub(super) fn schedule(json: &Value) -> Decoded<Value> {
         json!({ "timing": timing, "to": decode::address(&json["to"]), "payload": decode::payload(json, "payload")? });
     let status = &json["status"];
     let progress = json!({
+        "declared_by": status["declared_by"],
+        "omitted_by": status["omitted_by"],
         "handled_up_to": instant(&status["handled_up_to"])?,
         "last": optional(&status["last_at"], |at| Ok(json!([instant(at)?, status["last_message_id"]])))?,
         "blocked": optional(&status["blocked"], |problem| Ok(variant(text(&problem["code"]))))?,
@@ -92,4 +94,10 @@ pub(super) fn job(json: &Value) -> Decoded<Value> {
         "result": has_result.then(|| decode::payload(json, "result")).transpose()?,
     });
     Ok(merge(pick(json, "id state attempts error progress consumer"), decoded))
+}
+
+/// The JSON of a `ReleaseInfo`.
+pub(super) fn release(json: &Value) -> Decoded<Value> {
+    let decoded = json!({ "name": pick(json, "application release"), "created_at": instant(&json["created_at"])? });
+    Ok(merge(pick(json, "id superseded_by pending contested"), decoded))
 }

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use restante_proto::access::{AccessChange, ListChange, NamespaceQuota};
 use restante_proto::auth::{Credentials, Secret};
+use restante_proto::declaration::ReleaseChange;
 use restante_proto::operation::{MembershipChange, Operation};
 use restante_proto::queue::settings::DECLARATIONS;
-use restante_proto::queue::{Nack, QueueSetting, RetrySetting};
+use restante_proto::queue::{Nack, QueueSetting, RetrySetting, build_id};
 use restante_proto::quota::ClusterQuota;
 use restante_proto::sharing::{Address, WhenFull};
 use restante_proto::{Name, Timestamp, topic};
@@ -17,7 +18,7 @@ use super::decode::{pick, require, text};
 use super::jobs;
 use super::problem::Error;
 use super::request::{Request, Retry, compact, destination, merge, place, route};
-use crate::history::{Failure, Known, Outcome, Reply};
+use crate::history::{BUILDS, Failure, Known, Outcome, Reply};
 use crate::scenario::{self, AdminAction, ClientContext};
 
 /// A setting as a field of a request body. The number is its place in the command that a server makes of the body.
@@ -81,6 +82,16 @@ pub(super) fn restrict(operation: &mut Operation) -> Option<()> {
         }
         Operation::UpdateInboxRetry { settings, .. } => sort(settings, retry_field),
         Operation::PutSchedule { schedule, .. } => jobs::restrict(schedule),
+        Operation::ChangeRelease { change, .. } => match &mut **change {
+            ReleaseChange::Queue { queue, settings, defaults } => {
+                for settings in defaults.iter_mut().chain([settings]) {
+                    sort(settings, queue_field);
+                    restrict(&mut Operation::UpdateQueue { queue: queue.clone(), settings: settings.clone() })?;
+                }
+            }
+            ReleaseChange::Schedule { schedule, .. } => jobs::restrict(schedule),
+            ReleaseChange::Finish { .. } | ReleaseChange::Activate | ReleaseChange::Delete => {}
+        },
         Operation::UpdateQuotas(quotas) => sort(quotas, cluster_field),
         Operation::Access(
             AccessChange::CreateNamespace { quotas, .. } | AccessChange::UpdateNamespace { quotas, .. },
@@ -91,6 +102,25 @@ pub(super) fn restrict(operation: &mut Operation) -> Option<()> {
     }
     let request = request(operation, false)?;
     (request.is_expressible() && request.json["max_attempts"].as_u64() <= Some(i32::MAX as u64)).then_some(())
+}
+
+fn release_request(id: u64, change: &ReleaseChange, is_terse: bool) -> Option<Request> {
+    Some(match change {
+        ReleaseChange::Queue { queue, settings, defaults } => {
+            let defaults = defaults.as_ref().map(|it| object(it, queue_field));
+            route!("PUT /v1/releases/{release}/queues/{queue}", id, queue)
+                .exact_body(json!({ "settings": object(settings, queue_field), "defaults": defaults }))
+        }
+        ReleaseChange::Schedule { name, schedule } => {
+            route!("PUT /v1/releases/{release}/schedules/{schedule}", id, name)
+                .body(jobs::schedule_body(schedule, is_terse)?)
+        }
+        ReleaseChange::Finish { is_complete } => {
+            route!("POST /v1/releases/{release}/finish", id).body(json!({ "complete": is_complete }))
+        }
+        ReleaseChange::Activate => route!("POST /v1/releases/{release}/activate", id),
+        ReleaseChange::Delete => route!("DELETE /v1/releases/{release}", id),
+    })
 }
 
 /// The request for `operation`. `is_terse` chooses between equivalent forms, and leaves out defaults.
@@ -119,6 +149,8 @@ pub(super) fn request(operation: &Operation, is_terse: bool) -> Option<Request> 
         PutSchedule { name, schedule } => {
             route!("PUT /v1/schedules/{schedule}", name).body(jobs::schedule_body(schedule, is_terse)?)
         }
+        AnnounceRelease(it) => route!("POST /v1/releases").body(merge(json!(it.name), json!({ "queues": it.queues }))),
+        ChangeRelease { release, change } => release_request(release.0, change, is_terse)?,
         PauseSchedule { name, paused: true } => route!("POST /v1/schedules/{schedule}/pause", name),
         PauseSchedule { name, paused: false } => route!("POST /v1/schedules/{schedule}/resume", name),
         RunSchedule { name } => route!("POST /v1/schedules/{schedule}/run", name),
@@ -240,6 +272,13 @@ pub(super) fn nack_body(nack: &Nack, is_terse: bool) -> Value {
             json!({ "action": (!is_terse).then_some("retry"), "delay_ms": delay_ms, "reason": error })
         }
         Nack::DeadLetter { reason } => json!({ "action": "dead_letter", "reason": reason }),
+        Nack::RetryUpTo { max_attempts, delay_ms, error } => {
+            json!({ "action": "retry", "max_attempts": max_attempts, "delay_ms": delay_ms, "reason": error })
+        }
+        Nack::Decline { build, reason } => {
+            let build = BUILDS.into_iter().find(|name| Some(build_id(name)) == *build);
+            json!({ "action": "decline", "build": build, "reason": reason })
+        }
     })
 }
 
@@ -266,6 +305,9 @@ pub(super) async fn operate(api: &Api, operation: &Operation) -> Outcome {
     require(json.get("created").is_none_or(|it| *it == is_created), "`created` agrees with the status", json)?;
     Ok(Reply::Operated(Known::partly(match operation {
         RunNow { .. } => json!({ "Readied": pick(json, "jobs=readied") }),
+        AnnounceRelease(_) => json!({ "Announced": json }),
+        ChangeRelease { .. } if json["superseded"] == true => json!("Superseded"),
+        ChangeRelease { .. } => json!({ "$any": ["Done", "Created", { "Removed": { "messages": json["paused"] } }] }),
         RunSchedule { .. } => json!({ "Sent": json["message_id"] }),
         CreateQueue { .. } | PutSchedule { .. } => json!(if is_created { "Created" } else { "Done" }),
         CreateTopic { .. } if !is_created => return rejected(json!("TopicExists")),

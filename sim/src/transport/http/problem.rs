@@ -14,7 +14,7 @@ const STATUSES: [(u64, &str); 15] = [
     (403, "permission_denied not_owner other_namespace"),
     (404, "invalid not_found not_registered not_retained no_such_client no_such_queue no_such_topic"),
     (404, "no_such_cursor no_such_server no_such_message no_such_session no_last_value"),
-    (404, "no_such_job no_such_schedule no_such_key"),
+    (404, "no_such_job no_such_schedule no_such_release no_such_key"),
     (408, "slow_body ping_timeout"),
     (409, "too_many_inboxes too_many_scheduled too_many_servers share_exceeded"),
     (410, "producer_closed"),

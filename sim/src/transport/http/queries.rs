@@ -33,6 +33,7 @@ pub(super) fn restrict(query: &mut Query) -> Option<()> {
         | Read { limit, .. }
         | Cursors { limit, .. }
         | Scheduled { limit, .. }
+        | Releases { limit, .. }
         | Schedules { limit, .. }
         | Sessions { limit, .. }
         | LastValues { limit, .. }
@@ -67,6 +68,7 @@ pub(super) fn request(query: &Query, is_terse: bool) -> Option<Request> {
         }
         Job { queue, id } => route!("GET /v1/queues/{queue}/jobs/{job}", queue, id.0),
         Schedules { after, limit } => route!("GET /v1/schedules").query(page(json!(after), limit)),
+        Releases { after, limit } => route!("GET /v1/releases").query(page(json!(after), limit)),
         Schedule(name) => route!("GET /v1/schedules/{schedule}", name),
         LastWithKey { topic, key } => route!("GET /v1/topics/{topic}/messages", topic).query(json!({ "key": key })),
         Inbox(name) => route!("GET /v1/clients/{name}/inbox/stats", name),

@@ -56,6 +56,7 @@ pub(super) async fn operate(client: &Client, operation: Operation) -> Result<Kno
             false => Outcome::Done,
         },
         RunSchedule { name } => Outcome::Sent(client.schedule(&name).run_now().await?),
+        AnnounceRelease(announcement) => Outcome::Announced(client.announce_release(*announcement).await?),
         TakeDigest => client.operate(TakeDigest).await?,
         Resume => client.admin().resume().await.map(|()| Outcome::Done)?,
         ReadClock => Outcome::Clock(client.elapsed_time().await?),
@@ -215,6 +216,7 @@ pub(super) async fn query(client: &Client, query: Query, wait: Duration) -> Resu
         Job { queue, id } if wait.is_zero() => Answer::Job(client.queue(&queue).job(id).info().await?.into()),
         Job { queue, id } => Answer::Job(client.queue(&queue).job(id).wait_for(wait).await?.into()),
         Schedules { after: None, limit: ALL } => Answer::Schedules(page(client.schedules().await?)),
+        Releases { after: None, limit: ALL } => Answer::Releases(page(client.releases().await?)),
         Schedule(name) => Answer::Schedule(client.schedule(&name).info().await?.into()),
         LastWithKey { topic, key } => {
             let last = client.topic(&topic).last_with_key(&key).await?.ok_or(Error::Rejected(ErrorCode::NoSuchKey))?;

@@ -99,6 +99,7 @@ impl Attachment {
                     lease_ms: *lease_ms,
                     reports_starts: false,
                     shares_process: false,
+                    confirms_stops: self.native.ctx.plan.mix.deploys > 0 && self.native.chance(0.5),
                     label: label.clone(),
                 },
                 push,

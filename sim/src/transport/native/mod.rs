@@ -64,7 +64,7 @@ const _: fn(&Request) -> Option<ActionKind> = |request| match request {
 pub(super) fn is_refused(operation: &Operation) -> bool {
     matches!(operation, Operation::AssignServer { .. })
         || operation.validate().is_err()
-        || matches!(operation, Operation::PutSchedule { schedule, .. } if Occurrences::of(&schedule.timing).is_none())
+        || operation.schedule().is_some_and(|schedule| Occurrences::of(&schedule.timing).is_none())
         || needs::operation(operation).contains(&Need::Server)
 }
 

@@ -69,7 +69,7 @@ impl Frames {
 async fn read(reader: &mut FrameReader, on_partial: impl Fn(usize)) -> io::Result<(Reply, Bytes)> {
     let frame = reader.next_reporting(on_partial).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
     assert_eq!(frame.kind, REPLY_KIND, "a server sends only replies");
-    let (reply, content) = frame::take(&frame.payload).expect("a server's reply can be decoded");
+    let (reply, content) = frame::decode(&frame.payload).expect("a server's reply can be decoded");
     Ok((reply, frame.payload.slice_ref(content)))
 }
 

@@ -65,7 +65,7 @@ impl Draw<'_> {
             4 => Attach(Attach {
                 request_id: leasing?.1.attachment.request.as_ref()?.id,
                 name: leasing?.1.queue.address.name()?,
-                source: ConsumerSource::Queue { lease_ms: None, reports_starts: false, shares_process: false, label: Default::default() },
+                source: ConsumerSource::Queue { lease_ms: None, reports_starts: false, shares_process: false, confirms_stops: false, label: Default::default() },
                 transport: Transport::Push(&server),
                 prefetch: 1,
                 expected: restante_proto::Epoch(0),

@@ -30,6 +30,7 @@ mod mqtt;
 mod names;
 mod operations;
 mod queries;
+mod releases;
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::AtomicU64;

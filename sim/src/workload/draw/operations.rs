@@ -2,14 +2,14 @@
 
 use restante_model::{Destination, Role};
 use restante_proto::operation::{MembershipChange, Operation};
-use restante_proto::queue::{Nack, QueueSetting, RetrySetting};
+use restante_proto::queue::{Nack, QueueSetting, RetrySetting, build_id};
 use restante_proto::quota::ClusterQuota;
 use restante_proto::retention::Retention;
 use restante_proto::sharing::{Address, InboxSettings, Overflow, WhenFull};
 use restante_proto::{Epoch, Id, Name, limits};
 
 use super::Draw;
-use crate::history::DROPPED;
+use crate::history::{BUILDS, DROPPED};
 use crate::plan::Feature::{
     self, AccessChanges, Delays, Deletion, Expiry, IdempotencyKeys, Jobs, Namespaces, Ordering, Queries, QueueLimits,
     Queues, Quotas, Retries, Schedules, StaleHandles, Topics, Users,
@@ -63,6 +63,8 @@ impl Draw<'_> {
             7 * schedules => PauseSchedule { name: schedule, paused: self.chance(0.4) },
             5 * schedules => RunSchedule { name: schedule },
             3 * schedules => DeleteSchedule { name: schedule },
+            10 * self.on(Feature::Releases) => AnnounceRelease(self.announcement()),
+            30 * self.on(Feature::Releases) => ChangeRelease { release: self.release(), change: self.release_change() },
             12 * self.on(Topics) => Subscribe {
                 subscriber: self.subscriber(),
                 filter: self.filter(),
@@ -206,6 +208,7 @@ impl Draw<'_> {
             4 * self.on(QueueLimits) => ConcurrencyLimit(self.maybe(0.7, Self::message_limit)),
             3 * self.on(Jobs) => ResultTtlMs(self.maybe(0.8, Self::millis)),
             2 * self.on(Jobs) => MaxResultBytes(self.maybe(0.7, Self::byte_limit)),
+            3 * u32::from(self.plan.mix.deploys > 0) => DeclineTimeoutMs(self.maybe(0.8, Self::millis)),
         })
     }
 
@@ -224,11 +227,18 @@ impl Draw<'_> {
         let [long, longest] =
             [limits::SHORT_ERROR_BYTES + 100, limits::ERROR_BYTES_MAX].map(|it| format!("x{}", "é".repeat(it / 2)));
         let text = self.usually(&["failed", "no \"disk\" & no luck", DROPPED, &long], &[&longest]).to_owned();
+        let deploys = u32::from(self.plan.mix.deploys > 0);
         variant!(self, Nack {
             2 => Release,
             5 => Retry { delay_ms: self.maybe(0.4, Self::millis), error: self.maybe(0.8, |_| text) },
             2 => DeadLetter { reason: text },
             2 => Postpone { delay_ms: self.millis() },
+            3 * deploys => RetryUpTo {
+                max_attempts: self.pick(&[1, 2, 3, 100]),
+                delay_ms: self.maybe(0.4, Self::millis),
+                error: self.maybe(0.8, |_| text),
+            },
+            4 * deploys => Decline { build: self.maybe(0.8, |it| build_id(it.pick(&BUILDS))), reason: text },
         })
     }
 
