@@ -8,7 +8,6 @@ use restante_proto::access::AccessQuery;
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, ConsumerSource};
 use restante_proto::history::Subject;
-use restante_proto::operation::Operation;
 use restante_proto::permission::{Action, Authorizer, Kind, Need, check_subscription, not_for_clients, on_address};
 use restante_proto::query::Query;
 use restante_proto::session::{SessionChange, Source, is_assigned_name, is_private_name, plain_filters};
@@ -108,7 +107,7 @@ fn check_command(checker: &mut Checker<'_>, command: &Command<'_>, content: &[u8
         Command::Ack { registration, .. } => checker.require(Need::Inbox(*registration)),
         // The state machine lets only their owner use these, and no one is kept from freeing what they hold.
         Command::Confirm { .. } | Command::CollectReceipts { .. } | Command::Detach { .. } => Ok(()),
-        Command::Operate { operation: operation @ Operation::PutSchedule { schedule, .. }, .. } => {
+        Command::Operate { operation, .. } if let Some(schedule) = operation.schedule() => {
             operation.authorize(checker)?;
             schedule.headers.iter().try_for_each(|(name, value)| checker.check_header(name, value))
         }
@@ -211,6 +210,7 @@ fn check_query(checker: &mut Checker<'_>, query: &Query) -> Result<(), ErrorCode
         | Query::LastValues { .. }
         | Query::Schedules { .. }
         | Query::Schedule(_)
+        | Query::Releases { .. }
         | Query::Overview(_) => return Ok(()),
         Query::Job { queue, .. } => Need::Jobs(queue),
         Query::LastValue(topic) | Query::LastWithKey { topic, .. } => Need::On(Action::Subscribe, Kind::Topic, topic),

@@ -160,6 +160,9 @@ mod tests {
             stalled_ms: 0,
             limited_by: None,
             suspects: 0,
+            declined: 0,
+            declined_by_all: 0,
+            dead_letter_percent: 0,
             result_bytes: 0,
             cursors: Vec::new(),
         }

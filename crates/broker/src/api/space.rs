@@ -110,6 +110,8 @@ fn is_neutral(operation: &Operation) -> bool {
             | Operation::UpdateQueue { .. }
             | Operation::RunNow { .. }
             | Operation::PauseSchedule { .. }
+            // Workers repeat it, and must be able to start on a full disk. A user has a small, fixed number of releases.
+            | Operation::AnnounceRelease(_)
             | Operation::UpdateInboxRetry { .. }
             | Operation::SetInbox { .. }
             | Operation::Membership(_)
@@ -184,6 +186,11 @@ impl Session {
             Command::Operate { operation, .. } if is_neutral(operation) => NetEffect::Neutral,
             Command::DenySends { .. } => NetEffect::Neutral,
             _ if is_releasing(command) => NetEffect::Frees,
+            Command::Operate { operation: operation @ Operation::ChangeRelease { .. }, .. }
+                if operation.schedule().is_none() =>
+            {
+                NetEffect::Neutral
+            }
             _ => adds,
         }
     }

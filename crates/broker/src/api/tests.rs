@@ -105,7 +105,13 @@ impl Server {
             ..Attach::new(
                 7,
                 queue,
-                ConsumerSource::Queue { lease_ms, reports_starts, shares_process: false, label: Default::default() },
+                ConsumerSource::Queue {
+                    lease_ms,
+                    reports_starts,
+                    shares_process: false,
+                    confirms_stops: false,
+                    label: Default::default(),
+                },
                 Transport::Push(server),
                 2,
             )

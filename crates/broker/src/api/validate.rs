@@ -3,7 +3,6 @@
 use restante_calendar::Calendar;
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, ConsumerSource};
-use restante_proto::operation::Operation;
 use restante_proto::sharing::Target;
 use restante_proto::{ErrorCode, NameKind, PayloadTooLarge, command, frame, limits};
 use restante_state::check_command;
@@ -36,7 +35,7 @@ pub(crate) fn validate_command(command: &Command<'_>, content: &[u8], max_payloa
         Command::Attach(attach) if content.is_empty() => validate_name(attach.name),
         Command::Attach(attach) => validate_name(attach.name).and_then(|()| validate_content(content, max_payload)),
         Command::Ack { name: Some(name), .. } | Command::Receive { queue: name, .. } => validate_name(name),
-        Command::Operate { operation: operation @ Operation::PutSchedule { schedule, .. }, .. } => {
+        Command::Operate { operation, .. } if let Some(schedule) = operation.schedule() => {
             operation.validate().and_then(|()| Calendar::new(&schedule.timing).map(drop))
         }
         Command::Operate { operation, .. } => operation.validate(),

@@ -203,8 +203,9 @@ pub(crate) fn queue_frame(
         true => {
             let tagged = runs.into_iter().map_while(|run| Some((run.tag, into_contents(run)?)));
             let (deliveries, contents) = tagged.map(|(tag, (run, contents))| ((tag, run), contents)).unzip();
-            let lease_ms = state.queue_consumer(key).map_or(0, |view| view.lease_ms);
-            (Reply::Leased { consumer: key, lease_ms, deliveries }, contents)
+            let (lease_ms, starts_once) =
+                state.queue_consumer(key).map_or((0, false), |it| (it.lease_ms, it.starts_once));
+            (Reply::Leased { consumer: key, lease_ms, deliveries, starts_once }, contents)
         }
     };
     if let Some(outbox) = registry.session(session) {

@@ -204,6 +204,41 @@ fn schedule_blocked(name: &Name, reason: SendRejection, namespace: Holder<'_>) -
     problem(Severity::Warning, "schedule_blocked", None, message, action)
 }
 
+fn jobs_declined(queue: &Summary<'_>, namespace: Holder<'_>) -> Problem {
+    let (Summary { name, declined, declined_by_all, .. }, flag) = (queue, namespace.namespace_flag());
+    let (severity, count, who) = match declined_by_all {
+        0 => (Severity::Info, declined, "some workers do not know"),
+        _ => (Severity::Warning, declined_by_all, "no connected worker knows"),
+    };
+    let message =
+        format!("{who} the task or the arguments of {count} of the jobs of the queue {name} in {}", namespace.name());
+    let action = format!(
+        "They wait for a worker that does. `restante queue peek {name}{flag}` shows what is missing. Without such a worker, they \
+         are dead-lettered after the queue's --decline-timeout."
+    );
+    problem(severity, "jobs_declined", None, message, action)
+}
+
+fn dead_letters_high(queue: &Summary<'_>, namespace: Holder<'_>) -> Problem {
+    let (Summary { name, dead_letter_percent: percent, .. }, flag) = (queue, namespace.namespace_flag());
+    let message =
+        format!("the dead letters of the queue {name} in {} take {percent}% of their limit", namespace.name());
+    let action = format!(
+        "What exceeds it counts against the limits of {name}, which rejects new jobs while it is full. `restante queue show {name}{flag}` names the dead-letter \
+         queue: empty it with `restante queue redrive` or `restante queue purge`, or give it a higher limit or a --ttl."
+    );
+    problem(Severity::Warning, "dead_letters_high", None, message, action)
+}
+
+fn jobs_suspected(queue: &Summary<'_>, namespace: Holder<'_>) -> Problem {
+    let Summary { name, suspects, .. } = queue;
+    let message =
+        format!("workers have repeatedly died with {suspects} of the jobs of the queue {name} in {}", namespace.name());
+    let action =
+        "They run in ever smaller groups, and one that kills its worker is dead-lettered. See the workers' logs.";
+    problem(Severity::Info, "jobs_suspected", None, message, action)
+}
+
 fn results_full(queue: &Summary<'_>, namespace: Holder<'_>) -> Problem {
     let Summary { name, result_bytes, .. } = queue;
     let message = format!(
@@ -284,6 +319,15 @@ impl Findings {
             examined += 1;
             if queue.limited_by == Some(QueueLimit::Results) {
                 self.add(namespace, || results_full(&queue, namespace));
+            }
+            if queue.declined > 0 {
+                self.add(namespace, || jobs_declined(&queue, namespace));
+            }
+            if queue.suspects > 0 {
+                self.add(namespace, || jobs_suspected(&queue, namespace));
+            }
+            if queue.dead_letter_percent >= limits::DEAD_LETTER_WARNING_PERCENT {
+                self.add(namespace, || dead_letters_high(&queue, namespace));
             }
         };
         let _ = scanner.run(Scan::summaries(grants, Listing::Queues, None, Time(0), add_queue)).await;

@@ -114,6 +114,7 @@ pub(crate) async fn put_resources(
     let (mut queues, mut topics, mut cursors) = (Selection::new(), Selection::new(), Selection::new());
     let (mut dead_letters, mut stalled_ms, mut lag) = (0_u64, 0, 0);
     let (mut suspects, mut result_bytes, mut limited) = (0_u64, 0_u64, LIMITS.map(|_| 0));
+    let (mut declined_by_all, mut dead_letter_percent) = (0_u64, 0);
     let (mut schedules, mut blocked) = (0, 0_u64);
     for (scope, (_, grants)) in scopes.iter().enumerate() {
         let add_queue = |queue: Summary<'_>| {
@@ -121,6 +122,8 @@ pub(crate) async fn put_resources(
             dead_letters = dead_letters.saturating_add(if queue.is_dead_letter_queue { queue.depth } else { 0 });
             stalled_ms = stalled_ms.max(queue.stalled_ms);
             suspects = suspects.saturating_add(queue.suspects);
+            declined_by_all = declined_by_all.saturating_add(queue.declined_by_all);
+            dead_letter_percent = dead_letter_percent.max(queue.dead_letter_percent);
             result_bytes = result_bytes.saturating_add(queue.result_bytes);
             for ((_, limit), count) in LIMITS.iter().zip(&mut limited) {
                 *count += u64::from(queue.limited_by == Some(*limit));
@@ -150,7 +153,11 @@ pub(crate) async fn put_resources(
     let help = "Longest time for which a consumer of any queue has held leases without acking or nacking one.";
     page.float_gauges("max_stalled", help, Some(Unit::Seconds), [(Vec::new(), seconds(stalled_ms))]);
     page.gauge("max_cursor_lag_messages", "Largest lag of any cursor.", None, lag);
-    page.gauge("suspect_messages", "Messages of all queues that wait to be leased alone.", None, suspects);
+    page.gauge("suspect_messages", "Messages of all queues that wait to be isolated.", None, suspects);
+    let help = "Messages of all queues that every connected worker has declined.";
+    page.gauge("declined_by_all_messages", help, None, declined_by_all);
+    let help = "Largest share of their limit that the dead letters of any queue take.";
+    page.float_gauges("max_dead_letter_ratio", help, None, [(Vec::new(), dead_letter_percent as f64 / 100.0)]);
     page.gauge("results_size", "Size of the results that all queues keep.", Some(Unit::Bytes), result_bytes);
     let limited = LIMITS.iter().zip(limited).map(|((name, _), count)| (vec![("limit", (*name).to_owned())], count));
     page.gauges("limited_queues", "Queues that a limit keeps from leasing their ready messages.", None, limited);
@@ -274,8 +281,10 @@ fn put_queues(page: &mut MetricsPage, queues: &[(Labels, (Stats, QueueDetails))]
     page.gauges("queue_max_size", help, Some(Unit::Bytes), each(queues, |(_, queue)| queue.max_bytes));
     let help = "How much of a queue's tighter limit is used.";
     page.float_gauges("queue_fullness_ratio", help, None, each(queues, |(_, queue)| queue.fullness()));
-    let help = "Messages of a queue that wait to be leased alone, because a consumer died with them.";
+    let help = "Messages of a queue that wait to be isolated, because consumers have repeatedly died with them.";
     page.gauges("queue_suspects", help, None, each(queues, |(_, queue)| queue.suspects));
+    let help = "Ready messages of a queue that a worker has declined.";
+    page.gauges("queue_declined", help, None, each(queues, |(_, queue)| queue.declined));
     let help = "Ended jobs whose record a queue keeps.";
     page.gauges("queue_results", help, None, each(queues, |(_, queue)| queue.results));
     let help = "What the results of a queue count against its limit.";

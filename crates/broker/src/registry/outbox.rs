@@ -67,6 +67,7 @@ impl SessionEvent {
                     Answer::Job(job) => {
                         job.result.as_ref().map_or(0, Bytes::len) + job.error.as_ref().map_or(0, String::len)
                     }
+                    Answer::Releases(page) => rows(&page.items),
                     Answer::Schedules(page) => rows(&page.items),
                     Answer::Schedule(info) => info.schedule.content_bytes(),
                     Answer::Peek { states, .. } => rows(&states.items),

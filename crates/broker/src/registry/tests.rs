@@ -330,7 +330,13 @@ fn consuming_session(registry: &SessionRegistry, connection: u32) -> SessionId {
         ..Attach::new(
             request_id,
             queue,
-            ConsumerSource::Queue { lease_ms, reports_starts: true, shares_process: false, label: Default::default() },
+            ConsumerSource::Queue {
+                lease_ms,
+                reports_starts: true,
+                shares_process: false,
+                confirms_stops: false,
+                label: Default::default(),
+            },
             Transport::Push(server),
             1,
         )

@@ -122,6 +122,7 @@ path_extractor!(LeasePath(Lease), "lease", str::parse::<Lease>);
 path_extractor!(TopicPath(Name), "topic", |text| Name::topic(text).map_err(invalid_name));
 path_extractor!(TopicOrFamilyPath(Name), "topic", |text| NameKind::Filter.parse(text).map_err(invalid_name));
 path_extractor!(SchedulePath(Name), "schedule", parse_name);
+path_extractor!(ReleasePath(Id), "release", |text| parse_integer(text, "release id").map(Id));
 path_extractor!(JobPath(MessageId), "job", |text| parse_integer(text, "job id").map(Id));
 path_extractor!(ServerPath(Name), "server", |text| Name::server(text).map_err(invalid_name));
 path_extractor!(UserPath(Name), "user", parse_name);

@@ -26,7 +26,7 @@ pub mod json {
     pub use super::model::usage::{Account, DeletedObjects, NamespaceStatus, StoredObject};
     pub use super::model::{
         Change, Client, Clients, CreateTopicResponse, Cursor, Cursors, DelayedMessage, DeliveryOutcome, Job, Message,
-        PublishAck, QueueConsumers, QueuedMessage, Queues, Readied, Redriven, Removed, Schedule, ScheduleRun,
+        PublishAck, QueueConsumers, QueuedMessage, Queues, Readied, Redriven, Releases, Removed, Schedule, ScheduleRun,
         Schedules, SubscriptionPage, Topic, Topics,
     };
 }

@@ -270,6 +270,7 @@ impl From<ErrorCode> for Problem {
             | ErrorCode::NoSuchCursor
             | ErrorCode::NoSuchJob { .. }
             | ErrorCode::NoSuchSchedule { .. }
+            | ErrorCode::NoSuchRelease
             | ErrorCode::NoSuchKey
             | ErrorCode::NotRetained => StatusCode::NOT_FOUND,
             ErrorCode::RegistrationEnded
@@ -320,6 +321,7 @@ impl From<ErrorCode> for Problem {
         // Some of the protocol's texts name a command of the CLI.
         let detail = match &error_code {
             ErrorCode::NoSuchQueue => NO_SUCH_QUEUE.to_owned(),
+            ErrorCode::NoSuchRelease => "the release does not exist; list them with GET /v1/releases".to_owned(),
             ErrorCode::NoSuchSchedule { name } => {
                 format!("the schedule {name} does not exist; list them with GET /v1/schedules")
             }
@@ -367,7 +369,8 @@ impl From<SendRejection> for Problem {
                 format!("the namespace has reached its storage quota of {limit} bytes; {RAISE_QUOTA}")
             }
             SendRejection::QueueFull => {
-                "the queue is full: consume its messages, or raise its limits with PATCH /v1/queues/{queue}".to_owned()
+                "the queue is full: consume its messages, or raise its limits with PATCH /v1/queues/{queue}. Dead letters \
+                 beyond their own limit count too: redrive them, or purge the dead-letter queue".to_owned()
             }
             SendRejection::TooManyScheduled { limit } => format!(
                 "the sender has reached its limit of {limit} delayed publishes; cancel some with DELETE /v1/delayed"

@@ -8,7 +8,7 @@ use utoipa::openapi::{RefOr, Schema};
 
 use super::{
     access, admin, clients, cursors, delayed, deliveries, events, frames, inbox, inbox_socket, jobs, leases, messages,
-    mqtt, overview, presence, queue_socket, queues, replay, requests, retention, schedules, topics, usage,
+    mqtt, overview, presence, queue_socket, queues, releases, replay, requests, retention, schedules, topics, usage,
 };
 use crate::v1::model;
 
@@ -74,6 +74,8 @@ use crate::v1::model;
         leases::extend,
         leases::progress,
         jobs::get, jobs::result, jobs::cancel, jobs::run, jobs::run_retries,
+        releases::list, releases::announce, releases::declare_queue, releases::declare_schedule, releases::finish,
+        releases::activate, releases::delete,
         schedules::list, schedules::put, schedules::get, schedules::pause, schedules::resume, schedules::run,
         schedules::delete,
         topics::list,
@@ -129,6 +131,7 @@ use crate::v1::model;
         (name = "leases", description = "Receiving from a queue, acking and nacking."),
         (name = "jobs", description = "The state and the result of a queue's message, by its id."),
         (name = "schedules", description = "Messages that the cluster sends by a cron expression or at an interval."),
+        (name = "releases", description = "The releases of applications, which declare queue settings and schedules."),
         (name = "topics", description = "Topics and subscriptions."),
         (name = "replay", description = "Retained topics and their cursors."),
         (name = "mqtt", description = "The sessions and retained messages of MQTT clients."),
@@ -271,7 +274,7 @@ mod tests {
             assert_eq!(routed, documented, "{path}");
             operations += documented.len();
         }
-        assert_eq!(operations, 145, "the number of documented operations changed");
+        assert_eq!(operations, 152, "the number of documented operations changed");
     }
 
     #[test]

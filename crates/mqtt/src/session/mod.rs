@@ -312,7 +312,7 @@ impl Session {
                     .zip(&contents)
                     .for_each(|(run, contents)| self.outbound.on_run(run, contents, None, now));
             }
-            Reply::Leased { consumer, lease_ms, deliveries } => {
+            Reply::Leased { consumer, lease_ms, deliveries, .. } => {
                 for ((tag, run), contents) in deliveries.iter().zip(&contents) {
                     self.outbound.on_run(run, contents, Some((consumer, *tag, lease_ms)), now);
                 }

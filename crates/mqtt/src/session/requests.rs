@@ -243,7 +243,13 @@ impl Session {
         // MQTT redelivers only after a disconnect. A plain queue keeps its own rules.
         let lease_ms = matches!(source, Source::Group { .. }).then_some(limits::LEASE_MS_MAX);
         let label = ConsumerLabel { name: Some(self.client.to_string()), ..ConsumerLabel::default() };
-        let leases = ConsumerSource::Queue { lease_ms, reports_starts: true, shares_process: false, label };
+        let leases = ConsumerSource::Queue {
+            lease_ms,
+            reports_starts: true,
+            shares_process: false,
+            confirms_stops: false,
+            label,
+        };
         let attach = Attach::new(request_id, &queue, leases, Transport::Push(&self.server), prefetch);
         self.commands.push(frame::encode(&Command::Attach(attach)));
         self.requests.insert(request_id, Request::Consume(source));

@@ -43,6 +43,7 @@ const FIELDS = [
   { name: "rate_burst", label: "Rate burst", type: "number", unset: "Automatic", half: true },
   { name: "result_ttl_ms", label: "Keep results for", type: "duration", unset: "Not kept", half: true },
   { name: "max_result_bytes", label: "Maximum size of results", type: "size", unset: "Cluster quota", half: true },
+  { name: "decline_timeout_ms", label: "Keep declined jobs for", type: "duration", unset: "1d", half: true },
 ];
 
 /** The values of `FIELDS`, which have the rate limit in three parts. */
@@ -274,7 +275,8 @@ export function Queue({ name, tab }) {
         note: [
           `${number(stats.in_flight)} in flight`,
           stats.pollers > 0 && `${number(stats.pollers)} polling`,
-          queue.suspects > 0 && `${plural(queue.suspects, "suspect")} to run alone`,
+          queue.suspects > 0 && `${plural(queue.suspects, "suspect")} to isolate`,
+          queue.declined > 0 && `${number(queue.declined)} declined`,
         ]
           .filter(Boolean)
           .join(", "),

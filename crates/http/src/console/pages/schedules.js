@@ -155,9 +155,13 @@ function Timing({ of: { cron, zone, every_ms } }) {
   return cron ? html`<code>${cron}</code> <span class="muted">${zone}</span>` : `Every ${duration(every_ms)}`;
 }
 
-function badge({ status: { paused, blocked } }) {
+const releaseName = ({ application, release }) => `Release ${release}${application ? ` of ${application}` : ""}`;
+
+function badge({ status: { paused, blocked, omitted_by }, warnings }) {
+  if (omitted_by) return html`<${Badge} tone="info">Paused: no longer declared<//>`;
   if (paused) return html`<${Badge} tone="info">Paused<//>`;
-  return blocked && html`<${Badge} tone="bad">Blocked<//>`;
+  if (blocked) return html`<${Badge} tone="bad">Blocked<//>`;
+  return warnings && html`<${Badge} tone="warning">Ambiguous<//>`;
 }
 
 const maySend = () => maySome("send", "queue") || maySome("publish", "topic");
@@ -219,10 +223,11 @@ function Occurrences({ schedule: { next, zone, status } }) {
 }
 
 function Definition({ schedule }) {
-  const { name, to, priority, ttl_ms, headers, payload, payload_base64 } = schedule;
+  const { name, to, priority, ttl_ms, headers, payload, payload_base64, status } = schedule;
   const facts = [
     ["When", html`<${Timing} of=${schedule} />`],
     ["To", html`<${Destination} to=${to} />`],
+    ["Declared by", status.declared_by != null && releaseName(status.declared_by)],
     ...POLICY_FIELDS.map((field) => [field.label, describe(field, schedule[field.name])]),
     ["Priority", priority > 0 && priority],
     ["Time to live", ttl_ms != null && duration(ttl_ms)],
@@ -268,6 +273,12 @@ export function Schedule({ name, tab }) {
       summary: html`
         ${blocked && html`
           <${Notice} tone="bad" title="This schedule cannot send.">${sentence(blocked.detail)} It tries again by itself.<//>`}
+        ${status.omitted_by && html`
+          <${Notice} tone="info" title="${releaseName(status.omitted_by)} no longer declares this schedule.">
+            It is paused until you resume it or a release declares it again.
+          <//>`}
+        ${schedule.warnings?.map((warning) => html`
+          <${Notice} tone="warning" title="Other schedulers read this expression differently.">${sentence(warning)}<//>`)}
         <${Figures} figures=${figures} />`,
       tabs: [{ id: "details", content: html`<${Occurrences} schedule=${schedule} /><${Definition} schedule=${schedule} />` }],
     };

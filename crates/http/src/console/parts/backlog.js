@@ -49,6 +49,10 @@ export function diagnose(queue, settings = {}) {
   const { depth, stats, paused, dead_letter, fullness, stalled_ms, stalled_consumer, limited_by } = queue;
   const finding = (tone, label, message, action) => ({ tone, label, message, action });
   const waiting = `${plural(depth, "message")} waiting, the oldest for ${age(stats.oldest_age_ms)}`;
+  if (queue.dead_letter_percent > 100) {
+    const action = "The excess counts against its own limits. Redrive or purge its dead-letter queue.";
+    return finding("bad", "Dead letters over limit", "has more dead letters than their limit", action);
+  }
   if (fullness >= NEARLY_FULL) {
     const label = fullness >= 1 ? "Full" : `${Math.floor(fullness * 100)}% full`;
     return finding(
@@ -74,6 +78,10 @@ export function diagnose(queue, settings = {}) {
       `holds ${plural(depth, "failed message")}`,
       "Read why they failed, fix the cause, and redrive them.",
     );
+  }
+  if (queue.declined_by_all > 0) {
+    const message = `has ${plural(queue.declined_by_all, "job")} whose task or arguments no connected worker knows`;
+    return finding("warning", "Declined jobs", message, "Start a worker that does. Each job's error says what is missing.");
   }
   const isUnattended = stats.ready > 0 && stats.consumers === 0 && stats.acked_per_minute === 0;
   if (isUnattended && (ageTone(stats) || depth >= LARGE_BACKLOG))

@@ -147,8 +147,8 @@ pub struct Message {
     /// Why the previous attempt failed, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
-    /// Whether a consumer died, or let the lease expire, while it worked on the message. A queue leases such a suspect
-    /// alone, and a worker should run nothing else beside it.
+    /// Whether consumers have repeatedly died, or let the lease expire, while they worked on the message. A queue leases such a
+    /// suspect only with other suspects, and a worker should run nothing else beside them.
     pub suspect: bool,
     /// Set while the message is in a dead-letter queue.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use restante_proto::command::{Headers, MESSAGE_GROUP, MESSAGE_KEY, decode_content};
+use restante_proto::declaration::ReleaseName;
 use restante_proto::job::{JobInfo, JobState};
 use restante_proto::schedule::{self, MissedPolicy, OverlapPolicy, ScheduleInfo, Timing};
 use restante_proto::sharing::{Address, Recipients};
@@ -217,6 +218,9 @@ pub struct Schedule {
     pub status: ScheduleStatus,
     /// The next occurrences in RFC 3339: five, or in a listing one. Empty if it is paused.
     pub next: Vec<String>,
+    /// Where `cron` means something else in other schedulers, and how to write it unambiguously.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// What a schedule has done so far.
@@ -241,10 +245,17 @@ pub struct ScheduleStatus {
     pub overlapped: u64,
     /// Why the occurrence that is due could not be sent. It is tried again with a backoff.
     pub blocked: Option<Problem>,
+    /// The release that last declared it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub declared_by: Option<ReleaseName>,
+    /// Set while it is paused because this release no longer declares it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub omitted_by: Option<ReleaseName>,
 }
 
 impl From<ScheduleInfo> for Schedule {
     fn from(ScheduleInfo { name, schedule, status, next }: ScheduleInfo) -> Self {
+        let warnings = schedule.timing.warnings();
         let (cron, zone, every_ms) = match schedule.timing {
             Timing::Cron { expression, zone } => (Some(expression), Some(zone), None),
             Timing::Interval { every_ms } => (None, None, Some(every_ms)),
@@ -276,8 +287,11 @@ impl From<ScheduleInfo> for Schedule {
                 missed: status.missed,
                 overlapped: status.overlapped,
                 blocked: status.blocked.map(Problem::from),
+                declared_by: status.declared_by,
+                omitted_by: status.omitted_by,
             },
             next: next.iter().map(Timestamp::to_string).collect(),
+            warnings,
         }
     }
 }

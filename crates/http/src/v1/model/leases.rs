@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 use restante_proto::consumer::ConsumerLabel;
-use restante_proto::queue::{LeaseStatus, Nack, Settlement};
+use restante_proto::queue::{LeaseStatus, Nack, Settlement, build_id};
 use restante_proto::{ConsumerId, Id, Tag, limits};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -293,6 +293,9 @@ pub enum NackAction {
     Retry,
     /// Count the attempt, and dead-letter the message now.
     DeadLetter,
+    /// Leave a job that this worker cannot run to one that can, without counting the attempt. Only the consumer of a queue's
+    /// WebSocket is spared the job afterwards. For any other, the message is postponed.
+    Decline,
 }
 
 /// A nack.
@@ -307,20 +310,41 @@ pub struct NackRequest {
     /// Why the attempt failed. A queue stores the first 8 KiB with the message, and an inbox the first 256 bytes. A
     /// release or a postponement stores none.
     pub reason: Option<String>,
+    /// For `retry`: the number of failed attempts after which the message is dead-lettered, in place of the retry policy's.
+    #[cfg_attr(test, schema(minimum = 1, maximum = 2_147_483_647))]
+    pub max_attempts: Option<u64>,
+    /// For `decline`: identifies the worker's code. No consumer that has named the same build gets the job again. Without it,
+    /// that holds only for this consumer.
+    #[cfg_attr(test, schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255))]
+    pub build: Option<String>,
 }
 
 impl NackRequest {
     /// Validates the nack.
     pub fn nack(&self) -> Result<Nack, Problem> {
-        let reason = self.reason.clone();
-        match (self.action.unwrap_or(NackAction::Retry), self.delay_ms) {
-            (NackAction::Retry, delay_ms) => Ok(Nack::Retry { delay_ms, error: reason }),
+        let (action, error) = (self.action.unwrap_or(NackAction::Retry), self.reason.clone());
+        let reason = || self.reason.clone().unwrap_or_else(|| "the consumer gave no reason".to_owned());
+        if self.max_attempts.is_some() && action != NackAction::Retry {
+            return Err(Problem::invalid_field("max_attempts", "is only allowed with `retry`"));
+        }
+        if self.build.is_some() && action != NackAction::Decline {
+            return Err(Problem::invalid_field("build", "is only allowed with `decline`"));
+        }
+        match (action, self.delay_ms) {
+            (NackAction::Retry, delay_ms) => {
+                Ok(match within("max_attempts", self.max_attempts, 1..=i32::MAX as u64)? {
+                    Some(max) => Nack::RetryUpTo { max_attempts: max as u32, delay_ms, error },
+                    None => Nack::Retry { delay_ms, error },
+                })
+            }
+            (NackAction::Decline, None) => {
+                let build = self.build.as_deref().map(|it| name("build", it).map(|_| build_id(it))).transpose()?;
+                Ok(Nack::Decline { build, reason: reason() })
+            }
             (NackAction::Release, None) => Ok(Nack::Release),
             (NackAction::Postpone, Some(delay_ms)) => Ok(Nack::Postpone { delay_ms }),
             (NackAction::Postpone, None) => Err(Problem::invalid_field("delay_ms", "is required to postpone")),
-            (NackAction::DeadLetter, None) => {
-                Ok(Nack::DeadLetter { reason: reason.unwrap_or_else(|| "the consumer gave no reason".to_owned()) })
-            }
+            (NackAction::DeadLetter, None) => Ok(Nack::DeadLetter { reason: reason() }),
             (_, Some(_)) => Err(Problem::invalid_field("delay_ms", "is only allowed with `retry` and `postpone`")),
         }
     }

@@ -83,8 +83,15 @@ pub struct QueueRow {
     pub max_bytes: Option<u64>,
     /// How much of the tighter limit is used, where 1 is full.
     pub fullness: f64,
-    /// Number of ready messages that wait to be leased alone, because a consumer died with them.
+    /// Number of ready messages that wait to be isolated, because consumers have repeatedly died with them.
     pub suspects: u64,
+    /// Number of ready messages that a worker has declined, because it does not know their task or their arguments.
+    pub declined: u64,
+    /// How many of `declined` every connected worker has declined.
+    pub declined_by_all: u64,
+    /// How much of the dead-letter queue's limits this queue's dead letters take, in percent. What exceeds 100 counts against
+    /// the limits of this queue.
+    pub dead_letter_percent: u64,
     /// Number of ended jobs whose record it keeps.
     pub results: u64,
     /// What those count against the limit on results, in bytes.
@@ -112,6 +119,9 @@ impl QueueRow {
             max_bytes: limit(queue.max_bytes),
             fullness: queue.fullness(),
             suspects: queue.suspects,
+            declined: queue.declined,
+            declined_by_all: queue.declined_by_all,
+            dead_letter_percent: queue.dead_letter_percent,
             results: queue.results,
             result_bytes: queue.result_bytes,
             limited_by: queue.limited_by,

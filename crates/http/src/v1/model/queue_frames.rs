@@ -85,6 +85,8 @@ pub enum SettlementAction {
     Progress,
     /// Give back messages that no handler has seen. That counts neither an attempt nor a delivery.
     Return,
+    /// Leave jobs that this worker cannot run to one that can, without counting the attempt.
+    Decline,
 }
 
 /// What to do with the leases that have consecutive tags.
@@ -113,6 +115,13 @@ pub struct SettlementRequest {
     pub delay_ms: Option<u64>,
     /// For a nack: why the attempt failed. The first 8 KiB are stored for one tag, and 256 bytes for several.
     pub reason: Option<String>,
+    /// For `retry`: the number of failed attempts after which the message is dead-lettered, in place of the retry policy's.
+    #[cfg_attr(test, schema(minimum = 1, maximum = 2_147_483_647))]
+    pub max_attempts: Option<u64>,
+    /// For `decline`: identifies the worker's code. No consumer that has named the same build gets the job again. Without it,
+    /// that holds only for this consumer.
+    #[cfg_attr(test, schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255))]
+    pub build: Option<String>,
     /// For `extend`: the new deadline, in milliseconds from now. Defaults to the duration of a new lease.
     #[cfg_attr(test, schema(minimum = 1, maximum = 43_200_000))]
     pub lease_ms: Option<u64>,
@@ -128,7 +137,13 @@ impl SettlementRequest {
         within("from", Some(self.from), after + 1..=INTEGER_MAX)?;
         let last = within("to", self.to, self.from..=INTEGER_MAX)?.unwrap_or(self.from);
         let nack = |action| {
-            let request = NackRequest { action: Some(action), delay_ms: self.delay_ms, reason: self.reason.clone() };
+            let request = NackRequest {
+                action: Some(action),
+                delay_ms: self.delay_ms,
+                reason: self.reason.clone(),
+                max_attempts: self.max_attempts,
+                build: self.build.clone(),
+            };
             let mut nack = request.nack()?;
             nack.truncate_error(limits::ERROR_BYTES_MAX);
             Ok::<_, Problem>(Settlement::Nack(nack))
@@ -139,6 +154,7 @@ impl SettlementRequest {
             Action::Release => nack(NackAction::Release)?,
             Action::Postpone => nack(NackAction::Postpone)?,
             Action::DeadLetter => nack(NackAction::DeadLetter)?,
+            Action::Decline => nack(NackAction::Decline)?,
             Action::Extend => Settlement::Extend { lease_ms: ExtendRequest { lease_ms: self.lease_ms }.lease_ms()? },
             Action::Progress => {
                 let missing = || Problem::invalid_field("progress", "is required for this action");
@@ -153,6 +169,8 @@ impl SettlementRequest {
             ("result_base64", self.result_base64.is_some(), is_ack),
             ("delay_ms", self.delay_ms.is_some(), is_nack),
             ("reason", self.reason.is_some(), is_nack),
+            ("max_attempts", self.max_attempts.is_some(), is_nack),
+            ("build", self.build.is_some(), is_nack),
             ("lease_ms", self.lease_ms.is_some(), self.action == Action::Extend),
             ("progress", self.progress.is_some(), self.action == Action::Progress),
         ] {
@@ -283,6 +301,11 @@ pub struct QueueServerFrameSchema {
     consumer: Option<u64>,
     /// In `attached`, `leased` and `settled`: the duration of a new lease in milliseconds, or 0 if the consumer has ended.
     lease_ms: Option<u64>,
+    /// In `attached`: which of `decline`, `max_attempts` and `confirms_stops` this server accepts. Release 0.2 omits it.
+    features: Option<Vec<String>>,
+    /// In `leased`: true if the queue allows only one attempt. Report each start and await the answer before the job runs, and
+    /// do not release a job that has started.
+    starts_once: Option<bool>,
     /// In `leased`: the messages, in the order of their tags.
     messages: Option<Vec<TaggedMessage>>,
     /// In `settled`: the status of every tag that the frame has named, in order.
@@ -316,6 +339,10 @@ mod tests {
             (r#"{"from": 1, "to": 2, "action": "ack", "result_json": null}"#, "[0].to"),
             (r#"{"from": 1, "action": "retry", "result": "x"}"#, "[0].result"),
             (r#"{"from": 1, "action": "postpone"}"#, "[0].delay_ms"),
+            (r#"{"from": 1, "action": "retry", "max_attempts": 0}"#, "[0].max_attempts"),
+            (r#"{"from": 1, "action": "decline", "max_attempts": 2}"#, "[0].max_attempts"),
+            (r#"{"from": 1, "action": "decline", "build": ""}"#, "[0].build"),
+            (r#"{"from": 1, "action": "ack", "build": "7"}"#, "[0].build"),
             (r#"{"from": 1, "action": "progress"}"#, "[0].progress"),
         ] {
             assert_eq!(fault(list), Some(format!("settlements{field}")), "{list}");

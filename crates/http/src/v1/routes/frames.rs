@@ -186,6 +186,9 @@ pub(super) struct NackFrame {
     delay_ms: Option<u64>,
     /// Why the attempt failed.
     reason: Option<String>,
+    /// For `retry`: the number of failed attempts after which the message is dead-lettered, in place of the retry policy's.
+    #[schema(minimum = 1, maximum = 2_147_483_647)]
+    max_attempts: Option<u64>,
 }
 
 #[cfg(test)]

@@ -24,8 +24,8 @@ use crate::v1::reply::Reply;
 
 /// Leases messages from a queue. With `wait` this is a long poll, which returns as soon as one message is ready.
 ///
-/// Ack, nack or extend each lease before its deadline, at any server. Otherwise the message is delivered again as a
-/// `suspect`, alone in its response, and the attempt counts as failed if it was the only lease left of this request. That
+/// Ack, nack or extend each lease before its deadline, at any server. Otherwise the message is delivered again, the second
+/// time as a `suspect`, and the attempt counts as failed if it was the only lease left of this request. That
 /// also happens if this response is lost.
 #[cfg_attr(test, utoipa::path(
     post, path = "/v1/queues/{queue}/receive", tag = "leases", operation_id = "receive",
@@ -62,9 +62,8 @@ pub(super) async fn receive(
         lease_ms: received.lease_ms,
         message: Message::new(delivery, content),
     });
-    // A message whose lease has expired comes alone, as a suspect.
-    let suspect = received.messages.first().and_then(|(_, it, _)| it.history.as_ref()).filter(|it| it.is_suspect);
-    let expiries = suspect.map_or(0, |history| history.deliveries);
+    let histories = received.messages.iter().filter_map(|(_, it, _)| it.history.as_ref());
+    let expiries = histories.map(|history| history.deliveries).max().unwrap_or(0);
     let reply = Reply::json(StatusCode::OK, &LeasedMessages { messages: messages.collect() });
     Ok(reply.with_permit(received.permit).with_leases(&caller, received.consumer, expiries))
 }

@@ -23,6 +23,7 @@ mod overview;
 mod presence;
 mod queue_socket;
 mod queues;
+mod releases;
 mod replay;
 mod requests;
 mod retention;
@@ -117,6 +118,12 @@ pub(crate) fn routes() -> Router {
         .route("/v1/leases/{lease}/nack", post(leases::nack))
         .route("/v1/leases/{lease}/extend", post(leases::extend))
         .route("/v1/leases/{lease}/progress", post(leases::progress))
+        .route("/v1/releases", get(releases::list).post(releases::announce))
+        .route("/v1/releases/{release}", delete(releases::delete))
+        .route("/v1/releases/{release}/activate", post(releases::activate))
+        .route("/v1/releases/{release}/finish", post(releases::finish))
+        .route("/v1/releases/{release}/queues/{queue}", put(releases::declare_queue))
+        .route("/v1/releases/{release}/schedules/{schedule}", put(releases::declare_schedule))
         .route("/v1/schedules", get(schedules::list))
         .route("/v1/schedules/{schedule}", put(schedules::put).get(schedules::get).delete(schedules::delete))
         .route("/v1/schedules/{schedule}/pause", post(schedules::pause))

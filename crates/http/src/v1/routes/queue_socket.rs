@@ -41,6 +41,8 @@ use crate::v1::query::{Query, QueryError};
 
 /// No further frame is read while this many await their answers.
 const UNANSWERED_MAX: usize = 64;
+/// What this socket has gained since 0.2, which rejects a whole frame for an unknown action or field.
+const FEATURES: &[&str] = &["decline", "max_attempts", "confirms_stops"];
 
 /// Consumes a queue over a WebSocket. Every frame is a JSON object with a `type`.
 ///
@@ -66,6 +68,8 @@ const UNANSWERED_MAX: usize = 64;
         ("pid" = Option<u32>, Query, description = "The id of the worker's process.", minimum = 0, maximum = 2_147_483_647),
         ("shares_process" = Option<bool>, Query, description = "Whether the process also runs the jobs of other queues. A crash then counts \
              an attempt only for a suspect."),
+        ("confirms_stops" = Option<bool>, Query, description = "Whether a cancelled job keeps its key and its slot until the client \
+             settles its lease, or that expires. Extend the lease until the handler has ended, and then return it."),
     ),
     responses(
         (status = 101, description = "A WebSocket.", body = QueueServerFrameSchema),
@@ -98,6 +102,7 @@ fn attach_command(caller: &Caller, queue: &Name, query: &Query, remote: &str) ->
         lease_ms: worker.limits()?.1,
         reports_starts: true,
         shares_process: query.flag("shares_process")?,
+        confirms_stops: query.flag("confirms_stops")?,
         label: worker.label(remote)?,
     };
     let given = query.text("request_id")?.ok_or(QueryError::Missing("request_id"))?;
@@ -140,13 +145,33 @@ async fn serve(caller: Caller, upgraded: HyperWebsocket, attach: Bytes, _permit:
 #[derive(Debug, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 enum ServerFrame {
-    Attached { consumer: u64, lease_ms: u64 },
-    Leased { lease_ms: u64, messages: Vec<TaggedMessage> },
-    Settled { id: FrameId, lease_ms: u64, statuses: Vec<TagStatus> },
+    Attached {
+        consumer: u64,
+        lease_ms: u64,
+        features: &'static [&'static str],
+    },
+    Leased {
+        lease_ms: u64,
+        messages: Vec<TaggedMessage>,
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        starts_once: bool,
+    },
+    Settled {
+        id: FrameId,
+        lease_ms: u64,
+        statuses: Vec<TagStatus>,
+    },
     Lost(TagStatus),
-    Pong { id: FrameId },
-    Detached { id: FrameId },
-    Problem { id: FrameId, problem: Problem },
+    Pong {
+        id: FrameId,
+    },
+    Detached {
+        id: FrameId,
+    },
+    Problem {
+        id: FrameId,
+        problem: Problem,
+    },
 }
 
 #[derive(Deserialize)]
@@ -322,12 +347,16 @@ impl<'a> Connection<'a> {
         Ok(match reply {
             Reply::Attached { attached, .. } => {
                 self.consumer = Some(attached.link.consumer);
-                Some(ServerFrame::Attached { consumer: attached.link.consumer.0, lease_ms: attached.lease_ms })
+                Some(ServerFrame::Attached {
+                    consumer: attached.link.consumer.0,
+                    lease_ms: attached.lease_ms,
+                    features: FEATURES,
+                })
             }
-            Reply::Leased { consumer, lease_ms, deliveries } => {
+            Reply::Leased { consumer, lease_ms, deliveries, starts_once } => {
                 let runs = deliveries.iter().zip(contents);
                 let messages = runs.flat_map(|((first, run), contents)| tagged(consumer, *first, run, contents));
-                Some(ServerFrame::Leased { lease_ms, messages: messages.collect() })
+                Some(ServerFrame::Leased { lease_ms, messages: messages.collect(), starts_once })
             }
             Reply::Settled { request_id, lease_ms, statuses } => {
                 let statuses = statuses.into_iter().map(TagStatus::from).collect();

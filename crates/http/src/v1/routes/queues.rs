@@ -44,7 +44,7 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
 /// Declares a queue. An application can do this at every start.
 ///
 /// If the queue exists, only the settings that differ from their last declaration are applied. So an operator's `PATCH`
-/// lasts until the application declares another value.
+/// lasts until the application declares another value. Settings that a release has declared are left alone.
 #[cfg_attr(test, utoipa::path(
     put, path = "/v1/queues/{queue}", tag = "queues", operation_id = "createQueue",
     params(("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
