@@ -11,8 +11,9 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use crate::commands::serve::reload::{Configuration, Reloader, Values};
 use crate::commands::{
     auth, backup, bench, cert, chat, clients, cluster, config, consume, context, cursor, delayed, demo, deregister,
-    export, generate, health, inbox, init, job, login, mqtt, namespace, object_store, queue, quota, register, replay,
-    request, restore, resume, role, schedule, send, serve, server, status, token, top, topic, usage, user, work,
+    export, generate, health, inbox, init, job, login, mqtt, namespace, object_store, queue, quota, register, release,
+    replay, request, restore, resume, role, schedule, send, serve, server, status, token, top, topic, usage, user,
+    work,
 };
 use crate::common::failure::{Exit, Failure};
 use crate::common::{connection, logging, output};
@@ -86,6 +87,7 @@ pub enum Command {
     Export(export::Export),
     Import(export::Import),
     Schedule(schedule::Schedule),
+    Release(release::Release),
     Publish(send::Publish),
     Topic(topic::Topic),
     Cursor(cursor::Cursor),
@@ -244,6 +246,7 @@ async fn run(arguments: &Arguments, reloader: Reloader) -> Result<(), Failure> {
         Command::Export(export) => export.run(&connection()?).await,
         Command::Import(import) => import.run(&connection()?).await,
         Command::Job(job) => job.run(&connection()?).await,
+        Command::Release(release) => release.run(&connection()?).await,
         Command::Schedule(schedule) => schedule.run(&connection()?).await,
         Command::Publish(publish) => publish.run(&connection()?).await,
         Command::Topic(topic) => topic.run(&connection()?).await,

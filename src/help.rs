@@ -6,7 +6,7 @@ use clap::{Arg, Command};
 
 /// The headings of the list of commands, in order, and the commands below each.
 const GROUPS: [(&str, &[&str]); 7] = [
-    ("Jobs", &["queue", "send", "work", "job", "schedule", "delayed"]),
+    ("Jobs", &["queue", "send", "work", "job", "schedule", "release", "delayed"]),
     ("Topics", &["publish", "topic", "replay", "cursor", "mqtt"]),
     (
         "Clients and inboxes",

@@ -262,7 +262,10 @@ impl<'a> MessageView<'a> {
             text.push_str(&format!("\n        dead-lettered from {origin} at {at} after {attempts}{cause}"));
         }
         if let Some(error) = &history.last_error {
-            text.push_str(&format!("\n        attempt {}: {}", self.delivery.attempt() - 1, printable(error)));
+            // A decline or a death can leave an error without counting an attempt.
+            let when =
+                if history.attempts == 0 { "last delivery".into() } else { format!("attempt {}", history.attempts) };
+            text.push_str(&format!("\n        {when}: {}", printable(error)));
         }
         text
     }

@@ -30,6 +30,7 @@ pub mod queue;
 pub mod quota;
 pub mod recover;
 pub mod register;
+pub mod release;
 pub mod replay;
 pub mod request;
 pub mod restore;

@@ -207,11 +207,11 @@ impl Reply {
     /// Returns the payload of the reply, or `None` if the program failed and the request was nacked.
     async fn answer(&self, request: &Delivery) -> Result<Option<Vec<u8>>, Failure> {
         let Some(path) = &self.exec else { return Ok(Some(self.text.clone().unwrap_or_default().into_bytes())) };
-        let program = Program { path: path.into(), arguments: Vec::new(), timeout: None };
+        let program = Program { path: path.into(), ..Program::default() };
         let input = Input { message: request, queue: None, stdout: Stdout::Payload };
         let (nacked, what) = match program.run(input, std::future::pending::<()>()).await? {
             Exited::Succeeded(stdout) => return Ok(Some(stdout)),
-            Exited::Failed(error) => (request.retry(&error), error),
+            Exited::Failed(error) | Exited::Declined(error) => (request.retry(&error), error),
             Exited::DeadLetter(reason) => (request.dead_letter(&reason), format!("dead-lettering: {reason}")),
             Exited::Postponed(delay) => (request.postpone(delay), format!("postponing for {}", human_duration(delay))),
             Exited::Terminated => unreachable!("nothing stops the program"),

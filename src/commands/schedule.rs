@@ -13,7 +13,7 @@ use serde_json::json;
 use crate::commands::send::ContentArgs;
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
-use crate::common::output::{Output, counted, exact_duration, grouped, payload_text, printable};
+use crate::common::output::{Output, counted, exact_duration, grouped, payload_text, print_stderr, printable};
 use crate::common::table::{Align, render};
 use crate::common::{files, settings, stats};
 
@@ -181,8 +181,24 @@ impl Target {
     }
 
     async fn put(&self, client: &Client, schedule: restante_client::Schedule) -> Result<(), Failure> {
-        let is_new = self.of(client).put(schedule).await.context(self.cannot("create"))?;
-        self.print(client, |info| with_next(if is_new { "created" } else { "updated" }, info)).await
+        let is_new = self.of(client).put(schedule.clone()).await.context(self.cannot("create"))?;
+        let info = self.of(client).info().await.context(self.cannot("read"))?;
+        for warning in info.schedule.timing.warnings() {
+            print_stderr(&format!("warning: {}", printable(&warning)));
+        }
+        if info.schedule != schedule {
+            print_stderr(
+                "warning: this repeats a definition that a release or another user has replaced, so theirs stays; \
+                 delete the schedule first to change it back",
+            );
+        }
+        self.output.print(&json::Schedule::from(info.clone()), |_| {
+            let mut lines = vec![with_next(if is_new { "created" } else { "updated" }, &info)];
+            if matches!(info.schedule.timing, Timing::Cron { .. }) {
+                lines.extend(info.next.iter().skip(1).map(|at| format!("  then {at}")));
+            }
+            lines.join("\n")
+        })
     }
 
     /// Prints the schedule as it is now.
@@ -276,11 +292,17 @@ fn show(ScheduleInfo { name, schedule, status, next }: &ScheduleInfo) -> String 
         Some(("overlap", overlap.to_owned())),
         Some(("totals", totals)),
         status.last.map(|(at, id)| ("last", format!("{at}, with the id {id}"))),
+        status.declared_by.as_ref().map(|release| ("declared", format!("by {release}"))),
+        status
+            .omitted_by
+            .as_ref()
+            .map(|release| ("paused", format!("{release} no longer declares it; resume or delete it"))),
         status.blocked.map(|rejection| ("blocked", rejection.to_string())),
     ];
     let next = next.iter().enumerate().map(|(index, at)| (if index == 0 { "next" } else { "" }, at.to_string()));
+    let warnings = schedule.timing.warnings().into_iter().map(|warning| ("warning", printable(&warning)));
     let title = format!("schedule {name}{}", if status.paused { " (paused)" } else { "" });
-    stats::describe(&title, &lines.into_iter().flatten().chain(next).collect::<Vec<_>>())
+    stats::describe(&title, &lines.into_iter().flatten().chain(warnings).chain(next).collect::<Vec<_>>())
 }
 
 fn list(schedules: &[ScheduleInfo]) -> String {
@@ -289,6 +311,7 @@ fn list(schedules: &[ScheduleInfo]) -> String {
     }
     let row = |ScheduleInfo { name, schedule, status, next }: &ScheduleInfo| {
         let next = match next.first() {
+            _ if let Some(release) = &status.omitted_by => format!("paused: omitted by {release}"),
             _ if status.paused => "paused".to_owned(),
             _ if status.blocked.is_some() => "blocked".to_owned(),
             next => next.map_or("never".to_owned(), ToString::to_string),

@@ -4,3 +4,4 @@ pub mod parent;
 pub mod process;
 pub mod program;
 pub mod servers;
+mod subprocesses;

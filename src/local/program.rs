@@ -12,21 +12,24 @@ use restante_runtime as runtime;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
+use tokio::sync::SetOnce;
 
 use crate::common::failure::{Exit, Failure};
 use crate::common::output::{self, human_duration, human_size};
 use crate::common::{secrets, values};
 use crate::local::parent::die_with_this_process;
 use crate::local::process::describe_exit;
+use crate::local::subprocesses::Groups;
 
 /// The exit code by which a program dead-letters its message at once. It is `EX_DATAERR` of `sysexits.h`.
 const DEAD_LETTER_CODE: i32 = 65;
 /// The exit code by which a program postpones its message without spending an attempt. It is `EX_TEMPFAIL`.
 const POSTPONE_CODE: i32 = 75;
+/// The exit code by which a program leaves its job to another worker. It is the first after those of `sysexits.h`, which
+/// programs already use for failures that should be retried.
+const DECLINE_CODE: i32 = 79;
 /// How long a message is postponed unless the program prints a duration.
 const POSTPONE_DEFAULT: Duration = Duration::from_secs(10);
-/// The time between SIGTERM and SIGKILL.
-const TERMINATION_GRACE: Duration = Duration::from_secs(5);
 
 /// The variables that describe the message to a program.
 pub const VARIABLES: [&str; 13] = [
@@ -46,13 +49,17 @@ pub const VARIABLES: [&str; 13] = [
 ];
 
 /// A program and its arguments.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Program {
     /// A path, or a name to find in `PATH`.
     pub path: OsString,
     pub arguments: Vec<OsString>,
     /// A run that takes longer is terminated, and counts as a failed attempt.
     pub timeout: Option<Duration>,
+    /// The time between SIGTERM and SIGKILL.
+    pub kill_after: Duration,
+    /// Once this is set, runs that are being terminated are killed at once.
+    pub kills_at_once: SetOnce<()>,
 }
 
 /// The message that a program is run for.
@@ -85,6 +92,8 @@ pub enum Exited {
     DeadLetter(String),
     /// The program exited with [`POSTPONE_CODE`].
     Postponed(Duration),
+    /// The program exited with [`DECLINE_CODE`].
+    Declined(String),
     /// The program was terminated at the caller's request.
     Terminated,
 }
@@ -93,15 +102,15 @@ impl Program {
     /// Runs the program with the payload on stdin and the metadata in its environment. Its stderr is copied to that of
     /// this process.
     ///
-    /// Once `stop` completes or the timeout ends, its process group gets SIGTERM, and SIGKILL after
-    /// [`TERMINATION_GRACE`]. This returns only when the program is gone. Dropping the future kills the group at once.
+    /// Once `stop` completes or the timeout ends, it and its subprocesses get SIGTERM, and SIGKILL after
+    /// [`Self::kill_after`]. This returns only when they are gone. Dropping the future kills its process group at once.
     ///
     /// # Errors
     /// If the program cannot be started, which would happen with any other message too.
     pub async fn run(&self, input: Input<'_>, stop: impl Future) -> Result<Exited, Failure> {
         let cannot_start = |error| Failure::new(Exit::Failed, format!("cannot start {}: {error}", self.path.display()));
         let mut running = Running(self.command(input).spawn().map_err(cannot_start)?);
-        let (group, mut stdout, mut stderr) = (running.group(), Vec::new(), Vec::new());
+        let (mut groups, mut stdout, mut stderr) = (Groups::new(running.group()), Vec::new(), Vec::new());
         let ended = {
             let mut finishing = pin!(running.finish(input, &mut stdout, &mut stderr));
             let timeout = async {
@@ -116,21 +125,27 @@ impl Program {
                 error = timeout => Err(Some(error)),
             };
             if ended.is_err() {
-                signal(group, Signal::TERM);
-                drop(runtime::timeout(TERMINATION_GRACE, finishing).await);
+                groups.signal(Signal::TERM).await;
+                tokio::select! {
+                    biased;
+                    _ = self.kills_at_once.wait() => {}
+                    _ = runtime::timeout(self.kill_after, finishing) => {}
+                }
             }
             ended
         };
         if !matches!(ended, Ok(Ok(_))) {
             // The program may be reaped already, but its id is not reused while a process that it started is in its group.
-            signal(group, Signal::KILL);
-            drop(running.0.wait().await);
+            drop(futures::join!(groups.kill(), running.0.wait()));
         }
         Ok(match ended {
             Ok(Ok(status)) => match status.code() {
                 Some(0) => Exited::Succeeded(stdout),
                 Some(POSTPONE_CODE) => Exited::Postponed(requested_delay(&stdout).unwrap_or(POSTPONE_DEFAULT)),
                 Some(DEAD_LETTER_CODE) => Exited::DeadLetter(error_text(&describe_exit(status), &stderr)),
+                Some(DECLINE_CODE) => {
+                    Exited::Declined(decline_reason(&stderr).unwrap_or_else(|| describe_exit(status)))
+                }
                 _ => Exited::Failed(error_text(&describe_exit(status), &stderr)),
             },
             Ok(Err(what)) | Err(Some(what)) => Exited::Failed(error_text(&what, &stderr)),
@@ -192,10 +207,9 @@ fn requested_delay(stdout: &[u8]) -> Option<Duration> {
     values::duration(String::from_utf8_lossy(stdout).lines().next_back()?.trim()).ok()
 }
 
-fn signal(group: Option<Pid>, signal: Signal) {
-    if let Some(Err(error)) = group.map(|group| kill_process_group(group, signal)) {
-        tracing::debug!(%error, "could not signal the program");
-    }
+/// The last line of `stderr`, because the cluster stores only the start of a decline's reason.
+fn decline_reason(stderr: &[u8]) -> Option<String> {
+    String::from_utf8_lossy(stderr).trim().lines().next_back().map(str::to_owned)
 }
 
 /// A program whose process group is killed on drop, unless it has finished.
@@ -243,7 +257,9 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        signal(self.group(), Signal::KILL);
+        if let Some(Err(error)) = self.group().map(|group| kill_process_group(group, Signal::KILL)) {
+            tracing::debug!(%error, "could not kill the program");
+        }
     }
 }
 

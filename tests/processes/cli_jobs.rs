@@ -9,7 +9,7 @@ use crate::cli_queues::{Background, cli, objects, payloads, send_lines, stats, w
 use crate::support::{Cluster, is_alive, run, run_briefly, signal, wait_for};
 
 /// Starts one server with the queue `jobs`.
-fn with_queue(settings: &str) -> Cluster {
+pub(super) fn with_queue(settings: &str) -> Cluster {
     let cluster = Cluster::start(1);
     cli(&cluster, format!("queue create jobs {settings}").trim_end()).ok();
     cluster
@@ -17,18 +17,18 @@ fn with_queue(settings: &str) -> Cluster {
 
 /// Sends a job to the queue `jobs`, and returns its id.
 #[track_caller]
-fn send(cluster: &Cluster, arguments: &str) -> u64 {
+pub(super) fn send(cluster: &Cluster, arguments: &str) -> u64 {
     cli(cluster, &format!("queue send jobs {arguments} --json")).json()["message_id"].as_u64().expect("an id")
 }
 
 #[track_caller]
-fn job(cluster: &Cluster, id: u64) -> Value {
+pub(super) fn job(cluster: &Cluster, id: u64) -> Value {
     cli(cluster, &format!("job show jobs {id} --json")).json()
 }
 
 /// Waits until the workers' programs have written `count` lines to a file, and returns all that it has.
 #[track_caller]
-fn lines(cluster: &Cluster, file: &str, count: usize) -> Vec<String> {
+pub(super) fn lines(cluster: &Cluster, file: &str, count: usize) -> Vec<String> {
     wait_for(file, || {
         let text = fs::read_to_string(cluster.directory().join(file)).ok().filter(|text| text.ends_with('\n'))?;
         Some(text.lines().map(str::to_owned).collect::<Vec<_>>()).filter(|lines| lines.len() >= count)
@@ -36,15 +36,15 @@ fn lines(cluster: &Cluster, file: &str, count: usize) -> Vec<String> {
 }
 
 /// Lets the programs continue that run [`UNTIL_GO`].
-fn go(cluster: &Cluster) {
+pub(super) fn go(cluster: &Cluster) {
     fs::write(cluster.directory().join("go"), "").unwrap();
 }
 
-const UNTIL_GO: &str = "until [ -e go ]; do sleep 0.02; done";
+pub(super) const UNTIL_GO: &str = "until [ -e go ]; do sleep 0.02; done";
 
 /// Stops a worker with SIGTERM, and returns its stderr.
 #[track_caller]
-fn stop(mut working: Background) -> String {
+pub(super) fn stop(mut working: Background) -> String {
     signal(working.0.id(), "TERM");
     assert_eq!(working.exit_code(), Some(0));
     let mut stderr = String::new();
@@ -184,7 +184,7 @@ fn program_is_terminated_when_its_lease_is_lost() {
 
 #[test]
 fn job_that_kills_its_worker_is_dead_lettered_alone() {
-    let cluster = with_queue("--max-attempts 1 --backoff 0");
+    let cluster = with_queue("--max-attempts 2 --backoff 0");
     send_lines(&cluster, "queue send jobs", "good\ngood\ngood\ncrash\n").ok();
     // The first time, the good jobs are still running when the worker dies.
     let script = "echo started >> trace; if grep -q crash; then \
@@ -341,6 +341,7 @@ fn schedules_are_created_paused_run_and_deleted() {
         created.starts_with("created schedule leap; next at ") && created.ends_with("-02-29T00:00:00.000Z\n"),
         "{created}"
     );
+    assert_eq!(created.lines().count(), 5, "{created}");
     assert_eq!(cli(&cluster, "schedule pause leap").ok(), "paused schedule leap\n");
     assert_eq!(create("0 9 29 2 *", "Asia/Tokyo").ok(), "updated schedule leap; it is paused\n");
     assert!(cli(&cluster, "schedule list").ok().contains("0 9 29 2 * (Asia/Tokyo)  queue jobs  paused"));

@@ -143,15 +143,32 @@ async fn cancelled_job_interrupts_its_handler_and_blocks_its_key_until_that_ends
     assert_eq!(within("the notice", job.interrupted()).await, Interruption::Cancelled);
     assert_eq!(job.ack().await, Err(Error::LeaseEnded(LeaseStatus::Cancelled)));
 
-    let is_postponed = async || second.info().await.unwrap().state == JobState::Retrying;
-    tokio::select! {
-        biased;
-        started = worker.next() => panic!("the key runs twice: {started:?}"),
-        () = eventually("the second job to go back", is_postponed) => {}
-    }
+    assert_eq!(second.info().await.unwrap().state, JobState::Blocked);
     drop(slot);
     let (job, _slot) = next_work(&worker).await;
     assert_eq!((text(&job), job.attempt()), ("second", 1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn supervisor_ends_the_leases_that_a_worker_has_handed_over() {
+    let cluster = single_server(&[]);
+    let (client, supervisor) = (registered(&cluster, &[]).await, registered(&cluster, &[]).await);
+    let jobs = created(&client, "jobs", |options| options).await;
+    try_join_all([jobs.send("hung"), jobs.send("neighbour")]).await.unwrap();
+    let worker = client.worker(["jobs"], WorkerOptions::new(2)).await.unwrap();
+    let (hung, neighbour) = (next_work(&worker).await, next_work(&worker).await);
+    hung.1.time_out(hung.0.limited_retry(1, None, "too slow"));
+    let leases = worker.hand_over(MILLISECOND).await;
+    assert_eq!(neighbour.0.interruption(), Some(Interruption::Shutdown));
+    let outcome = async |job: &Job| jobs.job(job.id()).info().await.map(|it| (it.state, it.attempts)).unwrap();
+    assert_eq!(outcome(&hung.0).await, (JobState::InFlight, 0));
+    for (consumer, tag, nack) in leases {
+        supervisor.nack_lease(consumer, tag, nack).await.unwrap();
+    }
+    assert_eq!(
+        [outcome(&hung.0).await, outcome(&neighbour.0).await],
+        [(JobState::DeadLettered, 1), (JobState::Ready, 0)]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -200,7 +217,7 @@ async fn failing_hanging_and_panicking_handlers_cost_only_their_own_attempts() {
 async fn full_destination_costs_a_worker_no_attempt() {
     let cluster = single_server(&[]);
     let client = registered(&cluster, &[]).await;
-    let jobs = created(&client, "jobs", |options| options.max_attempts(1)).await;
+    let jobs = created(&client, "jobs", |options| options).await;
     let full = created(&client, "full", |options| options.max_messages(1)).await;
     try_join_all([jobs.send("x"), full.send("earlier")]).await.unwrap();
     let worker = client.worker(["jobs"], WorkerOptions::new(1)).await.unwrap();
@@ -208,6 +225,7 @@ async fn full_destination_costs_a_worker_no_attempt() {
     assert!(job.ack_and_send([Outgoing::to_queue("full", "later")]).await.unwrap_err().is_full());
     drop(slot);
     let (job, _slot) = next_work(&worker).await;
+    assert_eq!(job.attempt(), 1);
     let sent = tokio::spawn(job.finish(Verdict::Send(vec![Outgoing::to_queue("full", "later")])));
     assert_eq!(drain(&full).await, ["earlier"]);
     within("the result", sent).await.unwrap().unwrap();

@@ -160,11 +160,14 @@ fn limited_queue_says_why_and_full_results_are_a_warning() {
 }
 
 #[test]
-fn expired_messages_return_alone_as_suspects() {
+fn messages_that_expire_twice_return_as_suspects() {
     let (_cluster, api) = with_queue(json!({ "backoff_ms": 1 }));
     let _jobs = [(); 2].map(|()| send_job(&api, ""));
-    let first = api.post("/queues/jobs/receive", json!({ "max_messages": 2, "lease_ms": 1 }), 200);
-    assert!(first["messages"].as_array().expect("a list").iter().all(|message| message["suspect"] == false));
+    for _ in 0..2 {
+        wait_for("both jobs", || (api.get("/queues/jobs")["stats"]["ready"] == 2).then_some(()));
+        let received = api.post("/queues/jobs/receive", json!({ "max_messages": 2, "lease_ms": 1 }), 200);
+        assert_eq!(field(&received["messages"], "suspect"), json!([false, false]));
+    }
     wait_for("both suspects", || has_metric(&api, "restante_suspect_messages 2").then_some(()));
     let again = api.post("/queues/jobs/receive", json!({ "max_messages": 2 }), 200)["messages"].take();
     assert_eq!((field(&again, "suspect"), field(&again, "attempt")), (json!([true]), json!([1])));

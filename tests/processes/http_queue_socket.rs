@@ -53,7 +53,7 @@ fn consumer_keeps_its_leases_when_its_server_dies() {
 }
 
 #[test]
-fn consumer_learns_of_lost_leases_and_its_death_costs_only_started_jobs() {
+fn consumer_learns_of_lost_leases_and_its_first_death_costs_nothing() {
     let (_cluster, api) = with_queue(json!({ "backoff_ms": 0, "grace_ms": 3_600_000, "lease_ms": 3_600_000 }));
     let ids = send_jobs(&api, 3);
     let mut worker = open(&api, "request_id=a&prefetch=3");
@@ -64,7 +64,25 @@ fn consumer_learns_of_lost_leases_and_its_death_costs_only_started_jobs() {
     next(&mut worker, "settled");
     drop(worker);
     wait_for("the leases to end", || (api.get("/queues/jobs")["stats"]["ready"] == 2).then_some(()));
-    assert_eq!(api.get("/queues/jobs")["suspects"], 1);
+    let received = api.post("/queues/jobs/receive", json!({ "max_messages": 2 }), 200);
+    assert_eq!(field(&received["messages"], "attempt"), json!([1, 1]));
+    assert_eq!(field(&received["messages"], "suspect"), json!([false, false]));
+}
+
+#[test]
+fn consumer_declines_a_job_and_confirms_the_stop_of_another() {
+    let (_cluster, api) = with_queue(json!({ "max_attempts": 1, "lease_ms": 3_600_000 }));
+    let ids = send_jobs(&api, 3);
+    let mut worker = open(&api, "request_id=a&confirms_stops=true");
+    assert_eq!(next(&mut worker, "attached")["features"], json!(["decline", "max_attempts", "confirms_stops"]));
+    assert_eq!(next(&mut worker, "leased")["starts_once"], true);
+    let settle = |settlement| json!({ "type": "settle", "settlements": [settlement] });
+    send_frame(&mut worker, &settle(json!({ "from": 1, "action": "decline", "build": "7" })));
+    assert_eq!(next(&mut worker, "leased")["messages"][0]["message_id"], ids[1]);
+    api.post(&format!("/queues/jobs/jobs/{}/cancel", ids[1]), json!({}), 204);
+    assert_eq!(api.get(&format!("/queues/jobs/jobs/{}", ids[2]))["state"], "ready", "the slot is still taken");
+    send_frame(&mut worker, &settle(json!({ "from": 2, "action": "return" })));
+    assert_eq!(next(&mut worker, "leased")["messages"][0]["message_id"], ids[2]);
 }
 
 #[test]

@@ -19,6 +19,7 @@ mod cli_json;
 mod cli_long_running;
 mod cli_operations;
 mod cli_queues;
+mod cli_workers;
 mod client_jobs;
 mod client_queues;
 mod client_topics;

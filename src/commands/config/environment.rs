@@ -14,6 +14,9 @@ use crate::local::program;
 
 const PREFIX: &str = "RESTANTE_";
 
+/// Task workers read these, and the CLI is often run in their environment.
+const WORKER_VARIABLES: [&str; 3] = ["RESTANTE_APPLICATION", "RESTANTE_RELEASE", "RESTANTE_ACTIVATE_RELEASE"];
+
 /// A variable that is set and has no effect.
 #[derive(Debug)]
 pub struct UnknownVariable {
@@ -40,6 +43,7 @@ pub fn unknown_variables(command: &Command) -> Vec<UnknownVariable> {
 
 fn find_unknown(command: &Command, variables: impl Iterator<Item = (String, String)>) -> Vec<UnknownVariable> {
     let mut known = BTreeSet::from([secrets::TOKEN_VARIABLE, "RESTANTE_CONTEXTS"]);
+    known.extend(WORKER_VARIABLES);
     collect_variables(command, &mut known);
     let as_key = |name: &str| name.trim_start_matches(PREFIX).to_ascii_lowercase().replace('_', "-");
     let keys: Vec<String> = known.iter().map(|name| as_key(name)).collect();

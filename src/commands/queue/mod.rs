@@ -432,7 +432,8 @@ impl Redrive {
             return Ok(());
         }
         Err(Failure::new(Exit::Rejected, format!("{} stayed in queue {queue}", counted(skipped, "message"))).hint(
-            "A message stays if its destination is full or gone, or if it was never dead-lettered. --to names another.",
+            "A message stays if its destination is full or gone, or if it was never dead-lettered. Repeat this when the \
+             destination has capacity, or name another with --to.",
         ))
     }
 

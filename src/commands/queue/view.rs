@@ -42,10 +42,18 @@ fn job_lines(queue: &QueueInfo) -> Vec<(&'static str, String)> {
         (queue.results > 0)
             .then(|| ("ended", format!("{} kept, {}", counted(queue.results, "job"), human_size(queue.result_bytes)))),
         (queue.dead_letters > 0).then(|| {
-            ("dead", format!("{} in queue {}", counted(queue.dead_letters, "message"), queue.dead_letter_queue))
+            let share =
+                (queue.dead_letter_percent > 0).then(|| format!(", {}% of their limit", queue.dead_letter_percent));
+            let share = share.unwrap_or_default();
+            ("dead", format!("{} in queue {}{share}", counted(queue.dead_letters, "message"), queue.dead_letter_queue))
         }),
-        (queue.suspects > 0)
-            .then(|| ("suspects", format!("{}, to be run alone because a worker died", grouped(queue.suspects)))),
+        (queue.suspects > 0).then(|| {
+            ("suspects", format!("{}, to be isolated because workers died repeatedly", grouped(queue.suspects)))
+        }),
+        (queue.declined > 0).then(|| {
+            let (some, all) = (counted(queue.declined, "job"), grouped(queue.declined_by_all));
+            ("declined", format!("{some} that a worker cannot run; no connected worker can run {all} of them"))
+        }),
         limited.map(|text| ("limited", text.to_owned())),
     ];
     lines.into_iter().flatten().collect()
@@ -58,14 +66,16 @@ fn setting_lines(queue: &QueueInfo) -> Vec<(&'static str, String)> {
     let concurrency = concurrency_limit.map(|max| format!("{} at a time", counted(max, "job")));
     let results = result_ttl_ms
         .map(|ttl| format!("kept for {}, up to {}", exact_duration(ttl), settings::limit_text(None, max_result_bytes)));
-    vec![
+    let declines = queue.settings.decline_timeout_ms.map(|it| format!("dead-lettered after {}", exact_duration(it)));
+    let lines = [
         ("lease", format!("{}, grace period {}", exact_duration(lease_ms), exact_duration(grace_ms))),
         ("retries", settings::retry_text(&queue.settings.retry, &queue.dead_letter_queue)),
         ("TTL", ttl_ms.map_or("none".to_owned(), exact_duration)),
         ("limit", format!("{}, then {}", settings::limit_text(max_messages, max_bytes), overflow.name())),
         ("throttle", joined(&rate.into_iter().chain(concurrency).collect::<Vec<_>>())),
         ("results", results.unwrap_or_else(|| "not kept".to_owned())),
-    ]
+    ];
+    lines.into_iter().chain(declines.map(|text| ("declines", text))).collect()
 }
 
 pub fn list(queues: &[QueueInfo]) -> String {

@@ -2,13 +2,17 @@
 //!
 //! The client's [`Worker`] decides which jobs are leased and started. This module runs their programs, and reports.
 
+mod probe;
+
+use std::cell::RefCell;
 use std::ffi::OsString;
 use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
-use futures::StreamExt as _;
+use futures::future::Fuse;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use restante_client::{
     AckAndSendError, Address, CORRELATION_ID, Client, Error, ErrorCode, Interruption, Job, JobContext, LeaseStatus,
     Message, Nack, Outgoing, REPLY_TO, Slot, Verdict, Worker, WorkerOptions,
@@ -31,18 +35,24 @@ const INHERITED_HEADERS: [&str; 4] = [MESSAGE_KEY, MESSAGE_GROUP, REPLY_TO, CORR
 const SMALL_RESULT_BYTES: usize = 1024;
 /// An ack that takes longer than this is reported.
 const SLOW_ACK: Duration = Duration::from_secs(5);
+/// How long a worker that has killed its programs waits for their end, and for acks that are in flight.
+const LAST_WAIT: Duration = Duration::from_secs(2);
+
+/// For the health probe: the worker while it takes jobs, or else why it does not.
+type State = RefCell<Result<Worker, &'static str>>;
 
 /// Run a program for each job of one or more queues.
 ///
 /// The program gets the payload on stdin, and its exit code decides what happens to the job. The lease is extended for as
-/// long as the program runs. If the job is cancelled or its lease is lost, the program gets SIGTERM, and SIGKILL 5 s
-/// later. Start any number of workers, on any machines.
+/// long as the program runs. If the job is cancelled or its lease is lost, the program and its subprocesses get SIGTERM,
+/// and later SIGKILL. A cancelled job keeps its key until they are gone. Start any number of workers, on any machines.
 ///
 /// The program's stdout is printed, and is stored as the job's result if the queue has --keep-results. If the job is a
 /// request, stdout is the reply instead. With --send-to or --publish-to, it is sent there instead, and the job waits while
 /// that destination is full. Each of these is atomic with the ack, so a result appears once even if a job runs again.
 ///
-/// Ctrl-C or SIGTERM returns the prefetched jobs, and lets the running ones finish. A second signal kills them.
+/// Ctrl-C or SIGTERM returns the prefetched jobs, and lets the running ones finish. A second signal kills them,
+/// which costs their jobs no attempt. In a queue with --max-attempts 1, they are dead-lettered instead.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -55,6 +65,7 @@ The program's exit code:
   0        acks the job
   75       postpones it without spending an attempt: by 10s, or by a last line of stdout such as 30s
   65       dead-letters it at once
+  79       declines it: it goes to a worker with another --build, without spending an attempt
   other    retries it after the backoff. The end of stderr is stored as the error
 
 The program's environment:
@@ -82,12 +93,27 @@ pub struct Work {
     /// Maximum number of leased jobs per queue, including those that run. The worker leases only what it can start soon
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::PREFETCH_MAX)))]
     prefetch: Option<u32>,
-    /// Exit after running the program this many times, whatever the outcomes
+    /// Exit after running the program this many times, not counting jobs that it declines
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     /// Terminate a program that runs longer than this, with the processes that it started, and retry its job
     #[arg(long, value_name = "DURATION", value_parser = values::duration)]
     job_timeout: Option<Duration>,
+    /// After Ctrl-C or SIGTERM, terminate the programs that still run after this long, and give their jobs back
+    #[arg(long, value_name = "DURATION", value_parser = values::duration)]
+    grace: Option<Duration>,
+    /// The time between SIGTERM and SIGKILL when a program is terminated
+    #[arg(long, value_name = "DURATION", value_parser = values::duration, default_value = "5s")]
+    kill_after: Duration,
+    /// A queue's share of the starts while several have jobs waiting, from 1, the default, to 1000. May be repeated
+    #[arg(long, value_name = "QUEUE=N", value_parser = weight)]
+    weight: Vec<(String, u32)>,
+    /// Identifies the program's code, e.g. by its commit, so that workers with the same code do not all try a declined job
+    #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    build: Option<String>,
+    /// Answer GET /health/live and /health/ready at this address. The worker is ready while it is connected and not stopping
+    #[arg(long, value_name = "[HOST:]PORT", value_parser = probe::address)]
+    health: Option<String>,
     /// Send the program's stdout to this queue, unless it is empty. It keeps the job's key, group and reply address
     #[arg(long, value_name = "QUEUE")]
     send_to: Option<Name>,
@@ -96,12 +122,19 @@ pub struct Work {
     publish_to: Option<Name>,
 }
 
+fn weight(text: &str) -> Result<(String, u32), &'static str> {
+    let parsed = text.rsplit_once('=').and_then(|(queue, weight)| Some((queue.to_owned(), weight.parse().ok()?)));
+    parsed.ok_or("expected QUEUE=N, e.g. emails=3")
+}
+
 /// How a run has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ending {
     Acked,
     Failed,
     Postponed,
+    Declined,
+    Released,
     Cancelled,
     /// The lease had ended before the job did, or the ack or nack had no effect for another reason.
     Unsettled,
@@ -127,9 +160,23 @@ impl Work {
         if self.prefetch.is_some_and(|prefetch| prefetch < self.concurrency) {
             return Err(Failure::new(Exit::Usage, "--prefetch must be at least --concurrency"));
         }
+        let state = RefCell::new(Err("starting"));
+        let readiness = || match &*state.borrow() {
+            Ok(worker) => Worker::is_connected(worker).then_some(()).ok_or("not connected to the cluster"),
+            Err(reason) => Err(*reason),
+        };
+        tokio::select! {
+            biased;
+            failure = probe::serve(self.health.as_deref(), readiness) => Err(failure),
+            worked = self.start_and_work(connection, &state) => worked,
+        }
+    }
+
+    async fn start_and_work(&self, connection: &Connection, state: &State) -> Result<(), Failure> {
         let mut interrupt = Interrupt::new()?;
         let (client, worker) = interrupt.race(self.start(connection)).await?;
-        let worked = self.work(&client, &worker, &mut interrupt).await;
+        *state.borrow_mut() = Ok(worker.clone());
+        let worked = self.work(&client, &worker, &mut interrupt, state).await;
         interrupt.exit_on_next_signal();
         let closed = worker.close().await.context("cannot close the worker");
         client.close().await;
@@ -144,6 +191,9 @@ impl Work {
         let mut options = WorkerOptions::new(self.concurrency).max_jobs(self.count);
         if let Some(prefetch) = self.prefetch {
             options = options.max_prefetch(prefetch);
+        }
+        for (queue, weight) in &self.weight {
+            options = options.weight(queue, *weight);
         }
         if let Some(name) = &self.name {
             options = options.name(name.as_str());
@@ -187,27 +237,49 @@ impl Work {
         }
     }
 
-    async fn work(&self, client: &Client, worker: &Worker, interrupt: &mut Interrupt) -> Result<(), Failure> {
+    async fn work(
+        &self,
+        client: &Client,
+        worker: &Worker,
+        interrupt: &mut Interrupt,
+        state: &State,
+    ) -> Result<(), Failure> {
+        let (path, arguments) = (self.command[0].clone(), self.command[1..].to_vec());
         let program =
-            Program { path: self.command[0].clone(), arguments: self.command[1..].to_vec(), timeout: self.job_timeout };
+            Program { path, arguments, timeout: self.job_timeout, kill_after: self.kill_after, ..Program::default() };
         let mut running = FuturesUnordered::new();
-        let (mut endings, mut failure, mut error) = ([0; 6], None, None);
-        let (mut is_open, mut signalled) = (true, false);
+        let (mut endings, mut failure, mut error) = ([0; 8], None, None);
+        let (mut is_open, mut signals) = (true, 0);
+        let (mut grace, mut last_wait) = (pin!(Fuse::terminated()), pin!(Fuse::terminated()));
         while is_open || !running.is_empty() {
             tokio::select! {
                 biased;
                 _ = interrupt.next() => {
-                    if std::mem::replace(&mut signalled, true) {
-                        let jobs = counted(running.len() as u64, "job");
-                        let hint = format!("Killed {jobs}; they will be retried, unless an ack was in flight.");
-                        return Err(Failure::interrupted().hint(hint));
-                    }
-                    worker.stop();
-                    if !running.is_empty() {
-                        let jobs = counted(running.len() as u64, "running job");
-                        print_stderr(&format!("finishing {jobs}; repeat the signal to stop at once"));
+                    signals += 1;
+                    let jobs = counted(running.len() as u64, "running job");
+                    match signals {
+                        1 => {
+                            *state.borrow_mut() = Err("stopping");
+                            worker.stop();
+                            grace.set(self.grace.map_or(Fuse::terminated(), |grace| runtime::sleep(grace).fuse()));
+                            if !running.is_empty() {
+                                print_stderr(&format!("finishing {jobs}; repeat the signal to stop at once"));
+                            }
+                        }
+                        2 => {
+                            worker.interrupt();
+                            _ = program.kills_at_once.set(());
+                            last_wait.set(runtime::sleep(LAST_WAIT).fuse());
+                            failure = Some(Failure::interrupted().hint(format!("Killed {jobs}.")));
+                        }
+                        _ => break,
                     }
                 }
+                () = &mut grace, if signals == 1 => {
+                    worker.interrupt();
+                    last_wait.set(runtime::sleep(self.kill_after + LAST_WAIT).fuse());
+                }
+                () = &mut last_wait => break,
                 Some(ended) = running.next() => match ended {
                     Ok(ending) => endings[ending as usize] += 1,
                     Err(cause) => failure = failure.or(Some(cause)),
@@ -219,6 +291,7 @@ impl Work {
                 },
             }
         }
+        endings[Ending::Unknown as usize] += running.len() as u64;
         print_stderr(&summary(endings));
         match (failure, error) {
             (Some(failure), _) => Err(failure),
@@ -248,10 +321,17 @@ impl Work {
             Ok(Exited::Failed(error)) => retry(error),
             Ok(Exited::DeadLetter(reason)) => Verdict::dead_letter(reason),
             Ok(Exited::Postponed(delay)) => Verdict::postpone(delay),
-            Ok(Exited::Terminated) if job.interruption() == Some(Interruption::Cancelled) => {
-                return Ok(Ending::Cancelled);
+            Ok(Exited::Declined(reason)) => Verdict::decline(self.build.as_deref(), reason),
+            Ok(Exited::Terminated) => {
+                // The worker ends the lease of an interrupted job when its slot is dropped.
+                drop((job, slot));
+                return Ok(match context.interruption() {
+                    Some(Interruption::Cancelled) => Ending::Cancelled,
+                    Some(Interruption::Shutdown) if context.starts_once() => Ending::Failed,
+                    Some(Interruption::Shutdown) => Ending::Released,
+                    _ => Ending::Unsettled,
+                });
             }
-            Ok(Exited::Terminated) => return Ok(Ending::Unsettled),
             Err(failure) => {
                 worker.stop();
                 drop(job.release());
@@ -313,6 +393,7 @@ impl Work {
                 Ending::Postponed,
                 Some(format!("postponing for {}", human_duration(Duration::from_millis(*delay_ms)))),
             ),
+            Verdict::Nack(Nack::Decline { reason, .. }) => (Ending::Declined, Some(format!("declining: {reason}"))),
             _ => (Ending::Acked, None),
         };
         if let Some(report) = report {
@@ -370,8 +451,8 @@ async fn keeps_results(client: &Client, queue: &Name) -> Option<bool> {
 }
 
 /// Formats the number of runs with each [`Ending`].
-fn summary([acked, failed, others @ ..]: [u64; 6]) -> String {
-    let others = others.into_iter().zip(["postponed", "cancelled", "unsettled", "unknown"]);
+fn summary([acked, failed, others @ ..]: [u64; 8]) -> String {
+    let others = others.into_iter().zip(["postponed", "declined", "released", "cancelled", "unsettled", "unknown"]);
     let start = format!("{} acked, {} failed", counted(acked, "job"), grouped(failed));
     others.filter(|(count, _)| *count > 0).fold(start, |text, (count, how)| format!("{text}, {} {how}", grouped(count)))
 }

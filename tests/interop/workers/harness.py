@@ -7,6 +7,8 @@ The contract of a worker program:
   name as a line.
 * If the handler is told that its job is interrupted, it writes the line `interrupted`, and goes on.
 * The handler waits for a line of JSON, closes the connection, and returns so that this JSON is the job's result.
+* If `BUILD` is `new`, the task `added` does the same. Otherwise the worker declines it.
+* If `WEIGHT` is set, that is the weight of the first queue.
 
 So the driver decides how long each run takes, and a run lasts as long as its connection.
 """
@@ -34,15 +36,17 @@ RESTANTE = os.environ["RESTANTE"]
 # Only a scenario that fails waits this long, in seconds.
 TIMEOUT = 60
 
-COMMANDS: dict[str, Callable[[str, list[str]], list[str]]] = {
-    "rust": lambda concurrency, queues: [os.environ["RUST_WORKER"], concurrency, *queues],
-    "python": lambda concurrency, queues: [
-        *("restante-worker", "worker:tasks", "--concurrency", concurrency),
+COMMANDS: dict[str, Callable[[str, list[str], str | None], list[str]]] = {
+    "rust": lambda concurrency, queues, _: [os.environ["RUST_WORKER"], concurrency, *queues],
+    "python": lambda concurrency, queues, weight: [
+        *("restante-worker", "worker:tasks", "--processes=0", "--concurrency", concurrency),
         *(f"--queue={queue}" for queue in queues),
+        *([f"--weight={queues[0]}={weight}"] if weight else []),
     ],
-    "typescript": lambda concurrency, queues: ["node", os.environ["NODE_WORKER"], concurrency, *queues],
-    "cli": lambda concurrency, queues: [
+    "typescript": lambda concurrency, queues, _: ["node", os.environ["NODE_WORKER"], concurrency, *queues],
+    "cli": lambda concurrency, queues, weight: [
         *(RESTANTE, "work", *queues, "--concurrency", concurrency),
+        *([f"--weight={queues[0]}={weight}"] if weight else []),
         *("--", sys.executable, "-I", "-S", "program.py"),
     ],
 }
@@ -134,10 +138,10 @@ class Queue:
     def call(self, method: str, path: str, body: object = None) -> Any:
         return self.cluster.call(method, f"queues/{self.name}{path}", body)
 
-    def send(self, *names: str) -> None:
+    def send(self, *names: str, task: str = "run", key: str | None = None) -> None:
         for name in names:
-            message = {"to": {"queue": self.name}, "payload_json": {"name": name}, "headers": {"task": "run"}}
-            self._ids[name] = self.cluster.call("POST", "messages", message)["message_id"]
+            message = {"to": {"queue": self.name}, "payload_json": {"name": name}, "headers": {"task": task}}
+            self._ids[name] = self.cluster.call("POST", "messages", {**message, "key": key})["message_id"]
 
     def job(self, name: str) -> Any:
         return self.call("GET", f"/jobs/{self._ids[name]}")
@@ -206,9 +210,9 @@ class Worker:
             for line in lines:
                 run.interrupted |= line == "interrupted\n"
 
-    def start(self, *queues: Queue, concurrency: int) -> None:
-        command = self._command(str(concurrency), [queue.name for queue in queues])
-        environment = {**os.environ, **self._environment}
+    def start(self, *queues: Queue, concurrency: int, **variables: str) -> None:
+        command = self._command(str(concurrency), [queue.name for queue in queues], variables.get("WEIGHT"))
+        environment = {**os.environ, **self._environment, **variables}
         self.process = subprocess.Popen(
             command, cwd=HERE, env=environment, stdout=subprocess.DEVNULL, start_new_session=True
         )

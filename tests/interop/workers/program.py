@@ -6,6 +6,9 @@ import signal
 import socket
 import sys
 
+if json.loads(os.environ["RESTANTE_HEADERS"])["task"] != "run" and os.environ.get("BUILD") != "new":
+    sys.exit(79)
+
 with socket.socket(socket.AF_UNIX) as driver:
     driver.connect(os.environ["DRIVER"])
     signal.signal(signal.SIGTERM, lambda *_: driver.sendall(b"interrupted\n"))

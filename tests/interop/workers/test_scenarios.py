@@ -85,62 +85,101 @@ def test_lost_lease(cluster: Cluster, worker: Worker) -> None:
 
 
 def test_cancelled_job(cluster: Cluster, worker: Worker) -> None:
-    """The handler is told, its result is discarded, and the worker goes on."""
-    queue = Queue(cluster)
-    queue.send("job", "quick")
-    worker.start(queue, concurrency=1)
+    """The handler is told, its key stays taken until it has ended, and its result is discarded."""
+    queue = Queue(cluster, lease_ms=3_600_000)
+    queue.send("job", "quick", key="shared")
+    worker.start(queue, concurrency=2)
     run = worker.started("job")
     queue.cancel("job")
     eventually(lambda: run.interrupted, "the handler is told")
+
+    def keeps_its_key() -> None:
+        assert queue.job("quick")["state"] == "blocked" or not run.running
+
+    throughout(0.5, keeps_its_key)
     run.finish("late")
     assert [queue.outcome(name) for name in ["quick", "job"]] == [("acked", 0, "quick"), ("cancelled", 0, None)]
 
 
 @pytest.mark.parametrize("queue_count", [1, 2])
 def test_crash(cluster: Cluster, worker: Worker, queue_count: int) -> None:
-    """Only the job that kills the process is dead-lettered, although a single attempt would be the end of any."""
-    queues = [Queue(cluster, max_attempts=1) for _ in range(queue_count)]
+    """After one death all jobs run together again. Only the job that goes on killing the process loses attempts."""
+    queues = [Queue(cluster, max_attempts=2) for _ in range(queue_count)]
     # With two queues, "good-1" is the only job that the worker holds of its queue.
     jobs = {"good-1": queues[0], "fatal": queues[-1], "good-2": queues[-1]}
     for name, queue in jobs.items():
         queue.send(name)
-    worker.start(*queues, concurrency=4)
-    for name in jobs:
-        worker.started(name)
-    # A worker reports a first start in the background. This job's ack comes after those reports.
-    for number, queue in enumerate(queues):
-        queue.send(f"quick-{number}")
-        queue.outcome(f"quick-{number}")
-    worker.kill()
+    for death in (1, 2):
+        worker.start(*queues, concurrency=4)
+        for name in jobs:
+            worker.started(name, death)
+        # A worker reports a first start in the background. This job's ack comes after those reports.
+        for number, queue in enumerate(queues):
+            queue.send(f"quick-{death}-{number}")
+            queue.outcome(f"quick-{death}-{number}")
+        worker.kill()
 
     def running() -> list[str]:
         return [run.name for run in worker.runs if run.running]
 
-    def runs_alone() -> None:
-        assert len(running()) == 1, running()
+    def is_isolated() -> None:
+        names = running()
+        assert len(names) < len(jobs) and len({jobs[name] for name in names}) == 1, names
 
     def has_ended() -> bool:
         return all(queue.job(name)["ended"] for name, queue in jobs.items())
 
-    crashes = 1
     while not has_ended():
         if worker.process is None:
             worker.start(*queues, concurrency=4)
         eventually(lambda: running() or has_ended(), "a job runs again")
-        for name in running():
-            throughout(0.3, runs_alone)
-            if name == "fatal":
+        if running():
+            throughout(0.3, is_isolated)
+            if "fatal" in (names := running()):
                 worker.kill()
-                crashes += 1
             else:
-                worker.runs_of(name)[-1].finish(name)
+                worker.runs_of(names[0])[-1].finish(names[0])
 
     assert {name: queue.outcome(name) for name, queue in jobs.items()} == {
         "good-1": ("acked", 0, "good-1"),
         "good-2": ("acked", 0, "good-2"),
-        "fatal": ("dead_lettered", 1, None),
+        "fatal": ("dead_lettered", 2, None),
     }
-    assert crashes == 2
+
+
+def test_single_attempt(cluster: Cluster, worker: Worker) -> None:
+    """Jobs that have started are dead-lettered, however soon their worker dies. The others wait."""
+    queue = Queue(cluster, max_attempts=1)
+    queue.send("first", "second", "waiting")
+    worker.start(queue, concurrency=2)
+    eventually(lambda: len(worker.runs) == 2, "two jobs start")
+    worker.kill()
+    assert [queue.outcome(run.name)[0] for run in worker.runs] == ["dead_lettered"] * 2
+    assert queue.call("GET", "")["stats"]["ready"] == 1
+
+
+def test_unknown_task(cluster: Cluster, worker: Worker) -> None:
+    """Old code leaves the job alone and goes on with others. New code runs it in its first attempt."""
+    queue = Queue(cluster, max_attempts=1)
+    queue.send("quick-added", task="added")
+    queue.send("quick")
+    worker.start(queue, concurrency=1)
+    assert queue.outcome("quick") == ("acked", 0, "quick")
+    eventually(lambda: queue.call("GET", "")["declined_by_all"] == 1, "the job is declined")
+    worker.kill()
+    worker.start(queue, concurrency=1, BUILD="new")
+    assert queue.outcome("quick-added") == ("acked", 0, "quick-added")
+
+
+def test_weights(cluster: Cluster, worker: Worker) -> None:
+    """The heavy queue starts most of the jobs, and the light one some. A late lease may cost a queue its turn."""
+    heavy, light = Queue(cluster), Queue(cluster)
+    heavy.send(*(f"heavy-{number}" for number in range(24)))
+    light.send(*(f"light-{number}" for number in range(24)))
+    worker.start(heavy, light, concurrency=1, WEIGHT="5")
+    for _ in range(24):
+        eventually(lambda: [run for run in worker.runs if run.running], "a job starts")[0].finish(None)
+    assert 15 <= sum(run.name.startswith("heavy") for run in worker.runs[:24]) <= 22, [run.name for run in worker.runs]
 
 
 def test_shutdown(cluster: Cluster, worker: Worker) -> None:

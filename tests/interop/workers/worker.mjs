@@ -4,9 +4,10 @@
 import { once } from "node:events";
 import { createConnection } from "node:net";
 import { createInterface } from "node:readline";
-import { connect } from "restante";
+import { connect, Decline } from "restante";
 
 async function handle(job, { signal }) {
+  if (job.headers.task !== "run" && process.env.BUILD !== "new") throw new Decline("unknown task");
   const driver = createConnection(process.env.DRIVER);
   driver.write(`${job.json().name}\n`);
   const tell = () => driver.write("interrupted\n");
@@ -20,7 +21,8 @@ async function handle(job, { signal }) {
 const [concurrency, ...queues] = process.argv.slice(2);
 const client = connect({ servers: process.env.RESTANTE_SERVERS.split(",") });
 const handlers = Object.fromEntries(queues.map((queue) => [queue, handle]));
-const worker = client.worker(handlers, { concurrency: Number(concurrency) });
+const weights = process.env.WEIGHT ? { [queues[0]]: Number(process.env.WEIGHT) } : undefined;
+const worker = client.worker(handlers, { concurrency: Number(concurrency), weights });
 process.once("SIGTERM", () => worker.stop());
 await worker.run();
 await client.close();

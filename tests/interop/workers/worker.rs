@@ -9,6 +9,9 @@ use tokio::net::UnixStream;
 use tokio::signal::unix::{SignalKind, signal};
 
 async fn handle(job: JobContext) -> Result<Verdict> {
+    if job.header("task") != Some("run") && std::env::var("BUILD").as_deref() != Ok("new") {
+        return Ok(Verdict::decline(None, "unknown task"));
+    }
     let arguments: serde_json::Value = serde_json::from_slice(&job.payload)?;
     let name = arguments["name"].as_str().context("the job has no name")?;
     let (reader, mut writer) = UnixStream::connect(std::env::var("DRIVER")?).await?.into_split();
@@ -31,7 +34,11 @@ async fn main() -> Result<()> {
     let (concurrency, queues) = arguments.split_first().context("usage: scenario_worker CONCURRENCY QUEUE...")?;
     let mut terminate = signal(SignalKind::terminate())?;
     let client = Client::connect(std::env::var("RESTANTE_SERVERS")?.split(',')).await?;
-    let worker = client.worker(queues, WorkerOptions::new(concurrency.parse()?)).await?;
+    let mut options = WorkerOptions::new(concurrency.parse()?);
+    if let (Some(queue), Ok(weight)) = (queues.first(), std::env::var("WEIGHT")) {
+        options = options.weight(queue, weight.parse()?);
+    }
+    let worker = client.worker(queues, options).await?;
     let mut running = std::pin::pin!(worker.run(handle));
     tokio::select! {
         biased;

@@ -219,17 +219,18 @@ fn rejections_takeovers_and_forced_closes_are_logged_and_counted() {
 }
 
 #[test]
-fn jobs_of_a_worker_whose_connection_dies_become_suspects() {
+fn jobs_of_a_worker_whose_connection_dies_lose_no_attempt() {
     let cluster = ready_cluster(1, &[], &[]);
     let (address, api) = (cluster.address(0), Api(cluster.address(0)));
-    api.put("/queues/jobs", json!({ "max_attempts": 1, "backoff_ms": 0 }), 201);
+    api.put("/queues/jobs", json!({ "backoff_ms": 0 }), 201);
     let mut worker = Client::connect(&address, &clean("worker"), false);
     ["1", "2"].into_iter().for_each(|payload| worker.publish("$queue/jobs", payload));
     worker.subscribe("$queue/jobs", QoS::Level1);
     let _started = [worker.receive(), worker.receive()];
     drop(worker);
     wait_for("the leases to end", || (api.get("/queues/jobs")["stats"]["in_flight"] == 0).then_some(()));
-    assert_eq!(api.get("/queues/jobs")["stats"]["counters"]["dead_lettered"], 0);
+    let again = api.post("/queues/jobs/receive", json!({ "max_messages": 2 }), 200);
+    assert_eq!([&again["messages"][0]["attempt"], &again["messages"][1]["attempt"]], [1, 1]);
 }
 
 /// An MQTT 3.1.1 worker has no Receive Maximum, so its jobs wait in its socket while it works on the first.

@@ -106,6 +106,8 @@ pub struct Fixture {
     pub lease: String,
     /// The id of the delayed job in the first queue.
     pub job: u64,
+    /// The id of a release that the fixture's user has announced.
+    pub release: u64,
     pub cursor_epoch: u64,
 }
 
@@ -154,6 +156,8 @@ impl Fixture {
         it.job = number(sent["outcomes"][4].take(), "message_id");
         let schedule = json!({ "every_ms": 300_000_000_000_u64, "to": { "queue": "{queue}" }, "payload": SECRET });
         admin(&it, "PUT", "/v1/schedules/{schedule}", schedule);
+        it.release =
+            number(user(&it, "POST", "/v1/releases", json!({ "release": "{name}", "queues": ["{queue}"] })), "id");
         user(&it, "PUT", "/v1/queues/{queue}/subscriptions/{topic}", Value::Null);
         it.producer = number(user(&it, "POST", "/v1/producers", json!({ "client": "{name}" })), "producer");
         it.lease = text(&user(&it, "POST", "/v1/queues/{queue}/receive", Value::Null)["messages"][0]["lease"]);
@@ -189,6 +193,8 @@ impl Fixture {
             ("{producer}", self.producer.to_string()),
             ("{lease}", self.lease.clone()),
             ("{job}", self.job.to_string()),
+            ("{release}", self.release.to_string()),
+            ("{before_release}", self.release.saturating_sub(1).to_string()),
             ("{cursor_epoch}", self.cursor_epoch.to_string()),
             ("{server}", "nowhere".to_owned()),
             ("{sequence}", "1".to_owned()),
@@ -234,6 +240,7 @@ impl Fixture {
             "/v1/queues/{queue}/consumers",
             "/v1/queues/{queue}/jobs/{job}",
             "/v1/schedules/{schedule}",
+            "/v1/releases?limit=1&after={before_release}",
             "/v1/topics/{topic}",
             "/v1/topics/{topic}/cursors",
             "/v1/mqtt/retained/{topic}",

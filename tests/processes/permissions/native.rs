@@ -9,6 +9,7 @@ use restante_proto::auth::{Actor, AuthFailure, Credentials, Secret, TokenHash};
 use restante_proto::client::{Reply, Request, StatusDetail};
 use restante_proto::command::{Command, REPLY_TO, encode_content};
 use restante_proto::consumer::{Attach, ConsumerLabel, ConsumerSource, Link, Transport};
+use restante_proto::declaration::{Announcement, ReleaseChange, ReleaseName};
 use restante_proto::history::Subject;
 use restante_proto::operation::{MembershipChange, Operation};
 use restante_proto::overview::{Listing, OverviewQuery, Sort};
@@ -139,7 +140,7 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         (samples::create_topic(request_id, &names.new), needs("manage topic:{new}")),
         (samples::delete_topic(request_id, topic), needs("manage topic:{topic}")),
         (Operation::ReadClock.command(request_id), needs("")),
-        (Command::Attach(Attach::new(request_id, queue, ConsumerSource::Queue { lease_ms: None, reports_starts: false, shares_process: false, label: ConsumerLabel::default() }, Transport::Push(server), 1)), needs("consume queue:{queue}")),
+        (Command::Attach(Attach::new(request_id, queue, ConsumerSource::Queue { lease_ms: None, reports_starts: false, shares_process: false, confirms_stops: false, label: ConsumerLabel::default() }, Transport::Push(server), 1)), needs("consume queue:{queue}")),
         (Command::Settle { request_id, consumer, started, settlements: vec![(Tag(1).into(), Settlement::Ack)], prefetch: None }, needs("consume queue:{queue}").owned()),
         (Command::Detach { request_id, consumer, epoch: Epoch(0), delivered: Some(started.0) }, needs("").owned()),
         (Attach::new(request_id, &names.new, ConsumerSource::Session { is_clean: true, expiry_ms: None, will: None }, Transport::Push(server), 1).at(Epoch(0)), needs("manage client:{new}, consume client:{new}")),
@@ -217,6 +218,10 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
         (Operation::PauseSchedule { name: schedule(), paused: true }, manage().checked_late()),
         (Operation::RunSchedule { name: schedule() }, manage().checked_late()),
         (Operation::DeleteSchedule { name: schedule() }, manage().checked_late()),
+        (Operation::AnnounceRelease(Announcement { name: ReleaseName { application: None, release: new() }, queues: vec![queue()] }.into()), needs("send queue:{queue}").unless("consume queue:{queue}")),
+        (Operation::ChangeRelease { release: Id(fixture.release), change: ReleaseChange::Queue { queue: queue(), settings: Vec::new(), defaults: Some(vec![QueueSetting::Retry(to_target())]) }.into() }, needs("manage queue:{queue}, consume queue:{queue}, send queue:{target}").owned()),
+        (Operation::ChangeRelease { release: Id(fixture.release), change: ReleaseChange::Schedule { name: new(), schedule: rarely(Address::Queue(queue())) }.into() }, needs("send queue:{queue}").owned()),
+        (Operation::ChangeRelease { release: Id(fixture.release), change: ReleaseChange::Delete.into() }, needs("").owned()),
         (Operation::TakeDigest, cluster_admin()),
 (Operation::Resume, cluster_admin()),
         (Operation::UpdateQuotas(vec![ClusterQuota::IdempotencyWindowMs(60_000)]), cluster_admin()),
@@ -291,6 +296,7 @@ fn requests<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         (Query::Scheduled { to: Some(Address::Queue(queue())), after: None, limit }, needs("consume queue:{queue}")),
         (Query::Job { queue: queue(), id: Id(fixture.job) }, needs("send queue:{queue}").unless("consume queue:{queue}")),
         (Query::LastWithKey { topic: topic(), key: "key".to_owned() }, needs("subscribe topic:{topic}")),
+        (Query::Releases { after: None, limit }, needs("").owned()),
         (Query::Schedules { after: None, limit }, monitor_queue().lists("{schedule}")),
         (Query::Schedule(names.schedule.clone()), monitor_queue().checked_late()),
         (Query::Schedule(names.schedule.clone()), needs("manage queue:{queue}").lists(SECRET)),
