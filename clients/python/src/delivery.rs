@@ -1,17 +1,14 @@
 //! Received messages, and the ways to settle them.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use futures::future::select;
 use futures::{FutureExt as _, TryFutureExt as _};
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use restante_client::{
     self as rust, AckAndSendError, Address, DeliveryReceipt, History, Interruption, JobContext, Nack, Outgoing, Verdict,
 };
-use tokio::sync::SetOnce;
 
 use crate::engine::{Engine, Local};
 use crate::failure::Failure;
@@ -29,26 +26,37 @@ enum Received {
     Job(JobContext, Arc<Held>),
 }
 
-/// A job that its handler and its worker can both settle.
-pub struct Held {
-    /// Taken when it is settled.
-    job: Mutex<Option<rust::Job>>,
-    /// Set if the worker has taken the job from its handler.
-    interruption: SetOnce<Interruption>,
+/// A job until it is settled.
+type Held = Mutex<Option<rust::Job>>;
+
+/// What replaces the queue's retry settings for one failed attempt.
+#[derive(Clone, Copy)]
+pub struct Retry {
+    max_attempts: Option<u32>,
+    delay_ms: Option<u64>,
 }
 
-impl Held {
-    /// Takes the job from its handler, unless that has settled it.
-    pub fn interrupt(&self, interruption: Interruption) -> Option<rust::Job> {
-        let mut place = self.job.lock();
-        let job = place.take()?;
-        let _ = self.interruption.set(job.interruption().unwrap_or(interruption));
-        Some(job)
+impl Retry {
+    pub fn new(max_attempts: Option<u32>, delay: Option<Arg<Duration>>) -> Result<Self, Failure> {
+        match max_attempts {
+            Some(0) => Err(Failure::invalid("max_attempts must be at least 1, not 0")),
+            _ => Ok(Self { max_attempts, delay_ms: delay.map(|delay| millis(delay.0)) }),
+        }
+    }
+
+    /// Like [`rust::Delivery::limited_retry`], where the limit and the error are optional.
+    pub fn nack(self, attempt: u32, error: Option<String>) -> Nack {
+        let delay_ms = self.delay_ms;
+        match self.max_attempts {
+            None => Nack::Retry { delay_ms, error },
+            Some(max_attempts) if attempt < max_attempts => Nack::RetryUpTo { max_attempts, delay_ms, error },
+            Some(_) => Nack::DeadLetter { reason: error.unwrap_or_else(|| "the last attempt has failed".to_owned()) },
+        }
     }
 }
 
 fn already_settled() -> Failure {
-    Failure::new("lease_ended", "Settled", "the job was already acked or nacked, or has timed out")
+    Failure::new("lease_ended", "Settled", "the job was already acked or nacked")
 }
 
 fn interruption_name(interruption: Interruption) -> &'static str {
@@ -56,6 +64,7 @@ fn interruption_name(interruption: Interruption) -> &'static str {
         Interruption::LeaseLost => "lease_lost",
         Interruption::Cancelled => "cancelled",
         Interruption::TimedOut => "timed_out",
+        Interruption::Shutdown => "shutdown",
     }
 }
 
@@ -65,14 +74,7 @@ impl Delivery {
     }
 
     pub fn of_job(engine: &'static Engine, job: rust::Job) -> Self {
-        Self::holding(engine, job).0
-    }
-
-    /// Like [`Delivery::of_job`], and also returns the worker's handle to the job.
-    pub fn holding(engine: &'static Engine, job: rust::Job) -> (Self, Arc<Held>) {
-        let context = job.context();
-        let held = Arc::new(Held { job: Mutex::new(Some(job)), interruption: SetOnce::new() });
-        (Self(Local::new(engine, Received::Job(context, Arc::clone(&held)))), held)
+        Self(Local::new(engine, Received::Job(job.context(), Arc::new(Mutex::new(Some(job))))))
     }
 
     fn message(&self) -> &rust::Delivery {
@@ -98,9 +100,7 @@ impl Delivery {
         of_message: impl FnOnce(&rust::Delivery, A) -> R,
     ) -> PyResult<R> {
         Ok(self.0.with(|received| match received {
-            Received::Job(_, held) => {
-                held.job.lock().take().map(|job| of_job(job, argument)).ok_or_else(already_settled)
-            }
+            Received::Job(_, held) => held.lock().take().map(|job| of_job(job, argument)).ok_or_else(already_settled),
             Received::Message(message) => Ok(of_message(message, argument)),
         })??)
     }
@@ -114,10 +114,15 @@ impl Delivery {
         Operation::new(self.0.engine(), async move {
             let Err(failed) = sent.await else { return Ok(()) };
             if let Some(place) = place {
-                *place.job.lock() = failed.job.map(|job| *job);
+                *place.lock() = failed.job.map(|job| *job);
             }
             Err(failed.error.into())
         })
+    }
+
+    fn nack_job(&self, nack: impl FnOnce(rust::Job) -> rust::AckFuture) -> PyResult<Outcome> {
+        let nacked = self.with_job(|_, held| held.lock().take().map(nack))?;
+        Ok(Outcome::new(self.0.engine(), nacked.ok_or_else(already_settled)?))
     }
 
     fn nack(&self, nack: Nack) -> PyResult<Outcome> {
@@ -215,6 +220,11 @@ impl Delivery {
     }
 
     #[getter]
+    fn starts_once(&self) -> bool {
+        self.message().starts_once()
+    }
+
+    #[getter]
     fn reply_to(&self) -> Option<String> {
         self.message().reply_to().map(|name| name.to_string())
     }
@@ -249,22 +259,17 @@ impl Delivery {
 
     #[getter]
     fn settled(&self) -> PyResult<bool> {
-        Ok(self.with_job(|_, held| held.job.lock().is_none())?)
+        Ok(self.with_job(|_, held| held.lock().is_none())?)
     }
 
     #[getter]
     fn interruption(&self) -> PyResult<Option<&'static str>> {
-        Ok(self.with_job(|context, held| {
-            held.interruption.get().copied().or_else(|| context.interruption()).map(interruption_name)
-        })?)
+        Ok(self.with_job(|context, _| context.interruption().map(interruption_name))?)
     }
 
     fn interrupted(&self) -> PyResult<Operation> {
-        let (by_cluster, held) = self.with_job(|context, held| (context.interrupted(), Arc::clone(held)))?;
-        Ok(Operation::new(self.0.engine(), async move {
-            let by_worker = pin!(held.interruption.wait().map(|interruption| *interruption));
-            Ok(interruption_name(select(by_worker, by_cluster).await.factor_first().0))
-        }))
+        let interrupted = self.with_job(|context, _| context.interrupted())?;
+        Ok(Operation::new(self.0.engine(), async move { Ok(interruption_name(interrupted.await)) }))
     }
 
     fn progress(&self, text: &str) -> PyResult<Outcome> {
@@ -275,7 +280,7 @@ impl Delivery {
     fn complete(&self, result: Arg<rust::Message>) -> PyResult<Outcome> {
         let engine = self.0.engine();
         Ok(self.with_job(|_, held| {
-            let mut place = held.job.lock();
+            let mut place = held.lock();
             let mut completed = place.take().ok_or_else(already_settled)?.complete(result.0.payload().clone());
             match (&mut completed).now_or_never() {
                 Some(Err(AckAndSendError { error, job: Some(job), .. })) => {
@@ -301,8 +306,22 @@ impl Delivery {
         self.nack(Nack::Release)
     }
 
-    fn retry(&self, error: Option<String>, delay: Option<Arg<Duration>>) -> PyResult<Outcome> {
-        self.nack(Nack::Retry { delay_ms: delay.map(|delay| millis(delay.0)), error })
+    #[pyo3(signature = (error, delay, max_attempts=None))]
+    fn retry(
+        &self,
+        error: Option<String>,
+        delay: Option<Arg<Duration>>,
+        max_attempts: Option<u32>,
+    ) -> PyResult<Outcome> {
+        self.nack(Retry::new(max_attempts, delay)?.nack(self.attempt(), error))
+    }
+
+    fn decline(&self, reason: &str, build: Option<&str>) -> PyResult<Outcome> {
+        self.nack_job(|job| job.decline(build, reason))
+    }
+
+    fn give_up(&self, reason: &str) -> PyResult<Outcome> {
+        self.nack_job(|job| job.give_up(reason))
     }
 
     fn postpone(&self, delay: Arg<Duration>) -> PyResult<Outcome> {
@@ -314,7 +333,7 @@ impl Delivery {
     }
 
     fn extend(&self, duration: Arg<Duration>) -> PyResult<Outcome> {
-        let extended = self.with_job(|_, held| Some(held.job.lock().as_ref()?.extend(duration.0)))?;
+        let extended = self.with_job(|_, held| Some(held.lock().as_ref()?.extend(duration.0)))?;
         Ok(Outcome::new(self.0.engine(), extended.ok_or_else(already_settled)?))
     }
 

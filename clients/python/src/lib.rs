@@ -15,6 +15,7 @@ mod connection;
 mod delivery;
 mod engine;
 mod failure;
+mod guard;
 mod operation;
 mod receive;
 mod requests;

@@ -11,6 +11,7 @@ use restante_client::{
     NamespaceQuota, Overflow, OverlapPolicy, QueueOptions, QueuePage, QueueSetting, RateLimit, Recipients,
     Registration, Retention, RetrySetting, Schedule, ScheduleInfo, Start, StatusDetail, Timing, WhenFull,
 };
+use restante_proto::declaration::{Announcement, ReleaseName};
 use restante_proto::queue::settings::{DECLARATIONS, Kind};
 use serde::Serialize;
 
@@ -18,6 +19,7 @@ use crate::connection::Connection;
 use crate::delivery::Delivery;
 use crate::engine::Engine;
 use crate::failure::Failure;
+use crate::guard;
 use crate::operation::Operation;
 use crate::values::{Ack, Arg, Data, argument, duration, fold_keywords, in_argument, millis, one_of, optional};
 
@@ -98,6 +100,7 @@ pub fn start(
         inbox_unsubscribe(name: String, filter: String) => client.unsubscribe(&name, &filter).await?,
         inbox_subscriptions(name: String) => Data(client.subscriptions(&name).await?),
 
+        settle_handed_over(line: String) => guard::settle_handed_over(&client, &line).await?,
         queues() => Data(client.queues().await?),
         queue_create(name: String, options: Arg<QueueOptions>) => client.queue(&name).create(options.0).await?,
         queue_update(name: String, options: Arg<QueueOptions>) => client.queue(&name).update(options.0).await?,
@@ -137,6 +140,20 @@ pub fn start(
         schedule_run_now(name: String) => client.schedule(&name).run_now().await?.0,
         schedule_delete(name: String) => client.schedule(&name).delete().await?,
 
+        release_announce(application: Option<String>, release: String, queues: Vec<String>) => {
+            let application = application.as_deref().map(Name::new).transpose()?;
+            let name = ReleaseName { application, release: Name::new(&release)? };
+            let queues = queues.iter().map(|queue| Name::new(queue)).collect::<Result<Vec<_>, _>>()?;
+            Data(client.announce_release(Announcement { name, queues }).await?)
+        },
+        release_info(id: u64) => Data(client.release(Id(id)).info().await?),
+        release_queue(id: u64, name: String, options: Arg<QueueOptions>, defaults: Option<Arg<QueueOptions>>) =>
+            client.release(Id(id)).declare_queue(&name, options.0, defaults.map(|defaults| defaults.0)).await?,
+        release_schedule(id: u64, name: String, schedule: Arg<Schedule>) =>
+            client.release(Id(id)).declare_schedule(&name, schedule.0).await?,
+        release_finish(id: u64, complete: bool) => client.release(Id(id)).finish(complete).await?,
+        release_activate(id: u64) => client.release(Id(id)).activate().await?,
+
         topics() => Data(client.topics().await?),
         topic_create(name: String) => client.topic(&name).create().await?,
         topic_delete(name: String) => client.topic(&name).delete().await?,
@@ -166,6 +183,7 @@ pub fn start(
         transfer_leadership(name: String) => client.admin().transfer_leadership(&name).await?,
         drain_server(name: String) => client.admin().drain_server(&name).await?,
         undrain_server(name: String) => client.admin().undrain_server(&name).await?,
+        resume() => client.admin().resume().await?,
         set_inbox_quota(max_bytes: u64, max_messages: Option<u64>) =>
             client.admin().set_inbox_quota(InboxQuota { max_bytes, max_messages }).await?,
 
@@ -245,17 +263,22 @@ fn queue_page(engine: &'static Engine, page: QueuePage) -> (Vec<(Delivery, u64, 
     (messages.collect(), page.next.is_some())
 }
 
-/// A schedule, with the reason why it is blocked as text.
+/// A schedule, with the reason why it is blocked as text, and the warnings about its cron expression.
 #[derive(Serialize)]
 struct DescribedSchedule {
     #[serde(flatten)]
     info: ScheduleInfo,
     blocked: Option<String>,
+    warnings: Vec<String>,
 }
 
 impl From<ScheduleInfo> for DescribedSchedule {
     fn from(info: ScheduleInfo) -> Self {
-        Self { blocked: info.status.blocked.map(|reason| reason.to_string()), info }
+        Self {
+            blocked: info.status.blocked.map(|reason| reason.to_string()),
+            warnings: info.schedule.timing.warnings(),
+            info,
+        }
     }
 }
 

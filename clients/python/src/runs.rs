@@ -1,22 +1,20 @@
-//! The running jobs of a worker, and what must happen to them even while a handler holds the GIL.
+//! The running jobs of a worker, and their timeouts, which hold even while a handler has the GIL.
 //!
 //! The Rust worker has one timeout for all jobs. A task's own timeout is known only once its job has started, so it is
 //! enforced here.
 
 use std::collections::BTreeMap;
-use std::io::Write as _;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use futures::FutureExt as _;
 use parking_lot::Mutex;
-use restante_client::{self as rust, Interruption};
+use restante_client::{self as rust, ConsumerId, Interrupted, Interruption, Nack, Tag};
 
-use crate::delivery::Held;
+use crate::delivery::Retry;
 
 /// How often timeouts are checked. A timer per job would wake the runtime's thread for each job.
-const TICK: Duration = Duration::from_millis(50);
-/// How long the guard waits for the cluster before it ends the process.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+pub const TICK: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub struct Runs(Mutex<State>);
@@ -26,86 +24,110 @@ struct State {
     runs: BTreeMap<u64, Run>,
     next_key: u64,
     is_ticking: bool,
+    /// The supervisor ends the leases, after it has killed this process and its subprocesses.
+    is_handed_over: bool,
     /// Number of the guard's ticks since the last heartbeat. Unlike a time, it does not grow while the process is
     /// suspended.
     silent_ticks: u32,
 }
 
 struct Run {
-    job: Arc<Held>,
-    _slot: rust::Slot,
-    /// When the timeout was set, and its length.
-    timeout: Option<(Instant, Duration)>,
+    slot: rust::Slot,
+    lease: (ConsumerId, Tag),
+    attempt: u32,
+    starts_once: bool,
+    interrupted: Interrupted,
+    /// Until it has ended: when the timeout was set, its length, and how the job is then retried.
+    timeout: Option<(Instant, Duration, Retry)>,
+    /// When the handler was first seen to be interrupted or past its timeout.
+    overdue_since: Option<Instant>,
 }
 
 impl Run {
-    fn overdue(&self) -> Duration {
-        self.timeout.map_or(Duration::ZERO, |(started, timeout)| started.elapsed().saturating_sub(timeout))
+    fn interruption(&mut self) -> Option<Interruption> {
+        (&mut self.interrupted).now_or_never()
+    }
+
+    fn overdue(&mut self) -> Duration {
+        if self.overdue_since.is_none() {
+            self.overdue_since = self.interruption().map(|_| Instant::now());
+        }
+        self.overdue_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 }
 
 impl Runs {
     /// Records a job that has started, and returns its key.
-    pub fn start(&self, job: Arc<Held>, slot: rust::Slot) -> u64 {
+    pub fn start(&self, job: &rust::Job, slot: rust::Slot) -> u64 {
+        let run = Run {
+            slot,
+            lease: (job.consumer(), job.tag()),
+            attempt: job.attempt(),
+            starts_once: job.starts_once(),
+            interrupted: job.interrupted(),
+            timeout: None,
+            overdue_since: None,
+        };
         let mut state = self.0.lock();
         let key = state.next_key;
         state.next_key += 1;
-        state.runs.insert(key, Run { job, _slot: slot, timeout: None });
+        state.runs.insert(key, run);
         key
     }
 
-    /// Frees the slot of a job whose handler has ended. Idempotent.
+    /// Frees the slot of a job whose handler has ended, which ends its lease if it was interrupted. Idempotent.
     pub fn finish(&self, key: u64) {
-        let run = self.0.lock().runs.remove(&key);
-        drop(run);
+        let mut state = self.0.lock();
+        let run = if state.is_handed_over { None } else { state.runs.remove(&key) };
+        drop((state, run));
     }
 
-    /// Retries the job and interrupts its handler, if that still runs after `timeout`.
-    pub fn set_timeout(self: &Arc<Self>, key: u64, timeout: Duration) {
+    /// Interrupts the handler if it still runs after `timeout`. The attempt has then failed.
+    pub fn set_timeout(self: &Arc<Self>, key: u64, timeout: Duration, retry: Retry) {
         let mut state = self.0.lock();
-        state.runs.entry(key).and_modify(|run| run.timeout = Some((Instant::now(), timeout)));
+        state.runs.entry(key).and_modify(|run| run.timeout = Some((Instant::now(), timeout, retry)));
         if !std::mem::replace(&mut state.is_ticking, true) {
             tokio::spawn(enforce_timeouts(Arc::downgrade(self)));
         }
     }
 
-    /// For how long the handler has outlasted its timeout.
-    pub fn overdue(&self, key: u64) -> Duration {
-        self.0.lock().runs.get(&key).map_or(Duration::ZERO, Run::overdue)
+    /// Spares a job the attempt if it has timed out, because another task has kept it from running.
+    pub fn excuse(&self, key: u64) {
+        if let Some(run) = self.0.lock().runs.get_mut(&key)
+            && run.interruption() == Some(Interruption::TimedOut)
+            && !run.starts_once
+        {
+            run.slot.time_out(Nack::Release);
+        }
     }
 
-    /// Gives all running jobs back without counting their attempts, and interrupts their handlers.
-    pub fn release(&self) {
-        for run in self.0.lock().runs.values() {
-            run.job.interrupt(Interruption::LeaseLost).map(rust::Job::release);
-        }
+    /// For how long the handler has outlasted its interruption or its timeout.
+    pub fn overdue(&self, key: u64) -> Duration {
+        self.0.lock().runs.get_mut(&key).map_or(Duration::ZERO, Run::overdue)
+    }
+
+    /// The maximum of [`Self::overdue`].
+    pub fn most_overdue(&self) -> Duration {
+        self.0.lock().runs.values_mut().map(Run::overdue).max().unwrap_or_default()
+    }
+
+    /// Keeps all slots taken from now on. Returns the leases of the jobs that have timed out.
+    pub fn hand_over(&self) -> Vec<(ConsumerId, Tag)> {
+        let mut state = self.0.lock();
+        state.is_handed_over = true;
+        let timed_out = |run: &mut Run| (run.interruption() == Some(Interruption::TimedOut)).then_some(run.lease);
+        state.runs.values_mut().filter_map(timed_out).collect()
     }
 
     pub fn heartbeat(&self) {
         self.0.lock().silent_ticks = 0;
     }
 
-    /// Ends the process with `status` if there is no heartbeat for `limit`, and either a handler has outlasted its
-    /// timeout by as much or the process `supervisor` has ended. The other running jobs are released first.
-    pub fn guard(self: Arc<Self>, worker: rust::Worker, supervisor: u32, limit: Duration, status: i32) {
-        tokio::spawn(async move {
-            loop {
-                tokio::time::sleep(TICK).await;
-                let mut state = self.0.lock();
-                state.silent_ticks = state.silent_ticks.saturating_add(1);
-                let is_orphan = || std::os::unix::process::parent_id() != supervisor;
-                if TICK * state.silent_ticks >= limit
-                    && (state.runs.values().any(|run| run.overdue() >= limit) || is_orphan())
-                {
-                    break;
-                }
-            }
-            worker.stop();
-            self.release();
-            let _ = tokio::time::timeout(CLOSE_TIMEOUT, worker.close()).await;
-            let _ = writeln!(std::io::stderr(), "restante: a task does not release the GIL; ending its process");
-            exit(status);
-        });
+    /// Counts a [`TICK`], and returns the time since the last heartbeat.
+    pub fn count_silence(&self) -> Duration {
+        let mut state = self.0.lock();
+        state.silent_ticks = state.silent_ticks.saturating_add(1);
+        TICK * state.silent_ticks
     }
 }
 
@@ -115,11 +137,10 @@ async fn enforce_timeouts(runs: Weak<Runs>) {
         tokio::time::sleep(TICK).await;
         let Some(runs) = runs.upgrade() else { return };
         let mut state = runs.0.lock();
-        for run in state.runs.values().filter(|run| !run.overdue().is_zero()) {
-            if let Some((_, timeout)) = run.timeout
-                && let Some(job) = run.job.interrupt(Interruption::TimedOut)
-            {
-                drop(job.retry(format_args!("timed out after {timeout:?}")));
+        for run in state.runs.values_mut() {
+            if let Some((set, timeout, retry)) = run.timeout.take_if(|(set, timeout, _)| set.elapsed() >= *timeout) {
+                run.slot.time_out(retry.nack(run.attempt, Some(format!("timed out after {timeout:?}"))));
+                run.overdue_since.get_or_insert(set + timeout);
             }
         }
         state.is_ticking = state.runs.values().any(|run| run.timeout.is_some());
@@ -127,13 +148,4 @@ async fn enforce_timeouts(runs: Weak<Runs>) {
             return;
         }
     }
-}
-
-#[expect(
-    unsafe_code,
-    reason = "`std::process::exit` runs the exit handlers of libraries that a handler is still using"
-)]
-fn exit(status: i32) -> ! {
-    // SAFETY: `_exit` has no preconditions.
-    unsafe { libc::_exit(status) }
 }

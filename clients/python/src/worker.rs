@@ -1,5 +1,6 @@
 //! The Rust worker, from which Python's threads or tasks pull their jobs.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
@@ -8,8 +9,9 @@ use pyo3::prelude::*;
 use restante_client::{self as rust, WorkerOptions};
 use tokio::sync::Notify;
 
-use crate::delivery::Delivery;
+use crate::delivery::{Delivery, Retry};
 use crate::engine::{Engine, Local};
+use crate::guard::{self, Guard};
 use crate::operation::{Operation, Outcome};
 use crate::runs::Runs;
 use crate::values::{Arg, duration, fold_keywords};
@@ -20,6 +22,10 @@ pub fn options(concurrency: u32, keywords: &Bound<'_, PyAny>) -> PyResult<Worker
             "job_timeout" => options.job_timeout(duration(value)?),
             "max_jobs" => options.max_jobs(value.extract::<u64>()?),
             "max_prefetch" => options.max_prefetch(value.extract()?),
+            "weights" => {
+                let weights: BTreeMap<String, u32> = value.extract()?;
+                weights.into_iter().fold(options, |options, (queue, weight)| options.weight(queue, weight))
+            }
             "lease" => options.lease(duration(value)?),
             "sender" => options.sender(value.extract::<String>()?),
             "name" => options.name(value.extract::<String>()?),
@@ -81,8 +87,8 @@ impl Worker {
         let (engine, handles) = self.get()?;
         Ok(Operation::new(engine, async move {
             let Some((job, slot)) = handles.next().await.transpose()? else { return Ok(None) };
-            let (job, held) = Delivery::holding(engine, job);
-            let key = handles.runs.start(held, slot);
+            let key = handles.runs.start(&job, slot);
+            let job = Delivery::of_job(engine, job);
             Ok(Some((job, Slot(Local::new(engine, SlotKey { runs: handles.runs, key })))))
         }))
     }
@@ -95,14 +101,31 @@ impl Worker {
         Ok(self.0.with(|handles| handles.worker.stop())?)
     }
 
-    /// See [`Runs::release`].
-    fn release_running(&self) -> PyResult<()> {
-        Ok(self.0.with(|handles| handles.runs.release())?)
+    fn healthy(&self) -> PyResult<bool> {
+        Ok(self.0.with(|handles| handles.worker.is_connected())?)
     }
 
-    /// See [`Runs::guard`].
-    fn guard(&self, supervisor: u32, limit: Arg<Duration>, status: i32) -> PyResult<()> {
-        Ok(self.0.with(|it| Arc::clone(&it.runs).guard(it.worker.clone(), supervisor, limit.0, status))?)
+    /// See [`rust::Worker::interrupt`].
+    fn interrupt_running(&self) -> PyResult<()> {
+        Ok(self.0.with(|handles| handles.worker.interrupt())?)
+    }
+
+    /// See [`guard::abandon`]. This keeps the GIL, so that no Python code runs after its lease has ended.
+    fn abandon(&self, status: i32) -> PyResult<()> {
+        self.0.with(|handles| drop(tokio::spawn(guard::abandon(handles.worker.clone(), status))))?;
+        loop {
+            std::thread::park();
+        }
+    }
+
+    /// Starts a [`Guard`].
+    #[pyo3(signature = (supervisor, limit, status, fd=None))]
+    fn guard(&self, supervisor: u32, limit: Arg<Duration>, status: i32, fd: Option<i32>) -> PyResult<()> {
+        self.0.with(|handles| {
+            let (Handles { worker, runs, .. }, channel) = (handles.clone(), fd.map(guard::channel).transpose()?);
+            tokio::spawn(Guard { worker, runs, supervisor, channel, limit: limit.0, status }.run());
+            Ok(())
+        })?
     }
 
     /// Tells the guard that the interpreter still runs.
@@ -140,11 +163,23 @@ impl Drop for SlotKey {
 #[pymethods]
 impl Slot {
     /// See [`Runs::set_timeout`].
-    fn set_timeout(&self, timeout: Arg<Duration>) -> PyResult<()> {
-        Ok(self.0.with(|slot| slot.runs.set_timeout(slot.key, timeout.0))?)
+    #[pyo3(signature = (timeout, max_attempts=None, delay=None))]
+    fn set_timeout(
+        &self,
+        timeout: Arg<Duration>,
+        max_attempts: Option<u32>,
+        delay: Option<Arg<Duration>>,
+    ) -> PyResult<()> {
+        let retry = Retry::new(max_attempts, delay)?;
+        Ok(self.0.with(|slot| slot.runs.set_timeout(slot.key, timeout.0, retry))?)
     }
 
-    /// For how many seconds the handler has outlasted its timeout, or 0.
+    /// See [`Runs::excuse`].
+    fn excuse(&self) -> PyResult<()> {
+        Ok(self.0.with(|slot| slot.runs.excuse(slot.key))?)
+    }
+
+    /// [`Runs::overdue`] in seconds.
     fn overdue(&self) -> PyResult<f64> {
         Ok(self.0.with(|slot| slot.runs.overdue(slot.key).as_secs_f64())?)
     }

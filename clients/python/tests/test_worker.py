@@ -125,14 +125,15 @@ def test_job_timeout_fails_the_attempt_and_waits_for_the_thread(client: Client, 
 
     def handle(job: Job) -> None:
         events.append("started")
-        interruption = job.wait_for_interruption()
+        events.append(job.wait_for_interruption())
         may_end.wait()
-        events.append(interruption)
 
     with in_background(client.worker({queue.name: handle}, concurrency=2, job_timeout=0.05)):
         job = queue.job(queue.send("x").id)
-        eventually(lambda: job.info().attempts == 1 and job.info().state != "retrying")
+        eventually(lambda: "timed_out" in events)
+        held = job.info()
         may_end.set()
+        assert (held.state, held.attempts) == ("in_flight", 0)
         with pytest.raises(restante.JobFailedError, match="timed out"):
             job.result()
     assert events == ["started", "timed_out"] * 2
@@ -211,6 +212,20 @@ restante.connect().queue(sys.argv[1]).work(handle, concurrency=4)
             eventually(lambda: worker.process.poll() == -signal.SIGKILL or not queue.info().stats.held)
     ends = [(job.info().state, job.info().attempts) for job in jobs]
     assert ends == [("acked", 0)] * 3 + [("dead_lettered", 2)]
+
+
+def test_declined_job_costs_no_attempt_and_goes_to_another_worker(queue: Queue) -> None:
+    def old(job: restante.Job) -> None:
+        if job.text == "new":
+            raise restante.Decline("unknown task")
+
+    queue.update(decline_timeout=3600)
+    new, known = (queue.job(queue.send(payload).id) for payload in ["new", "known"])
+    queue.work(old, max_jobs=1)
+    assert (known.info().state, new.info().attempts, queue.info().declined) == ("acked", 0, 1)
+    # The queue itself allows two attempts.
+    queue.work(lambda job: job.retry("failed", delay=0, max_attempts=3), max_jobs=3)
+    assert (new.info().state, new.info().attempts) == ("dead_lettered", 3)
 
 
 def test_handler_learns_that_its_lease_is_lost(cluster: Cluster, queue: Queue) -> None:

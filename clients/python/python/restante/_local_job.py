@@ -17,11 +17,11 @@ from ._types import Address, Duration, Interruption
 class Settlement:
     """How a job was settled."""
 
-    kind: Literal["ack", "retry", "postpone", "release", "dead_letter"]
+    kind: Literal["ack", "retry", "postpone", "release", "dead_letter", "decline"]
     result: bytes | None = None
     """The result or the reply that an ack came with."""
     error: str | None = None
-    """The error of a retry, or the reason for a dead letter."""
+    """The error of a retry, or the reason for a dead letter or a decline."""
     delay: timedelta | None = None
     """The delay of a retry or a postponement, if one was given."""
     sent: tuple[tuple[Address, bytes], ...] = ()
@@ -98,7 +98,7 @@ class LocalDelivery:
 
     offset = producer = sequence = 1
     sender = "anonymous"
-    suspect = malformed = False
+    suspect = starts_once = malformed = False
     ttl_ms = topic = reply_to = receipt = None
 
     @property
@@ -146,8 +146,16 @@ class LocalDelivery:
     def release(self) -> _Done:
         return self._settle(Settlement("release"))
 
-    def retry(self, error: str | None, delay: Duration | None) -> _Done:
+    def retry(self, error: str | None, delay: Duration | None, max_attempts: int | None = None) -> _Done:
+        if max_attempts is not None and self.attempt >= max_attempts:
+            return self._settle(Settlement("dead_letter", error=error))
         return self._settle(Settlement("retry", error=error, delay=None if delay is None else _delay(delay)))
+
+    def decline(self, reason: str, build: str | None) -> _Done:
+        return self._settle(Settlement("decline", error=reason))
+
+    def give_up(self, reason: str) -> _Done:
+        return self.release()
 
     def postpone(self, delay: Duration) -> _Done:
         return self._settle(Settlement("postpone", delay=_delay(delay)))

@@ -36,8 +36,8 @@ A `"blocked"` job waits for an earlier one with its key. A `"retrying"` one has 
 one has left no record: the queue has no `result_ttl`, that time is over, or the job was dropped, purged or redriven.
 """
 
-Interruption: TypeAlias = Literal["lease_lost", "cancelled", "timed_out"]
-"""Why a running job is no longer its handler's. Unless it was cancelled, it may already run elsewhere."""
+Interruption: TypeAlias = Literal["lease_lost", "cancelled", "timed_out", "shutdown"]
+"""Why a handler should stop. Unless the lease was lost, a worker keeps it until the handler has ended."""
 
 MissedPolicy: TypeAlias = Literal["latest", "all", "skip"]
 """Which of a schedule's missed occurrences are sent: the latest, all of them in order, or none."""
@@ -189,6 +189,8 @@ class QueueOptions(RetryOptions, total=False):
     """How long to keep each job's result and how it ended. Default: `None`, which keeps neither."""
     max_result_bytes: int | None
     """The queue leases nothing while its results have this size. Default: the cluster's quota."""
+    decline_timeout: Duration | None
+    """A declined job is dead-lettered once no worker has been able to take it for this long. Default: one day."""
 
 
 class RetentionOptions(TypedDict, total=False):
@@ -212,7 +214,9 @@ class WorkerOptions(TypedDict, total=False):
     name: str | None
     """The name under which `Queue.consumers` and the console list the worker, beside its host and pid."""
     max_jobs: int | None
-    """The worker stops after it has started this many jobs. Default: no limit."""
+    """The worker stops after it has started this many jobs, not counting declined ones. Default: no limit."""
+    weights: dict[str, int] | None
+    """Each queue's share of the starts while several have jobs waiting: 1 to 1,000. Default: 1 for each."""
     max_prefetch: int | None
     """The most leases per queue. Below that, the worker holds only as many jobs as it can start soon."""
     lease: Duration | None
@@ -326,6 +330,10 @@ def _status(name: str) -> Any:
     return lambda data: data["status"][name]
 
 
+def _release(role: str, field: str) -> Any:
+    return lambda data: (data["status"][role] or {}).get(field)
+
+
 def _last_run(index: int) -> Any:
     return lambda data: data["status"]["last"] and data["status"]["last"][index]
 
@@ -361,6 +369,13 @@ class ScheduleInfo:
     """The number of occurrences that the `overlap` policy has left out."""
     blocked: str | None
     """Why the occurrence that is due could not be sent, such as a full queue. It is tried again."""
+    warnings: list[str]
+    """Where `cron` means something else in other schedulers, and how to write it unambiguously."""
+    application: Annotated[str | None, _release("declared_by", "application")]
+    release: Annotated[str | None, _release("declared_by", "release")]
+    """The release of `application` that last declared it."""
+    omitted_by: Annotated[str | None, _release("omitted_by", "release")]
+    """Set while it is paused because this release no longer declares it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -536,6 +551,7 @@ class QueueSettings:
     concurrency_limit: int | None
     result_ttl: timedelta | None
     max_result_bytes: int | None
+    decline_timeout: timedelta | None
 
 
 def _label(name: str) -> Any:
@@ -570,7 +586,7 @@ class QueueInfo:
     dead_letters: int
     """The number of messages in its dead-letter queue, wherever they came from."""
     suspects: int
-    """The number of jobs that wait to run alone, because a worker died with them."""
+    """The number of jobs that wait to be isolated, because workers have repeatedly died with them."""
     results: int
     """The number of ended jobs whose record it keeps."""
     result_bytes: int
@@ -578,6 +594,12 @@ class QueueInfo:
     """The limit that keeps it from leasing its ready jobs, if there is one."""
     pollers: list[Poller]
     """The workers that poll it over HTTP. Empty in `Client.queues`."""
+    declined: int
+    """The number of ready jobs that a worker has declined."""
+    declined_by_all: int
+    """How many of those every connected worker has declined."""
+    dead_letter_percent: int
+    """How much of the dead-letter queue's limits its dead letters take. What exceeds 100 counts against its own."""
 
 
 @dataclass(frozen=True, slots=True)

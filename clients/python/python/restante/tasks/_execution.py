@@ -28,6 +28,12 @@ if TYPE_CHECKING:
 _reporting = threading.Lock()
 
 
+def _skip_worker_frames(traceback: TracebackType | None) -> TracebackType | None:
+    while traceback and traceback.tb_frame.f_globals.get("__name__", "").startswith("restante.tasks."):
+        traceback = traceback.tb_next
+    return traceback
+
+
 class Execution:
     """Lives from the start of a job until its code has ended. Its methods run in `context`.
 
@@ -222,8 +228,8 @@ class Execution:
         if isinstance(error, Decline):
             self.worker.jobs -= 1
             return self._decline(error)
-        # The first frame is the worker's. An assignment would fail if the exception is a frozen dataclass.
-        error.with_traceback(error.__traceback__ and error.__traceback__.tb_next)
+        # An assignment would fail if the exception is a frozen dataclass.
+        error.with_traceback(_skip_worker_frames(error.__traceback__))
         if settings.is_permanent(error):
             self._is_permanent = True
             log.error("%s failed permanently", self, exc_info=error)

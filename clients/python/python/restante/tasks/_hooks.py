@@ -68,8 +68,9 @@ class Hook:
             raise TypeError(f"{self.name}: expected a function, not {type(function).__name__}")
         try:
             signature(function, follow_wrapped=False).bind(*parameters)
-        except TypeError as error:
-            raise TypeError(f"{self.name} must take the arguments ({', '.join(parameters)}): {error}") from None
+        except TypeError:
+            expected, found = ", ".join(parameters), signature(function, follow_wrapped=False)
+            raise TypeError(f"{self.name} must take the arguments ({expected}), but takes {found}") from None
         except ValueError:
             # Some built-in functions have no signature.
             pass
