@@ -316,6 +316,32 @@ groups:
           description: '{{ $value }} queues of {{ $labels.job }} lease nothing, because their results have reached their limit.'
           runbook_url: docs/how-to/respond-to-alerts.md#restanteresultsfull
 
+      - alert: RestanteJobsDeclined
+        expr: |
+          max by (job) (
+            restante_declined_by_all_messages{job=~"restante.*"}
+            and on (job, instance) restante_serving{job=~"restante.*"} == 1
+          ) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: No worker can run some jobs
+          description: '{{ $value }} jobs of {{ $labels.job }} have a task or arguments that no connected worker knows.'
+          runbook_url: docs/how-to/respond-to-alerts.md#restantejobsdeclined
+
+      - alert: RestanteDeadLettersHigh
+        expr: |
+          max by (job) (
+            restante_max_dead_letter_ratio{job=~"restante.*"}
+            and on (job, instance) restante_serving{job=~"restante.*"} == 1
+          ) >= 0.5
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Dead letters are nearing their limit
+          description: 'The dead letters of a queue of {{ $labels.job }} take {{ $value | humanizePercentage }} of their limit.'
+          runbook_url: docs/how-to/respond-to-alerts.md#restantedeadlettershigh
+
       - alert: RestanteScheduleBlocked
         expr: |
           max by (job) (
