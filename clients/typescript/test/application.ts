@@ -65,7 +65,7 @@ export function application(t: TestContext, cluster: Cluster, queue: string, sou
   };
 }
 
-/** A zombie does not run, and in a container nobody may reap it. */
+/** A zombie does not run, and a container may never reap it. */
 export function isRunning(pid: number): boolean {
   return /^\s*[^Z\s]/.test(spawnSync("ps", ["-o", "stat=", "-p", String(pid)], { encoding: "utf8" }).stdout);
 }

@@ -135,7 +135,7 @@ export class WorkerProcess {
     }
     if (this.#loopSilentMs < SILENT_MS) return;
 
-    // A process that is stopped altogether is a silent worker: nobody is to blame, and its leases expire.
+    // A process that is stopped altogether is a silent worker: no job is to blame, and its leases expire.
     const isAlive = this.#watchdogSilentMs < SILENT_MS;
     this.isReady &&= isAlive;
     const culprit = isAlive ? this.running.get(this.#current) : undefined;
