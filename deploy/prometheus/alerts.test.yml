@@ -427,16 +427,16 @@ tests:
         exp_samples:
           - { labels: '{job="restante", severity="warning"}', value: 1 }
 
-  - name: RestanteDeadLettersHigh fires after five minutes
+  - name: RestanteDeadLetterLimit fires after five minutes
     interval: 1m
     input_series:
       - { series: 'restante_serving{job="restante", instance="a"}', values: 1+0x60 }
       - { series: 'restante_max_dead_letter_ratio{job="restante", instance="a"}', values: 0+0x9 0.6+0x30 }
     promql_expr_test:
-      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteDeadLettersHigh", alertstate="firing"})
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteDeadLetterLimit", alertstate="firing"})
         eval_time: 14m
         exp_samples: []
-      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteDeadLettersHigh", alertstate="firing"})
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteDeadLetterLimit", alertstate="firing"})
         eval_time: 16m
         exp_samples:
           - { labels: '{job="restante", severity="warning"}', value: 1 }

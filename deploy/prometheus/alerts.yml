@@ -329,7 +329,7 @@ groups:
           description: '{{ $value }} jobs of {{ $labels.job }} have a task or arguments that no connected worker knows.'
           runbook_url: docs/how-to/respond-to-alerts.md#restantejobsdeclined
 
-      - alert: RestanteDeadLettersHigh
+      - alert: RestanteDeadLetterLimit
         expr: |
           max by (job) (
             restante_max_dead_letter_ratio{job=~"restante.*"}
@@ -340,7 +340,7 @@ groups:
         annotations:
           summary: Dead letters are nearing their limit
           description: 'The dead letters of a queue of {{ $labels.job }} take {{ $value | humanizePercentage }} of their limit.'
-          runbook_url: docs/how-to/respond-to-alerts.md#restantedeadlettershigh
+          runbook_url: docs/how-to/respond-to-alerts.md#restantedeadletterlimit
 
       - alert: RestanteScheduleBlocked
         expr: |
