@@ -55,6 +55,7 @@ impl Groups {
 }
 
 /// The processes by id, or `None` without Linux's `/proc`. Zombies are left out, because a container may never reap them.
+#[expect(clippy::disallowed_methods, reason = "the simulator does not run the command line")]
 fn running_processes() -> Option<BTreeMap<i32, Process>> {
     let read = |entry: std::fs::DirEntry| {
         let pid = entry.file_name().to_str()?.parse().ok()?;
