@@ -122,12 +122,12 @@ pub(super) fn needs_of_message((to, message): &Outgoing<'_>) -> Vec<Need> {
 /// Whether a gate has denied a request of a connection between two moments, in a state that lacks one of the `needs` and is
 /// no older than `from`.
 pub(super) fn is_denied(audit: &Audit<'_>, connection: CallId, needs: &[Need], from: Moment, to: Duration) -> bool {
-    // Calls that wait for the same producer share its denial, which may have been on its way.
+    // Calls that wait for the same producer share its denial, which may have been on its way. It is true if the
+    // permission was still missing when the call began.
     audit.decisions(connection, from.at.saturating_sub(audit.round_trip), to).any(|Decided { decision, .. }| {
         let state = audit.position_of(decision.index);
-        decision.ruling == Ruling::Denied
-            && state >= from.applied
-            && audit.state(state).authorize(&decision.actor(), needs).is_err()
+        let lacks = |state| audit.state(state).authorize(&decision.actor(), needs).is_err();
+        decision.ruling == Ruling::Denied && lacks(state) && lacks(state.max(from.applied))
     })
 }
 

@@ -377,8 +377,8 @@ pub(super) fn is_refused_by_worker(audit: &Audit<'_>, record: &Record<'_>) -> bo
         && is_cancelled(audit, id, tag, record.end.known)
 }
 
-/// For each state from the grant of a lease up to `until`, whether its queue allowed only one attempt.
+/// For each state from the grant of a lease up to `until`, whether its queue promised a single start.
 pub(super) fn starts_once(audit: &Audit<'_>, grant: &Grant<'_>, until: usize) -> Vec<bool> {
-    let queues = audit.states(grant.state..=until).map(|state| state.destinations.get(&grant.queue));
-    queues.map(|queue| queue.is_some_and(|it| it.queue.settings.retry.max_attempts == Some(1))).collect()
+    let states = audit.states(grant.state..=until);
+    states.map(|state| state.destinations.contains_key(&grant.queue) && state.starts_once(grant.queue)).collect()
 }

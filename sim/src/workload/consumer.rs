@@ -82,7 +82,15 @@ impl Consumer {
                 // The other limits may last for as long as the leases of consumers that are gone, or as results.
                 let will_lease =
                     || !queue.queue.settings.paused && matches!(model.limited_by(queue), None | Some(QueueLimit::Rate));
-                queue.messages.values().any(|it| holds(it.status)) || (!queue.ready().is_empty() && will_lease())
+                // A job that the consumer's build has declined waits for another build.
+                let own = model.consumers.iter().filter(|(id, it)| it.attachment.server.is_some() && is_own(**id));
+                let builds =
+                    Vec::from_iter(own.flat_map(|(id, it)| it.build.into_iter().chain([model.id_base.strip(*id).0])));
+                let may_take = |offset| {
+                    queue.messages[offset].declined_by().is_none_or(|by| !builds.iter().any(|it| by.contains(it)))
+                };
+                let ready = queue.ready();
+                queue.messages.values().any(|it| holds(it.status)) || (ready.iter().any(may_take) && will_lease())
             }),
             Some(Source::Topic { topic, cursor, .. }) => model.find(namespace, Role::Topic, topic).is_some_and(|log| {
                 let committed = cursor.as_ref().and_then(|name| log.topic.cursors.get(name)).map(|it| it.position);

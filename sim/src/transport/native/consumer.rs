@@ -99,7 +99,8 @@ impl Attachment {
                     lease_ms: *lease_ms,
                     reports_starts: false,
                     shares_process: false,
-                    confirms_stops: self.native.ctx.plan.mix.deploys > 0 && self.native.chance(0.5),
+                    // Only the workers of the client library settle every cancelled lease.
+                    confirms_stops: false,
                     label: label.clone(),
                 },
                 push,
