@@ -45,6 +45,9 @@ def before_call(_context, case, _kwargs):
         if case.path in MESSAGE_ROUTES and not has_invalid_query and any(name in (case.query or {}) for name in DESTINATIONS):
             case.query = {name: value for name, value in case.query.items() if name not in DESTINATIONS}
         return
+    # An inferred link puts the name of a release, from the field `release`, where the path takes its id.
+    if isinstance((case.path_parameters or {}).get("release"), str):
+        case.path_parameters["release"] = 1
     query = dict(case.query or {})
     takes_cursor = case.path.endswith(("/inbox", "/inbox/retained"))
     if takes_cursor and ("after" in query or "from" in query):
@@ -67,6 +70,10 @@ def before_call(_context, case, _kwargs):
         body["delay_ms"] = body.get("delay_ms") or 1
     elif body.get("action") not in (None, "retry"):
         body.pop("delay_ms", None)
+    if case.path.endswith("/nack"):
+        for name, action in (("max_attempts", "retry"), ("build", "decline")):
+            if (body.get("action") or "retry") != action:
+                body.pop(name, None)
     if case.path == "/v1/leases/ack" and not 1 <= len(body.get("leases", []) + body.get("results", [])) <= 1000:
         body.update(leases=["1-1"], results=body.get("results", [])[:999])
     for ack in [body, *body.get("results", [])]:
