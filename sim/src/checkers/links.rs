@@ -107,7 +107,9 @@ pub(super) fn is_command_of(audit: &Audit<'_>, record: &Record<'_>, logged: &Log
     record.may_cause(logged)
         && match (record.action, logged.operation()) {
             (Action::Operate(asked), Some(applied)) => {
-                is_same_operation(record, asked, applied) || continues_redrive(audit, record, logged)
+                is_same_operation(record, asked, applied)
+                    || is_downgraded(audit, record, asked, applied)
+                    || continues_redrive(audit, record, logged)
             }
             (Action::OpenProducer(asked), Some(Operation::OpenProducer { name })) => asked == name,
             (Action::Consume(source), None) => is_attach_of(audit, record, source, logged),
@@ -115,6 +117,14 @@ pub(super) fn is_command_of(audit: &Audit<'_>, record: &Record<'_>, logged: &Log
             (_, Some(Operation::Access(change))) => is_credential_of(record, change),
             _ => false,
         }
+}
+
+/// Whether a cluster that is not fully upgraded has replaced a nack with the closest one of 0.2.
+fn is_downgraded(audit: &Audit<'_>, record: &Record<'_>, asked: &Operation, applied: &Operation) -> bool {
+    let mut older = asked.clone();
+    let Operation::NackInbox { nack, .. } = &mut older else { return false };
+    nack.downgrade();
+    may_be_downgraded(audit, record) && is_same_operation(record, &older, applied)
 }
 
 /// Whether a redrive starts where an earlier step of the call has stopped.
