@@ -75,7 +75,8 @@ impl Model {
         let (namespace, mut changes) = (call.namespace(), last_of_each(&changes));
         if let Ok(Destination { id, queue, .. }) = self.queue(namespace, name).cloned() {
             let held = || queue.claims.iter().filter(|(_, release)| self.releases.contains_key(release));
-            changes.retain(|change| !held().any(|(setting, _)| setting.has_field_of(change)));
+            let is_valid = |change: &QueueSetting| QueueSettings::default().set(change.clone()).is_ok();
+            changes.retain(|change| !is_valid(change) || !held().any(|(setting, _)| setting.has_field_of(change)));
             return self.redeclare_queue(call, id, changes).map(|()| Outcome::Done);
         }
         ensure(!name.ends_with(".inbox"), invalid("a queue's name must not end in .inbox"))?;

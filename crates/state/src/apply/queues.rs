@@ -1,7 +1,7 @@
 //! Declares, changes and deletes queues, and removes or redrives their messages on request.
 
 use restante_proto::operation::Outcome;
-use restante_proto::queue::{History, QueueSetting};
+use restante_proto::queue::{History, QueueSetting, QueueSettings};
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset};
 
 use super::deletion;
@@ -24,8 +24,12 @@ pub(super) fn declare_queue(
     let Some(key) = logs.catalog.destinations.queue_key(context.namespace(), &name) else {
         return logs.catalog.create_queue(context, name, changes);
     };
+    // An invalid value stays among the changes, so that it is rejected like any other.
+    let is_valid = |setting: &QueueSetting| QueueSettings::default().set(setting.clone()).is_ok();
     for (claimed, release) in &logs.catalog.queue(key)?.claims {
-        changes.retain(|setting| !setting.has_field_of(claimed) || logs.catalog.releases.get(*release).is_none());
+        changes.retain(|setting| {
+            !setting.has_field_of(claimed) || logs.catalog.releases.get(*release).is_none() || !is_valid(setting)
+        });
     }
     redeclare(logs, context, (key, &name), changes, emit)
 }
