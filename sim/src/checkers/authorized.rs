@@ -122,7 +122,7 @@ pub(super) fn needs_of_message((to, message): &Outgoing<'_>) -> Vec<Need> {
 /// Whether a gate has denied a request of a connection between two moments, in a state that lacks one of the `needs` and is
 /// no older than `from`.
 pub(super) fn is_denied(audit: &Audit<'_>, connection: CallId, needs: &[Need], from: Moment, to: Duration) -> bool {
-    // Calls that wait for the same producer share its denial, which may have been on its way. It is true if the
+    // Calls that wait for the same producer all get the denial of its open request, even an earlier one. That is correct if the
     // permission was still missing when the call began.
     audit.decisions(connection, from.at.saturating_sub(audit.round_trip), to).any(|Decided { decision, .. }| {
         let state = audit.position_of(decision.index);
