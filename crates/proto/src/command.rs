@@ -411,6 +411,23 @@ pub const MESSAGE_KEY: &str = "message-key";
 /// group in turn. The messages without this header are one group.
 pub const MESSAGE_GROUP: &str = "message-group";
 
+/// Header that names a job's task.
+pub const TASK: &str = "task";
+
+/// Splits a message's content into its [`TASK`], if that is a valid [name](crate::Name), and its payload.
+#[inline]
+pub fn task_and_payload(content: &[u8]) -> (Option<&str>, &[u8]) {
+    let split = || {
+        let ((count, mut rest), mut task) = (frame::take::<u32>(content).ok()?, None);
+        for _ in 0..count {
+            let ((name, value), after) = frame::take::<(&[u8], &[u8])>(rest).ok()?;
+            (task, rest) = (task.or((name == TASK.as_bytes()).then_some(value)), after);
+        }
+        Some((task.and_then(|task| str::from_utf8(task).ok()).filter(|task| crate::Name::check(task).is_ok()), rest))
+    };
+    split().unwrap_or_default()
+}
+
 /// The value of the first header called `wanted` in a message's content, if it has one and is well formed up to there.
 #[inline]
 fn header<'a>(content: &'a [u8], wanted: &str) -> Option<&'a [u8]> {

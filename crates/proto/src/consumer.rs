@@ -132,6 +132,13 @@ pub struct ConsumerLabel {
 }
 
 impl ConsumerLabel {
+    /// The parts of `name@host:pid` that it has, with at most 48 bytes of the name and of the host.
+    pub fn short(&self) -> Option<Name> {
+        let parts = self.name.iter().chain(&self.host).map(|part| &part[..part.floor_char_boundary(48)]);
+        let pid = self.pid.map(|pid| format!(":{pid}")).unwrap_or_default();
+        Name::new(&(Vec::from_iter(parts).join("@") + &pid)).ok()
+    }
+
     /// Checks the name and the host.
     ///
     /// # Errors

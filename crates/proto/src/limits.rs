@@ -140,6 +140,28 @@ pub const PROGRESS_BYTES_MAX: usize = 256;
 pub const JOB_RESULT_BYTES_MAX: usize = 256 << 10;
 /// What the record of an ended job counts in addition to its result and its error, in bytes.
 pub const JOB_RECORD_COST_BYTES: u64 = 64;
+/// The part of a payload that a listing shows, and that the record of an ended job keeps, in bytes.
+pub const ARGUMENTS_BYTES_MAX: usize = 1 << 10;
+/// The part of a payload that the details of one job show, in bytes.
+pub const SHOWN_PAYLOAD_BYTES_MAX: usize = 64 << 10;
+/// Number of failed attempts of which a job keeps the worker, the times and the error.
+pub const ATTEMPTS_KEPT_MAX: usize = 10;
+/// Number of tasks for which a queue has statistics. Further ones are counted together.
+pub const TASKS_PER_QUEUE_MAX: u32 = 200;
+/// Maximum number of existing jobs that a new one names as its dependencies.
+pub const DEPENDS_ON_MAX: usize = 1000;
+/// Maximum number of dependencies that a job expects after it was sent.
+pub const EXPECTED_JOBS_MAX: u32 = 1_000_000;
+/// How long a job waits by default for the next dependency that it expects, in milliseconds.
+pub const EXPECT_TIMEOUT_MS_DEFAULT: u64 = 5 * 60 * 1000;
+/// Maximum number of dependencies that one search for a cycle follows.
+pub const CYCLE_SEARCH_MAX: usize = 2048;
+/// Number of dependents that the details of a job name.
+pub const DEPENDENTS_SHOWN_MAX: usize = 100;
+/// What each dependency counts against the storage limits, and each job that is unique, waits or is awaited, in bytes.
+pub const RELATION_COST_BYTES: u64 = 96;
+/// The longest time for which a queue is paused at once, in milliseconds.
+pub const PAUSE_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 /// Maximum size of the settlements in one `Settle` command, in bytes.
 pub const SETTLE_BYTES_MAX: usize = JOB_RESULT_BYTES_MAX + (64 << 10);
 /// Maximum count and burst of a rate limit.

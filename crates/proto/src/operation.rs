@@ -14,6 +14,7 @@ use crate::cluster::VoterCount;
 use crate::command::Command;
 use crate::declaration::{Announced, Announcement, ReleaseChange};
 use crate::internal::is_reply_name;
+use crate::job::search::{JobAction, JobChange, JobFilter};
 use crate::limits;
 use crate::permission::{Action, Authorizer, Kind, Need, check_subscription, not_for_clients, on_address};
 use crate::queue::{LeaseStatus, Nack, QueueSetting, RetrySetting};
@@ -302,6 +303,17 @@ pub enum Operation {
         /// The change.
         change: Box<ReleaseChange>,
     },
+    /// Retries, cancels, deletes or runs jobs, and returns [`Outcome::Changed`]. Changing a dead letter also needs `manage` on
+    /// the dead-letter queue.
+    ChangeJobs(Box<JobChange>),
+    /// Keeps a queue from leasing for a time, unless it is paused for longer already. [`QueueSetting::Paused`] with `false` ends
+    /// that early. It needs only `consume`, so that a worker can do it when a service limits its rate.
+    PauseQueue {
+        /// The queue's name.
+        queue: Name,
+        /// The time in milliseconds: 1 to [`limits::PAUSE_MS_MAX`].
+        duration_ms: u64,
+    },
 }
 
 /// A change to the cluster's servers.
@@ -400,6 +412,14 @@ pub enum Outcome {
     Announced(Announced),
     /// A newer release has kept some or all of a declaration from taking effect.
     Superseded,
+    /// A step of a bulk action is complete. It has dealt with the first `changed + skipped` jobs. Repeat it for the others, under a
+    /// new request id.
+    Changed {
+        /// Number of jobs that were changed.
+        changed: u32,
+        /// Number of jobs that are unknown or in another state, that have failed for their dependencies, or whose queue is full.
+        skipped: u32,
+    },
 }
 
 /// How a server admits an operation while sends wait under backpressure.
@@ -450,6 +470,8 @@ impl Operation {
             | Self::DeleteMessage { queue, .. }
             | Self::CancelJob { queue, .. }
             | Self::RunNow { queue, .. } => checker.require(manage_queue(queue)),
+            Self::ChangeJobs(change) => checker.require(manage_queue(&change.queue)),
+            Self::PauseQueue { queue, .. } => checker.require(Need::On(Action::Consume, Kind::Queue, queue)),
             Self::PutSchedule { schedule, .. } => {
                 checker.require(on_address(&schedule.to, Action::Send, Action::Publish))
             }
@@ -522,6 +544,13 @@ impl Operation {
             Self::UpdateInboxRetry { settings, .. } => validate_settings(settings.len()),
             Self::UpdateQuotas(changes) => validate_settings(changes.len()),
             Self::Access(change) => validate_access_change(change),
+            Self::ChangeJobs(change) if change.jobs.len() > limits::QUERY_RESULTS_MAX => {
+                Err(ErrorCode::Malformed(format!("one step changes at most {} jobs", limits::QUERY_RESULTS_MAX)))
+            }
+            Self::ChangeJobs(change) => JobFilter { states: change.states.clone(), ..JobFilter::default() }.check(),
+            Self::PauseQueue { duration_ms, .. } if !(1..=limits::PAUSE_MS_MAX).contains(duration_ms) => Err(
+                ErrorCode::InvalidSetting(format!("a pause must last between 1 ms and a day, not {duration_ms} ms")),
+            ),
             Self::PutSchedule { schedule, .. } => schedule.check(),
             Self::AnnounceRelease(announcement) => announcement.check(),
             Self::ChangeRelease { change, .. } => match &**change {
@@ -600,6 +629,9 @@ impl Operation {
                 Admission::Reserved
             }
             Self::ChangeRelease { change, .. } if **change == ReleaseChange::Delete => Admission::Reserved,
+            Self::ChangeJobs(change) if matches!(change.action, JobAction::Cancel | JobAction::Delete) => {
+                Admission::Overtakes
+            }
             _ => Admission::Waits,
         }
     }

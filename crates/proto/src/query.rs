@@ -11,6 +11,9 @@ use crate::cluster::NamespaceStatus;
 use crate::consumer::ConsumerLabel;
 use crate::history::{History, Subject};
 use crate::job::JobInfo;
+use crate::job::dependencies::{Dependency, JobRef};
+use crate::job::search::{JobDetails, JobPage, JobSearch};
+use crate::job::statistics::TaskStats;
 use crate::overview::{Overview, OverviewQuery};
 use crate::queue::{QueueSettings, RetryPolicy};
 use crate::retention::{Bookmark, OpenCursor, Retention, Start};
@@ -214,6 +217,27 @@ pub enum Query {
         /// Maximum number of results.
         limit: u32,
     },
+    /// Lists or counts the jobs of a queue that match a filter.
+    Jobs(Box<JobSearch>),
+    /// Like [`Self::Job`], with the job's task, arguments, attempts and relations. It does not wait. The arguments of another
+    /// user's job are shown only to those who may consume the queue.
+    JobDetails(JobRef),
+    /// Lists the queues in which the caller can read the job with this id, in name order. A dead letter is listed under its origin.
+    JobQueues(MessageId),
+    /// Lists the dependencies of a job, for its sender and for those who may consume its queue. They are kept until it has ended and its queue has
+    /// forgotten it.
+    Dependencies {
+        /// The job that waits or has waited for them.
+        job: JobRef,
+        /// The position to start at.
+        from: u32,
+        /// Maximum number of results.
+        limit: u32,
+        /// Whether to include their results.
+        with_results: bool,
+    },
+    /// Reads the statistics of a queue's tasks.
+    Tasks(Name),
 }
 
 /// The answer to a [`Query`]. Messages, if it has any, accompany it as a list of runs.
@@ -318,6 +342,16 @@ pub enum Answer {
     Schedule(Box<ScheduleInfo>),
     /// A page of releases.
     Releases(Page<crate::declaration::ReleaseInfo>),
+    /// A page of a search.
+    Jobs(JobPage),
+    /// One job.
+    JobDetails(Box<JobDetails>),
+    /// The queues that have the job.
+    JobQueues(Page<Name>),
+    /// A page of dependencies.
+    Dependencies(Page<Dependency>),
+    /// The tasks, in name order.
+    Tasks(Vec<TaskStats>),
 }
 
 /// An MQTT session.
@@ -441,7 +475,7 @@ pub struct Stats {
     pub ready: u64,
     /// Messages that are leased, or within the prefetch window of an inbox's consumer.
     pub in_flight: u64,
-    /// Messages that wait for an earlier one with the same key.
+    /// Messages that wait for an earlier one with the same key, or for the concurrency limit of their group.
     pub blocked: u64,
     /// Messages that wait for their next attempt.
     pub retrying: u64,
@@ -510,6 +544,12 @@ pub struct QueueInfo {
     /// the limits of this queue.
     #[serde(default, with = "crate::release::v0_3")]
     pub dead_letter_percent: u64,
+    /// How many of its delayed jobs wait for other jobs.
+    #[serde(default, with = "crate::release::v0_3")]
+    pub waiting: u64,
+    /// The milliseconds until it leases again, if it is paused for a time.
+    #[serde(default, with = "crate::release::v0_3")]
+    pub paused_for_ms: Option<u64>,
 }
 
 /// A worker that receives from a queue one request at a time. Requests with the same label count as one worker.

@@ -7,6 +7,7 @@ use serde::de::{self, SeqAccess, Visitor};
 use serde::ser::SerializeTuple;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::job::dependencies::JobTarget;
 use crate::limits;
 
 use super::retention::OpenCursor;
@@ -127,6 +128,8 @@ pub enum Target<'a> {
     Queue(&'a str),
     /// The destinations of an ack-and-send. The send's own options may hold nothing but an idempotency key.
     AckAndSend(Arc<AckAndSend>),
+    /// A queue, for a job that is unique, waits for others or is awaited.
+    Job(Arc<JobTarget>),
 }
 
 /// The recipients of a message. The owned form of [`Target`].
@@ -144,6 +147,8 @@ pub enum Recipients {
     Queue(Name),
     /// The destinations of an ack-and-send.
     AckAndSend(Arc<AckAndSend>),
+    /// A queue, for a job that is unique, waits for others or is awaited.
+    Job(Arc<JobTarget>),
 }
 
 impl Recipients {
@@ -161,6 +166,7 @@ impl Recipients {
             Self::Broadcast => Target::Broadcast,
             Self::Queue(name) => Target::Queue(name),
             Self::AckAndSend(operation) => Target::AckAndSend(operation.clone()),
+            Self::Job(job) => Target::Job(job.clone()),
         }
     }
 
@@ -174,6 +180,7 @@ impl Recipients {
             }
             Self::Clients(names) => names.iter().map(|name| name.len() + 2).sum::<usize>() + 8,
             Self::Broadcast => 8,
+            Self::Job(job) => job.bytes(),
         }
     }
 }

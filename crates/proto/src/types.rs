@@ -468,6 +468,12 @@ pub enum SendOutcome {
         /// Number of inboxes and queues that were skipped because they were full.
         full: u32,
     },
+    /// Nothing was stored, because this job has the same unique key. It is also [`SendAck::message`].
+    Merged(MessageId),
+    /// The debounced job is durable on a majority, and has replaced this one.
+    Replaced(MessageId),
+    /// The job is durable on a majority, and enters its queue once its dependencies allow. It has capacity reserved there.
+    Waiting,
 }
 
 /// The answer to a send that has consumed its sequence. A resend gets the same answer.
@@ -485,7 +491,11 @@ pub struct SendAck {
 impl SendAck {
     /// The answer to the first send of a message.
     pub fn new(outcome: SendOutcome, message: MessageId) -> Self {
-        let message = if let SendOutcome::Rejected(_) = outcome { Id(0) } else { message };
+        let message = match outcome {
+            SendOutcome::Rejected(_) => Id(0),
+            SendOutcome::Merged(job) => job,
+            _ => message,
+        };
         Self { outcome, message, duplicate: false }
     }
 }
@@ -587,6 +597,14 @@ pub enum SendRejection {
     /// The payload exceeds the limit of the server that received it.
     #[error(transparent)]
     PayloadTooLarge(PayloadTooLarge),
+    /// The new job cannot depend on, be awaited by or replace another.
+    #[error("job {job} {problem}")]
+    Relation {
+        /// The other job.
+        job: MessageId,
+        /// What is wrong.
+        problem: crate::job::dependencies::BadRelation,
+    },
 }
 
 /// A payload that exceeds a server's limit.

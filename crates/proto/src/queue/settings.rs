@@ -70,6 +70,16 @@ macro_rules! with_queue_settings {
                 DeclineTimeoutMs(Option<u64>) decline_timeout_ms: Duration = None, decline_timeout,
                     ["decline-timeout" "Dead-letter a job that no worker has been able to take for this long, or `none` for the default [initially: 1d]"]
                     added "crate::release::v0_3";
+                /// Maximum number of jobs of one group that are ready or leased at once. The others count as blocked. Jobs without a
+                /// group are not limited. Unset by default.
+                GroupConcurrencyLimit(Option<u64>) group_concurrency_limit: Count = None, group_concurrency_limit,
+                    ["group-concurrency-limit" "Lease at most this many jobs of one group at a time, or `none` [initially: none]"]
+                    added "crate::release::v0_3";
+                /// Whether a user who may neither consume nor manage the queue sees only the jobs that it has sent, and their results.
+                /// It is on in a new queue, and off in one from release 0.2.
+                PrivateJobs(bool) private_jobs: Switch = false, private_jobs,
+                    ["private-jobs" "Show a user who may only send just its own jobs and results: `true` or `false` [initially: true]"]
+                    added "crate::release::v0_3";
             ]
         }
     };
@@ -278,7 +288,7 @@ impl QueueSetting {
 
     /// The value that its field has in a new queue.
     pub fn initial(&self) -> Self {
-        QueueSettings::default().value_of(self)
+        QueueSettings { private_jobs: true, ..QueueSettings::default() }.value_of(self)
     }
 
     /// Whether both change the same field.

@@ -49,6 +49,11 @@ impl Release {
             ("Settlement", "Renew") => Self::V0_3,
             ("Operation", "TakeDigest" | "Resume") | ("Outcome", "DigestTaken") => Self::V0_3,
             ("Sweep", "EndedFilters") | ("Timer", "Listed") => Self::V0_3,
+            ("Target", "Job") | ("SendRejection", "Relation") | ("JobState", "waiting") => Self::V0_3,
+            ("SendOutcome", "Merged" | "Replaced" | "Waiting") => Self::V0_3,
+            ("QueueSetting", "GroupConcurrencyLimit" | "PrivateJobs") => Self::V0_3,
+            ("Operation", "ChangeJobs" | "PauseQueue") | ("Outcome", "Changed") => Self::V0_3,
+            ("Query" | "Answer", "Jobs" | "JobDetails" | "JobQueues" | "Dependencies" | "Tasks") => Self::V0_3,
             _ => Self::V0_2,
         }
     }

@@ -59,6 +59,7 @@ pub(crate) fn apply_batches(
     logs.step = u32::MAX;
     sessions::expire_sessions(logs, effect)?;
     accounts::end_deleted(logs, effect)?;
+    logs.update_dependents(effect)?;
     logs.review_logs(effect)?;
     accounts::close_empty(logs, effect)?;
     logs.report_changes(effect);

@@ -220,9 +220,7 @@ fn apply_settlement(
     let (offset, lease_ms) = (lease.offsets(&first).start, logs.catalog.lease_ms(&taken.consumer));
     let after = |millis: u64| Time(logs.catalog.time.0.saturating_add(millis.min(LEASE_MS_MAX)));
     match settlement {
-        Settlement::Complete(result)
-            if !lease.is_cancelled && logs.catalog.queue(key)?.settings.result_ttl_ms.is_some() =>
-        {
+        Settlement::Complete(result) if !lease.is_cancelled && logs.keeps_result(key, offset)? => {
             if !budget::admits_result(logs, key, offset, result.len() as u64)? {
                 return Ok(false);
             }

@@ -18,6 +18,7 @@ use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
 use crate::index::reason::ReleaseReason;
+use crate::index::relations::DELETED_QUEUE;
 use crate::logs::Logs;
 
 /// Deregisters a client or a reply inbox.
@@ -34,9 +35,15 @@ pub(super) fn remove_destination(logs: &mut Logs<'_>, key: u32, emit: EffectSink
     logs.set_age_check(key, None)?;
     if let Some(queue) = logs.catalog.destinations.get(key).queue() {
         let (ids, rows) = (queue.job_ids.clone(), queue.results.rows.clone());
+        let (log, jobs) = (logs.catalog.destinations.get(key).log_id(), queue.jobs);
+        if jobs.relation_bytes > 0 {
+            logs.index.jobs.mark([log.0, DELETED_QUEUE])?;
+        }
+        logs.budget.spend(logs.turn(Task::Release, key), jobs.tasks.into());
+        logs.remove_task_stats(log)?;
         logs.note_ended(ids);
         logs.set_queue_timer(key, None)?;
-        logs.remove_deleted_results(logs.catalog.destinations.get(key).log_id(), rows, emit)?;
+        logs.remove_deleted_results(log, rows, emit)?;
     }
     logs.catalog.charge_destination(key, Accounted::default());
     let mut destination = logs.catalog.destinations.remove(key);

@@ -19,6 +19,7 @@ use crate::index::deadline::Deadline;
 use crate::index::delays::{Delayed, DelayedTo};
 use crate::index::log::Span;
 use crate::index::runs::{DueReceipt, Extra, Run, Sizes, Tracked};
+use crate::index::summaries::JobOrigin;
 use crate::logs::Logs;
 use crate::logs::append::{Arrival, Route};
 
@@ -163,7 +164,7 @@ pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, claims: &Claims) -
             }
             route
         }
-        Target::AckAndSend(_) => Route::default(),
+        Target::AckAndSend(_) | Target::Job(_) => Route::default(),
     };
     if !logs.budget.is_shared() && logs.work.fanout > 0 && logs.work.fanout + route.recipients.len() > FANOUT_ENTRY_MAX
     {
@@ -211,7 +212,7 @@ pub(super) fn store(
         _ => Vec::new(),
     };
     if let Some(due) = due(logs, send.options) {
-        schedule(logs, send, route, labels.first().copied().unwrap_or_default(), due)?;
+        schedule(logs, send, &route.recipients, &labels, due, false)?;
         return Ok(SendOutcome::Scheduled(due.to_utc(logs.catalog.stamp())));
     }
     if logs.budget.is_shared() {
@@ -220,7 +221,13 @@ pub(super) fn store(
         logs.work.fanout += fanout_work(logs, route, labels.len());
     }
     let (inboxes, full) = (route.recipients.len() as u32, route.missed());
-    let expires_at = store_run(logs, send, inboxes + u32::from(send.options.last_value.is_some()), route.logs.len());
+    let expires_at = store_run(
+        logs,
+        send,
+        &route.recipients,
+        inboxes + u32::from(send.options.last_value.is_some()),
+        route.logs.len(),
+    );
     let span = Span { count: send.sizes.len() as u16, ..Span::single(id) };
     let arrival = Arrival { span, bytes, priority: send.options.priority, labels: &labels };
     let offset = logs.distribute(arrival, route, expires_at, emit)?;
@@ -236,9 +243,36 @@ pub(super) fn store(
     })
 }
 
+/// Stores a job that waits for others, for the queue at `key`.
+pub(super) fn store_waiting(
+    logs: &mut Logs<'_>,
+    send: &Outgoing<'_>,
+    key: u32,
+    timeout: Deadline,
+    emit: EffectSink<'_>,
+) -> io::Result<()> {
+    logs.free_capacity(key, send.bytes(), 0, emit)?;
+    logs.catalog.count_sent(send.sender, 1);
+    schedule(logs, send, &[key], &labels_of(send.sizes, send.contents), timeout, true)
+}
+
+/// The origin of the messages of a command, if a queue is among their recipients.
+#[inline]
+pub(super) fn job_origin(logs: &Logs<'_>, context: CommandContext<'_>, recipients: &[u32]) -> Option<JobOrigin> {
+    let queues = recipients.iter().filter_map(|key| logs.catalog.destinations.get(*key).queue());
+    let keeps_arguments = queues.map(|queue| queue.settings.result_ttl_ms.is_some()).max()?;
+    logs.catalog.rules().describes_jobs().then_some(JobOrigin { sender: context.principal(), keeps_arguments })
+}
+
 /// Stores a run with `copies` copies of each message, plus `retained` in the logs of topics. Returns when it
 /// expires.
-pub(super) fn store_run(logs: &mut Logs<'_>, send: &Outgoing<'_>, copies: u32, retained: usize) -> Option<Deadline> {
+pub(super) fn store_run(
+    logs: &mut Logs<'_>,
+    send: &Outgoing<'_>,
+    recipients: &[u32],
+    copies: u32,
+    retained: usize,
+) -> Option<Deadline> {
     let Outgoing { context, producer, sequence, options, .. } = *send;
     let mut tracked = options.receipt.then(|| {
         let producer = logs.catalog.id_base.strip(producer);
@@ -272,6 +306,8 @@ pub(super) fn store_run(logs: &mut Logs<'_>, send: &Outgoing<'_>, copies: u32, r
         pending,
         retained: 0,
         extra: logs.index.extras.share(topic, extra),
+        origin: job_origin(logs, context, recipients),
+        has_summaries: false,
     };
     logs.index.insert(context.id, run, context.entry, send.contents);
     expires_at
@@ -295,20 +331,28 @@ pub(super) fn due(logs: &Logs<'_>, options: SendOptions) -> Option<Deadline> {
 }
 
 /// Stores a delayed message.
-fn schedule(logs: &mut Logs<'_>, send: &Outgoing<'_>, route: &Route, labels: Labels, due: Deadline) -> io::Result<()> {
+fn schedule(
+    logs: &mut Logs<'_>,
+    send: &Outgoing<'_>,
+    recipients: &[u32],
+    labels: &[Labels],
+    due: Deadline,
+    is_waiting: bool,
+) -> io::Result<()> {
     let (namespace, sender) = (send.context.namespace(), logs.catalog.destinations.get(send.sender).log_id());
     let copies: Vec<DelayedTo> = match send.to {
         Target::Topic(name) => vec![DelayedTo::publish(namespace, sender, Some(name), send.options.last_value)],
         Target::Broadcast => vec![DelayedTo::publish(namespace, sender, None, None)],
-        _ => route.recipients.iter().map(|key| DelayedTo::Log(logs.catalog.destinations.get(*key).log_id())).collect(),
+        _ => recipients.iter().map(|key| DelayedTo::Log(logs.catalog.destinations.get(*key).log_id())).collect(),
     };
-    store_run(logs, send, copies.len() as u32, 0);
+    store_run(logs, send, recipients, copies.len() as u32, 0);
     logs.work.sending += WorkBudget::ROW * copies.len() as u64;
     for to in copies {
         let delayed = Delayed {
             to,
             span: Span::single(send.context.id),
-            labels,
+            labels: labels.first().copied().unwrap_or_default(),
+            is_waiting,
             history: None,
             owner: Some(send.context.principal()),
             was_due: None,

@@ -17,6 +17,7 @@ mod jobs;
 mod operations;
 mod producers;
 mod queues;
+mod relations;
 mod releases;
 pub(crate) mod remembered;
 mod requests;

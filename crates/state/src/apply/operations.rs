@@ -121,6 +121,8 @@ fn apply_operation(
         }
         Operation::DeleteLastValues { filter } => Ok(logs.delete_last_values(namespace, &filter)?),
         Operation::CancelJob { queue, job } => jobs::cancel_job(logs, (namespace, &queue), job, emit),
+        Operation::ChangeJobs(change) => jobs::change_jobs(logs, context, &change, emit),
+        Operation::PauseQueue { queue, duration_ms } => queues::pause_queue(logs, namespace, &queue, duration_ms),
         Operation::RunNow { queue, job } => jobs::run_now(logs, (namespace, &queue), job, emit),
         Operation::PutSchedule { name, schedule } => Ok(schedules::put_schedule(logs, context, name, *schedule)?),
         Operation::PauseSchedule { name, paused } => Ok(schedules::pause_schedule(logs, context, &name, paused)?),

@@ -1,11 +1,10 @@
 //! Declares, changes and deletes queues, and removes or redrives their messages on request.
 
 use restante_proto::operation::Outcome;
-use restante_proto::queue::{History, QueueSetting, QueueSettings};
-use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset};
+use restante_proto::queue::{QueueSetting, QueueSettings};
+use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, Time};
 
 use super::deletion;
-use crate::catalog::destination::counted_bytes;
 use crate::entry::budget::Task;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::work::Work;
@@ -76,9 +75,25 @@ pub(super) fn update_queue(
     logs.catalog.destinations.change_policy(key, |details| {
         if let Some(queue) = &mut details.queue {
             queue.settings = settings;
+            if changes.contains(&QueueSetting::Paused(false)) {
+                queue.jobs.paused_until = Time(0);
+            }
         }
     });
     logs.apply_queue_settings(key, &old, emit)?;
+    logs.review_later(key);
+    Ok(Outcome::Done)
+}
+
+pub(super) fn pause_queue(
+    logs: &mut Logs<'_>,
+    namespace: NamespaceId,
+    name: &str,
+    duration_ms: u64,
+) -> Result<Outcome, RequestError> {
+    let (key, end) = (logs.catalog.queue_key(namespace, name)?, Time(logs.catalog.time.0.saturating_add(duration_ms)));
+    let until = &mut logs.catalog.queue_mut(key)?.jobs.paused_until;
+    *until = end.max(*until);
     logs.review_later(key);
     Ok(Outcome::Done)
 }
@@ -141,19 +156,7 @@ pub(super) fn redrive(
         };
         from = found.first + 1;
         logs.budget.spend((Task::Redrive, namespace), 1);
-        let history = logs.catalog.destinations.get(key).history(logs.index, found.first)?.unwrap_or_default();
-        let origin = || logs.catalog.destinations.resolve(namespace, &history.dead_letter.as_ref()?.origin);
-        let bytes = logs.index.bytes_of(&found)?;
-        let target = to.or_else(origin).filter(|to| *to != key && !logs.catalog.is_full_itself(*to, bytes, 0));
-        let target = target.filter(|_| !logs.awaits_purge(key, found.first));
-        let Some(target) = target.filter(|to| logs.catalog.admits_move(key, *to, counted_bytes(1, bytes))) else {
-            skipped += 1;
-            continue;
-        };
-        logs.unready(key, found.clone())?;
-        let history = History { deliveries: history.deliveries, ..History::default() };
-        logs.move_message(key, found, target, ReleaseReason::Redriven, history, emit)?;
-        moved += 1;
+        *if logs.redrive(key, found, to, emit)? { &mut moved } else { &mut skipped } += 1;
     }
     logs.report_stop_in(Work::Redrive, key, from);
     Ok(Outcome::Redriven { moved, skipped, next: Some((Offset(from), Offset(up_to))) })

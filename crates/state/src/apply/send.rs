@@ -16,7 +16,7 @@ use restante_proto::{ErrorCode, Id, Offset, ProducerId, SendAck, SendOutcome, Se
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
 
 use super::fanout::{self, Claims, NotSent, Outgoing};
-use super::{ack_and_send, budget};
+use super::{ack_and_send, budget, relations};
 use crate::catalog::destination::counted_bytes;
 use crate::catalog::producers::{Producer, SequenceCheck, combine_digests};
 use crate::entry::budget::Task;
@@ -104,6 +104,7 @@ impl<'a> Messages<'a> {
             Target::Client(name) => of_client(name),
             Target::Clients(names) => BTreeSet::from_iter(names).into_iter().map(of_client).fold(0, u128::wrapping_add),
             Target::Queue(name) => xxh3_128_with_seed(name.as_bytes(), 2),
+            Target::Job(job) => xxh3_128_with_seed(job.queue.as_bytes(), 2),
             Target::AckAndSend(_) => 0,
             to => xxh3_128_with_seed(&frame::encode(to), 3),
         }
@@ -340,11 +341,11 @@ impl<'a> Sending<'a> {
             Arrival { span: Span { count: count as u16, ..Span::single(id) }, bytes, priority, labels: &labels };
         logs.count_received(recipient, count.into());
         let (offset, expires_at) = if count == 1 && messages.contents.len() <= INLINE_BYTES_MAX {
-            let message = self.inline(logs, messages);
+            let message = self.inline(logs, recipient, messages);
             let expires_at = message.run.expires_at;
             (logs.append_inline(recipient, arrival, message)?, expires_at)
         } else {
-            let expires_at = fanout::store_run(logs, &self.outgoing(messages, digest), 1, 0);
+            let expires_at = fanout::store_run(logs, &self.outgoing(messages, digest), &[recipient], 1, 0);
             (logs.append(recipient, arrival)?, expires_at)
         };
         if let Some(deadline) = expires_at {
@@ -360,9 +361,10 @@ impl<'a> Sending<'a> {
     }
 
     /// Makes the only one of `messages` an inline message. It shares the run of the last one if their options agree.
-    fn inline(&mut self, logs: &mut Logs<'_>, messages: Messages<'a>) -> Inline {
+    fn inline(&mut self, logs: &mut Logs<'_>, recipient: u32, messages: Messages<'a>) -> Inline {
         let (expires_at, priority) = messages.options.map_or((None, 0), |it| (fanout::expiry(logs, *it), it.priority));
-        self.inline_run.take_if(|run| (run.expires_at, run.priority) != (expires_at, priority));
+        let origin = fanout::job_origin(logs, self.context, &[recipient]);
+        self.inline_run.take_if(|run| (run.expires_at, run.priority, run.origin) != (expires_at, priority, origin));
         let run = self.inline_run.get_or_insert_with(|| {
             Arc::new(InlineRun {
                 producer: self.producer,
@@ -372,6 +374,7 @@ impl<'a> Sending<'a> {
                 from: logs.catalog.destinations.get(self.sender).name.clone(),
                 expires_at,
                 priority,
+                origin,
                 bytes: logs.index.runs.held.hold(self.context.id.index(), self.context.entry),
             })
         });
@@ -433,7 +436,11 @@ impl<'a> Sending<'a> {
             return Ok(());
         }
         let send = self.outgoing(messages, digests.iter().copied().fold(0, combine_digests));
-        let fans_out = !matches!(messages.to, Target::Client(_) | Target::Queue(_));
+        let fans_out = match messages.to {
+            Target::Client(_) | Target::Queue(_) => false,
+            Target::Job(job) => !job.depends_on().is_empty(),
+            _ => true,
+        };
         let result = if messages.are_direct() && messages.keys.is_empty() {
             match self.make_room(logs, messages, emit) {
                 Ok(recipient) => return self.append(logs, recipient, messages, digests.into_iter()),
@@ -504,6 +511,7 @@ impl<'a> Sending<'a> {
         }
         let outcome = match &send.to {
             Target::AckAndSend(operation) => ack_and_send::ack_and_send(logs, send, operation, emit)?,
+            Target::Job(job) => relations::send_job(logs, send, job, emit)?,
             _ => {
                 let mut routed = [(send.clone(), fanout::route(logs, send, &Claims::default())?)];
                 budget::admit(logs, send, &mut routed, 0)?;

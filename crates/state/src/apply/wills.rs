@@ -37,7 +37,7 @@ pub(super) fn store_will(
         sizes: &[contents.len() as u32],
         contents,
     };
-    fanout::store_run(logs, &send, 1, 0);
+    fanout::store_run(logs, &send, &[], 1, 0);
     let labels = labels_of(send.sizes, contents).pop().unwrap_or_default();
     let (bytes, is_at_most_once) = (send.bytes() as u32, is_at_most_once(contents));
     Box::new(StoredWill { will, labels, message: context.id, bytes, is_at_most_once, due: None })
@@ -78,6 +78,7 @@ pub(super) fn schedule_will(
         backoff_from: None,
         is_at_most_once,
         listed_in,
+        is_waiting: false,
     };
     logs.reserve_for(&delayed)?;
     logs.index.insert_delayed(deadline, delayed)

@@ -38,6 +38,8 @@ pub(crate) struct Lease {
     /// Whether the jobs were cancelled, and the consumer is yet to confirm that their code has ended.
     #[serde(default, with = "restante_proto::release::v0_3")]
     pub is_cancelled: bool,
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub granted_at: Option<Time>,
 }
 
 impl Lease {

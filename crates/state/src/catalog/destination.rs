@@ -13,6 +13,7 @@ use restante_proto::internal::INTERNAL_REQUEST_ID_MIN;
 use restante_proto::limits::{
     DECLINED_LANES_MAX, DESTINATION_COST_BYTES, MESSAGE_OVERHEAD_BYTES, PRIORITY_MAX, TIERED_COST_DIVISOR,
 };
+use restante_proto::permission::{Action, Grants, Kind};
 use restante_proto::queue::{History, QueueSetting, QueueSettings, RetryPolicy};
 use restante_proto::retention::{Bookmark, Retention, Start};
 use restante_proto::sharing::Address;
@@ -203,6 +204,14 @@ impl Destination {
             .fold(self.inbox.backlog(), u64::saturating_sub)
     }
 
+    /// Whether the holder of `grants`, who may use this queue, also sees the jobs of other senders.
+    pub fn shows_all_jobs(&self, grants: &Grants) -> bool {
+        self.queue().is_some_and(|queue| !queue.settings.private_jobs)
+            || [Action::Consume, Action::Manage]
+                .into_iter()
+                .any(|action| grants.allows(action, Kind::Queue, &self.name))
+    }
+
     pub fn retry_policy(&self) -> &RetryPolicy {
         self.queue().map_or(&self.details().retry, |queue| &queue.settings.retry)
     }
@@ -258,7 +267,7 @@ impl Destination {
         let inbox = &self.inbox;
         let messages = inbox.used_slots().saturating_add(inbox.retained.messages);
         counted_bytes(messages, inbox.used_bytes().saturating_add(inbox.retained.bytes))
-            .saturating_add(self.queue().map_or(0, |queue| queue.results.bytes.saturating_add(queue.error_bytes)))
+            .saturating_add(self.queue().map_or(0, Queue::bytes_besides_messages))
             .saturating_add(self.topic().map_or(0, |topic| topic.tier.counted_bytes() / TIERED_COST_DIVISOR))
             .saturating_add(DESTINATION_COST_BYTES)
     }
@@ -366,7 +375,7 @@ pub(crate) struct Queue {
     pub bucket: TokenBucket,
     /// The deadline of its timer.
     pub review_at: Option<Time>,
-    /// Number of messages that wait for an earlier one with their key.
+    /// Number of messages that wait for an earlier one with their key, or for a slot of their group.
     pub blocked: u64,
     /// The consumer that was last given messages. The next turn is that of its successor.
     pub last_served: Id,
@@ -389,6 +398,8 @@ pub(crate) struct Queue {
     /// The settings that releases have declared, each with the release's id. A claim is void once its release is deleted.
     #[serde(default, with = "restante_proto::release::v0_3")]
     pub claims: Vec<(QueueSetting, Id)>,
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub jobs: QueueJobs,
     /// The offsets that are leased, and their number. Both are derived from the consumers.
     #[serde(skip)]
     pub leased: RangeSet<u64>,
@@ -397,6 +408,32 @@ pub(crate) struct Queue {
     /// Every message below this offset is leased. It shortens searches and has no influence on their results.
     #[serde(skip)]
     pub unleased_from: u64,
+}
+
+/// A queue's part in the [`JobTables`](crate::index::jobs::JobTables), and its pause.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct QueueJobs {
+    /// What the nodes of its jobs count. It is 0 only if it has none.
+    pub relation_bytes: u64,
+    /// What the details of its ended jobs count.
+    pub detail_bytes: u64,
+    /// Number of its delayed jobs that wait for others.
+    pub waiting: u64,
+    /// Number of its rows of statistics.
+    pub tasks: u32,
+    /// The offset from which all of its dead letters are listed by their tasks.
+    pub listed_from: Option<u64>,
+    pub paused_until: Time,
+    pub regrouping: Option<Regrouping>,
+}
+
+/// A pass over a queue whose groups have a new concurrency limit, with its next offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Regrouping {
+    /// Takes the slots of the ready jobs. The queue leases nothing meanwhile.
+    Block(u64),
+    /// Gives out the free slots.
+    Admit(u64),
 }
 
 /// The ready messages of one priority that the same builds have declined.
@@ -410,6 +447,17 @@ pub(crate) struct DeclinedLane {
 }
 
 impl Queue {
+    fn bytes_besides_messages(&self) -> u64 {
+        [self.error_bytes, self.jobs.relation_bytes, self.jobs.detail_bytes]
+            .into_iter()
+            .fold(self.results.bytes, u64::saturating_add)
+    }
+
+    /// The milliseconds that are left of a pause for a time.
+    pub fn paused_for_ms(&self, now: Time) -> Option<u64> {
+        (self.jobs.paused_until > now).then(|| self.jobs.paused_until.0 - now.0)
+    }
+
     /// Number of declined messages that are ready.
     pub fn declined_count(&self) -> u64 {
         self.declined.iter().fold(0, |sum, lane| sum.saturating_add(lane.ready))

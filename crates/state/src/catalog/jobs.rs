@@ -10,17 +10,67 @@ use restante_proto::{ErrorCode, Id, MessageId};
 
 use super::destination::Destination;
 use super::objects::Catalog;
+use crate::entry::actor::Principal;
 use crate::entry::context::RequestError;
 use crate::index::Index;
 use crate::index::annotations::Late;
 use crate::index::deadline::Deadline;
 use crate::index::delays::topic_schedule;
-use crate::index::results::ended_key;
+use crate::index::log::{Located, Span};
+use crate::index::results::{EndedJob, EndedJobs, ended_key};
+use crate::index::store::inconsistent;
 
 /// Maximum number of copies of one message that a lookup examines in a dead-letter queue.
 const COPIES_EXAMINED_MAX: usize = 64;
 
+/// A job that its queue knows.
+pub(crate) struct FoundJob {
+    pub info: JobInfo,
+    pub place: Place,
+}
+
+/// Where a job is stored.
+pub(crate) enum Place {
+    /// In the log of its queue.
+    Queued(Located),
+    /// Among the delayed messages, without an offset.
+    Scheduled(Located),
+    /// In the log of the queue at this key.
+    DeadLetter(u32, Located),
+    Ended(EndedJob),
+}
+
+impl FoundJob {
+    /// The job after the first `skip` in a row that starts with the job `first`.
+    pub fn ended(first: MessageId, row: &EndedJobs, skip: u64) -> Option<Self> {
+        let job = row.jobs.get(usize::try_from(skip).ok()?)?;
+        let info = JobInfo {
+            attempts: job.attempts,
+            error: job.error.clone().map(String::from),
+            ended_at: Some(row.at),
+            result: job.result.clone(),
+            ..JobInfo::new(Id(first.0.saturating_add(skip)), row.state)
+        };
+        Some(Self { info, place: Place::Ended(job.clone()) })
+    }
+
+    /// Who sent it, if that is known.
+    pub fn sender(&self, index: &Index) -> io::Result<Option<Principal>> {
+        match &self.place {
+            Place::Queued(it) | Place::Scheduled(it) | Place::DeadLetter(_, it) => {
+                Ok(index.run_of(it)?.origin.map(|origin| origin.sender))
+            }
+            Place::Ended(job) => Ok(job.sender),
+        }
+    }
+}
+
 impl Destination {
+    /// The message at an offset that must be pending.
+    pub(crate) fn message_at(&self, index: &Index, offset: u64) -> io::Result<Located> {
+        self.inbox.log.first(&index.spans, offset, offset)?.ok_or_else(|| inconsistent("a message is missing"))
+    }
+
     /// The offset of the job `id`, if it has arrived in order.
     fn search(&self, index: &Index, id: MessageId) -> io::Result<Option<u64>> {
         let log = &self.inbox.log;
@@ -56,24 +106,29 @@ impl Destination {
 }
 
 impl Catalog {
-    /// Describes the job `id` of the queue at `key`, and returns its offset if it is in the queue's log.
-    pub(crate) fn job(&self, index: &Index, key: u32, id: MessageId) -> Result<(JobInfo, Option<u64>), RequestError> {
+    /// The job `id` of the queue at `key`, if the queue knows it.
+    pub(crate) fn find_job(&self, index: &Index, key: u32, id: MessageId) -> io::Result<Option<FoundJob>> {
+        let queue = self.destinations.get(key);
+        if !self.queue(key)?.job_ids.contains(&id.0) {
+            return Ok(None);
+        }
+        if let Some(offset) = queue.offset_of(index, id, 0)? {
+            return self.queued_job(index, queue, queue.message_at(index, offset)?).map(Some);
+        }
+        if let Some(job) = self.scheduled_job(index, queue, id)? {
+            return Ok(Some(job));
+        }
+        self.dead_letter(index, queue, id)?.map_or_else(|| recorded_job(index, queue, id), |job| Ok(Some(job)))
+    }
+
+    /// Like [`Self::find_job`], but `None` means that the job is forgotten. An id that the queue cannot have had is an error.
+    pub(crate) fn job(&self, index: &Index, key: u32, id: MessageId) -> Result<Option<FoundJob>, RequestError> {
         let queue = self.destinations.get(key);
         if !self.queue(key)?.job_ids.contains(&id.0) {
             return Err(ErrorCode::NoSuchJob { id }.into());
         }
-        if let Some(offset) = queue.offset_of(index, id, 0)? {
-            return Ok((self.pending_job(index, queue, id, offset)?, Some(offset)));
-        }
-        if let Some(due) = index.due.get([queue.log_id().0, id.0])? {
-            let due = Some(due.0.to_utc(self.stamp()));
-            return Ok((JobInfo { due, ..JobInfo::new(id, JobState::Delayed) }, None));
-        }
-        if let Some(job) = self.dead_letter(index, queue, id)? {
-            return Ok((job, None));
-        }
-        if let Some(job) = recorded_job(index, queue, id)? {
-            return Ok((job, None));
+        if let Some(job) = self.find_job(index, key, id)? {
+            return Ok(Some(job));
         }
         // A delayed publish has not reached any queue yet, so it must not pass for one that has ended.
         if let Some(run) = index.runs.find(id)?
@@ -82,7 +137,7 @@ impl Catalog {
         {
             return Err(ErrorCode::NoSuchJob { id }.into());
         }
-        Ok((JobInfo::new(id, JobState::Forgotten), None))
+        Ok(None)
     }
 
     /// Whether the queue at `key` has the job `id` in its log.
@@ -90,7 +145,25 @@ impl Catalog {
         Ok(self.destinations.get(key).offset_of(index, id, 0)?.is_some())
     }
 
-    fn pending_job(&self, index: &Index, queue: &Destination, id: MessageId, offset: u64) -> io::Result<JobInfo> {
+    /// The job `id` of `queue`, if it is delayed or waits for others.
+    pub(crate) fn scheduled_job(
+        &self,
+        index: &Index,
+        queue: &Destination,
+        id: MessageId,
+    ) -> io::Result<Option<FoundJob>> {
+        let row = [queue.log_id().0, id.0];
+        let Some(due) = index.due.get(row)? else { return Ok(None) };
+        let info = match index.jobs.nodes.get(row)?.and_then(|node| node.waiting()) {
+            Some(_) => JobInfo::new(id, JobState::Waiting),
+            None => JobInfo { due: Some(due.0.to_utc(self.stamp())), ..JobInfo::new(id, JobState::Delayed) },
+        };
+        Ok(Some(FoundJob { info, place: Place::Scheduled(Located::new(0, Span::single(id))) }))
+    }
+
+    /// Describes one message in the log of `queue`.
+    pub(crate) fn queued_job(&self, index: &Index, queue: &Destination, message: Located) -> io::Result<FoundJob> {
+        let (id, offset) = (message.span.first_message(), message.first);
         let annotation = queue.annotation(index, offset)?.unwrap_or_default().into_owned();
         let holder = self.holder_of(queue, offset);
         let state = match (holder, annotation.retry_at) {
@@ -103,14 +176,15 @@ impl Catalog {
             _ => JobState::Ready,
         };
         let history = *annotation.history.unwrap_or_default();
-        Ok(JobInfo {
+        let info = JobInfo {
             attempts: history.attempts,
             error: history.last_error,
             progress: annotation.progress.map(String::from),
             due: annotation.retry_at.map(|at| Deadline::elapsed(at).to_utc(self.stamp())),
             consumer: holder.map(|(consumer, _)| self.id_base.apply(consumer)),
             ..JobInfo::new(id, state)
-        })
+        };
+        Ok(FoundJob { info, place: Place::Queued(message) })
     }
 
     /// The consumer that holds the lease on `offset`, and its tag.
@@ -123,39 +197,51 @@ impl Catalog {
         })
     }
 
+    /// The key of the dead-letter queue of `queue`, if that exists.
+    pub(crate) fn dead_letter_key(&self, queue: &Destination) -> Option<u32> {
+        self.destinations.queue_key(queue.namespace, &self.dead_letter_queue(queue))
+    }
+
     /// The job `id` of `queue`, if its dead-letter queue has it.
-    fn dead_letter(&self, index: &Index, queue: &Destination, id: MessageId) -> io::Result<Option<JobInfo>> {
-        let Some(key) = self.destinations.queue_key(queue.namespace, &self.dead_letter_queue(queue)) else {
-            return Ok(None);
-        };
+    fn dead_letter(&self, index: &Index, queue: &Destination, id: MessageId) -> io::Result<Option<FoundJob>> {
+        let Some(key) = self.dead_letter_key(queue) else { return Ok(None) };
         let (dead_letters, mut after) = (self.destinations.get(key), 0);
         for _ in 0..COPIES_EXAMINED_MAX {
             let Some(offset) = dead_letters.offset_of(index, id, after)? else { break };
-            let dead = dead_letters.history(index, offset)?.and_then(|history| history.dead_letter);
-            if let Some(dead) = dead.filter(|dead| dead.origin == queue.address()) {
-                let (attempts, error, ended_at) = (dead.attempts, dead.error, Some(dead.at));
-                return Ok(Some(JobInfo { attempts, error, ended_at, ..JobInfo::new(id, JobState::DeadLettered) }));
+            if let Some(job) = self.dead_job(index, queue, key, dead_letters.message_at(index, offset)?)? {
+                return Ok(Some(job));
             }
             after = offset;
         }
         Ok(None)
     }
+
+    /// Describes one message of the queue at `holder`, if it is a dead letter of `queue`.
+    pub(crate) fn dead_job(
+        &self,
+        index: &Index,
+        queue: &Destination,
+        holder: u32,
+        message: Located,
+    ) -> io::Result<Option<FoundJob>> {
+        let dead = self.destinations.get(holder).history(index, message.first)?.and_then(|history| history.dead_letter);
+        Ok(dead.filter(|dead| dead.origin == queue.address()).map(|dead| {
+            let (id, attempts, error, ended_at) =
+                (message.span.first_message(), dead.attempts, dead.error, Some(dead.at));
+            let info = JobInfo { attempts, error, ended_at, ..JobInfo::new(id, JobState::DeadLettered) };
+            FoundJob { info, place: Place::DeadLetter(holder, message) }
+        }))
+    }
 }
 
 /// The job `id`, if `queue` has a record of its end. That of a late arrival is the more recent one.
-fn recorded_job(index: &Index, queue: &Destination, id: MessageId) -> io::Result<Option<JobInfo>> {
+pub(crate) fn recorded_job(index: &Index, queue: &Destination, id: MessageId) -> io::Result<Option<FoundJob>> {
     for (is_late, lowest) in [(true, id), (false, Id(0))] {
         let (from, to) = (ended_key(queue.log_id(), is_late, id), ended_key(queue.log_id(), is_late, lowest));
         if let Some(([.., first], row)) = index.ended.first(from, to)?
-            && let Some(job) = usize::try_from(id.0 - !first).ok().and_then(|skip| row.jobs.get(skip))
+            && let Some(job) = FoundJob::ended(Id(!first), &row, id.0 - !first)
         {
-            return Ok(Some(JobInfo {
-                attempts: job.attempts,
-                error: job.error.clone().map(String::from),
-                ended_at: Some(row.at),
-                result: job.result.clone(),
-                ..JobInfo::new(id, row.state)
-            }));
+            return Ok(Some(job));
         }
     }
     Ok(None)

@@ -16,7 +16,7 @@ pub(crate) mod cursors;
 pub(crate) mod destination;
 mod destinations;
 pub(crate) mod inbox;
-mod jobs;
+pub(crate) mod jobs;
 pub(crate) mod last_values;
 mod limiter;
 pub(crate) mod logins;

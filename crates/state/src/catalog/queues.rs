@@ -13,7 +13,7 @@ use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Name, NamespaceId, Tag};
 
 use super::attachment::disconnect;
 use super::consumers::{Life, QueueConsumer, Taken};
-use super::destination::{DeclinedLane, Destination, Queue, Role};
+use super::destination::{DeclinedLane, Destination, Queue, Regrouping, Role};
 use super::objects::Catalog;
 use crate::entry::actor::Principal;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
@@ -42,7 +42,11 @@ impl Catalog {
     /// Number of messages that a queue may lease now.
     pub(crate) fn leasable(&self, key: u32) -> io::Result<u64> {
         let (destination, queue) = (self.destinations.get(key), self.queue(key)?);
-        if queue.settings.paused || self.paused_at.is_some() || destination.details().purge.is_some() {
+        let is_paused = queue.settings.paused || queue.jobs.paused_until > self.time || self.paused_at.is_some();
+        if is_paused
+            || destination.details().purge.is_some()
+            || matches!(queue.jobs.regrouping, Some(Regrouping::Block(_)))
+        {
             return Ok(0);
         }
         Ok(destination.ready().min(self.allowance(queue).0))
@@ -71,7 +75,17 @@ impl Catalog {
 
     /// Whether the results of a queue have reached their limit.
     pub(crate) fn has_full_results(&self, queue: &Queue) -> bool {
-        queue.results.bytes >= queue.settings.max_result_bytes.unwrap_or(self.quotas.inbox_bytes).max(1)
+        queue.results.bytes >= self.result_limit(queue)
+    }
+
+    /// The limit on a queue's results, and separately on their details, in bytes.
+    pub(crate) fn result_limit(&self, queue: &Queue) -> u64 {
+        queue.settings.max_result_bytes.unwrap_or(self.quotas.inbox_bytes).max(1)
+    }
+
+    /// The settings that a new queue starts with.
+    pub(crate) fn initial_settings(&self) -> QueueSettings {
+        QueueSettings { private_jobs: self.rules().describes_jobs(), ..QueueSettings::default() }
     }
 
     /// How many more leases a queue's limits allow now, and which of them allows the fewest.
@@ -115,7 +129,7 @@ impl Catalog {
             let reason = "a queue's name must not end in .inbox, or it would share its dead-letter queue with a client";
             return Err(ErrorCode::InvalidSetting(reason.into()).into());
         }
-        let settings = self.changed_settings(namespace, &name, QueueSettings::default(), changes.clone())?;
+        let settings = self.changed_settings(namespace, &name, self.initial_settings(), changes.clone())?;
         if self.destinations.count(Role::Queue) >= QUEUES_MAX {
             return Err(ErrorCode::TooManyQueues { limit: QUEUES_MAX }.into());
         }

@@ -300,6 +300,16 @@ impl Loader {
             | Kind::Ended
             | Kind::EndOrder
             | Kind::Tiered
+            | Kind::Summaries
+            | Kind::Node
+            | Kind::DependsOn
+            | Kind::Dependent
+            | Kind::Mark
+            | Kind::UniqueJob
+            | Kind::DeadJob
+            | Kind::TaskStats
+            | Kind::HeldSlots
+            | Kind::SlotWaiter
             | Kind::IdempotencyKey
             | Kind::Request => {}
         }
@@ -491,7 +501,7 @@ impl Loader {
         if totals
             .into_iter()
             .chain(record.summaries().map(|table| table.rows))
-            .chain([record.keys.count])
+            .chain([record.keys.count, record.jobs.rows()])
             .any(|n| n > COUNTER_MAX)
         {
             return Err(LoadError::Inconsistent("a total is out of range"));

@@ -97,6 +97,16 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
         | Kind::Ended
         | Kind::EndOrder
         | Kind::Tiered
+        | Kind::Summaries
+        | Kind::Node
+        | Kind::DependsOn
+        | Kind::Dependent
+        | Kind::Mark
+        | Kind::UniqueJob
+        | Kind::DeadJob
+        | Kind::TaskStats
+        | Kind::HeldSlots
+        | Kind::SlotWaiter
         | Kind::IdempotencyKey
         | Kind::Request
         | Kind::Access
@@ -213,7 +223,22 @@ impl IdRenewal {
             | Kind::Ready
             | Kind::Rank => return Ok(()),
             Kind::Due | Kind::IdempotencyKey | Kind::Request | Kind::Session | Kind::LastValue => return Ok(()),
-            Kind::Release | Kind::Schedule | Kind::Late | Kind::Ended | Kind::EndOrder | Kind::Tiered => return Ok(()),
+            Kind::Release
+            | Kind::Schedule
+            | Kind::Late
+            | Kind::Ended
+            | Kind::EndOrder
+            | Kind::Tiered
+            | Kind::Summaries
+            | Kind::Node
+            | Kind::DependsOn
+            | Kind::Dependent
+            | Kind::Mark
+            | Kind::UniqueJob
+            | Kind::DeadJob
+            | Kind::TaskStats
+            | Kind::HeldSlots
+            | Kind::SlotWaiter => return Ok(()),
             Kind::Access => {
                 self.access = records::decode_all(value)?;
                 return Ok(());

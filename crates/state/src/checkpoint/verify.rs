@@ -5,23 +5,27 @@
 
 use bytes::Bytes;
 use restante_proto::Id;
+use restante_proto::job::statistics::TaskStats;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::load::{LoadError, Loader};
 use crate::catalog::Catalog;
-use crate::catalog::destination::Role;
+use crate::catalog::destination::{Queue, Role};
 use crate::index::Index;
-use crate::index::annotations::{Annotation, ChainEnd, LateJob};
+use crate::index::annotations::{Annotation, ChainEnd, LateJob, Slot};
 use crate::index::delays::Due;
+use crate::index::jobs::{DeadJob, HeldSlots, SlotWaiter};
 use crate::index::keys::KeyedSend;
 use crate::index::log::{CopyKind, LogId, SpanRow};
 use crate::index::ranks::{RANK_LEVELS, RankNode};
 use crate::index::ready::ReadyRange;
 use crate::index::records::{self, BadRecord, Kind};
+use crate::index::relations::{Dependent, DependsOn, Mark, Node, UniqueJob};
 use crate::index::remembered::RequestResult;
 use crate::index::results::{EndOrder, EndedJobs};
 use crate::index::runs::Run;
 use crate::index::store::SharedStore;
+use crate::index::summaries::Summaries;
 use crate::index::table::{Row, Summary};
 use crate::index::tables::{IndexRecord, RetainedMessage};
 use crate::index::tiered::TieredRow;
@@ -60,9 +64,19 @@ enum Relation {
     Tiered,
     /// A timer that names a namespace is listed under it.
     Listed,
+    /// A run counts its rows of summaries.
+    Summaries,
+    /// A queue counts the bytes of its nodes, and its tasks.
+    Nodes,
+    /// A node counts its dependents, and each of those has it as a dependency.
+    Dependents,
+    /// Each dead letter with a task is listed.
+    DeadJobs,
+    /// A group counts its slots, and lists the jobs that wait for one.
+    Slots,
 }
 
-const MISMATCHES: [&str; 15] = [
+const MISMATCHES: [&str; 20] = [
     "the runs do not match the spans and timers that refer to them",
     "the runs do not match the retained messages",
     "the runs do not match the stored contents",
@@ -78,6 +92,11 @@ const MISMATCHES: [&str; 15] = [
     "the queues do not match their results",
     "the topics do not match their tiered messages",
     "the timers do not match the lists of their namespaces",
+    "the runs do not match their summaries",
+    "the queues do not match their nodes and tasks",
+    "the dependencies do not match their dependents",
+    "the dead letters do not match the lists of their tasks",
+    "the slots of groups do not match the annotations",
 ];
 
 #[derive(Default)]
@@ -114,6 +133,7 @@ impl Verifier {
                 }
                 self.add(Relation::PendingCopies, first, run.pending.into());
                 self.add(Relation::RetainedCopies, first, run.retained.into());
+                self.add(Relation::Summaries, first, run.summary_rows());
                 self.add(Relation::Contents, first, run.sizes.total());
                 self.found.counts.messages += run.live_messages();
                 self.found.counts.content_bytes += run.sizes.total();
@@ -167,6 +187,11 @@ impl Verifier {
                     timed(TimerKind::Retry, first, second),
                     (annotation.retry_at.is_some() && self.is_live(first)).into(),
                 );
+                if let Some(list) = annotation.dead_job.and_then(|link| link.list) {
+                    self.add(Relation::DeadJobs, first ^ list, second);
+                }
+                self.add(Relation::Slots, first ^ annotation.group, (annotation.slot == Slot::Held).into());
+                self.add(Relation::Slots, !first ^ second, annotation.slot.is_awaited().into());
                 annotation.late.into_iter().for_each(|late| self.add(Relation::Late, first ^ late.id.0, second));
                 if let Some(link) = annotation.link.filter(|link| link.next == 0) {
                     self.add(Relation::Chains, first ^ link.hash as u64, second);
@@ -216,9 +241,47 @@ impl Verifier {
                 decode::<RequestResult>(&mut self.found.requests, key, value)?;
                 self.add(Relation::Timers, timed(TimerKind::Request, first, second), 1);
             }
+            _ if kind != Kind::Contents => self.job_record(kind, key, value)?,
             _ if value.is_empty() => return Err(LoadError::Inconsistent("a record of contents is empty")),
             _ => self.subtract(Relation::Contents, first, value.len() as u64),
         }
+        Ok(())
+    }
+
+    /// Checks a record of the [`JobTables`](crate::index::jobs::JobTables).
+    fn job_record(&mut self, kind: Kind, key: &[u8], value: &[u8]) -> Result<(), LoadError> {
+        let [log, second, third, fourth] = records::ids_of(key).map_err(unreadable)?;
+        let (live, found) = (u64::from(self.is_live(log)), &mut self.found.jobs);
+        let (relation, id, count) = match kind {
+            Kind::Summaries => {
+                decode::<Summaries>(&mut found.summaries, key, value).map(|_| (Relation::Summaries, log, 1))?
+            }
+            Kind::Node => {
+                let node: Node = decode(&mut found.nodes, key, value)?;
+                self.add(Relation::Dependents, second, node.dependents);
+                (Relation::Nodes, log, live * node.counted_bytes())
+            }
+            Kind::DependsOn => {
+                let DependsOn([_, dependency]) = decode(&mut found.dependencies, key, value)?;
+                (Relation::Dependents, !dependency, second)
+            }
+            Kind::Dependent => {
+                decode::<Dependent>(&mut found.dependents, key, value)?;
+                self.add(Relation::Dependents, !second, third);
+                (Relation::Dependents, second, 1)
+            }
+            Kind::Mark => return decode::<Mark>(&mut found.marks, key, value).map(drop),
+            Kind::UniqueJob => return decode::<UniqueJob>(&mut found.unique, key, value).map(drop),
+            Kind::DeadJob => {
+                decode(&mut found.dead, key, value).map(|DeadJob| (Relation::DeadJobs, log ^ second, third))?
+            }
+            Kind::TaskStats => decode::<TaskStats>(&mut found.tasks, key, value).map(|_| (Relation::Nodes, !log, 1))?,
+            Kind::HeldSlots => {
+                decode(&mut found.slots, key, value).map(|HeldSlots(held)| (Relation::Slots, log ^ second, held))?
+            }
+            _ => decode(&mut found.slot_waiters, key, value).map(|SlotWaiter| (Relation::Slots, !log ^ fourth, 1))?,
+        };
+        self.subtract(relation, id, count);
         Ok(())
     }
 
@@ -273,7 +336,9 @@ impl Verifier {
             self.add(Relation::Annotations, log, client.details().annotated.count);
             let tails = client.queue().into_iter().flat_map(|queue| &queue.ready);
             self.add(Relation::Ready, log, tails.fold(client.ready(), |rest, tail| rest.wrapping_sub(tail.len())));
-            if let Some(results) = client.queue().map(|queue| &queue.results) {
+            if let Some(Queue { results, jobs, .. }) = client.queue() {
+                self.add(Relation::Nodes, log, jobs.relation_bytes);
+                self.add(Relation::Nodes, !log, jobs.tasks.into());
                 self.add(Relation::Results, log, results.bytes);
                 self.add(Relation::Results, !log, results.rows.end.wrapping_sub(results.rows.start));
             }
@@ -291,6 +356,7 @@ impl Verifier {
             return Err(LoadError::Inconsistent(MISMATCHES[relation]));
         }
         self.found.counts.counters = stored.counts.counters;
+        self.found.jobs.turn = stored.jobs.turn;
         self.found.keys.expired_before = stored.keys.expired_before;
         if self.found != stored {
             return Err(LoadError::Inconsistent("the message state does not match its totals and checksums"));

@@ -56,6 +56,8 @@ pub(crate) enum Task {
     Cancel,
     /// Removes the rows of a destination that is being deleted.
     Release,
+    /// Passes the changes of jobs on to those that depend on them.
+    UpdateDependents,
 }
 
 impl Task {
@@ -66,7 +68,7 @@ impl Task {
     /// The rows that 0.2 allows, in place of a share of the budget.
     fn previous_limit(self) -> u64 {
         match self {
-            Self::Redrive | Self::DeadLetter => 2048,
+            Self::Redrive | Self::DeadLetter | Self::UpdateDependents => 2048,
             Self::WakeQueues | Self::EndSessions | Self::Remove | Self::Delete | Self::Continue => 4096,
             Self::CheckLeases | Self::Sweep | Self::SweepDelayed | Self::Cancel => 8192,
             Self::Deliver | Self::Expire | Self::Evict | Self::EndBackoffs | Self::Drop => 16_384,

@@ -46,6 +46,11 @@ impl Rules {
         !self.is_previous
     }
 
+    /// 0.2 records neither the senders, the tasks, the arguments nor the attempts of jobs, and its new queues show all jobs to everyone.
+    pub fn describes_jobs(self) -> bool {
+        !self.is_previous
+    }
+
     /// 0.2 refunds the rate of a queue's latest lease only.
     pub fn refunds_every_lease(self) -> bool {
         !self.is_previous

@@ -168,6 +168,7 @@ fn check_send(to: &Target<'_>, options: SendOptions) -> Result<(), MalformedComm
             "the send has no recipients or too many"
         }
         Target::Topic(topic) if !is_topic(topic) => "the topic's name is invalid",
+        Target::Job(job) if let Err(reason) = job.check(&options) => reason,
         _ if options.delay_ms > 0 && options.deliver_at.is_some() => {
             "the send has both a delay and a delivery instant; use one"
         }

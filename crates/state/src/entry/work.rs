@@ -189,4 +189,11 @@ pub enum Work {
     Cleanup,
     /// Applies an ack of more than a prefetch window. Only its resumption is reported.
     Ack,
+    /// Passes the changes of jobs on: the number of steps that the entry has taken within its budget.
+    Dependents,
+    /// Applies the concurrency limit of groups: 0 and an offset in the first pass. In the second: 1, an offset, and `u64::MAX` minus
+    /// the number of blocked jobs.
+    Regrouping,
+    /// Changes the jobs of a bulk action: their position in its list.
+    JobChange,
 }

@@ -1,6 +1,7 @@
 //! The rows that annotate messages and chain those with the same key.
 
 use restante_proto::command::{message_group, message_key};
+use restante_proto::job::search::Attempt;
 use restante_proto::limits::SHORT_ERROR_BYTES;
 use restante_proto::queue::History;
 use restante_proto::{MessageId, Time};
@@ -41,6 +42,44 @@ pub(crate) struct Annotation {
     /// For a dead letter, the queue that it counts against, and with how many bytes.
     #[serde(default, with = "restante_proto::release::v0_3")]
     pub charge: Option<(LogId, u64)>,
+    /// Its last failed attempts, in whichever queue.
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub failures: Vec<Attempt>,
+    /// The log index at which it was dead-lettered or began its last backoff.
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub failed_in: u64,
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub dead_job: Option<DeadJobLink>,
+    /// Whether it was dead-lettered because of its dependencies, and so must never run.
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub lacks_dependencies: bool,
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub slot: Slot,
+}
+
+/// Ties a dead letter to the job that it was in a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DeadJobLink {
+    pub origin: LogId,
+    pub id: MessageId,
+    /// The number under which it is listed by its task.
+    pub list: Option<u64>,
+}
+
+/// A job's share of the concurrency limit of its group.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Slot {
+    #[default]
+    Unused,
+    Held,
+    /// The job, which has this priority, is blocked until it gets one.
+    Awaited(u8),
+}
+
+impl Slot {
+    pub fn is_awaited(self) -> bool {
+        matches!(self, Self::Awaited(_))
+    }
 }
 
 /// Marks a job that consumers have declined, until one runs it.
@@ -74,16 +113,17 @@ impl Row for Annotation {
 }
 
 impl Annotation {
-    /// Whether an earlier message with the same key is still in the log.
+    /// Whether an earlier message with the same key is still in the log, or it waits for a slot.
     pub fn is_blocked(&self) -> bool {
-        self.link.is_some_and(|link| link.previous != 0)
+        self.link.is_some_and(|link| link.previous != 0) || self.slot.is_awaited()
     }
 
-    /// The size of its errors beyond what the fixed overhead of a message covers, in bytes.
+    /// The size of its attempts, and of its errors beyond what the fixed overhead of a message covers, in bytes.
     pub fn error_bytes(&self) -> u64 {
-        let Some(history) = &self.history else { return 0 };
+        let attempts = self.failures.iter().map(Attempt::bytes).sum();
+        let Some(history) = &self.history else { return attempts };
         let errors = history.last_error.iter().chain(history.dead_letter.iter().flat_map(|dead| &dead.error));
-        errors.map(|error| error.len().saturating_sub(SHORT_ERROR_BYTES) as u64).sum()
+        errors.map(|error| error.len().saturating_sub(SHORT_ERROR_BYTES) as u64).sum::<u64>() + attempts
     }
 
     pub fn labels(&self) -> Labels {

@@ -3,13 +3,18 @@
 use std::borrow::Cow;
 use std::io;
 
-use super::annotations::{Annotation, ChainEnd, KeyLink, chain_key};
+use restante_proto::{MessageId, Name};
+
+use super::annotations::{Annotation, ChainEnd, DeadJobLink, KeyLink, Slot, chain_key};
 use super::deadline::Deadline;
 use super::delays::{Delayed, Due};
+use super::inline::Inline;
+use super::jobs::slot_waiter_key;
 use super::log::{CopyKind, Located, LogId, Span};
 use super::reason::ReleaseReason;
 use super::runs::{DueReceipt, Run};
 use super::store::inconsistent;
+use super::summaries::{JobSummary, SUMMARIES_PER_ROW, Summaries};
 use super::tables::Index;
 use super::timers::{Timer, TimerKey, delay_key, expiry_key};
 
@@ -25,6 +30,13 @@ impl Index {
         if let Some(at) = annotation.retry_at {
             self.timers.remove(TimerKey::retry(at, log, offset))?;
         }
+        self.leave_slot(log, offset, annotation.group, annotation.slot)?;
+        if let Some(DeadJobLink { origin, id, list }) = annotation.dead_job {
+            list.map(|list| self.jobs.dead.remove([log.0, list, offset])).transpose()?;
+            if self.jobs.nodes.get_mut([origin.0, id.0])?.is_some_and(|node| std::mem::take(&mut node.is_dead_letter)) {
+                self.jobs.mark([origin.0, id.0])?;
+            }
+        }
         if let Some(late) = annotation.late {
             self.late.remove([log.0, late.id.0, offset])?;
         }
@@ -38,6 +50,17 @@ impl Index {
             self.chains.insert(chain_key(log, hash), ChainEnd(previous));
         }
         Ok(Some(annotation))
+    }
+
+    /// Removes what counts or lists the former `slot` of the job at `offset`.
+    pub fn leave_slot(&mut self, log: LogId, offset: u64, group: u64, slot: Slot) -> io::Result<()> {
+        match slot {
+            Slot::Unused => Ok(()),
+            Slot::Held => self.jobs.count_slot(log, group, -1),
+            Slot::Awaited(priority) => {
+                self.jobs.slot_waiters.remove(slot_waiter_key(log, group, priority, offset)).map(drop)
+            }
+        }
     }
 
     pub(crate) fn insert_delayed(&mut self, due: Deadline, delayed: Delayed) -> io::Result<()> {
@@ -86,14 +109,44 @@ impl Index {
         let Some(inline) = &found.inline else { return self.add_copies(Span { copy, ..found.span }, 1) };
         self.counts.messages += 1;
         self.counts.content_bytes += u64::from(inline.len());
-        self.runs.insert_copied(found.span.run, Run::of_inline(found.span.run, inline), inline.content());
+        self.insert_run_for(found.span.run, inline);
         Ok(())
+    }
+
+    fn insert_run_for(&mut self, id: MessageId, inline: &Inline) {
+        let mut run = Run::of_inline(id, inline);
+        self.summarize(id, &mut run, inline.content());
+        self.runs.insert_copied(id, run, inline.content());
+    }
+
+    /// The summary of each of some jobs. Empty if they have none.
+    ///
+    /// The rows stay in memory until the next flush, because the jobs that follow need them too.
+    pub(crate) fn summaries_of(&mut self, jobs: &Located) -> io::Result<Vec<JobSummary>> {
+        if let Some(inline) = &jobs.inline {
+            let rows =
+                inline.run.origin.map(|origin| Summaries::of(origin, [inline.len()].into_iter(), inline.content()));
+            return Ok(Vec::from_iter(rows.and_then(|rows| rows.first()?.get(0))));
+        }
+        let run = self.runs.get_mut(jobs.span.run)?;
+        let positions = if run.has_summaries { run.indexes(jobs.span)? } else { 0..0 };
+        let summary = |position| {
+            let row = self.jobs.summaries.get_mut([jobs.span.run.0, (position / SUMMARIES_PER_ROW) as u64])?;
+            row.and_then(|row| row.get(position % SUMMARIES_PER_ROW))
+                .ok_or_else(|| inconsistent("a job has no summary"))
+        };
+        positions.map(summary).collect()
+    }
+
+    /// The task of one job, if its summary has one.
+    pub(crate) fn task_of(&mut self, job: &Located) -> io::Result<Option<Name>> {
+        Ok(self.summaries_of(job)?.pop().and_then(|summary| summary.task))
     }
 
     /// Gives an inline message that was taken out of its log a run, which is yet to be released.
     pub(crate) fn move_to_run(&mut self, removed: &mut Located) {
         if let Some(inline) = removed.inline.take() {
-            self.runs.insert_copied(removed.span.run, Run::of_inline(removed.span.run, &inline), inline.content());
+            self.insert_run_for(removed.span.run, &inline);
         }
     }
 

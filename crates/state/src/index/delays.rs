@@ -32,6 +32,9 @@ pub(crate) struct Delayed {
     /// The namespace under which its timer is listed too.
     #[serde(default, with = "v0_3")]
     pub listed_in: Option<NamespaceId>,
+    /// Whether it is a job that waits for others. Its timer is then the timeout for those that it expects.
+    #[serde(default, with = "v0_3")]
+    pub is_waiting: bool,
 }
 
 /// The destination of a delayed message.

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::deadline::Deadline;
 use super::held::HeldBytes;
+use super::summaries::JobOrigin;
 
 /// Maximum size of an inline message's content, in bytes. The index is read while the state is locked, so larger contents
 /// stay out of it.
@@ -31,6 +32,7 @@ pub(crate) struct InlineRun {
     pub from: Name,
     pub expires_at: Option<Deadline>,
     pub priority: u8,
+    pub origin: Option<JobOrigin>,
     /// Includes the contents.
     pub bytes: HeldBytes,
 }
@@ -55,6 +57,8 @@ pub(crate) struct InlineRecord<'a> {
     priority: u8,
     #[serde(serialize_with = "serialize_bytes")]
     content: &'a [u8],
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    origin: Option<JobOrigin>,
 }
 
 impl InlineRecord<'_> {
@@ -94,17 +98,19 @@ impl Inline {
     }
 
     pub(super) fn to_record(&self, id: MessageId) -> InlineRecord<'_> {
-        let InlineRun { producer, timestamp, visible_at, ref from, expires_at, priority, .. } = *self.run;
+        let InlineRun { producer, timestamp, visible_at, ref from, expires_at, priority, origin, .. } = *self.run;
         let (sequence, content) = (self.sequence(id), self.content());
-        InlineRecord { producer, sequence, timestamp, visible_at, from, expires_at, priority, content }
+        InlineRecord { producer, sequence, timestamp, visible_at, from, expires_at, priority, content, origin }
     }
 
     /// Returns `None` if the record is invalid.
     pub(super) fn from_record(id: MessageId, record: InlineRecord<'_>) -> Option<Self> {
-        let InlineRecord { producer, sequence, timestamp, visible_at, from, expires_at, priority, content } = record;
+        let InlineRecord { producer, sequence, timestamp, visible_at, from, expires_at, priority, content, origin } =
+            record;
         let (sequence_shift, from) = (sequence.0.wrapping_sub(id.0), Name::of_any_kind(from).ok()?);
         let bytes = HeldBytes::uncounted(Bytes::copy_from_slice(content));
-        let run = InlineRun { producer, sequence_shift, timestamp, visible_at, from, expires_at, priority, bytes };
+        let run =
+            InlineRun { producer, sequence_shift, timestamp, visible_at, from, expires_at, priority, origin, bytes };
         (content.len() <= INLINE_BYTES_MAX).then(|| Self { run: Arc::new(run), start: 0, len: content.len() as u32 })
     }
 }

@@ -1,5 +1,6 @@
 //! The ways in which a copy of a message ends, and how each is counted.
 
+use restante_proto::job::JobState;
 use restante_proto::query::Counters;
 use restante_proto::sharing::DeliveryOutcome;
 
@@ -20,6 +21,17 @@ pub(crate) enum ReleaseReason {
 }
 
 impl ReleaseReason {
+    /// The state of a job that has ended for this reason. What makes room in a queue leaves no record.
+    pub fn job_state(self) -> JobState {
+        match self {
+            Self::Acked => JobState::Acked,
+            Self::DeadLettered => JobState::DeadLettered,
+            Self::Cancelled => JobState::Cancelled,
+            Self::Expired => JobState::Expired,
+            _ => JobState::Forgotten,
+        }
+    }
+
     /// Adds one copy to the matching count of `outcome`.
     pub fn count_in(self, outcome: &mut DeliveryOutcome) {
         let count = match self {

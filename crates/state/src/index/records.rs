@@ -67,6 +67,16 @@ pub(crate) enum Kind {
     Ended = 44,
     EndOrder = 45,
     Tiered = 46,
+    Summaries = 47,
+    Node = 48,
+    DependsOn = 49,
+    Dependent = 50,
+    Mark = 51,
+    UniqueJob = 52,
+    DeadJob = 53,
+    TaskStats = 54,
+    HeldSlots = 55,
+    SlotWaiter = 56,
     Contents = CONTENT_KIND,
 }
 
@@ -75,11 +85,12 @@ impl Kind {
     pub fn since(self) -> Release {
         match self {
             Self::Release | Self::Globals | Self::EndedFilters => Release::V0_3,
+            _ if (Self::Summaries..=Self::SlotWaiter).contains(&self) => Release::V0_3,
             _ => Release::V0_2,
         }
     }
 
-    pub const ALL: [Self; 43] = [
+    pub const ALL: [Self; 53] = [
         Self::Meta,
         Self::Progress,
         Self::Disk,
@@ -122,6 +133,16 @@ impl Kind {
         Self::Ended,
         Self::EndOrder,
         Self::Tiered,
+        Self::Summaries,
+        Self::Node,
+        Self::DependsOn,
+        Self::Dependent,
+        Self::Mark,
+        Self::UniqueJob,
+        Self::DeadJob,
+        Self::TaskStats,
+        Self::HeldSlots,
+        Self::SlotWaiter,
         Self::Contents,
     ];
 }
@@ -217,7 +238,9 @@ pub(crate) fn split_key(key: &[u8]) -> Result<(Kind, &[u8]), BadRecord> {
         Kind::Annotation | Kind::Due | Kind::Request | Kind::EndOrder | Kind::Tiered => 16,
         Kind::Chain | Kind::Ready | Kind::Rank | Kind::Late | Kind::Ended => 24,
         Kind::Account | Kind::Disk | Kind::Subscriber | Kind::Span | Kind::Retained => 16,
-        Kind::Timer | Kind::IdempotencyKey => 32,
+        Kind::Summaries | Kind::Node | Kind::Mark | Kind::TaskStats | Kind::HeldSlots => 16,
+        Kind::DependsOn | Kind::Dependent | Kind::UniqueJob | Kind::DeadJob => 24,
+        Kind::Timer | Kind::IdempotencyKey | Kind::SlotWaiter => 32,
         Kind::Subscription | Kind::Cursor | Kind::Role | Kind::User | Kind::LastValue => ids.len().max(9),
     };
     if ShardId::from_be_bytes([*a, *b]) == SHARD && ids.len() == expected { Ok((kind, ids)) } else { Err(bad()) }

@@ -5,13 +5,16 @@
 
 use bytes::Bytes;
 use restante_proto::job::JobState;
+use restante_proto::job::search::Attempt;
 use restante_proto::limits::JOB_RECORD_COST_BYTES;
 use restante_proto::{MessageId, Time, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::log::LogId;
 use super::records::Kind;
+use super::summaries::JobSummary;
 use super::table::Row;
+use crate::entry::actor::Principal;
 
 /// Jobs with consecutive ids that have ended at one time and in one way. See [`ended_key`] for its row key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,9 +42,31 @@ pub(crate) struct EndedJob {
     pub attempts: u32,
     pub error: Option<Box<str>>,
     pub result: Option<Bytes>,
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub sender: Option<Principal>,
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub replaced_by: Option<MessageId>,
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub details: Option<Box<EndedDetails>>,
+}
+
+/// What a search shows of an ended job. Details have an allowance of their own, so they never stop a queue.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EndedDetails {
+    pub summary: JobSummary,
+    pub sent_at: Timestamp,
+    pub history: Vec<Attempt>,
 }
 
 impl EndedJob {
+    /// What its details count against the storage limits, in bytes.
+    pub fn detail_bytes(&self) -> u64 {
+        self.details.as_deref().map_or(0, |EndedDetails { summary, history, .. }| {
+            let text = summary.task.as_ref().map_or(0, |task| task.len()) + summary.arguments.len();
+            text as u64 + history.iter().map(Attempt::bytes).sum::<u64>()
+        })
+    }
+
     pub fn counted_bytes(&self) -> u64 {
         let (error, result) = (self.error.as_deref().map_or(0, str::len), self.result.as_ref().map_or(0, Bytes::len));
         JOB_RECORD_COST_BYTES + (error + result) as u64

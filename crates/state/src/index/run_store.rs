@@ -250,6 +250,8 @@ mod tests {
             sizes: Sizes::new(&[range.len() as u32]),
             pending: 1,
             retained: 0,
+            origin: None,
+            has_summaries: false,
             extra: None,
         };
         runs.insert(id, run, entry, &entry[range]);

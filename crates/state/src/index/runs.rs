@@ -21,6 +21,7 @@ use super::inline::{Inline, InlineRun};
 use super::log::{CopyKind, LogId, Span};
 use super::records::Kind;
 use super::store::inconsistent;
+use super::summaries::{JobOrigin, SUMMARIES_PER_ROW};
 use super::table::Row;
 
 /// The metadata of a run. Its key is the id of its first message.
@@ -43,6 +44,10 @@ pub(crate) struct Run {
     /// Number of acked copies that inboxes retain.
     pub retained: u32,
     pub extra: Option<Arc<Extra>>,
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub origin: Option<JobOrigin>,
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub has_summaries: bool,
 }
 
 impl Row for Run {
@@ -167,7 +172,14 @@ impl Run {
             pending: 1,
             retained: 0,
             extra: (extra != Extra::default()).then(|| Arc::new(extra)),
+            origin: message.run.origin,
+            has_summaries: false,
         }
+    }
+
+    /// Number of its rows of summaries.
+    pub fn summary_rows(&self) -> u64 {
+        if self.has_summaries { self.sizes.len().div_ceil(SUMMARIES_PER_ROW) as u64 } else { 0 }
     }
 
     pub fn topic(&self) -> Option<&Name> {

@@ -146,6 +146,15 @@ impl<const N: usize, V: Row> Table<N, V> {
         self.in_memory += 1;
     }
 
+    /// Adds or replaces a row.
+    pub fn put(&mut self, key: [u64; N], value: V) -> io::Result<()> {
+        match self.get_mut(key)? {
+            Some(row) => *row = value,
+            None => self.insert(key, value),
+        }
+        Ok(())
+    }
+
     pub fn remove(&mut self, key: [u64; N]) -> io::Result<Option<V>> {
         let is_all_in_memory = self.is_all_in_memory();
         let entry = self.changed.entry(key);

@@ -12,16 +12,18 @@ use serde::{Deserialize, Serialize};
 
 use super::annotations::{Annotation, ChainEnd, LateJob};
 use super::delays::Due;
+use super::jobs::{JobTables, JobsRecord};
 use super::keys::{Keys, KeysRecord};
 use super::log::{Located, Log, Span, Spans};
 use super::ranks::Ranks;
 use super::ready::ReadyRange;
-use super::records::Kind;
+use super::records::{Kind, content_key};
 use super::remembered::RequestResult;
 use super::results::{EndOrder, EndedJobs};
 use super::run_store::RunStore;
 use super::runs::{DueReceipt, Run, TopicExtras};
-use super::store::SharedStore;
+use super::store::{SharedStore, inconsistent};
+use super::summaries::Summaries;
 use super::table::{CHANGED_ROW_BYTES, Row, Summary, Table};
 use super::tiered::Tiered;
 use super::timers::{TimerCounts, Timers};
@@ -76,6 +78,8 @@ pub(crate) struct IndexRecord {
     pub end_order: Summary,
     pub tiered: Summary,
     pub keys: KeysRecord,
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub jobs: JobsRecord,
 }
 
 impl IndexRecord {
@@ -119,6 +123,8 @@ pub(crate) struct Index {
     pub ended: Table<3, EndedJobs>,
     pub end_order: Table<2, EndOrder>,
     pub tiered: Tiered,
+    pub jobs: JobTables,
+    store: SharedStore,
     pub counts: Counts,
     /// The size of the errors, results and tiered runs in the rows that have changed since the last flush began, and in those that it
     /// has taken. The tables count only a fixed size for each row.
@@ -159,6 +165,8 @@ impl Index {
             ended: Table::open(store.clone(), record.ended),
             end_order: Table::open(store.clone(), record.end_order),
             tiered: Table::open(store.clone(), record.tiered),
+            jobs: JobTables::open(store, record.jobs),
+            store: store.clone(),
             counts: record.counts,
             changed_text_bytes: 0,
             taken_text_bytes: 0,
@@ -169,11 +177,32 @@ impl Index {
     }
 
     /// Stores a run. Its `contents` are copied unless they are part of `entry`.
-    pub fn insert(&mut self, id: MessageId, run: Run, entry: &Bytes, contents: &[u8]) {
+    pub fn insert(&mut self, id: MessageId, mut run: Run, entry: &Bytes, contents: &[u8]) {
         self.counts.messages += run.live_messages();
         self.counts.content_bytes += contents.len() as u64;
         self.counts.tracked += u64::from(run.wants_receipt());
+        self.summarize(id, &mut run, contents);
         self.runs.insert(id, run, entry, contents);
+    }
+
+    /// Stores the summaries of a new run, if it has jobs.
+    pub fn summarize(&mut self, id: MessageId, run: &mut Run, contents: &[u8]) {
+        let Some(origin) = run.origin else { return };
+        let sizes = (0..run.sizes.len()).map(|index| run.sizes.get(index));
+        for (row, number) in Summaries::of(origin, sizes, contents).into_iter().zip(0..) {
+            run.has_summaries = true;
+            self.changed_text_bytes += row.bytes();
+            self.jobs.summaries.insert([id.0, number], row);
+        }
+    }
+
+    /// Reads all contents of the run `id`. They can be large, so `apply` never does.
+    pub fn read_contents(&self, id: MessageId, run: &Run) -> io::Result<Bytes> {
+        match self.runs.contents(id, 0..run.sizes.total() as usize) {
+            Some(contents) => Ok(contents),
+            None if run.sizes.total() == 0 => Ok(Bytes::new()),
+            None => self.store.get(&content_key(id))?.ok_or_else(|| inconsistent("the contents of a run are missing")),
+        }
     }
 
     /// Calls `change` to change the references to a run, and removes the run if none is left.
@@ -184,6 +213,7 @@ impl Index {
         self.counts.messages = (self.counts.messages + run.live_messages()).saturating_sub(before);
         if run.live_messages() == 0 {
             let bytes = run.sizes.total();
+            (0..run.summary_rows()).try_for_each(|row| self.jobs.summaries.remove([id.0, row]).map(drop))?;
             self.runs.remove(id)?;
             self.counts.content_bytes = self.counts.content_bytes.saturating_sub(bytes);
         }
@@ -243,6 +273,7 @@ impl Index {
             self.ended.len(),
             self.end_order.len(),
             self.tiered.len(),
+            self.jobs.len(),
         ]
         .into_iter()
         .sum()
@@ -266,6 +297,7 @@ impl Index {
             + self.ended.changed_bytes()
             + self.end_order.changed_bytes()
             + self.tiered.changed_bytes()
+            + self.jobs.changed_bytes()
             + self.changed_text_bytes
             + self.taken_text_bytes
     }
@@ -290,6 +322,7 @@ impl Index {
             ended: self.ended.summary(),
             end_order: self.end_order.summary(),
             tiered: self.tiered.summary(),
+            jobs: self.jobs.summary(),
         }
     }
 
@@ -314,6 +347,7 @@ impl Index {
             ended: self.ended.take_changes(out),
             end_order: self.end_order.take_changes(out),
             tiered: self.tiered.take_changes(out),
+            jobs: self.jobs.take_changes(out),
         }
     }
 
@@ -335,5 +369,6 @@ impl Index {
         self.ended.changes_durable();
         self.end_order.changes_durable();
         self.tiered.changes_durable();
+        self.jobs.changes_durable();
     }
 }

@@ -10,7 +10,7 @@ use std::io;
 use restante_proto::queue::History;
 
 use super::work::Logs;
-use crate::index::annotations::{Annotated, Annotation, ChainEnd, KeyHash, KeyLink, chain_key};
+use crate::index::annotations::{Annotated, Annotation, ChainEnd, KeyHash, KeyLink, Slot, chain_key};
 use crate::index::log::Located;
 use crate::index::store::inconsistent;
 
@@ -29,8 +29,20 @@ impl Logs<'_> {
 
     /// Changes the errors in a message's history, and charges a queue for them.
     pub(super) fn change_errors(&mut self, key: u32, offset: u64, change: impl FnOnce(&mut History)) -> io::Result<()> {
-        let before = self.annotate(key, offset)?.error_bytes();
-        change(self.history_mut(key, offset)?);
+        self.history_mut(key, offset)?;
+        self.change_annotation(key, offset, |annotation| change(annotation.history.get_or_insert_default()))
+    }
+
+    /// Changes an annotation, and charges a queue for its errors and attempts.
+    pub(super) fn change_annotation(
+        &mut self,
+        key: u32,
+        offset: u64,
+        change: impl FnOnce(&mut Annotation),
+    ) -> io::Result<()> {
+        let annotation = self.annotate(key, offset)?;
+        let before = annotation.error_bytes();
+        change(annotation);
         let after = self.annotate(key, offset)?.error_bytes();
         if let Some(queue) = &mut self.catalog.destination_mut(key).details_mut().queue {
             queue.error_bytes = queue.error_bytes.saturating_add(after).saturating_sub(before);
@@ -71,7 +83,7 @@ impl Logs<'_> {
         Ok(previous)
     }
 
-    /// Removes the annotations of messages that have left their log. In a queue, that releases their keys.
+    /// Removes the annotations of messages that have left their log. In a queue, that releases their keys and slots.
     #[inline]
     pub(super) fn remove_annotations(&mut self, key: u32, removed: &Located) -> io::Result<()> {
         let destination = self.catalog.destinations.get(key);
@@ -91,7 +103,12 @@ impl Logs<'_> {
             {
                 queue.dead_letters_from.insert(origin, (count - 1, size.saturating_sub(bytes)));
             }
+            queue.blocked = queue.blocked.saturating_sub(annotation.slot.is_awaited().into());
+            if annotation.slot == Slot::Held {
+                self.pass_slot(key, annotation.group)?;
+            }
             if let Some(KeyLink { previous, next, .. }) = annotation.link {
+                let queue = self.catalog.queue_mut(key)?;
                 queue.blocked = queue.blocked.saturating_sub((previous != 0 || next != 0).into());
                 if previous == 0 && next != 0 {
                     let priority = self.index.link_mut(log, next)?.priority;

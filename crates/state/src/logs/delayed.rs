@@ -27,6 +27,7 @@ use super::append::{Arrival, Route};
 use super::timers::DueTimers;
 use super::work::{Logs, log_or_zero};
 use crate::catalog::destination::{Role, counted_bytes};
+use crate::catalog::jobs::{FoundJob, Place};
 use crate::entry::budget::{Task, Turn};
 use crate::entry::context::{EffectSink, RequestError};
 use crate::entry::work::{END, Position, Work};
@@ -78,7 +79,11 @@ impl Logs<'_> {
         }
         let details = destination.details_mut();
         let id = delayed.span.first_message().0;
-        details.queue.iter_mut().for_each(|queue| queue.add_job_ids(id..id + 1));
+        if let Some(queue) = &mut details.queue {
+            queue.add_job_ids(id..id + 1);
+            queue.jobs.waiting =
+                queue.jobs.waiting.saturating_add_signed(if delayed.is_waiting { by.into() } else { 0 });
+        }
         let count = if delayed.history.is_some() { &mut details.retrying } else { &mut details.delayed };
         *count = count.saturating_add_signed(by.into());
         Ok(())
@@ -104,6 +109,9 @@ impl Logs<'_> {
                 self.end_delayed(&delayed, ReleaseReason::Cancelled, emit)?;
             } else if self.awaits_dropping(schedule, message)? {
                 self.end_delayed(&delayed, ReleaseReason::Deregistered, emit)?;
+            } else if delayed.is_waiting {
+                self.index.jobs.mark([schedule, message])?;
+                self.reschedule(Deadline::NEVER, delayed)?;
             } else if !is_permitted {
                 self.reschedule(Deadline::NEVER, Delayed { was_due: Some(was_due), ..delayed })?;
             } else if let Some(route) = self.late_route(turn, &delayed, is_will)? {
@@ -127,9 +135,35 @@ impl Logs<'_> {
         Ok(matches!(timer.as_deref(), Some(Timer::Cancel { from, to }) if (from..=to).contains(&&message)))
     }
 
-    fn reschedule(&mut self, due: Deadline, delayed: Delayed) -> io::Result<()> {
+    pub(super) fn reschedule(&mut self, due: Deadline, delayed: Delayed) -> io::Result<()> {
         self.reserve_for(&delayed)?;
         self.index.insert_delayed(due, delayed)
+    }
+
+    /// Whether a delayed copy would be neither cancelled nor suspended if it were due now.
+    pub(crate) fn will_deliver(&self, row: [u64; 2]) -> io::Result<bool> {
+        let Some(due) = self.index.due.get(row)? else { return Ok(false) };
+        match self.index.timers.get(delay_key(row, *due))?.as_deref() {
+            Some(Timer::Delay(delayed)) => Ok(!self.is_cancelled(delayed) && self.is_permitted(delayed)?),
+            _ => Err(inconsistent("a scheduled message has no timer")),
+        }
+    }
+
+    /// Removes a job of the queue at `key`, or its dead letter, unless that is leased. Returns whether it did.
+    pub(crate) fn remove_job(
+        &mut self,
+        key: u32,
+        job: &FoundJob,
+        reason: ReleaseReason,
+        emit: EffectSink<'_>,
+    ) -> io::Result<bool> {
+        let (log, Id(id)) = (self.catalog.destinations.get(key).log_id(), job.info.id);
+        match &job.place {
+            Place::Queued(message) => self.withdraw(key, message.first, reason, emit),
+            Place::DeadLetter(holder, message) => self.withdraw(*holder, message.first, reason, emit),
+            Place::Scheduled(_) => self.cancel(log.0, (id, id), reason, &mut 1, emit).map(|_| true),
+            Place::Ended(_) => Ok(false),
+        }
     }
 
     /// Has the next entry deliver a delayed copy.
@@ -139,7 +173,7 @@ impl Logs<'_> {
     }
 
     /// Whether the message was deleted with the other objects of its account.
-    fn is_cancelled(&self, delayed: &Delayed) -> bool {
+    pub(super) fn is_cancelled(&self, delayed: &Delayed) -> bool {
         let account = delayed.owner.and_then(|owner| self.catalog.accounts.get(owner));
         self.is_marked(delayed) || account.is_some_and(|it| self.catalog.access.is_deleted(&it.record.actor))
     }
@@ -150,7 +184,7 @@ impl Logs<'_> {
     }
 
     /// Whether the sender could send the message now. That its credential has expired does not count.
-    fn is_permitted(&self, delayed: &Delayed) -> io::Result<bool> {
+    pub(super) fn is_permitted(&self, delayed: &Delayed) -> io::Result<bool> {
         let Some(account) = delayed.owner.and_then(|owner| self.catalog.accounts.get(owner)) else { return Ok(true) };
         let grants = self.catalog.access.grants_of_actor(&account.record.actor);
         Ok(match delayed.to {
@@ -240,7 +274,7 @@ impl Logs<'_> {
     }
 
     /// Delivers a delayed copy that is neither scheduled nor reserved for. Only a publish or broadcast uses `route`.
-    fn deliver_along(&mut self, delayed: Delayed, route: &Route, emit: EffectSink<'_>) -> io::Result<()> {
+    pub(super) fn deliver_along(&mut self, delayed: Delayed, route: &Route, emit: EffectSink<'_>) -> io::Result<()> {
         let Delayed { to, span, labels, .. } = delayed;
         let run = self.index.runs.get_mut(span.run)?;
         if delayed.history.is_none() {
@@ -325,7 +359,12 @@ impl Logs<'_> {
     }
 
     /// Counts and releases a delayed copy that will not be delivered.
-    fn end_delayed(&mut self, delayed: &Delayed, reason: ReleaseReason, emit: EffectSink<'_>) -> io::Result<()> {
+    pub(super) fn end_delayed(
+        &mut self,
+        delayed: &Delayed,
+        reason: ReleaseReason,
+        emit: EffectSink<'_>,
+    ) -> io::Result<()> {
         if let Some(owner) =
             delayed.owner.filter(|it| self.catalog.accounts.get(*it).is_some_and(|it| it.record.delayed.count == 0))
         {
@@ -339,7 +378,7 @@ impl Logs<'_> {
                 self.count_received(key, received);
                 self.count_ended(key, reason, 1);
                 if self.catalog.destinations.get(key).role == Role::Queue {
-                    self.end_delayed_job(key, delayed.span.first_message(), reason)?;
+                    self.end_delayed_job(key, delayed.span, reason)?;
                 }
             }
             None => {

@@ -72,10 +72,17 @@ impl Logs<'_> {
         let (queue, has_ready) = (self.catalog.queue(key)?, self.catalog.destinations.get(key).ready() > 0);
         let limit = queue.settings.rate_limit.filter(|_| has_ready);
         let next_token = limit.and_then(|limit| queue.bucket.next_token(limit, self.catalog.time));
-        Ok([next_token, self.suspects_review(key)?, self.declined_review(key)?, self.results_expiry(key)?]
-            .into_iter()
-            .flatten()
-            .min())
+        let end_of_pause = Some(queue.jobs.paused_until).filter(|until| *until > self.catalog.time);
+        Ok([
+            next_token,
+            end_of_pause,
+            self.suspects_review(key)?,
+            self.declined_review(key)?,
+            self.results_expiry(key)?,
+        ]
+        .into_iter()
+        .flatten()
+        .min())
     }
 
     pub(crate) fn set_queue_timer(&mut self, key: u32, at: Option<Time>) -> io::Result<()> {

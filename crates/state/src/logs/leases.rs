@@ -8,7 +8,7 @@ use restante_proto::limits::LEASE_TICK_MS;
 use restante_proto::queue::{LeaseStatus, Nack, Tags};
 use restante_proto::{Id, Offset, Tag, Time};
 
-use super::work::Logs;
+use super::work::{EndingLease, Logs};
 use crate::catalog::changes::DirtyKey;
 use crate::catalog::consumers::{Lease, Life, Taken};
 use crate::entry::budget::Task;
@@ -29,7 +29,7 @@ const FORGOTTEN_AT_ONCE_MAX: usize = 16;
 #[derive(Clone, Copy)]
 pub(crate) enum Ending<'a> {
     Ack,
-    /// By an ack with a result, in a queue that keeps results.
+    /// By an ack with a result, that the queue or a dependent keeps.
     Complete(&'a Bytes),
     /// By the consumer's nack.
     Nack(&'a Nack),
@@ -44,6 +44,21 @@ pub(crate) enum Ending<'a> {
     /// The consumer has not shown the messages to its application. They get this status.
     Unseen(LeaseStatus),
     Cancel,
+}
+
+impl<'a> Ending<'a> {
+    /// The error, if it ends an attempt that has failed.
+    fn failure(self) -> Option<&'a str> {
+        match self {
+            Self::Crash { error, .. } => Some(error),
+            Self::Nack(nack) | Self::Lapse(nack)
+                if matches!(nack, Nack::Retry { .. } | Nack::RetryUpTo { .. } | Nack::DeadLetter { .. }) =>
+            {
+                Some(nack.error().unwrap_or_default())
+            }
+            _ => None,
+        }
+    }
 }
 
 pub(crate) fn tags_of(range: &Range<u64>) -> Tags {
@@ -126,6 +141,7 @@ impl Logs<'_> {
             shift: offsets.start.wrapping_sub(tags.start),
             deadline: Time(self.catalog.time.0.saturating_add(lease_ms)),
             is_cancelled: false,
+            granted_at: rules.describes_jobs().then_some(now),
         };
         consumer.set_lease(tags.clone(), lease);
         if consumer.held == 0 {
@@ -172,6 +188,9 @@ impl Logs<'_> {
             if !matches!(ending, Ending::Ack | Ending::Complete(_)) {
                 queue.unleased_from = queue.unleased_from.min(offsets.start);
             }
+            let is_recorded = queue.settings.result_ttl_ms.is_some() || ending.failure().is_some();
+            let worker = is_recorded.then(|| consumer.label.short()).flatten();
+            self.ending_lease = EndingLease { granted_at: lease.granted_at.unwrap_or(self.catalog.time), worker };
             while !offsets.is_empty() {
                 let (count, status) = self.end_first(key, offsets.clone(), ending, emit)?;
                 let tag = offsets.start.wrapping_sub(lease.shift);
@@ -197,6 +216,9 @@ impl Logs<'_> {
     ) -> io::Result<(u64, LeaseStatus)> {
         let missing = || inconsistent("a leased message is missing");
         let (first, last) = (offsets.start, offsets.end - 1);
+        if let Some(error) = ending.failure().filter(|_| self.catalog.rules().describes_jobs()) {
+            self.record_failure(key, first, error)?;
+        }
         match ending {
             Ending::Ack | Ending::Complete(_) | Ending::Cancel => {
                 let (reason, status) = match ending {
@@ -204,10 +226,11 @@ impl Logs<'_> {
                     _ => (ReleaseReason::Acked, LeaseStatus::Acked),
                 };
                 let removed = self.remove_first(key, first, last, Some(reason))?;
+                let removed = removed.filter(|removed| removed.first == first).ok_or_else(missing)?;
                 if let Ending::Complete(result) = ending {
-                    self.store_result(key, result)?;
+                    self.store_result(key, removed.span.first_message(), result)?;
                 }
-                Ok((removed.filter(|removed| removed.first == first).ok_or_else(missing)?.count(), status))
+                Ok((removed.count(), status))
             }
             Ending::Crash { error, is_alone, among } => {
                 self.count_death(key, first, error, (is_alone, among), emit).map(|()| (1, LeaseStatus::Expired))

@@ -5,20 +5,25 @@
 
 mod annotations;
 pub(crate) mod append;
+mod attempts;
 mod declined;
 mod delayed;
+mod dependencies;
 mod dispatch;
 mod keys;
 mod last_values;
 pub(crate) mod leases;
+mod nodes;
 mod ready;
 mod receipts;
+mod regrouping;
 pub(crate) mod release;
 mod results;
 mod retention;
 mod retries;
 mod review;
 mod settings;
+mod slots;
 mod suspects;
 mod tiers;
 mod timers;

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | ready | the ready set of its lane |
 //! | leased | one of the consumers |
-//! | blocked | its annotation, which links it to an earlier message with the same key |
+//! | blocked | its annotation, which links it to an earlier message with the same key, or has it wait for a slot |
 //! | retrying | its annotation, and a timer |
 //!
 //! Nothing but the end of its lease removes a leased message. Otherwise the next message with its key could start while
@@ -103,6 +103,10 @@ impl Logs<'_> {
     /// Lets a queue lease messages that are in no other state.
     pub(super) fn make_ready(&mut self, key: u32, priority: u8, mut offsets: Range<u64>) -> io::Result<()> {
         while !offsets.is_empty() {
+            if !self.take_slot(key, priority, offsets.start)? {
+                offsets.start += 1;
+                continue;
+            }
             let (lane, part) = self.lane_of(key, priority, offsets.clone())?;
             offsets.start = part.end;
             if let Lane::Group(..) | Lane::Declined(_) = lane {
@@ -120,6 +124,12 @@ impl Logs<'_> {
         }
         self.review_later(key);
         Ok(())
+    }
+
+    /// Makes the next job of a group ready if there is a slot for it, and returns whether it did.
+    pub(super) fn pass_slot(&mut self, key: u32, group: u64) -> io::Result<bool> {
+        let Some((priority, offset)) = self.next_for_slot(key, group)? else { return Ok(false) };
+        self.make_ready(key, priority, offset..offset.saturating_add(1)).map(|()| true)
     }
 
     /// Takes ready messages out of their lane. One without a tail gives up one at a time.
@@ -241,7 +251,6 @@ impl Logs<'_> {
 
     /// The message at an offset that must be pending.
     pub(crate) fn message_at(&self, key: u32, offset: u64) -> io::Result<Located> {
-        let found = self.catalog.destinations.get(key).inbox.log.first(&self.index.spans, offset, offset)?;
-        found.ok_or_else(|| inconsistent("a message is missing"))
+        self.catalog.destinations.get(key).message_at(self.index, offset)
     }
 }

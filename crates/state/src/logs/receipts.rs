@@ -75,6 +75,8 @@ impl Logs<'_> {
             sizes: Sizes::new(&[0]),
             pending: 1,
             retained: 0,
+            origin: None,
+            has_summaries: false,
             extra: Some(Arc::new(Extra { receipt: Some(receipt), ..Extra::default() })),
         };
         self.index.insert(id, run, &Bytes::new(), &[]);

@@ -19,9 +19,10 @@ use crate::catalog::destination::{Role, counted_bytes};
 use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::work::Work;
-use crate::index::annotations::{Declined, Labels};
+use crate::index::annotations::{Annotation, DeadJobLink, Declined, Labels, Slot};
 use crate::index::deadline::Deadline;
 use crate::index::delays::{Delayed, DelayedTo};
+use crate::index::jobs::{DeadJob, dead_letter_list};
 use crate::index::log::{CopyKind, Located, LogId, Span};
 use crate::index::reason::ReleaseReason;
 use crate::index::store::inconsistent;
@@ -216,6 +217,13 @@ impl Logs<'_> {
         }
         let at = Time(self.catalog.time.0.saturating_add(delay_ms));
         self.annotate(key, found.first)?.retry_at = Some(at);
+        if self.catalog.rules().describes_jobs() {
+            self.annotate(key, found.first)?.failed_in = self.catalog.applied;
+        }
+        if let Some((group, Slot::Held)) = self.slot_of(key, found.first)? {
+            self.set_slot(key, found.first, Slot::Unused)?;
+            self.pass_slot(key, group)?;
+        }
         let destination = self.catalog.destination_mut(key);
         let (log, details) = (destination.log_id(), destination.details_mut());
         details.retrying = details.retrying.saturating_add(1);
@@ -246,6 +254,7 @@ impl Logs<'_> {
             history,
             backoff_from,
             is_at_most_once: false,
+            is_waiting: false,
             listed_in: self.timer_list(self.catalog.destinations.get(key).namespace),
         };
         self.reserve_for(&delayed)?;
@@ -274,14 +283,61 @@ impl Logs<'_> {
                 id,
                 account,
                 name,
-                QueueSettings { retry: RetryPolicy::UNLIMITED, ..QueueSettings::default() },
+                QueueSettings { retry: RetryPolicy::UNLIMITED, ..self.catalog.initial_settings() },
             )
         });
         let dead_letter = Some(DeadLetter { origin, attempts, error, at: self.catalog.utc });
         let history = History { deliveries, dead_letter, ..History::default() };
         let bytes = counted_bytes(1, self.index.bytes_of(&found)?);
         self.move_message(key, found, target, ReleaseReason::DeadLettered, history, emit)?;
+        self.list_dead_letter(key, target)?;
         self.charge_dead_letter(key, target, bytes)
+    }
+
+    /// Counts and lists the last message of the queue at `target` by its task, if the destination at `key` is a queue.
+    fn list_dead_letter(&mut self, key: u32, target: u32) -> io::Result<()> {
+        let (origin, holder) = (self.catalog.destinations.get(key), self.catalog.destinations.get(target));
+        if origin.role != Role::Queue || !self.catalog.rules().describes_jobs() {
+            return Ok(());
+        }
+        let (log, job) = (holder.log_id(), self.message_at(target, holder.inbox.end())?);
+        let task = self.index.task_of(&job)?;
+        let list = task.as_ref().map(|task| dead_letter_list(&origin.name, task));
+        let link = DeadJobLink { origin: origin.log_id(), id: job.span.first_message(), list };
+        let (applied, annotation) = (self.catalog.applied, self.annotate(target, job.first)?);
+        (annotation.dead_job, annotation.failed_in) = (Some(link), applied);
+        if let Some((task, list)) = task.zip(list) {
+            self.index.jobs.dead.insert([log.0, list, job.first], DeadJob);
+            let stats = self.task_stats(key, &task)?;
+            stats.dead_lettered = stats.dead_lettered.saturating_add(1);
+        }
+        // The task of a job without an origin is unknown here, so a search must examine it.
+        let listed_from = &mut self.catalog.queue_mut(target)?.jobs.listed_from;
+        *listed_from = self.index.run_of(&job)?.origin.and(listed_from.or(Some(job.first)));
+        Ok(())
+    }
+
+    /// Moves a message that is not leased to the destination at `to`, or else to its origin, with new attempts. Returns whether it could.
+    pub(crate) fn redrive(
+        &mut self,
+        key: u32,
+        found: Located,
+        to: Option<u32>,
+        emit: EffectSink<'_>,
+    ) -> io::Result<bool> {
+        let queue = self.catalog.destinations.get(key);
+        let annotation = queue.annotation(self.index, found.first)?.unwrap_or_default().into_owned();
+        let (history, bytes) = (annotation.history.unwrap_or_default(), self.index.bytes_of(&found)?);
+        let origin = || self.catalog.destinations.resolve(queue.namespace, &history.dead_letter.as_ref()?.origin);
+        let target = to.or_else(origin).filter(|to| *to != key && !self.catalog.is_full_itself(*to, bytes, 0));
+        let target = target.filter(|_| !self.awaits_purge(key, found.first) && !annotation.lacks_dependencies);
+        let Some(target) = target.filter(|to| self.catalog.admits_move(key, *to, counted_bytes(1, bytes))) else {
+            return Ok(false);
+        };
+        let id = self.unready(key, found.clone())?.span.first_message();
+        let history = History { deliveries: history.deliveries, ..History::default() };
+        self.move_message(key, found, target, ReleaseReason::Redriven, history, emit)?;
+        self.revive_node(target, id.0).map(|()| true)
     }
 
     /// Counts the last message of the queue at `target` as a dead letter of the destination at `key`, if that is a queue.
@@ -299,7 +355,7 @@ impl Logs<'_> {
     }
 
     /// Moves one message that is neither ready nor leased to the end of another log. Its content stays where it is.
-    pub(crate) fn move_message(
+    fn move_message(
         &mut self,
         from: u32,
         found: Located,
@@ -309,7 +365,8 @@ impl Logs<'_> {
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
         let annotation = self.catalog.destinations.get(from).annotation(self.index, found.first)?;
-        let labels = [annotation.map(|annotation| annotation.labels()).unwrap_or_default()];
+        let annotation = annotation.unwrap_or_default().into_owned();
+        let (labels, Annotation { failures, lacks_dependencies, .. }) = ([annotation.labels()], annotation);
         let span = Span { copy: CopyKind::Moved, ..found.span };
         let (bytes, priority) = (self.index.bytes_of(&found)?, self.index.run_of(&found)?.priority());
         self.index.add_copy(&found, span.copy)?;
@@ -317,7 +374,10 @@ impl Logs<'_> {
         self.free_capacity(to, bytes, 0, emit)?;
         self.count_received(to, 1);
         let Offset(offset) = self.append(to, Arrival { span, bytes, priority, labels: &labels })?;
-        self.annotate(to, offset)?.moved_at = Some(self.catalog.time);
+        let now = self.catalog.time;
+        self.change_annotation(to, offset, |moved| {
+            (moved.moved_at, moved.failures, moved.lacks_dependencies) = (Some(now), failures, lacks_dependencies);
+        })?;
         if history != History::default() {
             self.change_errors(to, offset, |empty| *empty = history)?;
         }

@@ -33,6 +33,7 @@ impl Logs<'_> {
             self.enforce_limits(key, emit)?;
             if self.catalog.destinations.get(key).role == Role::Queue {
                 self.expire_results(key)?;
+                self.regroup(key)?;
                 self.dispatch(key, emit)?;
             }
         }

@@ -83,6 +83,7 @@ impl Logs<'_> {
             queue.refunds = Default::default();
         }
         self.expire_results(key)?;
+        self.apply_group_limit(key, old.group_concurrency_limit)?;
         if grace_ms != old.grace_ms {
             for id in Vec::from_iter(self.catalog.consumers.of_queue(log, Id(0))) {
                 if let Some(&Life::Lost { since, max_ms, .. }) = self.catalog.consumers.get(id).map(|it| &it.life)

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::job::JobState;
-use restante_proto::{Id, MessageId, Name, NamespaceId, Offset};
+use restante_proto::{Id, MessageId, Name, NamespaceId, Offset, Time};
 
 use crate::catalog::Catalog;
 use crate::catalog::activity::Event;
@@ -21,6 +21,7 @@ use crate::index::delays::scheduled_log;
 use crate::index::inline::Inline;
 use crate::index::log::{Located, LogId, Span};
 use crate::index::reason::ReleaseReason;
+use crate::index::relations::JobKey;
 use crate::index::timers::{Timer, TimerKey};
 
 /// Number of ids that the commands of one entry may take. The other half of the ordinals is for delivery receipts.
@@ -72,6 +73,16 @@ pub(crate) struct Logs<'a> {
     /// The ids of the jobs that the entry has ended.
     ended: Vec<Range<u64>>,
     pub(super) open_row: Option<OpenRow>,
+    /// The jobs with a node that the entry has acked.
+    pub(super) acked_nodes: BTreeSet<JobKey>,
+    pub(super) ending_lease: EndingLease,
+}
+
+/// The lease whose jobs are being settled.
+#[derive(Default)]
+pub(super) struct EndingLease {
+    pub granted_at: Time,
+    pub worker: Option<Name>,
 }
 
 /// The row of ended jobs that the entry has written last.
@@ -86,8 +97,22 @@ pub(super) struct OpenRow {
 impl<'a> Logs<'a> {
     /// Starts an entry with its full budget.
     pub(crate) fn new(catalog: &'a mut Catalog, index: &'a mut Index, budget: EntryBudget, is_behind: bool) -> Self {
-        let (work, step, reports, to_review, appended, ended, open_row) = Default::default();
-        Self { catalog, index, work, budget, step, is_behind, reports, to_review, appended, ended, open_row }
+        let (work, step, reports, to_review, appended, ended, open_row, acked_nodes, ending_lease) = Default::default();
+        Self {
+            catalog,
+            index,
+            work,
+            budget,
+            step,
+            is_behind,
+            reports,
+            to_review,
+            appended,
+            ended,
+            open_row,
+            acked_nodes,
+            ending_lease,
+        }
     }
 
     /// A task of the namespace that has the destination at `key`.

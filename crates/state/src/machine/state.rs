@@ -153,6 +153,7 @@ impl StateMachine {
     /// Whether an ack, purge, deletion or trim is unfinished. Every further entry continues it.
     pub fn is_trimming(&self) -> bool {
         self.index.timers.count(TimerKind::Trim) > 0
+            || self.index.jobs.marks.len() > 0
             || self.catalog.sweep.is_some()
             || !self.catalog.accounts.ending.is_empty()
     }

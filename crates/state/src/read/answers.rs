@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 use restante_proto::client::ClientInfo;
+use restante_proto::job::{JobInfo, JobState};
 use restante_proto::limits::{HTTP_INBOX_MESSAGES_MAX, QUERY_NAMES_MAX, READ_MESSAGES_MAX};
 use restante_proto::permission::Grants;
 use restante_proto::query::{
@@ -50,7 +51,7 @@ impl Reader<'_> {
                 Answer::Queue(Box::new(QueueInfo {
                     name: name.clone(),
                     id: Id(0),
-                    settings: QueueSettings { retry: RetryPolicy::UNLIMITED, ..QueueSettings::default() },
+                    settings: QueueSettings { retry: RetryPolicy::UNLIMITED, ..self.catalog.initial_settings() },
                     dead_letters: self.backlog_of_queue(namespace, &dead_letter_queue),
                     dead_letter_queue,
                     stats: Stats::default(),
@@ -58,6 +59,8 @@ impl Reader<'_> {
                     declined: 0,
                     declined_by_all: 0,
                     dead_letter_percent: 0,
+                    waiting: 0,
+                    paused_for_ms: None,
                     results: 0,
                     result_bytes: 0,
                     limited_by: None,
@@ -71,8 +74,11 @@ impl Reader<'_> {
                 self.queue_info(self.catalog.destinations.get(self.catalog.queue_key(namespace, name)?), now)?,
             )),
             Query::Job { queue, id } => {
-                Answer::Job(Box::new(self.catalog.job(self.index, self.catalog.queue_key(namespace, queue)?, *id)?.0))
+                let job = self.visible_job(grants, self.catalog.queue_key(namespace, queue)?, *id)?;
+                Answer::Job(Box::new(job.map_or(JobInfo::new(*id, JobState::Forgotten), |job| job.info)))
             }
+            Query::JobDetails(job) => Answer::JobDetails(Box::new(self.job_details(grants, job)?)),
+            Query::Tasks(queue) => Answer::Tasks(self.tasks(self.catalog.queue_key(namespace, queue)?, now)?),
             Query::LastWithKey { topic, key } => {
                 let topic = self.catalog.destinations.get(self.catalog.topic_log(namespace, topic)?);
                 let last = self.index.chains.get(chain_key(topic.log_id(), xxh3_128(key.as_bytes())))?;
@@ -158,6 +164,9 @@ impl Reader<'_> {
             | Query::Subscribers { .. }
             | Query::Subscriptions { .. }
             | Query::Sessions { .. }
+            | Query::Jobs(_)
+            | Query::JobQueues(_)
+            | Query::Dependencies { .. }
             | Query::LastValues { .. }
             | Query::Scheduled { .. }
             | Query::Usage(_)
@@ -231,6 +240,8 @@ impl Reader<'_> {
             declined: queue.declined_count(),
             declined_by_all: self.catalog.declined_by_all(destination).map(|lane| lane.ready).sum(),
             dead_letter_percent: self.catalog.dead_letter_percent(destination),
+            waiting: queue.jobs.waiting,
+            paused_for_ms: queue.paused_for_ms(now),
             results: queue.results.jobs,
             result_bytes: queue.results.bytes,
             limited_by: self.catalog.limited_by(destination),

@@ -14,7 +14,7 @@ use super::answers::{capped_names, schedule_info};
 use super::pages::{MessagePage, capped, is_visible};
 use super::scan::{PartialPage, Scan, ScanStep, ScanStop};
 use super::views::PendingRun;
-use super::{access, overview, sessions, subscriptions, usage};
+use super::{access, jobs, overview, search, sessions, subscriptions, usage};
 use crate::catalog::destination::{Destination, Role};
 use crate::catalog::schedules::StoredSchedule;
 use crate::entry::actor::Principal;
@@ -45,6 +45,11 @@ impl<'a> Scan<'a, (Answer, Vec<PendingRun>)> {
             Query::LastValues { branch, recursive, after, limit } => {
                 sessions::last_values(grants, (branch, *recursive), after, *limit).map(Answer::LastValues)
             }
+            Query::Jobs(request) => search::search(grants, request, max_bytes).map(Answer::Jobs),
+            Query::JobQueues(id) => jobs::queues_with(grants, *id).map(Answer::JobQueues),
+            Query::Dependencies { job, from, limit, with_results } => {
+                jobs::dependencies(grants, job, (*from, *limit, *with_results), max_bytes).map(Answer::Dependencies)
+            }
             Query::Usage(query) => usage::answer(grants, query).map(Answer::Usage),
             Query::Access(AccessQuery::Tokens { user, after, limit }) => {
                 access::tokens(grants, user.as_ref(), after, *limit).map(AccessAnswer::Tokens).map(Answer::Access)
@@ -68,6 +73,8 @@ impl<'a> Scan<'a, (Answer, Vec<PendingRun>)> {
 /// Number of objects that were read for an answer that takes one step.
 fn rows(answer: &Answer) -> usize {
     match answer {
+        Answer::Tasks(tasks) => tasks.len(),
+        Answer::JobDetails(job) => 8 + job.dependents.len() + job.payload_bytes as usize / 4096,
         Answer::Clients(page) => page.items.len(),
         Answer::Consumers(page) => page.items.len(),
         Answer::Queue(queue) => 1 + queue.stats.consumers as usize,
@@ -237,6 +244,10 @@ fn scheduled<'a>(
                 }
                 continue;
             };
+            if delayed.is_waiting {
+                from = [schedule, id.saturating_add(1)];
+                continue;
+            }
             let history = delayed.history.clone();
             if !reader.add_to_page(&mut page, &Located::new(0, delayed.span), history.is_some(), history)? {
                 break Some((schedule, id));

@@ -2,11 +2,13 @@
 
 mod access;
 mod answers;
+mod jobs;
 mod listings;
 pub(crate) mod overdue;
 pub(crate) mod overview;
 mod pages;
 pub(crate) mod scan;
+mod search;
 mod sessions;
 mod subscriptions;
 pub(crate) mod tiers;

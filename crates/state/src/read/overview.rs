@@ -316,7 +316,7 @@ impl Reader<'_> {
                 let bytes = counted_bytes(inbox.used_slots(), inbox.used_bytes());
                 let stalled = self.stalls(destination, now).max();
                 Details::Queue(QueueDetails {
-                    paused: queue.settings.paused,
+                    paused: queue.settings.paused || queue.paused_for_ms(self.catalog.time).is_some(),
                     is_dead_letter_queue: self.catalog.destinations.is_dead_letter_queue(destination),
                     dead_letters,
                     stalled_consumer: stalled.and_then(|(_, id)| self.consumer_info(id, now)),

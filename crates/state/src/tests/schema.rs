@@ -14,6 +14,7 @@ use crate::index::records::Kind;
 use crate::index::{
     annotations, delays, inline, keys, log, ranks, ready, remembered, results, runs, tables, tiered, timers,
 };
+use crate::index::{jobs, relations, summaries};
 
 #[test]
 fn every_change_to_a_released_record_names_its_release() {
@@ -61,6 +62,16 @@ fn every_change_to_a_released_record_names_its_release() {
             Kind::Late => schema.root::<annotations::LateJob>(name),
             Kind::Ended => schema.root::<results::EndedJobs>(name),
             Kind::EndOrder => schema.root::<results::EndOrder>(name),
+            Kind::Summaries => schema.root::<summaries::Summaries>(name),
+            Kind::Node => schema.root::<relations::Node>(name),
+            Kind::DependsOn => schema.root::<relations::DependsOn>(name),
+            Kind::Dependent => schema.root::<relations::Dependent>(name),
+            Kind::Mark => schema.root::<relations::Mark>(name),
+            Kind::UniqueJob => schema.root::<relations::UniqueJob>(name),
+            Kind::DeadJob => schema.root::<jobs::DeadJob>(name),
+            Kind::TaskStats => schema.root::<restante_proto::job::statistics::TaskStats>(name),
+            Kind::HeldSlots => schema.root::<jobs::HeldSlots>(name),
+            Kind::SlotWaiter => schema.root::<jobs::SlotWaiter>(name),
             Kind::Tiered => schema.root::<tiered::TieredRow>(name),
         };
     }

@@ -4,6 +4,10 @@
 //! reach several queues. A queue with [`result_ttl_ms`](crate::queue::QueueSettings::result_ttl_ms) keeps how each job
 //! ended, and its result.
 
+pub mod dependencies;
+pub mod search;
+pub mod statistics;
+
 use std::fmt;
 
 use bytes::Bytes;
@@ -13,7 +17,7 @@ use crate::time::Timestamp;
 use crate::types::{ConsumerId, MessageId};
 
 /// Where a job is, or how it ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum JobState {
@@ -21,7 +25,7 @@ pub enum JobState {
     Delayed,
     /// It waits for a consumer.
     Ready,
-    /// It waits for an earlier job with the same key.
+    /// It waits for an earlier job with the same key, or for the concurrency limit of its group.
     Blocked,
     /// It is leased to a consumer.
     InFlight,
@@ -38,12 +42,29 @@ pub enum JobState {
     /// The queue does not have it, and has no record of its end: the queue keeps no results, the record has expired, the
     /// job was dropped, purged or redriven, or the id is that of another queue's job.
     Forgotten,
+    /// It waits for the jobs that it depends on.
+    Waiting,
 }
 
 impl JobState {
+    /// All states, in the order of a job's life.
+    pub const ALL: [Self; 11] = [
+        Self::Waiting,
+        Self::Delayed,
+        Self::Blocked,
+        Self::Ready,
+        Self::InFlight,
+        Self::Retrying,
+        Self::Acked,
+        Self::DeadLettered,
+        Self::Cancelled,
+        Self::Expired,
+        Self::Forgotten,
+    ];
+
     /// Whether the job has left its queue. Only a redrive brings it back.
     pub fn has_ended(self) -> bool {
-        !matches!(self, Self::Delayed | Self::Ready | Self::Blocked | Self::InFlight | Self::Retrying)
+        !matches!(self, Self::Waiting | Self::Delayed | Self::Ready | Self::Blocked | Self::InFlight | Self::Retrying)
     }
 
     /// The state's name in the CLI and in JSON.
@@ -59,6 +80,7 @@ impl JobState {
             Self::Cancelled => "cancelled",
             Self::Expired => "expired",
             Self::Forgotten => "forgotten",
+            Self::Waiting => "waiting",
         }
     }
 }

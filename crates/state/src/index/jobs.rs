@@ -1,0 +1,147 @@
+//! The tables about jobs that 0.2 does not have. They stay empty below its feature level.
+
+use std::io;
+
+use restante_proto::job::statistics::TaskStats;
+use restante_proto::records::Change;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::log::LogId;
+use super::records::Kind;
+use super::relations::{Dependent, DependsOn, JobKey, Mark, Node, UniqueJob};
+use super::store::{SharedStore, inconsistent};
+use super::summaries::Summaries;
+use super::table::{Row, Summary, Table};
+
+/// Lists a dead letter that has a task. Its row key is the log of the dead-letter queue, its [`dead_letter_list`] and its offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DeadJob;
+
+/// The number under which the dead letters of one queue and task are listed.
+pub(crate) fn dead_letter_list(origin: &str, task: &str) -> u64 {
+    xxh3_64_with_seed(task.as_bytes(), xxh3_64(origin.as_bytes()))
+}
+
+/// The row key of a task's statistics.
+pub(crate) fn task_key(log: LogId, task: Option<&str>) -> [u64; 2] {
+    [log.0, task.map_or(0, |task| xxh3_64(task.as_bytes()) | 1)]
+}
+
+/// Number of a group's jobs that hold a slot. Its row key is the log and the group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HeldSlots(pub u64);
+
+/// Lists a job that waits for a slot. See [`slot_waiter_key`] for its row key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SlotWaiter;
+
+/// The jobs of a group get their slots by descending priority, and then by offset.
+pub(crate) fn slot_waiter_key(log: LogId, group: u64, priority: u8, offset: u64) -> [u64; 4] {
+    [log.0, group, (!priority).into(), offset]
+}
+
+macro_rules! rows {
+    ($($row:ident $ordered:literal),*) => {$(
+        impl Row for $row {
+            const KIND: Kind = Kind::$row;
+            const ORDERED: bool = $ordered;
+        }
+    )*};
+}
+
+rows!(Node true, DependsOn false, Dependent true, Mark true, UniqueJob false);
+rows!(DeadJob true, TaskStats true, HeldSlots false, SlotWaiter true);
+
+macro_rules! tables {
+    ($($table:ident: $type:ty,)*) => {
+        #[derive(Debug, Default)]
+        pub(crate) struct JobTables {
+            $(pub $table: $type,)*
+            /// The log from which the next [`Mark`] is taken, so that queues take turns.
+            pub turn: u64,
+        }
+
+        /// The part of the checkpoint's record that describes the [`JobTables`].
+        #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+        pub(crate) struct JobsRecord {
+            $(pub $table: Summary,)*
+            pub turn: u64,
+        }
+
+        impl JobsRecord {
+            pub fn rows(&self) -> u64 {
+                [$(self.$table.rows),*].into_iter().fold(0, u64::saturating_add)
+            }
+        }
+
+        impl JobTables {
+            pub fn open(store: &SharedStore, record: JobsRecord) -> Self {
+                Self { $($table: Table::open(store.clone(), record.$table),)* turn: record.turn }
+            }
+
+            pub fn len(&self) -> u64 {
+                [$(self.$table.len()),*].into_iter().sum()
+            }
+
+            pub fn changed_bytes(&self) -> u64 {
+                [$(self.$table.changed_bytes()),*].into_iter().sum()
+            }
+
+            pub fn summary(&self) -> JobsRecord {
+                JobsRecord { $($table: self.$table.summary(),)* turn: self.turn }
+            }
+
+            pub fn take_changes(&mut self, out: &mut Vec<Change>) -> JobsRecord {
+                JobsRecord { $($table: self.$table.take_changes(out),)* turn: self.turn }
+            }
+
+            pub fn changes_durable(&mut self) {
+                $(self.$table.changes_durable();)*
+            }
+        }
+    };
+}
+
+tables! {
+    summaries: Table<2, Summaries>,
+    nodes: Table<2, Node>,
+    dependencies: Table<3, DependsOn>,
+    dependents: Table<3, Dependent>,
+    marks: Table<2, Mark>,
+    unique: Table<3, UniqueJob>,
+    dead: Table<3, DeadJob>,
+    tasks: Table<2, TaskStats>,
+    slots: Table<2, HeldSlots>,
+    slot_waiters: Table<4, SlotWaiter>,
+}
+
+impl JobTables {
+    /// The node that another row refers to.
+    pub fn node(&self, job: JobKey) -> io::Result<Node> {
+        Ok(self.nodes.get(job)?.ok_or_else(|| inconsistent("a job has no node"))?.into_owned())
+    }
+
+    /// Has the change of a node passed on to all of its dependents.
+    pub fn mark(&mut self, job: JobKey) -> io::Result<()> {
+        self.marks.put(job, Mark(0))
+    }
+
+    /// The first job from the id `from` on that depends on `job`.
+    pub fn first_dependent(&self, [log, id]: JobKey, from: u64) -> io::Result<Option<JobKey>> {
+        let found = self.dependents.first([log, id, from], [log, id, u64::MAX])?;
+        Ok(found.map(|([.., waiter], dependent)| [dependent.log.0, waiter]))
+    }
+
+    pub fn held_slots(&self, log: LogId, group: u64) -> io::Result<u64> {
+        Ok(self.slots.get([log.0, group])?.map_or(0, |held| held.0))
+    }
+
+    pub fn count_slot(&mut self, log: LogId, group: u64, by: i64) -> io::Result<()> {
+        let held = self.slots.remove([log.0, group])?.map_or(0, |held| held.0).saturating_add_signed(by);
+        if held > 0 {
+            self.slots.insert([log.0, group], HeldSlots(held));
+        }
+        Ok(())
+    }
+}

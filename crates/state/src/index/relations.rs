@@ -1,0 +1,124 @@
+//! The rows of unique jobs and of dependencies. Other jobs have none.
+
+use bytes::Bytes;
+use restante_proto::job::JobState;
+use restante_proto::job::dependencies::{OnFailure, WaitProgress};
+use restante_proto::limits::RELATION_COST_BYTES;
+use restante_proto::{MessageId, Name, Time};
+use serde::{Deserialize, Serialize};
+
+use super::deadline::Deadline;
+use super::log::LogId;
+use crate::entry::actor::Principal;
+
+/// The log of a job's queue, and its id.
+pub(crate) type JobKey = [u64; 2];
+
+/// A job that is unique, has dependencies or is one. Its row key is a [`JobKey`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Node {
+    pub sender: Option<Principal>,
+    pub task: Option<Name>,
+    pub ended: Option<JobState>,
+    /// Whether its dead-letter queue has it.
+    pub is_dead_letter: bool,
+    /// Number of its [`Dependent`]s. While it has any, it keeps its result.
+    pub dependents: u64,
+    pub result: Option<Bytes>,
+    /// The key that it was sent with, until it ends.
+    pub unique: Option<u128>,
+    pub waiter: Option<Waiter>,
+}
+
+/// What a job with dependencies has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Waiter {
+    pub progress: WaitProgress,
+    pub phase: Phase,
+    pub timeout_ms: u64,
+    /// When it fails, unless another expected dependency arrives.
+    pub timeout_at: Time,
+    /// The end of its own delay.
+    pub not_before: Option<Deadline>,
+    /// Number of its first [`DependsOn`] rows that are removed.
+    pub removed: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Phase {
+    Waiting,
+    Released,
+    Failed,
+}
+
+/// What a job means for those that depend on it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Verdict {
+    Pending,
+    Acked,
+    /// It is a dead letter that can be retried, or waits for one.
+    Retryable,
+    /// It has ended in this state, and will never be acked.
+    Failed(JobState),
+}
+
+impl Verdict {
+    pub fn is_failure(self) -> bool {
+        matches!(self, Self::Retryable | Self::Failed(_))
+    }
+}
+
+impl Node {
+    /// Its wait, unless that is over.
+    pub fn waiting(&self) -> Option<Waiter> {
+        self.waiter.filter(|waiter| waiter.phase == Phase::Waiting && self.ended.is_none())
+    }
+
+    pub fn verdict(&self) -> Verdict {
+        let is_held_up = |it: Waiter| it.progress.failed > 0 && it.progress.on_failure == OnFailure::Wait;
+        match self.ended {
+            None if self.waiting().is_some_and(is_held_up) => Verdict::Retryable,
+            None => Verdict::Pending,
+            Some(JobState::Acked) => Verdict::Acked,
+            Some(_) if self.is_dead_letter && self.waiter.is_none_or(|it| it.phase != Phase::Failed) => {
+                Verdict::Retryable
+            }
+            Some(state) => Verdict::Failed(state),
+        }
+    }
+
+    /// What it counts against the storage limits with its dependencies, in bytes.
+    pub fn counted_bytes(&self) -> u64 {
+        let dependencies = self.waiter.map_or(0, |waiter| waiter.progress.sent.saturating_sub(waiter.removed));
+        RELATION_COST_BYTES * (1 + u64::from(dependencies)) + self.result.as_ref().map_or(0, Bytes::len) as u64
+    }
+}
+
+/// Names a dependency. Its row key is the [`JobKey`] of the waiting job and the position.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DependsOn(pub JobKey);
+
+/// The reverse of a [`DependsOn`]. Its row key is the [`JobKey`] of the dependency and the id of the waiting job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Dependent {
+    pub log: LogId,
+    /// What the progress of the waiting job counts for the dependency.
+    pub counted: Verdict,
+}
+
+/// Marks a [`Node`] whose change is yet to be passed on to its dependents from this id on. Its row key is a [`JobKey`].
+///
+/// With the id [`DELETED_QUEUE`], it marks the nodes from this id on, whose queue was deleted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Mark(pub u64);
+
+/// No job has this id.
+pub(crate) const DELETED_QUEUE: u64 = 0;
+
+/// The last job with a unique key, until it ends. Its row key is the log and the two halves of the key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct UniqueJob {
+    pub id: MessageId,
+    /// When the first of the jobs was sent that it has replaced, or else it itself.
+    pub since: Time,
+}

@@ -1,0 +1,66 @@
+//! Applies a changed concurrency limit of groups to the jobs that a queue already has.
+
+use std::io;
+
+use super::work::Logs;
+use crate::catalog::destination::Regrouping;
+use crate::entry::budget::Task;
+use crate::entry::work::Work;
+use crate::index::annotations::Slot;
+use crate::index::log::Located;
+
+impl Logs<'_> {
+    /// Starts to apply the limit that has replaced `old`.
+    pub(super) fn apply_group_limit(&mut self, key: u32, old: Option<u64>) -> io::Result<()> {
+        let queue = self.catalog.queue_mut(key)?;
+        let was_blocking = matches!(queue.jobs.regrouping, Some(Regrouping::Block(_)));
+        queue.jobs.regrouping = Some(match queue.settings.group_concurrency_limit {
+            new if new == old => return Ok(()),
+            Some(new) if was_blocking || old.is_none_or(|old| new < old) => Regrouping::Block(0),
+            _ => Regrouping::Admit(0),
+        });
+        self.regroup(key)
+    }
+
+    /// Continues the [`Regrouping`] of a queue, as far as the budget allows.
+    pub(super) fn regroup(&mut self, key: u32) -> io::Result<()> {
+        while let Some(pass @ (Regrouping::Block(from) | Regrouping::Admit(from))) =
+            self.catalog.queue(key)?.jobs.regrouping
+        {
+            let (log, is_first) = (&self.catalog.destinations.get(key).inbox.log, matches!(pass, Regrouping::Block(_)));
+            let Some(job) =
+                log.first(&self.index.spans, from, self.catalog.queue(key)?.last_with_lane)?.map(Located::head)
+            else {
+                self.catalog.queue_mut(key)?.jobs.regrouping = is_first.then_some(Regrouping::Admit(0));
+                continue;
+            };
+            if !self.budget.allows(self.turn(Task::Sweep, key)) {
+                let blocked = if is_first { 0 } else { u64::MAX - self.catalog.queue(key)?.blocked };
+                self.report_stop(Work::Regrouping, log.id().0, ((!is_first).into(), job.first, blocked));
+                return self.review_in_next_entry(key);
+            }
+            self.budget.spend(self.turn(Task::Sweep, key), 1);
+            let next = match self.slot_of(key, job.first)? {
+                _ if is_first => self.block(key, &job).map(|()| Regrouping::Block(job.first + 1))?,
+                // The slot may go to a later job with a higher priority.
+                Some((group, Slot::Awaited(_))) if self.pass_slot(key, group)? => Regrouping::Admit(job.first),
+                _ => Regrouping::Admit(job.first + 1),
+            };
+            self.catalog.queue_mut(key)?.jobs.regrouping = Some(next);
+        }
+        Ok(())
+    }
+
+    /// Gives a leased job of a group a slot, and has a ready one wait for a slot.
+    fn block(&mut self, key: u32, job: &Located) -> io::Result<()> {
+        let annotation = self.catalog.destinations.get(key).annotation(self.index, job.first)?;
+        if annotation.is_none_or(|it| it.group == 0 || it.is_blocked() || it.retry_at.is_some()) {
+            return Ok(());
+        }
+        if self.catalog.queue(key)?.leased.contains(&job.first) {
+            return self.set_slot(key, job.first, Slot::Held);
+        }
+        self.unready(key, job.clone())?;
+        self.set_slot(key, job.first, Slot::Awaited(self.index.run_of(job)?.priority()))
+    }
+}

@@ -1,0 +1,243 @@
+//! Describes jobs, their dependencies and their tasks.
+
+use std::io;
+
+use bytes::Bytes;
+use restante_proto::command::task_and_payload;
+use restante_proto::job::dependencies::{Dependency, JobRef};
+use restante_proto::job::search::{Attempt, JobDetails, start_of};
+use restante_proto::job::statistics::TaskStats;
+use restante_proto::job::{JobInfo, JobState};
+use restante_proto::limits::{DEPENDENTS_SHOWN_MAX, SHORT_ERROR_BYTES, SHOWN_PAYLOAD_BYTES_MAX};
+use restante_proto::permission::{Action, Grants, Kind};
+use restante_proto::query::Page;
+use restante_proto::{ErrorCode, Id, MessageId, Name, Time};
+
+use super::pages::{Reader, capped};
+use super::scan::{PartialPage, Scan, ScanStop};
+use crate::catalog::destination::Destination;
+use crate::catalog::jobs::{FoundJob, Place};
+use crate::entry::actor::Principal;
+use crate::entry::context::RequestError;
+use crate::entry::work::WorkBudget;
+use crate::index::deadline::Deadline;
+use crate::index::log::{Located, LogId};
+use crate::index::relations::DependsOn;
+use crate::index::store::inconsistent;
+
+/// The units that it takes to find a job by its id.
+const LOOKUP_UNITS: u64 = 8 * WorkBudget::ROW;
+
+/// The contents of the run that was read last, and the size of all that were read.
+#[derive(Default)]
+pub(super) struct ContentCache {
+    last: Option<(MessageId, Bytes)>,
+    pub read_bytes: u64,
+}
+
+fn may_use(grants: &Grants, queue: &Destination) -> bool {
+    [Action::Consume, Action::Send].into_iter().any(|action| grants.allows(action, Kind::Queue, &queue.name))
+}
+
+fn is_sender(grants: &Grants, sender: Option<Principal>) -> bool {
+    sender == Some(Principal::of(grants.actor()))
+}
+
+impl Reader<'_> {
+    fn shows_job(&self, grants: &Grants, key: u32, job: &FoundJob) -> io::Result<bool> {
+        Ok(self.catalog.destinations.get(key).shows_all_jobs(grants) || is_sender(grants, job.sender(self.index)?))
+    }
+
+    /// Like `Catalog::job`, for the holder of `grants`.
+    pub(super) fn visible_job(
+        &self,
+        grants: &Grants,
+        key: u32,
+        id: MessageId,
+    ) -> Result<Option<FoundJob>, RequestError> {
+        match self.catalog.job(self.index, key, id)? {
+            Some(job) if !self.shows_job(grants, key, &job)? => Err(ErrorCode::NoSuchJob { id }.into()),
+            job => Ok(job),
+        }
+    }
+
+    pub(super) fn job_details(&self, grants: &Grants, job: &JobRef) -> Result<JobDetails, RequestError> {
+        let key = self.catalog.queue_key(grants.namespace(), &job.queue)?;
+        let Some(found) = self.visible_job(grants, key, job.id)? else {
+            return Ok(JobDetails::new(JobInfo::new(job.id, JobState::Forgotten)));
+        };
+        let may_read =
+            grants.allows(Action::Consume, Kind::Queue, &job.queue) || is_sender(grants, found.sender(self.index)?);
+        let mut details = self.describe_job(key, found, &mut ContentCache::default())?;
+        details.arguments =
+            Bytes::copy_from_slice(start_of(&details.arguments, if may_read { SHOWN_PAYLOAD_BYTES_MAX } else { 0 }));
+        let (row, mut from) = ([self.catalog.destinations.get(key).log_id().0, job.id.0], 0);
+        for _ in 0..DEPENDENTS_SHOWN_MAX {
+            let Some([log, id]) = self.index.jobs.first_dependent(row, from)? else { break };
+            let queue = self.catalog.owner_of(LogId(log)).map(|key| self.catalog.destinations.get(key));
+            details
+                .dependents
+                .extend(queue.filter(|it| may_use(grants, it)).map(|it| JobRef { queue: it.name.clone(), id: Id(id) }));
+            from = id.saturating_add(1);
+        }
+        Ok(details)
+    }
+
+    /// The details of a job of the queue at `key`, with all that is stored of its payload, and without its dependents.
+    pub(super) fn describe_job(&self, key: u32, job: FoundJob, cache: &mut ContentCache) -> io::Result<JobDetails> {
+        let (queue, mut details) = (self.catalog.destinations.get(key), JobDetails::new(job.info));
+        if self.catalog.queue(key)?.jobs.relation_bytes > 0 {
+            let node = self.index.jobs.nodes.get([queue.log_id().0, details.info.id.0])?;
+            details.wait = node.and_then(|node| node.waiter).map(|waiter| waiter.progress);
+        }
+        let (holder, message) = match job.place {
+            Place::Ended(ended) => {
+                details.replaced_by = ended.replaced_by;
+                if let Some(kept) = ended.details.map(|kept| *kept) {
+                    (details.sent_at, details.history, details.task) =
+                        (Some(kept.sent_at), kept.history, kept.summary.task);
+                    (details.arguments, details.payload_bytes) = (kept.summary.arguments, kept.summary.payload_bytes);
+                }
+                return Ok(details);
+            }
+            Place::Queued(message) => (Some(queue), message),
+            Place::DeadLetter(key, message) => (Some(self.catalog.destinations.get(key)), message),
+            Place::Scheduled(message) => (None, message),
+        };
+        self.add_content(&mut details, &message, cache)?;
+        if let Some(annotation) = holder.map(|it| it.annotation(self.index, message.first)).transpose()?.flatten() {
+            details.history = annotation.failures.clone();
+        }
+        details.history.extend(details.info.consumer.and_then(|_| self.running_attempt(queue, message.first)));
+        Ok(details)
+    }
+
+    fn add_content(&self, details: &mut JobDetails, message: &Located, cache: &mut ContentCache) -> io::Result<()> {
+        let (id, run) = (message.span.run, self.index.run_of(message)?);
+        let contents = match (&message.inline, cache.last.take()) {
+            (Some(inline), _) => inline.shared_content(),
+            (_, Some((last, contents))) if last == id => contents,
+            _ => self.index.read_contents(id, &run).inspect(|read| cache.read_bytes += read.len() as u64)?,
+        };
+        let position = run.indexes(message.span)?;
+        let content = contents.get(run.sizes.sum(0..position.start) as usize..run.sizes.sum(0..position.end) as usize);
+        let (task, payload) =
+            task_and_payload(content.ok_or_else(|| inconsistent("the contents of a run are too short"))?);
+        (details.task, details.sent_at) = (task.and_then(|task| Name::new(task).ok()), Some(run.timestamp));
+        (details.arguments, details.payload_bytes) = (contents.slice_ref(payload), payload.len() as u32);
+        cache.last = Some((id, contents));
+        Ok(())
+    }
+
+    fn running_attempt(&self, queue: &Destination, offset: u64) -> Option<Attempt> {
+        let (id, tag) = self.catalog.holder_of(queue, offset)?;
+        let consumer = self.catalog.consumers.get(id)?;
+        let started_at = Deadline::elapsed(consumer.leases.get(&tag)?.granted_at?).to_utc(self.catalog.stamp());
+        Some(Attempt { worker: consumer.label.short(), started_at, ended_at: None, error: None })
+    }
+
+    pub(super) fn tasks(&self, key: u32, now: Time) -> io::Result<Vec<TaskStats>> {
+        let (LogId(log), mut next, mut tasks) = (self.catalog.destinations.get(key).log_id(), Some(0), Vec::new());
+        while let Some(from) = next
+            && let Some(([_, hash], stats)) = self.index.jobs.tasks.first([log, from], [log, u64::MAX])?
+        {
+            tasks.push(stats.into_owned());
+            next = hash.checked_add(1);
+        }
+        tasks.iter_mut().for_each(|stats| stats.advance(now));
+        tasks.sort_unstable_by(|a, b| a.task.cmp(&b.task));
+        Ok(tasks)
+    }
+
+    fn dependency(
+        &self,
+        position: u32,
+        DependsOn(job @ [log, id]): DependsOn,
+        with_result: bool,
+    ) -> io::Result<Dependency> {
+        let (node, key) = (self.index.jobs.node(job)?, self.catalog.owner_of(LogId(log)));
+        // The node has all that there is to say about most dependencies.
+        let found = key
+            .filter(|_| node.ended != Some(JobState::Acked))
+            .map(|key| self.catalog.find_job(self.index, key, Id(id)));
+        let ended = JobInfo::new(Id(id), key.and(node.ended).unwrap_or(JobState::Forgotten));
+        let JobInfo { id, state, error, .. } = found.transpose()?.flatten().map_or(ended, |found| found.info);
+        Ok(Dependency {
+            position,
+            queue: key.map(|key| self.catalog.destinations.get(key).name.clone()),
+            id,
+            task: node.task,
+            state,
+            error: error.map(|error| error[..error.floor_char_boundary(SHORT_ERROR_BYTES)].to_owned()),
+            result: node.result.filter(|_| with_result && key.is_some()),
+            wait: node.waiter.map(|waiter| waiter.progress),
+        })
+    }
+}
+
+/// Answers `Query::Dependencies`. The page has at least one item, whatever `bytes_left` is.
+pub(super) fn dependencies<'a>(
+    grants: &'a Grants,
+    job: &'a JobRef,
+    (mut position, limit, with_results): (u32, u32, bool),
+    mut bytes_left: usize,
+) -> Scan<'a, Page<Dependency>> {
+    let mut items = Vec::new();
+    Scan::new(move |reader, step| {
+        let (key, id) = (reader.catalog.queue_key(grants.namespace(), &job.queue)?, job.id);
+        let LogId(log) = reader.catalog.destinations.get(key).log_id();
+        let Some(node) =
+            reader.index.jobs.nodes.get([log, id.0])?.filter(|it| it.waiter.is_some_and(|it| it.removed == 0))
+        else {
+            step.begin_item()?;
+            // An empty page must not pass for the dependencies that the job once had.
+            return match reader.visible_job(grants, key, id).map_err(ScanStop::Failed)? {
+                Some(_) => Ok(Page { items: Vec::new(), more: false }),
+                None => Err(ErrorCode::WrongJobState { id, state: JobState::Forgotten }.into()),
+            };
+        };
+        if !is_sender(grants, node.sender) && !grants.allows(Action::Consume, Kind::Queue, &job.queue) {
+            return Err(ErrorCode::NoSuchJob { id }.into());
+        }
+        let more = loop {
+            step.begin_item()?;
+            let Some(row) = reader.index.jobs.dependencies.get([log, id.0, position.into()])? else { break false };
+            let item = reader.dependency(position, *row, with_results)?;
+            let bytes = 1024 + item.result.as_ref().map_or(0, Bytes::len);
+            step.spend(if item.state == JobState::Acked { 2 * WorkBudget::ROW } else { LOOKUP_UNITS });
+            if items.len() == capped(limit) || (bytes > bytes_left && !items.is_empty()) {
+                break true;
+            }
+            (position, bytes_left) = (position.saturating_add(1), bytes_left.saturating_sub(bytes));
+            items.push(item);
+        };
+        Ok(Page { items: std::mem::take(&mut items), more })
+    })
+}
+
+/// Answers `Query::JobQueues`.
+pub(super) fn queues_with(grants: &Grants, id: MessageId) -> Scan<'_, Page<Name>> {
+    let mut page = PartialPage::new(&None, capped(u32::MAX));
+    Scan::new(move |reader, step| {
+        let (after, catalog) = (page.after(), reader.catalog);
+        let queues = catalog.destinations.queues_after(grants.namespace(), after.as_ref());
+        page.fill(step, queues.map(|it| (it.name.clone(), it)), |queue, step| {
+            step.spend(LOOKUP_UNITS + 2 * grants.check_units(&queue.name));
+            let Some(key) = catalog.owner_of(queue.log_id()).filter(|_| may_use(grants, queue)) else {
+                return Ok(None);
+            };
+            let Some(job) = catalog.find_job(reader.index, key, id)? else { return Ok(None) };
+            if let Place::Queued(message) = &job.place
+                && let Some(dead) = queue.history(reader.index, message.first)?.and_then(|history| history.dead_letter)
+                && let Some(origin) =
+                    catalog.destinations.resolve(queue.namespace, &dead.origin).map(|it| catalog.destinations.get(it))
+                && origin.queue().is_some()
+                && may_use(grants, origin)
+                && catalog.dead_letter_queue(origin) == queue.name
+            {
+                return Ok(None);
+            }
+            Ok(reader.shows_job(grants, key, &job)?.then(|| queue.name.clone()))
+        })
+    })
+}
