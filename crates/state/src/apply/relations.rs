@@ -6,7 +6,7 @@ use std::io;
 use restante_proto::command::task_and_payload;
 use restante_proto::job::JobState;
 use restante_proto::job::dependencies::{BadRelation, JobRef, JobTarget, Unique, UniqueMode, Wait, WaitProgress};
-use restante_proto::limits::CYCLE_SEARCH_MAX;
+use restante_proto::limits::{CYCLE_SEARCH_MAX, JOB_RECORD_COST_BYTES};
 use restante_proto::permission::{Action, Grants, Kind};
 use restante_proto::sharing::Target;
 use restante_proto::{Id, Name, SendOutcome, SendRejection, Time};
@@ -227,8 +227,15 @@ fn send_unique(
     if let Some((last, _)) = replaced
         && let Some(found) = logs.catalog.find_job(logs.index, key, last.id)?
     {
-        logs.remove_job(key, &found, ReleaseReason::Cancelled, emit)?;
-        logs.record_replacement(key, id)?;
+        // A replacement is admitted even at the limits, so its records would grow without a bound there.
+        if logs.catalog.has_full_results(logs.catalog.queue(key)?)
+            || !logs.catalog.admits_more(key, JOB_RECORD_COST_BYTES)
+        {
+            logs.remove_job(key, &found, ReleaseReason::Purged, emit)?;
+        } else {
+            logs.remove_job(key, &found, ReleaseReason::Cancelled, emit)?;
+            logs.record_replacement(key, id)?;
+        }
     }
     logs.insert_node([log.0, id.0], Node { unique: Some(unique.key), ..new_node(&send) })?;
     let since = replaced.map_or(now, |(last, _)| last.since);

@@ -110,7 +110,8 @@ impl Catalog {
     pub(crate) fn find_job(&self, index: &Index, key: u32, id: MessageId) -> io::Result<Option<FoundJob>> {
         let queue = self.destinations.get(key);
         if !self.queue(key)?.job_ids.contains(&id.0) {
-            return Ok(None);
+            // The dead letters of an earlier queue with this name are listed and retried with its own.
+            return if self.rules().describes_jobs() { self.dead_letter(index, queue, id) } else { Ok(None) };
         }
         if let Some(offset) = queue.offset_of(index, id, 0)? {
             return self.queued_job(index, queue, queue.message_at(index, offset)?).map(Some);
@@ -124,11 +125,11 @@ impl Catalog {
     /// Like [`Self::find_job`], but `None` means that the job is forgotten. An id that the queue cannot have had is an error.
     pub(crate) fn job(&self, index: &Index, key: u32, id: MessageId) -> Result<Option<FoundJob>, RequestError> {
         let queue = self.destinations.get(key);
-        if !self.queue(key)?.job_ids.contains(&id.0) {
-            return Err(ErrorCode::NoSuchJob { id }.into());
-        }
         if let Some(job) = self.find_job(index, key, id)? {
             return Ok(Some(job));
+        }
+        if !self.queue(key)?.job_ids.contains(&id.0) {
+            return Err(ErrorCode::NoSuchJob { id }.into());
         }
         // A delayed publish has not reached any queue yet, so it must not pass for one that has ended.
         if let Some(run) = index.runs.find(id)?

@@ -167,29 +167,35 @@ impl Logs<'_> {
         if progress.acked.saturating_add(failed) < progress.total {
             return Ok(());
         }
-        let Some((_, delayed)) = self.end_wait(job, Phase::Released)? else { return Ok(()) };
+        let Some((_, delayed)) = self.end_wait(job, Phase::Released, emit)? else { return Ok(()) };
         match not_before.filter(|due| due.remaining_ms(self.catalog.stamp()) > 0) {
             _ if progress.is_barrier => self.end_delayed(&delayed, ReleaseReason::Acked, emit),
-            None if !self.is_cancelled(&delayed) && self.is_permitted(&delayed)? => {
-                self.deliver_along(delayed, &Route::default(), emit)
-            }
+            None if self.is_permitted(&delayed)? => self.deliver_along(delayed, &Route::default(), emit),
             due => self.reschedule(due.unwrap_or(Deadline::elapsed(self.catalog.time)), delayed),
         }
     }
 
     /// Takes a job out of the schedule, and returns it with the key of its queue, unless it does not wait or that was deleted.
-    fn end_wait(&mut self, job: JobKey, phase: Phase) -> io::Result<Option<(u32, Delayed)>> {
+    fn end_wait(&mut self, job: JobKey, phase: Phase, emit: EffectSink<'_>) -> io::Result<Option<(u32, Delayed)>> {
         let (Some(key), Some(_)) = (self.catalog.owner_of(LogId(job[0])), self.index.jobs.node(job)?.waiting()) else {
             return Ok(None);
         };
         self.change_waiter(job, |waiter| waiter.phase = phase)?;
+        Ok(self.take_waiting(job, emit)?.map(|delayed| (key, Delayed { is_waiting: false, ..delayed })))
+    }
+
+    /// Takes a waiting job out of the schedule. One that a sweep is about to cancel ends now, or it would escape that sweep.
+    fn take_waiting(&mut self, job: JobKey, emit: EffectSink<'_>) -> io::Result<Option<Delayed>> {
         let delayed = self.unschedule(job)?.ok_or_else(|| inconsistent("a waiting job is missing"))?;
-        Ok(Some((key, Delayed { is_waiting: false, ..delayed })))
+        if self.is_cancelled(&delayed) {
+            return self.end_delayed(&delayed, ReleaseReason::Cancelled, emit).map(|()| None);
+        }
+        Ok(Some(delayed))
     }
 
     /// Dead-letters a waiting job with an error. Without one, or without room for it, the job is cancelled.
     fn fail(&mut self, job: JobKey, error: Option<String>, emit: EffectSink<'_>) -> io::Result<()> {
-        let Some((key, delayed)) = self.end_wait(job, Phase::Failed)? else { return Ok(()) };
+        let Some((key, delayed)) = self.end_wait(job, Phase::Failed, emit)? else { return Ok(()) };
         if error.is_none() || !self.can_dead_letter(key, self.index.content_bytes(delayed.span)?) {
             return self.end_delayed(&delayed, ReleaseReason::Cancelled, emit);
         }
@@ -218,6 +224,6 @@ impl Logs<'_> {
                 emit,
             );
         }
-        self.unschedule(job)?.map_or(Ok(()), |delayed| self.reschedule(Deadline::elapsed(timeout_at), delayed))
+        self.take_waiting(job, emit)?.map_or(Ok(()), |delayed| self.reschedule(Deadline::elapsed(timeout_at), delayed))
     }
 }
