@@ -214,19 +214,16 @@ test("an interrupted job ends with its subprocesses, and not with those of its n
   for (const [name, pid] of pids) assert.equal(isRunning(pid), name.startsWith("neighbour"), name);
 });
 
-test("queues with a backlog share the starts by their weights", async (t) => {
+// scheduler.test.ts checks the shares.
+test("a worker with weights drains all of its queues", async (t) => {
   const queues = await Promise.all(["heavy", "light", "empty"].map((name) => setUp(t, name)));
-  await Promise.all(queues.slice(0, 2).map(({ queue }) => queue.sendMany(range(400))));
-  for (const concurrency of [1, 4]) {
-    let heavy = 0;
-    const handler = (job: Job) => {
-      if (job.queue === "heavy") heavy++;
-      return sleep(15);
-    };
-    const options = { weights: { heavy: 4, empty: 100 }, concurrency, maxJobs: 150 };
-    await cluster.connect(t).worker({ heavy: handler, light: handler, empty: handler }, options).run();
-    assert.ok(heavy >= 100 && heavy <= 135, `${heavy} of 150 at a concurrency of ${concurrency}`);
-  }
+  await Promise.all(queues.slice(0, 2).map(({ queue }) => queue.sendMany(range(20))));
+  const options = { weights: { heavy: 4, empty: 100 }, concurrency: 4, maxJobs: 40 };
+  await cluster
+    .connect(t)
+    .worker({ heavy() {}, light() {}, empty() {} }, options)
+    .run();
+  assert.deepEqual(await Promise.all(queues.map(async ({ stats }) => (await stats()).counters.acked)), [20, 20, 0]);
 });
 
 test("prefetched jobs go back when jobs turn slow, and stopping waits for the running one", async (t) => {

@@ -105,6 +105,11 @@ export class Leases {
     return this.started > this.#startedDurable && this.waiting.some(({ message }) => message.tag === this.started);
   }
 
+  /** How long the frame in flight has waited for its answer, in milliseconds. */
+  unansweredFor(now: number): number {
+    return now - (this.#inFlight?.sentAt ?? now);
+  }
+
   setLimit(limit: number): void {
     if (limit !== this.#limit) this.#revision++;
     this.#limit = limit;

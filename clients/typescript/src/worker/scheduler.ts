@@ -12,6 +12,8 @@ const WAIT_MAX = 250;
 const RESERVATION_MAX = 100;
 /** With weights, a slot is instead kept for this long and three round trips. */
 const RESERVATION_MIN = 10;
+/** An unanswered frame counts as a round trip of at most this, so that a hung connection does not stop other queues. */
+const LATE_ROUND_TRIP_MAX = 75;
 /** For a job whose id or key is still running. If it were returned, it would come back at once. */
 const CONFLICT: Settlement = { action: "postpone", delay_ms: 1000 };
 /** After a group of suspects, the other queues get at least this long to deliver their jobs. */
@@ -29,8 +31,8 @@ export class Lane {
   pace = new Pace();
   /** Its queue probably has a job: it has given one back for lack of a slot or, with weights, has just started one. */
   expectsJob = false;
-  /** Until when a free slot is kept for it. */
-  reservedUntil: number | undefined;
+  /** When a free slot is kept for it. */
+  reservation: { since: number; duration: number } | undefined;
   /** With weights: no slot is kept for it before this time, because the last one stayed unused. */
   reservesFrom = 0;
   /** With weights: its starts divided by its weight. The lane with the lowest is asked first (stride scheduling). */
@@ -98,7 +100,7 @@ export class Scheduler {
       if (!lease && this.#reserves(now, lane)) return undefined;
       if (!lease) continue;
       lane.expectsJob = this.#byPass !== undefined;
-      lane.reservedUntil = undefined;
+      lane.reservation = undefined;
       this.#charge(lane);
       const { message_id, key, suspect } = lease.message;
       const run = new Run(lane.source, lease, now, this.jobTimeoutMs);
@@ -195,12 +197,16 @@ export class Scheduler {
     // The time counts from when another queue could have used the slot.
     if (!this.lanes.some((other) => other !== lane && other.source.consumer.leases.waiting.length > 0)) return false;
     // Weights keep a slot for most jobs, so an empty or rate-limited queue must cost the others little.
-    const duration = this.#byPass ? RESERVATION_MIN + 3 * lane.source.consumer.leases.roundTrip : RESERVATION_MAX;
-    lane.reservedUntil ??= now + duration;
-    if (now < lane.reservedUntil) return true;
+    const { leases } = lane.source.consumer;
+    // A queue whose answer is late has not shown that it is empty.
+    const roundTrip = Math.max(leases.roundTrip, Math.min(leases.unansweredFor(now), LATE_ROUND_TRIP_MAX));
+    const duration = this.#byPass ? RESERVATION_MIN + 3 * roundTrip : RESERVATION_MAX;
+    lane.reservation ??= { since: now, duration };
+    lane.reservation.duration = Math.max(lane.reservation.duration, duration);
+    if (now < lane.reservation.since + lane.reservation.duration) return true;
     if (this.#byPass) lane.reservesFrom = now + 10 * duration;
     lane.expectsJob = false;
-    lane.reservedUntil = undefined;
+    lane.reservation = undefined;
     return false;
   }
 
