@@ -9,13 +9,17 @@ use bytes::{Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, Link};
+use restante_proto::job::dependencies::{JobRef, JobTarget, Unique, UniqueMode, Wait};
+use restante_proto::job::search::JobSearch;
 use restante_proto::operation::{MembershipChange, Operation};
+use restante_proto::peer::InitialSettings;
 use restante_proto::permission::Grants;
+use restante_proto::query::{Answer, Query};
 use restante_proto::queue::{Nack, QueueSetting, RateLimit, Settlement};
 use restante_proto::retention::{Retention, Start};
 use restante_proto::schedule::{Schedule, Timing};
 use restante_proto::sharing::{Address, InboxSettings, Overflow, SendOptions, Target, WhenFull};
-use restante_proto::{Epoch, Id, Name, NamespaceId, Offset, Origin, Sequence, Tag, Time, samples};
+use restante_proto::{Epoch, FeatureLevel, Id, Name, NamespaceId, Offset, Origin, Sequence, Tag, Time, samples};
 use restante_state::{ApplyError, MemoryStore, StateMachine};
 
 type Records = BTreeMap<Vec<u8>, Bytes>;
@@ -88,6 +92,7 @@ pub fn records(data: &[u8]) {
     if state.applied() > 1 << 40 || state.time().0 > 1 << 40 {
         return;
     }
+    read_jobs(&state, Name::new("r").expect("a name"));
     // The first entry uses the stored messages, and the second is late enough for all their timers.
     for (delay_ms, commands) in [(1, commands_on_sample()), (20_000, commands(state.applied() + 2))] {
         let entry = entry(state.time().0 + delay_ms, state.last_sequence(ORIGIN).wrapping_add(1), &commands);
@@ -275,7 +280,50 @@ fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
         (Command::Ack { registration, epoch, up_to: Offset(5), ranges: vec![], request_id: None, name: None }, b""),
     ];
     let consumer = Id::at(index, of_inboxes.iter().map(|(command, _)| command.id_count() as u16).sum::<u16>() + 6);
-    [of_inboxes, queue_commands(request_id + 16, producer, consumer)].concat()
+    let earlier = [of_inboxes, queue_commands(request_id + 16, producer, consumer)].concat();
+    let next = Id::at(index, earlier.iter().map(|(command, _)| command.id_count() as u16).sum());
+    [earlier, job_commands(request_id + 32, producer, next)].concat()
+}
+
+/// Returns commands that create the records of tasks, relations and limited groups. The first one has the id `first`.
+fn job_commands(request_id: u128, producer: Id, first: Id) -> Vec<(Command<'static>, &'static [u8])> {
+    const CONTENT: &[u8] = b"\x02\x04task\x01t\x0dmessage-group\x01garguments";
+    let (queue, id) = (Name::new("r").expect("a name"), |ordinal: u64| Id(first.0 + ordinal));
+    let send = |sequence: u64, unique, wait, awaited_by: Option<Id>| {
+        let awaited_by = awaited_by.map(|id| JobRef { queue: queue.clone(), id });
+        let to = Target::Job(Arc::new(JobTarget { queue: queue.clone(), unique, wait, awaited_by }));
+        let (sequence, confirmed, options) = (Sequence(sequence), Sequence(4), SendOptions::default());
+        (Command::SendWithOptions { producer, sequence, confirmed, to, options }, CONTENT)
+    };
+    let settings = vec![QueueSetting::ResultTtlMs(Some(5000)), QueueSetting::GroupConcurrencyLimit(Some(2))];
+    let (max_messages, max_bytes, lease_ms, label) = (2, 999, None, Default::default());
+    let settlements = vec![
+        (Tag(1).into(), Settlement::Complete("result".into())),
+        (Tag(2).into(), Settlement::Nack(Nack::DeadLetter { reason: "failed".into() })),
+    ];
+    vec![
+        (Operation::CreateQueue { queue: queue.clone(), settings }.command(request_id), &b""[..]),
+        send(22, None, Some(Wait { expects: 5, timeout_ms: 1000, ..Wait::default() }), None),
+        send(23, None, None, Some(id(1))),
+        send(24, None, None, Some(id(1))),
+        (Command::Receive { request_id: request_id + 1, queue: "r", max_messages, max_bytes, lease_ms, label }, b""),
+        (Command::Settle { request_id, consumer: id(4), started: Tag(2), settlements, prefetch: None }, b""),
+        send(25, None, None, Some(id(1))),
+        send(26, None, None, Some(id(1))),
+        send(27, Some(Unique { key: 1, mode: UniqueMode::UntilEnded }), None, None),
+    ]
+}
+
+/// Searches a queue, and describes each job that is found.
+fn read_jobs(state: &StateMachine, queue: Name) {
+    let ask = |query| state.answer(&Grants::unrestricted(NamespaceId::DEFAULT), &query, state.time(), 1 << 20).ok();
+    ask(Query::Tasks(queue.clone()));
+    let search = JobSearch { queue: queue.clone(), filter: Default::default(), from: None, limit: 20 };
+    let Some((Answer::Jobs(page), _)) = ask(Query::Jobs(Box::new(search))) else { return };
+    for job in page.jobs.iter().map(|job| JobRef { queue: queue.clone(), id: job.info.id }) {
+        ask(Query::JobDetails(job.clone()));
+        ask(Query::Dependencies { job, from: 0, limit: 20, with_results: true });
+    }
 }
 
 /// Returns commands that create the records of queues and retained topics. The seventh one creates `consumer`.
@@ -361,6 +409,8 @@ fn sample_records() -> &'static Records {
     static WRITTEN: OnceLock<Records> = OnceLock::new();
     WRITTEN.get_or_init(|| {
         let mut state = StateMachine::new();
+        let settings = InitialSettings { feature_level: FeatureLevel::SUPPORTED, ..InitialSettings::default() };
+        state.bootstrap(std::iter::empty(), Some(settings));
         state.apply_entry(1, &entry(1000, 1, &commands(1)), &mut |_| {}).expect("a valid entry");
         let store = MemoryStore::default();
         store.apply(&state.take_changes().expect("the state has not failed"));

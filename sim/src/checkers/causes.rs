@@ -165,7 +165,11 @@ impl<'b, 'a> Suspect<'b, 'a> {
         let is_assignment = matches!(operation, Operation::AssignServer { .. });
         let is_idle_step = matches!(
             logged.partial_outcome(),
-            Some(Outcome::Removed { messages: 0, .. } | Outcome::Redriven { moved: 0, .. })
+            Some(
+                Outcome::Removed { messages: 0, .. }
+                    | Outcome::Redriven { moved: 0, .. }
+                    | Outcome::Changed { changed: 0, .. }
+            )
         );
         if logged.error().is_some() || is_repeated || is_assignment || is_idle_step || !operation.is_remembered() {
             return Ok(());

@@ -11,10 +11,11 @@ use restante_proto::internal::requester_of;
 use restante_proto::operation::Operation;
 use restante_proto::query::Query;
 use restante_proto::queue::{LeaseStatus, QueueSetting, QueueSettings, check_lease};
+use restante_proto::release::Release;
 use restante_proto::retention::OpenCursor;
 use restante_proto::session::is_assigned_name;
-use restante_proto::sharing::Address;
-use restante_proto::{ErrorCode, ExceededQuota, Id, Sequence, frame, limits};
+use restante_proto::sharing::{Address, Recipients};
+use restante_proto::{ErrorCode, ExceededQuota, FeatureLevel, Id, Sequence, frame, limits};
 
 use super::audit::{Audit, Checked, Moment, Record, ensure};
 use super::authorized::{is_denied, is_revoked, last_throttled, needs_of, refusals};
@@ -126,6 +127,7 @@ pub(super) fn has_invalid_arguments(audit: &Audit<'_>, record: &Record<'_>) -> b
             true
         }
         Action::Operate(operation) => operation.validate().is_err(),
+        Action::Query { query: Query::Jobs(search), .. } => search.filter.check().is_err(),
         // The name of its reply inbox would have the prefix that is reserved for MQTT.
         Action::Request { from, .. } if is_assigned_name(from) => true,
         // The state machine clamps what the client library and the HTTP API refuse.
@@ -270,10 +272,15 @@ impl Case<'_, '_> {
             || quotas.any(|quota| code.matches(&ErrorCode::QuotaExceeded(quota)))
     }
 
-    /// A server compares an operation with the feature level in its own state, which may lag.
+    /// A server compares a request with the feature level in its own state, which may lag.
     fn is_above_feature_level(&self) -> bool {
         let level = self.audit.state(self.record.start.everywhere).feature_level;
-        matches!(self.record.action, Action::Operate(operation) if operation.clone().command(0).feature_level() > level)
+        match self.record.action {
+            Action::Operate(operation) => operation.clone().command(0).feature_level() > level,
+            Action::Send { to: Recipients::Job(_), .. } => level < FeatureLevel::V0_3,
+            Action::Query { query, .. } => Release::of(query).feature_level() > level,
+            _ => false,
+        }
     }
 
     /// The state machine assigns a client to any server, but the HTTP API looks it up first.

@@ -10,6 +10,7 @@ use restante_proto::access::{AccessChange, TokenKind};
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, ConsumerLabel, ConsumerSource};
 use restante_proto::declaration::ReleaseChange;
+use restante_proto::job::search::{JobAction, JobChange};
 use restante_proto::limits::{ERROR_BYTES_MAX, SHORT_ERROR_BYTES};
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::queue::{LeaseStatus, Nack, Settlement, Tags};
@@ -110,6 +111,7 @@ pub(super) fn is_command_of(audit: &Audit<'_>, record: &Record<'_>, logged: &Log
                 is_same_operation(record, asked, applied)
                     || is_downgraded(audit, record, asked, applied)
                     || continues_redrive(audit, record, logged)
+                    || continues_change(audit, record, logged)
             }
             (Action::OpenProducer(asked), Some(Operation::OpenProducer { name })) => asked == name,
             (Action::Consume(source), None) => is_attach_of(audit, record, source, logged),
@@ -139,6 +141,20 @@ fn continues_redrive(audit: &Audit<'_>, record: &Record<'_>, logged: &Logged<'_>
     let stops_here = |it: &&Logged<'_>| matches!(it.partial_outcome(), Some(Outcome::Redriven { next, .. }) if *next == Some(*from).zip(*up_to));
     let mut earlier = audit.log.between(record.start.applied, logged.state - 1).iter().filter(stops_here);
     (asked, target) == (queue, to) && earlier.any(|it| is_command_of(audit, record, it))
+}
+
+/// Whether a step of a bulk action has the jobs that an earlier step of the call has not reached.
+fn continues_change(audit: &Audit<'_>, record: &Record<'_>, logged: &Logged<'_>) -> bool {
+    let (Action::Operate(Operation::ChangeJobs(asked)), Some(Operation::ChangeJobs(change))) =
+        (record.action, logged.operation())
+    else {
+        return false;
+    };
+    let mut earlier =
+        audit.log.between(record.start.applied, logged.state - 1).iter().filter(|it| record.may_cause(it));
+    asked.jobs.ends_with(&change.jobs)
+        && **change == (JobChange { jobs: change.jobs.clone(), ..(**asked).clone() })
+        && earlier.any(|it| it.remaining_change().as_ref() == Some(&**change))
 }
 
 fn is_same_operation(record: &Record<'_>, asked: &Operation, applied: &Operation) -> bool {
@@ -373,8 +389,13 @@ pub(super) fn highest_received<'a>(received: impl Iterator<Item = &'a Received>,
 pub(super) fn is_cancelled(audit: &Audit<'_>, consumer: Id, tag: Tag, until: usize) -> bool {
     let Some(grant) = audit.log.grants.get(&(consumer, tag)) else { return false };
     audit.log.between(grant.state - 1, until).iter().any(|logged| {
-        let cancels =
-            matches!(logged.operation(), Some(Operation::CancelJob { job, .. }) if *job == grant.stored.message.id);
+        let cancels = match logged.operation() {
+            Some(Operation::CancelJob { job, .. }) => *job == grant.stored.message.id,
+            Some(Operation::ChangeJobs(it)) => {
+                it.action == JobAction::Cancel && it.jobs.contains(&grant.stored.message.id)
+            }
+            _ => false,
+        };
         cancels && logged.error().is_none()
     })
 }

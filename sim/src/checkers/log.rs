@@ -10,6 +10,7 @@ use restante_proto::access::AccessChange;
 use restante_proto::auth::Actor;
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, Attached, ConsumerSource};
+use restante_proto::job::search::JobChange;
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::{Epoch, ErrorCode, Id, Name, Offset, ProducerId, RequestId, Tag};
 
@@ -61,8 +62,20 @@ impl<'a> Logged<'a> {
     /// The outcome of an operation that has stopped at a limit on work, and that its caller continues.
     pub fn partial_outcome(&self) -> Option<&'a Outcome> {
         let Ok(Response::Operated(outcome)) = self.result()? else { return None };
-        matches!(outcome, Outcome::Removed { more: true, .. } | Outcome::Redriven { next: Some(_), .. })
-            .then_some(outcome)
+        let is_partial =
+            matches!(outcome, Outcome::Removed { more: true, .. } | Outcome::Redriven { next: Some(_), .. });
+        (is_partial || self.remaining_change().is_some()).then_some(outcome)
+    }
+
+    /// The step for the jobs that a step of a bulk action has not reached, if there are any.
+    pub fn remaining_change(&self) -> Option<JobChange> {
+        let (Operation::ChangeJobs(change), Ok(Response::Operated(Outcome::Changed { changed, skipped }))) =
+            (self.operation()?, self.result()?)
+        else {
+            return None;
+        };
+        let jobs = change.jobs.get((changed + skipped) as usize..).filter(|rest| !rest.is_empty())?.to_vec();
+        Some(JobChange { jobs, ..(**change).clone() })
     }
 
     pub fn attached(&self) -> Option<&'a Attached> {

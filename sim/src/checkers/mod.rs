@@ -17,6 +17,7 @@ mod causes;
 mod clock;
 pub(crate) mod cursors;
 mod deliveries;
+mod dependencies;
 mod end_to_end;
 mod failures;
 #[cfg(test)]
@@ -43,6 +44,7 @@ mod raft;
 mod receipts;
 mod results;
 pub(crate) mod schedules;
+mod searches;
 mod sends;
 mod stable_leader;
 pub(crate) mod storage;
@@ -70,6 +72,7 @@ pub fn check(history: &History, plan: &Plan) -> Vec<Violation> {
         receipts::check,
         schedules::check,
         outages::check,
+        dependencies::check,
         queries::check_statuses,
         end_to_end::check_order,
         end_to_end::check_keys,

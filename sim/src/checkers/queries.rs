@@ -17,7 +17,7 @@ use super::deliveries::topics::{is_skippable, skippable_end};
 use super::deliveries::{Owed, presence, shows};
 use super::failures::may_be_interrupted;
 use super::logins::log_in;
-use super::schedules;
+use super::{schedules, searches};
 use crate::guarantee::Guarantee;
 use crate::history::{Action, Delivery, Known, Reply, brief};
 use crate::plan::Protocol;
@@ -47,7 +47,10 @@ pub(super) fn check(
     let read = Read { audit, record, answer: &Known::partly(pattern), messages };
     let is_answer_to = |query: &Query| audit.states(record.window()).any(|state| read.is_answer_in(state, query));
     ensure(
-        is_answer_to(query) || read.continuations(query).iter().any(is_answer_to) || read.is_joined_listing(query),
+        is_answer_to(query)
+            || read.continuations(query).iter().any(is_answer_to)
+            || read.is_joined_listing(query)
+            || searches::is_page(audit, record, query, answer),
         || {
             let state = audit.state(record.end.known);
             let expected = match record.actor(state).map(|actor| state.answer_with_messages(actor, query)) {

@@ -80,6 +80,9 @@ fn totals(audit: &Audit<'_>, record: &Record<'_>, last: &Outcome) -> Vec<Outcome
                 (Outcome::Redriven { moved, skipped, next: None }, Outcome::Redriven { moved: a, skipped: b, .. }) => {
                     (*moved, *skipped) = (*moved + a, *skipped + b)
                 }
+                (Outcome::Changed { changed, skipped }, Outcome::Changed { changed: a, skipped: b }) => {
+                    (*changed, *skipped) = (*changed + a, *skipped + b)
+                }
                 _ => {}
             }
             totals.extend((!totals.contains(&total)).then_some(total));

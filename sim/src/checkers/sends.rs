@@ -45,18 +45,18 @@ pub(super) fn sender_of<'a>(audit: &Audit<'a>, record: &Record<'a>) -> Option<&'
 }
 
 /// One send in the log that has an outcome: a message, or an ack-and-send.
-struct Sent<'a> {
-    logged: &'a Logged<'a>,
+pub(super) struct Sent<'a> {
+    pub logged: &'a Logged<'a>,
     producer: ProducerId,
-    to: Target<'a>,
-    options: SendOptions,
+    pub to: Target<'a>,
+    pub options: SendOptions,
     content: Bytes,
-    ack: SendAck,
+    pub ack: SendAck,
     is_duplicate: bool,
 }
 
 impl<'a> Sent<'a> {
-    fn all_of(logged: &'a Logged<'a>) -> Vec<Self> {
+    pub fn all_of(logged: &'a Logged<'a>) -> Vec<Self> {
         let results = logged.step.events.iter().filter(|event| matches!(event, Event::Sent { .. }));
         let sends = results.zip(logged.command.single_sends(&logged.content)).filter_map(|(event, send)| {
             let (to, options, content) = (send.to, send.options, logged.content.slice_ref(send.content));
@@ -71,11 +71,11 @@ impl<'a> Sent<'a> {
         sends.collect()
     }
 
-    fn is_stored(&self) -> bool {
+    pub fn is_stored(&self) -> bool {
         !self.is_duplicate && !matches!(self.ack.outcome, SendOutcome::Rejected(_))
     }
 
-    fn violation(&self, guarantee: Guarantee, rule: &str) -> Violation {
+    pub fn violation(&self, guarantee: Guarantee, rule: &str) -> Violation {
         let mut violation = self.logged.violation(guarantee, rule);
         violation.subjects.splice(0..0, Label::of_content(&self.content).map(|label| Subject::Message(label.0)));
         violation

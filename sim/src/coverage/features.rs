@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use restante_model::{Cause, Event, Removal, Role};
 use restante_proto::access::AccessChange;
-use restante_proto::command::{Command, message_group};
+use restante_proto::command::{Command, message_group, task_and_payload};
 use restante_proto::operation::Operation;
 use restante_proto::query::{Query, QueueLimit};
 use restante_proto::queue::QueueSetting;
 use restante_proto::sharing::{Address, Recipients, is_filter};
-use restante_proto::{ErrorCode, NamespaceId, session};
+use restante_proto::{ErrorCode, NamespaceId, SendOutcome, session};
 
 use crate::history::{Action, Call, Closing, Failure, History, Observation, Reply, Settle};
 use crate::plan::{Feature, GREEDY};
@@ -67,6 +67,10 @@ pub(super) fn has_occurred(feature: Feature, history: &History, succeeded: &[&Ca
         Feature::Workers => commands().any(|it| matches!(it.command().0, Command::Settle { prefetch: Some(_), .. })),
         Feature::Schedules => before.iter().any(|it| it.state.schedules.values().any(|it| it.status.sent > 0)),
         Feature::Releases => before.iter().any(|it| !it.state.releases.is_empty()),
+        Feature::Tasks => event(
+            |it| matches!(it, Event::Leased { stored, .. } if task_and_payload(&stored.message.content).0.is_some()),
+        ),
+        Feature::Dependencies => event(|it| matches!(it, Event::Sent { result: Ok(SendOutcome::Waiting), .. })),
         Feature::Families => event(
             |it| matches!(it, Event::Stored { place, .. } if matches!(&place.address, Address::Topic(log) if is_filter(log))),
         ),

@@ -64,6 +64,7 @@ operations! {
     Action::Send { to: Recipients::Client(_), .. } => "send to a client";
     Action::Send { to: Recipients::Clients(_), .. } => "send to clients";
     Action::Send { to: Recipients::Queue(_), .. } => "send to a queue";
+    Action::Send { to: Recipients::Job(_), .. } => "send a unique or dependent job";
     Action::Send { to: Recipients::Topic(_), .. } => "publish";
     Action::Send { to: Recipients::Broadcast, .. } => "broadcast";
     Action::Request { .. } => "request";
@@ -106,6 +107,8 @@ operations! {
     Operate(Op::Redrive { .. }) => "redrive";
     Operate(Op::CancelJob { .. }) => "cancel job";
     Operate(Op::RunNow { .. }) => "run now";
+    Operate(Op::ChangeJobs(_)) => "change jobs";
+    Operate(Op::PauseQueue { .. }) => "pause queue";
     Operate(Op::PutSchedule { .. }) => "put schedule";
     Operate(Op::PauseSchedule { .. }) => "pause schedule", FOR_OWNER;
     Operate(Op::RunSchedule { .. }) => "run schedule";
@@ -152,6 +155,11 @@ operations! {
     Query { query: Q::Peek { .. }, .. } => "query peek";
     Query { query: Q::Job { .. }, wait_ms: 0 } => "query job";
     Query { query: Q::Job { .. }, .. } => "wait for a job";
+    Query { query: Q::Jobs(_), .. } => "search jobs";
+    Query { query: Q::JobDetails(_), .. } => "query job details";
+    Query { query: Q::JobQueues(_), .. } => "query the queues of a job", FILTERED;
+    Query { query: Q::Dependencies { .. }, .. } => "query dependencies";
+    Query { query: Q::Tasks(_), .. } => "query tasks";
     Query { query: Q::Schedules { .. }, .. } => "query schedules", FILTERED, INFALLIBLE;
     Query { query: Q::Schedule(_), .. } => "query schedule", FILTERED;
     Query { query: Q::Releases { .. }, .. } => "query releases", FILTERED, INFALLIBLE;

@@ -294,6 +294,9 @@ pub const DROPPED: &str = "dropped without an ack";
 /// The builds that consumers name when they decline a job.
 pub const BUILDS: [&str; 2] = ["old", "new é"];
 
+/// The keys of unique jobs.
+pub const UNIQUE_KEYS: [&str; 2] = ["u1", "mail\n{\"to\": \"é\"}"];
+
 /// What a consumer does with a delivery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Settle {

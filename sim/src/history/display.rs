@@ -110,6 +110,7 @@ fn recipients(to: &Recipients) -> String {
         Recipients::Clients(names) => format!("inboxes {}", list(names)),
         Recipients::Topic(name) => format!("topic {name}"),
         Recipients::Queue(name) => format!("queue {name}"),
+        Recipients::Job(job) => fields(job),
         Recipients::Broadcast => "all clients".to_owned(),
         Recipients::AckAndSend(request) => brief(request),
     }

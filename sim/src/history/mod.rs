@@ -24,7 +24,7 @@ pub use self::backup::Backup;
 pub use self::brief::brief;
 pub use self::call::{
     Action, ActionKind, BUILDS, Call, CallId, Closing, Connect, DROPPED, Label, Message, Sender, SessionOptions,
-    Settle, Source, SubscribeOptions,
+    Settle, Source, SubscribeOptions, UNIQUE_KEYS,
 };
 pub use self::gate::Decided;
 pub use self::health::{Health, Pace, RequiredTime, StartedFault};

@@ -49,6 +49,10 @@ pub enum Feature {
     Schedules,
     /// Releases of applications, which declare queue settings and schedules.
     Releases,
+    /// Tasks, searches, bulk actions, private jobs, timed pauses and the concurrency limit of groups.
+    Tasks,
+    /// Unique and debounced jobs, and jobs that wait for others.
+    Dependencies,
     /// Retained families of topics.
     Families,
     /// MQTT wills.

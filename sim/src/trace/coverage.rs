@@ -135,6 +135,13 @@ const LISTED: &[Probe] = &[
     explicit(Explicit::DeliveryReceiptIssued),
     explicit(Explicit::MessageExpired),
     explicit(Explicit::MessageDelayed),
+    // Unique jobs, dependencies and bulk actions.
+    inferred("JobMerged", "client.returned", r#""Merged""#).rare(),
+    inferred("JobReplaced", "client.returned", r#""Replaced""#).rare(),
+    inferred("JobWaiting", "client.returned", r#""outcome":"Waiting""#).rare(),
+    inferred("DependencyNotExpected", "client.returned", "NotExpecting").rare(),
+    inferred("DependencyCycleRejected", "client.returned", r#""Cycle""#).rare(),
+    inferred("JobsChanged", "client.returned", r#""changed":2"#).rare(),
     // Requests and replies.
     inferred("RequestReplied", "client.returned", "Replied(Some"),
     inferred("RequestTimedOut", "client.returned", "Replied(None"),

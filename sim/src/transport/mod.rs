@@ -18,6 +18,8 @@ use restante_model::Model;
 use restante_proto::ErrorCode;
 use restante_proto::auth::{Actor, Credentials};
 use restante_proto::client::Status;
+use restante_proto::idempotency::key_hash;
+use restante_proto::job::dependencies::Unique;
 use restante_proto::query::Answer;
 use restante_runtime::BoxFuture;
 
@@ -26,7 +28,7 @@ pub(crate) use self::library::client_settings;
 pub(crate) use self::native::{Frames, command_frame, request_frame};
 use crate::env::network::SimNetwork;
 use crate::history::{
-    Action, CallId, Connect, Delivery, Failure, Known, Outcome, Received, Reply, Sender, Settle, Source,
+    Action, CallId, Connect, Delivery, Failure, Known, Outcome, Received, Reply, Sender, Settle, Source, UNIQUE_KEYS,
 };
 use crate::plan::Protocol;
 use crate::scenario::ClientContext;
@@ -131,6 +133,11 @@ fn normalize(answer: Answer) -> Answer {
 /// Leaves out the cluster's id, which is too large for a JSON number.
 fn status(status: Status) -> Reply {
     Reply::Status(Known::exactly(&Status { cluster: None, ..status }))
+}
+
+/// The key whose hash `unique` has.
+fn unique_key(unique: &Unique) -> &'static str {
+    UNIQUE_KEYS.into_iter().find(|key| key_hash(key.as_bytes()) == unique.key).expect("the workload draws no other key")
 }
 
 fn rejected(code: &ErrorCode) -> Failure {

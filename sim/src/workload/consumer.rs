@@ -15,6 +15,7 @@ use restante_proto::{Id, NamespaceId, Offset};
 use restante_runtime as runtime;
 
 use super::connection::{Connection, Slot};
+use super::draw::SHORT_PAUSE_MS;
 use super::name;
 use super::task::{Task, until};
 use super::tenants::PIPELINE;
@@ -80,8 +81,11 @@ impl Consumer {
                 let is_connected = |id| model.consumers[&id].attachment.server.is_some();
                 let holds = |status| matches!(status, Status::Leased(id, _) if is_own(id) && is_connected(id));
                 // The other limits may last for as long as the leases of consumers that are gone, or as results.
-                let will_lease =
-                    || !queue.queue.settings.paused && matches!(model.limited_by(queue), None | Some(QueueLimit::Rate));
+                let will_lease = || {
+                    !queue.queue.settings.paused
+                        && queue.queue.paused_until.0 <= model.now.elapsed.0 + SHORT_PAUSE_MS
+                        && matches!(model.limited_by(queue), None | Some(QueueLimit::Rate))
+                };
                 // A job that the consumer's build has declined waits for another build.
                 let own = model.consumers.iter().filter(|(id, it)| it.attachment.server.is_some() && is_own(**id));
                 let builds =

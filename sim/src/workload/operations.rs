@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use rand::RngExt as _;
+use restante_proto::internal::ANONYMOUS;
+use restante_proto::job::dependencies::JobRef;
 use restante_proto::operation::Operation;
 use restante_proto::query::Query;
 use restante_proto::sharing::{Address, Recipients};
@@ -20,6 +22,8 @@ const DRAWS_MAX: usize = 20;
 const POLLS_DURING_CHANGE: usize = 3;
 /// The share of the operations that the administrator makes.
 const ADMIN_SHARE: f64 = 0.12;
+/// The most sends in one flow.
+const FLOW_SENDS_MAX: usize = 8;
 
 impl Task {
     /// Starts this client's operations on time. Those that are overdue, as after a restart, follow each other closely.
@@ -58,6 +62,12 @@ impl Task {
     async fn operate(mut self) -> Option<()> {
         let slot = self.draw_slot()?;
         let connection = self.connection(slot.clone(), None).await?;
+        if self.plan().has(Feature::Queues)
+            && self.uses(Feature::Dependencies, 0.1)
+            && self.send_flow(&connection).await.is_some()
+        {
+            return Some(());
+        }
         let action = (0..DRAWS_MAX).find_map(|_| self.draw_action(&connection)).filter(|_| self.is_in_faults())?;
         let read = query_after(&action).filter(|_| self.uses(Feature::Queries, 0.25));
         if let Some(query) = &read {
@@ -122,11 +132,40 @@ impl Task {
             messages = self.draw(connection.namespace(), |draw| draw.messages(&to));
         }
         let outcome = self.call(connection, Action::Send { from, to: to.clone(), messages }).await?;
-        if let (Recipients::Queue(queue), Ok(Reply::Sent(acks))) = (to, outcome) {
-            let id = Id(acks.last()?.as_ref().ok()?.pattern()["message"].as_u64()?);
-            self.follow_job(connection, queue, id).await;
+        if let (Some(queue), Ok(Reply::Sent(_))) = (queue_of(&to), &outcome) {
+            self.follow_job(connection, queue, last_id(&outcome)?).await;
         }
         Some(())
+    }
+
+    /// Sends a waiting job and then those that it expects, which may wait in turn. Like a producer that dies, it sometimes
+    /// stops halfway. Returns `None` if it has no publish ack for the first job.
+    async fn send_flow(&mut self, connection: &Arc<Connection>) -> Option<()> {
+        let (last, expects) = self.send_flow_step(connection, None).await?;
+        let mut expecting = vec![last.clone(); expects];
+        for _ in 1..FLOW_SENDS_MAX {
+            let Some(dependent) = expecting.pop().filter(|_| self.rng.random_bool(0.92)) else { break };
+            let Some((job, expects)) = self.send_flow_step(connection, Some(dependent)).await else { break };
+            expecting.extend(vec![job; expects]);
+        }
+        self.follow_job(connection, last.queue, last.id).await;
+        Some(())
+    }
+
+    /// Returns the job, and how many of those that it expects a flow can send.
+    async fn send_flow_step(
+        &mut self,
+        connection: &Arc<Connection>,
+        awaited_by: Option<JobRef>,
+    ) -> Option<(JobRef, usize)> {
+        let target = self.draw(connection.namespace(), |draw| draw.flow_step(awaited_by));
+        let to = Recipients::Job(target.clone());
+        let message =
+            self.draw(connection.namespace(), |draw| draw.messages(&to)).pop().filter(|_| self.is_in_faults())?;
+        let id =
+            last_id(&self.send_to(connection, super::name(ANONYMOUS), to, message).await?).filter(|id| *id != Id(0))?;
+        let expects = target.wait.as_ref().map_or(0, |wait| wait.expects as usize);
+        Some((JobRef { queue: target.queue.clone(), id }, expects.min(FLOW_SENDS_MAX)))
     }
 
     /// Often waits for the end of a job that was just sent, and sometimes cancels it meanwhile.
@@ -192,6 +231,20 @@ impl Task {
     }
 }
 
+fn queue_of(to: &Recipients) -> Option<Name> {
+    match to {
+        Recipients::Queue(queue) => Some(queue.clone()),
+        Recipients::Job(job) => Some(job.queue.clone()),
+        _ => None,
+    }
+}
+
+/// The id in the last publish ack of a send.
+fn last_id(outcome: &Outcome) -> Option<MessageId> {
+    let Ok(Reply::Sent(acks)) = outcome else { return None };
+    acks.last()?.as_ref().ok()?.pattern()["message"].as_u64().map(Id)
+}
+
 /// Whether the connection's protocol has such a send. A repeated message must keep its idempotency key.
 fn can_send(connection: &Connection, from: &Sender, to: &Recipients, messages: &[Message]) -> bool {
     let send = Action::Send { from: from.clone(), to: to.clone(), messages: messages.to_vec() };
@@ -206,11 +259,16 @@ fn query_after(action: &Action) -> Option<Query> {
     Some(match action.clone() {
         Action::Send { to: Recipients::Client(name), .. } => Query::Inbox(name),
         Action::Send { to: Recipients::Queue(name), .. } => Query::Queue(name),
+        Action::Send { to: Recipients::Job(job), .. } => Query::Queue(job.queue.clone()),
         Action::Send { to: Recipients::Topic(name), .. } => Query::Topic(name),
         Action::Operate(operation) => match operation {
             Operation::Register { .. } | Operation::Deregister { .. } => Query::Clients { after: None, limit: 100 },
             Operation::SetInbox { client, .. } | Operation::Purge(Address::Inbox(client)) => Query::Inbox(client),
             Operation::CreateQueue { queue, .. } | Operation::UpdateQueue { queue, .. } => Query::Queue(queue),
+            Operation::PauseQueue { queue, .. } => Query::Queue(queue),
+            Operation::ChangeJobs(change) => {
+                Query::JobDetails(JobRef { id: *change.jobs.first()?, queue: change.queue })
+            }
             Operation::Subscribe { subscriber, .. } => Query::Subscriptions { of: subscriber, after: None, limit: 100 },
             Operation::CancelJob { queue, job: id } | Operation::RunNow { queue, job: Some(id) } => {
                 Query::Job { queue, id }

@@ -9,6 +9,7 @@ mod cluster;
 mod cost;
 mod coverage;
 mod damage;
+mod dependencies;
 mod determinism;
 mod environment;
 mod failover;

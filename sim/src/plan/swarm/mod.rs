@@ -115,6 +115,7 @@ fn dense_traffic(plan: &mut Plan, rng: &mut SeededRng) {
     let needed: &[Feature] = match focus {
         Jobs | QueueLimits | MessageGroups | Workers => &[Queues],
         Feature::Releases => &[Queues, Feature::Schedules],
+        Feature::Tasks | Feature::Dependencies => &[Queues, Jobs, Feature::Retries],
         Families | Retention => &[Topics, Retention],
         Wills | LastValues | Groups => &[Topics, Queues],
         AccessChanges => &[Users, Queues],

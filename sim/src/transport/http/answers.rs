@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use super::decode::{
     self, Decoded, address, bookmark, each, hexadecimal, instant, items, optional, parse, pick, require, text, variant,
 };
-use super::jobs;
 use super::request::merge;
+use super::{jobs, tasks};
 use crate::history::Known;
 
 pub(super) fn answer(query: &Query, json: &Value) -> Decoded<Known<Answer>> {
@@ -62,6 +62,11 @@ fn translate(query: &Query, json: &Value) -> Decoded<Value> {
         Query::Consumers { .. } => json!({ "Consumers": page(json, "consumers", same)? }),
         Query::Peek { .. } => json!({ "Peek": { "id": json["queue_id"], "states": page(json, "messages", state)? } }),
         Query::Job { .. } => json!({ "Job": jobs::job(json)? }),
+        Query::JobDetails(_) => json!({ "JobDetails": tasks::details(json)? }),
+        Query::Jobs(_) => json!({ "Jobs": tasks::page(json)? }),
+        Query::JobQueues(_) => json!({ "JobQueues": { "items": items(&json["queues"]), "more": false } }),
+        Query::Dependencies { .. } => json!({ "Dependencies": page(json, "dependencies", tasks::dependency)? }),
+        Query::Tasks(_) => json!({ "Tasks": each(&json["tasks"], tasks::statistics)? }),
         Query::Schedules { .. } => json!({ "Schedules": page(json, "schedules", jobs::schedule)? }),
         Query::Releases { .. } => json!({ "Releases": page(json, "releases", jobs::release)? }),
         Query::Schedule(_) => json!({ "Schedule": jobs::schedule(json)? }),

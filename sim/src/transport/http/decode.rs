@@ -98,6 +98,9 @@ pub(super) fn presence(event: &Value) -> Decoded<Value> {
 pub(super) fn publish_ack(ack: &Value) -> Decoded<Known<SendAck>> {
     let inboxes: u64 = parse(&ack["inboxes"])?;
     let (outcome, adds_up) = match (optional(&ack["deliver_at"], instant)?, ack.get("offset"), ack["full"].as_u64()) {
+        (None, None, None) if ack["merged"] == true => (pick(ack, "Merged=message_id"), inboxes == 0),
+        (None, None, None) if ack["replaced"].is_u64() => (pick(ack, "Replaced=replaced"), inboxes == 0),
+        (None, None, None) if ack["waiting"] == true => (json!("Waiting"), inboxes == 0),
         (Some(at), offset, _) => (json!({ "Scheduled": at }), inboxes == 0 && offset.is_none()),
         (None, offset, None) => (json!({ "Accepted": offset }), inboxes == 1),
         (None, None, Some(full)) => (json!({ "Reached": pick(ack, "inboxes full") }), ack["matched"] == inboxes + full),

@@ -87,13 +87,17 @@ pub(super) fn schedule(json: &Value) -> Decoded<Value> {
 /// The JSON of a `JobInfo`.
 pub(super) fn job(json: &Value) -> Decoded<Value> {
     require(json["ended"] == parse::<JobState>(&json["state"])?.has_ended(), "`ended` follows from the state", json)?;
-    let has_result = json.get("result").or(json.get("result_base64")).is_some();
     let decoded = json!({
         "due": optional(&json["due"], instant)?,
         "ended_at": optional(&json["ended_at"], instant)?,
-        "result": has_result.then(|| decode::payload(json, "result")).transpose()?,
+        "result": result(json)?,
     });
     Ok(merge(pick(json, "id state attempts error progress consumer"), decoded))
+}
+
+/// The result of a job, if it has one.
+pub(super) fn result(json: &Value) -> Decoded<Option<bytes::Bytes>> {
+    json.get("result").or(json.get("result_base64")).map(|_| decode::payload(json, "result")).transpose()
 }
 
 /// The JSON of a `ReleaseInfo`.

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::api::Api;
 use super::request::{Request, compact, destination, merge};
+use super::tasks;
 use crate::history::{Label, Message};
 
 const CONTENT_TYPE: &str = "content-type";
@@ -88,7 +89,7 @@ pub(super) fn address(to: &Recipients) -> Option<Address> {
         Recipients::Queue(name) => Some(Address::Queue(name)),
         Recipients::Topic(name) => Some(Address::Topic(name)),
         Recipients::Broadcast => Some(Address::Broadcast),
-        Recipients::Clients(_) | Recipients::AckAndSend(_) => None,
+        Recipients::Clients(_) | Recipients::AckAndSend(_) | Recipients::Job(_) => None,
     }
 }
 
@@ -106,18 +107,18 @@ pub(super) fn json(api: &Api, to: &Recipients, message: &Message) -> Value {
     };
     others.extend(content_type.take_if(|_| api.chance(0.3)).map(|value| (CONTENT_TYPE, value)));
     let to = match to {
-        Recipients::Client(name) => json!(name),
-        Recipients::Clients(names) => json!(names),
-        other => json!(address(other).as_ref().map(destination)),
+        Recipients::Client(name) => json!({ "to": name }),
+        Recipients::Clients(names) => json!({ "to": names }),
+        Recipients::Job(job) => tasks::target_fields(api, job),
+        other => json!({ "to": address(other).as_ref().map(destination) }),
     };
     let fields = json!({
-        "to": to,
         "content_type": content_type,
         "headers": api.unless(BTreeMap::new(), others),
         // A forwarded message has fields like this, which the server ignores.
         "sequence": api.chance(0.1).then_some(7),
     });
-    compact(merge(merge(fields, payload), options(api, message)))
+    compact(merge(merge(merge(to, fields), payload), options(api, message)))
 }
 
 /// Whether the message's headers survive as the headers of a request.
@@ -152,6 +153,15 @@ pub(super) fn either(
     let from = json!({ "from": from });
     if let Some(to) = address(to).filter(|_| can_be_raw(message) && api.chance(0.5)) {
         return raw(api, request, message).query(destination(&to)).query(from);
+    }
+    if let Recipients::Job(job) = to
+        && job.wait.is_none()
+        && job.awaited_by.is_none()
+        && can_be_raw(message)
+        && api.chance(0.5)
+    {
+        let to = merge(json!({ "queue": job.queue }), tasks::unique_parameters(api, job));
+        return raw(api, request, message).query(to).query(from);
     }
     let mut message = message.clone();
     if Headers::of(&message).has_trace() && api.chance(0.5) {

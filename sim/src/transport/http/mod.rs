@@ -22,6 +22,7 @@ mod request;
 mod sending;
 mod socket;
 mod sources;
+mod tasks;
 mod usage;
 mod views;
 mod websocket;

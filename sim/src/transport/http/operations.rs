@@ -15,9 +15,9 @@ use serde_json::{Value, json};
 
 use super::api::Api;
 use super::decode::{pick, require, text};
-use super::jobs;
 use super::problem::Error;
 use super::request::{Request, Retry, compact, destination, merge, place, route};
+use super::{jobs, tasks};
 use crate::history::{BUILDS, Failure, Known, Outcome, Reply};
 use crate::scenario::{self, AdminAction, ClientContext};
 
@@ -81,6 +81,7 @@ pub(super) fn restrict(operation: &mut Operation) -> Option<()> {
             sort(settings, queue_field)
         }
         Operation::UpdateInboxRetry { settings, .. } => sort(settings, retry_field),
+        Operation::ChangeJobs(change) => change.states.clear(),
         Operation::PutSchedule { schedule, .. } => jobs::restrict(schedule),
         Operation::ChangeRelease { change, .. } => match &mut **change {
             ReleaseChange::Queue { queue, settings, defaults } => {
@@ -146,6 +147,10 @@ pub(super) fn request(operation: &Operation, is_terse: bool) -> Option<Request> 
         CancelJob { queue, job } => route!("POST /v1/queues/{queue}/jobs/{job}/cancel", queue, job.0),
         RunNow { queue, job: Some(job) } => route!("POST /v1/queues/{queue}/jobs/{job}/run", queue, job.0),
         RunNow { queue, job: None } => route!("POST /v1/queues/{queue}/retries/run", queue),
+        ChangeJobs(change) => tasks::change_request(change),
+        PauseQueue { queue, duration_ms } => {
+            route!("POST /v1/queues/{queue}/pause", queue).body(json!({ "duration_ms": duration_ms }))
+        }
         PutSchedule { name, schedule } => {
             route!("PUT /v1/schedules/{schedule}", name).body(jobs::schedule_body(schedule, is_terse)?)
         }
@@ -305,6 +310,7 @@ pub(super) async fn operate(api: &Api, operation: &Operation) -> Outcome {
     require(json.get("created").is_none_or(|it| *it == is_created), "`created` agrees with the status", json)?;
     Ok(Reply::Operated(Known::partly(match operation {
         RunNow { .. } => json!({ "Readied": pick(json, "jobs=readied") }),
+        ChangeJobs(_) => json!({ "Changed": pick(json, "changed skipped") }),
         AnnounceRelease(_) => json!({ "Announced": json }),
         ChangeRelease { .. } if json["superseded"] == true => json!("Superseded"),
         ChangeRelease { .. } => json!({ "$any": ["Done", "Created", { "Removed": { "messages": json["paused"] } }] }),

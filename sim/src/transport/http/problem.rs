@@ -16,7 +16,7 @@ const STATUSES: [(u64, &str); 15] = [
     (404, "no_such_cursor no_such_server no_such_message no_such_session no_last_value"),
     (404, "no_such_job no_such_schedule no_such_release no_such_key"),
     (408, "slow_body ping_timeout"),
-    (409, "too_many_inboxes too_many_scheduled too_many_servers share_exceeded"),
+    (409, "too_many_inboxes too_many_scheduled too_many_servers too_many_dependents share_exceeded"),
     (410, "producer_closed"),
     (413, "too_large"),
     (422, "key_reused"),
@@ -143,6 +143,7 @@ impl Problem {
         if self.outcome() != "rejected" || self.follows_unknown {
             return Err(self.failure());
         }
+        let relation = |problem: &str| json!({ "Relation": { "job": self.json["job"], "problem": problem } });
         let rejection = match (self.code(), to) {
             ("recipients", Some(Recipients::Clients(names))) => {
                 let bits = |code: &str| -> u64 {
@@ -153,6 +154,9 @@ impl Problem {
                 json!({ "Recipients": { "unknown": bits("no_such_client"), "full": bits("inbox_full") } })
             }
             ("share_exceeded", _) => self.share_exceeded(),
+            ("no_such_job", _) => relation("Missing"),
+            ("dependency_cycle", _) => relation("Cycle"),
+            (code, _) if self.json["job"].is_u64() => relation(&variant(code)),
             (code, _) => json!(variant(code)),
         };
         Ok(Known::partly(json!({ "outcome": { "Rejected": rejection } })))

@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 use super::api::Api;
 use super::decode::{self, each, pick};
 use super::request::{Request, Retry, destination, place, route};
-use super::{answers, legacy, views};
-use crate::history::{Backup, Known, Outcome, Reply};
+use super::{answers, legacy, tasks, views};
+use crate::history::{Backup, Failure, Known, Outcome, Reply};
 use crate::plan::Protocol;
 
 pub(super) fn restrict(query: &mut Query) -> Option<()> {
@@ -26,7 +26,9 @@ pub(super) fn restrict(query: &mut Query) -> Option<()> {
     match query {
         Subscriptions { of: Address::Inbox(_), after, limit } => (*after, *limit) = (None, max),
         History { points, .. } => *points = (*points).clamp(1, POINTS_MAX),
+        Jobs(search) => search.limit = search.limit.min(max),
         Queues { limit, .. }
+        | Dependencies { limit, .. }
         | Consumers { limit, .. }
         | Peek { limit, .. }
         | Subscriptions { limit, .. }
@@ -66,7 +68,18 @@ pub(super) fn request(query: &Query, is_terse: bool) -> Option<Request> {
         Peek { queue, after, limit } => {
             route!("GET /v1/queues/{queue}/messages", queue).query(page(json!(after), limit))
         }
-        Job { queue, id } => route!("GET /v1/queues/{queue}/jobs/{job}", queue, id.0),
+        Job { queue, id } => route!("GET /v1/queues/{queue}/jobs/{job}", queue, id.0)
+            .query(json!({ "details": (!is_terse).then_some(false) })),
+        JobDetails(job) => route!("GET /v1/queues/{queue}/jobs/{job}", job.queue, job.id.0)
+            .query(json!({ "details": (!is_terse).then_some(true) })),
+        Jobs(search) => tasks::search_request(search),
+        JobQueues(id) => route!("GET /v1/jobs/{job}", id.0),
+        Dependencies { job, from, limit, with_results } => {
+            route!("GET /v1/queues/{queue}/jobs/{job}/dependencies", job.queue, job.id.0)
+                .query(page(Value::Null, limit))
+                .query(json!({ "from": from, "results": (*with_results || !is_terse).then_some(with_results) }))
+        }
+        Tasks(queue) => route!("GET /v1/queues/{queue}/tasks", queue),
         Schedules { after, limit } => route!("GET /v1/schedules").query(page(json!(after), limit)),
         Releases { after, limit } => route!("GET /v1/releases").query(page(json!(after), limit)),
         Schedule(name) => route!("GET /v1/schedules/{schedule}", name),
@@ -184,7 +197,12 @@ pub(super) async fn query(api: &Api, protocol: Protocol, query: &Query, wait: Du
     let version = views::version(api);
     let success = loop {
         let (Query::Backlog { after: Offset(1..), .. } | Query::Retained { after: Offset(1..), .. }) = query else {
-            break api.send(request.clone()).await?;
+            match api.send(request.clone()).await {
+                Err(error) if matches!(query, Query::JobQueues(_)) && error.code() == "no_such_job" => {
+                    return Ok(Reply::Answer(answers::answer(query, &Value::Null)?, Vec::new()));
+                }
+                result => break result?,
+            }
         };
         // An offset needs the registration that it belongs to, which the first page has.
         let mut first = request.clone();
@@ -196,6 +214,10 @@ pub(super) async fn query(api: &Api, protocol: Protocol, query: &Query, wait: Du
         }
     };
     let json = &success.json;
+    // During an upgrade, a job is shown without its details.
+    if matches!(query, Query::JobDetails(_)) && json["history"].is_null() {
+        return Err(Failure::Rejected(Known::partly(json!("FeatureLevel"))));
+    }
     let messages = match query {
         Query::Scheduled { .. } => each(&json["delayed"], |it| decode::message(&it["message"]))?,
         Query::LastValue(_) => vec![decode::message(json)?],

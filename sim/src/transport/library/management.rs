@@ -51,6 +51,10 @@ pub(super) async fn operate(client: &Client, operation: Operation) -> Result<Kno
         RunNow { queue, job: Some(id) } => {
             Outcome::Readied { jobs: client.queue(&queue).job(id).run_now().await?.into() }
         }
+        ChangeJobs(change) if change.states.is_empty() && change.as_of.is_none() => {
+            let total = client.queue(&change.queue).change_jobs(change.action, &change.jobs).await?;
+            Outcome::Changed { changed: total.changed as u32, skipped: total.skipped as u32 }
+        }
         PutSchedule { name, schedule } => match client.schedule(&name).put(*schedule).await? {
             true => Outcome::Created,
             false => Outcome::Done,
@@ -95,6 +99,7 @@ async fn change(client: &Client, operation: Operation) -> Result<Outcome, Error>
         SetRetention { topic, retention: None } => client.topic(&topic).stop_retaining().await,
         DeleteCursor { topic, name } => client.topic(&topic).delete_cursor(&name).await,
         CancelJob { queue, job } => client.queue(&queue).job(job).cancel().await,
+        PauseQueue { queue, duration_ms } => client.queue(&queue).pause_for(Duration::from_millis(duration_ms)).await,
         PauseSchedule { name, paused: true } => client.schedule(&name).pause().await,
         PauseSchedule { name, paused: false } => client.schedule(&name).resume().await,
         DeleteSchedule { name } => client.schedule(&name).delete().await,
@@ -215,6 +220,11 @@ pub(super) async fn query(client: &Client, query: Query, wait: Duration) -> Resu
         }
         Job { queue, id } if wait.is_zero() => Answer::Job(client.queue(&queue).job(id).info().await?.into()),
         Job { queue, id } => Answer::Job(client.queue(&queue).job(id).wait_for(wait).await?.into()),
+        JobDetails(job) => Answer::JobDetails(client.queue(&job.queue).job(job.id).details().await?.into()),
+        Dependencies { job, from, limit, with_results } => {
+            Answer::Dependencies(client.queue(&job.queue).job(job.id).dependencies(from, limit, with_results).await?)
+        }
+        Tasks(queue) => Answer::Tasks(client.queue(&queue).tasks().await?),
         Schedules { after: None, limit: ALL } => Answer::Schedules(page(client.schedules().await?)),
         Releases { after: None, limit: ALL } => Answer::Releases(page(client.releases().await?)),
         Schedule(name) => Answer::Schedule(client.schedule(&name).info().await?.into()),

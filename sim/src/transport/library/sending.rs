@@ -18,6 +18,7 @@ pub(super) async fn send_one(client: &Client, to: Recipients, message: &Message)
     let result = match to {
         Recipients::Topic(topic) => client.publish(&topic, message).await,
         Recipients::Queue(queue) => client.queue(&queue).send(message).await,
+        Recipients::Job(job) => client.queue(&job.queue).send(translate::related(message, &job)).await,
         to => client.send_to(to, message).await,
     };
     Reply::Sent(vec![sent(result)])
@@ -66,6 +67,7 @@ impl Library {
         match (self.chance(0.7), to) {
             (true, Recipients::Client(name)) => producer.send(&name, built).await,
             (true, Recipients::Queue(name)) => producer.send_to_queue(&name, built).await,
+            (true, Recipients::Job(job)) => producer.send_to_queue(&job.queue, translate::related(built, &job)).await,
             (true, Recipients::Topic(name)) => producer.publish(&name, built).await,
             (_, to) => producer.send_to(to, built).await,
         }

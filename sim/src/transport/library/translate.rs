@@ -5,12 +5,13 @@ use std::time::Duration;
 use restante_client::{self as client, AbortReason, Error, PresenceChange, PublishAck, SendError, SendFailure};
 use restante_proto::client::{self as wire, PresenceEvent};
 use restante_proto::command::{MESSAGE_GROUP, MESSAGE_KEY, encode_content};
+use restante_proto::job::dependencies::JobTarget;
 use restante_proto::sharing::SendOptions;
 use restante_proto::{ErrorCode, Offset, SendAck, SendOutcome, SendRejection};
 use serde_json::json;
 
 use crate::history::{Delivery, Failure, Known, Message};
-use crate::transport::rejected;
+use crate::transport::{rejected, unique_key};
 
 /// Builds a message with the library's setters.
 pub(super) fn message(message: &Message) -> client::Message {
@@ -34,6 +35,16 @@ pub(super) fn message(message: &Message) -> client::Message {
         built = built.idempotency_key(key);
     }
     if mandatory { built.mandatory() } else { built }
+}
+
+/// Adds the relations of a job with the library's setters.
+pub(super) fn related(
+    built: client::Message,
+    JobTarget { unique, wait, awaited_by, .. }: &JobTarget,
+) -> client::Message {
+    let built = unique.iter().fold(built, |built, unique| built.unique(unique_key(unique), unique.mode));
+    let built = wait.iter().cloned().fold(built, client::Message::wait);
+    awaited_by.iter().cloned().fold(built, client::Message::awaited_by)
 }
 
 pub(super) fn delivery(delivery: &client::Delivery) -> Delivery {
@@ -78,6 +89,9 @@ pub(super) fn presence(change: PresenceChange) -> Known<PresenceEvent> {
 pub(super) fn sent(result: Result<PublishAck, Error>) -> Result<Known<SendAck>, Failure> {
     let identity = result.as_ref().ok().map(|ack| (ack.id, ack.duplicate));
     let outcome = match result {
+        Ok(PublishAck { merged: true, id, .. }) => SendOutcome::Merged(id),
+        Ok(PublishAck { replaced: Some(id), .. }) => SendOutcome::Replaced(id),
+        Ok(PublishAck { waiting: true, .. }) => SendOutcome::Waiting,
         Ok(PublishAck { scheduled: Some(due), .. }) => SendOutcome::Scheduled(due.into()),
         Ok(PublishAck { retained: true, offset, inboxes, skipped_full: full, .. }) => {
             SendOutcome::Retained { offset, inboxes, full }

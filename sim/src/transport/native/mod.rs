@@ -23,7 +23,8 @@ use restante_proto::command::{self, Command, decode_content};
 use restante_proto::operation::{self, Operation};
 use restante_proto::query::{Answer, Query};
 use restante_proto::queue::LeaseStatus;
-use restante_proto::{ErrorCode, RequestId, frame};
+use restante_proto::sharing::Recipients;
+use restante_proto::{ErrorCode, FeatureLevel, RequestId, frame};
 use restante_runtime::{self as runtime, BoxFuture};
 
 use self::attempts::{answers, find, unexpected};
@@ -76,6 +77,9 @@ pub(super) fn restrict(mut action: Action) -> Option<Action> {
         }
         Action::Send { from: Sender::Producer(_), to, messages } if to.is_valid() => {
             messages.iter_mut().for_each(producer::restrict);
+            if let Recipients::Job(job) = to {
+                messages.iter().try_for_each(|message| job.check(&message.options)).ok()?;
+            }
         }
         Action::Settle { settle: Settle::AckAndSend { results, .. }, .. } => {
             results.iter_mut().for_each(|(_, message)| producer::restrict(message));
@@ -144,6 +148,12 @@ impl Transport for Native {
     fn restrict(&self, action: Action) -> Option<Action> {
         match action {
             Action::Settle { consumer, ref settle, .. } if !self.consumer(consumer).can(settle) => None,
+            // A server keeps such a send from the log until the upgrade, which would hold up its producer.
+            Action::Send { to: Recipients::Job(_), .. }
+                if self.ctx.journal.last_applied()?.state.feature_level < FeatureLevel::V0_3 =>
+            {
+                None
+            }
             Action::Close(handle, _) if handle != self.id => Some(Action::Close(handle, Closing::Graceful)),
             action => Some(action),
         }

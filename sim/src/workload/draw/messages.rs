@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use restante_model::Role;
-use restante_proto::command::{CORRELATION_ID, Headers, MESSAGE_GROUP, MESSAGE_KEY, REPLY_TO};
+use restante_proto::command::{CORRELATION_ID, Headers, MESSAGE_GROUP, MESSAGE_KEY, REPLY_TO, TASK};
 use restante_proto::idempotency::key_hash;
 use restante_proto::sharing::{Address, LastValue, Recipients, SendOptions};
 use restante_proto::{Name, Time, limits};
@@ -11,7 +11,8 @@ use restante_proto::{Name, Time, limits};
 use super::Draw;
 use crate::history::{Action, Delivery, Label, Message, Sender};
 use crate::plan::Feature::{
-    Batches, Delays, Expiry, IdempotencyKeys, LastValues, MessageGroups, Multicast, Ordering, Receipts, Requests,
+    Batches, Delays, Dependencies, Expiry, IdempotencyKeys, LastValues, MessageGroups, Multicast, Ordering, Receipts,
+    Requests, Tasks,
 };
 use crate::workload::elapsed;
 
@@ -47,6 +48,7 @@ impl Draw<'_> {
             if is_mqtt { 30 } else { 8 * self.on_topics() } => Topic(self.topic()),
             self.on(Multicast) => Broadcast,
             8 * self.on_queues() => Queue(self.queue()),
+            6 * self.on_queues() * self.on(Dependencies) => Job(self.job_target()),
             0 => AckAndSend(unreachable!()),
         });
         recipients
@@ -54,18 +56,31 @@ impl Draw<'_> {
 
     /// Mostly an inbox or a queue that has a consumer.
     pub(super) fn responder(&mut self) -> Address {
-        let model = self.model;
-        let is_consumed = |id| model.consumers.values().any(|it| it.queue.id == id && !it.has_ended());
         match self.address() {
             Address::Inbox(_) => Address::Inbox(self.name_where(Role::Client, |it| it.inbox.consumer.is_some())),
-            Address::Queue(_) => Address::Queue(self.name_where(Role::Queue, |it| is_consumed(it.id))),
+            Address::Queue(_) => Address::Queue(self.consumed_queue()),
             other => other,
         }
     }
 
+    /// Mostly a queue that has a consumer.
+    pub(super) fn consumed_queue(&mut self) -> Name {
+        let model = self.model;
+        self.name_where(Role::Queue, |queue| {
+            model.consumers.values().any(|it| it.queue.id == queue.id && !it.has_ended())
+        })
+    }
+
     /// The messages of one send.
     pub(in crate::workload) fn messages(&mut self, to: &Recipients) -> Vec<Message> {
-        let is_publish = matches!(to, Recipients::Topic(_));
+        let mut messages = self.batch(matches!(to, Recipients::Topic(_)));
+        if let Recipients::Job(target) = to {
+            messages.iter_mut().for_each(|message| self.adapt_options(target, &mut message.options));
+        }
+        messages
+    }
+
+    fn batch(&mut self, is_publish: bool) -> Vec<Message> {
         if !self.uses(Batches, 0.25) {
             return vec![self.message(is_publish)];
         }
@@ -138,6 +153,7 @@ impl Draw<'_> {
         let mut headers = self.maybe(0.3, |it| it.several(1..=3, |it| it.pick(&HEADERS))).unwrap_or_default();
         headers.extend(self.option(Ordering, 0.5, |it| (MESSAGE_KEY, it.key())));
         headers.extend(self.option(MessageGroups, 0.7, |it| (MESSAGE_GROUP, it.pick(&["g1", "g1", "g2", "g/3 é"]))));
+        headers.extend(self.option(Tasks, 0.7, |it| (TASK, it.task())));
         let reply_to = self.option(Requests, 0.08, |it| (it.usually(&[REPLY_TO], &["Reply-To"]), it.client()));
         let reply_to = reply_to.iter().map(|(header, client)| (*header, client.as_str()));
         reply_to.chain(headers).map(|(name, value)| (name.to_owned(), value.to_owned())).collect()

@@ -30,7 +30,9 @@ mod mqtt;
 mod names;
 mod operations;
 mod queries;
+mod relations;
 mod releases;
+mod tasks;
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::AtomicU64;
@@ -47,6 +49,8 @@ use crate::rng::SeededRng;
 
 /// A duration that outlasts every run, in milliseconds. Such a timer must not delay earlier ones.
 pub(super) const LONG_MS: u64 = 2 * 60 * 60 * 1000;
+/// Consumers wait for the end of a pause of up to this many milliseconds. Longer ones outlast the run.
+pub(super) const SHORT_PAUSE_MS: u64 = 1000;
 
 /// Everything that a draw depends on.
 pub(super) struct Draw<'a> {

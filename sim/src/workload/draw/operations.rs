@@ -12,7 +12,7 @@ use super::Draw;
 use crate::history::{BUILDS, DROPPED};
 use crate::plan::Feature::{
     self, AccessChanges, Delays, Deletion, Expiry, IdempotencyKeys, Jobs, Namespaces, Ordering, Queries, QueueLimits,
-    Queues, Quotas, Retries, Schedules, StaleHandles, Topics, Users,
+    Queues, Quotas, Retries, Schedules, StaleHandles, Tasks, Topics, Users,
 };
 use crate::workload::name;
 
@@ -59,6 +59,8 @@ impl Draw<'_> {
             },
             10 * jobs => CancelJob { queue: job_queue, job },
             10 * jobs => RunNow { queue: job_queue, job: self.maybe(0.7, |_| job) },
+            24 * queues * self.on(Tasks) => ChangeJobs(self.job_change()),
+            5 * queues * self.on(Tasks) => PauseQueue { queue, duration_ms: self.pause_ms() },
             12 * schedules => PutSchedule { schedule: self.schedule(&new_schedule), name: new_schedule },
             7 * schedules => PauseSchedule { name: schedule, paused: self.chance(0.4) },
             5 * schedules => RunSchedule { name: schedule },
@@ -153,6 +155,10 @@ impl Draw<'_> {
         self.usually(&[1, 2, 3, 5, 10, 30], &[0])
     }
 
+    fn group_limit(&mut self) -> u64 {
+        self.usually(&[1, 1, 2, 3], &[0])
+    }
+
     /// A limit that a few messages reach.
     pub(super) fn byte_limit(&mut self) -> u64 {
         self.message_limit() * (self.plan.payload.end() + limits::MESSAGE_OVERHEAD_BYTES)
@@ -178,6 +184,9 @@ impl Draw<'_> {
         settings.extend(self.option(Jobs, 0.7, |it| QueueSetting::ResultTtlMs(Some(it.millis()))));
         settings.extend(self.option(QueueLimits, 0.4, |it| QueueSetting::RateLimit(Some(it.rate_limit()))));
         settings.extend(self.option(QueueLimits, 0.4, |it| QueueSetting::ConcurrencyLimit(Some(it.message_limit()))));
+        if self.plan.has(Feature::MessageGroups) {
+            settings.extend(self.option(Tasks, 0.5, |it| QueueSetting::GroupConcurrencyLimit(Some(it.group_limit()))));
+        }
         settings.extend(self.short_retries().into_iter().map(QueueSetting::Retry));
         settings
     }
@@ -209,6 +218,8 @@ impl Draw<'_> {
             3 * self.on(Jobs) => ResultTtlMs(self.maybe(0.8, Self::millis)),
             2 * self.on(Jobs) => MaxResultBytes(self.maybe(0.7, Self::byte_limit)),
             3 * u32::from(self.plan.mix.deploys > 0) => DeclineTimeoutMs(self.maybe(0.8, Self::millis)),
+            4 * self.on(Tasks) => GroupConcurrencyLimit(self.maybe(0.7, Self::group_limit)),
+            2 * self.on(Tasks) => PrivateJobs(self.chance(0.4)),
         })
     }
 

@@ -6,6 +6,8 @@ use restante_model::{Place, Role};
 use restante_proto::access::AccessQuery;
 use restante_proto::auth::Actor;
 use restante_proto::history::Subject;
+use restante_proto::job::dependencies::JobRef;
+use restante_proto::job::search::{JobFilter, JobSearch};
 use restante_proto::overview::{Listing, OverviewQuery, Sort};
 use restante_proto::query::{Answer, Query};
 use restante_proto::retention::Start;
@@ -18,6 +20,9 @@ use super::messages::KEYS;
 use crate::plan::Feature::{self, AccessChanges, Delays, Jobs, Namespaces, Ordering, Retention, Schedules, Users};
 use crate::workload::name;
 
+/// Number of jobs in each queue whose details and dependencies are read at the end of a run.
+const DESCRIBED_JOBS_MAX: usize = 8;
+
 impl Draw<'_> {
     pub(super) fn query(&mut self) -> Query {
         let (queues, topics, logs) = (self.on_queues(), self.on_topics(), self.on(Retention));
@@ -25,7 +30,7 @@ impl Draw<'_> {
         let retaining = self.name_where(Role::Client, |it| !it.inbox.retained.is_empty());
         let (subscriber, filter) = self.subscription();
         let subscriber_id = self.id(self.model.resolve(self.namespace, &subscriber).ok());
-        let (job_queue, job) = self.job();
+        let ((job_queue, job), tasks) = (self.job(), queues * self.on(Feature::Tasks));
         let limit = self.usually(&[1, 2, 3, 100, limits::QUERY_RESULTS_MAX as u32, 500], &[0, u32::MAX]);
         variant!(self, Query {
             2 * queues => Queues { after: self.after(Self::queue), limit },
@@ -37,6 +42,16 @@ impl Draw<'_> {
             },
             4 * queues => Peek { after: self.page_start(self.find(Role::Queue, &queue)), queue, limit },
             8 * queues * self.on(Jobs) => Job { queue: job_queue, id: job },
+            12 * tasks => Jobs(self.job_search(limit)),
+            8 * tasks => JobDetails(self.job_ref()),
+            3 * tasks => JobQueues(job),
+            3 * tasks => Tasks(self.queue()),
+            8 * queues * self.on(Feature::Dependencies) => Dependencies {
+                job: self.dependent(),
+                from: self.usually(&[0, 0, 0, 1, 2], &[u32::MAX]),
+                limit,
+                with_results: self.chance(0.7),
+            },
             2 * self.on(Schedules) => Schedules { after: self.after(Self::schedule_name), limit },
             4 * self.on(Feature::Releases) => Releases { after: self.after(Self::release), limit },
             4 * self.on(Schedules) => Schedule(self.schedule_name()),
@@ -100,6 +115,18 @@ impl Draw<'_> {
             }
             _ => None,
         }));
+        let of_tasks = || names(Role::Queue).filter(|_| self.plan.has(Feature::Tasks));
+        let search = |queue, limit| Box::new(JobSearch { queue, filter: JobFilter::default(), from: None, limit });
+        let described = |feature| {
+            let known = names(Role::Queue).filter(move |_| self.plan.has(feature));
+            known.flat_map(move |queue| {
+                let found = self
+                    .jobs_in(&queue, Vec::new())
+                    .into_iter()
+                    .filter(move |it| feature == Feature::Tasks || it.wait.is_some());
+                found.take(DESCRIBED_JOBS_MAX).map(move |job| JobRef { queue: queue.clone(), id: job.info.id })
+            })
+        };
         let schedules = model.schedules.values().filter(|it| it.owner.namespace == self.namespace);
         let subscribers = self.all(Role::Client).chain(self.all(Role::Queue)).map(|it| it.place().address);
         let overviews = [Listing::Queues, Listing::Topics, Listing::Clients].map(|listing| OverviewQuery {
@@ -132,6 +159,11 @@ impl Draw<'_> {
             queue in names(Role::Queue) => Consumers { queue, after: None, limit },
             queue in names(Role::Queue) => Peek { queue, after: Offset(0), limit: 1 },
             (queue, id) in jobs => Job { queue, id },
+            search in of_tasks().flat_map(|it| [search(it.clone(), 0), search(it, limit)]) => Jobs(search),
+            queue in of_tasks() => Tasks(queue),
+            job in described(Feature::Tasks) => JobDetails(job),
+            job in described(Feature::Tasks) => JobQueues(job.id),
+            job in described(Feature::Dependencies) => Dependencies { job, from: 0, limit, with_results: true },
             => Schedules { after: None, limit },
             _ in 0..self.on(Feature::Releases) => Releases { after: None, limit },
             schedule in schedules => Schedule(schedule.name.clone()),

@@ -1,0 +1,83 @@
+//! Jobs that are unique, wait for others or are awaited.
+
+use std::sync::Arc;
+
+use restante_proto::idempotency::key_hash;
+use restante_proto::job::JobState;
+use restante_proto::job::dependencies::{JobRef, JobTarget, OnFailure, Unique, UniqueMode, Wait};
+use restante_proto::limits;
+use restante_proto::sharing::SendOptions;
+
+use super::Draw;
+use crate::history::UNIQUE_KEYS;
+
+impl Draw<'_> {
+    /// A job with relations to any others, often to one that waits.
+    pub(super) fn job_target(&mut self) -> Arc<JobTarget> {
+        let unique = self.maybe(0.5, Self::unique);
+        let is_related = unique.is_none() || self.is_odd();
+        let awaited_by = self.maybe(0.4, Self::dependent).filter(|_| is_related);
+        let mut wait = (is_related && (awaited_by.is_none() || self.chance(0.5))).then(|| self.wait(0..=1));
+        if let Some(wait) = &mut wait {
+            let named = |it: &mut Self| if it.chance(0.4) { it.dependent() } else { it.job_ref() };
+            wait.depends_on = self.several(0..=3, named);
+            if !self.is_odd() {
+                wait.depends_on.sort();
+                wait.depends_on.dedup();
+            }
+        }
+        Arc::new(JobTarget { queue: self.queue(), unique, wait, awaited_by })
+    }
+
+    /// The next job of a flow: its last one, or one that is `awaited_by` another.
+    pub(in crate::workload) fn flow_step(&mut self, awaited_by: Option<JobRef>) -> Arc<JobTarget> {
+        let wait = (awaited_by.is_none() || self.chance(0.2)).then(|| self.wait(1..=3));
+        Arc::new(JobTarget { queue: self.consumed_queue(), unique: None, wait, awaited_by })
+    }
+
+    fn wait(&mut self, expects: std::ops::RangeInclusive<u64>) -> Wait {
+        let expects = self.between(expects) as u32;
+        Wait {
+            depends_on: Vec::new(),
+            expects: self.usually(&[expects], &[limits::EXPECTED_JOBS_MAX, limits::EXPECTED_JOBS_MAX + 1]),
+            timeout_ms: self.maybe(0.7, Self::millis).unwrap_or(limits::EXPECT_TIMEOUT_MS_DEFAULT),
+            on_failure: variant!(self, OnFailure { 2 => Wait, 1 => Fail, 1 => Run, }),
+            is_barrier: self.chance(0.25),
+        }
+    }
+
+    fn unique(&mut self) -> Unique {
+        let mode = variant!(self, UniqueMode {
+            1 => UntilStarted,
+            1 => UntilEnded,
+            2 => Debounce { max_wait_ms: self.millis() },
+        });
+        Unique { key: key_hash(self.pick(&UNIQUE_KEYS).as_bytes()), mode }
+    }
+
+    /// Mostly makes the options of a send valid for `target`.
+    pub(super) fn adapt_options(&mut self, target: &JobTarget, options: &mut SendOptions) {
+        if self.is_odd() {
+            return;
+        }
+        options.receipt = false;
+        if let Some(Unique { mode: UniqueMode::Debounce { max_wait_ms }, .. }) = target.unique {
+            (options.delay_ms, options.deliver_at) = (self.millis().min(max_wait_ms), None);
+        } else if target.wait.as_ref().is_some_and(|wait| wait.is_barrier) {
+            (options.delay_ms, options.deliver_at) = (0, None);
+        }
+    }
+
+    pub(super) fn job_ref(&mut self) -> JobRef {
+        let (queue, id) = self.job();
+        JobRef { queue, id }
+    }
+
+    /// Mostly a job that has dependencies, and often one that still waits for them.
+    pub(super) fn dependent(&mut self) -> JobRef {
+        let queue = self.queue();
+        let states = Vec::from_iter(self.maybe(0.6, |_| JobState::Waiting));
+        let dependents = self.jobs_in(&queue, states).into_iter().filter(|job| job.wait.is_some());
+        self.any(dependents).map_or_else(|| self.job_ref(), |job| JobRef { queue, id: job.info.id })
+    }
+}
