@@ -14,28 +14,29 @@ const ROUNDS: u64 = 25;
 /// Every second job has one of this many keys.
 const KEYS: u64 = 1000;
 const WORKERS: usize = 4;
+const WORKER_TEST: &str = "queue_failover::worker_process";
 /// Holds the servers' addresses in a worker process.
-const SERVERS_VARIABLE: &str = "QUEUE_FAILOVER_SERVERS";
+pub const SERVERS_VARIABLE: &str = "QUEUE_FAILOVER_SERVERS";
 
 fn key_of(job: u64) -> Option<u64> {
     job.is_multiple_of(2).then_some(job / 2 % KEYS)
 }
 
-async fn connect(addresses: Vec<String>) -> Client {
+pub async fn connect(addresses: Vec<String>) -> Client {
     let mut settings = ClientSettings::new(addresses);
     settings.timeout = TIMEOUT;
     Client::connect_with(settings).await.expect("a connection")
 }
 
-/// A process that runs [`worker_process`]. Dropping it kills it with SIGKILL.
-struct Worker(Child);
+/// A process that runs an ignored test such as [`worker_process`]. Dropping it kills it with SIGKILL.
+pub struct Worker(Child);
 
 impl Worker {
-    fn start(cluster: &Cluster, first_server: usize) -> Self {
+    pub fn start(test: &str, cluster: &Cluster, first_server: usize) -> Self {
         let mut addresses = cluster.addresses();
         addresses.rotate_left(first_server % cluster.len());
         let mut command = Command::new(std::env::current_exe().expect("the test's executable"));
-        command.args(["--ignored", "--exact", "queue_failover::worker_process"]);
+        command.args(["--ignored", "--exact", test]);
         command.env(SERVERS_VARIABLE, addresses.join(",")).stdin(Stdio::null()).stdout(Stdio::null());
         Self(command.spawn().expect("a worker process"))
     }
@@ -62,7 +63,7 @@ async fn worker_process() {
     }
 }
 
-async fn wait_for_results(client: &Client, count: u64) {
+pub async fn wait_for_results(client: &Client, count: u64) {
     let waiting = async {
         while client.queue("results").info().await.expect("the queue's state").stats.counters.received < count {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -81,7 +82,7 @@ async fn each_result_appears_once_although_workers_and_servers_are_killed() {
     jobs.create(QueueOptions::new().max_attempts(None).backoff(Duration::from_millis(10))).await.unwrap();
     results.create(QueueOptions::new()).await.unwrap();
     let producer = client.open_anonymous_producer().await.unwrap();
-    let mut workers: Vec<Worker> = (0..WORKERS).map(|index| Worker::start(&cluster, index)).collect();
+    let mut workers: Vec<Worker> = (0..WORKERS).map(|index| Worker::start(WORKER_TEST, &cluster, index)).collect();
 
     for round in 0..ROUNDS {
         let numbers = round * JOBS / ROUNDS..(round + 1) * JOBS / ROUNDS;
@@ -93,7 +94,7 @@ async fn each_result_appears_once_although_workers_and_servers_are_killed() {
         // A dead worker's jobs hold their keys for a while, so only the jobs without a key are certain to advance.
         wait_for_results(&client, numbers.start / 2 + mix(&[seed, round, 0]) % (JOBS / ROUNDS / 4)).await;
         let victim = mix(&[seed, round, 1]) as usize;
-        workers[victim % WORKERS] = Worker::start(&cluster, victim / WORKERS);
+        workers[victim % WORKERS] = Worker::start(WORKER_TEST, &cluster, victim / WORKERS);
         if round % 3 == 1 {
             let server = if round % 2 == 0 { cluster.wait_for_leader() } else { mix(&[seed, round, 2]) as usize % 3 };
             cluster.kill(server);
