@@ -7,6 +7,8 @@ import schemathesis
 
 DESTINATIONS = ("to", "queue", "topic", "all")
 RAW_PARAMETERS = ("from", "key", "group", "priority", "mandatory", "ttl_ms", "delay_ms", "deliver_at", "keep_headers")
+UNIQUE_PARAMETERS = ("unique", "unique_until", "debounce", "max_wait_ms")
+RELATIONS = ("unique", "debounce", "wait", "awaited_by")
 PAYLOADS = ("payload_base64", "payload_json", "payload")
 RESULTS = ("result_base64", "result_json", "result")
 # Their body is a JSON message, unless the query names a destination.
@@ -24,6 +26,54 @@ def keep_first(fields, exclusive):
     """Removes all but the first of some fields that exclude each other."""
     for name in [name for name in exclusive if fields.get(name) is not None][1:]:
         del fields[name]
+
+
+def remove(fields, names):
+    for name in names:
+        fields.pop(name, None)
+
+
+def fix_debounce(message, debounce):
+    """Gives a debounced job no delivery instant, and a maximum wait of at least its delay."""
+    message.pop("deliver_at", None)
+    if debounce.get("max_wait_ms") is not None:
+        debounce["max_wait_ms"] = max(int(debounce["max_wait_ms"]), int(message.get("delay_ms") or 0))
+
+
+def fix_unique_parameters(query, is_job):
+    """Keeps the parameters of either a unique or a debounced raw payload, if that is sent to a queue."""
+    if not is_job or "unique" not in query:
+        remove(query, UNIQUE_PARAMETERS[:2])
+    if not is_job or "unique" in query or "debounce" not in query:
+        remove(query, UNIQUE_PARAMETERS[2:])
+    else:
+        fix_debounce(query, query)
+
+
+def fix_relations(message, are_allowed):
+    """Keeps the relations of a JSON message that fit its destination and each other."""
+    if not (are_allowed and isinstance(message.get("to"), dict) and "queue" in message["to"]):
+        remove(message, RELATIONS)
+    if message.get("unique") or message.get("debounce"):
+        keep_first(message, RELATIONS)
+    if message.get("debounce"):
+        fix_debounce(message, message["debounce"])
+    if wait := message.get("wait"):
+        wait["depends_on"] = list({job["id"]: job for job in wait.get("depends_on", [])}.values())
+        if wait.get("is_barrier"):
+            remove(message, ("delay_ms", "deliver_at"))
+
+
+def fix_filter(conditions, has_action):
+    """Gives a filter of jobs a period that is not empty, texts of at most 256 bytes, and a state that its action changes."""
+    keep_first(conditions, ("since", "until"))
+    for name in ("error", "text"):
+        if conditions.get(name):
+            conditions[name] = conditions[name][:64]
+    if conditions.get("states"):
+        conditions["states"] = [state for state in conditions["states"] if state != "forgotten"] + ["retrying"]
+    if has_action and conditions.get("state"):
+        conditions["state"] += ",retrying"
 
 
 def protect(case):
@@ -61,11 +111,19 @@ def before_call(_context, case, _kwargs):
     keep_first(query, STARTS)
     if case.path == "/v1/history":
         keep_first(query, ("scope", "queue", "topic", "client"))
+    fix_unique_parameters(query, "queue" in query or case.path.startswith("/v1/queues/"))
+    if case.path.endswith(("/jobs", "/job-counts")):
+        fix_filter(query, "action" in query)
     case.query = query
     if case.path.endswith("}/messages"):
         return
     body = case.body if isinstance(case.body, dict) else {}
     keep_first(body, STARTS)
+    if case.path.endswith("/job-actions"):
+        keep_first(body, ("jobs", "filter"))
+        if not body.get("jobs"):
+            body["filter"] = body.get("filter") or {}
+            fix_filter(body["filter"], True)
     if body.get("action") == "postpone":
         body["delay_ms"] = body.get("delay_ms") or 1
     elif body.get("action") not in (None, "retry"):
@@ -82,6 +140,7 @@ def before_call(_context, case, _kwargs):
     for message in [body, *body.get("messages", []), *body.get("send", [])]:
         keep_first(message, ("delay_ms", "deliver_at"))
         if "to" in message and not case.path.endswith("/redrive"):
+            fix_relations(message, "send" not in body and case.path != "/v1/requests")
             message.setdefault("payload", "")
             for name in [name for name in PAYLOADS if name in message][1:]:
                 del message[name]

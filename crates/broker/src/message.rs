@@ -53,6 +53,7 @@ pub(crate) fn describe(to: &Target<'_>) -> String {
         Target::Topic(name) => format!("topic {name}"),
         Target::Broadcast => "all clients".to_owned(),
         Target::Queue(name) => format!("queue {name}"),
+        Target::Job(job) => format!("queue {}", job.queue),
         Target::AckAndSend(operation) => match &operation.results[..] {
             [result] => describe(&result.to.target()),
             results => format!("{} destinations", results.len()),

@@ -58,7 +58,7 @@ impl Server {
         self.cluster.address(0)
     }
 
-    fn send(&self, token: &str, method: &str, target: &str, body: &Value) -> Response {
+    pub fn send(&self, token: &str, method: &str, target: &str, body: &Value) -> Response {
         let headers = [("Authorization", &*format!("Bearer {token}")), ("Content-Type", "application/json")];
         let body = (!body.is_null()).then(|| body.to_string());
         request(&self.address(), method, target, &headers, body.as_deref().map(str::as_bytes))
@@ -78,7 +78,7 @@ impl Server {
     }
 
     /// Returns a new token and its id.
-    fn create_token(&self, user: &str) -> (String, String) {
+    pub fn create_token(&self, user: &str) -> (String, String) {
         let created = self.admin("POST", "/v1/tokens", json!({ "user": user }));
         (text(&created["token"]), text(&created["id"]))
     }

@@ -7,6 +7,7 @@
 
 mod fixture;
 mod http;
+mod jobs;
 mod native;
 
 use self::fixture::{Fixture, SECRET, Server};

@@ -11,6 +11,8 @@ use restante_proto::command::{Command, REPLY_TO, encode_content};
 use restante_proto::consumer::{Attach, ConsumerLabel, ConsumerSource, Link, Transport};
 use restante_proto::declaration::{Announcement, ReleaseChange, ReleaseName};
 use restante_proto::history::Subject;
+use restante_proto::job::dependencies::{JobRef, JobTarget, Wait};
+use restante_proto::job::search::{JobAction, JobChange, JobFilter, JobSearch};
 use restante_proto::operation::{MembershipChange, Operation};
 use restante_proto::overview::{Listing, OverviewQuery, Sort};
 use restante_proto::permission::Permission;
@@ -84,6 +86,10 @@ impl Names {
         }
     }
 
+    fn job(&self, fixture: &Fixture) -> JobRef {
+        JobRef { queue: self.queue.clone(), id: Id(fixture.job) }
+    }
+
     fn open_cursor(&self, fixture: &Fixture) -> OpenCursor {
         OpenCursor { topic: self.topic.clone(), name: self.cursor.clone(), epoch: Epoch(fixture.cursor_epoch) }
     }
@@ -120,6 +126,9 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         (ack_and_send(Delivered::Cursor { cursor: names.open_cursor(fixture), offset: Offset(1) }), "manage client:{name}, subscribe topic:{topic}, send queue:{target}"),
     ];
     let with_reply_to = encode_content(&vec![(REPLY_TO.to_owned(), "elsewhere".to_owned())], b"").to_vec();
+    let wait = Some(Wait { depends_on: vec![names.job(fixture)], ..Wait::default() });
+    let dependent = send(Target::Job(Arc::new(JobTarget { wait, ..JobTarget::new(names.target.clone()) })));
+    let dependent = (Input::Command(dependent, vec![0]), needs("manage client:{name}, send queue:{target}, send queue:{queue}").unless("consume queue:{queue}"));
     let reply_to = (Input::Command(send(Target::Queue(queue)), with_reply_to), needs("manage client:{name}, send queue:{queue}, send client:elsewhere"));
     let (manage, subscribe) = (|| needs("manage client:{name}"), || needs("manage client:{name}, subscribe topic:{topic}"));
     let subscription = SessionSubscription { includes_parent: false, when_full: WhenFull::Skip, is_at_most_once: false, options: 0 };
@@ -171,7 +180,7 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
     ];
     let sends = sends.map(|(command, permissions)| (Input::Command(command, vec![0]), needs(permissions).owned()));
     let others = others.into_iter().chain(servers_only.map(|command| (command, internal())));
-    sends.into_iter().chain([reply_to]).chain(others.map(|(command, rule)| (Input::Command(command, Vec::new()), rule))).collect()
+    sends.into_iter().chain([reply_to, dependent]).chain(others.map(|(command, rule)| (Input::Command(command, Vec::new()), rule))).collect()
 }
 
 #[rustfmt::skip]
@@ -210,6 +219,8 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
         (Operation::CancelScheduled { to: Address::Queue(queue()), id: None }, manage()),
         (Operation::CancelScheduled { to: Address::Broadcast, id: None }, needs("manage client:*")),
         (Operation::CancelJob { queue: queue(), job: Id(fixture.job) }, manage()),
+        (Operation::ChangeJobs(Box::new(JobChange { queue: queue(), action: JobAction::Delete, jobs: vec![Id(fixture.job)], states: vec![], as_of: None })), manage()),
+        (Operation::PauseQueue { queue: queue(), duration_ms: 3_600_000 }, needs("consume queue:{queue}")),
         (Operation::RunNow { queue: queue(), job: Some(Id(fixture.job)) }, manage()),
         (Operation::RunNow { queue: queue(), job: None }, manage()),
         (Operation::PutSchedule { name: new(), schedule: rarely(Address::Queue(queue())) }, needs("send queue:{queue}")),
@@ -295,6 +306,11 @@ fn requests<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         (Query::Scheduled { to: None, after: None, limit }, needs("consume queue:{queue}").lists("{queue}")),
         (Query::Scheduled { to: Some(Address::Queue(queue())), after: None, limit }, needs("consume queue:{queue}")),
         (Query::Job { queue: queue(), id: Id(fixture.job) }, needs("send queue:{queue}").unless("consume queue:{queue}")),
+        (Query::JobDetails(names.job(fixture)), needs("send queue:{queue}").unless("consume queue:{queue}")),
+        (Query::JobQueues(Id(fixture.job)), needs("send queue:{queue}").unless("consume queue:{queue}").lists("{queue}")),
+        (Query::Dependencies { job: names.job(fixture), from: 0, limit, with_results: true }, needs("send queue:{queue}").unless("consume queue:{queue}")),
+        (Query::Jobs(Box::new(JobSearch { queue: queue(), filter: JobFilter::default(), from: None, limit })), needs("consume queue:{queue}")),
+        (Query::Tasks(queue()), monitor_queue()),
         (Query::LastWithKey { topic: topic(), key: "key".to_owned() }, needs("subscribe topic:{topic}")),
         (Query::Releases { after: None, limit }, needs("").owned()),
         (Query::Schedules { after: None, limit }, monitor_queue().lists("{schedule}")),

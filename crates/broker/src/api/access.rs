@@ -182,6 +182,12 @@ fn check_send(checker: &mut Checker<'_>, to: &Target<'_>, content: &[u8]) -> Res
         }
         Target::Broadcast => checker.require(Need::OnAllClients(Action::Send))?,
         Target::Queue(queue) => checker.require(Need::On(Action::Send, Kind::Queue, queue))?,
+        Target::Job(job) => {
+            checker.require(Need::On(Action::Send, Kind::Queue, &job.queue))?;
+            // The state machine checks whose jobs they are.
+            let mut others = job.depends_on().iter().chain(&job.awaited_by);
+            others.try_for_each(|other| checker.require(Need::Jobs(&other.queue)))?
+        }
         Target::Topic(topic) => checker.require(Need::On(Action::Publish, Kind::Topic, topic))?,
         Target::AckAndSend(operation) => {
             checker.require(match &operation.ack {
@@ -211,10 +217,15 @@ fn check_query(checker: &mut Checker<'_>, query: &Query) -> Result<(), ErrorCode
         | Query::Schedules { .. }
         | Query::Schedule(_)
         | Query::Releases { .. }
+        | Query::JobQueues(_)
         | Query::Overview(_) => return Ok(()),
         Query::Job { queue, .. } => Need::Jobs(queue),
+        Query::JobDetails(job) | Query::Dependencies { job, .. } => Need::Jobs(&job.queue),
+        Query::Jobs(search) => Need::On(Action::Consume, Kind::Queue, &search.queue),
         Query::LastValue(topic) | Query::LastWithKey { topic, .. } => Need::On(Action::Subscribe, Kind::Topic, topic),
-        Query::Queue(queue) | Query::Consumers { queue, .. } => Need::On(Action::Monitor, Kind::Queue, queue),
+        Query::Queue(queue) | Query::Tasks(queue) | Query::Consumers { queue, .. } => {
+            Need::On(Action::Monitor, Kind::Queue, queue)
+        }
         Query::Peek { queue, .. } => Need::On(Action::Consume, Kind::Queue, queue),
         Query::Inbox(client) => Need::On(Action::Monitor, Kind::Client, client),
         Query::Backlog { client, .. } | Query::Retained { client, .. } => {

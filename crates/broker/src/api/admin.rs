@@ -1,6 +1,7 @@
 //! Cluster administration and backups, and how the audit log describes administration.
 
 use restante_proto::command::Command;
+use restante_proto::job::search::JobAction;
 use restante_proto::operation::{MembershipChange, Operation};
 use restante_proto::{ErrorCode, Name, RequestId};
 
@@ -102,6 +103,14 @@ pub(super) fn describe_administration(command: &Command<'_>) -> Option<String> {
         }
         // An operator needs the time of these in order to restore the moment before.
         Operation::Purge(address) => format!("purge {address}"),
+        Operation::ChangeJobs(change) if !change.jobs.is_empty() => {
+            let action = match change.action {
+                JobAction::Cancel => "cancel",
+                JobAction::Delete => "delete",
+                JobAction::Retry | JobAction::RunNow => return None,
+            };
+            format!("{action} up to {} jobs of queue {}", change.jobs.len(), change.queue)
+        }
         Operation::DeleteQueue { queue } => format!("delete queue {queue}"),
         Operation::DeleteTopic { topic } => format!("delete topic {topic}"),
         Operation::UpdateQuotas(changes) => {

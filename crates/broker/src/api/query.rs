@@ -14,7 +14,7 @@ use restante_proto::overview::Details;
 use restante_proto::permission::Grants;
 use restante_proto::query::{Answer, Query, Stats};
 use restante_proto::retention::Start;
-use restante_proto::{ErrorCode, MessageId, RequestId, Time, limits};
+use restante_proto::{ErrorCode, FeatureLevel, MessageId, RequestId, Time, limits};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Instant, Probe};
 use restante_state::{PendingRun, Response, Scan, StateMachine};
@@ -30,7 +30,7 @@ use crate::metrics::limits::Limit;
 use crate::monitoring::history::read_history;
 use crate::monitoring::scan::{ScanError, Scanner};
 use crate::random::new_request_id;
-use crate::registry::outbox::Permit;
+use crate::registry::outbox::{Permit, job_answer_bytes};
 use crate::request_error::RequestError;
 
 /// Number of occurrences that the description of one schedule shows.
@@ -188,6 +188,15 @@ impl Session {
             *user = grants.actor().subject.as_ref().filter(|_| !grants.is_admin()).map(|subject| subject.name.clone());
         }
         self.read_barrier(Request::Query(&query)).await?;
+        // Below this level the state records no attempts and no tasks, so these answers would be incomplete.
+        if let Query::Jobs(_)
+        | Query::JobDetails(_)
+        | Query::JobQueues(_)
+        | Query::Dependencies { .. }
+        | Query::Tasks(_) = query
+        {
+            self.node.replica.check_feature_level(FeatureLevel::V0_3).map_err(RequestError::Rejected)?;
+        }
         self.wait_for_unfinished_work().await?;
         if let Query::Job { id, .. } = query {
             self.wait_for_end(&query, id, deadline).await?;
@@ -390,9 +399,9 @@ impl Session {
                 return Err(RequestError::Rejected(ErrorCode::NoSuchKey));
             }
             runs.retain(|run| !is_read || run.deliveries.first.ttl_ms != Some(0));
-            let permit = match &answer {
-                Answer::Job(job) => self.reserve_response_bytes(job.result.as_ref().map_or(0, Bytes::len)).await?,
-                _ => self.reserve_messages(&runs).await?,
+            let permit = match job_answer_bytes(&answer) {
+                Some(bytes) => self.reserve_response_bytes(bytes).await?,
+                None => self.reserve_messages(&runs).await?,
             };
             let Some(runs) = self.load_runs(MessageList::Answer(&grants, &limited), runs).await? else { continue };
             let runs: Vec<_> = runs.into_iter().filter_map(into_contents).collect();

@@ -50,6 +50,12 @@ pub enum Placement {
         /// Subscribers that were skipped because they are full.
         full: u32,
     },
+    /// Nowhere, because the job [`Sent::message`] has the same unique key.
+    Merged,
+    /// In place of this debounced job.
+    Replaced(MessageId),
+    /// Among the jobs that wait for others.
+    Waiting,
 }
 
 /// An accepted send.
@@ -72,7 +78,7 @@ impl Placement {
         match self {
             Self::At(offset) => Ok(offset),
             // Unreachable for an undelayed send to one client.
-            Self::In { .. } | Self::Delayed(_) | Self::Retained { .. } => Err(RequestError::Unknown),
+            _ => Err(RequestError::Unknown),
         }
     }
 }
@@ -85,6 +91,9 @@ fn sent_of(result: SendResult) -> Result<Sent, RequestError> {
         SendOutcome::Reached { inboxes, full } => Placement::In { inboxes, full },
         SendOutcome::Scheduled(time) => Placement::Delayed(time),
         SendOutcome::Retained { offset, inboxes, full } => Placement::Retained { offset, inboxes, full },
+        SendOutcome::Merged(_) => Placement::Merged,
+        SendOutcome::Replaced(job) => Placement::Replaced(job),
+        SendOutcome::Waiting => Placement::Waiting,
         SendOutcome::Rejected(rejection) => return Err(RequestError::Send(rejection)),
     };
     Ok(Sent { placement, message, duplicate })

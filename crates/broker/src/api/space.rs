@@ -109,6 +109,7 @@ fn is_neutral(operation: &Operation) -> bool {
             | Operation::AssignServer { .. }
             | Operation::UpdateQueue { .. }
             | Operation::RunNow { .. }
+            | Operation::PauseQueue { .. }
             | Operation::PauseSchedule { .. }
             // Workers repeat it, and must be able to start on a full disk. A user has a small, fixed number of releases.
             | Operation::AnnounceRelease(_)
@@ -186,6 +187,7 @@ impl Session {
             Command::Operate { operation, .. } if is_neutral(operation) => NetEffect::Neutral,
             Command::DenySends { .. } => NetEffect::Neutral,
             _ if is_releasing(command) => NetEffect::Frees,
+            Command::Operate { operation: Operation::ChangeJobs(_), .. } => NetEffect::Neutral,
             Command::Operate { operation: operation @ Operation::ChangeRelease { .. }, .. }
                 if operation.schedule().is_none() =>
             {

@@ -20,6 +20,12 @@ pub(crate) fn validate_command(command: &Command<'_>, content: &[u8], max_payloa
             validate_run(operation.results.iter().map(|result| result.content_bytes), content, max_payload)?;
             check_payload(content.len().saturating_sub(limits::HEADERS_BYTES_MAX), max_payload)
         }
+        Command::SendWithOptions { to: to @ Target::Job(job), .. } => {
+            validate_target(to).and_then(|()| validate_content(content, max_payload))?;
+            // A long list of dependencies must fit into a log entry together with the largest payload.
+            let list_bytes = if job.depends_on().is_empty() { 0 } else { job.bytes() };
+            check_payload((content.len() + list_bytes).saturating_sub(limits::HEADERS_BYTES_MAX), max_payload)
+        }
         Command::SendWithOptions { to, .. } => {
             validate_target(to).and_then(|()| validate_content(content, max_payload))
         }
@@ -49,6 +55,10 @@ fn validate_target(to: &Target<'_>) -> Result<(), ErrorCode> {
         Target::Topic(name) if name.len() <= limits::NAME_BYTES_MAX => validate_name(name),
         Target::Topic(name) => NameKind::Topic.check(name).map_err(|error| ErrorCode::Malformed(error.to_string())),
         Target::Clients(names) => names.iter().copied().try_for_each(validate_name),
+        Target::Job(job) => {
+            validate_name(&job.queue)?;
+            job.depends_on().iter().chain(&job.awaited_by).try_for_each(|other| validate_name(&other.queue))
+        }
         Target::Broadcast | Target::AckAndSend(_) => Ok(()),
     }
 }

@@ -155,6 +155,7 @@ impl Node {
             raft,
             store: state,
             wal: log,
+            reached_level: 0.into(),
             disk: LocalDisk::new(disk.clone(), directory),
             objects: host.object_store.as_ref().map(|backend| {
                 let store = Store::new(backend.clone(), settings.object_store.keys.clone(), identity.cluster);

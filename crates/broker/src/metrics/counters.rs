@@ -67,7 +67,10 @@ impl Counters {
                 SendOutcome::Accepted(_)
                 | SendOutcome::Reached { .. }
                 | SendOutcome::Scheduled(_)
-                | SendOutcome::Retained { .. },
+                | SendOutcome::Retained { .. }
+                | SendOutcome::Merged(_)
+                | SendOutcome::Replaced(_)
+                | SendOutcome::Waiting,
             ) => {
                 add(&self.accepted, count.into());
             }
@@ -91,6 +94,7 @@ impl Counters {
                     | SendRejection::NoSubscribers
                     | SendRejection::Recipients(_)
                     | SendRejection::KeyReused
+                    | SendRejection::Relation { .. }
                     | SendRejection::DeliveryEnded(_) => {}
                 }
             }

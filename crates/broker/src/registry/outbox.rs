@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use restante_proto::access::AccessAnswer;
 use restante_proto::client::{DeliveryRun, OutcomeRun, Reply};
+use restante_proto::job::JobInfo;
 use restante_proto::query::Answer;
 use restante_proto::topic::excess_bytes;
 use restante_proto::{Id, ProducerId, Sequence, limits};
@@ -64,9 +65,6 @@ impl SessionEvent {
                     Answer::Queues(page) => rows(&page.items),
                     Answer::Queue(queue) => rows(&queue.pollers),
                     Answer::Consumers(page) => rows(&page.items),
-                    Answer::Job(job) => {
-                        job.result.as_ref().map_or(0, Bytes::len) + job.error.as_ref().map_or(0, String::len)
-                    }
                     Answer::Releases(page) => rows(&page.items),
                     Answer::Schedules(page) => rows(&page.items),
                     Answer::Schedule(info) => info.schedule.content_bytes(),
@@ -86,7 +84,8 @@ impl SessionEvent {
                     Answer::Access(AccessAnswer::Tokens(page)) => rows(&page.items),
                     Answer::Access(AccessAnswer::Namespaces(page)) => rows(&page.items),
                     Answer::Access(AccessAnswer::Identity(identity)) => rows(&identity.permissions),
-                    _ => 0,
+                    Answer::JobQueues(page) => rows(&page.items),
+                    other => job_answer_bytes(other).unwrap_or(0),
                 };
                 size_of::<Answer>() + listed + messages.iter().map(run_bytes).sum::<usize>()
             }
@@ -98,6 +97,24 @@ impl SessionEvent {
         };
         size_of::<Self>() + listed + self.contents.iter().map(Bytes::len).sum::<usize>()
     }
+}
+
+/// The estimated memory of an answer that describes jobs or tasks, in bytes. `None` for any other answer.
+pub(crate) fn job_answer_bytes(answer: &Answer) -> Option<usize> {
+    /// A row with a name and a short error, or with the histograms of a task.
+    const ROW_BYTES: usize = 512;
+    let result = |result: &Option<Bytes>| result.as_ref().map_or(0, Bytes::len);
+    let outcome = |job: &JobInfo| result(&job.result) + job.error.as_ref().map_or(0, String::len);
+    Some(match answer {
+        Answer::Job(job) => outcome(job),
+        Answer::JobDetails(job) => outcome(&job.info) + job.listed_bytes() + job.dependents.len() * ROW_BYTES,
+        Answer::Jobs(page) => {
+            page.jobs.iter().map(|job| job.listed_bytes()).sum::<usize>() + page.counts.len() * ROW_BYTES
+        }
+        Answer::Dependencies(page) => page.items.iter().map(|job| ROW_BYTES + result(&job.result)).sum(),
+        Answer::Tasks(tasks) => tasks.len() * ROW_BYTES,
+        _ => return None,
+    })
 }
 
 /// The outgoing side of one session.

@@ -11,7 +11,7 @@ pub(crate) mod servers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::errors::Fatal;
@@ -59,6 +59,8 @@ pub(crate) struct Replica {
     pub overdue_purge_index: Arc<AtomicU64>,
     pub metrics: Arc<Metrics>,
     pub scans: ScanTurns,
+    /// A feature level that the state has reached. It saves each new command a lock on the state.
+    pub reached_level: AtomicU16,
     /// Set before self-quarantine. Peer handshakes then get `NotReady`.
     pub leaving: AtomicBool,
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use openraft::ServerState;
 use openraft_rt::watch::WatchReceiver as _;
@@ -85,10 +86,11 @@ impl Replica {
     /// Checks that the cluster has reached the feature level `required`. The level never decreases, so the result still
     /// holds when a command is applied.
     pub fn check_feature_level(&self, required: FeatureLevel) -> Result<(), ErrorCode> {
-        if required == FeatureLevel::INITIAL {
+        if required == FeatureLevel::INITIAL || required.0 <= self.reached_level.load(Ordering::Relaxed) {
             return Ok(());
         }
         let current = self.store.state_machine.lock().feature_level();
+        self.reached_level.fetch_max(current.0, Ordering::Relaxed);
         if required <= current { Ok(()) } else { Err(ErrorCode::FeatureLevel { required, current }) }
     }
 

@@ -25,8 +25,8 @@ pub mod json {
     pub use super::model::cluster::Cluster;
     pub use super::model::usage::{Account, DeletedObjects, NamespaceStatus, StoredObject};
     pub use super::model::{
-        Change, Client, Clients, CreateTopicResponse, Cursor, Cursors, DelayedMessage, DeliveryOutcome, Job, Message,
-        PublishAck, QueueConsumers, QueuedMessage, Queues, Readied, Redriven, Releases, Removed, Schedule, ScheduleRun,
-        Schedules, SubscriptionPage, Topic, Topics,
+        Change, ChangedJobs, Client, Clients, CreateTopicResponse, Cursor, Cursors, DelayedMessage, DeliveryOutcome,
+        Dependencies, Dependency, Job, JobCounts, Jobs, Message, PublishAck, QueueConsumers, QueuedMessage, Queues,
+        Readied, Redriven, Releases, Removed, Schedule, ScheduleRun, Schedules, SubscriptionPage, Tasks, Topic, Topics,
     };
 }

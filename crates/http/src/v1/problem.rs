@@ -6,6 +6,7 @@ use axum::http::StatusCode;
 use restante_broker::RequestError;
 use restante_proto::client::SendFailure;
 use restante_proto::job::JobState;
+use restante_proto::job::dependencies::BadRelation;
 use restante_proto::queue::LeaseStatus;
 use restante_proto::sharing::Recipients;
 use restante_proto::usage::{LimitScope, Resource, ShareExceeded};
@@ -61,6 +62,9 @@ pub struct Problem {
     /// For `wrong_job_state` and `no_result`: the job's state.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub job_state: Option<JobState>,
+    /// For a job that cannot depend on, be awaited by or replace another: the id of that other job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub job: Option<u64>,
     /// For `recipients`: the recipients that caused the rejection.
     #[serde(skip_serializing_if = "<[Unreachable]>::is_empty")]
     pub recipients: Box<[Unreachable]>,
@@ -128,6 +132,7 @@ impl Problem {
             epoch: None,
             lease_status: None,
             job_state: None,
+            job: None,
             recipients: Box::default(),
             permission: None,
             resource: None,
@@ -354,6 +359,16 @@ impl From<SendRejection> for Problem {
             SendRejection::PermissionDenied => StatusCode::FORBIDDEN,
             SendRejection::ShareExceeded(share) => {
                 return Self::share_exceeded(StatusCode::CONFLICT, share).outcome(Outcome::Rejected);
+            }
+            SendRejection::Relation { job, problem } => {
+                let (status, code) = match problem {
+                    BadRelation::Missing => (StatusCode::NOT_FOUND, "no_such_job"),
+                    BadRelation::Cycle => (StatusCode::CONFLICT, "dependency_cycle"),
+                    BadRelation::TooManyDependents => (StatusCode::CONFLICT, "too_many_dependents"),
+                    BadRelation::NotExpecting => (StatusCode::CONFLICT, "not_expecting"),
+                    BadRelation::NotOwner => (StatusCode::FORBIDDEN, "not_owner"),
+                };
+                return Self { job: Some(job.0), ..Self::new(status, code, error_code).outcome(Outcome::Rejected) };
             }
             SendRejection::TooManyKeys { .. } => StatusCode::TOO_MANY_REQUESTS,
             // The IETF draft on `Idempotency-Key` reserves 409 for a retry that may succeed later.

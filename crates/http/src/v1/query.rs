@@ -16,8 +16,21 @@ const INTEGER_DIGITS_MAX: usize = INTEGER_MAX.ilog10() as usize + 1;
 const PAGE_SIZE_DEFAULT: usize = 100;
 
 /// The parameters that hold the sender and the options of a raw payload.
-const RAW_PARAMETERS: [&str; 9] =
-    ["from", "key", "group", "priority", "mandatory", "ttl_ms", "delay_ms", "deliver_at", "keep_headers"];
+const RAW_PARAMETERS: [&str; 13] = [
+    "from",
+    "key",
+    "group",
+    "priority",
+    "mandatory",
+    "ttl_ms",
+    "delay_ms",
+    "deliver_at",
+    "keep_headers",
+    "unique",
+    "unique_until",
+    "debounce",
+    "max_wait_ms",
+];
 
 /// An invalid query string.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -7,8 +7,9 @@ use utoipa::openapi::path::{Operation, ParameterBuilder, ParameterIn};
 use utoipa::openapi::{RefOr, Schema};
 
 use super::{
-    access, admin, clients, cursors, delayed, deliveries, events, frames, inbox, inbox_socket, jobs, leases, messages,
-    mqtt, overview, presence, queue_socket, queues, releases, replay, requests, retention, schedules, topics, usage,
+    access, admin, clients, cursors, delayed, deliveries, events, frames, inbox, inbox_socket, job_search, jobs,
+    leases, messages, mqtt, overview, presence, queue_socket, queues, releases, replay, requests, retention, schedules,
+    topics, usage,
 };
 use crate::v1::model;
 
@@ -56,6 +57,7 @@ use crate::v1::model;
         queues::create,
         queues::get,
         queues::update,
+        queues::pause,
         queues::delete,
         messages::send_to_queue,
         queues::peek,
@@ -73,7 +75,8 @@ use crate::v1::model;
         leases::nack,
         leases::extend,
         leases::progress,
-        jobs::get, jobs::result, jobs::cancel, jobs::run, jobs::run_retries,
+        job_search::list, job_search::count, job_search::change, job_search::tasks,
+        jobs::get, jobs::find, jobs::result, jobs::dependencies, jobs::cancel, jobs::run, jobs::run_retries,
         releases::list, releases::announce, releases::declare_queue, releases::declare_schedule, releases::finish,
         releases::activate, releases::delete,
         schedules::list, schedules::put, schedules::get, schedules::pause, schedules::resume, schedules::run,
@@ -129,7 +132,7 @@ use crate::v1::model;
         (name = "producers", description = "Sends deduplicated by sequence."),
         (name = "queues", description = "Work queues, which competing consumers share."),
         (name = "leases", description = "Receiving from a queue, acking and nacking."),
-        (name = "jobs", description = "The state and the result of a queue's message, by its id."),
+        (name = "jobs", description = "Searching, following and changing the messages of a queue."),
         (name = "schedules", description = "Messages that the cluster sends by a cron expression or at an interval."),
         (name = "releases", description = "The releases of applications, which declare queue settings and schedules."),
         (name = "topics", description = "Topics and subscriptions."),
@@ -274,7 +277,7 @@ mod tests {
             assert_eq!(routed, documented, "{path}");
             operations += documented.len();
         }
-        assert_eq!(operations, 152, "the number of documented operations changed");
+        assert_eq!(operations, 159, "the number of documented operations changed");
     }
 
     #[test]
@@ -324,6 +327,11 @@ mod tests {
             ("ExtendRequest/properties/lease_ms/maximum", json!(limits::LEASE_MS_MAX)),
             ("AckAndSendRequest/properties/send/maxItems", json!(limits::RESULTS_MAX)),
             ("AckLeaseRequest/properties/send/maxItems", json!(limits::RESULTS_MAX)),
+            ("WaitRequest/properties/depends_on/maxItems", json!(limits::DEPENDS_ON_MAX)),
+            ("WaitRequest/properties/expects/maximum", json!(limits::EXPECTED_JOBS_MAX)),
+            ("PauseRequest/properties/duration_ms/maximum", json!(limits::PAUSE_MS_MAX)),
+            ("JobActionRequest/properties/jobs/maxItems", json!(limits::HTTP_BATCH_MAX)),
+            ("JobFilterRequest/properties/text/maxLength", json!(limits::SHORT_ERROR_BYTES)),
             ("RateLimitRequest/properties/count/maximum", json!(limits::RATE_COUNT_MAX)),
             ("RateLimitRequest/properties/per_ms/maximum", json!(limits::RATE_PERIOD_MS_MAX)),
             ("ScheduleRequest/properties/cron/maxLength", json!(limits::CRON_BYTES_MAX)),

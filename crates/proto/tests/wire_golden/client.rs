@@ -530,12 +530,12 @@ mod send_failures {
 
 mod outcomes {
     use super::*;
-    variants!(SendOutcome: Accepted, Rejected, Reached, Scheduled, Retained);
+    variants!(SendOutcome: Accepted, Rejected, Reached, Scheduled, Retained, Merged, Replaced, Waiting);
     mod rejections {
         use super::*;
         variants!(SendRejection: NoSuchClient, InboxFull, Recipients, NoSubscribers, TooManyInboxes, NoCapacityForReceipt,
             TooManyScheduled, NoSuchQueue, QueueFull, SubscriberFull, KeyReused, TooManyKeys, DeliveryEnded,
-            PermissionDenied, StorageQuota, TooManyLastValues, ShareExceeded, PayloadTooLarge);
+            PermissionDenied, StorageQuota, TooManyLastValues, ShareExceeded, PayloadTooLarge, Relation);
         pub const ALL: &[&str] = VARIANTS;
         pub fn name(value: SendRejection) -> &'static str {
             variant(&value)
@@ -553,6 +553,9 @@ mod outcomes {
         golden.value(variant(&scheduled), &scheduled);
         let retained = SendOutcome::Retained { offset: Offset(2), inboxes: 300, full: 1 };
         golden.value(variant(&retained), &retained);
+        for value in [SendOutcome::Merged(ID), SendOutcome::Replaced(ID), SendOutcome::Waiting] {
+            golden.value(variant(&value), &value);
+        }
         let mut all = Vec::new();
         for error_code in [
             SendRejection::NoSuchClient,
@@ -573,6 +576,7 @@ mod outcomes {
             SendRejection::TooManyLastValues { limit: 300 },
             ShareExceeded { resource: Some(Resource::Topics), scope: LimitScope::User, limit: 300 }.into(),
             SendRejection::PayloadTooLarge(restante_proto::PayloadTooLarge { limit: 300 }),
+            SendRejection::Relation { job: ID, problem: restante_proto::job::dependencies::BadRelation::Cycle },
         ] {
             all.push(rejections::name(error_code));
             let value = SendOutcome::Rejected(error_code);

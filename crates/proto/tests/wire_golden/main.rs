@@ -20,6 +20,7 @@ mod client;
 mod commands;
 mod entries;
 mod golden;
+mod jobs;
 mod peer;
 mod queues;
 mod schema;

@@ -23,7 +23,7 @@ use restante_proto::sharing::{Address, InboxSettings, Overflow, WhenFull};
 use restante_proto::usage::{AccountUser, ObjectKey, Resource, ResourceUsage, Usage, UsageAnswer, UsageQuery};
 use restante_proto::{Epoch, Offset, Time, Timestamp};
 
-use crate::{Golden, ID, name, variants};
+use crate::{Golden, ID, jobs, name, variants};
 
 const BOOKMARK: Bookmark = Bookmark { log: ID, after: Offset(300) };
 const INSTANT: Timestamp = Timestamp(1_700_000_000_000);
@@ -82,7 +82,7 @@ goldens!(operations, "operations.hex", Operation:
     UpdateInboxRetry, NackInbox, SetRetention, MoveCursor, CommitCursor, DeleteCursor, CancelScheduled,
     UpdateQuotas, Access, Register, Deregister, AssignServer, SetInbox, OpenProducer, CloseProducer, CreateTopic,
     DeleteTopic, ReadClock, TakeDigest, Membership, DeleteObjects, EndSession, DeleteLastValues, CancelJob, RunNow, PutSchedule,
-    PauseSchedule, RunSchedule, DeleteSchedule, Resume, AnnounceRelease, ChangeRelease;
+    PauseSchedule, RunSchedule, DeleteSchedule, Resume, AnnounceRelease, ChangeRelease, ChangeJobs, PauseQueue;
     operation_examples());
 
 fn operation_examples() -> Vec<Operation> {
@@ -96,6 +96,8 @@ fn operation_examples() -> Vec<Operation> {
         nack,
     };
     vec![
+        Operation::ChangeJobs(jobs::change()),
+        Operation::PauseQueue { queue: queue(), duration_ms: 300 },
         Operation::CreateQueue { queue: queue(), settings: vec![QueueSetting::LeaseMs(300)] },
         Operation::UpdateQueue {
             queue: queue(),
@@ -172,7 +174,8 @@ fn operation_examples() -> Vec<Operation> {
 }
 
 goldens!(outcomes, "operation-outcomes.hex", Outcome: Done, Created, Removed, Redriven, Nacked, Cursor, Registered,
-    ProducerOpened, Clock, TokenCreated, Readied, Sent, DigestTaken, Announced, Superseded; [
+    ProducerOpened, Clock, TokenCreated, Readied, Sent, DigestTaken, Announced, Superseded, Changed; [
+    Outcome::Changed { changed: 300, skipped: 1 },
     Outcome::Announced(Announced { id: ID, superseded: true, pending: false }),
     Outcome::Superseded,
     Outcome::Readied { jobs: 300 },
@@ -192,7 +195,7 @@ goldens!(outcomes, "operation-outcomes.hex", Outcome: Done, Created, Removed, Re
 
 goldens!(settings, "queue-settings.hex", QueueSetting:
     LeaseMs, GraceMs, Retry, TtlMs, MaxMessages, MaxBytes, Overflow, Paused, RateLimit, ConcurrencyLimit, ResultTtlMs,
-    MaxResultBytes, DeclineTimeoutMs; [
+    MaxResultBytes, DeclineTimeoutMs, GroupConcurrencyLimit, PrivateJobs; [
     QueueSetting::LeaseMs(300),
     QueueSetting::GraceMs(300),
     QueueSetting::Retry(RetrySetting::MaxAttempts(Some(300))),
@@ -210,12 +213,14 @@ goldens!(settings, "queue-settings.hex", QueueSetting:
     QueueSetting::ResultTtlMs(Some(300)),
     QueueSetting::MaxResultBytes(Some(300)),
     QueueSetting::DeclineTimeoutMs(Some(300)),
+    QueueSetting::GroupConcurrencyLimit(Some(300)),
+    QueueSetting::PrivateJobs(true),
 ]);
 
 goldens!(job_states, "job-states.hex", JobState:
-    Delayed, Ready, Blocked, InFlight, Retrying, Acked, DeadLettered, Cancelled, Expired, Forgotten; {
+    Delayed, Ready, Blocked, InFlight, Retrying, Acked, DeadLettered, Cancelled, Expired, Forgotten, Waiting; {
     use JobState::{Acked, Blocked, Cancelled, DeadLettered, Delayed, Expired, Forgotten, InFlight, Ready, Retrying};
-    [Delayed, Ready, Blocked, InFlight, Retrying, Acked, DeadLettered, Cancelled, Expired, Forgotten]
+    [Delayed, Ready, Blocked, InFlight, Retrying, Acked, DeadLettered, Cancelled, Expired, Forgotten, JobState::Waiting]
 });
 
 goldens!(lease_statuses, "lease-statuses.hex", LeaseStatus:
@@ -247,7 +252,8 @@ goldens!(cluster_quotas, "cluster-quotas.hex", ClusterQuota:
 goldens!(queries, "queries.hex", Query:
     Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access,
     Overview, History, Quotas, Clients, Topics, Subscribers, Backlog, Retained, Presence, Usage, NamespaceStatus,
-    Sessions, LastValues, LastValue, Job, LastWithKey, Schedules, Schedule, Releases; [
+    Sessions, LastValues, LastValue, Job, LastWithKey, Schedules, Schedule, Releases, Jobs, JobDetails, JobQueues,
+    Dependencies, Tasks; [
     Query::Queues { after: Some(name("jobs")), limit: 300 },
     Query::Queue(name("jobs")),
     Query::Consumers { queue: name("jobs"), after: Some(ID), limit: 300 },
@@ -290,13 +296,19 @@ goldens!(queries, "queries.hex", Query:
     Query::Schedules { after: Some(name("nightly")), limit: 300 },
     Query::Schedule(name("nightly")),
     Query::Releases { after: Some(ID), limit: 300 },
+    Query::Jobs(jobs::search()),
+    Query::JobDetails(jobs::job()),
+    Query::JobQueues(ID),
+    Query::Dependencies { job: jobs::job(), from: 2, limit: 300, with_results: true },
+    Query::Tasks(name("jobs")),
 ]);
 
 goldens!(answers, "answers.hex", Answer:
     Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access,
     Overview, History, Quotas, Clients, Topics, Subscribers, Backlog, Retained, Presence, Usage, NamespaceStatus,
-    Sessions, LastValues, LastValue, Job, LastWithKey, Schedules, Schedule, Releases;
-    answer_examples());
+    Sessions, LastValues, LastValue, Job, LastWithKey, Schedules, Schedule, Releases, Jobs, JobDetails, JobQueues,
+    Dependencies, Tasks;
+    [answer_examples(), jobs::answers()].concat());
 
 fn client() -> ClientInfo {
     ClientInfo {
@@ -364,6 +376,8 @@ fn answer_examples() -> Vec<Answer> {
         result_ttl_ms: Some(33),
         max_result_bytes: Some(34),
         decline_timeout_ms: None,
+        group_concurrency_limit: None,
+        private_jobs: false,
     };
     let schedule = ScheduleInfo {
         name: name("nightly"),
@@ -395,6 +409,8 @@ fn answer_examples() -> Vec<Answer> {
         declined: 0,
         declined_by_all: 0,
         dead_letter_percent: 0,
+        waiting: 0,
+        paused_for_ms: None,
     };
     let consumer = ConsumerInfo {
         id: ID,

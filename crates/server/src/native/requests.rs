@@ -51,8 +51,8 @@ impl<'a> RequestHandler<'a> {
         }
     }
 
-    /// Answers a request. Presence polls, views of the cluster, reads of retained topics, new tokens and backups continue in the background,
-    /// so that they do not block the client's other requests.
+    /// Answers a request. Presence polls, views of the cluster, reads of retained topics, searches of jobs, new tokens and
+    /// backups continue in the background, so that they do not block the client's other requests.
     pub async fn handle(&mut self, request: Request) {
         match request {
             Request::Status { request_id, detail } => {
@@ -89,7 +89,7 @@ impl<'a> RequestHandler<'a> {
             Request::Query { request_id, query: query @ Query::Presence { .. }, wait_ms } => {
                 self.poll_presence(request_id, query, Duration::from_millis(wait_ms.into()))
             }
-            Request::Query { request_id, query: query @ Query::Read { .. }, wait_ms } => {
+            Request::Query { request_id, query: query @ (Query::Read { .. } | Query::Jobs(_)), wait_ms } => {
                 self.start_read(request_id, query, Duration::from_millis(wait_ms.into()))
             }
             Request::Query { request_id, query: query @ Query::Job { .. }, wait_ms: wait_ms @ 1.. } => {

@@ -7,7 +7,9 @@ use bytes::{Bytes, BytesMut};
 use restante_broker::raft::link::FrameWriter;
 use restante_broker::{Pipeline, SessionEvent};
 use restante_proto::client::{REPLY_KIND, Reply};
-use restante_proto::{VersionRange, frame, mismatch};
+use restante_proto::job::JobState;
+use restante_proto::query::Answer;
+use restante_proto::{Release, VersionRange, frame, mismatch};
 use restante_runtime as runtime;
 
 use crate::native::timeouts::{MIN_PROGRESS_BYTES, WRITE_TIMEOUT};
@@ -40,6 +42,9 @@ pub(crate) async fn write_events(pipeline: &Pipeline, mut writer: FrameWriter, c
                 // The continuation of a replay may name a topic that the client must not know of.
                 copied.next = None;
             }
+            if writer.reader < Release::V0_3 {
+                show_waiting_as_delayed(&mut event.reply);
+            }
             let SessionEvent { mut reply, mut contents } = event;
             if let Some(rejection) = mismatch::replace_reply(&reply, client) {
                 (reply, contents) = (rejection, Vec::new());
@@ -62,6 +67,16 @@ pub(crate) async fn write_events(pipeline: &Pipeline, mut writer: FrameWriter, c
             }
         }
         runtime::timeout(write_timeout(buffer.len()), writer.send_with_timeout(&mut buffer, WRITE_TIMEOUT)).await??;
+    }
+}
+
+/// Lets a client of release 0.2, which has no state for it, follow a job that waits for others.
+fn show_waiting_as_delayed(reply: &mut Reply) {
+    if let Reply::Answer { answer, .. } = reply
+        && let Answer::Job(job) = &mut **answer
+        && job.state == JobState::Waiting
+    {
+        job.state = JobState::Delayed;
     }
 }
 

@@ -194,6 +194,23 @@ impl RetryPolicyRequest {
     }
 }
 
+/// A pause that ends by itself.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"duration_ms": 30000}))))]
+#[serde(deny_unknown_fields)]
+pub struct PauseRequest {
+    /// How long the queue leases nothing, in milliseconds.
+    #[cfg_attr(test, schema(minimum = 1, maximum = 86_400_000))]
+    duration_ms: u64,
+}
+
+impl PauseRequest {
+    /// Validates the duration.
+    pub fn duration_ms(&self) -> Result<u64, Problem> {
+        within("duration_ms", Some(self.duration_ms), 1..=limits::PAUSE_MS_MAX).map(|_| self.duration_ms)
+    }
+}
+
 /// A page of queues.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -226,7 +243,7 @@ pub enum MessageState {
     Ready,
     /// It is leased.
     InFlight,
-    /// It waits for an earlier message with the same key.
+    /// It waits for an earlier message with the same key, or for the concurrency limit of its group.
     Blocked,
     /// It waits for its next attempt.
     Retrying,

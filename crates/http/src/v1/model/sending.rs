@@ -3,10 +3,12 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use restante_broker::{OutgoingMessage, Placement, Sent};
 use restante_proto::command::{Headers, MESSAGE_GROUP, MESSAGE_KEY, TRACE_HEADERS, encode_content};
+use restante_proto::job::dependencies::JobTarget;
 use restante_proto::sharing::{Recipients, SendOptions};
 use restante_proto::{Name, Timestamp, limits};
 use serde::de::value::MapAccessDeserializer;
@@ -15,6 +17,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
 use super::payload::given_bytes;
+use super::relations::{DebounceRequest, JobRefRequest, UniqueRequest, WaitRequest};
 use super::{CONTENT_TYPE, Destination, present, sender, within};
 use crate::v1::headers::Trace;
 use crate::v1::problem::Problem;
@@ -88,6 +91,15 @@ macro_rules! message_schema {
             /// When the message is due, in RFC 3339; at once if that has passed. Excludes `delay_ms`.
             #[schema(format = DateTime)]
             deliver_at: Option<String>,
+            /// Merges the job with another of the same key. Like `debounce`, `wait` and `awaited_by`, it needs a queue as the
+            /// destination, and cannot be used in a request or an ack-and-send. It excludes those three.
+            unique: Option<UniqueRequest>,
+            /// Replaces the job of the same key that has not started. Excludes `deliver_at`, `wait` and `awaited_by`.
+            debounce: Option<DebounceRequest>,
+            /// Makes the job wait for others.
+            wait: Option<WaitRequest>,
+            /// A waiting job that expects this one as its next dependency.
+            awaited_by: Option<JobRefRequest>,
         }
     };
 }
@@ -157,6 +169,10 @@ pub(crate) struct SendRequest {
     pub ttl_ms: Option<u64>,
     pub delay_ms: Option<u64>,
     pub deliver_at: Option<String>,
+    pub unique: Option<UniqueRequest>,
+    pub debounce: Option<DebounceRequest>,
+    pub wait: Option<WaitRequest>,
+    pub awaited_by: Option<JobRefRequest>,
     /// Only the batch of a producer allows it, and takes it out before the message is encoded.
     pub idempotency_key: Option<String>,
 }
@@ -215,6 +231,8 @@ impl SendRequest {
             ttl_ms: query.integer("ttl_ms")?,
             delay_ms: query.integer("delay_ms")?,
             deliver_at: query.text("deliver_at")?.map(str::to_owned),
+            unique: UniqueRequest::from_query(query)?,
+            debounce: DebounceRequest::from_query(query)?,
             ..Self::default()
         })
     }
@@ -263,10 +281,47 @@ impl SendRequest {
         headers.extend(more);
         let implied = (self.payload_json.is_some() && !has_header(CONTENT_TYPE)).then_some("application/json");
         Ok(OutgoingMessage {
-            to,
+            to: self.with_relations(to, &options)?,
             options,
             content: content(self.content_type.as_deref().or(implied), headers, payload)?,
         })
+    }
+
+    /// The first of its fields that relate a job to others.
+    fn relation_field(&self) -> Option<&'static str> {
+        let fields = [
+            ("unique", self.unique.is_some()),
+            ("debounce", self.debounce.is_some()),
+            ("wait", self.wait.is_some()),
+            ("awaited_by", self.awaited_by.is_some()),
+        ];
+        fields.into_iter().find_map(|(field, is_given)| is_given.then_some(field))
+    }
+
+    /// Rejects the fields that relate a job to others.
+    pub fn without_relations(&self) -> Result<(), Problem> {
+        let rule = "cannot be used in a request or an ack-and-send; send the job with POST /v1/messages";
+        self.relation_field().map_or(Ok(()), |field| Err(Problem::invalid_field(field, rule)))
+    }
+
+    fn with_relations(&self, to: Recipients, options: &SendOptions) -> Result<Recipients, Problem> {
+        let Some(field) = self.relation_field() else { return Ok(to) };
+        let Recipients::Queue(queue) = to else {
+            return Err(Problem::invalid_field(field, "needs a queue as the destination"));
+        };
+        let unique = match (&self.unique, &self.debounce) {
+            (Some(_), Some(_)) => {
+                return Err(Problem::invalid_field(field, "and `debounce` exclude each other; use one"));
+            }
+            (Some(unique), None) => Some(unique.unique()?),
+            (None, Some(debounce)) => Some(debounce.unique(options.delay_ms)?),
+            (None, None) => None,
+        };
+        let wait = self.wait.as_ref().map(WaitRequest::wait).transpose()?;
+        let awaited_by = self.awaited_by.as_ref().map(|job| job.job("awaited_by.queue")).transpose()?;
+        let job = JobTarget { queue, unique, wait, awaited_by };
+        job.check(options).map_err(|reason| Problem::invalid(format!("`{field}`: {reason}")).at(field))?;
+        Ok(Recipients::Job(Arc::new(job)))
     }
 
     fn options(&self) -> Result<SendOptions, Problem> {
@@ -326,7 +381,7 @@ pub struct PublishAck {
     /// Its offset in the inbox, the queue or the retained topic, if it was sent to one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offset: Option<u64>,
-    /// Number of inboxes and queues that received it. 0 if it is delayed.
+    /// Number of inboxes and queues that received it. 0 if it is delayed, merged, debounced or waiting.
     pub inboxes: u32,
     /// For several recipients, the number that matched: `inboxes` plus `full`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -338,6 +393,15 @@ pub struct PublishAck {
     #[cfg_attr(test, schema(format = DateTime))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deliver_at: Option<String>,
+    /// True if nothing was stored, because the job `message_id` has the same unique key.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub merged: bool,
+    /// The id of the debounced job that this one has replaced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaced: Option<u64>,
+    /// True if the job was sent with `wait`, and enters its queue once its dependencies allow.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub waiting: bool,
     /// The producer that the delivery receipt will name, if one was requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub producer: Option<u64>,
@@ -355,6 +419,9 @@ impl From<Sent> for PublishAck {
             Placement::In { inboxes, full } => reached(inboxes, full),
             Placement::Retained { offset, inboxes, full } => Self { offset: Some(offset.0), ..reached(inboxes, full) },
             Placement::Delayed(time) => Self { deliver_at: Some(time.to_string()), ..known() },
+            Placement::Merged => Self { merged: true, ..known() },
+            Placement::Replaced(job) => Self { replaced: Some(job.0), ..known() },
+            Placement::Waiting => Self { waiting: true, ..known() },
         }
     }
 }
@@ -423,6 +490,15 @@ pub struct PartOutcome {
     #[cfg_attr(test, schema(format = DateTime))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deliver_at: Option<String>,
+    /// True if nothing was stored, because the job `message_id` has the same unique key.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub merged: bool,
+    /// The id of the debounced job that this one has replaced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaced: Option<u64>,
+    /// True if the job was sent with `wait`, and enters its queue once its dependencies allow.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub waiting: bool,
     /// Why it was not accepted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<Problem>,
@@ -486,6 +562,15 @@ pub struct ProducerAck {
     #[cfg_attr(test, schema(format = DateTime))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deliver_at: Option<String>,
+    /// True if nothing was stored, because the job `message_id` has the same unique key.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub merged: bool,
+    /// The id of the debounced job that this one has replaced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaced: Option<u64>,
+    /// True if the job was sent with `wait`, and enters its queue once its dependencies allow.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub waiting: bool,
 }
 
 #[cfg(test)]
@@ -529,6 +614,24 @@ mod tests {
             "b".repeat(limits::HEADERS_BYTES_MAX)
         );
         assert_eq!(message(&large).unwrap_err().code.as_ref(), "too_large");
+    }
+
+    #[test]
+    fn invalid_relation_names_its_field() {
+        for (fields, field) in [
+            (r#""unique": {"key": ""}"#, "unique.key"),
+            (r#""unique": {"key": "k"}, "debounce": {"key": "k"}"#, "unique"),
+            (r#""unique": {"key": "k"}, "wait": {}"#, "unique"),
+            (r#""debounce": {"key": "k", "max_wait_ms": 1}, "delay_ms": 2"#, "debounce"),
+            (r#""wait": {"expects": 4294967297}"#, "wait.expects"),
+            (r#""wait": {"depends_on": [{"queue": "", "id": 1}]}"#, "wait.depends_on[0].queue"),
+            (r#""wait": {"is_barrier": true}, "delay_ms": 1"#, "wait"),
+            (r#""awaited_by": {"queue": "jobs"}"#, "awaited_by.id"),
+        ] {
+            let problem = message(&format!(r#"{{"to": {{"queue": "jobs"}}, "payload": "", {fields}}}"#)).unwrap_err();
+            assert_eq!((problem.status, problem.field.as_deref()), (400, Some(field)), "{fields}");
+        }
+        assert_eq!(message(r#"{"to": "bob", "payload": "", "wait": {}}"#).unwrap_err().field.as_deref(), Some("wait"));
     }
 
     #[test]

@@ -19,6 +19,18 @@ macro_rules! ask {
 }
 pub(super) use ask;
 
+/// Like [`ask`], for a large answer. It also evaluates to the permit for the answer's memory.
+macro_rules! ask_with_permit {
+    ($session:expr, $variant:ident, $query:expr) => {
+        match $session.query(&$query, std::time::Duration::ZERO).await.map(|result| (result.answer, result.permit)) {
+            Ok((restante_proto::query::Answer::$variant(value), permit)) => Ok((value, permit)),
+            Ok(_) => Err(Problem::unexpected_answer()),
+            Err(failure) => Err(Problem::from(failure)),
+        }
+    };
+}
+pub(super) use ask_with_permit;
+
 /// Applies an operation that removes messages in one step.
 pub(super) async fn remove(session: &Session, operation: Operation) -> Result<Removed, Problem> {
     match session.operate(operation).await? {

@@ -145,8 +145,10 @@ fn encode(ack: Delivered, requests: &[SendRequest], trace: &Trace) -> Result<Out
     }
     let (mut results, mut contents) = (Vec::new(), BytesMut::new());
     for (index, request) in requests.iter().enumerate() {
-        let OutgoingMessage { to, options, content } =
-            request.part(trace).map_err(|it| it.in_element("send", index))?;
+        let OutgoingMessage { to, options, content } = request
+            .without_relations()
+            .and_then(|()| request.part(trace))
+            .map_err(|it| it.in_element("send", index))?;
         for to in addresses(to) {
             if results.len() == max || contents.len() + content.len() > limits::CONTENT_BYTES_MAX {
                 return Err(Problem::too_large(format!(
@@ -177,6 +179,7 @@ fn addresses(to: Recipients) -> BTreeSet<Address> {
         Recipients::Client(name) => [Address::Inbox(name)].into(),
         Recipients::Clients(names) => names.into_iter().map(Address::Inbox).collect(),
         Recipients::Queue(name) => [Address::Queue(name)].into(),
+        Recipients::Job(job) => [Address::Queue(job.queue.clone())].into(),
         Recipients::Topic(name) => [Address::Topic(name)].into(),
         Recipients::Broadcast => [Address::Broadcast].into(),
         Recipients::AckAndSend(operation) => operation.results.iter().map(|result| result.to.clone()).collect(),

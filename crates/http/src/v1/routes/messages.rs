@@ -95,6 +95,26 @@ struct TimingParams {
     deliver_at: Option<String>,
 }
 
+/// The query parameters that make the job of a raw payload unique in its queue.
+#[cfg(test)]
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[allow(dead_code, reason = "only describes the parameters; they are parsed by `SendRequest::from_query`")]
+struct UniqueParams {
+    /// A key under which the queue has one job at a time. A further send is merged into that job.
+    #[param(min_length = 1)]
+    unique: Option<String>,
+    /// When the key in `unique` is free again. Defaults to `started`.
+    #[param(pattern = "^(started|ended)$")]
+    unique_until: Option<String>,
+    /// A key under which the job replaces one that has not started. `delay_ms` is the quiet period. Excludes `unique`.
+    #[param(min_length = 1)]
+    debounce: Option<String>,
+    /// The maximum wait of a debounced job in milliseconds. Defaults to ten times `delay_ms`, or a minute if that is longer.
+    #[param(minimum = 1)]
+    max_wait_ms: Option<u64>,
+}
+
 /// The query parameter that gives a raw payload its headers.
 #[cfg(test)]
 #[derive(utoipa::IntoParams)]
@@ -156,14 +176,15 @@ struct RawPayload(Vec<u8>);
     post, path = "/v1/messages", tag = "messages", operation_id = "sendMessage",
     params(
         DestinationParams, SenderParams, OrderParams, TimingParams, KeptHeaderParams, ReceiptParams, IdempotencyParams,
+        UniqueParams,
     ),
     request_body(content = MessageSchema, content_type = "application/json"),
     responses(
         (status = 201, description = "The message is durable.", body = PublishAck),
         (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "`not_registered`: unknown sender; `no_such_client`, `no_such_queue`: unknown destination.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`not_registered`: unknown sender; `no_such_client`, `no_such_queue`: unknown destination; `no_such_job`: unknown dependency.", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`inbox_full`, `queue_full`, `subscriber_full`; `recipients`: a listed recipient is unknown or full, \
-             so none received it; `no_subscribers`; `too_many_inboxes`; `too_many_scheduled`; `receipt_with_key`, `receipt_without_sender`, `no_capacity_for_receipt`.", body = Problem, content_type = "application/problem+json"),
+             so none received it; `dependency_cycle`, `too_many_dependents`, `not_expecting`; `feature_level`; `no_subscribers`; `too_many_inboxes`; `too_many_scheduled`; `receipt_with_key`, `receipt_without_sender`, `no_capacity_for_receipt`.", body = Problem, content_type = "application/problem+json"),
         (status = 410, description = "`producer_closed`: the sender was deregistered during the request.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The message is too large.", body = Problem, content_type = "application/problem+json"),
         (status = 415, description = "`unsupported_media_type`", body = Problem, content_type = "application/problem+json"),
@@ -221,7 +242,7 @@ pub(super) async fn send_to_client(
     post, path = "/v1/queues/{queue}/messages", tag = "queues", operation_id = "sendToQueue",
     params(
         ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
-        SenderParams, OrderParams, TimingParams, KeptHeaderParams, ReceiptParams, IdempotencyParams,
+        SenderParams, OrderParams, TimingParams, KeptHeaderParams, ReceiptParams, IdempotencyParams, UniqueParams,
     ),
     request_body(content = RawPayload, content_type = "application/json", example = json!({"resize": 17})),
     responses(
@@ -387,6 +408,7 @@ fn publish_ack(sent: Result<Sent, RequestError>, to: &Recipients) -> Result<Publ
         (status = 200, description = "The outcome of each message.", body = BatchOutcome),
         (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`: unknown sender.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`feature_level`: not all servers are upgraded.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body or one of its messages is too large.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_producers`", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe with an `Idempotency-Key`.", body = Problem, content_type = "application/problem+json"),
@@ -422,14 +444,17 @@ fn check_batch_size(messages: &[SendRequest], max: usize) -> Result<(), Problem>
 fn batch_outcome(outcomes: Outcomes, sends: &[OutgoingMessage]) -> Reply {
     let accepted = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
     let outcome = |(sent, outgoing): (_, &OutgoingMessage)| match publish_ack(sent, &outgoing.to) {
-        Ok(PublishAck { message_id, duplicate, offset, inboxes, matched, full, deliver_at, .. }) => PartOutcome {
-            message_id: Some(message_id),
-            duplicate: Some(duplicate),
-            offset,
-            inboxes: Some(inboxes),
-            matched,
-            full,
-            deliver_at,
+        Ok(ack) => PartOutcome {
+            message_id: Some(ack.message_id),
+            duplicate: Some(ack.duplicate),
+            inboxes: Some(ack.inboxes),
+            offset: ack.offset,
+            matched: ack.matched,
+            full: ack.full,
+            deliver_at: ack.deliver_at,
+            merged: ack.merged,
+            replaced: ack.replaced,
+            waiting: ack.waiting,
             problem: None,
         },
         Err(problem) => PartOutcome { problem: Some(problem), ..PartOutcome::default() },
@@ -505,16 +530,17 @@ pub(super) async fn get_producer(
              it discards no others, and rejects a send beyond 4096 unconfirmed ones by default.", minimum = 0),
         DestinationParams, OrderParams, TimingParams, KeptHeaderParams,
         ("receipt" = Option<String>, Query, description = "`delivered` requests a delivery receipt, returned by `GET /v1/producers/{producer}/receipts`.", pattern = "^(accepted|delivered)$"),
+        UniqueParams,
     ),
     request_body(content = PartSchema, content_type = "application/json"),
     responses(
         (status = 200, description = "The message is durable, from this or an earlier attempt.", body = ProducerAck),
         (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "`no_such_client`, `no_such_queue`: rejected, and the sequence is consumed.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`no_such_client`, `no_such_queue`, `no_such_job`: rejected, and the sequence is consumed.", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`gap`: see `expected`; `content_mismatch`: the sequence was used for a different message; \
-             `already_confirmed`: its outcome was confirmed; `confirmed_too_far`; `inbox_full`, \
+             `already_confirmed`: its outcome was confirmed; `confirmed_too_far`; `feature_level`; `inbox_full`, \
              `queue_full`, `subscriber_full`, `no_subscribers`, `recipients`, `too_many_inboxes`, \
-             `too_many_scheduled`, `no_capacity_for_receipt`: rejected, and the sequence is consumed.", body = Problem, content_type = "application/problem+json"),
+             `too_many_scheduled`, `dependency_cycle`, `too_many_dependents`, `not_expecting`, `no_capacity_for_receipt`: rejected, and the sequence is consumed.", body = Problem, content_type = "application/problem+json"),
         (status = 410, description = "`producer_closed`: the producer is closed or never existed. This attempt was not stored; the \
              outcome of earlier attempts is unknown.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The message is too large.", body = Problem, content_type = "application/problem+json"),
@@ -543,18 +569,20 @@ pub(super) async fn put(
         Some(confirmed) => send(confirmed).await,
         None => send_confirming_as_needed(sequence, send).await,
     };
-    let PublishAck { message_id, duplicate, offset, inboxes, matched, full, deliver_at, .. } =
-        publish_ack(sent, &outgoing.to)?;
+    let ack = publish_ack(sent, &outgoing.to)?;
     let ack = ProducerAck {
         producer: producer.0,
         sequence: sequence.0,
-        message_id,
-        duplicate,
-        offset,
-        inboxes,
-        matched,
-        full,
-        deliver_at,
+        message_id: ack.message_id,
+        duplicate: ack.duplicate,
+        inboxes: ack.inboxes,
+        offset: ack.offset,
+        matched: ack.matched,
+        full: ack.full,
+        deliver_at: ack.deliver_at,
+        merged: ack.merged,
+        replaced: ack.replaced,
+        waiting: ack.waiting,
     };
     Ok(Reply::json(StatusCode::OK, &ack))
 }
@@ -604,7 +632,7 @@ fn check_confirmed(confirmed: Sequence, sequence: Sequence) -> Result<(), Proble
     responses(
         (status = 200, description = "The outcome of each message, with the problems of a single send.", body = BatchOutcome),
         (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "`confirmed_too_far`", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`confirmed_too_far`, `feature_level`", body = Problem, content_type = "application/problem+json"),
         (status = 410, description = "`producer_closed`: the producer is closed or never existed.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body or one of its messages is too large.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),

@@ -14,6 +14,7 @@ pub(super) mod events;
 mod frames;
 mod inbox;
 mod inbox_socket;
+mod job_search;
 mod jobs;
 mod leases;
 mod messages;
@@ -101,7 +102,13 @@ pub(crate) fn routes() -> Router {
         .route("/v1/queues/{queue}/messages", post(messages::send_to_queue).get(queues::peek).delete(queues::purge))
         .route("/v1/queues/{queue}/messages/{offset}", delete(queues::delete_message))
         .route("/v1/queues/{queue}/receive", post(leases::receive))
+        .route("/v1/queues/{queue}/pause", post(queues::pause))
+        .route("/v1/queues/{queue}/tasks", get(job_search::tasks))
+        .route("/v1/queues/{queue}/job-counts", get(job_search::count))
+        .route("/v1/queues/{queue}/job-actions", post(job_search::change))
+        .route("/v1/queues/{queue}/jobs", get(job_search::list))
         .route("/v1/queues/{queue}/jobs/{job}", get(jobs::get))
+        .route("/v1/queues/{queue}/jobs/{job}/dependencies", get(jobs::dependencies))
         .route("/v1/queues/{queue}/jobs/{job}/result", get(jobs::result))
         .route("/v1/queues/{queue}/jobs/{job}/cancel", post(jobs::cancel))
         .route("/v1/queues/{queue}/jobs/{job}/run", post(jobs::run))
@@ -113,6 +120,7 @@ pub(crate) fn routes() -> Router {
             "/v1/queues/{queue}/subscriptions/{filter}",
             put(topics::subscribe_queue).delete(topics::unsubscribe_queue),
         )
+        .route("/v1/jobs/{job}", get(jobs::find))
         .route("/v1/leases/ack", post(leases::ack_many))
         .route("/v1/leases/{lease}/ack", post(leases::ack))
         .route("/v1/leases/{lease}/nack", post(leases::nack))

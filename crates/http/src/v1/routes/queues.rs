@@ -15,8 +15,8 @@ use crate::v1::extract::{Json, OffsetPath, OptionalJson, QueuePath};
 #[cfg(test)]
 use crate::v1::model::Removed;
 use crate::v1::model::{
-    Message, QueueConsumers, QueueSettingsRequest, QueuedMessage, QueuedMessages, Queues, RedriveRequest, Redriven,
-    name,
+    Message, PauseRequest, QueueConsumers, QueueSettingsRequest, QueuedMessage, QueuedMessages, Queues, RedriveRequest,
+    Redriven, name,
 };
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
@@ -249,6 +249,32 @@ pub(super) async fn redrive(
         let Some(next) = next else { return Ok(Reply::json(StatusCode::OK, &total)) };
         (from, up_to, is_first) = (next.0, Some(next.1), false);
     }
+}
+
+/// Keeps a queue from leasing for a time, unless it is paused for longer already.
+///
+/// It needs only `consume`, so that a worker can do it when a service limits its rate. Setting `paused` to false ends it early.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/v1/queues/{queue}/pause", tag = "queues", operation_id = "pauseQueue",
+    params(("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
+    request_body(content = PauseRequest, content_type = "application/json"),
+    responses(
+        (status = 204, description = "The queue is paused."),
+        (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`feature_level`: not all servers are upgraded.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. A retry starts the time again.", body = Problem, content_type = "application/problem+json"),
+    ),
+))]
+pub(super) async fn pause(
+    Extension(caller): Extension<Caller>,
+    QueuePath(queue): QueuePath,
+    Json(body, _permit): Json<PauseRequest>,
+) -> Result<Reply, Problem> {
+    let duration_ms = body.duration_ms()?;
+    caller.connect()?.operate(Operation::PauseQueue { queue, duration_ms }).await?;
+    Ok(Reply::no_content())
 }
 
 /// Lists a queue's consumers and the workers that poll it. A hung consumer stands out by its `stalled_ms`.

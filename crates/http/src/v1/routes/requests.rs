@@ -66,6 +66,7 @@ pub(super) async fn request(
     }
     let session = caller.connect()?;
     let posted = Posted::parse(&head, &query, &body, None)?;
+    posted.message.without_relations()?;
     let from = posted.message.from()?;
     let deadline = match query.text("wait")? {
         None => REPLY_TIMEOUT_DEFAULT,
