@@ -25,7 +25,8 @@ use crate::help;
 /// name with an inbox. A cluster usually has three servers. Once a message has its publish ack, it is synced to disk on
 /// a majority of the servers and is delivered, even if servers fail.
 #[derive(Debug, Parser)]
-#[command(name = "restante", version, after_long_help = AFTER_HELP, max_term_width = 110)]
+#[command(name = "restante", version, max_term_width = 110)]
+#[command(after_long_help = [help::QUICK_START, help::REFERENCE].join("\n\n"))]
 pub struct Arguments {
     /// TOML config file; flags and environment variables override it
     #[arg(long, value_name = "FILE", env = "RESTANTE_CONFIG", global = true, help_heading = "Settings")]
@@ -37,36 +38,6 @@ pub struct Arguments {
     #[command(subcommand)]
     pub command: Command,
 }
-
-const AFTER_HELP: &str = "\
-Quick start, in two terminals:
-  restante cluster                              run three servers until Ctrl-C
-  restante queue create jobs --keep-results 1h  in the second terminal
-  restante queue send jobs 'hello'              print the job's id
-  restante work jobs --count 1 -- tr a-z A-Z    run a program for the job
-  restante job result jobs ID                   print the program's output
-  restante status                               show health, servers and problems
-  restante top                                  show live throughput
-
-Flags marked [env: …] can also be set in a config file; see `restante config --help`.
-
-Exit codes:
-  0    success
-  1    other failure
-  2    invalid arguments, or --yes is required
-  3    rejected by the cluster
-  4    cluster unreachable, or timeout
-  5    address in use
-  6    data directory in use or not empty
-  7    data is damaged, or from another version or cluster
-  8    demo or benchmark verification failed
-  9    disk failure
-  10   the server was removed from its cluster, or its disk was replaced
-  11   not authenticated: credentials are missing, wrong, expired or revoked
-  12   permission denied
-  13   TLS is required, or a certificate was not accepted
-  14   the awaited job was dead-lettered, was cancelled or has expired
-  130  interrupted";
 
 #[derive(Debug, Subcommand)]
 pub enum Command {

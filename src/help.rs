@@ -1,17 +1,46 @@
-//! The layout of `--help`: the commands in groups, and the global options in one place.
+//! The layout of the help: a short `--help`, and the global options only in `restante help`.
 
 use std::ffi::OsString;
 
 use clap::{Arg, Command};
 
+pub const QUICK_START: &str = "\
+Quick start, in two terminals:
+  restante cluster                              run three servers until Ctrl-C
+  restante queue create jobs --keep-results 1h  in the second terminal
+  restante queue send jobs --task shout hello   print the job's id
+  restante work jobs --count 1 -- tr a-z A-Z    run a program for the job
+  restante job show ID                          show how it went, and its result
+  restante job list                             list the jobs of all queues
+  restante status                               show health, servers and problems";
+
+/// The end of `restante help`.
+pub const REFERENCE: &str = "\
+Flags marked [env: …] can also be set in a config file; see `restante config --help`.
+
+Exit codes:
+  0    success
+  1    other failure
+  2    invalid arguments, or --yes is required
+  3    rejected by the cluster
+  4    cluster unreachable, or timeout
+  5    address in use
+  6    data directory in use or not empty
+  7    data is damaged, or from another version or cluster
+  8    demo or benchmark verification failed
+  9    disk failure
+  10   the server was removed from its cluster, or its disk was replaced
+  11   not authenticated: credentials are missing, wrong, expired or revoked
+  12   permission denied
+  13   TLS is required, or a certificate was not accepted
+  14   the awaited job was dead-lettered, was cancelled or has expired
+  130  interrupted";
+
 /// The headings of the list of commands, in order, and the commands below each.
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Jobs", &["queue", "send", "work", "job", "schedule", "release", "delayed"]),
     ("Topics", &["publish", "topic", "replay", "cursor", "mqtt"]),
-    (
-        "Clients and inboxes",
-        &["register", "deregister", "clients", "consume", "peek", "inbox", "request", "reply", "chat"],
-    ),
+    ("Inboxes", &["register", "deregister", "clients", "consume", "peek", "inbox", "request", "reply", "chat"]),
     ("Running servers", &["serve", "cluster", "init", "cert", "config", "health"]),
     (
         "Operating a cluster",
@@ -34,18 +63,21 @@ const GROUPS: [(&str, &[&str]); 7] = [
 ];
 
 /// Prepares the help that `arguments`, which do not include the program's name, can ask for. Parsing is not affected.
-pub fn arrange(root: Command, mut arguments: impl Iterator<Item = OsString>) -> Command {
-    match arguments.find_map(|argument| Some(root.find_subcommand(argument)?.get_name().to_owned())) {
+pub fn arrange(root: Command, arguments: impl Iterator<Item = OsString>) -> Command {
+    let arguments: Vec<OsString> = arguments.collect();
+    match arguments.iter().find_map(|argument| Some(root.find_subcommand(argument)?.get_name().to_owned())) {
         Some(name) => for_command(root, &name),
-        None => overview(root),
+        None => overview(root, arguments.iter().any(|argument| argument == "help")),
     }
 }
 
-/// Lists the commands by group. Only the long help has the global options.
-fn overview(root: Command) -> Command {
+/// Lists the commands by group, after the quick start. Unless the help `is_complete`, it describes only the first group.
+fn overview(root: Command, is_complete: bool) -> Command {
     let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
-    let mut template = "{about-with-newline}\n{usage-heading} {usage}\n\n".to_owned();
-    for (heading, names) in GROUPS {
+    let about = root.get_about().filter(|_| !is_complete).map_or("{about}".to_owned(), ToString::to_string);
+    let mut template = format!("{about}\n\n{QUICK_START}\n\n{{usage-heading}} {{usage}}\n\n");
+    let (described, named) = GROUPS.split_at(if is_complete { GROUPS.len() } else { 1 });
+    for (heading, names) in described {
         template.push_str(&format!("{header}{heading}:{header:#}\n"));
         for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
             let (name, about) = (command.get_name(), command.get_about().cloned().unwrap_or_default());
@@ -53,12 +85,20 @@ fn overview(root: Command) -> Command {
         }
         template.push('\n');
     }
-    root.help_template(template + "{all-args}{after-help}")
+    for (heading, names) in named {
+        let (gap, names) = (" ".repeat(20 - heading.len()), names.join(" "));
+        template.push_str(&format!("{header}{heading}:{header:#}{gap}{literal}{names}{literal:#}\n"));
+    }
+    template.push_str(match is_complete {
+        true => "{all-args}{after-help}",
+        false => {
+            "\n`restante COMMAND --help` describes a command.\n\
+             `restante help` describes all commands, options such as --servers and --version, and the exit codes."
+        }
+    });
+    root.help_template(template)
         .override_usage("restante [OPTIONS] <COMMAND>")
-        .after_help(
-            "`restante COMMAND --help` describes a command. `restante --help` adds the options of all commands.",
-        )
-        .mut_args(|arg| if arg.is_global_set() { arg.hide_short_help(true) } else { arg })
+        .after_long_help(REFERENCE)
         .mut_subcommands(|command| command.hide(true))
 }
 
@@ -77,7 +117,7 @@ fn for_command(root: Command, name: &str) -> Command {
 fn with_pointer(command: Command) -> Command {
     command.mut_subcommands(with_pointer).help_template(
         "{about-with-newline}\n{usage-heading} {usage}\n\n{all-args}\n\n\
-         `restante --help` lists the options of all commands, such as --servers and --timeout.{after-help}",
+         `restante help` lists the options of all commands, such as --servers and --timeout.{after-help}",
     )
 }
 

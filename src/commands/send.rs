@@ -12,13 +12,13 @@ use restante_client::{
     Client, DeliveryOutcome, Error, Message, Producer, PublishAck, PublishAckFuture, Recipients, SendError, TrackedSend,
 };
 use restante_http::json;
-use restante_proto::command::{MESSAGE_GROUP, MESSAGE_KEY};
+use restante_proto::command::{MESSAGE_GROUP, MESSAGE_KEY, TASK};
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::{Name, SendRejection, Timestamp, limits};
 use serde::Serialize;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 
-use crate::commands::job::{NamedJob, WaitArgs};
+use crate::commands::job::{NamedJob, RelationArgs, WaitArgs};
 use crate::commands::queue::hint_if_queue;
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
@@ -48,6 +48,8 @@ use crate::common::{files, settings, values};
 Examples:
   restante send --queue jobs --key customer-7 --idempotency-key order-1234 'ship it'
   restante send --queue jobs --group tenant-3 'taking turns with other tenants'
+  restante send --queue default --task reindex --debounce page-7 --delay 5s '{\"page\": 7}'
+  restante send --queue mail --depends-on 1245184 'the report is ready'
   restante send --queue reports --wait --deadline 5min 2030-01 > report.pdf
   restante send --from alice --to bob 'see you at eight'
   restante send --from alice --to bob --receipt delivered 'please sign'
@@ -80,6 +82,8 @@ pub struct Send {
     message: MessageArgs,
     #[command(flatten)]
     wait: WaitArgs,
+    #[command(flatten)]
+    relations: Box<RelationArgs>,
 }
 
 /// Publish a message to a topic, and print the publish ack.
@@ -107,6 +111,9 @@ pub struct Publish {
 /// The headers and options that a single message and the messages of a schedule have in common.
 #[derive(Debug, Args)]
 pub struct ContentArgs {
+    /// The name of the job's task. Python and TypeScript workers expect its arguments as a JSON object
+    #[arg(long, value_name = "TASK")]
+    task: Option<Name>,
     /// Add a header to the message; can be repeated
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = values::header)]
     headers: Vec<(String, String)>,
@@ -131,7 +138,13 @@ pub struct ContentArgs {
 impl ContentArgs {
     /// All headers, including those that have flags of their own.
     pub fn headers(&self) -> Vec<(String, String)> {
-        let named = [(MESSAGE_KEY, &self.key), (MESSAGE_GROUP, &self.group), ("content-type", &self.content_type)];
+        let task = self.task.as_ref().map(Name::to_string);
+        let named = [
+            (TASK, &task),
+            (MESSAGE_KEY, &self.key),
+            (MESSAGE_GROUP, &self.group),
+            ("content-type", &self.content_type),
+        ];
         let named = named.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value.clone()?)));
         named.chain(self.headers.iter().cloned()).collect()
     }
@@ -216,14 +229,17 @@ impl Send {
             (.., [one]) => Recipients::Client(one.clone()),
             (.., several) => Recipients::Clients(several.to_vec()),
         };
-        Sender { args: &self.message, to, mandatory: self.mandatory, wait: self.wait }.run(connection).await
+        Sender { args: &self.message, to, mandatory: self.mandatory, wait: self.wait }
+            .run(connection, &self.relations)
+            .await
     }
 }
 
 impl Publish {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         let to = Recipients::Topic(self.topic.clone());
-        Sender { args: &self.message, to, mandatory: self.mandatory, wait: WaitArgs::default() }.run(connection).await
+        let sender = Sender { args: &self.message, to, mandatory: self.mandatory, wait: WaitArgs::default() };
+        sender.run(connection, &RelationArgs::default()).await
     }
 }
 
@@ -236,7 +252,7 @@ pub struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
+    pub async fn run(mut self, connection: &Connection, relations: &RelationArgs) -> Result<(), Failure> {
         let message = self.message(Bytes::new(), None);
         let headers: usize = message.headers().iter().map(|(name, value)| name.len() + value.len() + 8).sum();
         if headers > limits::HEADERS_BYTES_MAX {
@@ -249,19 +265,28 @@ impl Sender<'_> {
         if self.args.lines && self.args.text.as_deref().is_some_and(|text| text != "-") {
             return Err(Failure::new(Exit::Usage, "--lines reads stdin or --file, and takes no TEXT"));
         }
-        let awaited_queue = self.awaited_queue()?;
+        if relations.is_given() && !matches!(self.to, Recipients::Queue(_)) {
+            return Err(Failure::new(Exit::Usage, "a unique or dependent job needs --queue"));
+        }
+        let awaited_queue = self.awaited_queue()?.cloned();
         // Open the input before connecting, so a missing file fails without creating a producer.
         let payload = if self.args.lines { None } else { Some(self.read_payload().await?) };
         let input = if self.args.lines { Some(BufReader::with_capacity(256 << 10, self.input()?)) } else { None };
 
         let client = connection.connect(None).await?;
-        if let Some(queue) = awaited_queue {
+        if let Some(queue) = &awaited_queue {
             check_keeps_results(&client, queue).await?;
+        }
+        if let Recipients::Queue(queue) = &self.to
+            && relations.is_given()
+        {
+            let target = relations.target(&client, queue.clone(), self.args.delay.unwrap_or_default()).await;
+            self.to = Recipients::Job(target.context("not sent")?.into());
         }
         let producer =
             client.open_producer(&self.args.from).await.context(format_args!("cannot send as {}", self.args.from))?;
         let sent = match (payload, input) {
-            (Some(payload), _) if let Some(queue) = awaited_queue => {
+            (Some(payload), _) if let Some(queue) = &awaited_queue => {
                 self.send_for_result(&client, &producer, queue, payload).await
             }
             (Some(payload), _) => self.send_one(&producer, payload).await,
@@ -386,6 +411,7 @@ impl Sender<'_> {
             Recipients::Client(name) => name.to_string(),
             Recipients::Clients(names) => names.iter().map(Name::as_str).collect::<Vec<_>>().join(", "),
             Recipients::Queue(name) => format!("queue {name}"),
+            Recipients::Job(job) => format!("queue {}", job.queue),
             Recipients::Topic(name) => format!("topic {name}"),
             Recipients::Broadcast | Recipients::AckAndSend(_) => "all clients".to_owned(),
         }
@@ -409,9 +435,16 @@ impl Sender<'_> {
     }
 
     fn text(&self, ack: PublishAck) -> String {
-        let (accepted, is_job) = (self.accepted(ack), matches!(self.to, Recipients::Queue(_)));
+        let (accepted, is_job) = (self.accepted(ack), matches!(self.to, Recipients::Queue(_) | Recipients::Job(_)));
         let job = |joint| if is_job { format!("job {}{joint}", ack.id) } else { String::new() };
-        let place = if let Some(instant) = &accepted.deliver_at {
+        let in_queue = || job(" in ") + &self.recipients_text();
+        let place = if ack.merged {
+            format!("{} has this unique key", in_queue())
+        } else if let Some(replaced) = ack.replaced {
+            format!("{} has replaced job {replaced}", in_queue())
+        } else if ack.waiting {
+            format!("{} waits for its dependencies", in_queue())
+        } else if let Some(instant) = &accepted.deliver_at {
             // The delay of a duplicate has started with the first copy.
             let delay = self.args.delay.filter(|_| !ack.duplicate);
             let when = delay.map_or(format!("at {instant}"), |delay| format!("in {}", output::human_duration(delay)));
@@ -431,6 +464,7 @@ impl Sender<'_> {
         };
         match ack.duplicate {
             true => format!("duplicate: nothing was stored, because an earlier send has this idempotency key: {place}"),
+            false if ack.merged => format!("merged: nothing was stored, because {place}"),
             false => format!("accepted: {place}"),
         }
     }
@@ -543,7 +577,7 @@ impl Sender<'_> {
                 let offset = ack.offset.0;
                 counters.max_inboxes = counters.max_inboxes.max(ack.inboxes);
                 counters.duplicates += u64::from(ack.duplicate);
-                counters.delayed |= ack.scheduled.is_some();
+                counters.delayed |= ack.scheduled.is_some() || ack.waiting;
                 counters.offsets = Some(counters.offsets.map_or((offset, offset), |(first, _)| (first, offset)));
                 LineReport::Accepted { line, ack: self.accepted(ack) }
             }
@@ -582,10 +616,13 @@ impl Sender<'_> {
     }
 
     fn accepted(&self, ack: PublishAck) -> json::PublishAck {
-        let PublishAck { sequence, id, duplicate, offset, retained, inboxes, skipped_full: full, scheduled } = ack;
+        let PublishAck { sequence, id, duplicate, offset, retained, inboxes, skipped_full: full, scheduled, .. } = ack;
         let placement = match (scheduled, &self.to) {
+            _ if ack.merged => Placement::Merged,
+            _ if let Some(job) = ack.replaced => Placement::Replaced(job),
+            _ if ack.waiting => Placement::Waiting,
             (Some(due), _) => Placement::Delayed(due.into()),
-            (None, Recipients::Client(_) | Recipients::Queue(_)) => Placement::At(offset),
+            (None, Recipients::Client(_) | Recipients::Queue(_) | Recipients::Job(_)) => Placement::At(offset),
             (None, _) if retained => Placement::Retained { offset, inboxes, full },
             (None, _) => Placement::In { inboxes, full },
         };

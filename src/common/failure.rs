@@ -6,7 +6,7 @@ use std::{fmt, io};
 use restante_client as client;
 use restante_proto::{AccessKind, SendRejection};
 
-/// Exit codes. They are listed in `restante --help`.
+/// Exit codes. They are listed in `restante help`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {

@@ -23,6 +23,11 @@ impl Output {
     }
 }
 
+/// Prints `value` as one line of JSON.
+pub fn print_json<T: Serialize>(value: &T) -> Result<(), Failure> {
+    print_line(json(value))
+}
+
 fn print_line(mut line: String) -> Result<(), Failure> {
     if !line.ends_with('\n') {
         line.push('\n');

@@ -1,5 +1,8 @@
 //! Plain-text tables.
 
+use crate::common::failure::Failure;
+use crate::common::output;
+
 /// Column alignment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Align {
@@ -38,6 +41,33 @@ pub fn render_columns(columns: &[(&str, Align)], rows: &[Vec<String>]) -> String
         line(row.iter().map(String::as_str).collect());
     }
     text
+}
+
+/// A table of any length on stdout. It is printed in parts with a heading each, so that its memory is bounded.
+pub struct LongTable<const N: usize> {
+    columns: [(&'static str, Align); N],
+    rows: Vec<[String; N]>,
+}
+
+impl<const N: usize> LongTable<N> {
+    const PART_ROWS: usize = 10_000;
+
+    pub fn new(columns: [(&'static str, Align); N]) -> Self {
+        Self { columns, rows: Vec::new() }
+    }
+
+    pub fn push(&mut self, row: [String; N]) -> Result<(), Failure> {
+        if self.rows.len() == Self::PART_ROWS {
+            output::print(&render(self.columns, &std::mem::take(&mut self.rows)))?;
+        }
+        self.rows.push(row);
+        Ok(())
+    }
+
+    /// Prints the last part, or `if_empty` if there was no row.
+    pub fn finish(self, if_empty: &str) -> Result<(), Failure> {
+        if self.rows.is_empty() { output::print(if_empty) } else { output::print(&render(self.columns, &self.rows)) }
+    }
 }
 
 #[cfg(test)]

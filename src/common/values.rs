@@ -215,11 +215,18 @@ pub fn instant(text: &str) -> Result<Timestamp, &'static str> {
     parsed.map_err(|_| "expected a date such as 2030-01-31, or a timestamp in RFC 3339 such as 2030-01-31T09:00:00Z")
 }
 
-/// Parses where to start in a retained topic: `earliest`, `latest`, an offset, an [`instant`], or a duration before now
-/// by this machine's clock.
-pub fn start(text: &str) -> Result<Start, &'static str> {
+/// Parses an [`instant`], or a duration before now by this machine's clock.
+pub fn past(text: &str) -> Result<Timestamp, &'static str> {
     let ago = |age: Duration| Timestamp(runtime::unix_millis().saturating_sub(age.as_millis() as u64));
-    match (text, text.parse(), instant(text).or_else(|_| duration(text).map(ago))) {
+    let parsed = instant(text).or_else(|_| duration(text).map(ago));
+    parsed.map_err(
+        |_| "expected an age such as 1h, a date such as 2030-01-31, or a timestamp such as 2030-01-31T09:00:00Z",
+    )
+}
+
+/// Parses where to start in a retained topic: `earliest`, `latest`, an offset, or a [`past`] time.
+pub fn start(text: &str) -> Result<Start, &'static str> {
+    match (text, text.parse(), past(text)) {
         ("earliest", ..) => Ok(Start::Earliest),
         ("latest", ..) => Ok(Start::Latest),
         (_, Ok(offset @ 1..), _) => Ok(Start::Offset(Offset(offset))),

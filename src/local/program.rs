@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::path::Path;
 use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -29,10 +30,10 @@ const POSTPONE_CODE: i32 = 75;
 /// programs already use for failures that should be retried.
 const DECLINE_CODE: i32 = 79;
 /// How long a message is postponed unless the program prints a duration.
-const POSTPONE_DEFAULT: Duration = Duration::from_secs(10);
+pub const POSTPONE_DEFAULT: Duration = Duration::from_secs(10);
 
 /// The variables that describe the message to a program.
-pub const VARIABLES: [&str; 13] = [
+pub const VARIABLES: [&str; 15] = [
     "RESTANTE_QUEUE",
     "RESTANTE_JOB_ID",
     "RESTANTE_MESSAGE_ID",
@@ -46,6 +47,8 @@ pub const VARIABLES: [&str; 13] = [
     "RESTANTE_ATTEMPT",
     "RESTANTE_DELIVERY_COUNT",
     "RESTANTE_HEADERS",
+    "RESTANTE_TASK",
+    "RESTANTE_DEPENDENCIES",
 ];
 
 /// A program and its arguments.
@@ -68,6 +71,8 @@ pub struct Input<'a> {
     pub message: &'a Delivery,
     /// The queue that the message comes from, if any.
     pub queue: Option<&'a Name>,
+    /// The file with the job's dependencies, if the program gets one.
+    pub dependencies: Option<&'a Path>,
     pub stdout: Stdout,
 }
 
@@ -175,7 +180,7 @@ impl Program {
 }
 
 /// Returns the values of [`VARIABLES`].
-fn environment(Input { message, queue, .. }: Input<'_>) -> [Option<String>; VARIABLES.len()] {
+fn environment(Input { message, queue, dependencies, .. }: Input<'_>) -> [Option<String>; VARIABLES.len()] {
     [
         queue.map(ToString::to_string),
         queue.map(|_| message.message_id.to_string()),
@@ -190,6 +195,8 @@ fn environment(Input { message, queue, .. }: Input<'_>) -> [Option<String>; VARI
         Some(message.attempt().to_string()),
         Some(message.delivery_count().to_string()),
         Some(output::json(&header_object(&message.headers))),
+        message.task().map(str::to_owned),
+        dependencies.map(|path| path.display().to_string()),
     ]
 }
 

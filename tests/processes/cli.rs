@@ -46,7 +46,7 @@ pub(super) fn run_args(arguments: &[&str]) -> Ran {
 
 #[test]
 fn help_names_every_command_and_the_exit_codes() {
-    let help = run_args(&["--help"]).ok();
+    let help = run_args(&["help"]).ok();
     for command in COMMANDS {
         assert!(help.contains(&format!("\n  {command} ")), "{command} is not in {help}");
     }
@@ -56,11 +56,13 @@ fn help_names_every_command_and_the_exit_codes() {
 
 #[test]
 fn help_leads_with_jobs_and_has_the_global_options_once() {
-    let help = run_args(&["-h"]).ok();
+    let help = run_args(&["--help"]).ok();
+    assert!(help.lines().count() <= 32 && help.lines().nth(2).unwrap().starts_with("Quick start"), "{help}");
+    assert!(COMMANDS.iter().all(|command| help.split_whitespace().any(|word| word == *command)), "{help}");
     assert!(help.contains("<COMMAND>\n\nJobs:\n  queue ") && !help.contains("scheduled"), "{help}");
     for arguments in [&["send", "--help"][..], &["queue", "create", "-h"], &["help", "job", "show"]] {
         let help = run_args(arguments).ok();
-        assert!(!help.contains("--token-file") && help.contains("`restante --help` lists the options"), "{help}");
+        assert!(!help.contains("--token-file") && help.contains("`restante help` lists the options"), "{help}");
     }
     let help = run_args(&["serve", "--help"]).ok();
     assert!(help.contains("--log-format") && !help.contains("--token-file"), "{help}");

@@ -57,7 +57,7 @@ fn contexts_are_private_and_never_show_their_token() {
     let one = cli("context show --json").json();
     assert_eq!([&one["name"], &one["namespace"], &one["has_token"]], [&json!("one"), &json!("acme"), &json!(true)]);
     assert!(one["ca"].as_str().unwrap().starts_with('/'), "{one}");
-    for line in ["context list", "context list --json", "context show", "config show", "--help"] {
+    for line in ["context list", "context list --json", "context show", "config show", "help"] {
         assert!(!run(command(line).env("RESTANTE_TOKEN", "hunter2")).ok().contains("hunter2"), "{line}");
     }
     cli("context use three").fails(2, "no context named three");

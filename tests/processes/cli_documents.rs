@@ -1,4 +1,4 @@
-//! Runs the terminal sessions of the README, the tutorial and the guide to schedules, and compares their output.
+//! Runs the terminal sessions of the README, the tutorial and some guides, and compares their output.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -28,6 +28,15 @@ fn is_timestamp(word: &str) -> bool {
     word.parse::<restante_proto::Timestamp>().is_ok()
 }
 
+/// Whether a word is a worker's `HOST:PID`.
+fn is_worker(word: &str) -> bool {
+    word.split_once(':').is_some_and(|(_, pid)| pid.parse::<u32>().is_ok())
+}
+
+fn is_number(word: &str) -> bool {
+    word.parse::<f64>().is_ok()
+}
+
 fn words(line: &str) -> Vec<&str> {
     line.split([' ', ',', ';']).filter(|word| !word.is_empty()).collect()
 }
@@ -53,6 +62,8 @@ fn check(path: &str, end: Option<&str>) {
         let mut agree = |(shown, actual): (_, &str)| match shown {
             id if is_id(id) => ids.entry(id).or_insert_with(|| actual.to_owned()) == actual,
             timestamp if is_timestamp(timestamp) => is_timestamp(actual),
+            worker if is_worker(worker) => is_worker(actual),
+            seconds if seconds.contains('.') && is_number(seconds) => is_number(actual),
             word => word == actual,
         };
         let is_same = expected.len() == printed.lines().count()
@@ -77,4 +88,9 @@ fn tutorial_shows_what_its_commands_print() {
 #[test]
 fn guide_to_schedules_shows_what_its_commands_print() {
     check("docs/how-to/run-scheduled-jobs.md", None);
+}
+
+#[test]
+fn guide_to_finding_jobs_shows_what_its_commands_print() {
+    check("docs/how-to/find-and-retry-jobs.md", None);
 }

@@ -74,6 +74,7 @@ fn every_resource_is_printed_as_http_returns_it() {
         ("queue subscriptions jobs", get("/queues/jobs/subscriptions")),
         ("queue peek jobs.dlq", dead["messages"][0].take()),
         (&format!("job show jobs {id}"), get(&format!("/queues/jobs/jobs/{id}"))),
+        ("job list --state dead", get("/queues/jobs/jobs?state=dead_lettered")["jobs"][0].take()),
         ("schedule list", get("/schedules")),
         ("schedule show leap", get("/schedules/leap")),
         ("topic list", get("/topics")),

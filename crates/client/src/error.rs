@@ -262,6 +262,11 @@ impl Error {
         )
     }
 
+    /// Whether a request was rejected because the server's version or the cluster's feature level lacks what it uses.
+    pub fn needs_upgrade(&self) -> bool {
+        matches!(self, Self::Rejected(ErrorCode::Version { .. } | ErrorCode::FeatureLevel { .. }))
+    }
+
     /// Whether the request was turned away before the cluster looked for an earlier copy of it.
     fn is_denial(&self) -> bool {
         matches!(

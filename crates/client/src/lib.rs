@@ -8,6 +8,8 @@
 //! * [`Queue`] is a work queue. Each of its [`QueueConsumer`]s is a stream of leased [`Job`]s, and
 //!   [`Job::ack_and_send`] makes a job's results appear exactly once.
 //! * [`Worker`] runs a handler on the jobs of one or more queues, and a [`JobHandle`] follows one job to its result.
+//! * A job can be [unique](Message::unique) or [debounced](Message::debounce), or [wait for others](Message::depends_on).
+//! * [`Queue::search`] finds jobs by task, state or error, and a [`BulkAction`] retries, cancels or deletes them.
 //! * [`ScheduleHandle`] has the cluster send a message by a cron expression or at an interval.
 //! * [`Topic`] manages a topic. If it is retained, a [`TopicReader`] replays its messages and then follows new ones.
 //! * [`Requester`] implements request/reply with a deadline.
@@ -46,12 +48,19 @@ pub use restante_proto::client::{
 };
 pub use restante_proto::consumer::ConsumerLabel;
 pub use restante_proto::declaration::{Announced, Announcement, ReleaseInfo, ReleaseName};
+pub use restante_proto::job::dependencies::{
+    BadRelation, Dependency, JobRef, JobTarget, OnFailure, Unique, UniqueMode, Wait, WaitProgress,
+};
+pub use restante_proto::job::search::{
+    Attempt, JobAction, JobChange, JobCount, JobCursor, JobDetails, JobFilter, JobPage, JobSearch,
+};
+pub use restante_proto::job::statistics::{AttemptCounts, DURATION_BOUNDS_MS, Durations, TaskStats};
 pub use restante_proto::job::{JobInfo, JobState};
 pub use restante_proto::operation::{Operation, Outcome};
 pub use restante_proto::permission::Permission;
 pub use restante_proto::query::{
-    Answer, ConsumerInfo, Counters, CursorInfo, InboxInfo, LastValueInfo, MessageState, Query, QueueInfo, QueueLimit,
-    Rates, SessionInfo, Stats, Subscription, TopicDetails, TopicLog,
+    Answer, ConsumerInfo, Counters, CursorInfo, InboxInfo, LastValueInfo, MessageState, Page, Query, QueueInfo,
+    QueueLimit, Rates, SessionInfo, Stats, Subscription, TopicDetails, TopicLog,
 };
 pub use restante_proto::queue::{
     DeadLetter, History, LeaseStatus, Nack, QueueSetting, QueueSettings, RateLimit, RetryPolicy, RetrySetting,
@@ -73,11 +82,11 @@ pub use restante_runtime::tls::TlsError;
 
 pub use self::api::{
     Access, AckAndSendError, AckAndSendFuture, AckFuture, Admin, Backup, BackupError, BatchAckFuture, BatchError,
-    CORRELATION_ID, Client, Consumer, Cursor, DEADLINE_MS, InboxPage, Interrupted, Job, JobContext, JobHandle,
-    NackFuture, NewToken, Outgoing, Presence, PresenceChange, Producer, PublishAckFuture, Queue, QueueConsumer,
-    QueueOptions, QueuePage, QueuedMessage, REPLY_TO, ReceiptFuture, Redriven, ReleaseHandle, RequestError, Requester,
-    RetentionOptions, RetryOptions, ScheduleHandle, ScheduledMessage, Slot, Topic, TopicEvent, TopicReader, Totals,
-    TrackedSend, Verdict, Worker,
+    BulkAction, CORRELATION_ID, Changed, Client, Consumer, Cursor, DEADLINE_MS, InboxPage, Interrupted, Job,
+    JobContext, JobCounts, JobHandle, NackFuture, NewToken, Outgoing, Presence, PresenceChange, Producer,
+    PublishAckFuture, Queue, QueueConsumer, QueueOptions, QueuePage, QueuedMessage, REPLY_TO, ReceiptFuture, Redriven,
+    ReleaseHandle, RequestError, Requester, RetentionOptions, RetryOptions, ScheduleHandle, ScheduledMessage, Slot,
+    Topic, TopicEvent, TopicReader, Totals, TrackedSend, Verdict, Worker, default_max_wait,
 };
 pub use self::credentials::Credentials;
 pub use self::error::{AbortReason, Error, ReceiptError, SendError};

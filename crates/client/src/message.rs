@@ -8,8 +8,9 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 
 use crate::error::Error;
-use restante_proto::command::{Headers, MESSAGE_GROUP, MESSAGE_KEY, encode_content};
+use restante_proto::command::{Headers, MESSAGE_GROUP, MESSAGE_KEY, TASK, encode_content};
 use restante_proto::idempotency::key_hash;
+use restante_proto::job::dependencies::{JobRef, Unique, Wait};
 use restante_proto::limits;
 use restante_proto::queue::{DeadLetter, History, Nack};
 use restante_proto::sharing::{Address, DeliveryReceipt, SendOptions};
@@ -30,12 +31,21 @@ pub struct Message {
     headers: Headers,
     payload: Bytes,
     options: SendOptions,
+    pub(crate) relations: Option<Box<Relations>>,
+}
+
+/// How a job relates to others. With a queue, it makes a [`JobTarget`](crate::JobTarget).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Relations {
+    pub(crate) unique: Option<Unique>,
+    pub(crate) wait: Option<Wait>,
+    pub(crate) awaited_by: Option<JobRef>,
 }
 
 impl Message {
     /// Creates a message without headers.
     pub fn new(payload: impl Into<Bytes>) -> Self {
-        Self { headers: Headers::new(), payload: payload.into(), options: SendOptions::default() }
+        Self { headers: Headers::new(), payload: payload.into(), options: SendOptions::default(), relations: None }
     }
 
     /// Appends a header. Names may repeat, and their order is preserved.
@@ -63,6 +73,13 @@ impl Message {
     #[must_use]
     pub fn group(self, group: impl Into<String>) -> Self {
         self.replace_header(MESSAGE_GROUP, group)
+    }
+
+    /// Names the job's task, in the `task` header. Jobs can be [searched](crate::Queue::search) and
+    /// [measured](crate::Queue::tasks) by it, if it is a valid [`Name`].
+    #[must_use]
+    pub fn task(self, task: impl Into<String>) -> Self {
+        self.replace_header(TASK, task)
     }
 
     /// Sets the priority, from 0 (the default) to 3. A queue leases higher priorities first, but never reorders a key.
@@ -131,7 +148,7 @@ impl Message {
         self
     }
 
-    /// Everything but the headers and the payload.
+    /// Everything but the headers, the payload and the relations.
     pub(super) fn options(&self) -> SendOptions {
         self.options
     }
@@ -226,16 +243,23 @@ pub struct PublishAck {
     /// Whether an earlier send had the same [idempotency key](Message::idempotency_key). Nothing was stored, and the other
     /// fields describe the earlier message.
     pub duplicate: bool,
-    /// The message's offset in the inbox, queue or retained topic. 0 for any other destination, and if it is delayed.
+    /// The message's offset in the inbox, queue or retained topic. 0 for any other destination, and if it is delayed, waiting
+    /// or merged, or has replaced a job.
     pub offset: Offset,
     /// Whether the message was published to a retained topic, which stored it at `offset`.
     pub retained: bool,
-    /// The number of inboxes and queues that received the message, or 0 if it is delayed.
+    /// The number of inboxes and queues that received the message, or 0 if it is delayed, waiting or merged, or has replaced a job.
     pub inboxes: u32,
     /// The number of topic or broadcast recipients skipped because they were full.
     pub skipped_full: u32,
     /// When a delayed message is due. See [`Message::delay`] and [`Message::deliver_at`].
     pub scheduled: Option<SystemTime>,
+    /// Whether nothing was stored, because the job `id` has the same [unique key](Message::unique).
+    pub merged: bool,
+    /// The job that this [debounced](Message::debounce) one has replaced. `scheduled` is then `None`.
+    pub replaced: Option<MessageId>,
+    /// Whether the job enters its queue only once its [dependencies](Message::depends_on) allow.
+    pub waiting: bool,
 }
 
 impl PublishAck {
@@ -306,6 +330,11 @@ impl Delivery {
     /// The message's group, if it has one. See [`Message::group`].
     pub fn group(&self) -> Option<&str> {
         self.header(MESSAGE_GROUP)
+    }
+
+    /// The job's task, if it has one. See [`Message::task`].
+    pub fn task(&self) -> Option<&str> {
+        self.header(TASK)
     }
 
     /// Whether consumers have repeatedly died, or let the lease expire, while they worked on this job. The queue leases it only

@@ -104,6 +104,14 @@ async fn write(
     scanned.await?;
     cursors.into_iter().try_for_each(|cursor| put(Line::Cursor { name: cursor.name }))?;
     put(Line::End { messages })?;
+    if let Address::Queue(queue) = source
+        && let Ok(waiting @ 1..) = client.queue(queue).info().await.map(|queue| queue.waiting)
+    {
+        let jobs = counted(waiting, "waiting job");
+        output::print_stderr(&format!(
+            "warning: left out {jobs}, because an export has no dependencies; a backup does"
+        ));
+    }
     to.flush().map(|()| messages).map_err(|error| failed(&error))
 }
 

@@ -3,6 +3,8 @@
 mod settings;
 mod view;
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use restante_client::{Client, Error, ErrorCode, Operation, Outcome, QueuePage, Recipients, Redriven};
 use restante_http::json;
@@ -12,13 +14,13 @@ use restante_proto::{Id, Name, Offset};
 use serde_json::json;
 
 use self::settings::SettingArgs;
-use crate::commands::job::WaitArgs;
+use crate::commands::job::{RelationArgs, WaitArgs};
 use crate::commands::send::{MessageArgs, Sender};
 use crate::commands::topic;
 use crate::common::confirm::{Confirm, Loss};
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
-use crate::common::output::{self, Output, counted};
+use crate::common::output::{self, Output, counted, human_duration};
 use crate::common::settings::WhenFullPolicy;
 use crate::common::values;
 
@@ -36,16 +38,17 @@ Examples:
   ls *.jpg | restante queue send jobs --lines
   restante queue subscribe jobs 'orders.>'       feed the queue from topics
   restante queue list
-  restante queue peek jobs.dlq                   see what failed, and why
-  restante queue redrive jobs.dlq                try those messages again
+  restante queue pause jobs --for 5min
+  restante queue redrive jobs.dlq                try all dead letters again; `restante job retry` can choose
   restante queue run-now jobs                    end the backoff of all jobs that wait for a retry
 
 States of a message:
   ready       can be leased now
   in flight   is leased to a consumer
-  blocked     waits for an earlier message with the same key
+  blocked     waits for an earlier message with the same key, or for its group's concurrency limit
   retrying    has failed or was postponed, and waits for its next delivery
-  delayed     is not due yet; see `restante delayed list`")]
+  delayed     is not due yet; see `restante delayed list`
+  waiting     waits for the jobs that it depends on; `queue list` counts it as delayed")]
 pub struct Queue {
     #[command(subcommand)]
     command: Command,
@@ -61,6 +64,8 @@ enum Command {
         message: Box<MessageArgs>,
         #[command(flatten)]
         wait: WaitArgs,
+        #[command(flatten)]
+        relations: Box<RelationArgs>,
     },
     /// List queues with their messages, consumers and rates
     List {
@@ -97,7 +102,7 @@ enum Command {
         #[command(flatten)]
         confirm: Confirm,
     },
-    /// Remove a queue's messages, except for leased and delayed ones
+    /// Remove a queue's messages, except for leased, delayed and waiting ones
     Purge {
         #[command(flatten)]
         target: Target,
@@ -105,7 +110,13 @@ enum Command {
         confirm: Confirm,
     },
     /// Stop leasing a queue's messages. Sends and running jobs continue
-    Pause(Target),
+    Pause {
+        #[command(flatten)]
+        target: Target,
+        /// Continue after this long, at most a day, unless the queue is paused for longer already
+        #[arg(long = "for", value_name = "DURATION", value_parser = values::duration)]
+        duration: Option<Duration>,
+    },
     /// Continue leasing a paused queue's messages
     Resume(Target),
     /// Show a queue's messages with their state, attempts and errors, without leasing them
@@ -122,7 +133,7 @@ enum Command {
         #[arg(long, value_name = "ID", requires = "after")]
         queue_id: Option<u64>,
     },
-    /// Remove one message that is not leased
+    /// Remove one message that is not leased, by its offset. `restante job delete` takes its id
     Remove {
         #[command(flatten)]
         target: Target,
@@ -191,9 +202,10 @@ struct Redrive {
 impl Queue {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         match &self.command {
-            Command::Send { queue, message, wait } => {
+            Command::Send { queue, message, wait, relations } => {
                 let to = Recipients::Queue(queue.clone());
-                return Sender { args: message, to, mandatory: false, wait: *wait }.run(connection).await;
+                let sender = Sender { args: message, to, mandatory: false, wait: *wait };
+                return sender.run(connection, relations).await;
             }
             Command::Set { settings, .. } if settings.changes().is_empty() => {
                 return Err(Failure::new(Exit::Usage, "no setting was given").hint("See `restante queue set --help`."));
@@ -243,7 +255,12 @@ impl Command {
                 let removed = target.of(client).purge().await.context(target.cannot("purge"))?;
                 output::print_removed(*output, removed, |messages| format!("purged {messages} from queue {queue}"))
             }
-            Self::Pause(target) => {
+            Self::Pause { target: target @ Target { queue, output }, duration: Some(duration) } => {
+                target.of(client).pause_for(*duration).await.context(target.cannot("pause"))?;
+                let done = json!({ "action": "paused", "queue": queue, "duration_ms": duration.as_millis() as u64 });
+                output.print(&done, |_| format!("paused queue {queue} for {}", human_duration(*duration)))
+            }
+            Self::Pause { target, duration: None } => {
                 target.of(client).pause().await.context(target.cannot("pause"))?;
                 target.print_action("paused")
             }
@@ -433,7 +450,8 @@ impl Redrive {
         }
         Err(Failure::new(Exit::Rejected, format!("{} stayed in queue {queue}", counted(skipped, "message"))).hint(
             "A message stays if its destination is full or gone, or if it was never dead-lettered. Repeat this when the \
-             destination has capacity, or name another with --to.",
+             destination has capacity, or name another with --to.\n\
+             A job that has failed for its dependencies stays too. Send it again, and remove it with `restante job delete`.",
         ))
     }
 

@@ -26,6 +26,9 @@ pub fn show_settings(queue: &QueueInfo) -> String {
 fn title(queue: &QueueInfo) -> String {
     match queue.limited_by {
         _ if queue.settings.paused => format!("{} (paused)", queue.name),
+        _ if queue.paused_for_ms.is_some() => {
+            format!("{} (paused for {})", queue.name, stats::age(queue.paused_for_ms))
+        }
         Some(limit) => format!("{} ({})", queue.name, stats::limited_text(limit)),
         None => queue.name.to_string(),
     }
@@ -39,6 +42,8 @@ fn job_lines(queue: &QueueInfo) -> Vec<(&'static str, String)> {
         QueueLimit::Results => "ready jobs wait until results expire; see --max-result-bytes and --keep-results",
     });
     let lines = [
+        (queue.waiting > 0)
+            .then(|| ("waiting", format!("{} of the delayed jobs, for dependencies", grouped(queue.waiting)))),
         (queue.results > 0)
             .then(|| ("ended", format!("{} kept, {}", counted(queue.results, "job"), human_size(queue.result_bytes)))),
         (queue.dead_letters > 0).then(|| {
@@ -64,6 +69,8 @@ fn setting_lines(queue: &QueueInfo) -> Vec<(&'static str, String)> {
     let QueueSettings { rate_limit, concurrency_limit, result_ttl_ms, max_result_bytes, .. } = queue.settings;
     let rate = rate_limit.map(|limit| format!("{} with a burst of {}", settings::rate_text(limit), limit.burst));
     let concurrency = concurrency_limit.map(|max| format!("{} at a time", counted(max, "job")));
+    let per_group = queue.settings.group_concurrency_limit.map(|max| format!("{} per group", counted(max, "job")));
+    let visible = if queue.settings.private_jobs { "see only their own jobs" } else { "see all jobs and results" };
     let results = result_ttl_ms
         .map(|ttl| format!("kept for {}, up to {}", exact_duration(ttl), settings::limit_text(None, max_result_bytes)));
     let declines = queue.settings.decline_timeout_ms.map(|it| format!("dead-lettered after {}", exact_duration(it)));
@@ -72,8 +79,9 @@ fn setting_lines(queue: &QueueInfo) -> Vec<(&'static str, String)> {
         ("retries", settings::retry_text(&queue.settings.retry, &queue.dead_letter_queue)),
         ("TTL", ttl_ms.map_or("none".to_owned(), exact_duration)),
         ("limit", format!("{}, then {}", settings::limit_text(max_messages, max_bytes), overflow.name())),
-        ("throttle", joined(&rate.into_iter().chain(concurrency).collect::<Vec<_>>())),
+        ("throttle", joined(&rate.into_iter().chain(concurrency).chain(per_group).collect::<Vec<_>>())),
         ("results", results.unwrap_or_else(|| "not kept".to_owned())),
+        ("senders", visible.to_owned()),
     ];
     lines.into_iter().chain(declines.map(|text| ("declines", text))).collect()
 }
@@ -159,6 +167,7 @@ pub fn print_peeked(QueuedMessage { message, state, bookmark }: &QueuedMessage, 
     let view = MessageView::new(message);
     output.print(&Peeked { queue_id: bookmark.log, message: json::QueuedMessage::new(*state, view.json()) }, |_| {
         let (state, next) = match state {
+            MessageState::Ready if message.dead_letter_info().is_some() => ("dead", String::new()),
             MessageState::Ready => ("ready", String::new()),
             MessageState::InFlight => ("in flight", String::new()),
             MessageState::Blocked => ("blocked", String::new()),

@@ -291,6 +291,7 @@ fn cause(Item { stats, .. }: &Item, queue: &QueueDetails) -> Span<'static> {
         _ if queue.is_dead_letter_queue && !is_acking => "dead letters".yellow(),
         _ if stats.retrying > 0 && stats.ready == 0 => "retrying".yellow(),
         None if stats.consumers == 0 && !is_acking => "no consumer".red(),
+        _ if stats.blocked > 0 && stats.ready == 0 => "blocked by key or group".yellow(),
         _ if stats.rates.acked_per_minute > stats.rates.received_per_minute => "catching up".into(),
         _ => "consumers are behind".yellow(),
     }

@@ -2,6 +2,7 @@
 //!
 //! The client's [`Worker`] decides which jobs are leased and started. This module runs their programs, and reports.
 
+mod dependencies;
 mod probe;
 
 use std::cell::RefCell;
@@ -27,12 +28,10 @@ use crate::common::interrupt::Interrupt;
 use crate::common::lines::Outcome;
 use crate::common::output::{counted, grouped, human_duration, human_size, joined, print_stderr, printable};
 use crate::common::values;
-use crate::local::program::{Exited, Input, Program, Stdout};
+use crate::local::program::{Exited, Input, POSTPONE_DEFAULT, Program, Stdout};
 
 /// The headers that a result in another queue or a topic takes over from its job.
 const INHERITED_HEADERS: [&str; 4] = [MESSAGE_KEY, MESSAGE_GROUP, REPLY_TO, CORRELATION_ID];
-/// Output up to this size is sent with the ack without asking whether the queue keeps results, in bytes.
-const SMALL_RESULT_BYTES: usize = 1024;
 /// An ack that takes longer than this is reported.
 const SLOW_ACK: Duration = Duration::from_secs(5);
 /// How long a worker that has killed its programs waits for their end, and for acks that are in flight.
@@ -47,7 +46,8 @@ type State = RefCell<Result<Worker, &'static str>>;
 /// long as the program runs. If the job is cancelled or its lease is lost, the program and its subprocesses get SIGTERM,
 /// and later SIGKILL. A cancelled job keeps its key until they are gone. Start any number of workers, on any machines.
 ///
-/// The program's stdout is printed, and is stored as the job's result if the queue has --keep-results. If the job is a
+/// The program's stdout is printed, and is stored as the job's result if the queue has --keep-results or another job
+/// depends on it. If the job is a
 /// request, stdout is the reply instead. With --send-to or --publish-to, it is sent there instead, and the job waits while
 /// that destination is full. Each of these is atomic with the ack, so a result appears once even if a job runs again.
 ///
@@ -74,6 +74,8 @@ The program's environment:
   RESTANTE_PRIORITY                              0 to 3
   RESTANTE_ATTEMPT, RESTANTE_DELIVERY_COUNT      both count from 1
   RESTANTE_KEY, RESTANTE_GROUP, RESTANTE_TOPIC   if the message has one
+  RESTANTE_TASK                                  likewise
+  RESTANTE_DEPENDENCIES                          a file of JSON lines, with --dependencies
   RESTANTE_HEADERS                               a JSON object
 It does not get RESTANTE_TOKEN, RESTANTE_TOKEN_FILE, RESTANTE_CERT or RESTANTE_CERT_KEY.")]
 pub struct Work {
@@ -114,6 +116,9 @@ pub struct Work {
     /// Answer GET /health/live and /health/ready at this address. The worker is ready while it is connected and not stopping
     #[arg(long, value_name = "[HOST:]PORT", value_parser = probe::address)]
     health: Option<String>,
+    /// Give the program a file with its job's dependencies and their results, as `restante job dependencies --json` prints them
+    #[arg(long)]
+    dependencies: bool,
     /// Send the program's stdout to this queue, unless it is empty. It keeps the job's key, group and reply address
     #[arg(long, value_name = "QUEUE")]
     send_to: Option<Name>,
@@ -310,13 +315,7 @@ impl Work {
         slot: Slot,
     ) -> Result<Ending, Failure> {
         let context = job.context();
-        let is_sent = self.destination().is_some() || job.reply_to().is_some();
-        let stdout = if is_sent { Stdout::Payload } else { Stdout::Printed };
-        let stop = async {
-            let interruption = context.interrupted().await;
-            self.report(&context, &format!("terminating the program: {interruption}"));
-        };
-        let verdict = match program.run(Input { message: &context, queue: Some(context.queue()), stdout }, stop).await {
+        let verdict = match self.run_program(program, &context).await {
             Ok(Exited::Succeeded(stdout)) => self.success(client, &context, stdout).await,
             Ok(Exited::Failed(error)) => retry(error),
             Ok(Exited::DeadLetter(reason)) => Verdict::dead_letter(reason),
@@ -350,6 +349,30 @@ impl Work {
         }))
     }
 
+    async fn run_program(&self, program: &Program, job: &JobContext) -> Result<Exited, Failure> {
+        let mut file = None;
+        if self.dependencies {
+            tokio::select! {
+                biased;
+                _ = job.interrupted() => return Ok(Exited::Terminated),
+                written = dependencies::write(job) => match written {
+                    Ok(written) => file = Some(written),
+                    Err(failure) => {
+                        self.report(job, &format!("cannot provide the dependencies: {failure}"));
+                        return Ok(Exited::Postponed(POSTPONE_DEFAULT));
+                    }
+                },
+            }
+        }
+        let is_sent = self.destination().is_some() || job.reply_to().is_some();
+        let stdout = if is_sent { Stdout::Payload } else { Stdout::Printed };
+        let stop = async {
+            let interruption = job.interrupted().await;
+            self.report(job, &format!("terminating the program: {interruption}"));
+        };
+        program.run(Input { message: job, queue: Some(job.queue()), dependencies: file.as_deref(), stdout }, stop).await
+    }
+
     /// What becomes of the `stdout` of a program that has succeeded.
     async fn success(&self, client: &Client, job: &JobContext, stdout: Vec<u8>) -> Verdict {
         match self.destination() {
@@ -360,15 +383,15 @@ impl Work {
                 let result = headers.fold(Message::new(stdout), |message, (name, value)| message.header(name, value));
                 Verdict::Send(vec![Outgoing::new(to, result)])
             }
-            None if stdout.len() <= SMALL_RESULT_BYTES => Verdict::complete(stdout),
+            // Another job may depend on this one, even if the queue keeps no results.
+            None if stdout.len() <= limits::JOB_RESULT_BYTES_MAX => Verdict::complete(stdout),
             None => {
                 let max = human_size(limits::JOB_RESULT_BYTES_MAX as u64);
                 let too_large = format!("wrote more than {max}, the maximum size of a result");
-                match (keeps_results(client, job.queue()).await, stdout.len() <= limits::JOB_RESULT_BYTES_MAX) {
-                    (Some(false), _) => Verdict::Ack,
-                    (_, true) => Verdict::complete(stdout),
-                    (Some(true), false) => retry(too_large),
-                    (None, false) => {
+                match needs_result(client, job).await {
+                    Some(false) => Verdict::Ack,
+                    Some(true) => retry(too_large),
+                    None => {
                         self.report(job, &format!("acking without a result: the program {too_large}"));
                         Verdict::Ack
                     }
@@ -440,12 +463,14 @@ fn retry(error: String) -> Verdict {
     Verdict::Nack(Nack::Retry { delay_ms: None, error: Some(error) })
 }
 
-/// Whether `queue` keeps results now, or `None` if the user may not know. Waits through an outage.
-async fn keeps_results(client: &Client, queue: &Name) -> Option<bool> {
+/// Whether the job has a dependent or its queue keeps results, or `None` if the user may not know. Waits through an outage.
+async fn needs_result(client: &Client, job: &JobContext) -> Option<bool> {
+    let job = client.queue(job.queue()).job(job.id());
     loop {
-        match client.queue(queue).info().await {
-            Err(Error::TimedOut { .. }) => {}
-            info => return Some(info.ok()?.settings.result_ttl_ms.is_some()),
+        match futures::join!(job.details(), job.queue().info()) {
+            (Err(Error::TimedOut { .. }), _) | (_, Err(Error::TimedOut { .. })) => {}
+            (Ok(details), _) if !details.dependents.is_empty() => return Some(true),
+            (_, info) => return Some(info.ok()?.settings.result_ttl_ms.is_some()),
         }
     }
 }

@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 
 use super::client::unexpected;
 use super::producer::{Producer, check_recipients};
+use super::relations::with_relations;
 use crate::connection::send_waiter::SendWaiter;
 use crate::connection::shared::ResponseFuture;
 use crate::error::{Error, SendError};
@@ -65,18 +66,29 @@ impl Producer {
         check_recipients(&to)?;
         let messages: Vec<Message> = messages.into_iter().map(Into::into).collect();
         messages.iter().try_for_each(Message::check)?;
+        let mut groups = Vec::new();
+        for group in messages.chunk_by(Message::has_same_relations) {
+            let to = with_relations(&to, &group[0])?;
+            if let Recipients::Job(target) = &*to {
+                let options: Vec<_> = group.iter().map(Message::options).collect();
+                self.client.check_target(target, &options).await?;
+            }
+            groups.push((to, group));
+        }
         let mut acks = BatchAckFuture { parts: VecDeque::new(), outcomes: Vec::new(), unsent: Vec::new() };
-        let mut rest = &messages[..];
-        while !rest.is_empty() {
-            match self.send_part(&to, rest).await {
-                Ok((part, count)) => {
-                    acks.parts.push_back(part);
-                    rest = &rest[count..];
-                }
-                Err(error) if acks.parts.is_empty() => return Err(error),
-                Err(error) => {
-                    acks.unsent = vec![Err(SendError::not_sent(error)); rest.len()];
-                    break;
+        let mut unsent = messages.len();
+        for (to, mut rest) in groups {
+            while !rest.is_empty() {
+                match self.send_part(&to, rest).await {
+                    Ok((part, count)) => {
+                        acks.parts.push_back(part);
+                        (rest, unsent) = (&rest[count..], unsent - count);
+                    }
+                    Err(error) if acks.parts.is_empty() => return Err(error),
+                    Err(error) => {
+                        acks.unsent = vec![Err(SendError::not_sent(error)); unsent];
+                        return Ok(acks);
+                    }
                 }
             }
         }

@@ -12,10 +12,14 @@ use futures::future::Either;
 
 use super::ack_and_send::{AckFuture, Outgoing, check_results};
 use super::interrupted::Interrupted;
+use super::job_handle::dependencies;
+use super::queue_management::pause_for;
 use crate::connection::shared::Shared;
 use crate::error::Error;
 use crate::message::{Delivery, Interruption, Message, give_up, millis_rounded_up};
 use crate::session::{FULL_PAUSE_MAX, FULL_PAUSE_MIN, LeaseId, Response, Session, Token};
+use restante_proto::job::dependencies::{Dependency, JobRef};
+use restante_proto::query::Page;
 use restante_proto::queue::{Nack, build_id, check_lease};
 use restante_proto::sharing::{Address, Delivered};
 use restante_proto::{ConsumerId, MessageId, Name, Tag, limits};
@@ -155,6 +159,21 @@ impl JobContext {
         self.source.progress(self.lease, progress.to_string())
     }
 
+    /// See [`Job::dependencies`].
+    pub fn dependencies(
+        &self,
+        from: u32,
+        limit: u32,
+    ) -> impl Future<Output = Result<Page<Dependency>, Error>> + Send + use<> {
+        let job = JobRef { queue: self.queue().clone(), id: self.id() };
+        dependencies(&self.source.shared, job, from, limit, true)
+    }
+
+    /// See [`Job::pause_queue`].
+    pub fn pause_queue(&self, duration: Duration) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        pause_for(&self.source.shared, self.queue().clone(), duration)
+    }
+
     /// See [`Job::extend`].
     pub fn extend(&self, duration: Duration) -> AckFuture {
         self.source.extend(self.lease, duration)
@@ -259,6 +278,23 @@ impl Job {
         self.source.progress(self.lease, progress.to_string())
     }
 
+    /// Reads a page of the jobs that this one has waited for, with their results. See
+    /// [`JobHandle::dependencies`](crate::JobHandle::dependencies).
+    pub fn dependencies(
+        &self,
+        from: u32,
+        limit: u32,
+    ) -> impl Future<Output = Result<Page<Dependency>, Error>> + Send + use<> {
+        let job = JobRef { queue: self.queue().clone(), id: self.id() };
+        dependencies(&self.source.shared, job, from, limit, true)
+    }
+
+    /// [Pauses](crate::Queue::pause_for) the job's queue for all workers, for example when a service limits its rate. Jobs that are
+    /// leased already still run. This does not settle the job: [postpone](Job::postpone) it afterwards.
+    pub fn pause_queue(&self, duration: Duration) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        pause_for(&self.source.shared, self.queue().clone(), duration)
+    }
+
     /// The cluster's consumer that holds the lease.
     pub fn consumer(&self) -> ConsumerId {
         self.lease.consumer
@@ -275,7 +311,7 @@ impl Job {
     }
 
     /// Acks the job and stores its `result` in one atomic operation, for [`JobHandle::result`](crate::JobHandle::result). A
-    /// queue without a [result TTL](crate::QueueOptions::result_ttl) discards it.
+    /// queue without a [result TTL](crate::QueueOptions::result_ttl) keeps it only for the jobs that depend on this one.
     ///
     /// While a quota or a disk is full, the client keeps the lease and offers the result again at least once per second,
     /// even if the future is dropped. If the consumer closes meanwhile, the job is [given up](Job::give_up).

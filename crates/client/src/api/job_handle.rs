@@ -1,16 +1,22 @@
 //! Following and changing a job by its id.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::client::unexpected;
 use super::cursor::{RETRY_DELAY, is_temporary};
 use super::manage::mismatch;
 use super::queue::Queue;
+use crate::connection::shared::Shared;
 use crate::error::Error;
+use crate::session::Response;
+use restante_proto::job::dependencies::{Dependency, JobRef};
+use restante_proto::job::search::{JobAction, JobDetails};
 use restante_proto::job::{JobInfo, JobState};
 use restante_proto::operation::{Operation, Outcome};
-use restante_proto::query::{Answer, Query};
+use restante_proto::query::{Answer, Page, Query};
 use restante_proto::{MessageId, limits};
 use restante_runtime as runtime;
 
@@ -56,10 +62,61 @@ impl Queue {
     }
 }
 
+/// Queues a [`JobHandle::dependencies`] at once. It takes no client, because a job has none.
+pub(super) fn dependencies(
+    shared: &Arc<Shared>,
+    job: JobRef,
+    from: u32,
+    limit: u32,
+    with_results: bool,
+) -> impl Future<Output = Result<Page<Dependency>, Error>> + Send + use<> {
+    let query = Query::Dependencies { job, from, limit, with_results };
+    let response = shared.request(|session, now, token| session.query(now, query, Duration::ZERO, token));
+    async {
+        match response.await? {
+            Response::Answer { answer, .. } => match *answer {
+                Answer::Dependencies(page) => Ok(page),
+                other => Err(mismatch(&other)),
+            },
+            other => unexpected(&other),
+        }
+    }
+}
+
 impl JobHandle {
     /// The job's id.
     pub fn id(&self) -> MessageId {
         self.id
+    }
+
+    /// The queue that the job was sent to.
+    pub fn queue(&self) -> &Queue {
+        &self.queue
+    }
+
+    /// Names the job for [`Message::depends_on`](crate::Message::depends_on) and [`Message::awaited_by`](crate::Message::awaited_by).
+    pub fn to_ref(&self) -> Result<JobRef, Error> {
+        Ok(JobRef { queue: self.queue.name()?, id: self.id })
+    }
+
+    /// Like [`JobHandle::info`], with the job's task, up to 64 KiB of its payload, its attempts and its relations.
+    ///
+    /// # Errors
+    /// A timeout, or an error that [needs an upgrade](Error::needs_upgrade).
+    pub async fn details(&self) -> Result<JobDetails, Error> {
+        match self.queue.client.query(Query::JobDetails(self.to_ref()?)).await? {
+            Answer::JobDetails(details) => Ok(*details),
+            other => Err(mismatch(&other)),
+        }
+    }
+
+    /// Reads the jobs that this one waits or has waited for, from the position `from` on, which starts at 0. A page has at most `limit`
+    /// and at most 500, or fewer if their results are large. It is for the job's sender, and for those who may consume its queue.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with `WrongJobState` if the job is forgotten, and those of [`JobHandle::details`].
+    pub async fn dependencies(&self, from: u32, limit: u32, with_results: bool) -> Result<Page<Dependency>, Error> {
+        dependencies(&self.queue.client.handle.0, self.to_ref()?, from, limit, with_results).await
     }
 
     /// Returns the job's state, attempts, progress, last error and result. Once the job has ended, a queue without a
@@ -103,13 +160,34 @@ impl JobHandle {
         }
     }
 
-    /// [Waits](JobHandle::wait) until the job is acked, and returns its [result](crate::Job::complete). That is empty after a
+    /// Like [`JobHandle::wait_for`], but continues with the job that has replaced a [debounced](crate::Message::debounce) one.
+    ///
+    /// # Errors
+    /// The same as [`JobHandle::wait_for`].
+    pub async fn follow(&self, limit: Duration) -> Result<JobInfo, Error> {
+        let (started, mut job) = (runtime::now(), self.clone());
+        let left = || limit.saturating_sub(runtime::now().saturating_duration_since(started));
+        loop {
+            let info = job.wait_for(left()).await?;
+            if info.state != JobState::Cancelled {
+                return Ok(info);
+            }
+            match job.details().await.map(|details| details.replaced_by) {
+                Ok(Some(id)) => job.id = id,
+                Err(error) if is_temporary(&error) && !left().is_zero() => runtime::sleep(RETRY_DELAY).await,
+                Err(error) if !error.needs_upgrade() => return Err(error),
+                _ => return Ok(info),
+            }
+        }
+    }
+
+    /// [Waits](JobHandle::follow) until the job is acked, and returns its [result](crate::Job::complete). That is empty after a
     /// plain ack.
     ///
     /// # Errors
     /// [`Error::JobFailed`] if the job has ended in another way, or if the queue keeps no record of it.
     pub async fn result(&self) -> Result<Bytes, Error> {
-        match self.wait().await? {
+        match self.follow(Duration::MAX).await? {
             JobInfo { state: JobState::Acked, result, .. } => Ok(result.unwrap_or_default()),
             info => Err(Error::JobFailed(Box::new(info))),
         }
@@ -121,6 +199,24 @@ impl JobHandle {
     /// [`Error::Rejected`] with `WrongJobState` if the job has ended and is not recorded as cancelled, or a timeout.
     pub async fn cancel(&self) -> Result<(), Error> {
         self.queue.client.operate(Operation::CancelJob { queue: self.queue.name()?, job: self.id }).await.map(drop)
+    }
+
+    /// Returns a dead letter to its queue with new attempts, or ends the backoff of a retrying job. Returns whether it
+    /// [could](crate::Changed::skipped). It also needs `manage` on the dead-letter queue.
+    ///
+    /// # Errors
+    /// The same as [`JobHandle::details`].
+    pub async fn retry(&self) -> Result<bool, Error> {
+        Ok(self.queue.change_jobs(JobAction::Retry, &[self.id]).await?.changed > 0)
+    }
+
+    /// Removes a dead letter, or a job that is neither running nor ended, and returns whether it was one. It also needs `manage` on the
+    /// dead-letter queue.
+    ///
+    /// # Errors
+    /// The same as [`JobHandle::details`].
+    pub async fn delete(&self) -> Result<bool, Error> {
+        Ok(self.queue.change_jobs(JobAction::Delete, &[self.id]).await?.changed > 0)
     }
 
     /// Makes the job ready if it is delayed or waits for a retry, and returns whether it was.

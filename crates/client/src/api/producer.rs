@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 
 use super::ack_and_send::sender_name;
 use super::client::{Client, unexpected};
+use super::relations::with_relations;
 use crate::connection::send_waiter::SendWaiter;
 use crate::connection::shared::Shared;
 use crate::error::{AbortReason, Error, ReceiptError, SendError};
@@ -46,7 +47,7 @@ use restante_runtime::Event;
 /// # }
 /// ```
 pub struct Producer {
-    client: Client,
+    pub(super) client: Client,
     name: Name,
     key: usize,
     /// Whether dropping the handle closes the producer.
@@ -159,7 +160,7 @@ impl Producer {
 
     /// Queues a message without allocating a name, unless it has options.
     async fn send_by_name(&self, kind: DestinationKind, to: &str, message: Message) -> Result<PublishAckFuture, Error> {
-        if message.options() != SendOptions::default() {
+        if message.options() != SendOptions::default() || message.relations.is_some() {
             let to = match kind {
                 DestinationKind::Client => Recipients::Client(Name::new(to)?),
                 DestinationKind::Queue => Recipients::Queue(Name::new(to)?),
@@ -262,6 +263,10 @@ impl Producer {
         message.check()?;
         if receipt && message.options().idempotency_key.is_some() {
             return Err(Error::InvalidOptions("a message with an idempotency key cannot have a delivery receipt"));
+        }
+        let to = &*with_relations(to, message)?;
+        if let Recipients::Job(target) = to {
+            self.client.check_target(target, &[SendOptions { receipt, ..message.options() }]).await?;
         }
         let mut waiter = SendWaiter::new(self.shared());
         let enqueued = poll_fn(|context| {

@@ -1,13 +1,15 @@
 //! Creating, inspecting and changing queues.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::client::Client;
 use super::manage::{PAGE_SIZE, mismatch, parse_filter};
 use super::options::QueueOptions;
 use super::queue::Queue;
+use crate::connection::shared::Shared;
 use crate::error::Error;
-use crate::message::Delivery;
+use crate::message::{Delivery, millis_rounded_up};
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::query::{Answer, ConsumerInfo, MessageState, Query, QueueInfo, Subscription};
 use restante_proto::retention::Bookmark;
@@ -39,9 +41,20 @@ pub struct QueuePage {
 pub struct Redriven {
     /// Number of messages that were moved.
     pub moved: u64,
-    /// Number of messages that stay, because they have no origin or their destination is missing or full. Leased
-    /// messages stay too, and are not counted.
+    /// Number of messages that stay, because they have no origin, have failed for their dependencies, or their destination is
+    /// missing or full. Leased messages stay too, and are not counted.
     pub skipped: u64,
+}
+
+/// Queues a [`Queue::pause_for`] at once. It takes no client, because a job has none.
+pub(super) fn pause_for(
+    shared: &Arc<Shared>,
+    queue: Name,
+    duration: Duration,
+) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+    let pause = Operation::PauseQueue { queue, duration_ms: millis_rounded_up(duration) };
+    let response = shared.request(|session, now, token| session.operate(now, pause, token));
+    async { response.await.map(drop) }
 }
 
 impl Client {
@@ -109,7 +122,16 @@ impl Queue {
         self.update(QueueOptions::new().paused(true)).await
     }
 
-    /// Undoes [`Queue::pause`].
+    /// Like [`Queue::pause`] for `duration`, from 1 ms to a day, unless the queue is paused for longer already. It needs only the
+    /// permission `consume`.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with `InvalidSetting`, or an error that [needs an upgrade](Error::needs_upgrade).
+    pub async fn pause_for(&self, duration: Duration) -> Result<(), Error> {
+        pause_for(&self.client.handle.0, self.name()?, duration).await
+    }
+
+    /// Undoes [`Queue::pause`] and [`Queue::pause_for`].
     pub async fn resume(&self) -> Result<(), Error> {
         self.update(QueueOptions::new().paused(false)).await
     }

@@ -615,6 +615,9 @@ fn result_of(sequence: Sequence, ack: SendAck) -> Result<PublishAck, SendError> 
         inboxes: 0,
         skipped_full: 0,
         scheduled: None,
+        merged: false,
+        replaced: None,
+        waiting: false,
     };
     match ack.outcome {
         SendOutcome::Accepted(offset) => Ok(PublishAck { offset, inboxes: 1, ..empty }),
@@ -623,6 +626,9 @@ fn result_of(sequence: Sequence, ack: SendAck) -> Result<PublishAck, SendError> 
             Ok(PublishAck { offset, retained: true, inboxes, skipped_full: full, ..empty })
         }
         SendOutcome::Scheduled(time) => Ok(PublishAck { scheduled: Some(time.into()), ..empty }),
+        SendOutcome::Merged(_) => Ok(PublishAck { merged: true, ..empty }),
+        SendOutcome::Replaced(job) => Ok(PublishAck { replaced: Some(job), ..empty }),
+        SendOutcome::Waiting => Ok(PublishAck { waiting: true, ..empty }),
         SendOutcome::Rejected(rejection) => Err(SendError::Rejected(rejection)),
     }
 }

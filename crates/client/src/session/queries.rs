@@ -86,5 +86,10 @@ fn answers(answer: &Answer, query: &Query) -> bool {
         Query::Schedules { .. } => matches!(answer, Answer::Schedules(_)),
         Query::Releases { .. } => matches!(answer, Answer::Releases(_)),
         Query::Schedule(_) => matches!(answer, Answer::Schedule(_)),
+        Query::Jobs(_) => matches!(answer, Answer::Jobs(_)),
+        Query::JobDetails(_) => matches!(answer, Answer::JobDetails(_)),
+        Query::JobQueues(_) => matches!(answer, Answer::JobQueues(_)),
+        Query::Dependencies { .. } => matches!(answer, Answer::Dependencies(_)),
+        Query::Tasks(_) => matches!(answer, Answer::Tasks(_)),
     }
 }
