@@ -455,6 +455,40 @@ tests:
         exp_samples:
           - { labels: '{job="restante", severity="warning"}', value: 1 }
 
+  - name: RestanteScheduleStopped fires after five minutes
+    interval: 1m
+    input_series:
+      - { series: 'restante_serving{job="restante", instance="a"}', values: 1+0x60 }
+      - { series: 'restante_stopped_schedules{job="restante", instance="a"}', values: 0+0x9 1+0x30 }
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteScheduleStopped", alertstate="firing"})
+        eval_time: 14m
+        exp_samples: []
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteScheduleStopped", alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{job="restante", severity="warning"}', value: 1 }
+
+  - name: RestanteTaskFailing fires for many failures that are a large share
+    interval: 1m
+    input_series:
+      - { series: 'restante_task_attempts_total{job="restante", instance="a", namespace="default", queue="jobs", task="broken", outcome="failed"}', values: 0+0x10 20+20x30 }
+      - { series: 'restante_task_attempts_total{job="restante", instance="a", namespace="default", queue="jobs", task="broken", outcome="acked"}', values: 0+10x40 }
+      - { series: 'restante_task_attempts_total{job="restante", instance="a", namespace="default", queue="jobs", task="busy", outcome="failed"}', values: 0+20x40 }
+      - { series: 'restante_task_attempts_total{job="restante", instance="a", namespace="default", queue="jobs", task="busy", outcome="acked"}', values: 0+900x40 }
+      - { series: 'restante_task_attempts_total{job="restante", instance="a", namespace="default", queue="jobs", task="rare", outcome="failed"}', values: 0+0x10 3+0x30 }
+      - { series: 'restante_task_attempts_total{job="restante", instance="a", namespace="default", queue="jobs", task="rare", outcome="acked"}', values: 0+0x40 }
+      - { series: 'restante_task_attempts_total{job="restante", instance="a", namespace="default", queue="jobs", task="replayed", outcome="failed"}', values: 500+0x8 400 500+0x30 }
+      - { series: 'restante_task_attempts_total{job="restante", instance="a", namespace="default", queue="jobs", task="replayed", outcome="acked"}', values: 0+0x40 }
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteTaskFailing", alertstate="firing"})
+        eval_time: 14m
+        exp_samples: []
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteTaskFailing", alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - { labels: '{job="restante", namespace="default", queue="jobs", task="broken", severity="warning"}', value: 1 }
+
   - name: RestanteOldMessages fires not by the state of a server that is cut off
     interval: 1m
     input_series:

@@ -277,7 +277,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: A queue's consumers do not keep up
+          summary: A queue has an old message
           description: The oldest message in {{ $labels.namespace }}/{{ $labels.queue }} has waited {{ $value | humanizeDuration }}.
           runbook_url: docs/how-to/respond-to-alerts.md#restanteoldmessages
 
@@ -354,6 +354,38 @@ groups:
           summary: A schedule cannot send
           description: '{{ $value }} schedules of {{ $labels.job }} cannot send the occurrence that is due.'
           runbook_url: docs/how-to/respond-to-alerts.md#restantescheduleblocked
+
+      - alert: RestanteScheduleStopped
+        expr: |
+          max by (job) (
+            restante_stopped_schedules{job=~"restante.*"}
+            and on (job, instance) restante_serving{job=~"restante.*"} == 1
+          ) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A schedule has stopped sending
+          description: '{{ $value }} schedules of {{ $labels.job }} keep skipping their occurrences, or are overdue.'
+          runbook_url: docs/how-to/respond-to-alerts.md#restanteschedulestopped
+
+      # Not increase(): a restarted server replays this counter from a checkpoint, which would look like a reset.
+      - alert: RestanteTaskFailing
+        expr: |
+          (
+            max by (job, namespace, queue, task) (max_over_time(restante_task_attempts_total{job=~"restante.*", outcome="failed"}[10m]))
+            -
+            max by (job, namespace, queue, task) (max_over_time(restante_task_attempts_total{job=~"restante.*", outcome="failed"}[10m] offset 10m))
+          ) >= 10 > (
+            max by (job, namespace, queue, task) (max_over_time(restante_task_attempts_total{job=~"restante.*", outcome="acked"}[10m]))
+            -
+            max by (job, namespace, queue, task) (max_over_time(restante_task_attempts_total{job=~"restante.*", outcome="acked"}[10m] offset 10m))
+          ) / 3
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: More than a quarter of a task's attempts fail
+          description: '{{ $labels.task }} in {{ $labels.namespace }}/{{ $labels.queue }} has failed {{ $value | humanize }} times in 10 minutes.'
+          runbook_url: docs/how-to/respond-to-alerts.md#restantetaskfailing
 
       - alert: RestanteDeadLetters
         expr: |

@@ -43,6 +43,7 @@ def start_cluster(stack):
         start(stack, "restante", "serve", "--config", config, "--object-store", WORK / "store")
     for command in [
         "queue create jobs --max-messages 1",
+        "queue create mail",
         "topic retain orders --max-messages 1000",
         "cursor move orders billing earliest",
         "namespace set default --max-bytes 1GiB",
@@ -103,8 +104,9 @@ def main():
         # Latencies and rates need traffic between two scrapes. The second send to the queue hits its limit.
         for command in ["queue send jobs more", "send --topic orders new", "send --to ann hello"]:
             succeeds(command)
-        with contextlib.suppress(subprocess.TimeoutExpired):
-            subprocess.run(["restante", "consume", "ann", "--count", "1"], capture_output=True, timeout=10)
+        for command in ["consume ann --count 1", "queue send mail hi --header task=greet", "work mail --count 1 -- true"]:
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                subprocess.run(["restante", *command.split()], capture_output=True, timeout=10)
         if has_data("rate(restante_uptime_seconds[15s])"):
             waiting.difference_update([query for query in waiting if has_data(query)])
         return not waiting

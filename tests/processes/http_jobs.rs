@@ -166,7 +166,8 @@ fn messages_that_expire_twice_return_as_suspects() {
     for _ in 0..2 {
         wait_for("both jobs", || (api.get("/queues/jobs")["stats"]["ready"] == 2).then_some(()));
         let received = api.post("/queues/jobs/receive", json!({ "max_messages": 2, "lease_ms": 1 }), 200);
-        assert_eq!(field(&received["messages"], "suspect"), json!([false, false]));
+        // The response leaves out leases that have expired before it is built.
+        assert!(received["messages"].as_array().expect("a list").iter().all(|message| message["suspect"] == false));
     }
     wait_for("both suspects", || has_metric(&api, "restante_suspect_messages 2").then_some(()));
     let again = api.post("/queues/jobs/receive", json!({ "max_messages": 2 }), 200)["messages"].take();
@@ -259,6 +260,20 @@ fn blocked_schedule_is_a_warning_until_it_sends_again() {
     assert_eq!(api.bodiless("POST", "/schedules/tick/run", 409)["code"], "queue_full");
     api.patch("/queues/jobs", json!({ "max_messages": null }), 200);
     wait_for("the schedule to continue", || (!is_blocked()).then_some(()));
+    assert_eq!(problem_codes(&api), json!([]));
+}
+
+#[test]
+fn schedule_that_keeps_skipping_is_a_warning_unless_it_is_paused() {
+    let (_cluster, api) = with_queue(json!({}));
+    let tick = json!({ "every_ms": 1000, "missed_after_ms": 1000, "overlap": "skip", "to": { "queue": "jobs" } });
+    api.put("/schedules/tick", tick, 201);
+    wait_for("the warning", || (problem_codes(&api) == json!(["schedule_stopped"])).then_some(()));
+    let job = api.get("/schedules/tick")["status"]["last_message_id"].take();
+    let problems = api.get("/cluster")["problems"].to_string();
+    assert!(problems.contains(&format!("restante job cancel jobs {job}")), "{problems}");
+    assert!(has_metric(&api, "restante_stopped_schedules 1"));
+    api.bodiless("POST", "/schedules/tick/pause", 200);
     assert_eq!(problem_codes(&api), json!([]));
 }
 

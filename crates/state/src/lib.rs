@@ -59,6 +59,7 @@ pub use machine::state::{ApplyError, StateMachine};
 pub use read::overdue::Overdue;
 pub use read::overview::{CursorSummary, Oldest, Summary};
 pub use read::scan::{Scan, ScanStep, ScanStop};
+pub use read::schedules::ScheduleStop;
 pub use read::tiers::{TieredPage, TopicStorage};
 pub use read::views::{
     ConsumerKind, ConsumerView, Content, DueSchedule, PendingRun, ProducerView, QueueConsumerView, RegistrationView,

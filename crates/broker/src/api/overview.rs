@@ -164,6 +164,8 @@ mod tests {
             declined_by_all: 0,
             dead_letter_percent: 0,
             result_bytes: 0,
+            waiting: 0,
+            tasks: 0,
             cursors: Vec::new(),
         }
     }

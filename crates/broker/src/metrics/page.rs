@@ -3,18 +3,35 @@
 use std::fmt;
 
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _, prometheus_text};
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _, NoLabelSet, prometheus_text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
+use restante_proto::job::statistics::{DURATION_BOUNDS_MS, Durations};
 
 /// The `Content-Type` of the rendered page.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Label names and values.
 pub type Labels = Vec<(&'static str, String)>;
+
+/// One value for each of `items`.
+pub(crate) fn each<T, V>(items: &[(Labels, T)], value: impl Fn(&T) -> V) -> impl Iterator<Item = (Labels, V)> {
+    items.iter().map(move |(labels, item)| (labels.clone(), value(item)))
+}
+
+/// Several values for each of `items`, which the label `label` tells apart.
+pub(crate) fn each_by<T, const N: usize>(
+    items: &[(Labels, T)],
+    label: &'static str,
+    values: impl Fn(&T) -> [(&'static str, u64); N],
+) -> impl Iterator<Item = (Labels, u64)> {
+    items.iter().flat_map(move |(labels, item)| {
+        values(item).map(|(name, value)| ([&labels[..], &[(label, name.to_owned())]].concat(), value))
+    })
+}
 
 /// The metrics of one scrape. Names get the prefix `restante_` and their unit as a suffix.
 #[derive(Debug, Default)]
@@ -35,6 +52,7 @@ enum Value {
     Counter(u64),
     Gauge(f64),
     Histogram(Histogram),
+    Durations(Box<Durations>),
 }
 
 impl Value {
@@ -42,7 +60,7 @@ impl Value {
         match self {
             Self::Counter(_) => MetricType::Counter,
             Self::Gauge(_) => MetricType::Gauge,
-            Self::Histogram(_) => MetricType::Histogram,
+            Self::Histogram(_) | Self::Durations(_) => MetricType::Histogram,
         }
     }
 }
@@ -99,6 +117,17 @@ impl MetricsPage {
         self.put(name, help, Some(Unit::Seconds), values);
     }
 
+    /// Adds a histogram of seconds with one value per label set, which the state machine has counted.
+    pub fn durations(
+        &mut self,
+        name: &'static str,
+        help: &'static str,
+        values: impl IntoIterator<Item = (Labels, Durations)>,
+    ) {
+        let values = values.into_iter().map(|(labels, value)| (labels, Value::Durations(Box::new(value))));
+        self.put(name, help, Some(Unit::Seconds), values.collect());
+    }
+
     fn put(&mut self, name: &'static str, help: &'static str, unit: Option<Unit>, values: Vec<(Labels, Value)>) {
         self.families.push(Family { name, help, unit, values });
     }
@@ -122,11 +151,16 @@ impl Collector for MetricsPage {
             let Some((_, first)) = values.first() else { continue };
             let mut metric = encoder.encode_descriptor(name, help, unit.as_ref(), first.kind())?;
             for (labels, value) in values {
-                let one = metric.encode_family(labels)?;
+                let mut one = metric.encode_family(labels)?;
                 match value {
                     Value::Counter(value) => ConstCounter::new(*value).encode(one)?,
                     Value::Gauge(value) => ConstGauge::new(*value).encode(one)?,
                     Value::Histogram(histogram) => histogram.encode(one)?,
+                    Value::Durations(all) => {
+                        let bounds = DURATION_BOUNDS_MS.into_iter().map(|ms| ms as f64 / 1000.0).chain([f64::INFINITY]);
+                        let buckets = Vec::from_iter(bounds.zip(all.buckets));
+                        one.encode_histogram::<NoLabelSet>(all.sum_ms as f64 / 1000.0, all.count(), &buckets, None)?;
+                    }
                 }
             }
         }

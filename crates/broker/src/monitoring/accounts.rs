@@ -14,7 +14,7 @@ use restante_proto::overview::Listing;
 use restante_proto::permission::{Action, Grants, Kind};
 use restante_proto::query::{Answer, Query, QueueLimit};
 use restante_proto::usage::{AccountUsage, Resource, ShareExceeded, Usage, UsageAnswer, UsageQuery};
-use restante_proto::{Name, NamespaceId, Quotas, SendRejection, Time, limits};
+use restante_proto::{Name, NamespaceId, Quotas, Time, limits};
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 use restante_state::{Principal, Scan, Summary};
@@ -22,6 +22,7 @@ use restante_state::{Principal, Scan, Summary};
 use crate::metrics::limits::Limit;
 use crate::monitoring::health::problem;
 use crate::monitoring::scan::Scanner;
+use crate::monitoring::schedules;
 use crate::monitoring::view::name_worst;
 use crate::replica::Replica;
 
@@ -33,7 +34,7 @@ const PROBLEMS_MAX: usize = 20;
 const REUSE_PER_PAGE: Duration = Duration::from_millis(50);
 /// Checking the permissions of this many subscriptions counts as reading one account.
 const SUBSCRIPTIONS_PER_ACCOUNT: usize = 8;
-/// Examining this many queues or blocked schedules counts as reading one account.
+/// Examining this many queues or stopped schedules counts as reading one account.
 const OBJECTS_PER_ACCOUNT: usize = 16;
 
 /// What a scan has found.
@@ -195,15 +196,6 @@ fn offline_session_full(name: &Name, is_group: bool, namespace: Holder<'_>) -> P
     problem(Severity::Info, "offline_session_full", None, message, action)
 }
 
-fn schedule_blocked(name: &Name, reason: SendRejection, namespace: Holder<'_>) -> Problem {
-    let message = format!("the schedule {name} in {} is blocked: {reason}", namespace.name());
-    let action = format!(
-        "It tries again by itself. Remove the cause, or stop it with `restante schedule pause {name}{}`.",
-        namespace.namespace_flag()
-    );
-    problem(Severity::Warning, "schedule_blocked", None, message, action)
-}
-
 fn jobs_declined(queue: &Summary<'_>, namespace: Holder<'_>) -> Problem {
     let (Summary { name, declined, declined_by_all, .. }, flag) = (queue, namespace.namespace_flag());
     let (severity, count, who) = match declined_by_all {
@@ -306,15 +298,17 @@ impl Findings {
         }
     }
 
-    /// Adds the schedules that are blocked, and the queues that their results have stopped.
+    /// Adds the schedules that have stopped, and the queues whose jobs need attention.
     async fn add_stopped_jobs(&mut self, scanner: &mut Scanner<'_>, grants: &Grants, namespace: Holder<'_>) {
         let mut examined = 0;
-        let blocked = Scan::blocked_schedules(grants, |name, reason| {
+        let stopped = Scan::stopped_schedules(grants, |name, stop, step| {
             examined += 1;
-            self.add(namespace, || schedule_blocked(name, reason, namespace));
+            if schedules::is_reported(stop, step) {
+                self.add(namespace, || schedules::describe(name, stop, &namespace.name(), &namespace.namespace_flag()));
+            }
         });
         // The server reports a failure to read in its disk condition.
-        let _ = scanner.run(blocked).await;
+        let _ = scanner.run(stopped).await;
         let add_queue = |queue: Summary<'_>| {
             examined += 1;
             if queue.limited_by == Some(QueueLimit::Results) {
@@ -415,7 +409,12 @@ impl Findings {
             Holder::Namespace { .. } => namespaces,
             Holder::User { .. } => users,
         };
-        list.extend((list.len() < PROBLEMS_MAX).then(describe));
+        if list.len() < PROBLEMS_MAX {
+            list.push(describe());
+        } else if let Some(routine) = list.iter_mut().rfind(|listed| listed.severity == Severity::Info) {
+            // Routine notes must not crowd out a warning.
+            *routine = describe();
+        }
         self.found += 1;
     }
 
@@ -426,7 +425,8 @@ impl Findings {
         problems.truncate(PROBLEMS_MAX - of_cluster.len());
         if self.found > PROBLEMS_MAX {
             let message = format!("more problems are not listed: {}", self.found - PROBLEMS_MAX);
-            problems.push(problem(Severity::Warning, "more_problems", None, message, "See `restante usage`."));
+            let severity = problems.last().map_or(Severity::Warning, |last| last.severity);
+            problems.push(problem(severity, "more_problems", None, message, "See `restante usage`."));
         }
         Problems { of_cluster, of_tenants: problems }
     }

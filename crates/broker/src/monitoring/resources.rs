@@ -11,10 +11,12 @@ use restante_proto::overview::{Details, Listing, QueueDetails, TopicDetails};
 use restante_proto::permission::Grants;
 use restante_proto::query::{Answer, CursorInfo, Query, QueueLimit, Stats};
 use restante_proto::{Id, Name};
-use restante_state::{Scan, StateMachine, Summary};
+use restante_state::{Scan, ScheduleStop, StateMachine, Summary};
 
-use crate::metrics::page::{Labels, MetricsPage};
+use crate::metrics::page::{Labels, MetricsPage, each, each_by};
 use crate::monitoring::scan::{ScanError, Scanner, Smallest};
+use crate::monitoring::schedules::is_reported;
+use crate::monitoring::tasks::TaskSeries;
 use crate::registry::pollers::Pollers;
 
 /// A backlog or lag of this many messages needs attention even while messages are acked.
@@ -52,6 +54,9 @@ struct Candidate {
     cursor: Option<Name>,
     /// See [`Summary::received`].
     received: u64,
+    /// See [`Summary::waiting`].
+    waiting: u64,
+    has_tasks: bool,
 }
 
 /// A namespace's name, and what the scraper may see in it.
@@ -77,6 +82,8 @@ impl Selection {
             name: item.name.clone(),
             cursor: cursor.cloned(),
             received: item.received,
+            waiting: item.waiting,
+            has_tasks: item.tasks > 0,
         });
     }
 
@@ -115,11 +122,12 @@ pub(crate) async fn put_resources(
     let (mut dead_letters, mut stalled_ms, mut lag) = (0_u64, 0, 0);
     let (mut suspects, mut result_bytes, mut limited) = (0_u64, 0_u64, LIMITS.map(|_| 0));
     let (mut declined_by_all, mut dead_letter_percent) = (0_u64, 0);
-    let (mut schedules, mut blocked) = (0, 0_u64);
+    let (mut schedules, mut blocked, mut stopped, mut tasks) = (0, 0_u64, 0_u64, 0_usize);
     for (scope, (_, grants)) in scopes.iter().enumerate() {
         let add_queue = |queue: Summary<'_>| {
             queues.add(scope, &queue, None, Importance::new(queue.depth, queue.rates.acked_per_minute, queue.received));
             dead_letters = dead_letters.saturating_add(if queue.is_dead_letter_queue { queue.depth } else { 0 });
+            tasks = tasks.saturating_add(queue.tasks as usize);
             stalled_ms = stalled_ms.max(queue.stalled_ms);
             suspects = suspects.saturating_add(queue.suspects);
             declined_by_all = declined_by_all.saturating_add(queue.declined_by_all);
@@ -141,13 +149,16 @@ pub(crate) async fn put_resources(
             topics.add(scope, &topic, None, importance);
         };
         scanner.run(Scan::summaries(grants, Listing::Topics, None, now, add_topic)).await?;
-        scanner.run(Scan::blocked_schedules(grants, |_, _| blocked += 1)).await?;
+        let count_stops = Scan::stopped_schedules(grants, |_, stop, step| match stop {
+            ScheduleStop::Blocked(_) => blocked += 1,
+            ScheduleStop::Overdue(_) | ScheduleStop::Skipping { .. } => stopped += u64::from(is_reported(stop, step)),
+            ScheduleStop::Omitted => {}
+        });
+        scanner.run(count_stops).await?;
         schedules += replica.store.state_machine.lock().schedule_count(grants.namespace());
     }
     let totals = [("queue", queues.total), ("topic", topics.total), ("cursor", cursors.total)];
-    let omitted =
-        totals.map(|(kind, total)| (vec![("kind", kind.to_owned())], total.saturating_sub(METRIC_LABELS_MAX) as u64));
-    page.gauges("series_omitted", "Queues, topics and cursors that have no series of their own.", None, omitted);
+    let omitted = totals.map(|(kind, total)| (kind, total.saturating_sub(METRIC_LABELS_MAX)));
     page.gauge("topics", "Topics.", None, topics.total as u64);
     page.gauge("dead_letter_messages", "Messages in all dead-letter queues.", None, dead_letters);
     let help = "Longest time for which a consumer of any queue has held leases without acking or nacking one.";
@@ -163,22 +174,30 @@ pub(crate) async fn put_resources(
     page.gauges("limited_queues", "Queues that a limit keeps from leasing their ready messages.", None, limited);
     page.gauge("schedules", "Schedules.", None, schedules);
     page.gauge("blocked_schedules", "Schedules that cannot send the occurrence that is due.", None, blocked);
+    page.gauge("stopped_schedules", "Schedules that keep skipping their occurrences, or are overdue.", None, stopped);
 
+    let queues = queues.chosen(&scopes, "queue");
+    let omitted_tasks = tasks.saturating_sub(describe_tasks(scanner, &queues, &scopes).await.put(page));
+    let omitted = omitted.into_iter().chain([("task", omitted_tasks)]);
+    let omitted = Vec::from_iter(omitted.map(|(kind, count)| (vec![("kind", kind.to_owned())], count as u64)));
+    page.gauges("series_omitted", "Queues, topics, cursors and tasks that have no series of their own.", None, omitted);
+    let help = "Delayed jobs of a queue that wait for other jobs.";
+    page.gauges("queue_waiting_jobs", help, None, each(&queues, |queue| queue.waiting));
     put_queues(page, &describe_queues(scanner, queues, &scopes, pollers).await);
     put_topics(page, &describe_topics(scanner, topics, &scopes).await);
     put_cursors(page, &describe_cursors(scanner, cursors, &scopes).await);
     Ok(())
 }
 
-/// Describes the chosen queues. Like the next two functions, it leaves out what was deleted or cannot be read.
+/// Describes the chosen queues. Like the next three functions, it leaves out what was deleted or cannot be read.
 async fn describe_queues(
     scanner: &mut Scanner<'_>,
-    queues: Selection,
+    queues: Vec<(Labels, Candidate)>,
     scopes: &[Scope],
     pollers: &Pollers,
 ) -> Vec<(Labels, (Stats, QueueDetails))> {
     let (mut described, now) = (Vec::new(), scanner.replica.estimated_time());
-    for (labels, Candidate { scope, name, .. }) in queues.chosen(scopes, "queue") {
+    for (labels, Candidate { scope, name, .. }) in queues {
         let grants = &scopes[scope].1;
         if let Ok(Some(mut item)) = scanner.run(Scan::overview_item(grants, Listing::Queues, &name, now)).await
             && let Details::Queue(details) = item.details
@@ -189,6 +208,19 @@ async fn describe_queues(
         }
     }
     described
+}
+
+async fn describe_tasks(scanner: &mut Scanner<'_>, queues: &[(Labels, Candidate)], scopes: &[Scope]) -> TaskSeries {
+    let (mut series, now) = (TaskSeries::default(), scanner.replica.estimated_time());
+    for (labels, Candidate { scope, name, has_tasks, .. }) in queues {
+        let query = Query::Tasks(name.clone());
+        if *has_tasks
+            && let Ok((Answer::Tasks(tasks), _)) = scanner.run(Scan::query(&scopes[*scope].1, &query, now, 0)).await
+        {
+            tasks.into_iter().for_each(|stats| series.add(labels, stats));
+        }
+    }
+    series
 }
 
 async fn describe_topics(
@@ -224,22 +256,6 @@ async fn describe_cursors(
 
 fn seconds(millis: u64) -> f64 {
     millis as f64 / 1000.0
-}
-
-/// One value for each of `items`.
-fn each<T, V>(items: &[(Labels, T)], value: impl Fn(&T) -> V) -> impl Iterator<Item = (Labels, V)> {
-    items.iter().map(move |(labels, item)| (labels.clone(), value(item)))
-}
-
-/// Several values for each of `items`, which the label `label` tells apart.
-fn each_by<T, const N: usize>(
-    items: &[(Labels, T)],
-    label: &'static str,
-    values: impl Fn(&T) -> [(&'static str, u64); N],
-) -> impl Iterator<Item = (Labels, u64)> {
-    items.iter().flat_map(move |(labels, item)| {
-        values(item).map(|(name, value)| ([&labels[..], &[(label, name.to_owned())]].concat(), value))
-    })
 }
 
 fn oldest_age(stats: &Stats) -> f64 {

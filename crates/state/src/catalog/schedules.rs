@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use restante_proto::limits::OBJECT_COST_BYTES;
 use restante_proto::permission::{Action, Grants, Kind};
-use restante_proto::schedule::{Schedule, ScheduleStatus};
+use restante_proto::schedule::{OverlapPolicy, Schedule, ScheduleStatus};
 use restante_proto::sharing::Address;
 use restante_proto::{Id, Name, NamespaceId, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -41,6 +41,14 @@ pub(crate) fn schedule_bytes(schedule: &Schedule) -> u64 {
 }
 
 impl StoredSchedule {
+    /// Whether it is blocked or omitted, or has skipped its occurrences for longer than its `missed_after_ms`.
+    fn may_have_stopped(&self) -> bool {
+        let Self { schedule, status, .. } = self;
+        let is_silent = status.last.is_some_and(|(at, _)| at.plus_ms(schedule.missed_after_ms) < status.handled_up_to);
+        let skips = schedule.overlap == OverlapPolicy::Skip && !status.paused;
+        status.blocked.is_some() || status.omitted_by.is_some() || (skips && is_silent)
+    }
+
     /// Whether `grants` allow one action on its queue, or another on its topic.
     pub fn allows(&self, grants: &Grants, on_queue: Action, on_topic: Action) -> bool {
         match &self.schedule.to {
@@ -65,7 +73,7 @@ pub(crate) struct Schedules {
     by_id: BTreeMap<Id, Box<StoredSchedule>>,
     by_name: BTreeMap<NamespaceId, BTreeMap<Name, Id>>,
     by_due: BTreeMap<NamespaceId, BTreeSet<(Timestamp, Id)>>,
-    blocked: BTreeSet<(NamespaceId, Id)>,
+    stopped: BTreeSet<(NamespaceId, Id)>,
     by_release: BTreeSet<(Id, Id)>,
 }
 
@@ -110,9 +118,9 @@ impl Schedules {
         self.by_name.get(&namespace).map_or(0, |names| names.len() as u64)
     }
 
-    /// The schedules of a namespace that could not send their due occurrence, from the id `from` on.
-    pub fn blocked(&self, namespace: NamespaceId, from: Id) -> impl Iterator<Item = (Id, &StoredSchedule)> {
-        let ids = self.blocked.range((namespace, from)..=(namespace, Id(u64::MAX)));
+    /// The schedules of a namespace that may have stopped sending, from the id `from` on.
+    pub fn stopped(&self, namespace: NamespaceId, from: Id) -> impl Iterator<Item = (Id, &StoredSchedule)> {
+        let ids = self.stopped.range((namespace, from)..=(namespace, Id(u64::MAX)));
         ids.filter_map(|(_, id)| Some((*id, self.get(*id)?)))
     }
 
@@ -125,7 +133,7 @@ impl Schedules {
     pub fn insert(&mut self, id: Id, stored: StoredSchedule) {
         self.by_name.entry(stored.namespace).or_default().insert(stored.name.clone(), id);
         self.by_due.entry(stored.namespace).or_default().extend(stored.due.map(|due| (due, id)));
-        self.blocked.extend(stored.status.blocked.map(|_| (stored.namespace, id)));
+        self.stopped.extend(stored.may_have_stopped().then_some((stored.namespace, id)));
         self.by_release.extend(stored.claim.map(|(release, _)| (release, id)));
         self.by_id.insert(id, Box::new(stored));
     }
@@ -134,18 +142,18 @@ impl Schedules {
     pub fn update(&mut self, id: Id, change: impl FnOnce(&mut StoredSchedule)) {
         let Some(stored) = self.by_id.get_mut(&id) else { return };
         stored.due.map(|due| self.by_due.entry(stored.namespace).or_default().remove(&(due, id)));
-        self.blocked.remove(&(stored.namespace, id));
+        self.stopped.remove(&(stored.namespace, id));
         stored.claim.map(|(release, _)| self.by_release.remove(&(release, id)));
         change(stored);
         self.by_release.extend(stored.claim.map(|(release, _)| (release, id)));
-        self.blocked.extend(stored.status.blocked.map(|_| (stored.namespace, id)));
+        self.stopped.extend(stored.may_have_stopped().then_some((stored.namespace, id)));
         self.by_due.entry(stored.namespace).or_default().extend(stored.due.map(|due| (due, id)));
     }
 
     pub fn remove(&mut self, id: Id) {
         let Some(stored) = self.by_id.remove(&id) else { return };
         stored.due.map(|due| self.by_due.entry(stored.namespace).or_default().remove(&(due, id)));
-        self.blocked.remove(&(stored.namespace, id));
+        self.stopped.remove(&(stored.namespace, id));
         stored.claim.map(|(release, _)| self.by_release.remove(&(release, id)));
         let names = self.by_name.entry(stored.namespace).or_default();
         names.remove(&stored.name);

@@ -8,7 +8,7 @@ use restante_proto::permission::{Action, Grants, Kind, Permission};
 use restante_proto::query::{Answer, CursorInfo, Page, Query, QueueInfo, Scheduled};
 use restante_proto::schedule::ScheduleInfo;
 use restante_proto::sharing::Address;
-use restante_proto::{ErrorCode, Id, Name, RegistrationId, SendRejection, Time};
+use restante_proto::{ErrorCode, Id, Name, RegistrationId, Time};
 
 use super::answers::{capped_names, schedule_info};
 use super::pages::{MessagePage, capped, is_visible};
@@ -117,7 +117,7 @@ fn topics<'a>(grants: &'a Grants, after: &Option<Name>, limit: u32) -> Scan<'a, 
     })
 }
 
-fn shows_schedule(grants: &Grants, caller: Principal, stored: &StoredSchedule, step: &mut ScanStep) -> bool {
+pub(super) fn shows_schedule(grants: &Grants, caller: Principal, stored: &StoredSchedule, step: &mut ScanStep) -> bool {
     step.spend(1 + 2 * stored.schedule.to.name().map_or(0, |name| grants.check_units(name)));
     stored.is_visible(caller, grants)
 }
@@ -132,23 +132,6 @@ fn schedules<'a>(grants: &'a Grants, after: &Option<Name>, limit: u32) -> Scan<'
             Ok(shows_schedule(grants, caller, stored, step).then(|| schedule_info(stored, false)))
         })
     })
-}
-
-impl<'a> Scan<'a, ()> {
-    /// Calls `visit` for the schedules that `grants` may see and that could not send their due occurrence, with the reason.
-    pub fn blocked_schedules(grants: &'a Grants, mut visit: impl FnMut(&Name, SendRejection) + Send + 'a) -> Self {
-        let (mut from, caller) = (Id(0), Principal::of(grants.actor()));
-        Scan::new(move |reader, step| {
-            for (id, stored) in reader.catalog.schedules.blocked(grants.namespace(), from) {
-                step.begin_item()?;
-                if let Some(reason) = stored.status.blocked.filter(|_| shows_schedule(grants, caller, stored, step)) {
-                    visit(&stored.name, reason);
-                }
-                from = Id(id.0.saturating_add(1));
-            }
-            Ok(())
-        })
-    }
 }
 
 fn cursors<'a>(

@@ -8,6 +8,7 @@ pub(crate) mod overdue;
 pub(crate) mod overview;
 mod pages;
 pub(crate) mod scan;
+pub(crate) mod schedules;
 mod search;
 mod sessions;
 mod subscriptions;

@@ -73,6 +73,10 @@ pub struct Summary<'a> {
     pub dead_letter_percent: u64,
     /// What a queue's results count against its limit, in bytes.
     pub result_bytes: u64,
+    /// Number of a queue's jobs that wait for other jobs.
+    pub waiting: u64,
+    /// Number of tasks for which a queue has statistics.
+    pub tasks: u32,
     /// A topic's cursors, in name order.
     pub cursors: Vec<CursorSummary>,
 }
@@ -172,6 +176,8 @@ impl<'a> Scan<'a, ()> {
                             declined_by_all: 0,
                             dead_letter_percent: 0,
                             result_bytes: 0,
+                            waiting: 0,
+                            tasks: 0,
                             cursors: Vec::new(),
                         },
                     });
@@ -270,6 +276,8 @@ impl Reader<'_> {
             declined_by_all: self.catalog.declined_by_all(destination).map(|lane| lane.ready).sum(),
             dead_letter_percent: self.catalog.dead_letter_percent(destination),
             result_bytes: destination.queue().map_or(0, |queue| queue.results.bytes),
+            waiting: destination.queue().map_or(0, |queue| queue.jobs.waiting),
+            tasks: destination.queue().map_or(0, |queue| queue.jobs.tasks),
             cursors: Vec::new(),
         }
     }
