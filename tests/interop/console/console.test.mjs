@@ -100,7 +100,7 @@ test("a queue is created, filled, browsed, changed, purged and deleted", async (
     [120_000, 1.5 * 2 ** 20, "drop-oldest", null, true],
   );
   await admin.click("Resume");
-  await page.getByRole("button", { name: "Pause" }).waitFor();
+  await page.getByRole("button", { name: "Pause", exact: true }).waitFor();
 
   // Enter alone does not confirm a destructive action.
   await admin.figure("Backlog", "1");
@@ -153,22 +153,113 @@ test("a queue gets limits, and its jobs are looked up, run now and cancelled", a
   await api("POST", `leases/${job.lease}/progress`, { progress: "page <17>" });
   await admin.go("queues/reports", "reports");
   await admin.see("web-1, pid 4711", admin.row("reporter"));
-  await admin.tab("Jobs");
   async function show(id) {
+    await admin.go("queues/reports/jobs", "reports");
     await admin.fill({ "Job id": String(id) }, page);
     await admin.click("Show job");
   }
   await show(later);
   await admin.click("Run now");
+  await admin.go("queues/reports", "reports");
   await admin.see("has reached its limit of 1 job in flight");
+  await show(later);
   await admin.act("Cancel job", "Cancel the job");
-  await admin.see(/^Cancelled$/, page.locator(".job"));
+  await admin.see(/^Cancelled$/, page.locator(".page-header"));
   await show(job.message_id);
   await admin.see("page <17>");
   await api("POST", `leases/${job.lease}/ack`, { result_json: { pages: 40 } });
-  await eventually(() => page.locator(".payload pre").allTextContents(), ['{\n  "pages": 40\n}']);
+  await eventually(() => page.locator("pre[aria-label=Result]").allTextContents(), ['{\n  "pages": 40\n}']);
   await admin.go("queues/reports.dlq", "reports.dlq");
   await admin.see("No dead letters");
+});
+
+/** Sends `count` jobs of a task to a queue that has no ready ones, and fails each once. */
+async function fail(queue, task, count, reason, options) {
+  const payloads = Array.from({ length: count }, (_, order) => JSON.stringify({ order }));
+  await send({ queue }, payloads, { headers: { task }, ...options });
+  await eventually(async () => {
+    const { messages } = await api("POST", `queues/${queue}/receive`, { max_messages: 50, name: "clerk" });
+    await Promise.all(messages.map(({ lease, offset }) => call("POST", `leases/${lease}/nack`, { reason: `${reason} ${offset}` })));
+    const { ready, in_flight } = await stats(queue);
+    return ready + in_flight;
+  }, 0);
+}
+
+const jobCounts = async (queue, state) =>
+  (await api("GET", `queues/${queue}/job-counts?state=${state}`)).counts.map(({ task, jobs }) => [task, jobs]);
+
+test("the 142 dead receipts among 252 dead jobs are retried in at most five clicks", async () => {
+  await api("PUT", "queues/shop", { max_attempts: 1 });
+  await fail("shop", "charge_card", 90, "CardDeclined: card");
+  await fail("shop", "send_receipt", 142, "SMTPError: no answer for mail");
+  await fail("shop", "resize", 20, "ValueError: bad image");
+  await admin.go("", "Overview");
+  await page.evaluate(() => {
+    window.clicks = 0;
+    addEventListener("click", () => window.clicks++, true);
+  });
+  await verdict().getByRole("listitem").filter({ hasText: "252 failed" }).getByRole("link", { name: "Show failures" }).click();
+  await admin.act("Retry", "Retry 142 jobs", {}, admin.row("SMTPError: no answer for mail #"));
+  assert.ok((await page.evaluate(() => window.clicks)) <= 5);
+  assert.deepEqual(await jobCounts("shop", "ready"), [["send_receipt", 142]]);
+  assert.deepEqual(await jobCounts("shop", "dead_lettered"), [["charge_card", 90], ["resize", 20]]);
+});
+
+test("jobs are searched, counted by task, and deleted in bulk through a lost response", async () => {
+  await admin.fill({ Task: "charge_card", "Arguments contain": '"order":7}' }, page);
+  await admin.see("1 job matches");
+  await page.getByRole("table", { name: "Jobs" }).getByRole("link").click();
+  await admin.see(/clerk.*CardDeclined: card 8/, page.getByRole("table", { name: "Attempts" }));
+  await admin.see('"order": 7');
+  await admin.go("queues/shop/tasks", "shop");
+  await admin.see("100% in all", admin.row("resize"));
+  await admin.row("resize").getByRole("link", { name: "20", exact: true }).click();
+  await admin.click("Delete all");
+  await admin.see("Delete 20 jobs", admin.dialog);
+  await api("DELETE", "queues/shop/messages");
+  await fail("shop", "resize", 1, "ValueError: after the count");
+  async function loseResponse(route) {
+    await admin.see("0 of 20", admin.dialog);
+    await route.fetch();
+    await route.abort();
+  }
+  await page.route("**/job-actions", loseResponse, { times: 1 });
+  await admin.confirm("Delete 20 jobs");
+  assert.deepEqual(await jobCounts("shop", "dead_lettered"), [["charge_card", 90], ["resize", 1]]);
+});
+
+test("a Django id leads to a job, whose graph leads to its failed dependency", async () => {
+  const [{ message_id: id }] = (await send({ queue: "shop" }, ["{}"], { headers: { task: "join" }, wait: { expects: 9 } })).outcomes;
+  const awaited_by = { queue: "shop", id };
+  await send({ queue: "shop" }, numbered(1, 8), { awaited_by, delay_ms: 3_600_000 });
+  await fail("shop", "last_part", 1, "OSError: part", { awaited_by });
+  const result = "ab".repeat(16);
+  await api("PUT", "topics/django.task-records/retention");
+  await send({ topic: "django.task-records" }, [JSON.stringify({ queue: "shop", job: id })], { key: `enqueued:${result}` });
+
+  await admin.go("jobs", "Jobs");
+  await admin.fill({ "Job id": result }, page);
+  await admin.click("Show job");
+  await admin.see("0 of 9 acked, 1 failed");
+  await admin.click("Failed");
+  await page.getByRole("link", { name: "last_part" }).click();
+  await admin.click("Retry job");
+  await admin.see(/0 of 9 acked$/, page.getByRole("list", { name: "Dependents" }));
+  for (const queue of ["shop", "shop.dlq"]) await call("DELETE", `queues/${queue}`);
+});
+
+test("retrying jobs need no consumers; their queue is paused for a time, and takes a unique job once", async () => {
+  await api("PUT", "queues/hooks", { backoff_ms: 3_600_000, max_backoff_ms: 3_600_000, jitter_percent: 0 });
+  await fail("hooks", "notify", 12, "TooManyRequests: hook");
+  await admin.go("queues/hooks", "hooks");
+  await admin.see("more consumers would not help");
+  await admin.act("Pause for a time", "Pause", { Duration: "2h" });
+  await admin.see(/delivers none for another [12]h/);
+  for (const Payload of ["1", "2"]) await admin.act("Send message", "Send", { Task: "sync", Payload, "Unique key": "k" });
+  assert.deepEqual(await jobCounts("hooks", "ready"), [["sync", 1]]);
+  await admin.click("Resume");
+  await eventually(async () => (await api("GET", "queues/hooks")).paused_for_ms ?? null, null);
+  await call("DELETE", "queues/hooks");
 });
 
 test("a schedule is created, edited, run, paused and deleted", async () => {
@@ -315,7 +406,7 @@ test("a restricted user sees only what it may, until it is disabled", async () =
   await ann.logIn({ User: "ann", Password: PASSWORD });
   await ann.see("consume queue:audit");
   const links = await ann.page.getByRole("navigation", { name: "Main" }).getByRole("link").allTextContents();
-  assert.deepEqual(links, ["Overview", "Queues", "Schedules", "Topics", "Clients", "MQTT", "Usage", "Quotas", "API reference"]);
+  assert.deepEqual(links, ["Overview", "Queues", "Jobs", "Schedules", "Topics", "Clients", "MQTT", "Usage", "Quotas", "API reference"]);
   await ann.go("quotas", "Quotas");
   await ann.row("default").waitFor();
   await ann.go("queues", "Queues");
@@ -393,12 +484,14 @@ test("MQTT sessions and retained messages are browsed and deleted", async () => 
 test("no page is wider than a phone, whatever the names are", async () => {
   const hostile = encodeURIComponent(HOSTILE);
   await api("PUT", `queues/${hostile}`);
-  await send({ queue: HOSTILE }, [HOSTILE], { key: HOSTILE, headers: { name: HOSTILE } });
+  const { outcomes } = await send({ queue: HOSTILE }, [HOSTILE], { key: HOSTILE, headers: { task: HOSTILE } });
   await api("PUT", `schedules/${hostile}`, { cron: "0 0 29 2 *", to: { queue: HOSTILE }, payload: HOSTILE });
   const tabs = (kind, name, title, ids) => ids.map((id) => [`${kind}/${name}/${id}`, title]);
   const routes = [
     ["", "Overview"],
     ["queues", "Queues"],
+    ["jobs", "Jobs"],
+    [`jobs/${outcomes[0].message_id}`, HOSTILE],
     ["schedules", "Schedules"],
     [`schedules/${hostile}`, HOSTILE],
     ["topics", "Topics"],
@@ -414,7 +507,7 @@ test("no page is wider than a phone, whatever the names are", async () => {
     ["access/tokens", "Access"],
     ...tabs("topics", "orders.new", "orders.new", ["activity", "messages", "settings"]),
     ...tabs("clients", "bob", "bob", ["messages", "activity", "subscriptions", "settings"]),
-    ...tabs("queues", hostile, HOSTILE, ["activity", "jobs", "settings", "messages"]),
+    ...tabs("queues", hostile, HOSTILE, ["activity", "jobs", "tasks", "settings", "messages"]),
   ];
   const overflow = () =>
     page.evaluate(() =>

@@ -11,6 +11,7 @@ import { identity, isAdmin, logOut, session, watchIdentity } from "./lib/session
 import { Access } from "./pages/access.js";
 import { Account, Login } from "./pages/account.js";
 import { Client, Clients } from "./pages/clients.js";
+import { Job, Jobs } from "./pages/jobs.js";
 import { Mqtt } from "./pages/mqtt.js";
 import { Overview, ServersAndEvents } from "./pages/overview.js";
 import { Queue, Queues } from "./pages/queues.js";
@@ -29,6 +30,7 @@ const NAMESPACES_INTERVAL_MS = 30_000;
 const SECTIONS = [
   { id: "", title: "Overview", icon: "layout-dashboard", Page: Overview },
   { id: "queues", title: "Queues", icon: "layers", Page: Queues, Detail: Queue },
+  { id: "jobs", title: "Jobs", icon: "circle-check", Page: Jobs, Detail: Job },
   { id: "schedules", title: "Schedules", icon: "clock", Page: Schedules, Detail: Schedule },
   { id: "topics", title: "Topics", icon: "radio-tower", Page: Topics, Detail: Topic },
   { id: "clients", title: "Clients", icon: "users", Page: Clients, Detail: Client },

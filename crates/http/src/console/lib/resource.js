@@ -3,6 +3,9 @@ import { request } from "./api.js";
 import { store, useEffect, useRef, useState } from "./preact.js";
 
 const INTERVAL_MS = 2000;
+/** After several requests, the pause is this many times as long as they took, which bounds the load on a server. */
+const PAUSE_FACTOR = 10;
+const PAUSE_MAX_MS = 30_000;
 const RETRY_MS = 1000;
 /** A proxy picks another server for the next request, so a single failure is not reported. */
 const FAILURES_TO_REPORT = 2;
@@ -30,9 +33,10 @@ document.addEventListener("visibilitychange", () => isVisible.set(!document.hidd
  * Loads `url` every `intervalMs` while the tab is visible, and returns `{ data, error, isLoading }`.
  *
  * A null `url` loads nothing. With `keep`, the data of the previous URL stays until the new one has loaded. A `paused`
- * resource is loaded again only by `refresh`.
+ * resource is loaded again only by `refresh`. `read(get)` loads data that takes several calls of `get(url)`; `url` then only
+ * identifies that data.
  */
-export function useResource(url, { intervalMs = INTERVAL_MS, keep = false, paused = false } = {}) {
+export function useResource(url, { intervalMs = INTERVAL_MS, keep = false, paused = false, read } = {}) {
   const [state, setState] = useState({});
   const loadedAt = useRef();
   const isActive = isVisible.use() && !paused;
@@ -45,7 +49,13 @@ export function useResource(url, { intervalMs = INTERVAL_MS, keep = false, pause
     let timer;
     let failures = 0;
     async function load() {
-      const { data, error } = await request("GET", url, { signal: aborter.signal }).then(
+      const startedAt = Date.now();
+      let requests = 0;
+      function get(url) {
+        requests += 1;
+        return request("GET", url, { signal: aborter.signal });
+      }
+      const { data, error } = await (read ? read(get) : get(url)).then(
         (data) => ({ data }),
         (error) => ({ error }),
       );
@@ -59,7 +69,8 @@ export function useResource(url, { intervalMs = INTERVAL_MS, keep = false, pause
         setOutdated(loadedAt, { error, loadedAt: loadedAt.current });
         setState((previous) => ({ url, error, data: previous.url === url ? previous.data : undefined }));
       }
-      if (failures > 0 || isActive) timer = setTimeout(load, failures > 0 ? RETRY_MS : intervalMs);
+      const pauseMs = Math.max(intervalMs, requests > 1 ? Math.min(PAUSE_FACTOR * (Date.now() - startedAt), PAUSE_MAX_MS) : 0);
+      if (failures > 0 || isActive) timer = setTimeout(load, failures > 0 ? RETRY_MS : pauseMs);
     }
     load();
     return () => {
@@ -74,14 +85,14 @@ export function useResource(url, { intervalMs = INTERVAL_MS, keep = false, pause
 
 /**
  * Loads a list that the API pages by position. `url(position)` returns the URL of a page, and `next(data, position)` the
- * position after it, or nothing at the end. The first page's position is undefined.
+ * position after it, or nothing at the end. The first page's position is undefined. The option `read` also gets the position.
  *
  * Returns the resource with its `position` and `number`, and with `back` and `forward` where they are possible.
  */
-export function usePages(url, next, options) {
+export function usePages(url, next, { read, ...options } = {}) {
   const [positions, setPositions] = useState([]);
   const position = positions.at(-1);
-  const resource = useResource(url(position), { keep: true, ...options });
+  const resource = useResource(url(position), { keep: true, read: read && ((get) => read(get, position)), ...options });
   const loaded = useRef();
   if (!resource.isLoading) loaded.current = position;
   const following = resource.data && next(resource.data, loaded.current);

@@ -5,7 +5,7 @@ import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
 import { href } from "../lib/router.js";
 import { identity, useMay } from "../lib/session.js";
-import { LARGE_BACKLOG, QueueName, QueueStatus, columns, diagnose, hasTraffic } from "../parts/backlog.js";
+import { Advice, LARGE_BACKLOG, QueueName, QueueStatus, byUrgency, columns, diagnose, hasTraffic } from "../parts/backlog.js";
 import { Events, ServerState, Verdict } from "../parts/cluster.js";
 import { Link } from "../parts/detail.js";
 import { History } from "../parts/history.js";
@@ -16,7 +16,7 @@ import { Permissions } from "./account.js";
 const ROWS = 5;
 /** Number of queues that are examined in each order. */
 const CANDIDATES = 20;
-const FINDINGS_MAX = 3;
+const FINDINGS_MAX = 5;
 const INTERVAL_MS = 3000;
 
 const NAME = { title: "Queue", kind: "name", cell: (queue) => html`<${QueueName} queue=${queue} />` };
@@ -48,17 +48,10 @@ const SERVER_COLUMNS = [
 
 const useListing = (kind, query) => useResource(`overview/${kind}?${query}`, { intervalMs: INTERVAL_MS });
 
-const URGENCY = { bad: 3, warning: 2, info: 1 };
-
-/** Orders queues by how urgent their finding is, and then by their backlog. Those without a finding keep their order. */
-function byUrgency(one, other) {
-  const [first, second] = [one, other].map((queue) => URGENCY[diagnose(queue)?.tone] ?? 0);
-  return second - first || (first > 0 ? other.depth - one.depth : 0);
-}
-
 function queueFinding(queue) {
-  const { message, action } = diagnose(queue);
-  return { tone: "warning", message: html`Queue <${Link} kind="queue" name=${queue.name} /> ${message}`, action };
+  const finding = diagnose(queue);
+  const message = html`Queue <${Link} kind="queue" name=${queue.name} /> ${finding.message}`;
+  return { tone: "warning", message, action: html`<${Advice} ...${finding} />` };
 }
 
 function inboxFinding({ name, depth }) {
@@ -109,7 +102,9 @@ export function Overview({ cluster }) {
   const inboxes = useListing("clients", `sort=depth&backlog=true&limit=${ROWS}`);
 
   const candidates = [oldest, stalled, deepest].flatMap(({ data }) => data?.items ?? []);
-  const stuck = [...new Map(candidates.map((queue) => [queue.name, queue])).values()].sort(byUrgency).slice(0, ROWS);
+  const stuck = [...new Map(candidates.map((queue) => [queue.name, queue])).values()]
+    .sort((one, other) => byUrgency(diagnose(one), diagnose(other)))
+    .slice(0, ROWS);
   // The verdict itself lists the queues that their results have stopped.
   const urgent = stuck.filter((queue) => diagnose(queue)?.tone === "bad" && queue.limited_by !== "results");
   const fullest = inboxes.data?.items ?? [];

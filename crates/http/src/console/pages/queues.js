@@ -1,11 +1,12 @@
 // The list of queues, and the page of one queue.
 import { change, ensure, path, requireNew, withQuery } from "../lib/api.js";
-import { NONE, age, number, plural, rate } from "../lib/format.js";
+import { NONE, age, duration, number, plural, rate } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
 import { go, href } from "../lib/router.js";
 import { maySome, useMay } from "../lib/session.js";
 import {
+  Advice,
   BacklogFigures,
   QueueName,
   QueueStatus,
@@ -17,11 +18,13 @@ import {
 } from "../parts/backlog.js";
 import { Counters, DetailPage, OVERFLOW_FIELD, RETRY_FIELDS, Settings, purge } from "../parts/detail.js";
 import { History } from "../parts/history.js";
-import { JobLookup, RunNow, jobHref, runRetries } from "../parts/jobs.js";
+import { RunNow, jobHref, runRetries } from "../parts/jobs.js";
 import { Listing, useRow } from "../parts/listing.js";
 import { MESSAGES_PER_PAGE, MessageBrowser, Delayed } from "../parts/messages.js";
+import { QueueJobs } from "../parts/search.js";
 import { compose } from "../parts/send.js";
 import { Subscriptions } from "../parts/subscriptions.js";
+import { Tasks } from "../parts/tasks.js";
 import { Badge, Button, Card, Empty, Notice, PageHeader, Value } from "../ui/basics.js";
 import { ask, perform } from "../ui/dialog.js";
 import { PagedTable } from "../ui/table.js";
@@ -38,12 +41,14 @@ const FIELDS = [
   OVERFLOW_FIELD,
   { name: "ttl_ms", label: "Time to live", type: "duration", unset: "No limit", half: true },
   { name: "concurrency_limit", label: "Maximum jobs in flight", type: "number", unset: "No limit", half: true },
+  { name: "group_concurrency_limit", label: "Maximum in flight per group", type: "number", unset: "No limit", half: true },
   { name: "rate_count", label: "Rate limit in jobs", type: "number", unset: "No limit", half: true },
   { name: "rate_per_ms", label: "Rate period", type: "duration", unset: "1s", half: true },
   { name: "rate_burst", label: "Rate burst", type: "number", unset: "Automatic", half: true },
   { name: "result_ttl_ms", label: "Keep results for", type: "duration", unset: "Not kept", half: true },
   { name: "max_result_bytes", label: "Maximum size of results", type: "size", unset: "Cluster quota", half: true },
   { name: "decline_timeout_ms", label: "Keep declined jobs for", type: "duration", unset: "1d", half: true },
+  { name: "private_jobs", label: "Private jobs", type: "checkbox", hint: "A user who may only send sees just its own jobs and results." },
 ];
 
 /** The values of `FIELDS`, which have the rate limit in three parts. */
@@ -91,7 +96,7 @@ function create() {
   ask({
     title: "Create a queue",
     fields: [{ name: "name", label: "Name", required: true }, ...FIELDS.map(optional)],
-    initial: { overflow: "reject" },
+    initial: { overflow: "reject", private_jobs: true },
     confirm: "Create queue",
     async action(_, { name, ...settings }) {
       await requireNew(path`queues/${name}`, `queue ${name}`);
@@ -193,7 +198,7 @@ function Messages({ queue: { name, id }, mayManage }) {
     });
   }
   const actions = ({ offset, message_id, state, dead_letter }) => html`
-    ${!dead_letter && html`<a class="button small" href=${jobHref(name, message_id)}>Show job</a>`}
+    <a class="button small" href=${jobHref(dead_letter?.origin.queue ?? name, message_id)}>Show job</a>
     ${mayManage && state !== "in_flight" && html`
       ${state === "retrying" && html`<${RunNow} queue=${name} job=${message_id} />`}
       ${dead_letter && html`
@@ -233,6 +238,20 @@ function remove({ name, stats }) {
   });
 }
 
+function pauseForATime(name) {
+  ask({
+    title: `Pause ${name} for a time`,
+    body: "It accepts jobs, but starts none until the time is over. Running jobs continue.",
+    fields: [{ name: "duration_ms", label: "Duration", type: "duration", required: true, hint: "At most 1d." }],
+    initial: { duration_ms: 300_000 },
+    confirm: "Pause",
+    async action(body) {
+      await ensure("POST", path`queues/${name}/pause`, body);
+      return `Paused ${name} for ${duration(body.duration_ms)}.`;
+    },
+  });
+}
+
 /** The content of a default dead-letter queue before its first message. */
 const UNUSED_DEAD_LETTER_QUEUE = {
   badges: html`<${Badge}>Dead-letter queue<//>`,
@@ -256,15 +275,18 @@ export function Queue({ name, tab }) {
   ];
 
   function content(queue) {
-    const { stats, settings } = queue;
+    const { stats, settings, waiting = 0 } = queue;
     if (queue.id === 0) return UNUSED_DEAD_LETTER_QUEUE;
-    const finding = row && diagnose(row, settings);
+    const paused = settings.paused || queue.paused_for_ms != null;
+    const finding = row && diagnose({ ...row, paused }, { ...settings, paused_for_ms: !settings.paused && queue.paused_for_ms });
     const holdsDeadLetters = row?.dead_letter ?? name.endsWith(".dlq");
+    // Dead letters are listed as jobs of their origin, unless workers process them here.
+    const hasJobs = !holdsDeadLetters || stats.counters.acked > 0;
     const removable = depthOf(stats) - stats.in_flight;
     const togglePause = () =>
       perform(async () => {
-        await ensure("PATCH", url, { paused: !settings.paused });
-        return `${settings.paused ? "Resumed" : "Paused"} ${name}.`;
+        await ensure("PATCH", url, { paused: !paused });
+        return `${paused ? "Resumed" : "Paused"} ${name}.`;
       });
     const purgeQueue = () =>
       purge({ name, url: `${url}/messages`, count: removable, remark: "Leased and delayed messages stay." });
@@ -296,10 +318,11 @@ export function Queue({ name, tab }) {
     return {
       badges: html`
         ${holdsDeadLetters && html`<${Badge}>Dead-letter queue<//>`}
-        ${settings.paused && html`<${Badge} tone="info">Paused<//>`}`,
+        ${paused && html`<${Badge} tone="info">Paused<//>`}`,
       actions: html`
         ${mayManage && html`
-          <${Button} icon=${settings.paused ? "play" : "pause"} onClick=${togglePause}>${settings.paused ? "Resume" : "Pause"}<//>
+          <${Button} icon=${paused ? "play" : "pause"} onClick=${togglePause}>${paused ? "Resume" : "Pause"}<//>
+          ${!paused && html`<${Button} icon="clock" label="Pause for a time" onClick=${() => pauseForATime(name)} />`}
           ${stats.retrying > 0 && html`<${Button} onClick=${() => runRetries(name, stats.retrying)}>Retry now<//>`}
           <${Button} disabled=${removable === 0} onClick=${purgeQueue}>Purge<//>
           <${Button} icon="trash" label="Delete queue" onClick=${() => remove(queue)} />`}
@@ -310,8 +333,10 @@ export function Queue({ name, tab }) {
         ${!holdsDeadLetters && maySend && html`
           <${Button} kind="primary" icon="send" onClick=${() => compose({ to: { queue: name } })}>Send message<//>`}`,
       summary: html`
-        ${finding && html`<${Notice} tone=${finding.tone} title="This queue ${finding.message}.">${finding.action}<//>`}
-        <${BacklogFigures} stats=${stats} more=${figures} />`,
+        ${finding && html`<${Notice} tone=${finding.tone} title="This queue ${finding.message}.">
+          <${Advice} ...${finding} failures=${tab !== "jobs" && finding.failures} />
+        <//>`}
+        <${BacklogFigures} stats=${stats} waiting=${waiting} more=${figures} />`,
       tabs: [
         // A user who opens a dead-letter queue wants to see the errors.
         holdsDeadLetters && messages,
@@ -323,18 +348,19 @@ export function Queue({ name, tab }) {
             <${History} scope=${{ queue: name }} />
             <${Counters} counters=${stats.counters} />`,
         },
-        !holdsDeadLetters && messages,
-        (maySend || mayConsume) && {
+        hasJobs && (maySend || mayConsume) && {
           id: "jobs",
           title: "Jobs",
-          content: html`<${JobLookup} queue=${queue} mayManage=${mayManage} />`,
+          content: html`<${QueueJobs} queue=${queue} mayConsume=${mayConsume} mayManage=${mayManage} />`,
         },
+        hasJobs && { id: "tasks", title: "Tasks", content: html`<${Tasks} queue=${name} mayConsume=${mayConsume} />` },
+        !holdsDeadLetters && messages,
         mayConsume && {
           id: "delayed",
           title: "Delayed",
-          count: stats.delayed,
+          count: stats.delayed - waiting,
           content: html`
-            <${Delayed} query=${{ queue: name }} count=${stats.delayed} mayCancel=${mayManage}
+            <${Delayed} query=${{ queue: name }} count=${stats.delayed - waiting} mayCancel=${mayManage}
               actions=${({ message_id }) => html`<${RunNow} queue=${name} job=${message_id} />`} />`,
         },
         {

@@ -9,7 +9,7 @@ import { Destination, DetailPage, Link, splitDestination } from "../parts/detail
 import { jobHref } from "../parts/jobs.js";
 import { Payload } from "../parts/messages.js";
 import { MESSAGE_FIELDS, toMessage } from "../parts/send.js";
-import { Badge, Button, Card, Empty, Facts, Figures, Notice, PageHeader, Time, Value } from "../ui/basics.js";
+import { Badge, Button, Card, Empty, Facts, Figures, Notice, PageHeader, Prose, Time, Value } from "../ui/basics.js";
 import { ask, perform } from "../ui/dialog.js";
 import { describe } from "../ui/form.js";
 import { PagedTable, Table } from "../ui/table.js";
@@ -185,11 +185,13 @@ const COLUMNS = [
 ];
 
 export function Schedules() {
+  const stopped = useResource("status/namespace").data?.problems.filter(({ code }) => code === "schedule_stopped");
   const mayChange = maySend() || maySome("manage", "queue") || maySome("manage", "topic");
   return html`
     <${PageHeader} title="Schedules">
       ${maySend() && html`<${Button} kind="primary" icon="plus" onClick=${create}>Create schedule<//>`}
     <//>
+    ${stopped?.map(({ message, action }) => html`<${Notice} tone="warning" title=${sentence(message)}><${Prose} text=${action} /><//>`)}
     <${Card}>
       <${PagedTable} label="Schedules" url="schedules" field="schedules" rowKey=${({ name }) => name}
         columns=${mayChange ? [...COLUMNS, { kind: "buttons wide", cell: rowButtons }] : COLUMNS}

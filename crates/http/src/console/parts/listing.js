@@ -14,17 +14,23 @@ const OFFSET_MAX = 100_000;
 /** Returns the row of one of the `kind`, such as `queues`, once it has loaded. */
 export const useRow = (kind, name) => useResource(withQuery(`overview/${kind}`, { name })).data?.items[0];
 
-function Search({ label, value }) {
-  const input = useRef();
+/** The attributes of an input that edits the route's query parameter `name`, once the user pauses. */
+export function useTypedQuery(name) {
+  const value = route.use().query[name] ?? "";
   const [typed, setTyped] = useState(null);
   useEffect(() => {
     if (typed === null) return;
     const timer = setTimeout(() => {
-      setQuery({ search: typed, page: null });
+      setQuery({ [name]: typed, page: null });
       setTyped(null);
     }, TYPING_DELAY_MS);
     return () => clearTimeout(timer);
   }, [typed]);
+  return { value: typed ?? value, onInput: (event) => setTyped(event.target.value) };
+}
+
+function Search({ label }) {
+  const input = useRef();
   useEffect(() => {
     function focus(event) {
       if (event.key !== "/" || event.target.closest("input, textarea, select, dialog")) return;
@@ -38,8 +44,7 @@ function Search({ label, value }) {
     <div class="search">
       <${Icon} name="search" />
       <input ref=${input} type="search" aria-label=${label} aria-keyshortcuts="/" placeholder=${label}
-        maxlength="255" spellcheck=${false}
-        value=${typed ?? value} onInput=${(event) => setTyped(event.target.value)} />
+        maxlength="255" spellcheck=${false} ...${useTypedQuery("search")} />
       <kbd aria-hidden="true">/</kbd>
     </div>`;
 }
@@ -87,7 +92,7 @@ export function Listing({ kind, columns, filters, defaultSort, summary, empty })
   return html`
     <${Card}>
       <div class="toolbar">
-        <${Search} label="Search ${kind}" value=${search} />
+        <${Search} label="Search ${kind}" />
         <${Segments} label="Filter" options=${titles} value=${filter} onChange=${(filter) => setQuery({ filter, page: null })} />
       </div>
       <div aria-busy=${Boolean(resource.isLoading)}><${Loaded} resource=${resource}>${rows}<//></div>

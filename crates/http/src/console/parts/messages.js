@@ -29,7 +29,7 @@ function highlight(json) {
 }
 
 /** The last line of a traceback says what went wrong. A stack trace says so in its first. */
-function gist(error) {
+export function gist(error) {
   const lines = error.trim().split("\n");
   const line = lines[0].startsWith("Traceback") ? lines.at(-1) : lines[0];
   return line.length > GIST_CHARACTERS ? `${line.slice(0, GIST_CHARACTERS)}…` : line;
@@ -75,6 +75,7 @@ export function Payload({ message, what = "Payload", file = `message-${message.m
 export function Details({ message, actions }) {
   const { dead_letter: dead, headers, receipt } = message;
   const facts = [
+    ["Task", headers.task],
     ["Accepted", html`<time datetime=${message.timestamp}>${message.timestamp}</time>`],
     ["From", message.from],
     ["Topic", message.topic != null && html`<${Link} kind="topic" name=${message.topic} />`],
@@ -109,7 +110,7 @@ export function Details({ message, actions }) {
     </div>`;
 }
 
-function preview({ payload, payload_base64, receipt }) {
+export function preview({ payload, payload_base64, receipt }) {
   if (receipt) return html`<em>Delivery receipt</em>`;
   if (payload_base64 != null)
     return html`<em>Binary, ${size(Math.floor((payload_base64.replace(/=+$/, "").length * 3) / 4))}</em>`;
@@ -138,13 +139,15 @@ export function MessageBrowser({ title = "Messages", url, next, messages, action
 
   const item = (message) => {
     const key = keyOf(message);
+    const { task } = message.headers;
     return html`
       <li key=${key}>
         <button type="button" class="summary" aria-expanded=${key === opened} onClick=${() => setOpened(key === opened ? null : key)}>
           <${Icon} name="chevron-right" />
           ${message.offset > 0 && html`<span class="offset">#${message.offset}</span>`}
           <time datetime=${message.timestamp}>${dateTime(message.timestamp)}</time>
-          <span class="sender">${showsTopics ? message.topic : message.from}</span>
+          ${(showsTopics || !task) && html`<span class="sender">${showsTopics ? message.topic : message.from}</span>`}
+          ${task && html`<strong class="task" title=${task}>${task}</strong>`}
           ${message.key != null && html`
             <span class="sender"><${Icon} name="key-round" /><span class="visually-hidden">key</span> ${message.key}</span>`}
           <code>${preview(message)}</code>

@@ -4,6 +4,7 @@ import { dateTime, plural } from "../lib/format.js";
 import { isJson } from "../lib/payload.js";
 import { ask } from "../ui/dialog.js";
 import { splitDestination } from "./detail.js";
+import { FAILURE_POLICIES } from "./jobs.js";
 
 const DESTINATION_FIELDS = [
   {
@@ -52,6 +53,40 @@ const SEND_FIELDS = [
   { name: "delay_ms", label: "Delay", type: "duration", unset: "None", half: true, advanced: true },
 ];
 
+const TASK_FIELD = { name: "task", label: "Task", unset: "None", hint: "A task takes its arguments as a JSON object in the payload." };
+
+const RELATION_FIELDS = [
+  { name: "unique_key", label: "Unique key", unset: "None", half: true },
+  {
+    name: "unique_mode",
+    label: "If a job has this key",
+    type: "select",
+    options: { started: "Keep that job, unless it has started", ended: "Keep that job, unless it has ended", debounce: "Replace it, and restart the delay" },
+    when: ({ unique_key }) => Boolean(unique_key),
+  },
+  { name: "depends_on", label: "Depends on", type: "lines", hint: "One job per line: its id, or QUEUE:ID for one in another queue." },
+  {
+    name: "on_failure",
+    label: "If a dependency fails",
+    type: "select",
+    options: FAILURE_POLICIES,
+    when: ({ depends_on }) => Boolean(depends_on),
+  },
+].map((field) => ({ ...field, advanced: true }));
+
+/** The members of a message to `queue` for the values of `RELATION_FIELDS`. */
+function toRelations(queue, { unique_key: key, unique_mode: until, depends_on, on_failure }) {
+  function parseJob(line) {
+    const [, name = queue, id] = line.match(/^(?:(.+):)?(\d+)$/) ?? [];
+    if (!id) throw new Error(`the dependency \`${line}\` must be a job id, or \`QUEUE:ID\``);
+    return { queue: name, id: Number(id) };
+  }
+  return {
+    ...(key && (until === "debounce" ? { debounce: { key } } : { unique: { key, until } })),
+    ...(depends_on && { wait: { depends_on: depends_on.map(parseJob), on_failure } }),
+  };
+}
+
 function parseHeader(line) {
   const [, name, value] = line.match(/^([^:]+):(.*)$/) ?? [];
   if (!name) throw new Error(`the header \`${line}\` must be written as \`name: value\``);
@@ -59,7 +94,7 @@ function parseHeader(line) {
 }
 
 /** The payload is sent as text even if it is JSON, so that it is stored exactly as it was written. */
-export function toMessage(to, { payload, format, key, group, headers, from, priority, delay_ms, ttl_ms }) {
+export function toMessage(to, { task, payload, format, key, group, headers, from, priority, delay_ms, ttl_ms }) {
   const text = payload ?? "";
   if (format === "json" && !isJson(text)) throw new Error("the payload is not valid JSON");
   const named = Object.fromEntries((headers ?? []).map(parseHeader));
@@ -72,7 +107,7 @@ export function toMessage(to, { payload, format, key, group, headers, from, prio
     group,
     delay_ms,
     ttl_ms,
-    headers: named,
+    headers: { ...named, ...(task && { task }) },
     priority: Number(priority),
     content_type: isTypedAsJson ? "application/json" : null,
     ...(format === "base64" ? { payload_base64: text.replace(/\s/g, "") } : { payload: text }),
@@ -80,7 +115,10 @@ export function toMessage(to, { payload, format, key, group, headers, from, prio
   return Object.fromEntries(Object.entries(message).filter(([, value]) => value != null));
 }
 
-function describeAck({ message_id, offset, inboxes, matched, full, deliver_at }) {
+function describeAck({ message_id, offset, inboxes, matched, full, deliver_at, merged, replaced, waiting }) {
+  if (merged) return `Merged into job ${message_id}, which has the same key.`;
+  if (replaced) return `Sent job ${message_id}, which replaces job ${replaced}.`;
+  if (waiting) return `Sent job ${message_id}, which waits for its dependencies.`;
   if (deliver_at) return `Delayed until ${dateTime(deliver_at)}, with id ${message_id}.`;
   if (matched == null && offset != null) return `Sent, at offset ${offset} with id ${message_id}.`;
   const retained = offset == null ? "" : `, and retained at offset ${offset}`;
@@ -96,12 +134,15 @@ export function compose({ to, from, name }) {
   const keys = new Map();
   ask({
     title: to ? `${verb} to ${target}` : `Send as ${from}`,
-    fields: [...(to ? [] : DESTINATION_FIELDS), ...MESSAGE_FIELDS, ...SEND_FIELDS],
-    initial: { kind: "client", name, from, format: "auto", priority: "0" },
+    fields:
+      kind === "queue"
+        ? [TASK_FIELD, ...MESSAGE_FIELDS, ...SEND_FIELDS, ...RELATION_FIELDS]
+        : [...(to ? [] : DESTINATION_FIELDS), ...MESSAGE_FIELDS, ...SEND_FIELDS],
+    initial: { kind: "client", name, from, format: "auto", priority: "0", unique_mode: "started", on_failure: "wait" },
     confirm: verb,
     async action(values) {
       const chosen = values.kind === "client" ? values.name : { [values.kind]: values.name ?? "clients" };
-      const message = toMessage(to ?? chosen, values);
+      const message = { ...toMessage(to ?? chosen, values), ...toRelations(target, values) };
       const text = JSON.stringify(message);
       if (!keys.has(text)) keys.set(text, randomKey());
       return describeAck(await ensure("POST", "messages", message, { headers: { "Idempotency-Key": keys.get(text) } }));

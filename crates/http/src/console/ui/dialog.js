@@ -31,16 +31,16 @@ export async function perform(action) {
 }
 
 /**
- * Opens a dialog `{ title, body, fields, initial, confirm, danger, action(values, changes) }`.
+ * Opens a dialog `{ title, body, fields, initial, confirm, dismiss, danger, action(values, changes) }`.
  *
- * `confirm` labels the button that runs `action`. The dialog stays open if that throws, and otherwise reports the text that
- * it returns. Without an `action`, the dialog only informs.
+ * `confirm` labels the button that runs `action`, and `dismiss` the other one. The dialog stays open if `action` throws, and
+ * otherwise reports the text that it returns. Without an `action`, the dialog only informs.
  */
 export const ask = (options) => dialog.set({ ...options, id: ++lastId });
 
 export const closeDialog = () => dialog.set(null);
 
-function Dialog({ id, title, body, fields = [], initial, confirm, danger, action }) {
+function Dialog({ id, title, body, fields = [], initial, confirm, dismiss = "Cancel", danger, action }) {
   const element = useRef();
   const titleId = useId();
   useLayoutEffect(() => {
@@ -67,7 +67,7 @@ function Dialog({ id, title, body, fields = [], initial, confirm, danger, action
     }
   }
   const buttons = (isBusy) => html`
-    ${action && html`<${Button} kind="cancel" onClick=${close}>${isBusy ? "Close" : "Cancel"}<//>`}
+    ${action && html`<${Button} kind="cancel" onClick=${close}>${isBusy ? "Close" : dismiss}<//>`}
     <${Button} type="submit" kind="primary ${danger ? "danger" : ""}" aria-disabled=${Boolean(isBusy)}>${confirm}<//>`;
   return html`
     <dialog ref=${element} aria-labelledby=${titleId} onClose=${close}>
