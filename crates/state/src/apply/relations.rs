@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use bytes::Bytes;
 use restante_proto::command::task_and_payload;
 use restante_proto::job::JobState;
 use restante_proto::job::dependencies::{BadRelation, JobRef, JobTarget, Unique, UniqueMode, Wait, WaitProgress};
@@ -17,7 +18,7 @@ use crate::catalog::destination::counted_bytes;
 use crate::catalog::jobs::{FoundJob, Place};
 use crate::entry::actor::Principal;
 use crate::entry::context::EffectSink;
-use crate::entry::work::WorkBudget;
+use crate::entry::work::{RESULT_BYTES_PER_ROW, WorkBudget};
 use crate::index::annotations::chain_key;
 use crate::index::deadline::Deadline;
 use crate::index::reason::ReleaseReason;
@@ -45,27 +46,30 @@ pub(super) fn send_job(
         return send_unique(logs, send.clone(), key, unique, emit);
     }
     let dependencies = find_dependencies(logs, send, target.depends_on())?;
-    let keys = Vec::from_iter(dependencies.iter().map(|(key, _)| *key));
+    let keys = Vec::from_iter(dependencies.iter().map(|(key, ..)| *key));
     let dependent = target.awaited_by.as_ref().map(|job| find_expecting(logs, send, job, &keys)).transpose()?;
     let route = admit(logs, send, None)?;
     if dependent.is_none() && target.wait.is_none() {
         return Ok(fanout::store(logs, send, &route, emit)?);
     }
+    keys.iter().chain(&dependent).try_for_each(|other| logs.restart_timeouts(*other))?;
     // The rows come first, because making room for the job can drop one of its dependencies.
     let job = [logs.catalog.destinations.get(key).log_id().0, send.context.id.0];
     let waiter = target.wait.as_ref().map(|wait| new_waiter(logs, send, wait));
     logs.insert_node(job, Node { waiter, ..new_node(send) })?;
-    for (dependency, node) in dependencies {
-        match logs.index.jobs.nodes.get(dependency)?.is_some() {
-            true => logs.change_node(dependency, |known| known.result = node.result)?,
-            false => logs.insert_node(dependency, node)?,
+    for (dependency, node, result) in dependencies {
+        if logs.index.jobs.nodes.get(dependency)?.is_none() {
+            logs.insert_node(dependency, node)?;
+        }
+        if result.is_some() {
+            logs.keep_result(dependency, result)?;
         }
         logs.add_dependency(job, dependency)?;
     }
     dependent.map_or(Ok(()), |dependent| logs.add_dependency(dependent, job))?;
     let Some(waiter) = waiter else { return Ok(fanout::store(logs, send, &route, emit)?) };
     let expects_more = waiter.progress.total as usize > keys.len();
-    let timeout = if expects_more { Deadline::elapsed(waiter.timeout_at) } else { Deadline::NEVER };
+    let timeout = waiter.next_check(expects_more, logs.catalog.stamp()).unwrap_or(Deadline::NEVER);
     fanout::store_waiting(logs, send, key, timeout, emit)?;
     keys.into_iter().try_for_each(|dependency| logs.count_dependency(job, dependency, emit))?;
     logs.release_if_complete(job, emit)?;
@@ -99,6 +103,7 @@ fn new_waiter(logs: &Logs<'_>, send: &Outgoing<'_>, wait: &Wait) -> Waiter {
         timeout_at: Time(logs.catalog.time.0.saturating_add(timeout_ms)),
         not_before: fanout::due(logs, send.options),
         removed: 0,
+        expires_at: fanout::expiry(logs, send.options),
     }
 }
 
@@ -119,21 +124,21 @@ fn resolve(logs: &Logs<'_>, send: &Outgoing<'_>, job: &JobRef) -> Result<(u32, J
     Ok((key, [logs.catalog.destinations.get(key).log_id().0, job.id.0]))
 }
 
-/// The nodes that existing jobs need as dependencies.
+/// The nodes that existing jobs need as dependencies, and the results that must be copied from their records.
 fn find_dependencies(
     logs: &mut Logs<'_>,
     send: &Outgoing<'_>,
     jobs: &[JobRef],
-) -> Result<Vec<(JobKey, Node)>, NotSent> {
-    let (mut nodes, mut known_grants) = (Vec::with_capacity(jobs.len()), None);
+) -> Result<Vec<(JobKey, Node, Option<Bytes>)>, NotSent> {
+    let (mut nodes, mut known_grants, mut storage) = (Vec::with_capacity(jobs.len()), None, None);
     for job in jobs {
         logs.work.sending += 4 * WorkBudget::ROW;
         let (key, dependency) = resolve(logs, send, job)?;
         let node = match logs.index.jobs.nodes.get(dependency)? {
-            Some(node) if node.dependents > 0 || node.ended.is_none() => Some(node.into_owned()),
+            Some(node) if node.dependents > 0 || node.ended.is_none() => Some((node.into_owned(), None)),
             _ => logs.catalog.find_job(logs.index, key, job.id)?.map(|found| node_for(logs, found)).transpose()?,
         };
-        let is_readable = |node: &Node| {
+        let is_readable = |(node, _): &(Node, Option<Bytes>)| {
             node.sender == Some(send.context.principal())
                 || logs
                     .catalog
@@ -141,12 +146,22 @@ fn find_dependencies(
                     .get(key)
                     .shows_all_jobs(known_grants.get_or_insert_with(|| grants(logs, send)))
         };
-        nodes.push((dependency, node.filter(is_readable).ok_or_else(|| bad(job.id.0, BadRelation::Missing))?));
+        let (node, result) = node.filter(is_readable).ok_or_else(|| bad(job.id.0, BadRelation::Missing))?;
+        let bytes = result.as_ref().map_or(0, Bytes::len) as u64;
+        logs.work.sending += bytes * WorkBudget::ROW / RESULT_BYTES_PER_ROW;
+        if bytes > 0
+            && let Some(storage) = storage.get_or_insert_with(|| logs.catalog.budget(send.context.namespace(), None))
+        {
+            storage.check_quota()?;
+            let owner = logs.catalog.destinations.get(key).account;
+            storage.claim(logs.catalog, send.context.principal(), owner, bytes).map_err(SendRejection::from)?;
+        }
+        nodes.push((dependency, node, result));
     }
     Ok(nodes)
 }
 
-fn node_for(logs: &mut Logs<'_>, found: FoundJob) -> io::Result<Node> {
+fn node_for(logs: &mut Logs<'_>, found: FoundJob) -> io::Result<(Node, Option<Bytes>)> {
     let (ended, task) = match &found.place {
         Place::Ended(job) => (true, job.details.as_ref().and_then(|details| details.summary.task.clone())),
         Place::DeadLetter(_, message) => (true, logs.index.task_of(message)?),
@@ -160,7 +175,7 @@ fn node_for(logs: &mut Logs<'_>, found: FoundJob) -> io::Result<Node> {
             annotation.is_some_and(|it| it.dead_job.is_some_and(|dead| logs.catalog.owner_of(dead.origin).is_some()));
     }
     let (sender, ended) = (found.sender(logs.index)?, ended.then_some(found.info.state));
-    Ok(Node { sender, task, ended, is_dead_letter, result: found.info.result, ..Node::default() })
+    Ok((Node { sender, task, ended, is_dead_letter, ..Node::default() }, found.info.result))
 }
 
 /// Checks that `job` can await a new job that has these dependencies.
@@ -228,7 +243,9 @@ fn send_unique(
         && let Some(found) = logs.catalog.find_job(logs.index, key, last.id)?
     {
         // A replacement is admitted even at the limits, so its records would grow without a bound there.
-        if logs.catalog.has_full_results(logs.catalog.queue(key)?)
+        // They must not stop the queue either, as full results do.
+        let queue = logs.catalog.queue(key)?;
+        if queue.results.bytes >= logs.catalog.result_limit(queue) / 2
             || !logs.catalog.admits_more(key, JOB_RECORD_COST_BYTES)
         {
             logs.remove_job(key, &found, ReleaseReason::Purged, emit)?;

@@ -430,8 +430,8 @@ pub(crate) struct QueueJobs {
 /// A pass over a queue whose groups have a new concurrency limit, with its next offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Regrouping {
-    /// Takes the slots of the ready jobs. The queue leases nothing meanwhile.
-    Block(u64),
+    /// Takes the slots of the ready jobs up to the second offset; later ones have none. The queue leases nothing meanwhile.
+    Block(u64, u64),
     /// Gives out the free slots.
     Admit(u64),
 }

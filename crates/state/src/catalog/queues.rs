@@ -45,7 +45,7 @@ impl Catalog {
         let is_paused = queue.settings.paused || queue.jobs.paused_until > self.time || self.paused_at.is_some();
         if is_paused
             || destination.details().purge.is_some()
-            || matches!(queue.jobs.regrouping, Some(Regrouping::Block(_)))
+            || matches!(queue.jobs.regrouping, Some(Regrouping::Block(..)))
         {
             return Ok(0);
         }

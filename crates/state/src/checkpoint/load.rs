@@ -308,6 +308,7 @@ impl Loader {
             | Kind::UniqueJob
             | Kind::DeadJob
             | Kind::TaskStats
+            | Kind::KeptResult
             | Kind::HeldSlots
             | Kind::SlotWaiter
             | Kind::IdempotencyKey

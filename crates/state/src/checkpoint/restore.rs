@@ -105,6 +105,7 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
         | Kind::UniqueJob
         | Kind::DeadJob
         | Kind::TaskStats
+        | Kind::KeptResult
         | Kind::HeldSlots
         | Kind::SlotWaiter
         | Kind::IdempotencyKey
@@ -237,6 +238,7 @@ impl IdRenewal {
             | Kind::UniqueJob
             | Kind::DeadJob
             | Kind::TaskStats
+            | Kind::KeptResult
             | Kind::HeldSlots
             | Kind::SlotWaiter => return Ok(()),
             Kind::Access => {

@@ -20,7 +20,7 @@ use crate::index::log::{CopyKind, LogId, SpanRow};
 use crate::index::ranks::{RANK_LEVELS, RankNode};
 use crate::index::ready::ReadyRange;
 use crate::index::records::{self, BadRecord, Kind};
-use crate::index::relations::{Dependent, DependsOn, Mark, Node, UniqueJob};
+use crate::index::relations::{Dependent, DependsOn, KeptResult, Mark, Node, UniqueJob};
 use crate::index::remembered::RequestResult;
 use crate::index::results::{EndOrder, EndedJobs};
 use crate::index::runs::Run;
@@ -66,7 +66,7 @@ enum Relation {
     Listed,
     /// A run counts its rows of summaries.
     Summaries,
-    /// A queue counts the bytes of its nodes, and its tasks.
+    /// A queue counts the bytes of its nodes, and its tasks. A node has the size of its result.
     Nodes,
     /// A node counts its dependents, and each of those has it as a dependency.
     Dependents,
@@ -259,7 +259,12 @@ impl Verifier {
             Kind::Node => {
                 let node: Node = decode(&mut found.nodes, key, value)?;
                 self.add(Relation::Dependents, second, node.dependents);
+                self.add(Relation::Nodes, !log ^ second, node.result_bytes.map_or(0, |bytes| u64::from(bytes) + 1));
                 (Relation::Nodes, log, live * node.counted_bytes())
+            }
+            Kind::KeptResult => {
+                let KeptResult(result) = decode(&mut found.results, key, value)?;
+                (Relation::Nodes, !log ^ second, result.len() as u64 + 1)
             }
             Kind::DependsOn => {
                 let DependsOn([_, dependency]) = decode(&mut found.dependencies, key, value)?;

@@ -87,6 +87,8 @@ impl WorkBudget {
 
 /// The units that it takes to append a copy to a queue or a retained topic, or to drop one.
 pub(crate) const COPY_UNITS: u64 = WorkBudget::ROW / 2;
+/// The bytes of a result that count as one row when it is copied or removed.
+pub(crate) const RESULT_BYTES_PER_ROW: u64 = 16 << 10;
 /// Topics that one step of a replay examines.
 pub(crate) const EXAMINED_PER_STEP_MAX: u64 = 4096;
 /// Last values that one step of a replay copies.

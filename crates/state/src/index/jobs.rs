@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::log::LogId;
 use super::records::Kind;
-use super::relations::{Dependent, DependsOn, JobKey, Mark, Node, UniqueJob};
+use super::relations::{Dependent, DependsOn, JobKey, KeptResult, Mark, Node, UniqueJob};
 use super::store::{SharedStore, inconsistent};
 use super::summaries::Summaries;
 use super::table::{Row, Summary, Table};
@@ -50,7 +50,7 @@ macro_rules! rows {
     )*};
 }
 
-rows!(Node true, DependsOn false, Dependent true, Mark true, UniqueJob false);
+rows!(Node true, KeptResult false, DependsOn false, Dependent true, Mark true, UniqueJob false);
 rows!(DeadJob true, TaskStats true, HeldSlots false, SlotWaiter true);
 
 macro_rules! tables {
@@ -106,6 +106,7 @@ macro_rules! tables {
 tables! {
     summaries: Table<2, Summaries>,
     nodes: Table<2, Node>,
+    results: Table<2, KeptResult>,
     dependencies: Table<3, DependsOn>,
     dependents: Table<3, Dependent>,
     marks: Table<2, Mark>,

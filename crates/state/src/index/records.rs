@@ -77,6 +77,7 @@ pub(crate) enum Kind {
     TaskStats = 54,
     HeldSlots = 55,
     SlotWaiter = 56,
+    KeptResult = 57,
     Contents = CONTENT_KIND,
 }
 
@@ -85,12 +86,12 @@ impl Kind {
     pub fn since(self) -> Release {
         match self {
             Self::Release | Self::Globals | Self::EndedFilters => Release::V0_3,
-            _ if (Self::Summaries..=Self::SlotWaiter).contains(&self) => Release::V0_3,
+            _ if (Self::Summaries..=Self::KeptResult).contains(&self) => Release::V0_3,
             _ => Release::V0_2,
         }
     }
 
-    pub const ALL: [Self; 53] = [
+    pub const ALL: [Self; 54] = [
         Self::Meta,
         Self::Progress,
         Self::Disk,
@@ -143,6 +144,7 @@ impl Kind {
         Self::TaskStats,
         Self::HeldSlots,
         Self::SlotWaiter,
+        Self::KeptResult,
         Self::Contents,
     ];
 }
@@ -238,7 +240,7 @@ pub(crate) fn split_key(key: &[u8]) -> Result<(Kind, &[u8]), BadRecord> {
         Kind::Annotation | Kind::Due | Kind::Request | Kind::EndOrder | Kind::Tiered => 16,
         Kind::Chain | Kind::Ready | Kind::Rank | Kind::Late | Kind::Ended => 24,
         Kind::Account | Kind::Disk | Kind::Subscriber | Kind::Span | Kind::Retained => 16,
-        Kind::Summaries | Kind::Node | Kind::Mark | Kind::TaskStats | Kind::HeldSlots => 16,
+        Kind::Summaries | Kind::Node | Kind::KeptResult | Kind::Mark | Kind::TaskStats | Kind::HeldSlots => 16,
         Kind::DependsOn | Kind::Dependent | Kind::UniqueJob | Kind::DeadJob => 24,
         Kind::Timer | Kind::IdempotencyKey | Kind::SlotWaiter => 32,
         Kind::Subscription | Kind::Cursor | Kind::Role | Kind::User | Kind::LastValue => ids.len().max(9),

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use restante_proto::job::JobState;
 use restante_proto::job::dependencies::{OnFailure, WaitProgress};
 use restante_proto::limits::RELATION_COST_BYTES;
-use restante_proto::{MessageId, Name, Time};
+use restante_proto::{MessageId, Name, Stamp, Time};
 use serde::{Deserialize, Serialize};
 
 use super::deadline::Deadline;
@@ -24,7 +24,8 @@ pub(crate) struct Node {
     pub is_dead_letter: bool,
     /// Number of its [`Dependent`]s. While it has any, it keeps its result.
     pub dependents: u64,
-    pub result: Option<Bytes>,
+    /// The size of its [`KeptResult`].
+    pub result_bytes: Option<u32>,
     /// The key that it was sent with, until it ends.
     pub unique: Option<u128>,
     pub waiter: Option<Waiter>,
@@ -42,6 +43,16 @@ pub(crate) struct Waiter {
     pub not_before: Option<Deadline>,
     /// Number of its first [`DependsOn`] rows that are removed.
     pub removed: u32,
+    /// The end of its TTL.
+    pub expires_at: Option<Deadline>,
+}
+
+impl Waiter {
+    /// The end of its TTL, or its timeout if that is earlier and it `expects_more`.
+    pub fn next_check(&self, expects_more: bool, now: Stamp) -> Option<Deadline> {
+        let timeout = expects_more.then(|| Deadline::elapsed(self.timeout_at));
+        timeout.into_iter().chain(self.expires_at).min_by_key(|deadline| deadline.remaining_ms(now))
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,9 +101,13 @@ impl Node {
     /// What it counts against the storage limits with its dependencies, in bytes.
     pub fn counted_bytes(&self) -> u64 {
         let dependencies = self.waiter.map_or(0, |waiter| waiter.progress.sent.saturating_sub(waiter.removed));
-        RELATION_COST_BYTES * (1 + u64::from(dependencies)) + self.result.as_ref().map_or(0, Bytes::len) as u64
+        RELATION_COST_BYTES * (1 + u64::from(dependencies)) + self.result_bytes.map_or(0, u64::from)
     }
 }
+
+/// The result of a dependency. It is apart from the [`Node`], which is read for each dependent. Its row key is a [`JobKey`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct KeptResult(pub Bytes);
 
 /// Names a dependency. Its row key is the [`JobKey`] of the waiting job and the position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,16 +6,16 @@
 
 use std::io;
 
-use restante_proto::Id;
 use restante_proto::job::JobState;
 use restante_proto::job::dependencies::{OnFailure, WaitProgress};
+use restante_proto::{Id, Time};
 
 use super::append::Route;
 use super::work::Logs;
 use crate::catalog::jobs::recorded_job;
 use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
-use crate::entry::work::Work;
+use crate::entry::work::{Work, WorkBudget};
 use crate::index::deadline::Deadline;
 use crate::index::delays::Delayed;
 use crate::index::log::LogId;
@@ -25,13 +25,13 @@ use crate::index::store::inconsistent;
 
 /// The rows that one step counts against the budget.
 const STEP_ROWS: u64 = 2;
+/// Number of nested waiting jobs whose timeouts one relation restarts.
+const RESTARTED_TIMEOUTS_MAX: usize = 5;
 
 impl Logs<'_> {
     /// Gives `waiter` its next dependency, which counts as pending. Both must have a node.
     pub(crate) fn add_dependency(&mut self, waiter @ [log, id]: JobKey, dependency: JobKey) -> io::Result<()> {
-        let now = self.catalog.time;
         let position = self.change_waiter(waiter, |it| {
-            it.timeout_at.0 = now.0.saturating_add(it.timeout_ms);
             it.progress.sent = it.progress.sent.saturating_add(1);
             it.progress.sent - 1
         })?;
@@ -39,6 +39,23 @@ impl Logs<'_> {
         let dependent = Dependent { log: LogId(log), counted: Verdict::Pending };
         self.index.jobs.dependents.insert([dependency[0], dependency[1], id], dependent);
         self.change_node(dependency, |node| node.dependents = node.dependents.saturating_add(1))
+    }
+
+    /// Restarts the timeout of a waiting job that a send names, then that of its first dependent, and so on. Their producer is alive,
+    /// but may have to send all of an inner group before the next job that they expect.
+    pub(crate) fn restart_timeouts(&mut self, mut job: JobKey) -> io::Result<()> {
+        for _ in 0..RESTARTED_TIMEOUTS_MAX {
+            let Some(waiter) = self.index.jobs.nodes.get(job)?.and_then(|node| node.waiting()) else { break };
+            let at = Time(self.catalog.time.0.saturating_add(waiter.timeout_ms));
+            if at == waiter.timeout_at {
+                break;
+            }
+            self.work.sending += 2 * WorkBudget::ROW;
+            self.change_waiter(job, |it| it.timeout_at = at)?;
+            let Some(outer) = self.index.jobs.first_dependent(job, 0)? else { break };
+            job = outer;
+        }
+        Ok(())
     }
 
     fn change_waiter<T>(&mut self, job: JobKey, change: impl FnOnce(&mut Waiter) -> T) -> io::Result<T> {
@@ -122,10 +139,10 @@ impl Logs<'_> {
         self.index.jobs.dependents.remove([other[0], other[1], id])?;
         let was_last = self.change_node(other, |node| {
             node.dependents = node.dependents.saturating_sub(1);
-            node.result.take_if(|_| node.dependents == 0);
             node.dependents == 0
         })?;
         if was_last {
+            self.keep_result(other, None)?;
             self.index.jobs.mark(other)?;
             self.remove_unused_node(other)?;
         }
@@ -207,23 +224,22 @@ impl Logs<'_> {
         self.dead_letter(key, found, emit)
     }
 
-    /// Fails a job whose timer has fired while it expects more, or sets that timer again if a dependency has arrived meanwhile.
+    /// Expires or fails a waiting job whose timer has fired, or sets that timer again if a dependency has arrived meanwhile.
     fn check_timeout(&mut self, job: JobKey, emit: EffectSink<'_>) -> io::Result<()> {
-        let Some(Waiter { progress: WaitProgress { sent, total, .. }, timeout_at, .. }) =
-            self.index.jobs.node(job)?.waiting()
-        else {
-            return Ok(());
-        };
-        if sent >= total || self.index.due.get(job)?.is_none_or(|due| due.0 != Deadline::NEVER) {
+        let Some(waiter) = self.index.jobs.node(job)?.waiting() else { return Ok(()) };
+        let (WaitProgress { sent, total, .. }, now) = (waiter.progress, self.catalog.stamp());
+        let Some(next) = waiter.next_check(sent < total, now) else { return Ok(()) };
+        if self.index.due.get(job)?.is_none_or(|due| due.0 != Deadline::NEVER) {
             return Ok(());
         }
-        if timeout_at <= self.catalog.time {
-            return self.fail(
-                job,
-                Some(format!("only {sent} of its {total} dependencies were sent before its timeout")),
-                emit,
-            );
+        if sent < total && waiter.timeout_at <= now.elapsed {
+            let error = format!("only {sent} of its {total} dependencies were sent before its timeout");
+            return self.fail(job, Some(error), emit);
         }
-        self.take_waiting(job, emit)?.map_or(Ok(()), |delayed| self.reschedule(Deadline::elapsed(timeout_at), delayed))
+        match self.take_waiting(job, emit)? {
+            Some(delayed) if next.remaining_ms(now) > 0 => self.reschedule(next, delayed),
+            Some(delayed) => self.end_delayed(&delayed, ReleaseReason::Expired, emit),
+            None => Ok(()),
+        }
     }
 }

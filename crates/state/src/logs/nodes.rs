@@ -4,12 +4,15 @@
 use std::io;
 use std::ops::Range;
 
+use bytes::Bytes;
 use restante_proto::job::JobState;
 
 use super::work::Logs;
+use crate::entry::budget::Task;
+use crate::entry::work::RESULT_BYTES_PER_ROW;
 use crate::index::annotations::chain_key;
 use crate::index::log::LogId;
-use crate::index::relations::{JobKey, Node};
+use crate::index::relations::{JobKey, KeptResult, Node};
 use crate::index::store::inconsistent;
 
 impl Logs<'_> {
@@ -23,6 +26,17 @@ impl Logs<'_> {
         let node = self.index.jobs.nodes.get_mut(job)?.ok_or_else(|| inconsistent("a job has no node"))?;
         let (before, changed, after) = (node.counted_bytes(), change(node), node.counted_bytes());
         self.charge_node(job, before, after).map(|()| changed)
+    }
+
+    /// Replaces or removes the result that a node keeps for its dependents.
+    pub(crate) fn keep_result(&mut self, job: JobKey, result: Option<Bytes>) -> io::Result<()> {
+        let bytes = result.as_ref().map(|result| result.len() as u32);
+        if let Some(earlier) = self.change_node(job, |node| std::mem::replace(&mut node.result_bytes, bytes))? {
+            self.budget.spend(Task::UpdateDependents, u64::from(earlier) / RESULT_BYTES_PER_ROW);
+            self.index.jobs.results.remove(job)?;
+        }
+        result.into_iter().for_each(|result| self.index.jobs.results.insert(job, KeptResult(result)));
+        Ok(())
     }
 
     /// Removes a node, unless something needs it.
@@ -66,8 +80,9 @@ impl Logs<'_> {
 
     /// Ends a job's node, and frees its unique key.
     pub(super) fn end_node(&mut self, job @ [log, id]: JobKey, state: JobState) -> io::Result<()> {
+        self.keep_result(job, None)?;
         let unique = self.change_node(job, |node| {
-            (node.ended, node.is_dead_letter, node.result) = (Some(state), state == JobState::DeadLettered, None);
+            (node.ended, node.is_dead_letter) = (Some(state), state == JobState::DeadLettered);
             node.unique.take()
         })?;
         if let Some(row) = unique.map(|key| chain_key(LogId(log), key))

@@ -13,10 +13,10 @@ impl Logs<'_> {
     /// Starts to apply the limit that has replaced `old`.
     pub(super) fn apply_group_limit(&mut self, key: u32, old: Option<u64>) -> io::Result<()> {
         let queue = self.catalog.queue_mut(key)?;
-        let was_blocking = matches!(queue.jobs.regrouping, Some(Regrouping::Block(_)));
+        let was_blocking = matches!(queue.jobs.regrouping, Some(Regrouping::Block(..)));
         queue.jobs.regrouping = Some(match queue.settings.group_concurrency_limit {
             new if new == old => return Ok(()),
-            Some(new) if was_blocking || old.is_none_or(|old| new < old) => Regrouping::Block(0),
+            Some(new) if was_blocking || old.is_none_or(|old| new < old) => Regrouping::Block(0, queue.last_with_lane),
             _ => Regrouping::Admit(0),
         });
         self.regroup(key)
@@ -24,13 +24,14 @@ impl Logs<'_> {
 
     /// Continues the [`Regrouping`] of a queue, as far as the budget allows.
     pub(super) fn regroup(&mut self, key: u32) -> io::Result<()> {
-        while let Some(pass @ (Regrouping::Block(from) | Regrouping::Admit(from))) =
+        while let Some(pass @ (Regrouping::Block(from, _) | Regrouping::Admit(from))) =
             self.catalog.queue(key)?.jobs.regrouping
         {
-            let (log, is_first) = (&self.catalog.destinations.get(key).inbox.log, matches!(pass, Regrouping::Block(_)));
-            let Some(job) =
-                log.first(&self.index.spans, from, self.catalog.queue(key)?.last_with_lane)?.map(Located::head)
-            else {
+            let (log, is_first) =
+                (&self.catalog.destinations.get(key).inbox.log, matches!(pass, Regrouping::Block(..)));
+            let last =
+                if let Regrouping::Block(_, last) = pass { last } else { self.catalog.queue(key)?.last_with_lane };
+            let Some(job) = log.first(&self.index.spans, from, last)?.map(Located::head) else {
                 self.catalog.queue_mut(key)?.jobs.regrouping = is_first.then_some(Regrouping::Admit(0));
                 continue;
             };
@@ -41,7 +42,7 @@ impl Logs<'_> {
             }
             self.budget.spend(self.turn(Task::Sweep, key), 1);
             let next = match self.slot_of(key, job.first)? {
-                _ if is_first => self.block(key, &job).map(|()| Regrouping::Block(job.first + 1))?,
+                _ if is_first => self.block(key, &job).map(|()| Regrouping::Block(job.first + 1, last))?,
                 // The slot may go to a later job with a higher priority.
                 Some((group, Slot::Awaited(_))) if self.pass_slot(key, group)? => Regrouping::Admit(job.first),
                 _ => Regrouping::Admit(job.first + 1),

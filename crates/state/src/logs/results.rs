@@ -74,6 +74,10 @@ impl Logs<'_> {
         self.note_ended(id.0..id.0 + 1);
         self.end_nodes(key, id.0..id.0 + 1, reason.job_state())?;
         let Some(state) = self.recorded_state(key, reason) else { return Ok(()) };
+        // Barriers and waiting jobs end without a lease, so stopping the queue does not bound their records.
+        if state != JobState::Cancelled && self.catalog.has_full_results(self.catalog.queue(key)?) {
+            return Ok(());
+        }
         let sent = self.index.run_of(&job).map(|run| (run.origin, run.timestamp))?;
         let job = described(sent, self.index.summaries_of(&job)?.pop(), Vec::new());
         self.record(key, (true, id), state, job)
@@ -145,7 +149,7 @@ impl Logs<'_> {
     /// Gives its result to the job that was acked last.
     pub(super) fn store_result(&mut self, key: u32, Id(id): MessageId, result: &Bytes) -> io::Result<()> {
         if let Some((job, _)) = self.nodes_among(key, id..id + 1)?.pop().filter(|(_, node)| node.dependents > 0) {
-            self.change_node(job, |node| node.result = Some(result.clone()))?;
+            self.keep_result(job, Some(result.clone()))?;
         }
         self.amend_record(key, result.len() as u64, |job| job.result = Some(result.clone()))
     }

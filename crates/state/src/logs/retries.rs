@@ -331,6 +331,10 @@ impl Logs<'_> {
         let origin = || self.catalog.destinations.resolve(queue.namespace, &history.dead_letter.as_ref()?.origin);
         let target = to.or_else(origin).filter(|to| *to != key && !self.catalog.is_full_itself(*to, bytes, 0));
         let target = target.filter(|_| !self.awaits_purge(key, found.first) && !annotation.lacks_dependencies);
+        // A job can read its dependencies only in its own queue.
+        let node = annotation.dead_job.map(|job| self.index.jobs.nodes.get([job.origin.0, job.id.0])).transpose()?;
+        let tied_to = node.flatten().and_then(|node| node.waiter).and(annotation.dead_job).map(|job| job.origin);
+        let target = target.filter(|to| tied_to.is_none_or(|log| log == self.catalog.destinations.get(*to).log_id()));
         let Some(target) = target.filter(|to| self.catalog.admits_move(key, *to, counted_bytes(1, bytes))) else {
             return Ok(false);
         };

@@ -16,7 +16,7 @@ impl Logs<'_> {
     fn has_free_slot(&self, key: u32, group: u64, own: Slot) -> io::Result<bool> {
         let (log, queue) = (self.catalog.destinations.get(key).log_id(), self.catalog.queue(key)?);
         let Some(limit) = queue.settings.group_concurrency_limit else { return Ok(true) };
-        Ok(!matches!(queue.jobs.regrouping, Some(Regrouping::Block(_)))
+        Ok(!matches!(queue.jobs.regrouping, Some(Regrouping::Block(..)))
             && self.index.jobs.held_slots(log, group)?.saturating_sub((own == Slot::Held).into()) < limit)
     }
 

@@ -162,6 +162,11 @@ impl Reader<'_> {
             .map(|key| self.catalog.find_job(self.index, key, Id(id)));
         let ended = JobInfo::new(Id(id), key.and(node.ended).unwrap_or(JobState::Forgotten));
         let JobInfo { id, state, error, .. } = found.transpose()?.flatten().map_or(ended, |found| found.info);
+        let result = if with_result && key.is_some() && node.result_bytes.is_some() {
+            self.index.jobs.results.get(job)?
+        } else {
+            None
+        };
         Ok(Dependency {
             position,
             queue: key.map(|key| self.catalog.destinations.get(key).name.clone()),
@@ -169,7 +174,7 @@ impl Reader<'_> {
             task: node.task,
             state,
             error: error.map(|error| error[..error.floor_char_boundary(SHORT_ERROR_BYTES)].to_owned()),
-            result: node.result.filter(|_| with_result && key.is_some()),
+            result: result.map(|kept| kept.0.clone()),
             wait: node.waiter.map(|waiter| waiter.progress),
         })
     }

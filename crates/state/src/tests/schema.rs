@@ -66,6 +66,7 @@ fn every_change_to_a_released_record_names_its_release() {
             Kind::Node => schema.root::<relations::Node>(name),
             Kind::DependsOn => schema.root::<relations::DependsOn>(name),
             Kind::Dependent => schema.root::<relations::Dependent>(name),
+            Kind::KeptResult => schema.root::<relations::KeptResult>(name),
             Kind::Mark => schema.root::<relations::Mark>(name),
             Kind::UniqueJob => schema.root::<relations::UniqueJob>(name),
             Kind::DeadJob => schema.root::<jobs::DeadJob>(name),
