@@ -60,6 +60,9 @@ fn describe_send(result: &Result<SendOutcome, SendFailure>) -> String {
             format!("was retained at offset {offset}, reached {inboxes} recipients and skipped {full}")
         }
         Ok(SendOutcome::Scheduled(at)) => format!("was scheduled for {at}"),
+        Ok(SendOutcome::Merged(job)) => format!("was merged into job {job}"),
+        Ok(SendOutcome::Replaced(job)) => format!("replaced job {job}"),
+        Ok(SendOutcome::Waiting) => "was accepted to wait for other jobs".to_owned(),
         Ok(SendOutcome::Rejected(rejection)) => format!("was rejected: {rejection}"),
         Err(failure) => format!("failed: {failure}"),
     }
@@ -109,6 +112,10 @@ impl fmt::Display for Event {
                 write!(f, "{} left offset {offset} of {place}: {cause}", stored.message)
             }
             Self::Withdrawn { place, offset, cause } => write!(f, "offset {offset} of {place} was withdrawn: {cause}"),
+            Self::Scheduled { delayed: Delayed { stored, to, is_waiting: true, .. } } => {
+                write!(f, "{} for {to} waits for other jobs", stored.message)
+            }
+            Self::WaitEnded { place, message, cause } => write!(f, "the wait of {message} for {place} ended: {cause}"),
             Self::Scheduled { delayed: Delayed { stored, to, due, .. } } => {
                 write!(f, "{} was scheduled for {to} at {due}", stored.message)
             }

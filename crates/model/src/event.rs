@@ -151,6 +151,17 @@ reasons! {
         Claimed: "the session claimed it from a queue",
         Replayed: "it is the last value of its topic",
         Receipt: "it is a receipt for a closed producer",
+        Released: "its wait for other jobs ended",
+    }
+}
+
+reasons! {
+    /// Why a job no longer waits for its dependencies.
+    WaitEnd {
+        Complete: "all of its dependencies have ended",
+        DependencyFailed: "a dependency has failed",
+        DependencyCancelled: "a dependency was cancelled",
+        TimedOut: "an expected dependency was not sent in time",
     }
 }
 
@@ -245,6 +256,8 @@ pub enum Event {
     Scheduled { delayed: Delayed },
     /// A scheduled copy will not be delivered.
     Unscheduled { delayed: Delayed, cause: Removal },
+    /// The dependencies of a job have ended its wait. What becomes of it follows, unless it is delayed from now on.
+    WaitEnded { place: Place, message: Arc<Message>, cause: WaitEnd },
     /// A will is due. Its copies follow.
     WillPublished { namespace: NamespaceId, message: Arc<Message> },
     /// The last value of a topic was set, or was cleared or has expired.
@@ -305,6 +318,7 @@ impl Event {
             Self::Scheduled { delayed } | Self::Unscheduled { delayed, .. } => Some(&delayed.stored.message),
             Self::Skipped { message, .. }
             | Self::WillPublished { message, .. }
+            | Self::WaitEnded { message, .. }
             | Self::BackoffEnded { message, .. }
             | Self::LeaseExtended { message, .. }
             | Self::LeaseCancelled { message, .. }
@@ -326,6 +340,7 @@ impl Event {
             | Self::Withdrawn { place, .. }
             | Self::AttemptFailed { place, .. }
             | Self::Suspected { place, .. }
+            | Self::WaitEnded { place, .. }
             | Self::BackoffEnded { place, .. }
             | Self::Leased { place, .. }
             | Self::LeaseExtended { place, .. }

@@ -9,7 +9,7 @@ use restante_proto::usage::{LimitScope, ObjectKey, Resource, StoredObject};
 use restante_proto::{Id, Name, NamespaceId};
 
 use crate::permissions::is_built_in;
-use crate::state::{Binding, Destination, Model, Namespace, Owner, Role};
+use crate::state::{Binding, Destination, Model, Namespace, Node, Owner, Role};
 
 /// Something that is charged to an account.
 #[derive(Debug, Clone)]
@@ -122,9 +122,12 @@ impl Model {
     pub(crate) fn destination_bytes(&self, id: Id) -> u64 {
         let of = &self.destinations[&id];
         let errors: u64 = of.messages.values().map(|stored| stored.error_bytes()).sum();
+        let attempts = of.messages.values().filter(|_| of.role == Role::Queue).flat_map(|stored| &stored.attempts);
+        let jobs = attempts.map(|it| it.bytes()).chain(self.nodes_in(id).map(Node::cost)).sum::<u64>()
+            + of.queue.detail_bytes();
         let tiered: u64 = of.tiered().map(|(_, stored)| stored.message.cost()).sum();
         let messages = self.used(id).bytes - tiered + tiered / limits::TIERED_COST_DIVISOR;
-        limits::DESTINATION_COST_BYTES + messages + of.retained_bytes() + of.queue.result_bytes() + errors
+        limits::DESTINATION_COST_BYTES + messages + of.retained_bytes() + of.queue.result_bytes() + errors + jobs
     }
 
     fn amounts(&self, resource: Option<Resource>) -> impl Iterator<Item = (Owner, u64)> {

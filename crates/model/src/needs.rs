@@ -126,6 +126,10 @@ pub fn message(to: &Target<'_>, content: &Bytes) -> Vec<Need> {
         Target::Client(name) => vec![on(Send, Client, name)],
         Target::Clients(names) => names.iter().map(|name| on(Send, Client, name)).collect(),
         Target::Queue(name) => vec![on(Send, Queue, name)],
+        Target::Job(job) => {
+            let others = job.depends_on().iter().chain(&job.awaited_by).map(|other| Need::Jobs(other.queue.clone()));
+            [on(Send, Queue, &job.queue)].into_iter().chain(others).collect()
+        }
         Target::Topic(name) => vec![on(Publish, Topic, name)],
         Target::Broadcast => vec![Need::OnAll(Send, Client)],
         Target::AckAndSend(request) => return ack_and_send(request, content.clone()),
@@ -236,6 +240,9 @@ pub fn operation(operation: &Operation) -> Vec<Need> {
         | Operation::DeleteMessage { queue, .. }
         | Operation::CancelJob { queue, .. }
         | Operation::RunNow { queue, .. } => vec![on(Manage, Queue, queue)],
+        // The rules check the permission on the dead-letter queue.
+        Operation::ChangeJobs(change) => vec![on(Manage, Queue, &change.queue)],
+        Operation::PauseQueue { queue, .. } => vec![on(Consume, Queue, queue)],
         Operation::PutSchedule { schedule, .. } => {
             let replies = schedule.headers.iter().filter_map(|(name, value)| reply_address(name, value.clone()));
             std::iter::once(to_send(&schedule.to)).chain(replies).collect()
@@ -299,12 +306,14 @@ fn access_change(change: &AccessChange) -> Need {
 pub fn query(query: &Query) -> Vec<Need> {
     match query {
         Query::Clients { .. } | Query::Topics { .. } | Query::Queues { .. } => vec![],
-        Query::Sessions { .. } | Query::LastValues { .. } => vec![],
+        Query::Sessions { .. } | Query::JobQueues(_) | Query::LastValues { .. } => vec![],
         Query::Releases { .. } | Query::Schedules { .. } | Query::Schedule(_) => vec![],
         Query::Job { queue, .. } => vec![Need::Jobs(queue.clone())],
+        Query::JobDetails(job) | Query::Dependencies { job, .. } => vec![Need::Jobs(job.queue.clone())],
+        Query::Jobs(search) => vec![on(Consume, Queue, &search.queue)],
         Query::LastValue(topic) | Query::LastWithKey { topic, .. } => vec![on(Subscribe, Topic, topic)],
         Query::NamespaceStatus | Query::Presence { .. } | Query::Overview(_) => vec![],
-        Query::Queue(queue) | Query::Consumers { queue, .. } => vec![on(Monitor, Queue, queue)],
+        Query::Queue(queue) | Query::Tasks(queue) | Query::Consumers { queue, .. } => vec![on(Monitor, Queue, queue)],
         Query::Peek { queue, .. } => vec![on(Consume, Queue, queue)],
         Query::Inbox(client) => vec![on(Monitor, Client, client)],
         Query::Backlog { client, .. } | Query::Retained { client, .. } => vec![on(Consume, Client, client)],

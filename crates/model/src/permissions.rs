@@ -293,6 +293,13 @@ impl Model {
             && self.permits(actor, Action::Monitor, destination.kind(), &destination.name)
     }
 
+    /// Whether an actor that may follow the jobs of a queue sees one from this sender.
+    pub fn shows_job(&self, actor: &Actor, of: &Destination, sender: Option<&Owner>) -> bool {
+        !of.queue.settings.private_jobs
+            || sender == Some(&Owner::of(actor))
+            || [Action::Consume, Action::Manage].into_iter().any(|it| self.permits(actor, it, Kind::Queue, &of.name))
+    }
+
     /// The actor for which a subscription, a dead-letter route or a schedule of `owner` acts. A JWT's roles end with it.
     pub(crate) fn standing_actor(&self, owner: &Owner) -> Option<&Actor> {
         let actor = &self.accounts[owner];

@@ -4,8 +4,11 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use restante_model::differential::check;
-use restante_model::{Event, Occurrence, Response, Work};
+use restante_model::{Event, Occurrence, Removal, Response, Slot, WaitEnd, Work};
+use restante_proto::job::dependencies::BadRelation;
+use restante_proto::operation::Outcome;
 use restante_proto::queue::LeaseStatus;
+use restante_proto::{SendOutcome, SendRejection};
 
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
@@ -25,7 +28,7 @@ proptest! {
 fn histories_reach_every_cause() {
     let (mut arrivals, mut removals, mut endings, mut sessions) =
         (BTreeSet::new(), BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    let mut features = BTreeSet::new();
+    let (mut features, mut waits) = (BTreeSet::new(), BTreeSet::new());
     let steps = (0..32).flat_map(|mix| check(mix, &Vec::from_iter((mix * 1000..).take(300))));
     for event in steps.flat_map(|step| step.events) {
         features.extend(feature(&event));
@@ -34,6 +37,7 @@ fn histories_reach_every_cause() {
             Event::Removed { cause, .. } | Event::Unscheduled { cause, .. } => removals.insert(cause),
             Event::LeaseEnded { cause, .. } | Event::ConsumerEnded { cause, .. } => endings.insert(cause),
             Event::Session { change, .. } => sessions.insert(change),
+            Event::WaitEnded { cause, .. } => waits.insert(cause),
             _ => continue,
         };
     }
@@ -42,7 +46,9 @@ fn histories_reach_every_cause() {
     assert_eq!(Vec::from_iter(endings), restante_model::Ending::ALL);
     assert_eq!(Vec::from_iter(sessions), restante_model::SessionEvent::ALL);
     let all = ["backpressure", "blocked", "group", "known key", "late", "long error", "overlap", "schedule", "suspect"];
-    assert_eq!(Vec::from_iter(features), all);
+    let of_jobs = ["barrier", "bulk action", "cycle", "merged", "missing", "not expecting", "replaced", "slot"];
+    assert_eq!(features, BTreeSet::from_iter(all.into_iter().chain(of_jobs)));
+    assert_eq!(Vec::from_iter(waits), WaitEnd::ALL);
 }
 
 #[test]
@@ -67,6 +73,18 @@ fn histories_stop_every_kind_of_work() {
 fn feature(event: &Event) -> Option<&'static str> {
     Some(match event {
         Event::Sent { repeats_key: true, .. } => "known key",
+        Event::Sent { result: Ok(SendOutcome::Merged(_)), .. } => "merged",
+        Event::Sent { result: Ok(SendOutcome::Replaced(_)), .. } => "replaced",
+        Event::Sent { result: Ok(SendOutcome::Rejected(SendRejection::Relation { problem, .. })), .. } => match problem
+        {
+            BadRelation::Missing => "missing",
+            BadRelation::Cycle => "cycle",
+            BadRelation::NotExpecting => "not expecting",
+            _ => return None,
+        },
+        Event::Unscheduled { cause: Removal::Acked, .. } => "barrier",
+        Event::Removed { stored, .. } if stored.slot == Slot::Awaited => "slot",
+        Event::Responded { result: Ok(Response::Operated(Outcome::Changed { changed: 1.., .. })), .. } => "bulk action",
         Event::Occurred { outcome: Occurrence::Sent(_), .. } => "schedule",
         Event::Occurred { outcome: Occurrence::Overlapped, .. } => "overlap",
         Event::Occurred { outcome: Occurrence::Blocked(_), .. } => "blocked",

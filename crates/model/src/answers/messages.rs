@@ -81,6 +81,7 @@ impl Model {
             |it: &Delayed| (it.destination.map_or(PUBLISHES, |id| self.id_base.strip(id).0), it.stored.message.id.0);
         let mut listed = Vec::from_iter(self.scheduled.values().filter(|it| {
             it.namespace == actor.namespace
+                && !it.is_waiting
                 && to.is_none_or(|to| *to == it.to)
                 && start.is_none_or(|(group, id)| position(it) >= (group.min(PUBLISHES), id))
                 && it

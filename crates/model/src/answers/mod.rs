@@ -1,6 +1,7 @@
 //! What queries return.
 
 mod access;
+pub(crate) mod jobs;
 mod messages;
 pub(crate) mod normalize;
 mod overview;
@@ -90,7 +91,17 @@ impl Model {
                 Answer::Sessions(page(sessions, *limit, limits::QUERY_RESULTS_MAX))
             }
             Query::Queue(name) => Answer::Queue(self.queue_info(&self.shown_queue(namespace, name)?).into()),
-            Query::Job { queue, id } => Answer::Job(self.job(self.queue(namespace, queue)?, *id)?.into()),
+            Query::Job { queue, id } => Answer::Job(self.job_details(actor, queue, *id)?.info.into()),
+            Query::JobDetails(job) => Answer::JobDetails(self.job_details(actor, &job.queue, job.id)?.into()),
+            Query::Jobs(search) => Answer::Jobs(self.first_page(actor, search)?),
+            Query::JobQueues(id) => {
+                Answer::JobQueues(page(self.job_queues(actor, *id), u32::MAX, limits::QUERY_RESULTS_MAX))
+            }
+            Query::Dependencies { job, from, limit, with_results } => {
+                let items = self.list_dependencies(actor, job, *with_results)?.into_iter().skip(*from as usize);
+                Answer::Dependencies(page(items, *limit, limits::QUERY_RESULTS_MAX))
+            }
+            Query::Tasks(queue) => Answer::Tasks(self.tasks(self.queue(namespace, queue)?)),
             Query::LastWithKey { topic, key } => return self.topic_log(namespace, topic)?.last_with_key(key),
             Query::Releases { after, limit } => {
                 Answer::Releases(page(self.list_releases(actor, *after), *limit, limits::RELEASES_PER_PAGE_MAX))
@@ -170,7 +181,7 @@ impl Model {
             let origin = name.strip_suffix(".dlq").and_then(|origin| self.queue(namespace, origin).ok());
             let origin = origin.filter(|origin| self.dead_letter_queue(origin) == *name).ok_or(missing)?;
             let mut queue = Destination::new(Id(0), origin.account.clone(), Role::Queue, name.clone());
-            queue.queue.settings.retry.max_attempts = None;
+            queue.queue.settings = self.dead_letter_settings();
             Ok(queue)
         })
     }

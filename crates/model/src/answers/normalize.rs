@@ -2,8 +2,9 @@
 
 use restante_proto::access::AccessAnswer;
 use restante_proto::cluster::Health;
+use restante_proto::job::search::JobCursor;
 use restante_proto::overview::{Details, Item};
-use restante_proto::query::{Answer, CursorInfo, Rates, Scheduled, Stats};
+use restante_proto::query::{Answer, CursorInfo, QueueInfo, Rates, Scheduled, Stats};
 use restante_proto::sharing::Address;
 
 use crate::answers::messages::PUBLISHES;
@@ -14,6 +15,8 @@ use crate::answers::messages::PUBLISHES;
 /// - the pollers of a queue, which servers report to each other;
 /// - the next occurrences of a schedule, which a server computes from its zone data;
 /// - ages, stalls and idle times, which grow between entries;
+/// - the rest of a pause and the recent attempts of a task, which shrink between entries;
+/// - the cursor of a search, and the log index at which it began;
 /// - presence changes, of which a server buffers the latest. Compare those with [`Event::Presence`](crate::Event);
 /// - the order of a user's permissions and of the topics of scheduled publishes, and so the publishes on a page that
 ///   is not the last.
@@ -32,10 +35,17 @@ pub(crate) struct Normalizer {
 impl Normalizer {
     pub fn answer(self, mut answer: Answer) -> Answer {
         match &mut answer {
-            Answer::Queues(page) => page.items.iter_mut().for_each(|queue| self.stats(&mut queue.stats)),
+            Answer::Queues(page) => page.items.iter_mut().for_each(|queue| self.queue(queue)),
             Answer::Queue(queue) => {
                 queue.pollers.clear();
-                self.stats(&mut queue.stats);
+                self.queue(queue);
+            }
+            Answer::Jobs(page) => {
+                self.age(&mut page.as_of);
+                page.next = page.next.map(|_| JobCursor::start(page.as_of));
+            }
+            Answer::Tasks(tasks) if !self.keeps_ages => {
+                tasks.iter_mut().for_each(|it| (it.recent, it.period) = Default::default())
             }
             Answer::Inbox(inbox) => self.stats(&mut inbox.stats),
             Answer::Topic(topic) => topic.log.iter_mut().for_each(|log| self.stats(&mut log.stats)),
@@ -79,6 +89,11 @@ impl Normalizer {
         stats.rates = Rates::default();
         stats.consumers = stats.consumers.saturating_sub(std::mem::take(&mut stats.pollers));
         stats.oldest_age_ms.iter_mut().for_each(|millis| self.age(millis));
+    }
+
+    fn queue(self, queue: &mut QueueInfo) {
+        queue.paused_for_ms.take_if(|_| !self.keeps_ages);
+        self.stats(&mut queue.stats);
     }
 
     fn cursor(self, cursor: &mut CursorInfo) {

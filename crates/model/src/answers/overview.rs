@@ -77,7 +77,7 @@ impl Model {
         let consumers = self.consumers_of(queue.id).into_iter().map(|id| self.consumer_info(id));
         let (used, limit) = (self.used(queue.id), self.limit(queue.id));
         QueueDetails {
-            paused: queue.queue.settings.paused,
+            paused: self.is_paused(queue),
             is_dead_letter_queue: queue.name.ends_with(".dlq") || self.destinations.values().any(chose_it),
             dead_letters,
             stalled_consumer: consumers.filter(|it| it.in_flight > 0).max_by_key(|it| it.stalled_ms),

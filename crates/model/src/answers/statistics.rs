@@ -57,6 +57,8 @@ impl Model {
             limited_by: self.limited_by(queue),
             stats: self.stats(queue),
             pollers: Vec::new(),
+            waiting: self.scheduled_for(queue.id).filter(|it| it.is_waiting).count() as u64,
+            paused_for_ms: queue.queue.paused_until.0.checked_sub(self.now.elapsed.0).filter(|millis| *millis > 0),
         }
     }
 

@@ -216,7 +216,9 @@ fn single_effects(effect: &str) -> Vec<String> {
 
 fn without_wording(mut effect: String) -> String {
     if kind(&effect) == "Skipped" || (kind(&effect) == "Responded" && effect.contains("response: Rejected(")) {
-        let end = ["InvalidSetting(", "Malformed(", "reason: "].iter().find_map(|it| Some(effect.find(it)? + it.len()));
+        let end = ["InvalidSetting(", "Malformed(", "reason: ", "permission: "]
+            .iter()
+            .find_map(|it| Some(effect.find(it)? + it.len()));
         end.into_iter().for_each(|end| effect.replace_range(end.., "…"));
     }
     effect

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use restante_proto::command::{Command, Headers, MESSAGE_GROUP, MESSAGE_KEY, encode_content};
+use restante_proto::command::{Command, Headers, MESSAGE_GROUP, MESSAGE_KEY, TASK, encode_content};
 use restante_proto::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::internal::internal_request_id;
 use restante_proto::operation::Operation;
@@ -22,7 +22,7 @@ use crate::{Producer, Role};
 type DrawCommand = fn(&Draw<'_>) -> Option<Bytes>;
 
 /// The kinds of command, with their usual weights.
-pub(super) const KINDS: [(usize, DrawCommand); 25] = [
+pub(super) const KINDS: [(usize, DrawCommand); 26] = [
     (14, |draw| draw.send_with_options()),
     (6, |draw| draw.send_plain()),
     (3, |draw| draw.ack_and_send()),
@@ -31,6 +31,7 @@ pub(super) const KINDS: [(usize, DrawCommand); 25] = [
     (12, |draw| draw.settle()),
     (6, |draw| draw.send_jobs()),
     (2, |draw| draw.attach_worker()),
+    (12, |draw| draw.flow_command()),
     (4, |draw| draw.operate(draw.job_operation())),
     (3, |draw| draw.operate(draw.schedule_operation())),
     (6, |draw| draw.operate(draw.release_operation())),
@@ -74,22 +75,32 @@ impl Draw<'_> {
         let qos = self.dice.rarely(|| (QOS_HEADER.to_owned(), self.dice.pick(&["0", "0", "1"]).to_owned()));
         let group = self.dice.one_in(3).then(|| (MESSAGE_GROUP.to_owned(), self.dice.below(3).to_string()));
         let headers = [qos, self.dice.rarely(|| header("traceparent")), self.dice.maybe(|| header(MESSAGE_KEY)), group];
-        headers.into_iter().flatten().collect()
+        headers.into_iter().flatten().chain(self.dice.rarely(|| self.task_header())).collect()
     }
 
     pub(super) fn content(&self) -> Bytes {
         encode_content(&self.headers(), self.dice.pick(&["1", "1", "22"]).as_bytes())
     }
 
-    /// A run for a queue. Few of its messages have a key, so that many are ready together.
-    fn send_jobs(&self) -> Option<Bytes> {
+    fn task_header(&self) -> (String, String) {
+        (TASK.to_owned(), self.task().to_owned())
+    }
+
+    /// Few jobs have a key, so that many are ready together. A long payload is cut within a character in records and listings.
+    pub(super) fn job_content(&self, is_plain: bool) -> Bytes {
+        let mut headers = self.headers();
+        headers.extend(self.dice.rarely(|| (MESSAGE_GROUP.to_owned(), "0".to_owned())));
+        headers.retain(|(name, _)| !is_plain && (name == MESSAGE_GROUP || self.dice.one_in(4)));
+        headers.extend(self.dice.maybe(|| self.task_header()));
+        let payload = if self.dice.one_in(30) { "€".repeat(400) + "end" } else { "job".to_owned() };
+        encode_content(&headers, payload.as_bytes())
+    }
+
+    /// A run for a queue.
+    pub(super) fn send_jobs(&self) -> Option<Bytes> {
         let ((producer, sequence, confirmed), queue) = (self.numbering()?, self.existing(Role::Queue)?);
         let (count, is_plain) = (self.dice.pick(&[1, 2, 5]), self.flag());
-        let contents = Vec::from_iter((0..count).map(|_| {
-            let mut headers = self.headers();
-            headers.retain(|(name, _)| !is_plain && (name == MESSAGE_GROUP || self.dice.one_in(4)));
-            encode_content(&headers, b"job")
-        }));
+        let contents = Vec::from_iter((0..count).map(|_| self.job_content(is_plain)));
         let options = self.dice.rarely(|| Box::new(self.options()));
         let groups = vec![SendGroup { to: Target::Queue(&queue.name), count, options, keys: Vec::new() }];
         let sizes = contents.iter().map(|content| content.len() as u32).collect();
@@ -114,7 +125,7 @@ impl Draw<'_> {
     }
 
     /// The options that a result of an ack-and-send may have too.
-    fn options(&self) -> SendOptions {
+    pub(super) fn options(&self) -> SendOptions {
         let (dice, delay_ms) = (self.dice, self.dice.rarely(|| self.millis()).unwrap_or(0));
         SendOptions {
             delay_ms,

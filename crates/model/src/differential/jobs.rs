@@ -63,7 +63,7 @@ impl Draw<'_> {
         let id = match dice.below(8) {
             0 => dice.choose(model.pending().map(|(.., stored)| stored.message.id)),
             1 | 2 => dice.choose(model.scheduled.values().map(|delayed| delayed.stored.message.id)),
-            3 | 4 => of.and_then(|of| dice.choose(of.queue.records.values())).map(|it| it.job.id),
+            3 | 4 => of.and_then(|of| dice.choose(of.queue.records.values())).map(|it| it.details.info.id),
             _ => of.and_then(|of| dice.choose(of.messages.values())).map(|stored| stored.message.id),
         };
         (name, Id(dice.mostly(id.or(of.map(|of| of.queue.newest)).unwrap_or_default().0)))

@@ -10,6 +10,7 @@ mod jobs;
 mod operations;
 mod queries;
 mod reads;
+mod relations;
 mod releases;
 mod replica;
 
@@ -22,6 +23,7 @@ use restante_proto::command::Command;
 use restante_proto::operation::Operation;
 use restante_proto::permission::Grants;
 use restante_proto::quota::ClusterQuota;
+use restante_proto::release::Release;
 use restante_proto::sharing::Address;
 use restante_proto::{FeatureLevel, IdBase, NamespaceId, Origin, ReplicaId, Scope, Stamp, Time, Timestamp, frame};
 use restante_state::WorkLimits;
@@ -31,7 +33,7 @@ use self::draw::{Dice, Draw, distort};
 use self::replica::Replica;
 use crate::conformance::{check_counts, follow};
 use crate::state::valid_name;
-use crate::{Destination, Event, Message, Model, Place, Step};
+use crate::{Destination, Event, Message, Model, Place, Role, Step};
 
 /// A command's payload, and on whose behalf it is applied.
 type Submitted = (Actor, Bytes);
@@ -66,6 +68,8 @@ struct Run {
     actors: Vec<Actor>,
     /// Indexes into [`KINDS`], each as often as its weight.
     kinds: Vec<usize>,
+    /// Whether most commands belong to flows.
+    has_many_flows: bool,
     steps: Vec<Step>,
 }
 
@@ -82,8 +86,10 @@ impl Run {
         let replica = Replica::new(id_base, fanout_limit.map_or(limits, |units| limits.with_fanout(units)));
         let (model, kinds) =
             (Model { work_limit: budget, fanout_limit, ..Model::new(id_base) }, weighted.chain([0]).collect());
-        let mut run = Self { replica, model, earlier, submitted, actors, kinds, steps };
-        run.bootstrap();
+        let mut run = Self { replica, model, earlier, submitted, actors, kinds, has_many_flows: dice.one_in(4), steps };
+        // The model does not have the budgets of the previous release.
+        let is_upgraded = budget.is_none() && dice.one_in(3);
+        run.bootstrap(if is_upgraded { Release::V0_2.feature_level() } else { FeatureLevel::SUPPORTED });
         for actor in [0, 1].map(|id| Actor { namespace: NamespaceId(id), subject: None }) {
             let users = Draw { dice, model: &run.model, actor: &actor }.first_users();
             run.operate(dice, &actor, users);
@@ -91,6 +97,9 @@ impl Run {
         for actor in [draw::logged_in(dice, &run.model, &run.actors[..1]), Actor::default()] {
             let opening = Draw { dice, model: &run.model, actor: &actor }.opening();
             run.operate(dice, &actor, opening);
+        }
+        if is_upgraded {
+            run.upgrade_with_jobs(dice);
         }
         if dice.one_in(3) {
             // A storage quota that results and long errors reach, but that leaves room for other commands.
@@ -101,13 +110,29 @@ impl Run {
         run
     }
 
-    fn bootstrap(&mut self) {
+    /// Raises the feature level once the previous release has stored, leased, acked and dead-lettered some jobs.
+    fn upgrade_with_jobs(&mut self, dice: &Dice) {
+        let actor = draw::logged_in(dice, &self.model, &self.actors[..1]);
+        for _ in 0..40 {
+            let draw = Draw { dice, model: &self.model, actor: &actor };
+            reads::compare(&self.replica, &draw);
+            let command = if dice.one_in(8) { draw.send_jobs() } else { draw.flow_command() };
+            self.submit(command.map(|payload| (actor.clone(), payload)).as_slice());
+        }
+        self.raise_level(FeatureLevel::SUPPORTED);
+    }
+
+    fn raise_level(&mut self, level: FeatureLevel) {
+        let commands = [Command::DeclareFeatureLevel { supported: level }, Command::RaiseFeatureLevel { level }];
+        let commands = commands.map(|command| (Actor::default(), frame::encode(&command)));
+        self.apply(&encode_entry(self.model.now, &[next_batch(&self.model, 1, &commands)]));
+    }
+
+    fn bootstrap(&mut self, level: FeatureLevel) {
         let members = [(1, valid_name("a"), "a:1".to_owned())];
         self.model.bootstrap(members.clone(), None);
         self.replica.state.bootstrap(members.into_iter(), None);
-        let level = FeatureLevel::SUPPORTED;
-        let commands = [Command::DeclareFeatureLevel { supported: level }, Command::RaiseFeatureLevel { level }];
-        self.submit(&commands.map(|command| (Actor::default(), frame::encode(&command))));
+        self.raise_level(level);
         // The bootstrap is not in the log, so a restart would lose it.
         self.replica.flush();
     }
@@ -124,7 +149,7 @@ impl Run {
                     self.model.pause();
                 }
                 revoked_at.into_iter().for_each(|at| self.model.revoke_credentials(at));
-                self.bootstrap();
+                self.bootstrap(FeatureLevel::SUPPORTED);
             }
             1 => self.replica.restart(),
             2 => self.replica.start_flush(),
@@ -191,6 +216,7 @@ impl Run {
             2 => (actor.clone(), draw(dice.choose(&self.earlier)?)?),
             3 => (actor.clone(), distort(&draw(model)?, dice)),
             4..10 if model.work_limit.is_some() => (actor.clone(), Draw { dice, model, actor: &actor }.bulk_command()?),
+            12.. if self.has_many_flows => (actor.clone(), Draw { dice, model, actor: &actor }.flow_command()?),
             _ => (actor.clone(), draw(model)?),
         };
         // A leader admits no command that would halt the state machine. Long runs would only be slow.
@@ -207,8 +233,13 @@ impl Run {
         self.submit(&Vec::from_iter(commands));
     }
 
+    /// Leaves out the commands that need a higher feature level, as a leader would.
     fn submit(&mut self, commands: &[Submitted]) {
-        self.apply(&encode_entry(self.model.now, &[next_batch(&self.model, 1, commands)]));
+        let level =
+            |command| restante_state::required_level(&next_batch(&self.model, 1, std::slice::from_ref(command)));
+        let admitted =
+            Vec::from_iter(commands.iter().filter(|it| level(*it) <= Some(self.model.feature_level)).cloned());
+        self.apply(&encode_entry(self.model.now, &[next_batch(&self.model, 1, &admitted)]));
     }
 
     fn apply(&mut self, entry: &Bytes) {
@@ -275,6 +306,10 @@ impl Run {
                 Address::Broadcast => continue,
             };
             self.operate(dice, &Actor { namespace, subject: None }, vec![operation]);
+        }
+        // A job whose dependency was deleted may have created a dead-letter queue.
+        if self.model.destinations.values().any(|it| it.role == Role::Queue) {
+            return self.delete_everything(dice);
         }
         self.apply(&encode_entry(self.model.now.plus_ms(1 << 40), &[]));
         self.finish_work();

@@ -13,7 +13,8 @@ impl Draw<'_> {
     pub(super) fn query(&self) -> Query {
         let (dice, limit, after, topic) = (self.dice, self.limit(), Offset(self.dice.below(3)), self.log());
         let client = self.inbox().map(|client| client.id).filter(|_| dice.one_in(3));
-        match dice.below(46) {
+        match dice.below(64) {
+            46.. => self.job_query(),
             44 | 45 => Query::Releases { after: self.release().filter(|_| dice.one_in(4)), limit },
             32 => Query::Schedules { after: dice.rarely(|| self.schedule_name()), limit },
             33 | 34 => Query::Schedule(self.schedule_name()),

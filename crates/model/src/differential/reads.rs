@@ -2,6 +2,7 @@
 
 use restante_proto::access::AccessQuery;
 use restante_proto::auth::{Login, Proof};
+use restante_proto::job::search::JobSearch;
 use restante_proto::overview::{Details, Item, Listing, Overview};
 use restante_proto::permission::Grants;
 use restante_proto::query::{Answer, Query};
@@ -10,6 +11,7 @@ use restante_state::{RequestError, Scan};
 
 use super::draw::Draw;
 use super::replica::Replica;
+use crate::answers::jobs::sum_counts;
 use crate::answers::normalize::Normalizer;
 use crate::{Attachment, Life, Messages, Model, Role};
 
@@ -40,7 +42,7 @@ pub(super) fn compare(replica: &Replica, draw: &Draw<'_>) {
         None => Some(Grants::unrestricted(namespace)),
     };
     if let Some(grants) = grants {
-        (0..4).for_each(|_| compare_query(replica, model, &grants, &draw.query()));
+        (0..5).for_each(|_| compare_query(replica, model, &grants, &draw.query()));
     }
 }
 
@@ -70,9 +72,41 @@ fn compare_query(replica: &Replica, model: &Model, grants: &Grants, query: &Quer
             Err(RequestError::Read(error)) => panic!("{query:?}: {error}"),
         },
     };
+    if let (Query::Jobs(search), Ok(_)) = (query, &expected) {
+        compare_search(replica, model, grants, search);
+    }
     let has_order = !matches!(query, Query::Scheduled { to: None, .. });
     let comparable = |(answer, messages)| (normalizer.answer(answer), has_order.then_some(messages));
     assert_eq!(actual.map(comparable), expected.map(comparable), "{query:?}: the model's answer is on the right");
+}
+
+/// Reads all pages of a search. They are so small that counts need several too.
+fn compare_search(replica: &Replica, model: &Model, grants: &Grants, search: &JobSearch) {
+    let (mut from, mut jobs, mut counts) = (search.from, Vec::new(), Vec::new());
+    let as_of = loop {
+        let query = Query::Jobs(Box::new(JobSearch { from, ..search.clone() }));
+        let max_bytes = if search.limit == 0 { 1000 } else { 4000 };
+        let Ok((Answer::Jobs(page), _)) = replica.state.answer(grants, &query, Time(0), max_bytes) else {
+            panic!("{query:?} has failed")
+        };
+        jobs.extend(page.jobs);
+        counts.extend(page.counts);
+        let Some(next) = page.next else { break page.as_of };
+        assert_ne!(from.replace(next), Some(next), "{query:?} makes no progress");
+    };
+    let mut expected = model.first_page(grants.actor(), search).expect("the search is valid");
+    if search.limit > 0 {
+        expected.jobs = model.search(
+            model.queue(grants.namespace(), &search.queue).expect("the queue exists"),
+            &search.filter,
+            as_of,
+        );
+    }
+    assert_eq!(
+        (jobs, sum_counts(counts)),
+        (expected.jobs, expected.counts),
+        "{search:?}: the model's answer is on the right"
+    );
 }
 
 /// A read that starts in the object store has the model's messages up to the end of their object.

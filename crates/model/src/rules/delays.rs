@@ -14,8 +14,8 @@ use crate::rules::sends::Route;
 use crate::state::{Cancellation, Deadline, Message, Owner, Rest, Stored, ensure, later};
 use crate::{Arrival, Delayed, Event, Model, Position, Removal, Work};
 
-/// The due time of a message whose sender lacks the permission for it.
-const NEVER: Deadline = Deadline::Utc(Timestamp(u64::MAX));
+/// The due time of a message whose sender lacks the permission for it, or that waits for other jobs without a timer.
+pub(super) const NEVER: Deadline = Deadline::Utc(Timestamp(u64::MAX));
 
 impl Model {
     /// The copies for which an inbox or a queue has reserved capacity.
@@ -53,6 +53,9 @@ impl Model {
                 .any(|it| matches!(it, Rest::Cancellation(it) if self.covers(it, delayed)))
             {
                 self.unschedule_copy(key, Removal::Deleted);
+            } else if let Some(queue) = delayed.destination.filter(|_| delayed.is_waiting) {
+                self.mark(self.job_key(queue, delayed.stored.message.id));
+                self.scheduled[&key].due = NEVER;
             } else if self.is_permitted(delayed) {
                 self.deliver(key);
             } else {
@@ -67,7 +70,7 @@ impl Model {
     }
 
     /// Whether the copy ends with its sender's account, or with the other delayed messages of that account.
-    fn is_cancelled(&self, delayed: &Delayed) -> bool {
+    pub(super) fn is_cancelled(&self, delayed: &Delayed) -> bool {
         delayed.owner.as_ref().is_some_and(|owner| {
             self.cancelled_below.get(owner).is_some_and(|id| delayed.stored.message.id < *id)
                 || self.is_deleted(&self.accounts[owner])
@@ -75,7 +78,7 @@ impl Model {
     }
 
     /// Whether the sender could send the message now. That its credential has expired does not count.
-    fn is_permitted(&self, delayed: &Delayed) -> bool {
+    pub(super) fn is_permitted(&self, delayed: &Delayed) -> bool {
         delayed.destination.is_some_and(|id| !self.destinations.contains_key(&id))
             || delayed.owner.as_ref().is_none_or(|owner| self.meets(&self.accounts[owner], &to_send(&delayed.to)))
     }
@@ -139,9 +142,13 @@ impl Model {
             delayed.due = Deadline::Elapsed(later(self.now.elapsed, overdue_ms.clamp(least, most)));
             return self.scheduled.put(key, delayed);
         };
-        let cause = if delayed.is_retry() { Arrival::Returned } else { Arrival::Due };
+        let cause = match delayed.is_waiting {
+            true => Arrival::Released,
+            false if delayed.is_retry() => Arrival::Returned,
+            false => Arrival::Due,
+        };
         let Delayed { namespace, destination, mut stored, last_value, owner, .. } = delayed;
-        if cause == Arrival::Due {
+        if cause != Arrival::Returned {
             Arc::make_mut(&mut stored.message).visible_at = self.now.elapsed;
             self.restart_ages(&stored.message);
         }
@@ -240,7 +247,7 @@ impl Model {
         count
     }
 
-    fn unschedule_copy(&mut self, key: u64, cause: Removal) {
+    pub(super) fn unschedule_copy(&mut self, key: u64, cause: Removal) {
         let delayed = self.scheduled.take(&key).expect("the copy is scheduled");
         if let Some(owner) = delayed.owner.as_ref().filter(|it| self.cancelled_below.contains_key(it))
             && !self.scheduled.values().any(|it| it.owner == delayed.owner)

@@ -19,6 +19,11 @@ impl Model {
         }
     }
 
+    /// Whether a queue is paused, by its setting or for a time.
+    pub fn is_paused(&self, of: &Destination) -> bool {
+        of.queue.settings.paused || of.queue.paused_until > self.now.elapsed
+    }
+
     /// The ready messages that a queue may lease now, in order. A receive would get the first.
     pub fn leasable(&self, of: &Destination) -> Vec<Offset> {
         self.within_limits(of, of.ready())
@@ -26,7 +31,7 @@ impl Model {
 
     /// As many of some `ready` messages as the queue may lease now.
     pub(super) fn within_limits(&self, of: &Destination, ready: Vec<Offset>) -> Vec<Offset> {
-        let is_paused = of.queue.settings.paused || self.paused_at.is_some();
+        let is_paused = self.is_paused(of) || self.paused_at.is_some() || of.queue.is_collecting_slots();
         let allowed = if is_paused || of.purge.is_some() { 0 } else { self.allowance(of).0 };
         ready.into_iter().take(allowed as usize).collect()
     }
@@ -72,7 +77,7 @@ impl Model {
         ids
     }
 
-    /// When a queue next has a token for a ready message, stops waiting for a consumer, or loses a result.
+    /// When a queue next has a token for a ready message, ends a pause, stops waiting for a consumer, or loses a result.
     fn next_review(&self, of @ Destination { queue, .. }: &Destination) -> Option<Time> {
         if let Some(stamp) = self.paused_at {
             return Some(stamp.elapsed);
@@ -82,7 +87,8 @@ impl Model {
             (missing > 0).then(|| later(self.now.elapsed, missing.div_ceil(limit.count.into())))
         });
         let expiry = queue.records.values().next().map(|it| later(it.since, queue.settings.result_ttl_ms.unwrap_or(0)));
-        [token, self.suspects_review(of), self.declined_review(of), expiry].into_iter().flatten().min()
+        let end_of_pause = Some(queue.paused_until).filter(|until| *until > self.now.elapsed);
+        [token, end_of_pause, self.suspects_review(of), self.declined_review(of), expiry].into_iter().flatten().min()
     }
 
     /// Takes units from the bucket of a queue that has a rate limit, to lease the message at `leased` or for another reason.

@@ -57,6 +57,7 @@ impl Model {
         (self.entry.work.step, self.entry.work.namespace) = (u32::MAX, None);
         self.expire_sessions();
         self.end_deleted();
+        self.update_dependents();
         self.review();
         self.close_empty_accounts();
         steps.push(self.step(Cause::EndOfEntry));
@@ -199,6 +200,7 @@ impl Model {
             self.enforce_limits(id);
             if role == Role::Queue {
                 self.expire_results(id);
+                self.regroup(id);
                 self.dispatch(id);
             }
         }

@@ -3,14 +3,16 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use restante_proto::auth::Actor;
+use restante_proto::job::search::{JobAction, JobChange, JobDetails, start_of};
 use restante_proto::job::{JobInfo, JobState};
 use restante_proto::operation::Outcome;
-use restante_proto::sharing::Address;
+use restante_proto::permission::{Action, Kind};
 use restante_proto::{ErrorCode, Id, MessageId, Offset, limits};
 
 use crate::rules::retries::shortened;
-use crate::state::{Rest, ensure, later};
-use crate::{Deadline, Delayed, Destination, JobRecord, Model, Queue, Removal, Status, Stored, Work};
+use crate::state::{Location, Rest, ensure, later};
+use crate::{Deadline, Destination, JobRecord, Model, Need, Queue, Removal, Status, Stored, Work};
 
 impl Queue {
     pub(super) fn add_job(&mut self, id: MessageId) {
@@ -26,98 +28,93 @@ impl Destination {
 }
 
 impl Model {
-    /// Describes a job of a queue.
-    ///
-    /// # Errors
-    /// [`ErrorCode::NoSuchJob`] if the id is outside those that the queue has had, or is that of a delayed publish.
-    pub fn job(&self, of: &Destination, id: MessageId) -> Result<JobInfo, ErrorCode> {
-        ensure(of.queue.job_ids.as_ref().is_some_and(|ids| ids.contains(&id)), ErrorCode::NoSuchJob { id })?;
-        let delayed = || {
-            let due = Some(self.scheduled_for(of.id).find(|it| it.stored.message.id == id)?.due.utc(self.now));
-            Some(JobInfo { due, ..JobInfo::new(id, JobState::Delayed) })
-        };
-        let recorded =
-            || Some(of.queue.results().filter(|it| it.job.id == id).max_by_key(|it| it.is_late)?.job.clone());
-        if let Some(job) = self.pending_job(of, id).or_else(delayed).or_else(|| self.dead_job(of, id)).or_else(recorded)
-        {
-            return Ok(job);
-        }
-        let is_its_publish = |it: &Delayed| {
-            it.namespace == of.namespace && matches!(it.to, Address::Topic(_)) && it.stored.message.id == id
-        };
-        ensure(!self.scheduled.values().any(is_its_publish), ErrorCode::NoSuchJob { id })?;
-        Ok(JobInfo::new(id, JobState::Forgotten))
-    }
-
-    fn pending_job(&self, of: &Destination, id: MessageId) -> Option<JobInfo> {
-        let (offset, Stored { status, history, progress, .. }) = of.copy_of(id)?;
-        let job = match *status {
-            Status::Leased(consumer, tag) => {
-                let is_cancelled = self.consumers[&consumer].leases[&tag].is_cancelled;
-                let state = if is_cancelled { JobState::Cancelled } else { JobState::InFlight };
-                JobInfo { consumer: Some(consumer), ..JobInfo::new(id, state) }
-            }
-            Status::Retrying(at) => {
-                JobInfo { due: Some(Deadline::Elapsed(at).utc(self.now)), ..JobInfo::new(id, JobState::Retrying) }
-            }
-            Status::Waiting if of.ready().contains(&offset) => JobInfo::new(id, JobState::Ready),
-            Status::Waiting => JobInfo::new(id, JobState::Blocked),
-        };
-        let (error, progress) = (history.last_error.clone(), progress.as_deref().map(String::from));
-        Some(JobInfo { attempts: history.attempts, error, progress, ..job })
-    }
-
-    /// A job that is in the queue's dead-letter queue, and came from this queue.
-    fn dead_job(&self, of: &Destination, id: MessageId) -> Option<JobInfo> {
-        let stored = self.queue(of.namespace, &self.dead_letter_queue(of)).ok()?.messages.values();
-        let mut letters = stored.filter(|it| it.message.id == id).filter_map(|it| it.history.dead_letter.clone());
-        let dead = letters.find(|dead| dead.origin == of.place().address)?;
-        let job = JobInfo::new(id, JobState::DeadLettered);
-        Some(JobInfo { attempts: dead.attempts, error: dead.error, ended_at: Some(dead.at), ..job })
-    }
-
-    /// Records the end of a job, if its queue keeps results. What makes room in a queue leaves no record.
+    /// Notes the end of a job for its dependents, and records it if its queue keeps results. What makes room leaves no record.
     pub(super) fn record_end(&mut self, id: Id, stored: &Stored, cause: Removal) {
         let state = match cause {
-            _ if self.destinations[&id].queue.settings.result_ttl_ms.is_none() => return,
             Removal::Acked => JobState::Acked,
             Removal::DeadLettered => JobState::DeadLettered,
             Removal::Cancelled => JobState::Cancelled,
-            // Otherwise the jobs that expire in a queue which is stopped at its limit would keep it stopped.
-            Removal::Expired if !self.has_full_results(&self.destinations[&id].queue) => JobState::Expired,
-            _ => return,
+            Removal::Expired => JobState::Expired,
+            _ => JobState::Forgotten,
         };
-        let job = JobInfo {
+        let job = self.job_key(id, stored.message.id);
+        if self.nodes.get(&job).is_some_and(|node| node.ended.is_none()) {
+            self.destinations[&id].queue.unique.remove_where(|(last, _)| *last == stored.message.id);
+            self.end_node(job, state);
+        }
+        let queue = &self.destinations[&id].queue;
+        let is_barrier =
+            self.nodes.get(&job).and_then(|node| node.waiter.as_ref()).is_some_and(|it| it.wait.is_barrier);
+        // These jobs also end in a queue that is stopped at its limit, and their records would keep it stopped.
+        let needs_room = state == JobState::Expired || (state == JobState::Acked && is_barrier);
+        if queue.settings.result_ttl_ms.is_none()
+            || state == JobState::Forgotten
+            || (needs_room && self.has_full_results(queue))
+        {
+            return;
+        }
+        let (record, records) = (self.new_record(queue, stored, state), &mut self.destinations[&id].queue.records);
+        for earlier in records.keys_where(|it| record.is_late && it.is_late && it.details.info.id == stored.message.id)
+        {
+            records[&earlier].is_replaced = true;
+        }
+        records.put(records.last().map_or(0, |(last, _)| last + 1), record);
+        self.entry.to_review.insert(id);
+    }
+
+    /// A record has details if the job has an origin, and as far as their allowance lasts. That equals the limit on results.
+    fn new_record(&self, queue: &Queue, stored: &Stored, state: JobState) -> JobRecord {
+        let mut details = stored.details(JobInfo {
             attempts: stored.history.attempts,
             error: stored.history.last_error.as_deref().map(|it| shortened(it, limits::SHORT_ERROR_BYTES).to_owned()),
             ended_at: Some(self.now.utc),
             ..JobInfo::new(stored.message.id, state)
-        };
-        let (records, is_late) = (&mut self.destinations[&id].queue.records, stored.is_late);
-        for earlier in records.keys_where(|it| is_late && it.is_late && it.job.id == job.id) {
-            records[&earlier].is_replaced = true;
+        });
+        let origin = stored.message.origin.as_ref();
+        details.arguments = details.arguments.slice_ref(start_of(&details.arguments, limits::ARGUMENTS_BYTES_MAX));
+        if origin.is_some_and(|it| !it.keeps_arguments) {
+            (details.arguments, details.payload_bytes) = Default::default();
         }
-        let next = records.last().map_or(0, |(last, _)| last + 1);
-        records.put(next, JobRecord { job, is_late, is_replaced: false, since: self.now.elapsed });
-        self.entry.to_review.insert(id);
+        let (sender, since) = (origin.map(|it| it.sender.clone()), self.now.elapsed);
+        let record = JobRecord { details, sender, is_late: stored.is_late, is_replaced: false, since };
+        match origin.is_some() && queue.detail_bytes() + record.detail_bytes() <= self.result_limit(queue) {
+            true => record,
+            false => JobRecord { details: JobDetails::new(record.details.info), ..record },
+        }
+    }
+
+    pub(super) fn result_limit(&self, queue: &Queue) -> u64 {
+        queue.settings.max_result_bytes.unwrap_or(self.quotas.inbox_bytes)
     }
 
     pub(super) fn has_full_results(&self, queue: &Queue) -> bool {
-        queue.result_bytes() >= queue.settings.max_result_bytes.unwrap_or(self.quotas.inbox_bytes)
+        queue.result_bytes() >= self.result_limit(queue)
     }
 
     /// Whether a queue may replace the message at `offset` with a result. One that frees space always may.
     pub(super) fn admits_result(&self, id: Id, offset: Offset, result: &Bytes) -> bool {
         let (of, cost) = (&self.destinations[&id], limits::JOB_RECORD_COST_BYTES + result.len() as u64);
-        let growth = cost.saturating_sub(of.messages[&offset].message.cost());
-        of.queue.settings.result_ttl_ms.is_none() || self.admits_more(id, growth)
+        let message = &of.messages[&offset].message;
+        let is_kept =
+            of.queue.settings.result_ttl_ms.is_some() || !self.dependents(self.job_key(id, message.id)).is_empty();
+        !is_kept || self.admits_more(id, cost.saturating_sub(message.cost()))
     }
 
-    /// Adds a result to the record of the job that was just acked, if the queue keeps results.
-    pub(super) fn store_result(&mut self, id: Id, result: &Bytes) {
+    /// The record of the job that has just ended, if the queue keeps results.
+    pub(super) fn last_record(&mut self, id: Id) -> Option<&mut JobRecord> {
         let queue = &mut self.destinations[&id].queue;
-        if let Some((&last, _)) = queue.records.last().filter(|_| queue.settings.result_ttl_ms.is_some()) {
-            queue.records[&last].job.result = Some(result.clone());
+        let (&last, _) = queue.settings.result_ttl_ms.and(queue.records.last())?;
+        queue.records.get_mut(&last)
+    }
+
+    /// Keeps the result of the job that was just acked, in its record and for its dependents.
+    pub(super) fn store_result(&mut self, id: Id, job: MessageId, result: &Bytes) {
+        if let Some(record) = self.last_record(id) {
+            record.details.info.result = Some(result.clone());
+        }
+        let job = self.job_key(id, job);
+        if !self.dependents(job).is_empty() {
+            self.nodes[&job].result = Some(result.clone());
         }
     }
 
@@ -132,28 +129,87 @@ impl Model {
             if !self.reaches(Work::Results, self.log_of(id), position) {
                 return;
             }
-            self.destinations[&id].queue.records.take(&oldest);
+            let record = self.destinations[&id].queue.records.take(&oldest).expect("the record exists");
+            let job = self.job_key(id, record.details.info.id);
+            if !record.is_replaced && self.nodes.get(&job).is_some_and(|node| node.waiter.is_some()) {
+                self.mark(job);
+            }
         }
     }
 
     pub(super) fn cancel_job(&mut self, queue: Id, id: MessageId) -> Result<(), ErrorCode> {
         let of = &self.destinations[&queue];
-        match (self.job(of, id)?.state, of.copy_of(id).map(|(offset, stored)| (offset, stored.status))) {
-            (JobState::Cancelled, Some(_)) => {}
-            (_, Some((_, Status::Leased(consumer, tag)))) => self.cancel_lease(consumer, tag),
-            (_, Some((offset, _))) => self.withdraw(queue, offset, Removal::Cancelled),
-            (JobState::Delayed, _) => {
-                self.unschedule(Removal::Cancelled, |it| it.destination == Some(queue) && it.stored.message.id == id);
-            }
-            (state, None) => ensure(state == JobState::Cancelled, ErrorCode::WrongJobState { id, state })?,
+        match (self.job(of, id)?.state, self.locate(of, id)) {
+            (state, Some(at)) if !state.has_ended() => self.remove_job(queue, at, Removal::Cancelled),
+            (state, _) => ensure(state == JobState::Cancelled, ErrorCode::WrongJobState { id, state })?,
         }
         Ok(())
     }
 
-    /// A retrying job is ready at once. A delayed one is due now, so the next entry delivers it.
+    /// A running job is cancelled, whatever the cause.
+    pub(super) fn remove_job(&mut self, queue: Id, at: Location, cause: Removal) {
+        match at {
+            Location::Queued(offset) => match self.destinations[&queue].messages[&offset].status {
+                Status::Leased(consumer, tag) => self.cancel_lease(consumer, tag),
+                _ => self.withdraw(queue, offset, cause),
+            },
+            Location::Scheduled(key) => self.unschedule_copy(key, cause),
+            Location::DeadLetter(holder, offset) => self.withdraw(holder, offset, cause),
+            Location::Recorded(_) => {}
+        }
+    }
+
+    /// A retrying job is ready at once. A delayed one is due now, so the next entry delivers it. Returns whether it was either.
+    fn end_delay(&mut self, queue: Id, at: Location) -> bool {
+        match (self.job_at(&self.destinations[&queue], at).info.state, at) {
+            (JobState::Retrying, Location::Queued(offset)) => self.end_backoff(queue, offset),
+            (JobState::Delayed, Location::Scheduled(key)) => {
+                (self.scheduled[&key].due, self.scheduled[&key].was_due) = (Deadline::Elapsed(self.now.elapsed), None)
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    /// One step of a bulk action.
+    pub(super) fn change_jobs(&mut self, actor: &Actor, change: &JobChange) -> Result<Outcome, ErrorCode> {
+        let (of, mut states) = (self.queue(actor.namespace, &change.queue)?, change.action.states().to_vec());
+        states.retain(|state| change.states.is_empty() || change.states.contains(state));
+        if states.contains(&JobState::DeadLettered) {
+            self.authorize(actor, &[Need::On(Action::Manage, Kind::Queue, self.dead_letter_queue(of).to_string())])?;
+        }
+        let (queue, as_of, mut changed, mut skipped) = (of.id, change.as_of.unwrap_or(u64::MAX), 0, 0);
+        self.entry.work.stored += change.jobs.len() as u64;
+        for (position, id) in (0..).zip(&change.jobs) {
+            if !self.reaches_in(Work::JobChange, queue, position) {
+                break;
+            }
+            let of = &self.destinations[&queue];
+            let found = self
+                .locate(of, *id)
+                .filter(|at| id.index() <= as_of && states.contains(&self.job_at(of, *at).info.state));
+            let is_changed = found.is_some_and(|at| self.change_job(queue, at, change.action, as_of));
+            *if is_changed { &mut changed } else { &mut skipped } += 1;
+        }
+        Ok(Outcome::Changed { changed, skipped })
+    }
+
+    /// A job that has failed after `as_of` is not run again, so a step is safe to repeat.
+    fn change_job(&mut self, queue: Id, at: Location, action: JobAction, as_of: u64) -> bool {
+        let Some(stored) = self.copy_at(&self.destinations[&queue], at) else { return false };
+        match (action, at) {
+            (_, Location::DeadLetter(..)) if stored.failed_in > as_of || stored.is_leased() => return false,
+            (JobAction::Cancel, _) => self.remove_job(queue, at, Removal::Cancelled),
+            (JobAction::Delete, _) => self.remove_job(queue, at, Removal::Purged),
+            (_, Location::DeadLetter(holder, offset)) => return self.redrive_one(holder, offset, None),
+            _ => return stored.failed_in <= as_of && self.end_delay(queue, at),
+        }
+        true
+    }
+
     pub(super) fn run_now(&mut self, queue: Id, only: Option<MessageId>) -> Result<Outcome, ErrorCode> {
         let of = &self.destinations[&queue];
-        let mut retrying = of.messages.keys_where(|it| matches!(it.status, Status::Retrying(_)));
+        let retrying = of.messages.keys_where(|it| matches!(it.status, Status::Retrying(_)));
         let Some(id) = only else {
             // Jobs that fail while the work is unfinished are included, up to an offset that the state machine chooses.
             let end = Offset(self.stop_of(Work::RetryNow, self.log_of(queue)).map_or(u64::MAX, |(.., end)| end));
@@ -163,13 +219,7 @@ impl Model {
         };
         let state = self.job(of, id)?.state;
         ensure(!state.has_ended(), ErrorCode::WrongJobState { id, state })?;
-        retrying.retain(|offset| of.copy_of(id).is_some_and(|(first, _)| first == *offset));
-        let delayed = self.scheduled.keys_where(|it| it.destination == Some(queue) && it.stored.message.id == id);
-        retrying.iter().for_each(|offset| self.end_backoff(queue, *offset));
-        for key in &delayed {
-            (self.scheduled[key].due, self.scheduled[key].was_due) = (Deadline::Elapsed(self.now.elapsed), None);
-        }
-        Ok(Outcome::Readied { jobs: (retrying.len() + delayed.len()) as u64 })
+        Ok(Outcome::Readied { jobs: self.locate(of, id).is_some_and(|at| self.end_delay(queue, at)).into() })
     }
 
     pub(super) fn retry_now(&mut self, queue: Id, offsets: Range<Offset>) {

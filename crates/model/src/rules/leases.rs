@@ -212,7 +212,9 @@ impl Model {
     }
 
     pub(super) fn lease(&mut self, id: ConsumerId, offset: Offset) {
-        let lease = Lease { offset, deadline: later(self.now.elapsed, self.lease_ms(id)), is_cancelled: false };
+        let granted_at = (!self.follows_previous_release()).then_some(self.now.elapsed);
+        let lease =
+            Lease { offset, granted_at, deadline: later(self.now.elapsed, self.lease_ms(id)), is_cancelled: false };
         let consumer = &mut self.consumers[&id];
         if consumer.leases.is_empty() {
             consumer.progress_at = self.now.elapsed;
@@ -320,14 +322,18 @@ impl Model {
             }
             _ if self.consumers[&id].leases[&tag].is_cancelled => return self.end_cancelled(id, tag, Ending::Returned),
             Settlement::Ack | Settlement::Complete(_) => {
+                self.end_attempt(id, tag, None);
                 let (queue, offset) = self.end_lease(id, tag, Ending::Acked);
-                self.remove(queue, offset, Removal::Acked);
+                let job = self.remove(queue, offset, Removal::Acked).message.id;
                 if let Settlement::Complete(result) = settlement {
-                    self.store_result(queue, result);
+                    self.store_result(queue, job, result);
                 }
                 LeaseStatus::Acked
             }
             Settlement::Nack(nack) => {
+                if let Nack::Retry { .. } | Nack::RetryUpTo { .. } | Nack::DeadLetter { .. } = nack {
+                    self.end_attempt(id, tag, Some(nack.error().unwrap_or_default()));
+                }
                 let (queue, offset) = self.end_lease(id, tag, Ending::Nacked);
                 self.nack(queue, offset, nack)
             }
@@ -394,6 +400,9 @@ impl Model {
         let (is_started, is_alone) = (tag <= consumer.started, !consumer.has_shared_lapse);
         if consumer.leases[&tag].is_cancelled {
             return self.end_cancelled(id, tag, cause);
+        }
+        if is_started && cause != Ending::QueueDeleted {
+            self.end_attempt(id, tag, Some(&cause.to_string()));
         }
         let (queue, offset) = self.end_lease(id, tag, cause);
         self.consumers[&id].endings.put(tag, LeaseStatus::Expired);

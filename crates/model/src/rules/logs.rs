@@ -6,8 +6,9 @@ use restante_proto::operation::Outcome;
 use restante_proto::query::Counters;
 use restante_proto::{Id, Name, Offset};
 
+use crate::rules::dependencies::WHOLE_QUEUE;
 use crate::state::{Cancellation, Owner, Rest};
-use crate::{Arrival, Destination, Event, Message, Model, Removal, Role, Status, Stored, Work};
+use crate::{Arrival, Destination, Event, Message, Model, Removal, Role, Slot, Stored, Work};
 
 impl Removal {
     pub(super) fn count_in(self, counters: &mut Counters) {
@@ -66,6 +67,9 @@ impl Model {
             self.remove(id, *offset, Removal::Deleted);
         }
         self.destinations.take(&id);
+        if self.nodes_in(id).count() > 0 {
+            self.mark(self.job_key(id, WHOLE_QUEUE));
+        }
         self.delete_keys(id);
         self.emit(match deleted.is_inbox() {
             true => Event::Fenced { place: deleted.place(), epoch: deleted.inbox.epoch, by: None },
@@ -82,6 +86,7 @@ impl Model {
         for (key, stored) in self.remains.clone().iter().filter(|((of, _), _)| *of == log) {
             if self.reaches_in(Work::Release, id, key.1.0) {
                 self.remains.take(key);
+                self.lose_dead_letter(stored);
                 self.record_outcome(stored, Removal::Deleted);
             }
         }
@@ -117,6 +122,7 @@ impl Model {
         destination.end.0 += 1;
         let (place, offset) = (destination.place(), destination.end);
         destination.messages.put(offset, stored.clone());
+        destination.take_slot(offset);
         let is_compacted = destination.topic.retention.last_per_key && stored.key.is_some();
         let previous = destination
             .messages
@@ -145,15 +151,19 @@ impl Model {
         let stored = destination.messages.take(&offset).expect("the message is pending");
         let first_of_key =
             stored.key.as_ref().and_then(|_| destination.messages.iter().find(|(_, it)| it.key == stored.key));
-        let unblocks = first_of_key.is_some_and(|(next, _)| *next > offset) && cause != Removal::Deleted;
-        // Other messages may have been held back for a ready suspect.
-        let frees_consumer = stored.status == Status::Waiting && stored.history.is_suspect && cause != Removal::Deleted;
-        if destination.role == Role::Queue && (unblocks || frees_consumer) {
-            self.entry.to_review.insert(id);
+        let (role, unblocked) = (destination.role, first_of_key.map(|(next, _)| *next).filter(|next| *next > offset));
+        if role == Role::Queue && cause != Removal::Deleted {
+            if stored.slot == Slot::Held {
+                self.pass_slot(id, stored.group);
+            }
+            unblocked.into_iter().for_each(|next| self.make_ready(id, next));
+            // Other messages may have been held back for a ready suspect.
+            self.entry.to_review.extend((stored.is_eligible() && stored.history.is_suspect).then_some(id));
         }
-        if destination.role != Role::Topic && cause != Removal::Deleted {
+        if role != Role::Topic && cause != Removal::Deleted {
             self.record_outcome(&stored, cause);
             self.record_end(id, &stored, cause);
+            self.lose_dead_letter(&stored);
         }
         self.emit(Event::Removed { place: self.place(id), offset, stored: stored.clone(), cause });
         stored

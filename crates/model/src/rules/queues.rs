@@ -2,11 +2,11 @@
 
 use restante_proto::operation::Outcome;
 use restante_proto::queue::{QueueSetting, QueueSettings, RateLimit, RetrySetting, default_dead_letter_queue};
-use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, limits};
+use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, Time, limits};
 
 use crate::rules::capacity::positive;
 use crate::rules::retries::change_retry;
-use crate::state::{ensure, invalid};
+use crate::state::{ensure, invalid, later};
 use crate::{Applied, Destination, Ending, Model, Removal, Role};
 
 /// Length of the longest cycle of dead-letter queues that is rejected.
@@ -65,6 +65,24 @@ pub(super) fn last_of_each(settings: &[QueueSetting]) -> Vec<QueueSetting> {
 }
 
 impl Model {
+    fn initial_settings(&self) -> QueueSettings {
+        QueueSettings { private_jobs: !self.follows_previous_release(), ..QueueSettings::default() }
+    }
+
+    /// The settings of a dead-letter queue that is created on demand.
+    pub(crate) fn dead_letter_settings(&self) -> QueueSettings {
+        let mut settings = self.initial_settings();
+        settings.retry.max_attempts = None;
+        settings
+    }
+
+    /// A pause never shortens an earlier one.
+    pub(super) fn pause_queue(&mut self, id: Id, duration_ms: u64) {
+        let until = &mut self.destinations[&id].queue.paused_until;
+        *until = later(self.now.elapsed, duration_ms).max(*until);
+        self.entry.to_review.insert(id);
+    }
+
     /// Declares a queue. If it exists, the settings that a release holds are left alone.
     pub(super) fn create_queue(
         &mut self,
@@ -80,7 +98,7 @@ impl Model {
             return self.redeclare_queue(call, id, changes).map(|()| Outcome::Done);
         }
         ensure(!name.ends_with(".inbox"), invalid("a queue's name must not end in .inbox"))?;
-        let settings = self.changed_settings(namespace, name, QueueSettings::default(), changes.clone())?;
+        let settings = self.changed_settings(namespace, name, self.initial_settings(), changes.clone())?;
         self.check_storage(call, limits::DESTINATION_COST_BYTES)?;
         self.create(self.new_id(call), call.owner(), Role::Queue, name.clone()).queue.settings = settings;
         self.record_route(call, self.new_id(call), changes.iter().filter_map(QueueSetting::as_retry));
@@ -111,6 +129,9 @@ impl Model {
         self.destinations[&id].queue.settings =
             self.changed_settings(*namespace, name, queue.settings.clone(), changes.clone())?;
         self.record_route(call, id, changes.iter().filter_map(QueueSetting::as_retry));
+        if changes.contains(&QueueSetting::Paused(false)) {
+            self.destinations[&id].queue.paused_until = Time(0);
+        }
         self.apply_queue_settings(id, &old);
         self.entry.to_review.insert(id);
         Ok(())

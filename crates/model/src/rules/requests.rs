@@ -115,6 +115,7 @@ impl Model {
             }
             DeleteLastValues { filter } => return Ok(self.delete_last_values(namespace, &filter)),
             RunNow { queue, job } => return self.run_now(self.queue(namespace, &queue)?.id, job),
+            ChangeJobs(change) => return self.change_jobs(&call.actor, &change),
             PutSchedule { name, schedule } => return self.put_schedule(call, name, *schedule),
             RunSchedule { name } => return self.run_schedule(self.changeable_schedule(&call.actor, &name)?, call.id),
             AnnounceRelease(announcement) => return self.announce_release(call, *announcement),
@@ -139,6 +140,7 @@ impl Model {
             CreateTopic { topic } if self.topic_id(namespace, &topic).is_ok() => return Err(ErrorCode::TopicExists),
             CreateTopic { topic } => self.ensure_topic(call, &Name::topic(&topic).map_err(malformed)?)?,
             CancelJob { queue, job } => self.cancel_job(self.queue(namespace, &queue)?.id, job)?,
+            PauseQueue { queue, duration_ms } => self.pause_queue(self.queue(namespace, &queue)?.id, duration_ms),
             PauseSchedule { name, paused } => {
                 self.pause_schedule(self.changeable_schedule(&call.actor, &name)?, paused)
             }

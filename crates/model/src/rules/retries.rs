@@ -7,7 +7,7 @@ use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, RegistrationId, l
 use crate::rules::capacity::Load;
 use crate::rules::settings::is_exhausted;
 use crate::state::{ensure, invalid, later};
-use crate::{Arrival, Deadline, Delayed, Event, Model, Place, Removal, Role, Status, Stored, Work};
+use crate::{Arrival, Deadline, Delayed, Event, Model, Place, Removal, Role, Slot, Status, Stored, Work};
 
 pub(crate) fn change_retry(
     policy: &mut RetryPolicy,
@@ -176,7 +176,8 @@ impl Model {
                 to,
                 destination: Some(id),
                 due,
-                stored,
+                stored: Stored { attempts: Vec::new(), ..stored },
+                is_waiting: false,
                 last_value: None,
                 owner: None,
                 was_due: None,
@@ -190,16 +191,23 @@ impl Model {
         {
             self.remove(id, offset, Removal::Expired);
         } else if delay_ms > 0 {
-            destination.messages[&offset].status = Status::Retrying(at);
+            let failed_in = if self.follows_previous_release() { 0 } else { self.applied };
+            let job = &mut self.destinations[&id].messages[&offset];
+            let (group, had_slot) = (job.group, job.slot == Slot::Held);
+            (job.status, job.failed_in, job.slot) = (Status::Retrying(at), failed_in, Slot::Unused);
+            if had_slot {
+                self.pass_slot(id, group);
+            }
         } else {
             self.make_ready(id, offset);
         }
     }
 
     /// The first suspect to be ready starts the wait for an idle consumer.
-    fn make_ready(&mut self, id: Id, offset: Offset) {
+    pub(super) fn make_ready(&mut self, id: Id, offset: Offset) {
         let of = &mut self.destinations[&id];
         of.messages[&offset].status = Status::Waiting;
+        of.take_slot(offset);
         if of.messages[&offset].declined.is_some() && of.declined().len() > limits::DECLINED_LANES_MAX {
             of.messages[&offset].declined.iter_mut().for_each(|(_, builds)| builds.clear());
         }
@@ -236,15 +244,18 @@ impl Model {
             (self.place(id), self.dead_letter_queue(&self.destinations[&id]));
         let target = self.queue(namespace, &name).map(|queue| queue.id).unwrap_or_else(|_| {
             let (account, id) = (self.destinations[&id].account.clone(), self.spare_id());
-            self.create(id, account, Role::Queue, name).queue.settings.retry.max_attempts = None;
+            self.create(id, account, Role::Queue, name).queue.settings = self.dead_letter_settings();
             id
         });
         let stored = self.remove(id, offset, Removal::DeadLettered);
         let (attempts, error) = (stored.history.attempts, stored.history.last_error.clone());
+        let task = stored.message.counted_task();
         self.move_to(target, stored, Some(DeadLetter { origin, attempts, error, at: self.now.utc }));
         if self.destinations[&id].role == Role::Queue && !self.follows_previous_release() {
             let offset = self.destinations[&target].end;
             self.destinations[&target].messages[&offset].charged_to = Some(self.log_of(id));
+            self.destinations[&target].messages[&offset].failed_in = self.applied;
+            task.into_iter().for_each(|task| self.destinations[&id].queue.stats_of(task).dead_lettered += 1);
             self.destinations[&id].queue.dead_letters_in = Some(self.log_of(target));
         }
     }
@@ -255,7 +266,16 @@ impl Model {
         let history = History { deliveries: stored.history.deliveries, dead_letter, ..History::default() };
         let (entered_at, status) = (self.now.elapsed, Status::Waiting);
         let stored = Stored { died_among: 0, max_attempts: None, declined: None, charged_to: None, ..stored };
-        let moved = Stored { is_moved: true, entered_at, history, status, progress: None, ..stored };
+        let moved = Stored {
+            is_moved: true,
+            entered_at,
+            history,
+            status,
+            progress: None,
+            failed_in: 0,
+            slot: Slot::Unused,
+            ..stored
+        };
         self.free_capacity(target, Load::of(&moved.message));
         self.append(target, moved, cause);
         self.issue_receipts();
@@ -274,29 +294,39 @@ impl Model {
         let to = to.map(|to| self.queue(namespace, &to)).transpose()?.map(|target| target.id);
         ensure(to != Some(queue.id), invalid("a queue cannot be redriven into itself"))?;
         let (mut moved, mut skipped, offsets) = (0, 0, from..=up_to.unwrap_or(queue.end));
-        for (offset, stored) in queue.messages.iter().filter(|(offset, it)| offsets.contains(offset) && !it.is_leased())
-        {
+        for (offset, _) in queue.messages.iter().filter(|(offset, it)| offsets.contains(offset) && !it.is_leased()) {
             if !self.reaches_in(Work::Redrive, queue.id, offset.0) {
                 break;
             }
-            let origin = stored.history.dead_letter.as_ref().and_then(|it| self.resolve(namespace, &it.origin).ok());
-            let load = Load::of(&stored.message);
-            match to.or(origin.map(|origin| origin.id)) {
-                Some(target)
-                    if target != queue.id
-                        && !self.awaits_purge(queue.id, *offset)
-                        && !self.is_full_itself(target, load)
-                        && self.admits_move(queue.id, target, load.bytes) =>
-                {
-                    let stored = self.remove(queue.id, *offset, Removal::Redriven);
-                    self.move_to(target, stored, None);
-                    moved += 1;
-                }
-                _ => skipped += 1,
-            }
+            *if self.redrive_one(queue.id, *offset, to) { &mut moved } else { &mut skipped } += 1;
         }
         let stop = self.stop_of(Work::Redrive, self.log_of(queue.id));
         let next = stop.map(|(_, next, _)| (Offset(next).max(from), queue.end.min(*offsets.end())));
         Ok(Outcome::Redriven { moved, skipped, next })
+    }
+
+    /// Returns whether the message could be moved.
+    pub(super) fn redrive_one(&mut self, id: Id, offset: Offset, to: Option<Id>) -> bool {
+        let (namespace, stored) = (self.destinations[&id].namespace, &self.destinations[&id].messages[&offset]);
+        let origin = stored.history.dead_letter.as_ref().and_then(|it| self.resolve(namespace, &it.origin).ok());
+        let (load, may_move) =
+            (Load::of(&stored.message), !stored.lacks_dependencies && !self.awaits_purge(id, offset));
+        // A job can read its dependencies only in its own queue.
+        let tied_to = stored
+            .charged_to
+            .filter(|log| self.nodes.get(&(*log, stored.message.id)).is_some_and(|it| it.waiter.is_some()));
+        let fits = |to: Id| {
+            to != id
+                && tied_to.is_none_or(|log| log == self.log_of(to))
+                && !self.is_full_itself(to, load)
+                && self.admits_move(id, to, load.bytes)
+        };
+        let Some(target) = to.or(origin.map(|origin| origin.id)).filter(|to| may_move && fits(*to)) else {
+            return false;
+        };
+        let (job, stored) = (self.job_key(target, stored.message.id), self.remove(id, offset, Removal::Redriven));
+        self.move_to(target, stored, None);
+        self.revive(job);
+        true
     }
 }

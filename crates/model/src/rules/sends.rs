@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use restante_proto::auth::Actor;
@@ -21,20 +22,22 @@ use crate::rules::capacity::Load;
 use crate::rules::producers::Numbering;
 use crate::state::{ensure, later, valid_name};
 use crate::{
-    Applied, Arrival, Deadline, Delayed, Destination, Event, IdempotencyKey, Message, Model, Owner, Producer, Removal,
-    Role, SendRecord, Stored, covers,
+    Applied, Arrival, Deadline, Delayed, Destination, Event, IdempotencyKey, JobOrigin, Message, Model, Owner,
+    Producer, Removal, Role, SendRecord, Stored, covers,
 };
 
 /// A message that is being sent.
-struct Outgoing<'a> {
+pub(super) struct Outgoing<'a> {
     owner: Owner,
     namespace: NamespaceId,
     sender: RegistrationId,
     to: Target<'a>,
     options: SendOptions,
     /// `None` unless it is delayed.
-    due: Option<Deadline>,
-    stored: Stored,
+    pub due: Option<Deadline>,
+    /// See [`Delayed::is_waiting`].
+    pub is_waiting: bool,
+    pub stored: Stored,
 }
 
 impl Outgoing<'_> {
@@ -117,6 +120,9 @@ impl Model {
     ) {
         self.deduplicate(call, (call.id, numbering), (to, options), &content, |model| match to {
             Target::AckAndSend(request) => model.ack_and_send(call, numbering, request, options, content.clone()),
+            Target::Job(job) => {
+                model.send_job(&call.actor, model.compose(call.id, numbering, content.clone()), job, options)
+            }
             _ => model.send(model.compose(call.id, numbering, content.clone()), to, options),
         });
     }
@@ -131,7 +137,10 @@ impl Model {
         send: impl FnOnce(&mut Self) -> Result<SendOutcome, SendRejection>,
     ) {
         let fingerprint = Some(fingerprint(to, options, content));
-        let fans_out = !matches!(to, Target::Client(_) | Target::Queue(_));
+        let fans_out = match to {
+            Target::Job(job) => !job.depends_on().is_empty(),
+            _ => !matches!(to, Target::Client(_) | Target::Queue(_)),
+        };
         self.send_once(call, numbering, fingerprint.clone(), fans_out, |model| {
             let send = |model: &mut Self| send(model).map(|outcome| SendAck::new(outcome, id));
             let result = model.once_per_key(numbering.producer, to, options.idempotency_key, fingerprint, send);
@@ -156,6 +165,7 @@ impl Model {
             Target::AckAndSend(_) => Vec::new(),
             Target::Client(name) => clients(&[name]).into(),
             Target::Clients(names) => clients(names).into(),
+            Target::Job(job) => frame::encode(&Target::Queue(&job.queue)).into(),
             to => frame::encode(to).into(),
         };
         let sender = self.producers[&producer].sender;
@@ -191,6 +201,7 @@ impl Model {
             visible_at: self.now.elapsed,
             expires: None,
             receipt: None,
+            origin: None,
         }
     }
 
@@ -198,7 +209,7 @@ impl Model {
         self.send_as(self.sender_of(message.producer), message, to, options)
     }
 
-    fn sender_of(&self, producer: ProducerId) -> (Owner, RegistrationId) {
+    pub(super) fn sender_of(&self, producer: ProducerId) -> (Owner, RegistrationId) {
         let Producer { owner, sender, .. } = &self.producers[&producer];
         (owner.clone(), *sender)
     }
@@ -211,11 +222,24 @@ impl Model {
         to: &Target<'_>,
         options: SendOptions,
     ) -> Result<SendOutcome, SendRejection> {
-        let outgoing = self.address(from, message, to.clone(), options);
-        let (route, sender, caller) = (self.route(&outgoing, &[], None)?, outgoing.sender, outgoing.owner.clone());
-        let mut routed = [(outgoing, route)];
-        self.admit(&caller, options.idempotency_key.map(|_| sender), &mut routed, 0)?;
-        Ok(self.store(&routed[0].0, &routed[0].1))
+        let (outgoing, route) = self.prepare(from, message, to.clone(), options, None)?;
+        Ok(self.store(&outgoing, &route))
+    }
+
+    /// Routes and admits one message, which may take the place of a `replaced` one.
+    pub(super) fn prepare<'a>(
+        &self,
+        from: (Owner, RegistrationId),
+        message: Message,
+        to: Target<'a>,
+        options: SendOptions,
+        replaced: Option<(Id, Load)>,
+    ) -> Result<(Outgoing<'a>, Route), SendRejection> {
+        let outgoing = self.address(from, message, to, options);
+        let (route, sender, caller) = (self.route(&outgoing, &[], replaced)?, outgoing.sender, outgoing.owner.clone());
+        let (mut routed, freed) = ((outgoing, route), replaced.map_or(0, |(_, load)| load.bytes));
+        self.admit(&caller, options.idempotency_key.map(|_| sender), std::slice::from_mut(&mut routed), freed)?;
+        Ok(routed)
     }
 
     /// Holds the messages of one command to the storage limits, unless it frees as much as it stores. It also stores an
@@ -298,7 +322,7 @@ impl Model {
             message.topic = Some(valid_name(topic));
         }
         let (due, stored) = (Some(due).filter(|due| !due.is_due(self.now)), Stored::with_key(message));
-        Outgoing { namespace: owner.namespace, owner, sender, to, options, due, stored }
+        Outgoing { namespace: owner.namespace, owner, sender, to, options, due, is_waiting: false, stored }
     }
 
     /// Decides where a message goes. The `earlier` results of its ack-and-send take capacity too, but one can
@@ -342,6 +366,7 @@ impl Model {
                 // A delayed publish goes to those who subscribe when it is due.
                 Ok(if outgoing.due.is_some() { Route::default() } else { route })
             }
+            Target::Job(_) => unreachable!("a job is routed to its queue"),
             Target::AckAndSend(_) => unreachable!("each result is routed by itself"),
         }
     }
@@ -390,15 +415,27 @@ impl Model {
         policies.collect()
     }
 
-    fn store(&mut self, outgoing: &Outgoing<'_>, route: &Route) -> SendOutcome {
-        let &Outgoing { namespace, sender, options, ref stored, .. } = outgoing;
+    pub(super) fn record_packet_id(&mut self, sender: RegistrationId, producer: ProducerId, options: SendOptions) {
+        if let Some(session) = self.sessions.get_mut(&sender).filter(|it| it.producer == producer) {
+            session.received.extend(options.packet_id);
+        }
+    }
+
+    fn job_origin(&self, sender: &Owner, route: &Route) -> Option<JobOrigin> {
+        let queues = route.recipients.iter().map(|id| &self.destinations[id]).filter(|it| it.role == Role::Queue);
+        let keeps_arguments = queues.map(|it| it.queue.settings.result_ttl_ms.is_some()).max()?;
+        (!self.follows_previous_release()).then(|| JobOrigin { sender: sender.clone(), keeps_arguments })
+    }
+
+    pub(super) fn store(&mut self, outgoing: &Outgoing<'_>, route: &Route) -> SendOutcome {
+        let &Outgoing { namespace, sender, options, is_waiting, .. } = outgoing;
+        let mut stored = outgoing.stored.clone();
+        Arc::make_mut(&mut stored.message).origin = self.job_origin(&outgoing.owner, route);
         route.recipients.iter().for_each(|id| self.free_capacity(*id, outgoing.load(*id)));
         if options.receipt {
             self.track(sender, &stored.message);
         }
-        if let Some(session) = self.sessions.get_mut(&sender).filter(|it| it.producer == stored.message.producer) {
-            session.received.extend(options.packet_id);
-        }
+        self.record_packet_id(sender, stored.message.producer, options);
         if let Some(due) = outgoing.due {
             let targets = match outgoing.to {
                 Target::Topic(topic) => vec![(Address::Topic(valid_name(topic)), None)],
@@ -415,11 +452,12 @@ impl Model {
                     last_value: options.last_value,
                     owner: Some(outgoing.owner.clone()),
                     was_due: None,
+                    is_waiting,
                 });
             }
             return SendOutcome::Scheduled(stored.message.due);
         }
-        let offset = self.distribute(stored, route, Arrival::Sent);
+        let offset = self.distribute(&stored, route, Arrival::Sent);
         self.change_last_value(outgoing.owner.clone(), &stored.message, options.last_value);
         let (inboxes, full) = (route.recipients.len() as u32, route.skipped.len() as u32);
         match outgoing.to {

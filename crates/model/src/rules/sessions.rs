@@ -163,7 +163,17 @@ impl Model {
             Stored::with_key(Message { timestamp, due: due.utc(self.now), expires, ..Message::clone(&message) });
         let (namespace, to) = (self.destinations[&id].namespace, Address::Topic(topic));
         let owner = Some(self.sessions[&id].owner.clone());
-        self.schedule(Delayed { namespace, owner, was_due: None, to, destination: None, due, stored, last_value });
+        self.schedule(Delayed {
+            namespace,
+            owner,
+            was_due: None,
+            is_waiting: false,
+            to,
+            destination: None,
+            due,
+            stored,
+            last_value,
+        });
     }
 
     /// A will that is already scheduled stays.

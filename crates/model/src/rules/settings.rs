@@ -94,6 +94,7 @@ impl Model {
     pub(super) fn apply_queue_settings(&mut self, id: Id, old: &QueueSettings) {
         self.change_rate_limit(id, old.rate_limit);
         self.expire_results(id);
+        self.change_group_limit(id, old.group_concurrency_limit);
         let grace_ms = self.destinations[&id].queue.settings.grace_ms;
         for consumer in self.consumers.keys_where(|it| it.queue.id == id && grace_ms != old.grace_ms) {
             if let Life::Lost { since, max_ms, .. } = self.consumers[&consumer].life {

@@ -95,7 +95,7 @@ impl Model {
             Status::Retrying(at) if at <= self.now.elapsed => Some((at, queue.id, offset)),
             _ => None,
         });
-        for (at, id, offset) in Vec::from_iter(due) {
+        for (at, id, offset) in BTreeSet::from_iter(due) {
             if self.reaches_timer(
                 Work::Backoffs,
                 self.destinations[&id].namespace,

@@ -2,6 +2,7 @@
 
 use restante_proto::command::Command;
 use restante_proto::consumer::{ConsumerSource, Transport};
+use restante_proto::job::dependencies::{JobTarget, UniqueMode};
 use restante_proto::queue::{Settlement, Tags};
 use restante_proto::run::SendGroup;
 use restante_proto::session::{SessionChange, Source};
@@ -79,12 +80,28 @@ fn is_valid_send(to: &Target<'_>, options: SendOptions, bytes: usize) -> bool {
         Target::Topic(topic) => is_topic(topic),
         _ if options.last_value.is_some() => false,
         Target::Client(_) | Target::Queue(_) | Target::Broadcast => true,
+        Target::Job(job) => !options.receipt && is_valid_job(job, options),
         Target::Clients(names) => (1..=limits::RECIPIENTS_MAX).contains(&names.len()),
         Target::AckAndSend(request) => {
             SendOptions::default() == SendOptions { idempotency_key: None, ..options }
                 && request.results.len() <= limits::RESULTS_MAX
                 && request.results.iter().all(is_valid_result)
                 && bytes == request.results.iter().map(|result| result.content_bytes as usize).sum::<usize>()
+        }
+    }
+}
+
+fn is_valid_job(job: &JobTarget, SendOptions { delay_ms, deliver_at, .. }: SendOptions) -> bool {
+    match (job.unique.map(|unique| unique.mode), &job.wait) {
+        (Some(_), wait) if wait.is_some() || job.awaited_by.is_some() => false,
+        (Some(UniqueMode::Debounce { max_wait_ms }), _) => deliver_at.is_none() && max_wait_ms >= delay_ms.max(1),
+        (_, None) => true,
+        (_, Some(wait)) => {
+            wait.depends_on.len() <= limits::DEPENDS_ON_MAX
+                && wait.depends_on.iter().enumerate().all(|(at, job)| !wait.depends_on[..at].contains(job))
+                && wait.expects <= limits::EXPECTED_JOBS_MAX
+                && wait.timeout_ms > 0
+                && (!wait.is_barrier || (delay_ms, deliver_at) == (0, None))
         }
     }
 }

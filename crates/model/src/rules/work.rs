@@ -26,15 +26,15 @@ const FANOUT_UNITS: u64 = 4 * 32_768;
 /// Fewer messages and commands than this cannot spend a shipped budget.
 const MANY: u64 = ROWS / 8;
 /// The work of which each position takes a row. Other work can cover a whole run with one.
-const COUNTED: [Work; 9] = {
+const COUNTED: [Work; 11] = {
     use Work::*;
-    [Delays, Expiry, Retention, Leases, Backoffs, QueueTimers, Sessions, Redrive, Deletion]
+    [Delays, Expiry, Retention, Leases, Backoffs, QueueTimers, Sessions, Redrive, Deletion, Dependents, JobChange]
 };
 
 impl Model {
     /// Whether a command or a limit has left work that the next entry must continue. Overdue timers do not count.
     pub fn has_unfinished_work(&self) -> bool {
-        !self.unfinished.is_empty() || self.is_ending_accounts
+        !self.unfinished.is_empty() || self.is_ending_accounts || !self.marks.is_empty()
     }
 
     /// Whether the last entry has stopped or resumed any work, including work on data that the model does not have.
@@ -114,6 +114,7 @@ impl Model {
             .values()
             .map(|it| it.messages.count() + it.inbox.retained.count() + it.queue.results().count() as u64);
         self.entry.work.stored = held.sum::<u64>() + self.scheduled.count() + self.keys.count() + self.remains.count();
+        self.entry.work.stored += self.nodes.values().map(|node| node.rows()).sum::<u64>();
         self.entry.work.commands = commands;
     }
 

@@ -158,6 +158,8 @@ pub struct Lease {
     pub deadline: Time,
     /// Whether the job was cancelled. It is removed when the lease ends, however that happens.
     pub is_cancelled: bool,
+    /// When it began, unless release 0.2 has granted it.
+    pub granted_at: Option<Time>,
 }
 
 impl Consumer {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use restante_proto::client::Delivery;
+use restante_proto::job::statistics::TaskStats;
 use restante_proto::permission::Kind;
 use restante_proto::query::Counters;
 use restante_proto::queue::{QueueSetting, QueueSettings, RetryPolicy};
@@ -12,7 +13,7 @@ use restante_proto::retention::Retention;
 use restante_proto::sharing::{Address, InboxSettings, WhenFull};
 use restante_proto::{ConsumerId, Epoch, Id, MessageId, Name, NamespaceId, Offset, Time};
 
-use crate::{Attachment, Bucket, JobRecord, Kept, Owner, Place, Status, Stored, Table};
+use crate::{Attachment, Bucket, JobRecord, Kept, Owner, Place, Regrouping, Stored, Table};
 
 /// The kinds of destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -150,9 +151,30 @@ pub struct Queue {
     pub taker_left_at: Time,
     /// The log of the queue that took its last dead letter.
     pub dead_letters_in: Option<u64>,
+    /// It leases nothing before this time.
+    pub paused_until: Time,
+    /// The unfinished pass that applies the concurrency limit of groups, with its next offset.
+    pub regrouping: Option<(Regrouping, Offset)>,
+    /// The last job of each unique key until it ends, and when the first of the debounced jobs that it stands for was sent.
+    pub unique: Table<u128, (MessageId, Time)>,
+    /// The statistics of its tasks.
+    pub tasks: Table<Option<Name>, TaskStats>,
 }
 
 impl Queue {
+    /// Whether `id` is within [`Self::job_ids`].
+    pub(crate) fn spans(&self, id: MessageId) -> bool {
+        self.job_ids.as_ref().is_some_and(|ids| ids.contains(&id))
+    }
+
+    pub(crate) fn is_collecting_slots(&self) -> bool {
+        matches!(self.regrouping, Some((Regrouping::Collect, _)))
+    }
+
+    pub(crate) fn detail_bytes(&self) -> u64 {
+        self.results().map(JobRecord::detail_bytes).sum()
+    }
+
     /// The records of ended jobs that are not replaced.
     pub fn results(&self) -> impl Iterator<Item = &JobRecord> {
         self.records.values().filter(|record| !record.is_replaced)
@@ -268,12 +290,16 @@ impl Destination {
         [self.suspects(), others].concat()
     }
 
+    /// Whether an earlier message has the key of the one at `offset`.
+    pub(crate) fn waits_for_key(&self, offset: Offset) -> bool {
+        let key = &self.messages[&offset].key;
+        key.is_some() && self.messages.range(..offset).any(|(_, it)| it.key == *key)
+    }
+
     /// The ready, declined messages, with one lane for each priority and set of builds.
     pub fn declined(&self) -> Vec<Vec<Offset>> {
         let mut lanes = BTreeMap::<_, Vec<Offset>>::new();
-        for (offset, stored) in
-            self.messages.iter().filter(|(_, it)| it.status == Status::Waiting && !it.history.is_suspect)
-        {
+        for (offset, stored) in self.messages.iter().filter(|(_, it)| it.is_eligible() && !it.history.is_suspect) {
             if let Some(builds) = stored.declined_by() {
                 lanes.entry((Reverse(stored.message.priority), builds)).or_default().push(*offset);
             }
@@ -286,11 +312,7 @@ impl Destination {
         let (mut keys, mut rounds, mut others) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
         for (offset, stored @ Stored { message, group, .. }) in self.messages.iter() {
             let is_first_of_key = stored.key.as_ref().is_none_or(|key| keys.insert(key));
-            if is_first_of_key
-                && stored.status == Status::Waiting
-                && !stored.history.is_suspect
-                && stored.declined_by().is_none()
-            {
+            if is_first_of_key && stored.is_eligible() && !stored.history.is_suspect && stored.declined_by().is_none() {
                 let round: &mut u64 = rounds.entry((message.priority, group)).or_default();
                 let has_had_turn = group <= self.queue.last_group.get(&message.priority).unwrap_or(&0);
                 others.push((Reverse(message.priority), *round, has_had_turn, group, *offset));
@@ -308,7 +330,7 @@ impl Destination {
 
     /// The ready messages of a queue with which consumers have repeatedly died, oldest first.
     pub fn suspects(&self) -> Vec<Offset> {
-        self.messages.keys_where(|stored| stored.status == Status::Waiting && stored.history.is_suspect)
+        self.messages.keys_where(|stored| stored.is_eligible() && stored.history.is_suspect)
     }
 
     /// What happens after a failed attempt.

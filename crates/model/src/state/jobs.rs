@@ -2,9 +2,10 @@
 
 use restante_proto::declaration::ReleaseName;
 use restante_proto::job::JobInfo;
+use restante_proto::job::search::{Attempt, JobDetails};
 use restante_proto::queue::RateLimit;
 use restante_proto::schedule::{Schedule, ScheduleStatus};
-use restante_proto::{Id, Name, Time, Timestamp, limits};
+use restante_proto::{Id, Name, Offset, Time, Timestamp, limits};
 
 use crate::Owner;
 
@@ -12,7 +13,9 @@ use crate::Owner;
 #[derive(Debug, Clone)]
 pub struct JobRecord {
     /// What a query returns.
-    pub job: JobInfo,
+    pub details: JobDetails,
+    /// Who sent the job, if that is known.
+    pub sender: Option<Owner>,
     /// Whether the job was [late](crate::Stored::is_late), or never entered the queue. Only such a job can have ended in
     /// the queue before.
     pub is_late: bool,
@@ -25,10 +28,37 @@ pub struct JobRecord {
 impl JobRecord {
     /// What it counts against the limit on results and the storage quotas, in bytes.
     pub fn cost(&self) -> u64 {
-        let JobInfo { error, result, .. } = &self.job;
+        let JobInfo { error, result, .. } = &self.details.info;
         let bytes = error.as_ref().map_or(0, String::len) + result.as_ref().map_or(0, |result| result.len());
         limits::JOB_RECORD_COST_BYTES + bytes as u64
     }
+
+    /// What its task, arguments and attempts count against their own allowance and the storage quotas, in bytes.
+    pub fn detail_bytes(&self) -> u64 {
+        let JobDetails { task, arguments, history, .. } = &self.details;
+        (task.as_ref().map_or(0, |task| task.len()) + arguments.len()) as u64
+            + history.iter().map(Attempt::bytes).sum::<u64>()
+    }
+}
+
+/// Where a job of a queue is.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Location {
+    Queued(Offset),
+    /// Under this key in [`Model::scheduled`](crate::Model::scheduled).
+    Scheduled(u64),
+    DeadLetter(Id, Offset),
+    /// Under this key in [`Queue::records`](crate::Queue::records).
+    Recorded(u64),
+}
+
+/// A pass over a queue whose groups have a new concurrency limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Regrouping {
+    /// Takes the slots of the ready jobs. The queue leases nothing meanwhile.
+    Collect,
+    /// Gives out the free slots.
+    GiveOut,
 }
 
 /// The token bucket of a rate limit. A token is `per_ms` units, and each millisecond adds `count` units.
@@ -39,7 +69,7 @@ pub struct Bucket {
     /// When units were last taken.
     pub at: Time,
     /// The message that they were taken for.
-    pub last_leased: Option<restante_proto::Offset>,
+    pub last_leased: Option<Offset>,
 }
 
 impl Bucket {

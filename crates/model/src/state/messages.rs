@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use restante_proto::client::Delivery;
-use restante_proto::command::{message_group, message_key};
+use restante_proto::command::{message_group, message_key, task_and_payload};
+use restante_proto::job::search::Attempt;
 use restante_proto::queue::History;
 use restante_proto::sharing::{Address, DeliveryOutcome, DeliveryReceipt, LastValue};
 use restante_proto::{
@@ -46,9 +47,30 @@ pub struct Message {
     pub expires: Option<Deadline>,
     /// Set if it is a delivery receipt.
     pub receipt: Option<DeliveryReceipt>,
+    /// How it was sent to a queue. `None` if release 0.2 has stored it, or if no queue was among its recipients then.
+    pub origin: Option<JobOrigin>,
+}
+
+/// What is recorded when a message is sent to a queue.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JobOrigin {
+    /// Who sent it.
+    pub sender: Owner,
+    /// Whether one of its queues kept results. Otherwise no record has its arguments.
+    pub keeps_arguments: bool,
 }
 
 impl Message {
+    /// The task in its headers.
+    pub fn task(&self) -> Option<Name> {
+        Name::new(task_and_payload(&self.content).0?).ok()
+    }
+
+    /// The task under which statistics count it.
+    pub(crate) fn counted_task(&self) -> Option<Name> {
+        self.origin.as_ref().and_then(|_| self.task())
+    }
+
     /// What each copy counts against limits and quotas, in bytes.
     pub fn cost(&self) -> u64 {
         self.bytes() + limits::MESSAGE_OVERHEAD_BYTES
@@ -102,12 +124,31 @@ pub struct Stored {
     pub declined: Option<(Time, BTreeSet<u64>)>,
     /// For a dead letter, the log of the queue that it counts against.
     pub charged_to: Option<u64>,
+    /// Its last failed attempts in any queue, and finally the acked one.
+    pub attempts: Vec<Attempt>,
+    /// The log index at which a queue dead-lettered it, or at which its last backoff began.
+    pub failed_in: u64,
+    /// Whether it was dead-lettered because of its dependencies, and so cannot be redriven.
+    pub lacks_dependencies: bool,
+    /// Its part in the concurrency limit of its group.
+    pub slot: Slot,
+}
+
+/// A job's part in the concurrency limit of its group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Slot {
+    /// It is not limited, or waits for something else.
+    Unused,
+    /// It counts against the limit.
+    Held,
+    /// It is blocked by the limit.
+    Awaited,
 }
 
 /// The status of a message in a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Status {
-    /// It can be leased, unless an earlier message has its key.
+    /// It can be leased, unless an earlier message has its key or it awaits a [`Slot`].
     Waiting,
     /// A consumer holds it.
     Leased(ConsumerId, Tag),
@@ -146,6 +187,10 @@ impl Stored {
             max_attempts: None,
             declined: None,
             charged_to: None,
+            attempts: Vec::new(),
+            failed_in: 0,
+            lacks_dependencies: false,
+            slot: Slot::Unused,
         }
     }
 
@@ -163,6 +208,11 @@ impl Stored {
     pub fn error_bytes(&self) -> u64 {
         let dead = self.history.dead_letter.iter().flat_map(|dead| &dead.error);
         dead.chain(&self.history.last_error).map(|it| it.len().saturating_sub(limits::SHORT_ERROR_BYTES) as u64).sum()
+    }
+
+    /// Whether it is ready, unless an earlier message has its key.
+    pub(crate) fn is_eligible(&self) -> bool {
+        self.status == Status::Waiting && self.slot != Slot::Awaited
     }
 
     /// Whether a consumer holds it.
@@ -221,6 +271,8 @@ pub struct Delayed {
     pub owner: Option<Owner>,
     /// When it was due, if it is suspended. `due` is then never reached.
     pub was_due: Option<Deadline>,
+    /// Whether it is a job that waits for others. `due` is then its timeout, or the end of its TTL.
+    pub is_waiting: bool,
 }
 
 impl Delayed {

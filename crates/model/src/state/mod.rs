@@ -5,6 +5,7 @@ mod clients;
 mod destinations;
 mod jobs;
 mod messages;
+mod relations;
 mod work;
 
 use std::collections::BTreeSet;
@@ -26,6 +27,7 @@ pub use self::clients::*;
 pub use self::destinations::*;
 pub use self::jobs::*;
 pub use self::messages::*;
+pub use self::relations::*;
 pub use self::work::*;
 use crate::{Event, Place, Table};
 
@@ -70,6 +72,12 @@ pub struct Model {
     pub sessions: Table<RegistrationId, Session>,
     /// The messages that are not due yet, in the order in which they were scheduled.
     pub scheduled: Table<u64, Delayed>,
+    /// The jobs that are unique, wait for others or are waited for.
+    pub nodes: Table<JobKey, Node>,
+    /// The jobs whose verdict is yet to reach their dependents, from the one with this id on.
+    pub(crate) marks: Table<JobKey, MessageId>,
+    /// The log whose marks have the next turn.
+    pub(crate) next_marked: u64,
     /// The schedules, by the id of the command that created each. A restore does not change these ids.
     pub schedules: Table<Id, StoredSchedule>,
     /// The releases of applications, with ids like those of schedules.
@@ -121,6 +129,8 @@ pub(crate) struct CurrentEntry {
     pub due_receipts: Vec<Tracked>,
     /// Number of destinations that were created on demand.
     pub spare_ids: u16,
+    /// The jobs with a node that it has acked.
+    pub acked_nodes: BTreeSet<JobKey>,
     pub work: EntryWork,
 }
 

@@ -80,6 +80,13 @@ work! {
     Release,
     /// Removes data that the model does not have.
     Cleanup,
+    /// Passes the verdicts of jobs to their dependents: the number of steps that the entry has taken within its budget.
+    Dependents,
+    /// Applies the concurrency limit of groups: 0 and an offset in the first pass. In the second: 1, an offset, and `u64::MAX`
+    /// minus the number of blocked jobs.
+    Regrouping,
+    /// Changes the jobs of a bulk action: their position in its list.
+    JobChange,
 }
 
 /// A place in the order of some [`Work`]: a time in milliseconds or 0, and two numbers that break ties.
@@ -153,7 +160,7 @@ pub(crate) struct EntryWork {
     pub senders: BTreeSet<((NamespaceId, bool), Option<u32>)>,
     /// The number of commands in the entry.
     pub commands: u64,
-    /// The number of messages, keys and results at its start.
+    /// The number of messages, keys, results and relations at its start, and of the jobs that its bulk actions name.
     pub stored: u64,
     /// The first rule that the reports have broken.
     pub broken_rule: Option<&'static str>,

@@ -1,0 +1,265 @@
+//! Finds, describes and searches jobs.
+
+use std::collections::BTreeMap;
+
+use restante_proto::auth::Actor;
+use restante_proto::command::task_and_payload;
+use restante_proto::job::dependencies::{Dependency, JobRef};
+use restante_proto::job::search::{
+    JobCount, JobCursor, JobDetails, JobFilter, JobPage, JobSearch, error_kind, start_of,
+};
+use restante_proto::job::statistics::TaskStats;
+use restante_proto::job::{JobInfo, JobState};
+use restante_proto::permission::{Action, Kind};
+use restante_proto::query::Page;
+use restante_proto::sharing::Address;
+use restante_proto::{ErrorCode, MessageId, Name, Offset, limits};
+
+use crate::answers::page;
+use crate::state::{Location, ensure};
+use crate::{Deadline, Delayed, Destination, JobKey, Model, Need, Node, Owner, Role, Slot, Status, Stored, Waiter};
+
+impl Stored {
+    /// The details of this copy in the state `info`, with its whole payload.
+    pub(crate) fn details(&self, info: JobInfo) -> JobDetails {
+        let arguments = self.message.content.slice_ref(task_and_payload(&self.message.content).1);
+        let (task, sent_at, history) = (self.message.task(), Some(self.message.timestamp), self.attempts.clone());
+        JobDetails { task, payload_bytes: arguments.len() as u32, arguments, sent_at, history, ..JobDetails::new(info) }
+    }
+}
+
+impl Model {
+    /// Describes a job of a queue, to a user who may see it.
+    ///
+    /// # Errors
+    /// [`ErrorCode::NoSuchJob`] if the id is outside those that the queue has had, or is that of a delayed publish.
+    pub fn job(&self, of: &Destination, id: MessageId) -> Result<JobInfo, ErrorCode> {
+        if let Some(at) = self.locate(of, id) {
+            return Ok(self.job_at(of, at).info);
+        }
+        let is_its_publish = |it: &Delayed| {
+            it.namespace == of.namespace && matches!(it.to, Address::Topic(_)) && it.stored.message.id == id
+        };
+        ensure(of.queue.spans(id) && !self.scheduled.values().any(is_its_publish), ErrorCode::NoSuchJob { id })?;
+        Ok(JobInfo::new(id, JobState::Forgotten))
+    }
+
+    /// Where a job is, if its queue knows it.
+    pub(crate) fn locate(&self, of: &Destination, id: MessageId) -> Option<Location> {
+        let queued = of.copy_of(id).map(|(offset, _)| Location::Queued(offset));
+        let is_it = |it: &Delayed| it.destination == Some(of.id) && it.stored.message.id == id;
+        let scheduled = || self.scheduled.keys_where(is_it).pop().map(Location::Scheduled);
+        let dead = || self.dead_letters(of).find(|(_, it)| it.message.id == id).map(|(at, _)| at);
+        let records = of.queue.records.iter().filter(|(_, it)| !it.is_replaced && it.details.info.id == id);
+        let recorded = || records.max_by_key(|(_, it)| it.is_late).map(|(key, _)| Location::Recorded(*key));
+        // Release 0.2 does not find the dead letters of an earlier queue with this name.
+        queued
+            .or_else(scheduled)
+            .or_else(dead)
+            .or_else(recorded)
+            .filter(|_| of.queue.spans(id) || !self.follows_previous_release())
+    }
+
+    /// The messages in a queue's dead-letter queue that name it as their origin.
+    fn dead_letters(&self, of: &Destination) -> impl Iterator<Item = (Location, &Stored)> {
+        let (holder, origin) = (self.queue(of.namespace, &self.dead_letter_queue(of)), of.place().address);
+        let all = holder
+            .into_iter()
+            .flat_map(|it| it.messages.iter().map(|(offset, stored)| (Location::DeadLetter(it.id, *offset), stored)));
+        all.filter(move |(_, it)| it.history.dead_letter.as_ref().is_some_and(|dead| dead.origin == origin))
+    }
+
+    pub(crate) fn copy_at<'a>(&'a self, of: &'a Destination, at: Location) -> Option<&'a Stored> {
+        match at {
+            Location::Queued(offset) => Some(&of.messages[&offset]),
+            Location::Scheduled(key) => Some(&self.scheduled[&key].stored),
+            Location::DeadLetter(holder, offset) => Some(&self.destinations[&holder].messages[&offset]),
+            Location::Recorded(_) => None,
+        }
+    }
+
+    pub(crate) fn sender_at<'a>(&'a self, of: &'a Destination, at: Location) -> Option<&'a Owner> {
+        match at {
+            Location::Recorded(key) => of.queue.records[&key].sender.as_ref(),
+            _ => Some(&self.copy_at(of, at)?.message.origin.as_ref()?.sender),
+        }
+    }
+
+    /// All that is stored of a job, apart from its dependents.
+    pub(crate) fn job_at(&self, of: &Destination, at: Location) -> JobDetails {
+        let job = match at {
+            Location::Queued(offset) => self.queued_job(of, offset),
+            Location::Scheduled(key) => {
+                let Delayed { stored, due, is_waiting, .. } = &self.scheduled[&key];
+                let (state, due) =
+                    if *is_waiting { (JobState::Waiting, None) } else { (JobState::Delayed, Some(due.utc(self.now))) };
+                stored.details(JobInfo { due, ..JobInfo::new(stored.message.id, state) })
+            }
+            Location::DeadLetter(holder, offset) => {
+                let stored = &self.destinations[&holder].messages[&offset];
+                let dead = stored.history.dead_letter.clone().expect("it is a dead letter");
+                let info = JobInfo::new(stored.message.id, JobState::DeadLettered);
+                stored.details(JobInfo { attempts: dead.attempts, error: dead.error, ended_at: Some(dead.at), ..info })
+            }
+            Location::Recorded(key) => of.queue.records[&key].details.clone(),
+        };
+        let waiter = self.nodes.get(&self.job_key(of.id, job.info.id)).and_then(|node| node.waiter.as_ref());
+        JobDetails { wait: waiter.map(Waiter::progress), ..job }
+    }
+
+    fn queued_job(&self, of: &Destination, offset: Offset) -> JobDetails {
+        let stored @ Stored { message, history, progress, .. } = &of.messages[&offset];
+        let (attempts, error, progress) =
+            (history.attempts, history.last_error.clone(), progress.as_deref().map(String::from));
+        let mut job =
+            stored.details(JobInfo { attempts, error, progress, ..JobInfo::new(message.id, JobState::Ready) });
+        match stored.status {
+            Status::Leased(consumer, tag) => {
+                let lease = self.consumers[&consumer].leases[&tag];
+                job.info.state = if lease.is_cancelled { JobState::Cancelled } else { JobState::InFlight };
+                job.info.consumer = Some(consumer);
+                job.history.extend(lease.granted_at.map(|_| self.attempt(consumer, tag)));
+            }
+            Status::Retrying(at) => {
+                (job.info.state, job.info.due) = (JobState::Retrying, Some(Deadline::Elapsed(at).utc(self.now)))
+            }
+            Status::Waiting if stored.slot == Slot::Awaited || of.waits_for_key(offset) => {
+                job.info.state = JobState::Blocked
+            }
+            Status::Waiting => {}
+        }
+        job
+    }
+
+    /// Whether the actor may read the arguments and the dependencies of a job.
+    fn shows_input(&self, actor: &Actor, of: &Destination, sender: Option<&Owner>) -> bool {
+        sender == Some(&Owner::of(actor)) || self.permits(actor, Action::Consume, Kind::Queue, &of.name)
+    }
+
+    fn may_follow_jobs(&self, actor: &Actor, of: &Destination) -> bool {
+        self.meets(actor, &Need::Jobs(of.name.clone()))
+    }
+
+    pub(super) fn job_details(&self, actor: &Actor, queue: &Name, id: MessageId) -> Result<JobDetails, ErrorCode> {
+        let of = self.queue(actor.namespace, queue)?;
+        let Some(at) = self.locate(of, id) else { return self.job(of, id).map(JobDetails::new) };
+        let (mut job, sender) = (self.job_at(of, at), self.sender_at(of, at));
+        ensure(self.shows_job(actor, of, sender), ErrorCode::NoSuchJob { id })?;
+        let shown_bytes = if self.shows_input(actor, of, sender) { limits::SHOWN_PAYLOAD_BYTES_MAX } else { 0 };
+        job.arguments = job.arguments.slice_ref(start_of(&job.arguments, shown_bytes));
+        for dependent @ (_, id) in
+            self.dependents(self.job_key(of.id, id)).into_iter().take(limits::DEPENDENTS_SHOWN_MAX)
+        {
+            let queue = self.queue_of(dependent).filter(|of| self.may_follow_jobs(actor, of));
+            job.dependents.extend(queue.map(|of| JobRef { queue: of.name.clone(), id }));
+        }
+        Ok(job)
+    }
+
+    /// A dead letter is listed under its origin alone, if the actor can look for it there.
+    pub(super) fn job_queues(&self, actor: &Actor, id: MessageId) -> Vec<Name> {
+        let is_listed = |of: &&Destination| {
+            let dead = of.copy_of(id).and_then(|(_, it)| it.history.dead_letter.as_ref());
+            let origin =
+                dead.and_then(|dead| self.resolve(of.namespace, &dead.origin).ok()).filter(|it| it.role == Role::Queue);
+            self.may_follow_jobs(actor, of)
+                && self.locate(of, id).is_some_and(|at| self.shows_job(actor, of, self.sender_at(of, at)))
+                && !origin.is_some_and(|it| self.may_follow_jobs(actor, it) && self.dead_letter_queue(it) == of.name)
+        };
+        let mut names =
+            Vec::from_iter(self.all(actor.namespace, Role::Queue).filter(is_listed).map(|of| of.name.clone()));
+        names.sort();
+        names
+    }
+
+    pub(super) fn list_dependencies(
+        &self,
+        actor: &Actor,
+        job: &JobRef,
+        with_results: bool,
+    ) -> Result<Vec<Dependency>, ErrorCode> {
+        let (of, id) = (self.queue(actor.namespace, &job.queue)?, job.id);
+        let Some(Node { waiter: Some(waiter @ Waiter { removed: 0, .. }), sender, .. }) =
+            self.nodes.get(&self.job_key(of.id, id))
+        else {
+            let state = self.job_details(actor, &job.queue, id)?.info.state;
+            return ensure(state != JobState::Forgotten, ErrorCode::WrongJobState { id, state }).map(|()| Vec::new());
+        };
+        ensure(self.shows_input(actor, of, sender.as_ref()), ErrorCode::NoSuchJob { id })?;
+        Ok((0..)
+            .zip(waiter.kept())
+            .map(|(position, job)| self.describe_dependency(position, job, with_results))
+            .collect())
+    }
+
+    fn describe_dependency(&self, position: u32, job @ (_, id): JobKey, with_result: bool) -> Dependency {
+        let (node, of) = (&self.nodes[&job], self.queue_of(job));
+        let found = of
+            .filter(|_| node.ended != Some(JobState::Acked))
+            .and_then(|of| Some(self.job_at(of, self.locate(of, id)?)));
+        let mut details =
+            found.unwrap_or(JobDetails::new(JobInfo::new(id, of.and(node.ended).unwrap_or(JobState::Forgotten))));
+        details.shorten();
+        Dependency {
+            position,
+            queue: of.map(|of| of.name.clone()),
+            id,
+            task: node.task.clone(),
+            state: details.info.state,
+            error: details.info.error,
+            result: of.and(node.result.clone()).filter(|_| with_result),
+            wait: node.waiter.as_ref().map(Waiter::progress),
+        }
+    }
+
+    pub(super) fn tasks(&self, of: &Destination) -> Vec<TaskStats> {
+        let mut tasks = Vec::from_iter(of.queue.tasks.values().cloned());
+        tasks.iter_mut().for_each(|stats| stats.advance(self.now.elapsed));
+        tasks
+    }
+
+    /// The jobs on all pages of a search that began at the log index `as_of`, if the state does not change between them.
+    pub fn search(&self, of: &Destination, filter: &JobFilter, as_of: u64) -> Vec<JobDetails> {
+        let scheduled =
+            self.scheduled.keys_where(|it| it.destination == Some(of.id)).into_iter().map(Location::Scheduled);
+        let queued = of.messages.keys().copied().map(Location::Queued);
+        let dead = self.dead_letters(of).filter(|(_, it)| it.failed_in <= as_of).map(|(at, _)| at);
+        let ended =
+            of.queue.records.keys_where(|it| !it.is_replaced && it.details.info.state != JobState::DeadLettered);
+        let all = scheduled.chain(queued).chain(dead).chain(ended.into_iter().rev().map(Location::Recorded));
+        let mut jobs = Vec::from_iter(all.map(|at| self.job_at(of, at)));
+        jobs.retain(|job| job.info.id.index() <= as_of && filter.matches(job));
+        jobs.iter_mut().for_each(JobDetails::shorten);
+        jobs
+    }
+
+    /// The position in a cursor is not specified, so only the first page is predicted.
+    pub(crate) fn first_page(
+        &self,
+        actor: &Actor,
+        JobSearch { queue, filter, from, limit }: &JobSearch,
+    ) -> Result<JobPage, ErrorCode> {
+        filter.check()?;
+        let as_of = from.map_or(self.applied, |cursor| cursor.as_of);
+        let jobs = self.search(self.queue(actor.namespace, queue)?, filter, as_of);
+        if *limit > 0 {
+            let Page { items, more } = page(jobs, *limit, limits::QUERY_RESULTS_MAX);
+            return Ok(JobPage { jobs: items, counts: Vec::new(), as_of, next: more.then(|| JobCursor::start(as_of)) });
+        }
+        let counts = jobs.into_iter().map(|JobDetails { task, info, .. }| JobCount {
+            task,
+            state: info.state,
+            error: info.error.as_deref().map(error_kind),
+            jobs: 1,
+        });
+        Ok(JobPage { counts: sum_counts(counts), as_of, ..JobPage::default() })
+    }
+}
+
+pub(crate) fn sum_counts(counts: impl IntoIterator<Item = JobCount>) -> Vec<JobCount> {
+    let mut sums = BTreeMap::new();
+    counts
+        .into_iter()
+        .for_each(|JobCount { task, state, error, jobs }| *sums.entry((task, state, error)).or_insert(0) += jobs);
+    sums.into_iter().map(|((task, state, error), jobs)| JobCount { task, state, error, jobs }).collect()
+}
