@@ -6,7 +6,7 @@ import pytest
 from support import Cluster, eventually
 
 import restante
-from restante import Client, Tasks
+from restante import Client, Tasks, _native
 from restante.tasks import current_job
 from restante.tasks._settings import Settings
 
@@ -102,20 +102,20 @@ def test_backoff_doubles_up_to_its_limit() -> None:
         assert longest * 0.75 <= (settings.delay_after(attempt) or 0) <= longest
 
 
-def test_weights_share_the_starts(client: Client, name: str) -> None:
-    tasks, other = Tasks(client), f"{name}-other"
-    order: list[str] = []
+def test_weights_reach_the_scheduler(client: Client, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The shares depend on latency, so the Rust session's tests check them, without a real clock."""
+    tasks, other, start = Tasks(client), f"{name}-other", _native.Client.worker
+    task = tasks.task(queue=name)(lambda: current_job().queue)
+    given = []
 
-    @tasks.task(queue=name)
-    def task() -> None:
-        order.append(current_job().queue)
-        # The next lease arrives meanwhile. A worker does not stay idle for the sake of the weights.
-        current_job().progress("started").result()
+    def worker(native: _native.Client, queues: list[str], concurrency: int, options: dict[str, Any]) -> object:
+        given.append(options["weights"])
+        return start(native, queues, concurrency, options)
 
-    tasks.enqueue_many(task.options(queue=queue).prepare() for queue in [name, other] * 100)
+    monkeypatch.setattr(_native.Client, "worker", worker)
     with tasks.background_worker([name, other], weights={other: 9}, concurrency=1):
-        eventually(lambda: len(order) >= 100)
-    assert 65 <= order[:100].count(other) < 100
+        assert [task.options(queue=queue).enqueue().result() for queue in [name, other]] == [name, other]
+    assert given == [{other: 9}]
 
 
 @pytest.mark.parametrize(
