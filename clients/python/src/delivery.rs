@@ -276,6 +276,16 @@ impl Delivery {
         Ok(Outcome::new(self.0.engine(), self.with_job(|context, _| context.progress(text))?))
     }
 
+    fn dependencies(&self, start: u32, limit: u32) -> PyResult<Operation> {
+        let page = self.with_job(|context, _| context.dependencies(start, limit))?;
+        Ok(Operation::new(self.0.engine(), async move { Ok(Data(page.await?)) }))
+    }
+
+    fn pause_queue(&self, duration: Arg<Duration>) -> PyResult<Operation> {
+        let paused = self.with_job(|context, _| context.pause_queue(duration.0))?;
+        Ok(Operation::new(self.0.engine(), async move { Ok(paused.await?) }))
+    }
+
     /// Stores the payload of `result`. If the client rejects that, this raises, and the job stays unsettled.
     fn complete(&self, result: Arg<rust::Message>) -> PyResult<Outcome> {
         let engine = self.0.engine();

@@ -5,7 +5,8 @@ use std::fmt::{Debug, Display};
 use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
 use restante_client::{
-    AbortReason, BackupError, BatchError, Error, PublishAck, ReceiptError, Recipients, RequestError, SendError,
+    AbortReason, BackupError, BadRelation, BatchError, Error, PublishAck, ReceiptError, Recipients, RequestError,
+    SendError, SendRejection,
 };
 use restante_proto::BadName;
 use restante_proto::client::SendFailure;
@@ -125,6 +126,10 @@ impl From<Error> for Failure {
 impl From<SendError> for Failure {
     fn from(error: SendError) -> Self {
         match &error {
+            SendError::Rejected(reason @ SendRejection::Relation { problem, .. }) => match problem {
+                BadRelation::Missing => Self::new("rejected", "NoSuchJob", reason),
+                problem => Self::of("rejected", problem, reason),
+            },
             SendError::Rejected(reason) => Self::of("rejected", reason, reason),
             SendError::PermissionDenied { .. } => Self::of("rejected", &error, &error),
             SendError::Failed(SendFailure::Unavailable(reason)) => Self::of("not_sent", reason, &error),

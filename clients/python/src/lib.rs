@@ -16,8 +16,10 @@ mod delivery;
 mod engine;
 mod failure;
 mod guard;
+mod jobs;
 mod operation;
 mod receive;
+mod relations;
 mod requests;
 mod runs;
 mod send;
@@ -43,6 +45,8 @@ mod _native {
     #[pymodule_export]
     use crate::worker::{Slot, Worker};
 
+    #[pymodule_export]
+    const DURATION_BOUNDS_MS: &[u64] = &restante_proto::job::statistics::DURATION_BOUNDS_MS;
     #[pymodule_export]
     const RESULT_BYTES_MAX: usize = restante_proto::limits::JOB_RESULT_BYTES_MAX;
 }

@@ -7,9 +7,10 @@ use pyo3::exceptions::PyLookupError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
 use restante_client::{
-    Address, Bookmark, Cursor, Id, InboxPage, InboxQuota, InboxSettings, Message, MessageState, MissedPolicy, Name,
-    NamespaceQuota, Overflow, OverlapPolicy, QueueOptions, QueuePage, QueueSetting, RateLimit, Recipients,
-    Registration, Retention, RetrySetting, Schedule, ScheduleInfo, Start, StatusDetail, Timing, WhenFull,
+    Address, Bookmark, Cursor, Id, InboxPage, InboxQuota, InboxSettings, JobAction, JobCursor, JobFilter, Message,
+    MessageState, MissedPolicy, Name, NamespaceQuota, Overflow, OverlapPolicy, QueueOptions, QueuePage, QueueSetting,
+    RateLimit, Recipients, Registration, Retention, RetrySetting, Schedule, ScheduleInfo, Start, StatusDetail, Timing,
+    WhenFull,
 };
 use restante_proto::declaration::{Announcement, ReleaseName};
 use restante_proto::queue::settings::{DECLARATIONS, Kind};
@@ -19,9 +20,9 @@ use crate::connection::Connection;
 use crate::delivery::Delivery;
 use crate::engine::Engine;
 use crate::failure::Failure;
-use crate::guard;
 use crate::operation::Operation;
 use crate::values::{Ack, Arg, Data, argument, duration, fold_keywords, in_argument, millis, one_of, optional};
+use crate::{guard, jobs};
 
 /// Matches on the name of a request. Each arm extracts its arguments, and evaluates its body in an [`Operation`].
 macro_rules! dispatch {
@@ -123,12 +124,32 @@ pub fn start(
         queue_unsubscribe(name: String, filter: String) => client.queue(&name).unsubscribe(&filter).await?,
         queue_subscriptions(name: String) => Data(client.queue(&name).subscriptions().await?),
         queue_consumers(name: String) => Data(client.queue(&name).consumers().await?),
+        queue_pause_for(name: String, duration: Arg<Duration>) => client.queue(&name).pause_for(duration.0).await?,
+        queue_tasks(name: String) => Data(client.queue(&name).tasks().await?),
+        queue_search(name: String, filter: Arg<JobFilter>, cursor: Option<String>, limit: u32) => {
+            let cursor = cursor.map(|cursor| cursor.parse::<JobCursor>()).transpose().map_err(Failure::invalid)?;
+            let page = client.queue(&name).search(&filter.0, cursor, limit).await?;
+            (Data(page.jobs), page.next.map(|next| next.to_string()))
+        },
+        queue_count(name: String, filter: Arg<JobFilter>) => Data(client.queue(&name).count(&filter.0).await?.groups),
+        queue_bulk(name: String, action: Arg<JobAction>, filter: Arg<JobFilter>) => {
+            let action = client.queue(&name).bulk(action.0, &filter.0).await?;
+            (Data(action.counts().groups.clone()), jobs::steps(engine, action))
+        },
+        queue_change_jobs(name: String, action: Arg<JobAction>, ids: Vec<u64>) =>
+            client.queue(&name).change_jobs(action.0, &Vec::from_iter(ids.into_iter().map(Id))).await?.changed,
 
-        job_info(queue: String, id: u64) => Data(client.queue(&queue).job(Id(id)).info().await?),
-        job_wait(queue: String, id: u64, timeout: Option<Arg<Duration>>) => Data(match timeout {
-            Some(timeout) => client.queue(&queue).job(Id(id)).wait_for(timeout.0).await?,
-            None => client.queue(&queue).job(Id(id)).wait().await?,
-        }),
+        find_job(id: u64) =>
+            Data(client.find_job(Id(id)).await?.iter().map(|job| job.to_ref()).collect::<Result<Vec<_>, _>>()?),
+        dependencies_of(starts: Vec<(String, u64, u32)>, limit: u32, with_results: bool) =>
+            Data(jobs::dependencies_of(client, starts, limit, with_results).await?),
+        job_dependencies(queue: String, id: u64, start: u32, limit: u32, with_results: bool) =>
+            Data(client.queue(&queue).job(Id(id)).dependencies(start, limit, with_results).await?),
+        job_details(queue: String, id: u64) => Data(client.queue(&queue).job(Id(id)).details().await?),
+        job_retry(queue: String, id: u64) => client.queue(&queue).job(Id(id)).retry().await?,
+        job_delete(queue: String, id: u64) => client.queue(&queue).job(Id(id)).delete().await?,
+        job_follow(queue: String, id: u64, timeout: Option<Arg<Duration>>) =>
+            Data(client.queue(&queue).job(Id(id)).follow(timeout.map_or(Duration::MAX, |it| it.0)).await?),
         job_cancel(queue: String, id: u64) => client.queue(&queue).job(Id(id)).cancel().await?,
         job_run_now(queue: String, id: u64) => client.queue(&queue).job(Id(id)).run_now().await?,
 

@@ -15,6 +15,7 @@ use crate::delivery::Delivery;
 use crate::engine::{Engine, Local};
 use crate::failure::Failure;
 use crate::operation::{Operation, Outcome};
+use crate::relations::Relations;
 use crate::values::{Ack, Arg, Data, argument, duration, fold_keywords};
 
 /// A payload with headers and options.
@@ -25,8 +26,9 @@ pub struct Message(pub rust::Message);
 impl Message {
     #[new]
     fn new(payload: &[u8], options: &Bound<'_, PyAny>) -> PyResult<Self> {
-        let message = fold_keywords(options, rust::Message::from(payload), |message, name, value| {
-            Ok(Some(match name {
+        let plain = (rust::Message::from(payload), Relations::default());
+        let (message, relations) = fold_keywords(options, plain, |(message, relations), name, value| {
+            let message = match name {
                 "headers" => (value.extract::<Vec<(String, String)>>()?.into_iter())
                     .fold(message, |message, (name, value)| message.header(name, value)),
                 "key" => message.key(value.extract::<String>()?),
@@ -44,10 +46,16 @@ impl Message {
                 "idempotency_key" => message.idempotency_key(value.extract::<&[u8]>()?),
                 "mandatory" if value.extract()? => message.mandatory(),
                 "mandatory" => message,
-                _ => return Ok(None),
-            }))
-        });
-        message.map(Self)
+                _ => return Ok(relations.set(name, value)?.map(|relations| (message, relations))),
+            };
+            Ok(Some((message, relations)))
+        })?;
+        Ok(Self(relations.apply(message)?))
+    }
+
+    /// Returns a copy that has the options of [`Relations`] too.
+    fn related(&self, options: &Bound<'_, PyAny>) -> PyResult<Self> {
+        Ok(Self(fold_keywords(options, Relations::default(), Relations::set)?.apply(self.0.clone())?))
     }
 
     #[getter]

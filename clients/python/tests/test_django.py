@@ -24,7 +24,7 @@ from support import eventually
 
 import restante
 from restante._outbox import relay
-from restante.django import RestanteBackend, prepare, with_options
+from restante.django import RestanteBackend, prepare, step, with_options
 from restante.django._api import TaskResult, TaskResultDoesNotExist, signals, task_backends
 from restante.pytest_plugin import Server
 from restante.tasks import TaskRun
@@ -439,3 +439,22 @@ def test_worker_command_shares_no_database_connection(tmp_path: Path, restante_c
         finally:
             worker.terminate()
     assert worker.returncode == 0
+
+
+def test_results_of_merged_and_replaced_tasks_follow_the_job_that_runs(work: Callable[[], None]) -> None:
+    with options(TASK_OPTIONS={"*.add": {"unique": "until_started", "unique_on": "a"}}):
+        merged = [add.enqueue(1, 2), add.enqueue(b=3, a=1), with_options(add, unique=None).enqueue(1, 4)]
+        replaced = [with_options(note, debounce=3600, unique_key="k").enqueue(value) for value in "ab"]
+        assert note.get_result(replaced[0].id).status == "READY"
+        assert backend().tasks.queue().bulk("run_now").run() == 1
+        work()
+        assert [finished(result).return_value for result in merged] == [3, 3, 5]
+        assert [finished(result).return_value for result in replaced] == ["b", "b"]
+        with pytest.raises(ValueError, match="unique_on': the task has no parameter 'c'"):
+            with_options(add, unique_on="c").enqueue(1, 2)
+
+
+def test_tasks_in_a_flow(work: Callable[[], None]) -> None:
+    work()
+    members = [prepare(add, 1, 2).then(step(add, 10)), prepare(note, "x")]
+    assert backend().tasks.chord(members, step(note)).enqueue().result() == [13, "x"]

@@ -66,7 +66,9 @@ def test_worker_relays_schedules_answers_probes_and_reloads(restante_client: res
             queue = restante_client.queue("default")
             restante_client.schedule("nightly-export").run_now()
             eventually(lambda: queue.info().stats.counters.acked >= 3)
-            handle = restante.Tasks(restante_client).declare("accounts.tasks.added").enqueue()
+            tasks = restante.Tasks(restante_client)
+            assert tasks.flow(tasks.declare("accounts.tasks.export_all").enqueue().result()).result() == "ada"
+            handle = tasks.declare("accounts.tasks.added").enqueue()
             eventually(lambda: queue.info().declined)
             append("accounts/tasks.py", "@task\ndef added(): return 'reloaded'\n")
             assert (handle.result(), handle.info().attempts) == ("reloaded", 0)

@@ -4,6 +4,8 @@ import inspect
 import re
 import runpy
 import signal
+import subprocess
+import sys
 import urllib.request
 from pathlib import Path
 
@@ -14,6 +16,7 @@ import restante
 import restante.aio
 import restante.tasks
 import restante.testing
+from restante.pytest_plugin import Server
 
 EXAMPLES = REPOSITORY / "examples/python"
 PACKAGE = REPOSITORY / "clients/python"
@@ -24,7 +27,7 @@ GUIDES = [
     "how-to/move-from-celery",
     "reference/tasks",
 ]
-GUIDES += ["how-to/run-python-workers", "how-to/hook-into-python-tasks"]
+GUIDES += ["how-to/run-python-workers", "how-to/hook-into-python-tasks", "how-to/run-flows"]
 DOCUMENTS = [PACKAGE / "README.md", *(REPOSITORY / f"docs/{guide}.md" for guide in GUIDES)]
 
 
@@ -56,6 +59,27 @@ def test_documented_worker_command(cluster: Cluster, line: str) -> None:
         worker.await_error("worker ready")
         worker.process.terminate()
         worker.finish()
+
+
+def test_tutorial(restante_server: Server, tmp_path: Path) -> None:
+    """Runs the sessions that need Python. `tests/processes/cli_documents.rs` runs those that are marked `console`."""
+    text = (REPOSITORY / "docs/tutorial.md").read_text()
+    for source, file in re.findall(r"```python\n(# (\S+)\n.*?)```", text, re.DOTALL):
+        (tmp_path / file).write_text(source)
+    (arguments,) = re.findall(r"(?m)^restante-worker (.*)", text)
+    sessions = "".join(re.findall(r"```shell-session\n(.*?)```", text, re.DOTALL))
+    aliases = f'restante() {{ "{restante_server.program}" "$@"; }}; python() {{ "{sys.executable}" "$@"; }}'
+
+    def words(output: str) -> list[str]:
+        return re.sub(r"\d{6,}", "ID", output).split()
+
+    with subprocess.Popen([sys.executable, "-m", "restante.tasks", *arguments.split()], cwd=tmp_path) as worker:
+        try:
+            for command, output in (session.split("\n", 1) for session in re.split(r"(?m)^\$ ", sessions)[1:]):
+                printed = subprocess.check_output(f"{aliases}; {command} 2>&1", shell=True, cwd=tmp_path, text=True)
+                assert words(printed) == words(output), printed
+        finally:
+            worker.terminate()
 
 
 def test_job_queue_example(cluster: Cluster) -> None:
@@ -118,6 +142,11 @@ def test_chat_example_survives_the_death_of_its_server(three_servers: Cluster) -
 def test_blocking_api_is_up_to_date() -> None:
     for path, text in runpy.run_path(str(PACKAGE / "generate_sync.py"))["generate"]().items():
         assert path.read_text() == text, "run generate_sync.py"
+
+
+def test_reference_is_up_to_date() -> None:
+    text = runpy.run_path(str(PACKAGE / "generate_reference.py"))["generate"]()
+    assert (REPOSITORY / "docs/reference/python.md").read_text() == text, "run generate_reference.py"
 
 
 def test_public_api_is_documented() -> None:

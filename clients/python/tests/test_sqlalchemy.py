@@ -187,3 +187,17 @@ def test_wrong_arguments_are_named(app: Application) -> None:
         app.commit(app.echo)  # type: ignore[arg-type]
     with pytest.raises(TypeError, match="aenqueue"):
         app.outbox.enqueue(AsyncSession(), app.call(1))  # type: ignore[arg-type]
+
+
+def test_unique_debounced_and_dependent_jobs(app: Application) -> None:
+    ids = app.commit(
+        *(app.call("unique", unique="until_started") for _ in range(2)),
+        *(app.call(value, debounce=timedelta(hours=1), unique_key="k") for value in ["old", "new"]),
+        app.call("dependent", depends_on=[app.echo.enqueue("first")]),
+    )
+    eventually(lambda: app.outbox.flush() == 0)
+    assert app.sent() == ["first", "unique"]
+    assert app.queue.bulk("run_now").run() == 1
+    with app.tasks.background_worker():
+        results = [handle.result() for id in ids if (handle := app.outbox.handle(app.echo, id))]
+    assert results == ["unique", "unique", "new", "new", "dependent"]

@@ -60,6 +60,23 @@ def seconds(duration: Duration | None) -> float | None:
     return duration.total_seconds() if isinstance(duration, timedelta) else duration
 
 
+def job(name: str, given: Any) -> tuple[str, int]:
+    if not (hasattr(given, "queue") and hasattr(given, "id")):
+        raise TypeError(f"argument '{name}': expected a job's handle or a JobRef, not {type(given).__name__}")
+    return given.queue, given.id
+
+
+def job_filter(conditions: Mapping[str, Any]) -> dict[str, Any]:
+    given = without_none(conditions)
+    if "state" in given:
+        given["state"] = names(given["state"])
+        if not given["state"]:
+            raise invalid("argument 'state' is empty; leave it out to match all states")
+    for name in given.keys() & {"since", "until"}:
+        instant(given[name], name)
+    return given
+
+
 def instant(time: datetime, name: str) -> datetime:
     if not isinstance(time, datetime):
         raise TypeError(f"argument '{name}': expected a datetime, not {type(time).__name__}")

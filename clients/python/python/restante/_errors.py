@@ -112,10 +112,12 @@ class JobError(RestanteError):
     """A job has ended without a result. `code` is its state.
 
     Attributes:
-        job: What the queue knows of it.
+        job: What the queue knows of it. For a failed dependency, that is only its id, state and error.
+        queue: The name of that queue.
     """
 
     job: JobInfo
+    queue: str
 
 
 class JobFailedError(JobError):
@@ -215,6 +217,12 @@ def invalid(message: str) -> RestanteError:
     return build("invalid", "InvalidArgument", message, [])
 
 
+def is_temporary(error: Exception) -> bool:
+    """Whether a read may succeed if it is repeated."""
+    is_unavailable = isinstance(error, RejectedError) and error.code in ("busy", "disk_full")
+    return is_unavailable or isinstance(error, TimeoutError | UnreachableError)
+
+
 _MISSING = {"inbox": ("not_registered", "no_such_client"), "queue": ("no_such_queue",), "topic": ("no_such_topic",)}
 
 
@@ -229,19 +237,20 @@ def naming(kind: str, name: str) -> Iterator[None]:
         raise
 
 
-def job_error(queue: str, job: JobInfo) -> JobError:
+def job_error(queue: str, job: JobInfo, task: str | None = None) -> JobError:
     """Makes the exception for a job that has ended in another way than by an ack."""
-    subject = f"job {job.id} of queue {queue}"
+    subject = f"job {job.id} of queue {queue}" + (f" (task {task})" if task else "")
     error: JobError
     if job.state == "dead_lettered":
-        error = JobFailedError(f"{subject} failed in attempt {job.attempts}: {job.error or 'no error was stored'}")
+        attempt = f" in attempt {job.attempts}" if job.attempts else ""
+        error = JobFailedError(f"{subject} failed{attempt}: {job.error or 'no error was stored'}")
     elif job.state == "cancelled":
         error = JobCancelledError(f"{subject} was cancelled")
     elif job.state == "expired":
         error = JobExpiredError(f"{subject} has expired")
     else:
         error = JobForgottenError(f"{subject} has left no record; set or raise the queue's result_ttl to keep results")
-    error.code, error.job = job.state, job
+    error.code, error.job, error.queue = job.state, job, queue
     return error
 
 

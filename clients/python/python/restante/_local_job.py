@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from datetime import UTC, datetime, timedelta
 from types import EllipsisType
 from typing import Any, Literal
 
 from . import _errors, _native
+from ._jobs import Dependency
 from ._types import Address, Duration, Interruption
 
 
@@ -31,7 +32,11 @@ class Settlement:
 class _Done:
     """An `Operation` or an `Outcome` that has succeeded."""
 
-    def poll(self) -> None: ...
+    def __init__(self, result: object = None) -> None:
+        self._result = result
+
+    def poll(self) -> object:
+        return self._result
 
     def cancel(self) -> None: ...
 
@@ -89,10 +94,12 @@ class LocalDelivery:
     priority: int = 0
     history: dict[str, Any] | None = None
     timestamp: datetime = field(default_factory=lambda: datetime.now(UTC))
+    awaited: list[Dependency] = field(default_factory=list)
 
     interruption: Interruption | None = None
     settlement: Settlement | None = None
     reports: list[str] = field(default_factory=list)
+    pauses: list[timedelta] = field(default_factory=list)
     woken: threading.Event = field(default_factory=threading.Event)
     wakers: dict[object, Callable[[], None]] = field(default_factory=dict)
 
@@ -166,6 +173,14 @@ class LocalDelivery:
     def progress(self, text: str) -> _Done:
         self.reports.append(text)
         return _Done()
+
+    def pause_queue(self, duration: Duration) -> _Done:
+        self.pauses.append(_delay(duration))
+        return _Done()
+
+    def dependencies(self, start: int, limit: int) -> _Done:
+        items = [asdict(it) | {"result": it.result and it.result.payload} for it in self.awaited[start:]]
+        return _Done({"items": items, "more": False})
 
     def extend(self, duration: Duration) -> _Done:
         _delay(duration)

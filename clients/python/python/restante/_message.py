@@ -3,17 +3,19 @@
 import json
 from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
-from typing import Any, Literal, Self, TypeAlias, TypedDict, Unpack
+from typing import Any, Literal, Self, TypeAlias, Unpack
 
 from . import _arguments, _native
 from ._decode import decode, variant
+from ._errors import invalid
+from ._jobs import JobReference, UniqueOptions, WaitOptions
 from ._types import Address, Bookmark, DeadLetter, DeliveryReceipt, Duration
 
 Payload: TypeAlias = bytes | bytearray | memoryview | str | Mapping[str, Any] | list[Any]
 """Bytes are sent as they are, a `str` as UTF-8, and a mapping or a list as JSON with a `content-type` header."""
 
 
-class MessageOptions(TypedDict, total=False):
+class MessageOptions(UniqueOptions, WaitOptions, total=False):
     """The keyword arguments of `Message` and of the methods that send one."""
 
     headers: Mapping[str, str] | Iterable[tuple[str, str]] | None
@@ -34,6 +36,14 @@ class MessageOptions(TypedDict, total=False):
     """Within 24 hours by default, a sender's same message with this key is stored only once per destination."""
     mandatory: bool | None
     """Rejects a publish that matches no subscription, unless the topic is retained."""
+    expects: int | None
+    """The job also waits for this many jobs that are sent later as `awaited_by` it: at most a million."""
+    expect_timeout: Duration | None
+    """It is dead-lettered if some of those are missing and none has arrived for this long. Default: 5 minutes."""
+    barrier: bool | None
+    """The job needs no worker: it is acked when its dependencies are."""
+    awaited_by: JobReference | None
+    """The job that `expects` this one as its next dependency."""
 
 
 class Message:
@@ -68,6 +78,14 @@ def native_options(options: MessageOptions) -> dict[str, Any]:
     given["headers"] = list(headers.items() if isinstance(headers, Mapping) else map(tuple, headers))
     if "deliver_at" in given:
         _arguments.instant(given["deliver_at"], "deliver_at")
+    if "debounce" in given and given.keys() & {"delay", "deliver_at"}:
+        raise invalid("a job with debounce cannot have delay or deliver_at, because debounce is its delay")
+    if "depends_on" in given:
+        if not isinstance(jobs := given["depends_on"], Iterable):
+            raise TypeError(f"argument 'depends_on': expected a list of handles, not {type(jobs).__name__}")
+        given["depends_on"] = [_arguments.job("depends_on", job) for job in jobs]
+    if "awaited_by" in given:
+        given["awaited_by"] = _arguments.job("awaited_by", given["awaited_by"])
     return given
 
 

@@ -19,6 +19,7 @@ WhenFull: TypeAlias = Literal["skip", "reject"]
 """What a publish does if a subscriber is full: it skips that subscriber, or it is rejected and no one gets it."""
 
 JobState: TypeAlias = Literal[
+    "waiting",
     "delayed",
     "ready",
     "blocked",
@@ -32,9 +33,12 @@ JobState: TypeAlias = Literal[
 ]
 """Where a job is, or how it ended.
 
-A `"blocked"` job waits for an earlier one with its key. A `"retrying"` one has failed or was postponed. A `"forgotten"`
-one has left no record: the queue has no `result_ttl`, that time is over, or the job was dropped, purged or redriven.
+A `"waiting"` job waits for its dependencies, and a `"blocked"` one for an earlier job with its key or for the limit of
+its group. A `"retrying"` one has failed or was postponed. An `"acked"` one has succeeded. A `"forgotten"` one has left
+no record: the queue has no `result_ttl`, that time is over, or the job was dropped, purged or redriven.
 """
+
+ENDED_STATES: Final[tuple[JobState, ...]] = ("acked", "dead_lettered", "cancelled", "expired", "forgotten")
 
 Interruption: TypeAlias = Literal["lease_lost", "cancelled", "timed_out", "shutdown"]
 """Why a handler should stop. Unless the lease was lost, a worker keeps it until the handler has ended."""
@@ -191,6 +195,10 @@ class QueueOptions(RetryOptions, total=False):
     """The queue leases nothing while its results have this size. Default: the cluster's quota."""
     decline_timeout: Duration | None
     """A declined job is dead-lettered once no worker has been able to take it for this long. Default: one day."""
+    group_concurrency_limit: int | None
+    """The most jobs with the same `group` that are leased at once, across all workers. Default: no limit."""
+    private_jobs: bool
+    """Whether a user who may only send sees just its own jobs. Default: `True`, but not in a queue from release 0.2."""
 
 
 class RetentionOptions(TypedDict, total=False):
@@ -270,6 +278,12 @@ class PublishAck:
     """The number of subscribers or broadcast recipients that were skipped because they were full."""
     due: datetime | None
     """When a delayed message is due."""
+    merged: bool = False
+    """Whether a job with the same unique key exists. If so, nothing was stored, and `id` is that job's."""
+    replaced: int | None = None
+    """The id of the job that this debounced one has replaced."""
+    waiting: bool = False
+    """Whether the job enters its queue only when its dependencies allow."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -315,7 +329,7 @@ class JobInfo:
     @property
     def ended(self) -> bool:
         """Whether the job has left its queue. Only a redrive brings it back."""
-        return self.state in ("acked", "dead_lettered", "cancelled", "expired", "forgotten")
+        return self.state in ENDED_STATES
 
 
 def _definition(name: str) -> Any:
@@ -498,7 +512,7 @@ class Stats:
     in_flight: int
     """Leased, or within the prefetch of an inbox's consumer."""
     blocked: int
-    """Waiting for an earlier message with the same key."""
+    """Waiting for an earlier message with the same key, or for the concurrency limit of their group."""
     retrying: int
     delayed: int
     bytes: int
@@ -552,6 +566,8 @@ class QueueSettings:
     result_ttl: timedelta | None
     max_result_bytes: int | None
     decline_timeout: timedelta | None
+    group_concurrency_limit: int | None
+    private_jobs: bool
 
 
 def _label(name: str) -> Any:
@@ -600,6 +616,10 @@ class QueueInfo:
     """How many of those every connected worker has declined."""
     dead_letter_percent: int
     """How much of the dead-letter queue's limits its dead letters take. What exceeds 100 counts against its own."""
+    waiting: int
+    """How many of `stats.delayed` wait for other jobs."""
+    paused_for: timedelta | None
+    """The time until it leases again, if it is paused for a time."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,6 +10,7 @@ cancelling one that waits for a pending result does not affect the operation.
 
 from ._async.access import Access
 from ._async.admin import Admin, Backup
+from ._async.bulk import BulkAction
 from ._async.client import Client, Presence, connect
 from ._async.inbox import Consumer, Inbox, InboxMessage
 from ._async.job import Job, JobHandle
@@ -24,6 +25,7 @@ __all__ = [
     "Access",
     "Admin",
     "Backup",
+    "BulkAction",
     "Client",
     "Consumer",
     "Inbox",

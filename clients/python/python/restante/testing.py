@@ -17,12 +17,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from datetime import timedelta
 from typing import Any, Self, cast
 
 from . import _handling
 from ._async import job as async_job
 from ._async import running as async_running
 from ._async import worker as async_worker
+from ._jobs import Dependency
 from ._local_job import LocalDelivery, Settlement
 from ._message import Delivery, Message, Payload
 from ._sync import job as sync_job
@@ -47,6 +49,7 @@ class _Fake(Delivery):
         key: str | None = None,
         group: str | None = None,
         priority: int = 0,
+        dependencies: Iterable[Dependency] = (),
     ) -> None:
         """The arguments become the attributes of the same name. By default, `delivery_count` is `attempt`."""
         message = Message(payload, headers=headers, key=key, group=group, priority=priority)._inner
@@ -61,6 +64,7 @@ class _Fake(Delivery):
             key=key,
             group=group,
             priority=priority,
+            awaited=list(dependencies),
         )
         super().__init__(cast(Any, self._local))
 
@@ -73,6 +77,11 @@ class _Fake(Delivery):
     def progress_reports(self) -> list[str]:
         """What was passed to `progress`, in order."""
         return self._local.reports
+
+    @property
+    def pauses(self) -> list[timedelta]:
+        """What was passed to `pause_queue`, in order."""
+        return self._local.pauses
 
     def interrupt(self, interruption: Interruption = "cancelled") -> None:
         """Sets `interruption`, and ends the waits in `wait_for_interruption`. Any thread may call this."""

@@ -31,6 +31,7 @@ from .access import Access
 from .admin import Admin
 from .base import Handle, Source, closed
 from .inbox import Inbox
+from .job import JobHandle
 from .producer import Producer, Requester
 from .queue import Queue
 from .running import Handler
@@ -227,6 +228,10 @@ class Client(Handle):
     async def queues(self) -> list[QueueInfo]:
         """Lists the queues, sorted by name."""
         return decode(list[QueueInfo], await self._request("queues"))
+
+    async def find_job(self, id: int) -> list[JobHandle]:
+        """Finds a job without its queue. The list is empty if the id is unknown. A publish can make several jobs."""
+        return [JobHandle(self._connection, job["queue"], id) for job in await self._request("find_job", id)]
 
     async def topics(self) -> list[TopicInfo]:
         """Lists the topics, sorted by name."""

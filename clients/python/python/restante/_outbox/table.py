@@ -4,7 +4,7 @@
 |---|---|
 | `id` | The order of the rows. It must never be reused, because a stalled relay may still delete by it. |
 | `uid` | The id that the application knows. |
-| `order_key` | A hash of the queue and the ordering key, or empty. |
+| `order_key` | A hash of the queue and the ordering or debounce key, or empty. |
 | `entry`, `size` | The `Entry` as JSON, and its length. |
 | `created_ms`, `retry_ms` | Unix times. Until `retry_ms`, the row is leased to a relay or waits after a rejection. |
 | `rejections`, `error` | How often the cluster has rejected the job, and the last reason. |
@@ -23,7 +23,7 @@ from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 import pydantic
 
 from .. import Message, _arguments, _native
-from ..tasks._registry import _messages
+from ..tasks import _spans
 from ..tasks._task import Call
 
 T = TypeVar("T")
@@ -89,9 +89,9 @@ class Row(NamedTuple):
 
 def new_row(uid: str, call: Call[Any], record: dict[str, Any] | None) -> dict[str, Any]:
     """Returns the values to insert. Hooks and tracing add their headers now, in the caller's context."""
-    with _messages([call]) as (message,):
-        options = {**call.task._native_options, "headers": message.headers}
-    for name in options.keys() & {"delay", "ttl"}:
+    with _spans.messages([call]) as (message,):
+        options = {**call._options, "headers": message.headers}
+    for name in options.keys() & {"delay", "ttl", "debounce", "max_wait"}:
         options[name] = _arguments.seconds(options[name])
     key, deliver_at = options.pop("idempotency_key", None), options.pop("deliver_at", None)
     # Two calls with the application's own key must make equal messages, so their delay stays relative.
@@ -106,12 +106,14 @@ def new_row(uid: str, call: Call[Any], record: dict[str, Any] | None) -> dict[st
         deliver_at=deliver_at,
         record=record,
     )
+    # Of debounced jobs, the one that was written last must be sent last.
+    order_key = options.get("key", options["unique_key"] if "debounce" in options else None)
     # ASCII fits every character set that the database may have.
     text = json.dumps(entry.model_dump(mode="json"), separators=(",", ":"))
     return {
         "uid": uid,
         "queue": call.queue,
-        "order_key": digest(call.queue, options["key"]) if "key" in options else "",
+        "order_key": "" if order_key is None else digest(call.queue, order_key),
         "entry": text,
         "size": len(text),
         "created_ms": _now_ms(),

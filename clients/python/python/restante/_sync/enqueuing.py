@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypeAlias
 
 from .. import _errors, _native
 from .._background import Connection, log
@@ -14,6 +14,9 @@ from .._errors import BatchError, NotFoundError, PermissionDeniedError, Restante
 from .._types import QueueOptions
 from .base import Handle
 from .waiting import wait
+
+Enqueued: TypeAlias = tuple[int, bool, bool, int | None]
+"""The `id`, `duplicate`, `merged` and `replaced` of a `PublishAck`."""
 
 
 class Enqueuer(Handle):
@@ -41,8 +44,7 @@ class Enqueuer(Handle):
             log.info("using queue %s as it is, because it cannot be declared: %s", queue, error)
         self._declared.add(queue)
 
-    def send(self, queue: str, message: _native.Message) -> tuple[int, bool]:
-        """Returns the job's id, and whether it is a duplicate."""
+    def send(self, queue: str, message: _native.Message) -> Enqueued:
         if queue not in self._declared:
             self.declare(queue)
         try:
@@ -51,9 +53,9 @@ class Enqueuer(Handle):
             # The queue was deleted after its declaration.
             self.declare(queue)
             ack = self._request("send", ("queue", queue), message)
-        return ack[0], ack[1]
+        return ack[0], ack[1], ack[8], ack[9]
 
-    def send_many(self, queues: Sequence[str], messages: Sequence[_native.Message]) -> list[tuple[int, bool]]:
+    def send_many(self, queues: Sequence[str], messages: Sequence[_native.Message]) -> list[Enqueued]:
         """Like `send` for each queue and message, with all of them in flight at once. Raises `BatchError`."""
         outcomes = self._send_all(queues, messages)
         # A queue may be deleted after its declaration. If it took some of the jobs, resending would change their order.
@@ -67,7 +69,7 @@ class Enqueuer(Handle):
         if errors := [outcome for outcome in outcomes if isinstance(outcome, RestanteError)]:
             text = f"{len(errors)} of {len(outcomes)} jobs got no publish ack; the first error: {errors[0]}"
             raise _errors.build("batch", "Batch", text, outcomes)
-        return [(ack[0], ack[1]) for ack in outcomes]
+        return [(ack[0], ack[1], ack[8], ack[9]) for ack in outcomes]
 
     def _send_all(self, queues: Sequence[str], messages: Sequence[_native.Message]) -> list[Any]:
         """Returns the publish ack or the error of each message."""

@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from types import TracebackType
 from typing import Any, Self
 
@@ -11,12 +12,17 @@ from .. import _arguments, _handling
 from .._arguments import Destination
 from .._background import Connection
 from .._decode import decode
-from .._errors import Decline, Postpone, job_error, naming
+from .._errors import Decline, Postpone, RejectedError, job_error, naming
+from .._jobs import Dependency, JobDetails
 from .._message import Message, Payload, encode_result
 from .._types import Duration, Interruption, JobInfo, JobResult
-from .base import Handle, nothing
+from .base import PAGE_SIZE, Handle, nothing
 from .nacking import Nackable
 from .waiting import Pending, wait
+
+
+def job_details(data: Any) -> JobDetails:
+    return decode(JobDetails, data | data["info"])
 
 
 class Job(Nackable):
@@ -133,6 +139,19 @@ class Job(Nackable):
         """Stores the first 256 bytes of `str(progress)` as `JobInfo.progress`. A handler may call this often."""
         return Pending(self._inner.progress(str(progress)), nothing)
 
+    def pause_queue(self, duration: Duration) -> None:
+        """Keeps this job's queue from starting jobs for up to a day, as after a 429. Raise `Postpone` next."""
+        wait(self._inner.pause_queue(duration))
+
+    def dependencies(self) -> Iterator[Dependency]:
+        """Iterates over the jobs that this one has waited for, with their results, in order and page by page."""
+        start, more = 0, True
+        while more:
+            page = wait(self._inner.dependencies(start, PAGE_SIZE))
+            start, more = start + len(page["items"]), page["more"]
+            for item in page["items"]:
+                yield decode(Dependency, item)
+
     def extend(self, duration: Duration) -> Pending[None]:
         """Moves the lease's deadline to `duration` from now. Only a consumer without `auto_extend` needs this."""
         return Pending(self._inner.extend(duration), nothing)
@@ -141,8 +160,10 @@ class Job(Nackable):
 class JobHandle(Handle):
     """Follows a job by its id, from any process. Only a queue with a `result_ttl` remembers how a job ended.
 
-    Reading needs the permission to send to the queue or to consume it. `cancel` and `run_now` need `manage`. The
-    methods raise `NotFoundError` if the queue is missing, or has never had the id.
+    Reading needs the permission to send to the queue or to consume it. Changing the job needs `manage`. The
+    methods raise `NotFoundError` if the queue is missing, has never had the id, or keeps the job private.
+
+    `info`, `wait` and `result` follow a debounced job to the one that has replaced it. The other methods do not.
 
     Attributes:
         queue: The queue's name.
@@ -163,7 +184,41 @@ class JobHandle(Handle):
 
     def info(self) -> JobInfo:
         """Returns the job's state, attempts, progress, last error and result."""
-        return decode(JobInfo, self._call("info"))
+        return self._poll(0)
+
+    def _poll(self, timeout: Duration | None) -> JobInfo:
+        """Returns the `info` once the job has ended, or else after `timeout`."""
+        return decode(JobInfo, self._call("follow", timeout))
+
+    def _details_if_supported(self) -> JobDetails | None:
+        try:
+            return self.details()
+        except RejectedError as error:
+            if error.code in ("version", "feature_level"):
+                return None
+            raise
+
+    def _still(self, job: JobInfo, timeout: Duration | None) -> TimeoutError:
+        state = {"ready": "waiting for a worker", "waiting": "waiting for its dependencies"}.get(job.state, job.state)
+        seconds = _arguments.seconds(timeout)
+        return TimeoutError(f"job {job.id} of queue {self.queue} is still {state} after {seconds} s")
+
+    def details(self) -> JobDetails:
+        """Like `info`, with the job's task, its arguments, and the worker, the times and the error of each attempt."""
+        return job_details(self._call("details"))
+
+    def dependencies(self, start: int = 0, *, with_results: bool = True) -> Iterator[Dependency]:
+        """Iterates over the jobs that this one waits or has waited for, from the position `start`, page by page.
+
+        Raises:
+            RejectedError: The queue has forgotten this job. The code is `"wrong_job_state"`.
+        """
+        more = True
+        while more:
+            page = self._call("dependencies", start, PAGE_SIZE, with_results)
+            start, more = start + len(page["items"]), page["more"]
+            for item in page["items"]:
+                yield decode(Dependency, item)
 
     def wait(self, timeout: Duration | None = None) -> JobInfo:
         """Waits through retries and failovers until the job has ended in any way, and returns its `info`.
@@ -171,11 +226,9 @@ class JobHandle(Handle):
         Raises:
             TimeoutError: It has not ended within `timeout`. The job is not affected.
         """
-        job = decode(JobInfo, self._call("wait", timeout))
+        job = self._poll(timeout)
         if not job.ended:
-            seconds = _arguments.seconds(timeout)
-            state = "waiting for a worker" if job.state == "ready" else job.state
-            raise TimeoutError(f"job {self.id} of queue {self.queue} is still {state} after {seconds} s")
+            raise self._still(job, timeout)
         return job
 
     def result(self, timeout: Duration | None = None) -> JobResult:
@@ -208,3 +261,11 @@ class JobHandle(Handle):
             RejectedError: It has already ended. The code is `"wrong_job_state"`.
         """
         return bool(self._call("run_now"))
+
+    def retry(self) -> bool:
+        """Returns a dead letter to its queue with new attempts, or ends a backoff. Returns whether it could."""
+        return bool(self._call("retry"))
+
+    def delete(self) -> bool:
+        """Removes a dead letter or a job that is not running, and leaves no record. Returns whether it could."""
+        return bool(self._call("delete"))

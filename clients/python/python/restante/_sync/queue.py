@@ -7,13 +7,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Unpack
 
-from .. import _native
+from .. import _arguments, _native
 from .._background import Connection
 from .._decode import decode
+from .._errors import invalid
+from .._jobs import JobAction, JobCount, JobDetails, JobFilter, JobPage, TaskStats
 from .._message import QueuedMessage
 from .._types import Bookmark, ConsumerInfo, Duration, QueueInfo, QueueOptions, Redriven, WorkerOptions
-from .base import Source, Subscriber
-from .job import Job, JobHandle
+from .base import PAGE_SIZE, Source, Subscriber
+from .bulk import BulkAction
+from .job import Job, JobHandle, job_details
 from .running import Handler
 from .waiting import wait
 from .worker import open_worker
@@ -41,8 +44,12 @@ class Queue(Subscriber):
         """Stops leasing messages. The queue still accepts them, and running leases continue."""
         self.update(paused=True)
 
+    def pause_for(self, duration: Duration) -> None:
+        """Like `pause`, for up to a day. It never shortens a pause, and needs only the permission to consume."""
+        self._call("pause_for", duration)
+
     def resume(self) -> None:
-        """Undoes `pause`."""
+        """Undoes `pause` and `pause_for`."""
         self.update(paused=False)
 
     def delete(self) -> int:
@@ -68,6 +75,46 @@ class Queue(Subscriber):
     def job(self, id: int) -> JobHandle:
         """Returns a handle for the job with the `id` from a publish ack. It does not contact the cluster."""
         return JobHandle(self._connection, self.name, id)
+
+    def jobs(self, **filter: Unpack[JobFilter]) -> Iterator[JobDetails]:
+        """Iterates over the matching jobs, including dead letters. Searching needs the permission to consume.
+
+        Delayed and waiting jobs come first, then queued ones and dead letters, each from the oldest, and then ended
+        ones from the newest. A job that changes its state meanwhile can be missed or seen twice.
+        """
+        conditions, cursor = _arguments.job_filter(filter), None
+        while True:
+            jobs, cursor = self._call("search", conditions, cursor, PAGE_SIZE)
+            for job in jobs:
+                yield job_details(job)
+            if cursor is None:
+                return
+
+    def search(self, *, limit: int = 100, cursor: str | None = None, **filter: Unpack[JobFilter]) -> JobPage:
+        """Returns one page of `jobs`. For the next, pass its `cursor` with the same filter, in any process."""
+        if limit == 0:
+            raise invalid("argument 'limit': expected at least 1, not 0; see also count_jobs")
+        jobs, cursor = self._call("search", _arguments.job_filter(filter), cursor, limit)
+        return JobPage([job_details(job) for job in jobs], cursor)
+
+    def count_jobs(self, **filter: Unpack[JobFilter]) -> list[JobCount]:
+        """Counts the matching jobs by task, state and kind of error."""
+        return decode(list[JobCount], self._call("count", _arguments.job_filter(filter)))
+
+    def bulk(self, action: JobAction, **filter: Unpack[JobFilter]) -> BulkAction:
+        """Counts the matching jobs that `action` can change. Nothing changes until `BulkAction.run`.
+
+            retry = queue.bulk("retry", task="send_receipt", state="dead_lettered")
+            print(retry.total, retry.run())
+
+        It needs `consume` and `manage` on the queue, and for dead letters `manage` on the dead-letter queue.
+        """
+        counts, steps = self._call("bulk", action, _arguments.job_filter(filter))
+        return BulkAction(decode(list[JobCount], counts), steps)
+
+    def task_stats(self) -> list[TaskStats]:
+        """Returns each task's counts, failure rate, and waiting and running times, sorted by name."""
+        return decode(list[TaskStats], self._call("tasks"))
 
     def run_retries_now(self) -> int:
         """Ends the wait of all jobs that have failed or were postponed, and returns their number."""

@@ -5,7 +5,7 @@
 Its worker is `restante-worker restante.django.worker`. The guide is docs/how-to/use-django.md.
 """
 
-from ._backend import RestanteBackend, prepare
+from ._backend import RestanteBackend, prepare, step
 from ._task import JobOptions, with_options
 
-__all__ = ["JobOptions", "RestanteBackend", "prepare", "with_options"]
+__all__ = ["JobOptions", "RestanteBackend", "prepare", "step", "with_options"]

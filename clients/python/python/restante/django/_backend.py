@@ -17,7 +17,7 @@ from django.utils import timezone
 
 from .. import NotFoundError
 from .._outbox import OutboxStatus, digest, new_row
-from ..tasks import Call
+from ..tasks import Call, Step
 from . import _format, _options
 from ._api import BaseTaskBackend, Task, TaskResult, TaskResultDoesNotExist, TaskResultStatus, signals, task_backends
 from ._outbox import Outbox
@@ -60,7 +60,8 @@ class RestanteBackend(BaseTaskBackend):
 
         With the option `OUTBOX`, it only writes a row in the current transaction, and raises no error of the cluster.
 
-        The result has its final `id` at once. Its `enqueued_at` is `None` until the task is enqueued.
+        The result has its final `id` at once. Its `enqueued_at` is `None` until the task is enqueued. If the task is
+        merged into another or replaced by one, the result follows that.
 
         Raises:
             TypeError, ValueError: The arguments do not fit the parameters, or are not JSON.
@@ -163,15 +164,24 @@ class RestanteBackend(BaseTaskBackend):
 
 
 def prepare(task: Task[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> Call[Any]:
-    """Checks and encodes a call of a Django task for a schedule: `tasks.schedule("sales", prepare(report, 7), ...)`.
+    """Checks and encodes a call of a Django task for a flow, or for `tasks.schedule(name, prepare(report, 7), ...)`.
 
     Raises:
         TypeError, ValueError: The task has another backend, or the arguments do not fit or are not JSON.
     """
+    return _project_of(task).prepare(task, args, kwargs)
+
+
+def step(task: Task[..., Any], /, *args: Any, **kwargs: Any) -> Step[Any, Any]:
+    """Like `prepare` without the first argument, which will be the result of the previous step of a flow."""
+    return _project_of(task).step(task, args, kwargs)
+
+
+def _project_of(task: Task[..., Any]) -> Project:
     backend = task.get_backend()
     if not isinstance(backend, RestanteBackend):
         raise TypeError(f"task {task.module_path} has the backend {type(backend).__name__}, not RestanteBackend")
-    return backend.tasks.prepare(task, args, kwargs)
+    return backend.tasks
 
 
 @receiver(post_migrate)

@@ -59,6 +59,24 @@ def _signature(task: Task[..., Any], *, follow_wrapped: bool = True) -> inspect.
     return signature.replace(parameters=parameters)
 
 
+def parameters(task: Task[..., Any]) -> list[str] | None:
+    """The names of the task's parameters, or `None` if it takes any."""
+    found = _signature(task).parameters
+    return None if any(it.kind == Parameter.VAR_KEYWORD for it in found.values()) else list(found)
+
+
+def are_named(arguments: Mapping[str, Any]) -> bool:
+    return _ARGS not in arguments
+
+
+def first_parameter(task: Task[..., Any]) -> str:
+    """The parameter that takes the previous result in a flow."""
+    first = next(iter(_signature(task).parameters.values()), None)
+    if first is None or first.kind > Parameter.POSITIONAL_OR_KEYWORD:
+        raise TypeError(f"task {task.module_path} has no first parameter for the previous result; use prepare")
+    return first.name
+
+
 def _check_call(task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
     signature = _signature(task, follow_wrapped=False)
     # This names a misspelt argument, where `bind` would only miss the right one.

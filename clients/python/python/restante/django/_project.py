@@ -15,7 +15,8 @@ from django.core.exceptions import ImproperlyConfigured
 from .. import InvalidArgumentError, _arguments, connect
 from .._errors import invalid
 from .._message import native_options
-from ..tasks import Call, Tasks, TaskWorkerOptions
+from ..tasks import Call, Step, Tasks, TaskWorkerOptions
+from ..tasks._options import merge
 from . import _attempt, _discovery, _format, _options, _task
 from ._api import Task
 from ._outbox import TYPES, Outbox
@@ -76,12 +77,23 @@ class Project(Tasks):
         merged: dict[str, Any] = {}
         for pattern, options in self.options.TASK_OPTIONS.items():
             if fnmatchcase(task.module_path, pattern):
-                merged.update(options)
-        return _task.Options(task.module_path, {**merged, **_task.options_of(task)})
+                merged = merge(merged, options)
+        return _task.Options.of(task, merge(merged, _task.options_of(task)))
 
     def prepare(
         self, task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], header: _format.Header | None = None
     ) -> Call[Any]:
+        return self._call(task, _format.name_arguments(task, args, kwargs, has_header=header is not None), header)
+
+    def step(self, task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Step[Any, Any]:
+        into = _format.first_parameter(task)
+        arguments = _format.name_arguments(task, [None, *args], kwargs, has_header=True)
+        if not _format.are_named(arguments):
+            raise TypeError(f"task {task.module_path} cannot be a step, because its arguments cannot all be named")
+        del arguments[into]
+        return self._call(task, arguments, None)._as_step(into)
+
+    def _call(self, task: Task[..., Any], arguments: Mapping[str, Any], header: _format.Header | None) -> Call[Any]:
         name, options = task.module_path, self.options_of(task)
         if (
             options.settings.own_queue_only
@@ -91,6 +103,8 @@ class Project(Tasks):
         if task.priority < 0 and not self.options.NEGATIVE_PRIORITIES:
             _warn_of_negative_priority(self.alias, name)
         of_job = native_options(cast(Any, options.of_job))
+        if "unique_on" in of_job and "unique_key" not in of_job and not _format.are_named(arguments):
+            raise invalid(f"task {name}: unique_on needs arguments that can all be named; give a unique_key instead")
         if header:
             of_job["headers"].append((_format.HEADER, header.model_dump_json(exclude_defaults=True)))
         outgoing = self.declared(name).options(
@@ -99,7 +113,7 @@ class Project(Tasks):
             deliver_at=_format.run_after(task),
             **of_job,
         )
-        return outgoing.prepare(**_format.name_arguments(task, args, kwargs, has_header=header is not None))
+        return outgoing.prepare(**arguments)
 
     def schedule(self, name: str, call: Any, **options: Any) -> None:
         """Like `Tasks.schedule`, and also takes a Django task that needs no arguments."""

@@ -1,7 +1,7 @@
 """What a `TaskResult` needs beyond the state and the result of its job.
 
-A result needs its id inside a transaction, before there is a job, and a queue does not remember the task or the
-arguments of a job. So a retained topic keeps a record for each id.
+A result needs its id inside a transaction, before there is a job, and a queue remembers only the start of a job's
+arguments and errors. So a retained topic keeps a record for each id.
 """
 
 from __future__ import annotations

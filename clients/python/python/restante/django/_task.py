@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, Unpack, cast
+from typing import TYPE_CHECKING, Any, TypeVar, Unpack, cast
 
-from .. import InvalidArgumentError, Message
+from .. import InvalidArgumentError
+from .._message import native_options
 from .._types import Duration
 from ..tasks import TaskSettings
+from ..tasks._options import UniqueTaskOptions, merge, take_unique_on
 from ..tasks._settings import Settings, _classes
+from . import _format
 from ._api import Task
 
 T = TypeVar("T", bound="Task[..., Any]")
@@ -21,7 +24,7 @@ else:
     _Base = Task
 
 
-class JobOptions(TypedDict, total=False):
+class JobOptions(UniqueTaskOptions, total=False):
     """The options of `restante.tasks.TaskOptions` for which Django has no counterpart."""
 
     key: str | None
@@ -43,17 +46,21 @@ class Options:
         TypeError, InvalidArgumentError: An option is not valid. The text names it and `task`.
     """
 
-    def __init__(self, task: str, given: Mapping[str, Any]) -> None:
+    def __init__(self, task: str, given: Mapping[str, Any], parameters: list[str] | None = None) -> None:
         self.of_worker = {name: it for name, it in given.items() if name in TaskSettings.__annotations__}
         self.of_job = {name: it for name, it in given.items() if name in JobOptions.__annotations__}
         self.settings = Settings(task, self.of_worker)
         try:
             _check_names(given, _NAMES)
             self.discard_on = _classes("discard_on", given.get("discard_on") or ())
-            Message(b"", **self.of_job)
+            take_unique_on(native_options(cast(Any, self.of_job)), parameters)
         except (TypeError, InvalidArgumentError) as error:
             error.args = (f"task {task}: {error}",)
             raise
+
+    @classmethod
+    def of(cls, task: Task[..., Any], given: Mapping[str, Any]) -> Options:
+        return cls(task.module_path, given, _format.parameters(task) if "unique_on" in given else None)
 
 
 def _check_names(given: Iterable[str], known: Iterable[str]) -> None:
@@ -69,10 +76,14 @@ class RestanteTask(_Base):
 
     def __init__(self, **given: Any) -> None:
         fields = {name: given.pop(name) for name in _DJANGO_FIELDS if name in given}
-        object.__setattr__(self, "restante_options", {**given.pop("restante_options", {}), **given})
+        object.__setattr__(self, "restante_options", merge(given.pop("restante_options", {}), given))
         super().__init__(**fields)
         if given:
-            Options(self.module_path, self.restante_options)
+            options = self.restante_options
+            if not options.keys() & {"unique", "debounce"}:
+                # The setting `TASK_OPTIONS` may supply one of those, so the options that need them are checked later.
+                options = {name: it for name, it in options.items() if name not in UniqueTaskOptions.__annotations__}
+            Options.of(self, options)
 
     def using(self, **options: Any) -> Any:
         """Also takes `JobOptions`."""

@@ -15,19 +15,30 @@ A framework with its own registry of tasks enqueues with `Tasks.declare`, and ca
 For OpenTelemetry, see `restante.tasks.tracing`, and for Sentry `restante.tasks.sentry`.
 """
 
+from .._jobs import FlowProgress
 from ._current import current_async_job, current_job
-from ._handle import TaskHandle
+from ._flows import Flow, Runnable, Step
+from ._handle import FlowHandle, TaskHandle
 from ._hooks import TaskRun
-from ._options import Lookup, TaskOptions, TaskSettings, TaskWorkerOptions
+from ._options import FlowOptions, Lookup, TaskDefinition, TaskOptions, TaskSettings, TaskWorkerOptions
 from ._registry import Tasks
+from ._results import Results
 from ._task import AsyncTask, Call, SyncTask, Task
 
 __all__ = [
     "AsyncTask",
     "Call",
+    "Flow",
+    "FlowHandle",
+    "FlowOptions",
+    "FlowProgress",
     "Lookup",
+    "Results",
+    "Runnable",
+    "Step",
     "SyncTask",
     "Task",
+    "TaskDefinition",
     "TaskHandle",
     "TaskOptions",
     "TaskRun",

@@ -15,7 +15,9 @@ import typing_extensions
 from pydantic_core import PydanticSerializationError, SchemaSerializer, SchemaValidator, from_json
 
 from .._errors import Decline
+from .._flow_format import parse_step
 from ._losses import MASK, losses
+from ._results import Results
 
 _CONFIG = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", ser_json_inf_nan="strings")
 _PROBLEMS_MAX = 5
@@ -60,7 +62,7 @@ def check_object(payload: bytes) -> None:
         value = from_json(payload or b"{}")
     except ValueError as error:
         raise ValueError(f"the payload is not a JSON object: {error}") from None
-    if not isinstance(value, dict):
+    if not isinstance(value, dict) and parse_step(payload) is None:
         kind = "null" if value is None else f"a {type(value).__name__}"
         raise ValueError(f"the payload is not a JSON object: it is {kind}")
 
@@ -80,14 +82,17 @@ class _Schema:
 class Codec:
     """The format of one task.
 
+    Args:
+        is_step: Whether to leave out the first parameter, which a flow supplies.
+
     Raises:
         TypeError: The function has a parameter without a name, or an annotation that JSON cannot represent.
     """
 
-    def __init__(self, task: str, function: Callable[..., Any] | None) -> None:
+    def __init__(self, task: str, function: Callable[..., Any] | None, *, is_step: bool = False) -> None:
         self._task = task
         self._function = function or _anything
-        self._parameters = signature(self._function).parameters.values()
+        self._parameters = list(signature(self._function).parameters.values())[1 if is_step else 0 :]
         for parameter in self._parameters:
             if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.VAR_POSITIONAL):
                 advice = "use a list" if parameter.kind == parameter.VAR_POSITIONAL else "remove the /"
@@ -105,6 +110,40 @@ class Codec:
     def schema(self) -> object:
         """Describes which arguments are accepted."""
         return self._arguments.definition
+
+    @functools.cached_property
+    def names(self) -> list[str] | None:
+        """The names of the parameters, or `None` if the task takes any."""
+        takes_any = any(it.kind == it.VAR_KEYWORD for it in self._parameters)
+        return None if takes_any else [it.name for it in self._parameters]
+
+    @functools.cached_property
+    def step(self) -> tuple[str, Codec]:
+        """The name of the first parameter, and the format of the others."""
+        if not self._positional:
+            advice = "declare it with a signature" if self._function is _anything else "use prepare instead of step"
+            raise TypeError(f"task {self._task} has no first parameter for the previous result; {advice}")
+        return self._positional[0], Codec(self._task, self._function, is_step=True)
+
+    @functools.cached_property
+    def paged(self) -> dict[str, _Schema]:
+        """The parameters that are annotated with `Results`."""
+        annotations = self._annotations().items()
+        return {name: _Schema(it) for name, it in annotations if (typing.get_origin(it) or it) is Results}
+
+    @functools.cached_property
+    def continues(self) -> bool:
+        """Whether the task is annotated to return a call or a flow."""
+        result = self._annotations().get("return")
+        return any(hasattr(kind, "_is_continuation") for kind in (result, *typing.get_args(result)))
+
+    def decode_member(self, parameter: str, payload: bytes) -> Any:
+        """Decodes one item of a parameter in `paged`."""
+        try:
+            (member,) = self.paged[parameter].validator.validate_json(b"[%b]" % payload, by_name=True)
+        except pydantic.ValidationError as error:
+            raise ValueError(f"a result does not fit parameter '{parameter}': {_problems(error, 'item')}") from None
+        return member
 
     def _schema(self, subject: str, annotation: Callable[[dict[str, Any]], Any]) -> _Schema:
         try:

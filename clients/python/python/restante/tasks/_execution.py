@@ -17,9 +17,11 @@ from .._async.job import Job as AsyncJob
 from .._errors import Decline, LeaseEndedError, Postpone, RestanteError, Retry, TaskInterrupted
 from .._sync.job import Job
 from . import _current, _hooks, _spans
+from ._flows import Runnable
 from ._hooks import FAILURES, Outcome, TaskRun, log
+from ._inputs import step_arguments
 from ._loop import drive
-from ._task import AsyncTask, Call
+from ._task import AsyncTask
 
 if TYPE_CHECKING:
     from ._stopping import Stop
@@ -79,7 +81,10 @@ class Execution:
             if self.name is None:
                 raise ValueError("the message has no header 'task'")
             task = self._task = plan.find(self.name, job)
-            arguments = task._codec.decode_arguments(job.payload)
+            if (payload := job.payload).startswith(b"["):
+                arguments = step_arguments(plan.tasks._connection, task._codec, job)
+            else:
+                arguments = task._codec.decode_arguments(payload)
         except BaseException as error:
             self._reject(error)
             return None
@@ -135,7 +140,7 @@ class Execution:
         except BaseException as raised:
             error = raised
         # Hooks and requests to the cluster may wait, which must not block the event loop.
-        sends = value is not None and (self.job.reply_to is not None or type(value) is Call)
+        sends = value is not None and (self.job.reply_to is not None or isinstance(value, Runnable))
         if self._run or sends or (self._end_report and error is not None):
             await self.worker.loop.to_thread(lambda: self._finish(value, error))
         else:
@@ -145,6 +150,9 @@ class Execution:
         """Declines a job that other code might run, and dead-letters one that none could."""
         if isinstance(error, Decline):
             return self._report(self._decline(error), error)
+        if isinstance(error, Postpone):
+            self._settle(self.job.postpone, error.delay)
+            return self._report("postponed", error)
         if type(error) is ValueError:
             self._dead_letter(str(error) if self.name is None else f"task {self.name[:200]}: {error}")
         else:
@@ -252,7 +260,9 @@ class Execution:
         try:
             if job.settled:
                 return None
-            result = value._enqueue_after(job) if type(value) is Call else self._task._codec.encode_result(value)
+            result = (
+                value._enqueue_after(job) if isinstance(value, Runnable) else self._task._codec.encode_result(value)
+            )
             if job.reply_to is None:
                 self._settle(job.complete, result)
             else:

@@ -1,61 +1,46 @@
-"""Following an enqueued task."""
+"""Following an enqueued task or flow."""
 
 from __future__ import annotations
 
 import json
-import time
-from typing import Generic, TypeVar, cast
+from collections.abc import Mapping
+from typing import Any, Generic, TypeVar, cast
 
-from .. import _arguments
+from .._async.flow_reading import FlowReader as AsyncFlowReader
 from .._async.job import JobHandle as AsyncJobHandle
 from .._background import Connection
+from .._flow_format import Returned, Value, to_json
+from .._jobs import FlowProgress, JobDetails, JobRef
+from .._sync.enqueuing import Enqueued
+from .._sync.flow_reading import FlowReader, Key
 from .._sync.job import JobHandle
 from .._types import Duration, JobInfo
 from ._codec import Codec
+from ._results import Results, StoredResults
 
 R = TypeVar("R", covariant=True)
-
-# No encoded return value starts with a space, so a task cannot return this by accident.
-_CONTINUATION = b' {"continued_as":'
-
-
-def continuation(step: TaskHandle[object] | None) -> bytes:
-    """The result of a job that has continued with `step`, or with a job whose id is not known."""
-    pointer = step and {"queue": step.queue, "id": step.id}
-    return _CONTINUATION + json.dumps(pointer, separators=(",", ":")).encode() + b"}"
-
-
-def _next_step(result: bytes) -> tuple[str, int] | None:
-    if not result.startswith(_CONTINUATION):
-        return None
-    step = json.loads(result)["continued_as"]
-    if step is None:
-        raise ValueError("the chain continues, but cannot be followed: a step was repeated with other headers")
-    return step["queue"], step["id"]
-
-
-def _left(timeout: Duration | None, started: float) -> float | None:
-    seconds = _arguments.seconds(timeout)
-    return None if seconds is None else max(0.0, round(started + seconds - time.monotonic(), 3))
+T = TypeVar("T")
 
 
 class TaskHandle(Generic[R]):
     """Follows one job of a task. Any process can make the handle again from its id, with `Task.handle`.
 
     Each method has a twin for asyncio, whose name starts with `a`. They raise `NotFoundError` if the queue has never
-    had the id.
+    had the id. `result`, `info` and `wait` follow a debounced job to the one that has replaced it.
 
     Attributes:
         id: The job's id.
         queue: The name of its queue.
         duplicate: Whether an earlier call had the same `idempotency_key`. If so, this handle follows that call's job.
+        merged: Whether the call was merged into a job with the same unique key. If so, this handle follows that job.
+        replaced: The id of the job that this debounced one has replaced, if any.
     """
 
-    __slots__ = ("_codec", "_connection", "duplicate", "id", "queue")
+    __slots__ = ("_codec", "_connection", "duplicate", "id", "merged", "queue", "replaced")
 
-    def __init__(self, connection: Connection, codec: Codec, queue: str, id: int, duplicate: bool = False) -> None:
-        self._connection, self._codec = connection, codec
-        self.queue, self.id, self.duplicate = queue, id, duplicate
+    def __init__(self, connection: Connection, codec: Codec, queue: str, enqueued: Enqueued) -> None:
+        self._connection, self._codec, self.queue = connection, codec, queue
+        self.id, self.duplicate, self.merged, self.replaced = enqueued
 
     def __repr__(self) -> str:
         return f"<TaskHandle {self.id} of {self.queue!r}>"
@@ -71,27 +56,24 @@ class TaskHandle(Generic[R]):
     def result(self, timeout: Duration | None = None) -> R:
         """Waits through retries and failovers until the task has ended, and returns what it has returned.
 
-        If the task has returned a `Call`, this follows the chain to its last step. The other methods do not.
+        If the task has returned a `Call` or a `Flow`, this follows that to its end. For the progress of those, or to
+        cancel them, pass this handle to `Tasks.flow`.
 
         Raises:
-            JobFailedError: It was dead-lettered. The text and `job.error` have the start of its last error.
+            JobFailedError: It or a dependency was dead-lettered. The text and `job.error` have the start of the error.
             JobCancelledError: It was cancelled.
             JobExpiredError: Its TTL has ended.
             JobForgottenError: The queue keeps no results, or no longer keeps this one.
             TimeoutError: It has not ended within `timeout`. The job is not affected.
             ValueError: The stored result does not fit the function's return annotation.
         """
-        started, result = time.monotonic(), self._job.result(timeout)
-        while step := _next_step(result.payload):
-            result = JobHandle(self._connection, *step).result(_left(timeout, started))
-        return cast(R, self._codec.decode_result(result.payload))
+        result = FlowReader(self._connection, timeout).task_result((self.queue, self.id))
+        return cast(R, self._codec.decode_result(result))
 
     async def aresult(self, timeout: Duration | None = None) -> R:
         """Like `result`, for asyncio."""
-        started, result = time.monotonic(), await self._async_job.result(timeout)
-        while step := _next_step(result.payload):
-            result = await AsyncJobHandle(self._connection, *step).result(_left(timeout, started))
-        return cast(R, self._codec.decode_result(result.payload))
+        result = await AsyncFlowReader(self._connection, timeout).task_result((self.queue, self.id))
+        return cast(R, self._codec.decode_result(result))
 
     def info(self) -> JobInfo:
         """Returns the job's `state`, `progress`, failed `attempts` and last `error`, without waiting."""
@@ -128,3 +110,94 @@ class TaskHandle(Generic[R]):
     async def arun_now(self) -> bool:
         """Like `run_now`, for asyncio."""
         return await self._async_job.run_now()
+
+    def details(self) -> JobDetails:
+        """Like `info`, with the job's arguments, and the worker, the times and the error of each attempt."""
+        return self._job.details()
+
+    async def adetails(self) -> JobDetails:
+        """Like `details`, for asyncio."""
+        return await self._async_job.details()
+
+    def retry(self) -> bool:
+        """Returns a dead-lettered job to its queue with new attempts, or ends a backoff. Returns whether it could."""
+        return self._job.retry()
+
+    async def aretry(self) -> bool:
+        """Like `retry`, for asyncio."""
+        return await self._async_job.retry()
+
+
+class FlowHandle(Generic[R]):
+    """Follows a flow: a job and all that it waits for. Any process can make the handle again with `Tasks.flow`.
+
+    Attributes:
+        id: `QUEUE:ID` of the last job.
+        last: That job, for example for `depends_on`. Its queue must keep results, as those of tasks do by default.
+    """
+
+    def __init__(self, connection: Connection, codecs: Mapping[str, Codec], queue: str, id: int) -> None:
+        self._connection, self._codecs, self._key = connection, codecs, (queue, id)
+        self.id, self.last = f"{queue}:{id}", JobRef(queue, id)
+
+    def __repr__(self) -> str:
+        return f"<FlowHandle {self.id!r}>"
+
+    def _decode(self, value: Value) -> Any:
+        if isinstance(value, list):
+            return [self._decode(member) for member in value]
+        codec = self._codecs.get(value.task or "")
+        return codec.decode_result(value.json) if codec else json.loads(to_json(value))
+
+    def _results(self, found: Returned | Key, timeout: Duration | None) -> Results[Any]:
+        if not isinstance(found, Returned):
+            return StoredResults(self._connection, found, self._decode, timeout)
+        if not isinstance(value := self._decode(found), list):
+            raise TypeError(f"the result of flow {self.id} is a {type(value).__name__} and not a list; call result")
+        return Results(value)
+
+    def result(self, timeout: Duration | None = None) -> R:
+        """Waits until the flow has ended, and returns the result of its last step, or a list for a group.
+
+        Raises:
+            JobError: A job has failed, which `queue` and `job` name. If the flow waits for that job to be retried,
+                this can be called again afterwards. For the subclasses, see `TaskHandle.result`.
+            TimeoutError: It has not ended within `timeout`. The flow is not affected.
+        """
+        reader = FlowReader(self._connection, timeout)
+        return cast(R, self._decode(reader.expand(reader.resolve(self._key))))
+
+    async def aresult(self, timeout: Duration | None = None) -> R:
+        """Like `result`, for asyncio."""
+        reader = AsyncFlowReader(self._connection, timeout)
+        return cast(R, self._decode(await reader.expand(await reader.resolve(self._key))))
+
+    def results(self: FlowHandle[list[T]], timeout: Duration | None = None) -> Results[T]:
+        """Like `result` for a flow that ends with a group, but reads the members' results in pages."""
+        return self._results(FlowReader(self._connection, timeout).resolve(self._key), timeout)
+
+    async def aresults(self: FlowHandle[list[T]], timeout: Duration | None = None) -> Results[T]:
+        """Like `results`, for asyncio."""
+        return self._results(await AsyncFlowReader(self._connection, timeout).resolve(self._key), timeout)
+
+    def progress(self) -> FlowProgress:
+        """Counts the jobs by state. It reads them all, so poll a large flow sparingly.
+
+        It leaves out the jobs before a step that its queue has forgotten, and what an inner step has continued with.
+        """
+        return FlowReader(self._connection).progress(self._key)
+
+    async def aprogress(self) -> FlowProgress:
+        """Like `progress`, for asyncio."""
+        return await AsyncFlowReader(self._connection).progress(self._key)
+
+    def cancel(self) -> None:
+        """Cancels all jobs that have not ended, also running ones. It needs `manage` on their queues.
+
+        Once it has begun to cancel, it waits through outages. It raises a rejection only after the remaining jobs.
+        """
+        FlowReader(self._connection).cancel(self._key)
+
+    async def acancel(self) -> None:
+        """Like `cancel`, for asyncio."""
+        await AsyncFlowReader(self._connection).cancel(self._key)

@@ -1,11 +1,15 @@
 """The keyword arguments of tasks and their workers."""
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, TypeAlias, TypedDict
 
+from .. import _arguments, _native
 from .._errors import invalid
+from .._jobs import OnFailure, UniqueOptions, WaitOptions
 from .._types import Duration
+
+DEFAULT_QUEUE = "default"
 
 Lookup: TypeAlias = Callable[[str], Callable[..., Any] | None]
 """Returns the function for a task's name, or `None` if there is no such task. See `Tasks.run_worker`."""
@@ -32,7 +36,29 @@ class TaskSettings(TypedDict, total=False):
     """Workers decline its jobs in other queues, so only those who may send to its own can run it. Default: `False`."""
 
 
-class TaskOptions(TypedDict, total=False):
+class UniqueTaskOptions(UniqueOptions, total=False):
+    """The options that merge the jobs of one task."""
+
+    unique_on: str | Sequence[str] | None
+    """The parameters whose arguments make up the unique key. Default: all arguments that the call gives."""
+
+
+class TaskDefinition(TaskSettings, UniqueTaskOptions):
+    """The further keyword arguments of `Tasks.task`."""
+
+
+class FlowOptions(TypedDict, total=False):
+    """The keyword arguments of `Flow.enqueue`."""
+
+    on_failure: OnFailure | None
+    """What a failure does to the steps and groups that have no policy of their own. Default: `"wait"`."""
+    expect_timeout: Duration | None
+    """A job is dead-lettered if it waits this long for the next of its dependencies to be sent. Default: 5 minutes."""
+    idempotency_key: str | None
+    """Enqueueing the same flow again with this key sends only the jobs that are missing."""
+
+
+class TaskOptions(UniqueTaskOptions, WaitOptions, total=False):
     """The keyword arguments of `Task.options`. `None` removes an option that was set before."""
 
     queue: str
@@ -83,6 +109,37 @@ class TaskWorkerOptions(TypedDict, total=False):
     """Called in each process before it takes jobs, for example to open connections of its own."""
     on_ready: Callable[[], object] | None
     """Called in each process once it has attached to its queues."""
+
+
+def merge(earlier: Mapping[str, Any], later: Mapping[str, Any]) -> dict[str, Any]:
+    """Overrides options. `unique` and `debounce` replace each other, and `None` for them removes the key too."""
+    dropped: set[str] = set()
+    if later.get("unique") is not None:
+        dropped = {"debounce", "max_wait"}
+    elif later.get("debounce") is not None:
+        dropped = {"unique"}
+    elif any(name in later and earlier.get(name) is not None for name in ("unique", "debounce")):
+        dropped = set(UniqueTaskOptions.__annotations__)
+    return {name: value for name, value in earlier.items() if name not in dropped} | dict(later)
+
+
+def take_unique_on(options: dict[str, Any], parameters: Sequence[str] | None) -> list[str] | None:
+    """Removes and returns `unique_on`, and checks the other native options.
+
+    Args:
+        parameters: The names of the task's parameters, or `None` if it takes any.
+    """
+    given = options.pop("unique_on", None)
+    is_unique = given is not None or "unique" in options or "debounce" in options
+    _native.Message(b"", {"unique_key": "arguments", **options} if is_unique else options)
+    if given is None:
+        return None
+    if not isinstance(given, Sequence):
+        raise TypeError(f"argument 'unique_on': expected names of parameters, not {type(given).__name__}")
+    names = [_arguments.text("unique_on", name) for name in _arguments.names(given)]
+    if parameters is not None and (unknown := set(names).difference(parameters)):
+        raise invalid(f"argument 'unique_on': the task has no parameter '{min(unknown)}'")
+    return names
 
 
 def check_names(given: Mapping[str, object], known: Any) -> None:

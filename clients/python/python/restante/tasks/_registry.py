@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import re
 import sys
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager
@@ -13,16 +14,19 @@ from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
 from .. import _arguments, _native
 from .._async import client as async_client
 from .._async import enqueuing as async_enqueuing
-from .._errors import invalid
+from .._errors import InvalidArgumentError, invalid
+from .._jobs import JobReference
 from .._sync import enqueuing
 from .._sync.client import Client, connect
 from .._sync.queue import Queue
 from .._types import Duration, MissedPolicy, OverlapPolicy, QueueOptions
 from . import _options, _process, _spans, _supervisor
+from ._codec import Codec
 from ._declarations import Declarations, name_option
-from ._handle import TaskHandle
+from ._flows import Flows, Runnable
+from ._handle import FlowHandle, TaskHandle
 from ._hooks import Hooks
-from ._options import TaskSettings, TaskWorkerOptions
+from ._options import DEFAULT_QUEUE, TaskDefinition, TaskWorkerOptions, UniqueTaskOptions
 from ._plan import Plan
 from ._settings import Settings
 from ._task import AsyncTask, Call, Implemented, SyncTask, Task
@@ -30,15 +34,14 @@ from ._task import AsyncTask, Call, Implemented, SyncTask, Task
 P = ParamSpec("P")
 R = TypeVar("R")
 
-DEFAULT_QUEUE = "default"
 _QUEUE_DEFAULTS: QueueOptions = {"result_ttl": timedelta(hours=1)}
 
 
 class _Decorator(Protocol):
     @overload
-    def __call__(self, function: Callable[P, Coroutine[Any, Any, Call[R]]], /) -> AsyncTask[P, R]: ...  # type: ignore[overload-overlap]
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, Runnable[R]]], /) -> AsyncTask[P, R]: ...  # type: ignore[overload-overlap]
     @overload
-    def __call__(self, function: Callable[P, Call[R]], /) -> SyncTask[P, R]: ...
+    def __call__(self, function: Callable[P, Runnable[R]], /) -> SyncTask[P, R]: ...
     @overload
     def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...  # type: ignore[overload-overlap]
     @overload
@@ -62,7 +65,7 @@ def _checked_name(name: str) -> str:
     return name
 
 
-class Tasks(Hooks):
+class Tasks(Hooks, Flows):
     """An application's tasks, with the settings of their queues and their schedules.
 
     Creating it and declaring things on it does not contact the cluster, so do that at module level. It serves threads
@@ -98,6 +101,7 @@ class Tasks(Hooks):
         self._connection = (client or connect())._connection
         self.client = client if isinstance(client, Client) else Client(self._connection)
         self._implemented: dict[str, Implemented[..., Any]] = {}
+        self._codecs: dict[str, Codec] = {}
         self._schedules: dict[str, tuple[Call[Any], dict[str, Any]]] = {}
         self._settings: dict[str, QueueOptions] = {}
         self._given_settings: dict[str, QueueOptions] = {}
@@ -107,15 +111,17 @@ class Tasks(Hooks):
         self._enqueuer, self._async_enqueuer = enqueuing.Enqueuer(*shared), async_enqueuing.Enqueuer(*shared)
 
     @overload
-    def task(self, function: Callable[P, Coroutine[Any, Any, Call[R]]], /) -> AsyncTask[P, R]: ...  # type: ignore[overload-overlap]
+    def task(self, function: Callable[P, Coroutine[Any, Any, Runnable[R]]], /) -> AsyncTask[P, R]: ...  # type: ignore[overload-overlap]
     @overload
-    def task(self, function: Callable[P, Call[R]], /) -> SyncTask[P, R]: ...
+    def task(self, function: Callable[P, Runnable[R]], /) -> SyncTask[P, R]: ...
     @overload
     def task(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...  # type: ignore[overload-overlap]
     @overload
     def task(self, function: Callable[P, R], /) -> SyncTask[P, R]: ...
     @overload
-    def task(self, /, *, name: str | None = ..., queue: str = ..., **settings: Unpack[TaskSettings]) -> _Decorator: ...
+    def task(
+        self, /, *, name: str | None = ..., queue: str = ..., **settings: Unpack[TaskDefinition]
+    ) -> _Decorator: ...
 
     def task(
         self,
@@ -124,7 +130,7 @@ class Tasks(Hooks):
         *,
         name: str | None = None,
         queue: str = DEFAULT_QUEUE,
-        **settings: Unpack[TaskSettings],
+        **settings: Unpack[TaskDefinition],
     ) -> Any:
         """Makes a function, sync or async, a task. Use it as `@tasks.task` or `@tasks.task(queue="images")`.
 
@@ -137,7 +143,7 @@ class Tasks(Hooks):
             name: Identifies the task in its jobs. Default: `MODULE.QUALIFIED_NAME`, which changes if the function
                 moves.
             queue: The queue that its jobs go to.
-            settings: Its timeout and retry settings. See `TaskSettings`.
+            settings: Its timeout, its retry settings, and whether its jobs are unique. See `TaskDefinition`.
 
         Raises:
             TypeError: The function has `*args`, or an annotation that cannot be written as JSON.
@@ -148,6 +154,7 @@ class Tasks(Hooks):
             task = self._implement(function, name, queue, **settings)
             if self._implemented.setdefault(task.name, task) is not task:
                 raise invalid(f"there is already a task named {task.name}; pass another name=")
+            self._codecs[task.name] = task._codec
             self._named_queues.add(queue)
             return task
 
@@ -158,7 +165,7 @@ class Tasks(Hooks):
         function: Callable[..., Any],
         name: str | None,
         queue: str = DEFAULT_QUEUE,
-        **settings: Unpack[TaskSettings],
+        **settings: Unpack[TaskDefinition],
     ) -> Implemented[..., Any]:
         if not callable(function):
             raise TypeError(f"a task is a function, not a {type(function).__name__}; pass options by keyword")
@@ -166,7 +173,15 @@ class Tasks(Hooks):
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError(f"task {name} is a generator; return a list instead")
         kind = AsyncTask if inspect.iscoroutinefunction(function) else SyncTask
-        return kind(self, name, queue, function, Settings(name, settings))
+        unique = {key: it for key, it in settings.items() if key in UniqueTaskOptions.__annotations__}
+        of_worker = Settings(name, {key: it for key, it in settings.items() if key not in unique})
+        task: Implemented[..., Any] = kind(self, name, queue, function, of_worker)
+        try:
+            task._configure({"queue": queue, **unique})
+        except (TypeError, InvalidArgumentError) as error:
+            error.args = (f"task {name}: {error}",)
+            raise
+        return task
 
     def _build_parts(self) -> Iterable[object]:
         """Texts that differ if a `lookup` can run other jobs. A function stands for its source file."""
@@ -192,6 +207,8 @@ class Tasks(Hooks):
                 the task takes any named arguments, and its result is plain JSON.
         """
         task: Task[..., Any] = Task(self, _checked_name(name), queue, signature)
+        if signature:
+            self._codecs.setdefault(name, task._codec)
         self._named_queues.add(queue)
         return task
 
@@ -244,10 +261,30 @@ class Tasks(Hooks):
         if (cron is None) == (every is None):
             raise invalid(f"schedule {name}: give either cron or every")
         options = call.task._native_options
-        if unsupported := options.keys() & {"delay", "deliver_at", "idempotency_key"}:
+        if unsupported := options.keys() & {"delay", "deliver_at", "idempotency_key", "depends_on", "on_failure"}:
             raise invalid(f"schedule {name}: a scheduled call cannot have the option {min(unsupported)}")
+        for option in options.keys() & {"unique", "debounce"}:
+            advice = f'use options({option}=None), and overlap="skip"'
+            raise invalid(f"schedule {name}: a scheduled call cannot have the option {option}; {advice}")
         policies = {"missed": missed, "missed_after": missed_after, "overlap": overlap}
         self._schedules[name] = call, {"cron": cron, "zone": zone, "every": every, **policies, **options}
+
+    def flow(self, id: str | JobReference) -> FlowHandle[Any]:
+        """Returns the handle of a flow. It does not contact the cluster.
+
+        Results are converted by the annotations of the tasks that this application has, and are otherwise plain JSON.
+
+        Args:
+            id: A `FlowHandle.id`, or the handle of a task that returns a flow.
+
+        Raises:
+            InvalidArgumentError: The text is not the id of a flow.
+        """
+        if not isinstance(id, str):
+            return FlowHandle(self._connection, self._codecs, *_arguments.job("id", id))
+        if not (parts := re.fullmatch(r"(.+):([0-9]{1,20})", id)):
+            raise invalid(f"argument 'id': expected QUEUE:ID, not {id[:200]!r}")
+        return FlowHandle(self._connection, self._codecs, parts[1], int(parts[2]))
 
     def enqueue_many(self, calls: Iterable[Call[R]]) -> list[TaskHandle[R]]:
         """Enqueues many calls at once, and waits until all are durable. The jobs of each queue keep their order.
@@ -261,16 +298,16 @@ class Tasks(Hooks):
             BatchError: Some jobs got no publish ack. Its `outcomes` say which, and the others were stored.
         """
         calls = _checked_calls(calls)
-        with _messages(calls) as messages:
+        with _spans.messages(calls) as messages:
             acks = self._enqueuer.send_many([call.task.queue for call in calls], messages) if calls else []
-        return [call.task._handle(*ack) for call, ack in zip(calls, acks, strict=True)]
+        return [call.task._handle(ack) for call, ack in zip(calls, acks, strict=True)]
 
     async def aenqueue_many(self, calls: Iterable[Call[R]]) -> list[TaskHandle[R]]:
         """Like `enqueue_many`, for asyncio."""
         calls = _checked_calls(calls)
-        with _messages(calls) as messages:
+        with _spans.messages(calls) as messages:
             acks = await self._async_enqueuer.send_many([call.task.queue for call in calls], messages) if calls else []
-        return [call.task._handle(*ack) for call, ack in zip(calls, acks, strict=True)]
+        return [call.task._handle(ack) for call, ack in zip(calls, acks, strict=True)]
 
     def run_worker(
         self, queues: Iterable[str] | None = None, *, processes: int | None = None, **options: Unpack[TaskWorkerOptions]
@@ -327,12 +364,3 @@ def _checked_calls(calls: Iterable[Call[R]]) -> list[Call[R]]:
     if wrong := set(map(type, calls)) - {Call}:
         raise TypeError(f"argument 'calls': expected the results of task.prepare(...), not {wrong.pop().__name__}")
     return calls
-
-
-@contextmanager
-def _messages(calls: list[Call[Any]]) -> Iterator[list[_native.Message]]:
-    if _spans.active is None or not calls:
-        yield [call._encode() for call in calls]
-    else:
-        with _spans.active.send(calls) as (messages, _):
-            yield messages

@@ -5,24 +5,32 @@ from __future__ import annotations
 import copy
 import functools
 import hashlib
-from collections.abc import Callable, Coroutine, Mapping
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast, get_args
+import json
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeVar, Unpack, cast
 
 from .. import _native
 from .._errors import LimitExceededError, OutcomeUnknownError, RejectedError, invalid
+from .._flow_format import continuation
+from .._jobs import JobRef
 from .._message import Message, native_options
+from .._sync.enqueuing import Enqueued
 from .._sync.job import Job
 from .._types import Address
 from . import _spans
 from ._codec import Codec
-from ._handle import TaskHandle, continuation
-from ._options import TaskOptions, check_names
+from ._flow_plan import Stage, TaskStage
+from ._flows import Runnable, Step
+from ._handle import TaskHandle
+from ._options import TaskOptions, check_names, merge, take_unique_on
 from ._settings import Settings
 
 if TYPE_CHECKING:
     from ._registry import Tasks
 
 P = ParamSpec("P")
+Q = ParamSpec("Q")
+In = TypeVar("In", contravariant=True)
 R = TypeVar("R", covariant=True)
 
 # How often the next step of a chain is sent again while its queue is full.
@@ -40,6 +48,12 @@ class _QueueOfTasks(Address):
         return isinstance(other, Address) and (self.kind, self.name) == (other.kind, other.name)
 
     __hash__ = Address.__hash__
+
+
+class _TakesFirst(Protocol[In, Q]):
+    """Splits a task's parameters. mypy cannot infer the first one from `Task[Concatenate[In, Q], R]`."""
+
+    def prepare(self, first: In, /, *args: Q.args, **kwargs: Q.kwargs) -> object: ...
 
 
 class Task(Generic[P, R]):
@@ -65,12 +79,24 @@ class Task(Generic[P, R]):
         _native.check_queue(self.queue, {})
         if "delay" in native and "deliver_at" in native:
             raise invalid("give either delay or deliver_at")
-        _native.Message(b"", native)
+        self._unique_on = take_unique_on(native, self._codec.names)
+        self._is_unique = "unique" in native or "debounce" in native
+        if self._is_unique and native.get("depends_on"):
+            raise invalid("argument 'depends_on': a unique or debounced job cannot wait for others")
         if any(name.lower() in ("task", "content-type") for name, _ in native["headers"]):
             raise invalid("argument 'headers': a task sets the headers task and content-type itself")
         self._options = {**options, "headers": native["headers"]}
+        if "depends_on" in native:
+            self._options["depends_on"] = [JobRef(*job) for job in native["depends_on"]]
         native["headers"] = [("task", self.name), ("content-type", "application/json"), *native["headers"]]
         self._native_options = native
+
+    def _unique_options(self, payload: bytes) -> dict[str, Any]:
+        key, names = self._native_options.get("unique_key"), self._unique_on
+        if key is None:
+            arguments = {name: it for name, it in json.loads(payload).items() if names is None or name in names}
+            key = json.dumps(arguments, separators=(",", ":"), ensure_ascii=False, sort_keys=True)
+        return {**self._native_options, "unique_key": f"{self.name}\n{key}"}
 
     def options(self, **options: Unpack[TaskOptions]) -> Self:
         """Returns a copy of the task that enqueues with these options: `add.options(delay=60).enqueue(1, 2)`.
@@ -80,16 +106,28 @@ class Task(Generic[P, R]):
         """
         check_names(options, TaskOptions)
         task = copy.copy(self)
-        task._configure({**self._options, **options})
+        task._configure(merge(self._options, options))
         return task
 
     def prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
-        """Checks and encodes the arguments now, for `Call.enqueue`, `Tasks.enqueue_many` or `Tasks.schedule` later.
+        """Checks and encodes the arguments now, for a flow, `Call.enqueue`, `Tasks.enqueue_many` or a schedule.
 
         Raises:
             TypeError: An argument is missing, unexpected or not of its annotated type. The text names it.
         """
         return Call(self, self._codec.encode_arguments(args, kwargs))
+
+    def step(self: _TakesFirst[In, Q], /, *args: Q.args, **kwargs: Q.kwargs) -> Step[In, R]:
+        """Like `prepare` without the first argument, which will be the result of the previous step of a flow.
+
+            fetch.prepare(url).then(resize.step(width=200))
+
+        Raises:
+            TypeError: The task has no first parameter, or one of the other arguments does not fit.
+        """
+        task = cast("Task[..., R]", self)
+        into, codec = task._codec.step
+        return Call(task, codec.encode_arguments(args, kwargs))._as_step(into)
 
     def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskHandle[R]:
         """Enqueues a call, and waits until its job is durable. For many, use `Tasks.enqueue_many`.
@@ -109,10 +147,10 @@ class Task(Generic[P, R]):
         """Returns a handle for the job with this id in the task's queue. It does not contact the cluster."""
         if not isinstance(id, int):
             raise TypeError(f"argument 'id': expected an int, not {type(id).__name__}")
-        return self._handle(id, False)
+        return self._handle((id, False, False, None))
 
-    def _handle(self, id: int, duplicate: bool) -> TaskHandle[R]:
-        return TaskHandle(self._tasks._connection, self._codec, self.queue, id, duplicate)
+    def _handle(self, enqueued: Enqueued) -> TaskHandle[R]:
+        return TaskHandle(self._tasks._connection, self._codec, self.queue, enqueued)
 
 
 class Implemented(Task[P, R]):
@@ -151,7 +189,7 @@ class AsyncTask(Implemented[P, R]):
         return cast(Coroutine[Any, Any, R], self.function(*args, **kwargs))
 
 
-class Call(Generic[R]):
+class Call(Runnable[R]):
     """A task with its options and its encoded arguments, from `Task.prepare`.
 
     A task that returns a call continues with it: the worker enqueues the call, and `TaskHandle.result` follows it.
@@ -161,19 +199,26 @@ class Call(Generic[R]):
         payload: The arguments as a JSON object.
     """
 
-    __slots__ = ("payload", "task")
+    __slots__ = ("_options", "payload", "task")
 
     def __init__(self, task: Task[..., R], payload: bytes) -> None:
         self.task = task
         self.payload = payload
+        self._options = task._unique_options(payload) if task._is_unique else task._native_options
 
     def __repr__(self) -> str:
         return f"<Call of {self.task.name!r}>"
 
-    @classmethod
-    def __get_pydantic_core_schema__(cls, source: Any, handler: Any) -> Any:
-        """The result of a task that returns `Call[R]` is an `R`."""
-        return handler.generate_schema(next(iter(get_args(source)), Any))
+    def _parts(self) -> tuple[Tasks, Sequence[Stage]]:
+        return self.task._tasks, [TaskStage(self, None)]
+
+    def _with(self, payload: bytes, **options: object) -> Call[R]:
+        call = Call(self.task, payload)
+        call._options = {**call._options, **options} if options else call._options
+        return call
+
+    def _as_step(self, into: str) -> Step[Any, R]:
+        return Step(self.task._tasks, [TaskStage(self, into)])
 
     @property
     def queue(self) -> str:
@@ -186,7 +231,7 @@ class Call(Generic[R]):
         return _QueueOfTasks(self.queue, self.task._tasks), Message._wrap(self._encode())
 
     def _encode(self, headers: Mapping[str, str] | None = None) -> _native.Message:
-        options, hooks = self.task._native_options, self.task._tasks._before_enqueue
+        options, hooks = self._options, self.task._tasks._before_enqueue
         if hooks or _spans.sentry:
             headers = dict(headers or {})
             if _spans.sentry:
@@ -201,15 +246,17 @@ class Call(Generic[R]):
         return _native.Message(self.payload, options)
 
     def _enqueue_after(self, job: _native.Delivery) -> bytes:
-        """Enqueues the call that `job` has returned, once even if that runs again. Returns the result for `job`."""
         call = self
-        if "idempotency_key" not in self.task._native_options:
+        if "idempotency_key" not in self._options:
             identity = job.queue, job.id, job.producer, job.sequence, self.task.name, self.queue, self.payload
             key = hashlib.sha256(repr(identity).encode()).hexdigest()[:32]
-            call = Call(self.task.options(idempotency_key=key), self.payload)
+            call = self._with(self.payload, idempotency_key=key)
         while True:
             try:
-                return continuation(call.enqueue())
+                step = call.enqueue()
+                if (step.queue, step.id) == (job.queue, job.id):
+                    raise ValueError('it was merged into the job that returned it; use unique="until_started"')
+                return continuation(step)
             except (LimitExceededError, OutcomeUnknownError) as error:
                 # Failing the attempt would repeat work that is done.
                 if error.code == "payload_too_large" or Job(job).wait_for_interruption(_RESEND_SECONDS):
@@ -224,9 +271,9 @@ class Call(Generic[R]):
         """Enqueues a job for this call. See `Task.enqueue`."""
         enqueuer = self.task._tasks._enqueuer
         if _spans.active is None:
-            return self.task._handle(*enqueuer.send(self.queue, self._encode()))
+            return self.task._handle(enqueuer.send(self.queue, self._encode()))
         with _spans.active.send([self]) as ((message,), record_id):
-            handle = self.task._handle(*enqueuer.send(self.queue, message))
+            handle = self.task._handle(enqueuer.send(self.queue, message))
             record_id(handle.id)
         return handle
 
@@ -234,8 +281,8 @@ class Call(Generic[R]):
         """Like `enqueue`, for asyncio."""
         enqueuer = self.task._tasks._async_enqueuer
         if _spans.active is None:
-            return self.task._handle(*await enqueuer.send(self.queue, self._encode()))
+            return self.task._handle(await enqueuer.send(self.queue, self._encode()))
         with _spans.active.send([self]) as ((message,), record_id):
-            handle = self.task._handle(*await enqueuer.send(self.queue, message))
+            handle = self.task._handle(await enqueuer.send(self.queue, message))
             record_id(handle.id)
         return handle

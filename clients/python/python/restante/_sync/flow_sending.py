@@ -1,0 +1,65 @@
+# Generated from _async/flow_sending.py by generate_sync.py. Do not edit.
+# fmt: off
+"""Sends the jobs of a flow in rounds, each of which needs the ids from earlier ones."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from .. import _errors, _native
+from .._errors import BatchError, NotFoundError, RestanteError
+from .enqueuing import Enqueuer
+from .waiting import wait
+
+if TYPE_CHECKING:
+    from ..tasks._flow_plan import Node
+
+_BATCH_JOBS = 1000
+
+
+def send_flow(enqueuer: Enqueuer, rounds: Sequence[Sequence[Node]]) -> None:
+    """Sets the `id` of each node. One producer sends them all, so that the members of a group keep their order."""
+    queues = {node.queue for nodes in rounds for node in nodes}
+    for queue in queues - enqueuer._declared:
+        enqueuer.declare(queue)
+    producer = enqueuer._run(lambda it: it.producer("anonymous"))
+    try:
+        for nodes in rounds:
+            _send_round(producer, [node for node in nodes if node.dependent is None or node.dependent.id])
+    except NotFoundError:
+        # A queue was deleted after its declaration.
+        enqueuer._declared -= queues
+        raise
+    finally:
+        producer.close().detach()
+
+
+def _send_round(producer: _native.Producer, nodes: Sequence[Node]) -> None:
+    batches = []
+    for queue, run in itertools.groupby(nodes, lambda node: node.queue):
+        while batch := list(itertools.islice(run, _BATCH_JOBS)):  # noqa: B031
+            batches.append((batch, wait(producer.send_batch(("queue", queue), [it.message() for it in batch]))))
+    for batch, sent in batches:
+        outcomes: list[int | RestanteError]
+        try:
+            outcomes = [ack[0] for ack in wait(sent.wait())]
+        except BatchError as error:
+            outcomes = [it if isinstance(it, RestanteError) else it.id for it in error.outcomes]
+        for node, outcome in zip(batch, outcomes, strict=True):
+            _record(node, outcome)
+
+
+def _record(node: Node, outcome: int | RestanteError) -> None:
+    if isinstance(outcome, RestanteError):
+        # A job that expects no more has already failed or was cancelled, which the flow's handle reports.
+        if outcome.code != "not_expecting":
+            raise outcome
+        return
+    node.id = outcome
+    if dependent := node.dependent:
+        if node.id < dependent.last_member:
+            problem = "some of its members were rejected, so resuming it would change the order of their results"
+            raise _errors.build("rejected", "KeyReused", f"send the flow with a new idempotency key: {problem}", [])
+        dependent.last_member = node.id

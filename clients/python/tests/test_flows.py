@@ -1,0 +1,223 @@
+"""Chains, groups and chords. In strict mode, mypy reports each `type: ignore` here that it does not need."""
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from decimal import Decimal
+from typing import Any, assert_type
+
+import pytest
+from support import eventually
+
+import restante
+from restante import Client, JobFailedError, Tasks
+from restante._sync import flow_sending
+from restante.tasks import Flow, Results, Step, current_job
+from restante.testing import FakeJob
+
+
+def add(a: int, b: int = 1) -> int:
+    return a + b
+
+
+def total(numbers: Sequence[int]) -> int:
+    return sum(numbers)
+
+
+async def collect(numbers: Results[int]) -> list[int | str]:
+    return [it if isinstance(it, int) else it.code async for it in numbers.aoutcomes()]
+
+
+def echo(value: Any) -> Any:
+    return value
+
+
+def half(number: int) -> Decimal:
+    return Decimal(number) / 2
+
+
+class App:
+    """The queue of `add` keeps no results."""
+
+    def __init__(self, client: Client, name: str) -> None:
+        self.tasks = tasks = Tasks(client)
+        self.queue, self.adding = tasks.queue(name), tasks.queue(f"{name}-add", result_ttl=None)
+        self.is_down = True
+        self.add = tasks.task(name="add", queue=self.adding.name)(add)
+        self.total = tasks.task(name="total", queue=name)(total)
+        self.collect = tasks.task(queue=name)(collect)
+        self.echo = tasks.task(name="echo", queue=name)(echo)
+        self.half = tasks.task(queue=name)(half)
+        self.flaky = tasks.task(name="flaky", queue=name, max_attempts=1)(self._flaky)
+
+    def _flaky(self) -> int:
+        if self.is_down:
+            raise ConnectionError("down")
+        return 7
+
+
+@pytest.fixture
+def idle(client: Client, name: str) -> App:
+    return App(client, name)
+
+
+@pytest.fixture
+def app(idle: App) -> Iterator[App]:
+    with idle.tasks.background_worker():
+        yield idle
+
+
+def test_steps_must_fit(idle: App) -> None:
+    tasks, one = idle.tasks, idle.add.prepare(0)
+    assert_type(idle.half.step(), Step[int, Decimal])
+    assert_type(one.then(idle.half.step()), Flow[Decimal])
+    assert_type(tasks.chain(one, idle.add.step(b=2), idle.half.step()), Flow[Decimal])
+    assert_type(one.then(tasks.group([idle.half.step()])), Flow[list[Decimal]])
+    assert_type(tasks.chord([one, one.then(idle.add.step())], idle.total.step()), Flow[int])
+    assert_type(tasks.group([one]).then(idle.collect.step()), Flow[list[int | str]])
+    one.then(idle.total.step())  # type: ignore[arg-type]
+    halves = [idle.half.prepare(1)]
+    tasks.group(halves).then(idle.collect.step())  # type: ignore[arg-type]
+    tasks.chord(halves, idle.total.step())  # type: ignore[misc]
+    tasks.chain(one, idle.half.step(), idle.add.step())  # type: ignore[misc]
+    with pytest.raises(TypeError, match="task add: argument 'b'"):
+        idle.add.step("two")  # type: ignore[arg-type]
+    with pytest.raises(TypeError, match="no first parameter"):
+        idle.flaky.step()  # type: ignore[misc]
+    with pytest.raises(TypeError, match="argument 'step': expected task.prepare"):
+        one.then(idle.add)  # type: ignore[arg-type]
+    with pytest.raises(ValueError, match="argument 'on_failure'"):
+        tasks.group([one]).enqueue(on_failure="skip")  # type: ignore[arg-type]
+    with pytest.raises(ValueError, match="cannot have unique"):
+        one.then(idle.add.options(unique="until_ended").step()).enqueue()
+    with pytest.raises(ValueError, match="QUEUE:ID"):
+        tasks.flow("7")
+
+
+@pytest.mark.parametrize("key", [None, "key"])
+def test_nested_flows(app: App, key: str | None) -> None:
+    group, one, inc = app.tasks.group, app.add.prepare(0), app.add.step()
+    empty: Flow[list[int]] = group([])
+    both = group([inc, inc.then(inc)])
+    cases: list[tuple[Flow[Any], object]] = [
+        (one.then(inc).then(app.add.prepare(10)).then(inc), 12),
+        (one.then(both), [2, 3]),
+        (one.then(both).then(app.total.step()).then(both), [6, 7]),
+        (one.then(both).then(group([app.total.step(), app.echo.step()])), [5, [2, 3]]),
+        (one.then(group([both, inc.then(both), empty])), [[2, 3], [3, 4], []]),
+        (empty.then(app.total.step()), 0),
+        (one.then(empty).then(group([app.echo.step()])), [[]]),
+        (one.then(both).then(group([app.collect.step()])), [[2, 3]]),
+        (app.echo.prepare([4]).then(app.collect.step()), [4]),
+        (app.echo.prepare(None).then(app.echo.step()), None),
+    ]
+    flow = app.tasks.chord([flow for flow, _ in cases], app.echo.step())
+    assert flow.enqueue(idempotency_key=key).result() == [expected for _, expected in cases]
+
+
+def test_results_are_typed_and_read_in_pages(app: App) -> None:
+    async def main() -> None:
+        handle = await app.tasks.group(map(app.half.prepare, range(510))).aenqueue()
+        expected = [half(number) for number in range(510)]
+        assert [it async for it in await handle.aresults()] == app.tasks.flow(handle.id).result() == expected
+        assert (await handle.aprogress()).states == {"acked": 510}
+
+    asyncio.run(main())
+    assert app.collect.enqueue(Results([1])).result() == [1]
+
+
+def test_failure_names_its_cause_and_a_retry_continues(app: App) -> None:
+    members = [app.add.prepare(0), app.flaky.prepare().then(app.add.step())]
+    chord = app.tasks.chord(members, app.total.step())
+    waiting, failed, unfit = chord.enqueue(), chord.enqueue(on_failure="fail"), chord.enqueue(on_failure="run")
+    for handle in waiting, failed:
+        with pytest.raises(JobFailedError, match=r"\(task flaky\) failed: ConnectionError: down"):
+            handle.result()
+    with pytest.raises(JobFailedError, match="an earlier step has no result"):
+        unfit.result()
+    tolerant = app.tasks.group(members, on_failure="run").then(app.collect.step())
+    assert tolerant.enqueue().result() == [1, "dead_lettered"]
+    app.is_down = False
+    assert app.queue.bulk("retry", task="flaky").run() == 4
+    assert waiting.result() == 9
+    with pytest.raises(JobFailedError):
+        failed.result()
+
+
+def test_cancel_releases_nothing(idle: App) -> None:
+    step = idle.echo.step()
+    flow = idle.echo.prepare(1).then(idle.tasks.group([step, step.then(step).then(step)])).then(step)
+    handle = idle.tasks.flow(flow.enqueue(on_failure="run").id)
+    assert handle.progress().states == {"ready": 1, "waiting": 5}
+    with pytest.raises(TimeoutError, match="waiting for its dependencies"):
+        handle.result(timeout=0)
+    eventually(lambda: idle.queue.info().stats.ready == 1)
+    handle.cancel()
+    assert handle.progress().states == {"cancelled": 6}
+    assert idle.queue.info().stats.counters.received == 1
+    with pytest.raises(restante.JobCancelledError):
+        handle.result()
+
+
+def test_partly_sent_flow_times_out_or_is_resumed(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+    chord, send = app.tasks.chord(map(app.add.prepare, range(5)), app.echo.step()), flow_sending._send_round
+
+    def die_halfway(producer: Any, nodes: Any) -> None:
+        send(producer, nodes[:2])
+        if len(nodes) > 2:
+            raise SystemExit
+
+    with monkeypatch.context() as patch:
+        patch.setattr(flow_sending, "_send_round", die_halfway)
+        pytest.raises(SystemExit, chord.enqueue, idempotency_key="key")
+    assert chord.enqueue(idempotency_key="key").result() == [1, 2, 3, 4, 5]
+    assert app.adding.info().stats.counters.received == 5
+    monkeypatch.setattr(flow_sending, "_send_round", lambda producer, nodes: send(producer, nodes[:2]))
+    with pytest.raises(JobFailedError, match="of its 5 dependencies were sent"):
+        chord.enqueue(expect_timeout=0.1).result()
+
+
+def test_resuming_never_reorders_results(idle: App) -> None:
+    idle.tasks.queue(idle.adding.name, max_messages=1)
+    blocker = idle.add.enqueue(0)
+    chord = idle.tasks.chord([idle.add.prepare(0), idle.echo.prepare(2), idle.echo.prepare(3)], idle.total.step())
+    pytest.raises(restante.LimitExceededError, chord.enqueue, idempotency_key="key")
+    blocker.cancel()
+    with pytest.raises(restante.RejectedError, match="new idempotency key"):
+        chord.enqueue(idempotency_key="key")
+    assert [job.wait and job.wait.sent for job in idle.queue.jobs(task="total")] == [2]
+
+
+def test_step_waits_for_the_flow_that_its_dependency_has_returned(idle: App) -> None:
+    @idle.tasks.task(queue=idle.queue.name)
+    async def spread(count: int) -> Flow[list[int]]:
+        return idle.tasks.group(map(idle.add.prepare, range(count)), queue=current_job().queue)
+
+    with idle.tasks.background_worker([idle.queue.name]):
+        handle = spread.prepare(3).then(idle.total.step()).enqueue()
+        later = spread.prepare(1).then(idle.echo.prepare("later")).enqueue()
+        eventually(lambda: idle.total.handle(handle.last.id).info().state == "retrying")
+        eventually(lambda: idle.echo.handle(later.last.id).info().state == "retrying")
+        with idle.tasks.background_worker([idle.adding.name]):
+            assert (handle.result(), later.result(), spread.enqueue(2).result()) == (6, "later", [1, 2])
+    assert idle.total.handle(handle.last.id).info().attempts == 0
+    flow, job = idle.tasks.group([idle.add.prepare(1)]), FakeJob()._inner
+    assert flow._enqueue_after(job) == flow._enqueue_after(job)
+
+
+def test_step_never_runs_without_its_input(app: App) -> None:
+    for task, source in [("echo", "later"), ("unknown", "result"), ("echo", "result"), ("echo", "results")]:
+        app.queue.send([{"value": 1}, {"input": source, "into": "value"}], headers={"task": task})
+    eventually(lambda: (app.queue.info().declined, app.queue.info().dead_letters) == (2, 2))
+
+
+def test_result_waits_through_an_outage(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+    handle, poll = app.add.prepare(1).then(app.echo.step()).enqueue(), restante.JobHandle._poll
+    errors = [restante.UnreachableError(), restante.TimedOutError()]
+
+    def fail_at_first(job: restante.JobHandle, timeout: float) -> restante.JobInfo:
+        if errors:
+            raise errors.pop()
+        return poll(job, timeout)
+
+    monkeypatch.setattr(restante.JobHandle, "_poll", fail_at_first)
+    assert handle.result() == 2
