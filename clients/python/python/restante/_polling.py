@@ -20,7 +20,7 @@ _SLEEP_SECONDS_MAX = 3600.0
 def wait(operation: _native.Operation[T], timeout: Duration | None = None) -> T:
     """Returns the result. A timeout or an interruption cancels the operation."""
     result = operation.poll()
-    if not isinstance(result, EllipsisType):
+    if result is not ...:
         return result
     try:
         limit = _arguments.seconds(timeout)

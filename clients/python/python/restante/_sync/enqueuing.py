@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, TypeAlias
@@ -58,6 +59,13 @@ class Enqueuer(Handle):
     def send_many(self, queues: Sequence[str], messages: Sequence[_native.Message]) -> list[Enqueued]:
         """Like `send` for each queue and message, with all of them in flight at once. Raises `BatchError`."""
         outcomes = self._send_all(queues, messages)
+        if set(map(type, outcomes)) != {tuple}:
+            self._resend_or_raise(queues, messages, outcomes)
+        return [(ack[0], ack[1], ack[8], ack[9]) for ack in outcomes]
+
+    def _resend_or_raise(
+        self, queues: Sequence[str], messages: Sequence[_native.Message], outcomes: list[Any]
+    ) -> None:
         # A queue may be deleted after its declaration. If it took some of the jobs, resending would change their order.
         found = {queue for queue, it in zip(queues, outcomes, strict=True) if not isinstance(it, NotFoundError)}
         if missed := [index for index, queue in enumerate(queues) if queue not in found]:
@@ -69,13 +77,12 @@ class Enqueuer(Handle):
         if errors := [outcome for outcome in outcomes if isinstance(outcome, RestanteError)]:
             text = f"{len(errors)} of {len(outcomes)} jobs got no publish ack; the first error: {errors[0]}"
             raise _errors.build("batch", "Batch", text, outcomes)
-        return [(ack[0], ack[1], ack[8], ack[9]) for ack in outcomes]
 
     def _send_all(self, queues: Sequence[str], messages: Sequence[_native.Message]) -> list[Any]:
         """Returns the publish ack or the error of each message."""
         positions: dict[str, list[int]] = {}
-        for position, queue in enumerate(queues):
-            positions.setdefault(queue, []).append(position)
+        for queue, run in itertools.groupby(range(len(queues)), queues.__getitem__):
+            positions.setdefault(queue, []).extend(run)
         for queue in positions.keys() - self._declared:
             self.declare(queue)
         producer = self._run(lambda it: it.producer("anonymous"))

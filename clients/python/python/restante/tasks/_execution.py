@@ -80,7 +80,7 @@ class Execution:
         try:
             if self.name is None:
                 raise ValueError("the message has no header 'task'")
-            task = self._task = plan.find(self.name, job)
+            task = self._task = plan.unrestricted.get(self.name) or plan.find(self.name, job)
             if (payload := job.payload).startswith(b"["):
                 arguments = step_arguments(plan.tasks._connection, task._codec, job)
             else:
@@ -188,7 +188,11 @@ class Execution:
             if error is not None:
                 outcome = self._fail(error)
             elif value is None:
-                self._settle(job.ack)
+                try:
+                    job.ack()
+                except LeaseEndedError:
+                    # This is `_settle`, without the cost of a call for the most common outcome.
+                    pass
             elif (error := self._store(value)) is not None:
                 outcome = "failed"
         except Exception as failure:

@@ -50,6 +50,8 @@ class Plan:
         self.on_start = [*tasks._on_start, *([Hook("on_start", given["on_start"])] if "on_start" in given else [])]
         self.on_ready = Hook("on_ready", given["on_ready"]) if "on_ready" in given else None
         self._found = dict(tasks._implemented)
+        # The tasks that need no call of `find`.
+        self.unrestricted = {name: task for name, task in self._found.items() if not task.settings.own_queue_only}
         self._policies: dict[str, tuple[float, int | None]] = {}
         self._check(set(registered))
         # This reads the source files now, before a deploy can replace them.

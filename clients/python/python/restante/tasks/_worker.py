@@ -269,7 +269,7 @@ class Worker:
         native, plan, on_threads, thread = self.native, self.plan, self._on_threads, threading.get_ident()
         try:
             while started := wait(native.next()):
-                execution = Execution(self, *started, thread)
+                execution = Execution(self, started[0], started[1], thread)
                 self._running.add(execution)
                 on_threads.add(execution)
                 context, coroutine = execution.context, None
