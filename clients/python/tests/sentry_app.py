@@ -3,6 +3,7 @@
 import logging
 import os
 import time
+from typing import Any
 
 import sentry_sdk
 from sentry_sdk.integrations.logging import LoggingIntegration
@@ -11,7 +12,15 @@ import restante
 from restante.tasks import current_job
 from restante.tasks.sentry import RestanteIntegration
 
+
+def slow_for_hung_task(event: Any, hint: Any) -> Any:
+    """The first event of a process lists the installed packages, which takes this long on a busy machine."""
+    time.sleep(1.5 if event.get("transaction") == "hang" else 0)
+    return event
+
+
 sentry_sdk.init(
+    before_send=slow_for_hung_task,
     integrations=[RestanteIntegration(), LoggingIntegration(event_level=logging.ERROR)],
     auto_enabling_integrations=False,
     traces_sample_rate=1.0,

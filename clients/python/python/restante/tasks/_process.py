@@ -89,6 +89,7 @@ def run_exit_handlers(worker: Worker) -> None:
 
 
 def run_exit_handlers_briefly(worker: Worker) -> None:
+    worker.await_reports()
     thread = threading.Thread(target=run_exit_handlers, args=[worker], name="restante-worker-exit", daemon=True)
     thread.start()
     thread.join(BRIEF_EXIT_SECONDS)

@@ -30,6 +30,8 @@ CLOSE_SECONDS = 3.0
 TICK_SECONDS = 0.05
 # While interrupted jobs remain, listing the processes takes at most this share of the time.
 _LISTING_SHARE = 0.2
+# How long the hooks may take for hung jobs, which may hold a lock that they need.
+_REPORT_SECONDS = 8.0
 _LOGGED_DECLINES_MAX = 1000
 _NO_CONTEXT = contextvars.Context()
 
@@ -256,11 +258,19 @@ class Worker:
         if self._error:
             raise self._error
 
+    def await_reports(self) -> None:
+        """Lets the hooks learn of the hung jobs, before an exit handler closes the error tracker that they use."""
+        reports, self._reports = self._reports, []
+        deadline = time.monotonic() + _REPORT_SECONDS
+        for report in reports:
+            while report.is_alive() and time.monotonic() < deadline:
+                self.native.heartbeat()
+                report.join(TICK_SECONDS)
+
     def finish(self) -> None:
         """Runs the hooks for the end of the process, if those for its start have run."""
         self._declarations.close()
-        for report in self._reports:
-            report.join(CLEANUP_SECONDS / 2)
+        self.await_reports()
         for hook in self.plan.tasks._on_stop if self._is_prepared else []:
             hook.notify(self.loop)
         self.loop.close(0 if self._running else CLEANUP_SECONDS)
