@@ -48,7 +48,7 @@ enum Command {
         /// The message's id, from `restante delayed list`
         #[arg(required_unless_present = "all")]
         id: Option<u64>,
-        /// Cancel all of the destination's delayed messages
+        /// Cancel all of the destination's delayed messages, and a queue's jobs that wait for others
         #[arg(long, conflicts_with = "id")]
         all: bool,
         #[command(flatten)]
