@@ -39,6 +39,8 @@ class Target(NamedTuple):
     jobs: int
     # The Redis keys that hold unfinished or failed jobs, or `None` for Restante.
     leftovers: list[str] | None = None
+    # Further arguments of the script.
+    arguments: tuple[str, ...] = ()
 
     @property
     def is_node(self):
@@ -172,9 +174,9 @@ def children_cpu_seconds():
     return usage.ru_utime + usage.ru_stime
 
 
-def measure(name, jobs):
+def measure(name, target, jobs):
     """Returns the jobs per second, and the CPU microseconds per job of the clients and servers with their start."""
-    target, directory = TARGETS[name], HOME / "run" / f"tasks-{name}"
+    directory = HOME / "run" / f"tasks-{name}"
     shutil.rmtree(directory, ignore_errors=True)
     (directory / "data").mkdir(parents=True)
     servers = redis_server(directory, target.leftovers) if target.leftovers else restante_servers(directory, jobs)
@@ -188,6 +190,7 @@ def measure(name, jobs):
                 role,
                 address,
                 jobs,
+                *target.arguments,
             ]
             pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
             child = stack.enter_context(process(command, directory / f"{role}.log", **pipes))
@@ -230,7 +233,7 @@ def main():
     jobs = {name: options.jobs or TARGETS[name].jobs for name in names}
     for round_number in range(1, options.rounds + 1):
         for name in names:
-            rate, cost = measure(name, jobs[name])
+            rate, cost = measure(name, TARGETS[name], jobs[name])
             rates[name].append(rate)
             costs[name].append(cost)
             print(f"round {round_number}, {name}: {rate:,.0f} jobs/s, {cost:,.0f} µs of CPU per job", file=sys.stderr)

@@ -35,8 +35,13 @@ export function checkInteger(what: string, value: number | undefined, min = 0, m
   }
 }
 
-export function checkType(what: string, value: unknown, type: "boolean" | "function"): void {
+export function checkType(what: string, value: unknown, type: "boolean" | "function" | "string"): void {
   if (value !== undefined && typeof value !== type) throw invalid(`${what} must be a ${type}, but is ${show(value)}`);
+}
+
+export function checkOneOf(what: string, value: string | undefined, known: readonly string[]): void {
+  if (value !== undefined && !known.includes(value))
+    throw invalid(`${what} must be one of ${known.map(show).join(", ")}, but is ${show(value)}`);
 }
 
 /** Returns a duration in whole milliseconds, rounded up. */

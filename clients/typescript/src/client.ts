@@ -1,7 +1,9 @@
 import { Access } from "./access.js";
 import { type CallOptions, checkInteger, checkOptions, segment, show } from "./arguments.js";
+import { hasCode } from "./errors.js";
 import type { Context } from "./handle.js";
 import { Inbox } from "./inbox.js";
+import { decodeJob, type JobInfo } from "./jobs/info.js";
 import {
   type Destination,
   describe,
@@ -145,6 +147,21 @@ export class Client {
     // With the registration's id, a retry cannot end a newer one.
     const { registration } = await transport.request<Wire["Client"]>({ ...request, method: "GET" });
     await transport.request({ ...request, method: "DELETE", query: { registration } });
+  }
+
+  /**
+   * Finds a job by its id alone. It returns one entry for each queue in which the caller can read it: none if the job
+   * is unknown, and up to 8 if it was published to several queues.
+   */
+  async findJob(id: number, { signal }: CallOptions = {}): Promise<JobInfo[]> {
+    checkInteger("the id of a job", id ?? Number.NaN);
+    const request = { action: `finding job ${id}`, method: "GET", path: `/jobs/${id}`, signal } as const;
+    try {
+      return (await this.#context.transport.request<Wire["FoundJobs"]>(request)).jobs.map(decodeJob);
+    } catch (error) {
+      if (hasCode(error, "no_such_job")) return [];
+      throw error;
+    }
   }
 
   /** Lists the registered clients, sorted by name. */

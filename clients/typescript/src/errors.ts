@@ -1,4 +1,5 @@
-import type { JobInfo } from "./job-handle.js";
+import type { FlowHandle } from "./flows/handle.js";
+import type { JobInfo } from "./jobs/info.js";
 import type { PublishAck } from "./message.js";
 import { type Camel, camel, type Wire } from "./wire.js";
 
@@ -75,6 +76,11 @@ export class UnavailableError extends RejectedError {
   override name = "UnavailableError";
 }
 
+/** The call needs newer servers, or a higher feature level. */
+export class UnsupportedError extends RejectedError {
+  override name = "UnsupportedError";
+}
+
 /** The client is closed. */
 export class ClosedError extends RejectedError {
   override name = "ClosedError";
@@ -99,6 +105,21 @@ export class BatchError<T = PublishAck> extends RestanteError {
     const errors = outcomes.filter((outcome) => outcome instanceof Error);
     const message = `${errors.length} of ${outcomes.length} sends failed; the first: ${errors[0]?.message}`;
     super(message, { code: "batch", cause: errors[0] });
+  }
+}
+
+/**
+ * Sending a flow has failed after its first job. The jobs that were stored can run, but a flow that lacks one never
+ * completes, and fails after its `expectTimeoutMs`. Cancel it, or send it again if it has an `idempotencyKey`.
+ */
+export class FlowIncompleteError extends RestanteError {
+  override name = "FlowIncompleteError";
+
+  constructor(
+    readonly flow: FlowHandle,
+    cause: unknown,
+  ) {
+    super(`flow ${flow.id} was not sent completely: ${messageOf(cause)}`, { code: "flow_incomplete", cause });
   }
 }
 
@@ -142,11 +163,14 @@ export class JobPendingError extends JobError {
 
 const FULL = /_full$|^too_many|^(storage_quota|share_exceeded|quota_exceeded|backpressure)$/;
 const FENCED = /^(epoch_mismatch|fenced|cursor_taken|cursor_moved)$/;
+/** What a server of 0.2 says about a field that was added later. */
+const NEWER_FIELD = /unknown field `(unique|debounce|wait|awaited_by|group_concurrency_limit|private_jobs)`/;
 
 function classOf({ status, code, outcome }: Wire["Problem"]): typeof RestanteError {
   if (code === "no_reply") return NoReplyError;
   if (outcome === "unknown" || outcome === "answered_before") return OutcomeUnknownError;
   if (code === "stale_lease") return LeaseEndedError;
+  if (code === "feature_level") return UnsupportedError;
   if (FENCED.test(code)) return FencedError;
   if (FULL.test(code)) return LimitExceededError;
   if (code === "invalid" || status === 400 || status === 413) return InvalidArgumentError;
@@ -164,7 +188,12 @@ const DETAILS: Record<string, string> = {
 
 /** @param action What has failed, such as `sending to queue "jobs"`. */
 export function fromProblem(action: string, problem: Wire["Problem"]): RestanteError {
-  return new (classOf(problem))(`${action}: ${DETAILS[problem.code] ?? problem.detail}`, { problem: camel(problem) });
+  const { code, detail } = problem;
+  if (code === "no_such_path" || code === "method_not_allowed" || (code === "invalid" && NEWER_FIELD.test(detail))) {
+    const message = `${action}: the server does not support this; upgrade the cluster (${detail})`;
+    return new UnsupportedError(message, { problem: camel(problem) });
+  }
+  return new (classOf(problem))(`${action}: ${DETAILS[code] ?? detail}`, { problem: camel(problem) });
 }
 
 export function invalid(message: string, cause?: unknown): InvalidArgumentError {

@@ -9,6 +9,7 @@ export {
   BatchError,
   ClosedError,
   FencedError,
+  FlowIncompleteError,
   InvalidArgumentError,
   JobCancelledError,
   JobError,
@@ -26,7 +27,11 @@ export {
   RejectedError,
   RestanteError,
   UnavailableError,
+  UnsupportedError,
 } from "./errors.js";
+export { chain, chord, type Flow, group } from "./flows/flow.js";
+export type { FlowHandle, FlowProgress } from "./flows/handle.js";
+export type { FlowOptions } from "./flows/send.js";
 export type { SubscribeOptions } from "./handle.js";
 export type {
   ConsumeOptions,
@@ -37,12 +42,24 @@ export type {
   NackOptions,
   RetryPolicy,
 } from "./inbox.js";
-export type { JobHandle, JobInfo, WaitOptions } from "./job-handle.js";
+export type { JobHandle, WaitOptions } from "./job-handle.js";
+export type { Dependency, JobInfo, JobState } from "./jobs/info.js";
+export type { Debounce, FailurePolicy, JobRef, RelationOptions, Unique } from "./jobs/relations.js";
+export type {
+  BulkAction,
+  BulkOptions,
+  Changed,
+  JobAction,
+  JobCounts,
+  JobFilter,
+  JobPage,
+  PageOptions,
+} from "./jobs/search.js";
 export type { Destination, Message, MessageOptions, Outgoing, PublishAck, SendOptions } from "./message.js";
 export type { ReadOptions, Start, TopicMessage } from "./pages.js";
 export type { Content, Payload } from "./payload.js";
 export type { Producer } from "./producer.js";
-export type { Queue, QueueInfo, QueueSettings, RedriveOptions } from "./queue.js";
+export type { Queue, QueueInfo, QueueSettings, RedriveOptions, TaskStatistics } from "./queue.js";
 export type { Schedule, ScheduleDefinition, ScheduleInfo, ScheduleOptions } from "./schedule.js";
 export type { ConnectOptions, Logger, TlsOptions } from "./settings.js";
 export type { AroundHook, EnqueueHook, TaskHook, TaskRun } from "./tasks/hooks.js";
@@ -50,12 +67,13 @@ export type { Jsonified } from "./tasks/json.js";
 export type { TaskContext, TaskHandler, TaskOptions } from "./tasks/runner.js";
 export type { Schema } from "./tasks/schema.js";
 export { instrumentSentry, type SentryOptions } from "./tasks/sentry.js";
-export type { EnqueueOptions, PrepareOptions, Returned, Task, TaskCall } from "./tasks/task.js";
+export type { EnqueueOptions, PrepareOptions, Returned, StepOptions, Task, TaskCall } from "./tasks/task.js";
 export {
   Tasks,
   type TasksOptions,
   type TaskWorkerOptions,
 } from "./tasks/tasks.js";
+export type { UniquenessOptions } from "./tasks/uniqueness.js";
 export type { Retention, Topic, TopicInfo } from "./topic.js";
 export { type Handler, InterruptedError, type Interruption, type Job, type JobContext } from "./worker/job.js";
 export type { WorkerOptions } from "./worker/options.js";

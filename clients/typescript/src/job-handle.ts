@@ -1,87 +1,96 @@
-import { type CallOptions, checkInteger, checkOptions, milliseconds, segment, show } from "./arguments.js";
-import { JobCancelledError, JobExpiredError, JobFailedError, JobForgottenError, JobPendingError } from "./errors.js";
+import { type CallOptions, checkInteger, checkOptions, milliseconds } from "./arguments.js";
+import { JobPendingError } from "./errors.js";
+import { type Dependency, decodeJob, failureOf, type JobInfo, nameOf, pathOf, readDependencies } from "./jobs/info.js";
+import { changeJobs } from "./jobs/search.js";
+import type { PublishAck } from "./message.js";
 import { Content } from "./payload.js";
 import { POLL_MS, type Transport } from "./transport/transport.js";
-import { type Camel, camel, type Wire } from "./wire.js";
+import type { Wire } from "./wire.js";
 
 /** How long a poll lasts when waits take turns, in milliseconds. */
 const SHORT_POLL_MS = 2000;
-/** The start of the result of a Python task that has returned the next step of a chain. */
-const CONTINUATION = ' {"continued_as":';
-
-/** What a queue knows of a job. */
-export type JobInfo = Camel<Omit<Wire["Job"], "result" | "result_json" | "result_base64">> & {
-  /** What its handler has returned, if anything. */
-  result: Content | undefined;
-};
 
 export interface WaitOptions extends CallOptions {
   /** How long to wait. Default: no limit. */
   timeoutMs?: number | undefined;
 }
 
+/** Checks the options of a wait. The returned function gives them with the time that is left. */
+export function withDeadline(options: WaitOptions): () => WaitOptions {
+  checkOptions("waiting for a job", options, ["timeoutMs", "signal"]);
+  const timeoutMs = milliseconds("timeoutMs", options.timeoutMs);
+  const started = performance.now();
+  return () => ({ ...options, timeoutMs: timeoutMs && Math.max(timeoutMs - (performance.now() - started), 0) });
+}
+
+type Decode<Result> = (result: Content, transport: Transport, options: WaitOptions) => Result | Promise<Result>;
+
 /**
  * Follows a job by its id, from any process. Only a queue with a `resultTtlMs` remembers how a job has ended.
  *
- * Reading needs the permission to send to the queue or to consume it. `cancel` and `runNow` need `manage`.
+ * Reading needs the permission to send to the queue or to consume it. Changing the job needs `manage`.
  */
 export class JobHandle<Result = Content> {
+  /** Whether an earlier send with the same idempotency key, or an earlier attempt, had stored the job. */
+  readonly duplicate: boolean;
+  /** Whether `enqueue` stored nothing, because this job holds the same `unique` key. */
+  readonly merged: boolean;
+  /** The id of the debounced job that `enqueue` has replaced with this one. */
+  readonly replaced: number | undefined;
   readonly #transport: Transport;
-  readonly #decode: (result: Content) => Result;
-  readonly #followsChains: boolean;
+  readonly #decode: Decode<Result>;
 
   /** @internal */
   constructor(
     transport: Transport,
     readonly queue: string,
     readonly id: number,
-    decode: (result: Content) => Result,
-    /** Whether an earlier send with the same idempotency key, or an earlier attempt, had stored the job. */
-    readonly duplicate = false,
-    followsChains = false,
+    decode: Decode<Result>,
+    ack?: PublishAck,
   ) {
     checkInteger("the id of a job", id ?? Number.NaN);
+    this.duplicate = ack?.duplicate ?? false;
+    this.merged = ack?.merged ?? false;
+    this.replaced = ack?.replaced;
     this.#transport = transport;
     this.#decode = decode;
-    this.#followsChains = followsChains;
   }
 
-  get #path(): string {
-    return `/queues/${segment("queue", this.queue)}/jobs/${this.id}`;
-  }
-
-  get #name(): string {
-    return `job ${this.id} of queue ${show(this.queue)}`;
-  }
-
-  /** Returns the job's state, attempts, progress, last error and result. */
+  /** Returns the job's state, task, payload, progress and result, and the worker, times and error of its attempts. */
   info({ signal }: CallOptions = {}): Promise<JobInfo> {
-    return this.#get(0, signal);
+    return this.#get(this.id, 0, signal);
   }
 
   /**
    * Waits through retries and outages until the job has ended in any way. A client polls for up to 512 jobs at once,
-   * and further waits take turns.
+   * and further waits take turns. If a debounced job is replaced, it waits for the new one. Only `info` is sure to have
+   * the task, the payload and the history.
    *
    * @throws {@link JobPendingError} if it has not ended within `timeoutMs`.
    */
   async wait(options: WaitOptions = {}): Promise<JobInfo> {
-    checkOptions("waiting for a job", options, ["timeoutMs", "signal"]);
-    const timeoutMs = milliseconds("timeoutMs", options.timeoutMs) ?? Number.POSITIVE_INFINITY;
-    const deadline = performance.now() + timeoutMs;
-    const left = () => Math.max(deadline - performance.now(), 0);
+    const remaining = withDeadline(options);
+    const left = () => remaining().timeoutMs ?? Number.POSITIVE_INFINITY;
+    let { id } = this;
     const poll = (pollMs: number) => {
       const retryMs = Math.max(left(), this.#transport.settings.connectTimeoutMs);
-      return this.#get(Math.ceil(Math.min(left(), pollMs)), options.signal, retryMs);
+      return this.#get(id, Math.ceil(Math.min(left(), pollMs)), options.signal, retryMs);
     };
     const { long, short } = this.#transport.jobPolls;
     for (;;) {
       // Each poll occupies a connection, and thousands of waits would use up those of a server.
       const [polls, pollMs] = long.isFull ? [short, SHORT_POLL_MS] : [long, POLL_MS];
-      const job = await polls.run(() => poll(pollMs), options.signal);
+      let job = await polls.run(() => poll(pollMs), options.signal);
+      // Only the details say whether a cancelled job was replaced.
+      if (job.state === "cancelled") job = await poll(0);
+      while (job.replacedBy) {
+        id = job.replacedBy;
+        job = await poll(0);
+      }
       if (job.ended) return job;
       const state = job.state === "ready" ? "waiting for a worker" : job.state;
-      if (left() === 0) throw new JobPendingError(`${this.#name} is still ${state} after ${timeoutMs} ms`, job);
+      if (left() === 0)
+        throw new JobPendingError(`${nameOf(this)} is still ${state} after ${options.timeoutMs} ms`, job);
     }
   }
 
@@ -91,25 +100,15 @@ export class JobHandle<Result = Content> {
    * @throws {@link JobError} if the job has ended without being acked, or has not ended within `timeoutMs`.
    */
   async result(options: WaitOptions = {}): Promise<Result> {
-    const started = performance.now();
+    const remaining = withDeadline(options);
     const job = await this.wait(options);
-    if (this.#followsChains && job.result?.text().startsWith(CONTINUATION)) {
-      const { queue, id } = job.result.json<{ continued_as: { queue: string; id: number } }>().continued_as;
-      const timeoutMs = options.timeoutMs && Math.max(started + options.timeoutMs - performance.now(), 0);
-      return new JobHandle(this.#transport, queue, id, this.#decode, false, true).result({ ...options, timeoutMs });
-    }
-    switch (job.state) {
-      case "acked":
-        return this.#decode(job.result ?? new Content("", undefined));
-      case "dead_lettered":
-        throw new JobFailedError(`${this.#name} has failed: ${job.error ?? "no reason was given"}`, job);
-      case "cancelled":
-        throw new JobCancelledError(`${this.#name} was cancelled`, job);
-      case "expired":
-        throw new JobExpiredError(`${this.#name} has expired`, job);
-      default:
-        throw new JobForgottenError(`there is no record of ${this.#name}; set or raise the queue's resultTtlMs`, job);
-    }
+    if (job.state !== "acked") throw failureOf(job);
+    return this.#decode(job.result ?? new Content("", undefined), this.#transport, remaining());
+  }
+
+  /** Iterates over the jobs that it waits or has waited for, in order and with their results. It reads them in pages. */
+  dependencies({ signal }: CallOptions = {}): AsyncGenerator<Dependency, void, undefined> {
+    return readDependencies(this.#transport, this, true, signal);
   }
 
   /**
@@ -118,21 +117,31 @@ export class JobHandle<Result = Content> {
    * @throws {@link RejectedError} with the code `wrong_job_state` if it has already ended in another way.
    */
   async cancel({ signal }: CallOptions = {}): Promise<void> {
-    const path = `${this.#path}/cancel`;
-    await this.#transport.request({ action: `cancelling ${this.#name}`, method: "POST", path, signal });
+    const path = `${pathOf(this)}/cancel`;
+    await this.#transport.request({ action: `cancelling ${nameOf(this)}`, method: "POST", path, signal });
   }
 
   /** Makes a delayed, postponed or retrying job ready, and returns whether it was waiting for its time. */
   async runNow({ signal }: CallOptions = {}): Promise<boolean> {
-    const request = { action: `running ${this.#name}`, method: "POST", path: `${this.#path}/run`, signal } as const;
+    const request = { action: `running ${nameOf(this)}`, method: "POST", path: `${pathOf(this)}/run`, signal } as const;
     return (await this.#transport.request<Wire["Readied"]>(request)).readied > 0;
   }
 
-  async #get(waitMs: number, signal: AbortSignal | undefined, timeoutMs?: number): Promise<JobInfo> {
-    const call = { action: `reading ${this.#name}`, signal, waitMs, timeoutMs };
-    const request = { ...call, method: "GET", path: this.#path, query: { wait: waitMs / 1000 } } as const;
-    const { result, result_json: _, result_base64, ...job } = await this.#transport.request<Wire["Job"]>(request);
-    const hasResult = typeof (result ?? result_base64) === "string";
-    return { ...camel(job), result: hasResult ? new Content(result, result_base64) : undefined };
+  /** Returns a dead letter to its queue with new attempts, or ends a backoff. Returns whether it has done either. */
+  async retry({ signal }: CallOptions = {}): Promise<boolean> {
+    return (await changeJobs(this.#transport, this.queue, "retry", [this.id], signal)).changed > 0;
+  }
+
+  /** Removes a dead letter, or a job that is neither running nor ended, without a record. Returns whether it has. */
+  async delete({ signal }: CallOptions = {}): Promise<boolean> {
+    return (await changeJobs(this.#transport, this.queue, "delete", [this.id], signal)).changed > 0;
+  }
+
+  async #get(id: number, waitMs: number, signal: AbortSignal | undefined, timeoutMs?: number): Promise<JobInfo> {
+    const job = { queue: this.queue, id };
+    const call = { action: `reading ${nameOf(job)}`, signal, waitMs, timeoutMs };
+    const request = { ...call, method: "GET", path: pathOf(job), query: { wait: waitMs / 1000 } } as const;
+    // A server of 0.2 does not name the queue.
+    return decodeJob({ ...(await this.#transport.request<Wire["Job"]>(request)), ...job });
   }
 }

@@ -1,5 +1,6 @@
 import { type CallOptions, checkInteger, checkName, checkOptions, instant, milliseconds, show } from "./arguments.js";
 import { invalid } from "./errors.js";
+import { RELATION_OPTIONS, type RelationOptions } from "./jobs/relations.js";
 import { asBytes, Content, type Payload, payloadToJson, toBase64 } from "./payload.js";
 import { type Camel, camel, type Wire } from "./wire.js";
 
@@ -29,7 +30,7 @@ export interface MessageOptions {
 }
 
 /** Options of a send. Retries within a call are always deduplicated. */
-export interface SendOptions extends MessageOptions, CallOptions {
+export interface SendOptions extends MessageOptions, RelationOptions, CallOptions {
   /** Up to 255 printable ASCII characters. Sending the message again with this key stores nothing, for 24 hours. */
   idempotencyKey?: string | undefined;
 }
@@ -46,6 +47,12 @@ export interface PublishAck {
   id: number;
   /** Whether an earlier send or attempt had stored the message. */
   duplicate: boolean;
+  /** Whether nothing was stored because another job holds its `unique` key. `id` is then that job's. */
+  merged: boolean;
+  /** The id of the debounced job that it has replaced. */
+  replaced: number | undefined;
+  /** Whether it has dependencies, and enters its queue when those allow. */
+  waiting: boolean;
   /** Its place in the inbox, the queue or the retained topic. A delayed message has none yet. */
   offset: number | undefined;
   /** How many inboxes and queues have received it. */
@@ -67,7 +74,7 @@ export const MESSAGE_OPTIONS = [
   "deliverAt",
   "mandatory",
 ];
-export const SEND_OPTIONS = [...MESSAGE_OPTIONS, "idempotencyKey", "signal"];
+export const SEND_OPTIONS = [...MESSAGE_OPTIONS, "idempotencyKey", "signal", ...RELATION_OPTIONS];
 
 export function describe(to: Destination): string {
   if (typeof to === "string") return `client ${show(to)}`;

@@ -1,6 +1,15 @@
 import { type CallOptions, checkName, checkOptions } from "./arguments.js";
 import { abortable, type Deferred, deferred, ignore, onAbort, randomId } from "./async.js";
-import { asUnknown, BatchError, fromProblem, hasCode, InvalidArgumentError, UnavailableError } from "./errors.js";
+import {
+  asUnknown,
+  BatchError,
+  fromProblem,
+  hasCode,
+  InvalidArgumentError,
+  UnavailableError,
+  UnsupportedError,
+} from "./errors.js";
+import { addRelations, type BatchMessage } from "./jobs/relations.js";
 import { type Destination, describe, encode, type PublishAck, SEND_OPTIONS, type SendOptions } from "./message.js";
 import type { Payload } from "./payload.js";
 import { type Transport, uploadMs } from "./transport/transport.js";
@@ -72,16 +81,27 @@ export class Producer {
   send(to: Destination, payload: Payload, options: SendOptions = {}): Promise<PublishAck> {
     return new Promise((resolve, reject) => {
       checkOptions("a send", options, SEND_OPTIONS);
-      const { signal, idempotencyKey } = options;
-      signal?.throwIfAborted();
-      const part = encode(to, payload, options);
-      const json = JSON.stringify(idempotencyKey === undefined ? part : { ...part, idempotency_key: idempotencyKey });
-      const send: Send = { to, json, queuedAt: performance.now(), signal, mayBeStored: false, resolve, reject };
-      if (signal) watchSignal(send, signal);
-      this.#pending.push(send);
-      this.#pendingLength += json.length;
-      this.#running ??= this.#run();
+      const message: BatchMessage = encode(to, payload, options);
+      if (options.idempotencyKey !== undefined) message.idempotency_key = options.idempotencyKey;
+      addRelations(message, options);
+      this.#add(message, options.signal, resolve, reject);
     });
+  }
+
+  /** @internal */
+  sendEncoded(message: BatchMessage, signal: AbortSignal | undefined): Promise<PublishAck> {
+    return new Promise((resolve, reject) => this.#add(message, signal, resolve, reject));
+  }
+
+  #add(message: BatchMessage, signal: Send["signal"], resolve: Send["resolve"], reject: Send["reject"]): void {
+    signal?.throwIfAborted();
+    const to = message.to as Destination;
+    const json = JSON.stringify(message);
+    const send: Send = { to, json, queuedAt: performance.now(), signal, mayBeStored: false, resolve, reject };
+    if (signal) watchSignal(send, signal);
+    this.#pending.push(send);
+    this.#pendingLength += json.length;
+    this.#running ??= this.#run();
   }
 
   /**
@@ -100,7 +120,7 @@ export class Producer {
   /** @internal */
   async sendEach<I, O>(
     inputs: Iterable<I> | AsyncIterable<I>,
-    options: SendOptions,
+    options: CallOptions,
     send: (input: I) => Promise<O>,
   ): Promise<O[]> {
     checkOptions("a send of several messages", options, MANY_OPTIONS);
@@ -112,7 +132,7 @@ export class Producer {
     };
     for await (const input of inputs) {
       options.signal?.throwIfAborted();
-      if (!this.#hasRoom()) await this.ready(options);
+      if (!this.hasRoom()) await this.ready(options);
       sends.push(send(input).catch(fail));
     }
     const outcomes = await Promise.all(sends);
@@ -123,7 +143,7 @@ export class Producer {
 
   /** Resolves when few enough sends are pending. Await it before each send that you do not await, to bound memory. */
   async ready({ signal }: CallOptions = {}): Promise<void> {
-    while (!this.#hasRoom()) {
+    while (!this.hasRoom()) {
       this.#room ??= deferred();
       await abortable(this.#room.promise, signal);
     }
@@ -136,7 +156,8 @@ export class Producer {
     await this.#closing;
   }
 
-  #hasRoom(): boolean {
+  /** @internal */
+  hasRoom(): boolean {
     return this.#pending.length < PENDING_MESSAGES_MAX && this.#pendingLength < PENDING_LENGTH_MAX;
   }
 
@@ -222,7 +243,8 @@ export class Producer {
   /** Handles an error that has consumed no sequence. */
   #onFailure(batch: Send[], error: unknown): void {
     const isMalformed = error instanceof InvalidArgumentError;
-    const isOneAtFault = isMalformed || hasCode(error, "permission_denied", "too_many_keys");
+    const isOneAtFault =
+      isMalformed || error instanceof UnsupportedError || hasCode(error, "permission_denied", "too_many_keys");
     if (this.#session && isOneAtFault) {
       this.#answeredAt = performance.now();
       if (batch.length > 1) {
@@ -302,6 +324,9 @@ function publishAck(outcome: Wire["PartOutcome"]): PublishAck {
   return {
     id: outcome.message_id as number,
     duplicate: outcome.duplicate ?? false,
+    merged: outcome.merged ?? false,
+    replaced: outcome.replaced ?? undefined,
+    waiting: outcome.waiting ?? false,
     offset: outcome.offset ?? undefined,
     inboxes: outcome.inboxes ?? 0,
     full: outcome.full ?? 0,

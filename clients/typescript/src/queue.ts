@@ -3,6 +3,19 @@ import { NotFoundError } from "./errors.js";
 import { QUEUE_SETTINGS } from "./generated/openapi.js";
 import { type Context, Recipient } from "./handle.js";
 import { JobHandle } from "./job-handle.js";
+import { type JobInfo, PAGE_MAX } from "./jobs/info.js";
+import { pauseQueue } from "./jobs/pause.js";
+import {
+  type BulkAction,
+  type Changed,
+  changeJobs,
+  type JobAction,
+  type JobCounts,
+  type JobFilter,
+  type JobPage,
+  type PageOptions,
+  Search,
+} from "./jobs/search.js";
 import { type Destination, Message } from "./message.js";
 import { type Camel, camel, snake, type Wire } from "./wire.js";
 
@@ -10,6 +23,8 @@ import { type Camel, camel, snake, type Wire } from "./wire.js";
 export type QueueSettings = Camel<Wire["QueueSettingsRequest"]>;
 /** A queue's settings and statistics. */
 export type QueueInfo = Camel<Wire["Queue"]>;
+/** The attempts of each task of a queue, and histograms of their waiting and running times. */
+export type TaskStatistics = Camel<Wire["Tasks"]>;
 
 export interface RedriveOptions extends CallOptions {
   /** The queue to move the messages to. Default: the origin of each. */
@@ -63,6 +78,12 @@ export class Queue extends Recipient {
     await this.update({ paused: true }, options);
   }
 
+  /** Pauses the queue for up to a day, unless it is paused for longer already. It needs only `consume`. */
+  pauseFor(durationMs: number, { signal }: CallOptions = {}): Promise<void> {
+    return pauseQueue(this.context.transport, this.name, durationMs, signal);
+  }
+
+  /** Ends both kinds of pause. */
   async resume(options?: CallOptions): Promise<void> {
     await this.update({ paused: false }, options);
   }
@@ -79,6 +100,56 @@ export class Queue extends Recipient {
   /** Returns a handle for the job with the `id` of a publish ack. */
   job(id: number): JobHandle {
     return new JobHandle(this.context.transport, this.name, id, (result) => result);
+  }
+
+  /**
+   * Iterates over the matching jobs: the delayed and waiting ones, the queued ones and the dead letters, each from the
+   * oldest, and then the ended ones from the newest. A job that changes its state meanwhile can be missed or seen twice.
+   * Searching and counting need `consume`.
+   *
+   * @throws {@link InvalidArgumentError} that names a wrong condition.
+   */
+  async *jobs(filter: JobFilter = {}, { signal }: CallOptions = {}): AsyncGenerator<JobInfo, void, undefined> {
+    const search = new Search(this.context.transport, this.name, filter);
+    let cursor: string | undefined;
+    do {
+      const page = await search.scan({ limit: PAGE_MAX, cursor, signal });
+      yield* page.jobs;
+      cursor = page.next;
+    } while (cursor);
+  }
+
+  /** Returns one page of `jobs`, with a cursor that any process can continue from. Only the last page is short. */
+  async jobPage(filter: JobFilter = {}, options: PageOptions = {}): Promise<JobPage> {
+    return new Search(this.context.transport, this.name, filter).page(options);
+  }
+
+  /** Counts the matching jobs by task, state and kind of error. It examines each, unlike the totals of `info`. */
+  async countJobs(filter: JobFilter = {}, { signal }: CallOptions = {}): Promise<JobCounts> {
+    return (await new Search(this.context.transport, this.name, filter).count(signal))[0];
+  }
+
+  /**
+   * Counts the matching jobs that `action` can change. Nothing changes until `run`, which needs `manage`, and for dead
+   * letters also on the dead-letter queue.
+   *
+   * ```ts
+   * const retry = await queue.bulk("retry", { state: "dead_lettered", task: "send_receipt" });
+   * if (retry.total < 1000) await retry.run();
+   * ```
+   */
+  async bulk(action: JobAction, filter: JobFilter, { signal }: CallOptions = {}): Promise<BulkAction> {
+    return new Search(this.context.transport, this.name, filter).bulk(action, signal);
+  }
+
+  /** Applies `action` to the jobs with these ids, in order, and skips those that it cannot change. */
+  changeJobs(action: JobAction, ids: readonly number[], { signal }: CallOptions = {}): Promise<Changed> {
+    return changeJobs(this.context.transport, this.name, action, ids, signal);
+  }
+
+  /** Returns the statistics of the first 200 tasks, and of all others under the name `null`. It needs `monitor`. */
+  async taskStatistics({ signal }: CallOptions = {}): Promise<TaskStatistics> {
+    return camel(await this.call<Wire["Tasks"]>("reading the tasks of", "GET", "/tasks", { signal }));
   }
 
   /** Iterates over the messages in the order of their offsets, without leasing them. */

@@ -9,7 +9,7 @@ import { supervise } from "./application.js";
 import { Cluster, freePort, run } from "./cluster.js";
 
 const cluster = await Cluster.start();
-const HOW_TO = ["use-typescript", "run-node-workers", "move-from-bullmq"];
+const HOW_TO = ["use-typescript", "run-node-flows", "run-node-workers", "move-from-bullmq"];
 const GUIDES = ["README.md", ...HOW_TO.map((name) => `../../docs/how-to/${name}.md`)];
 
 const folderOf = (guide: string) => `build/guides/${basename(guide, ".md")}`;

@@ -252,6 +252,23 @@ export interface components {
              */
             prefetch: number;
         };
+        /** @description One run of a job. */
+        Attempt: {
+            /** @description Its worker, as the parts of `name@host:pid` that the consumer has given. */
+            worker?: string | null;
+            /**
+             * Format: date-time
+             * @description When the job was leased, in RFC 3339.
+             */
+            started_at: string;
+            /**
+             * Format: date-time
+             * @description When the lease ended, in RFC 3339, unless it is running.
+             */
+            ended_at?: string | null;
+            /** @description The first 256 bytes of its error if it has failed, which are empty if the worker gave none. */
+            error?: string | null;
+        };
         /**
          * @description Several messages from one sender, sent in order.
          * @example {
@@ -295,6 +312,21 @@ export interface components {
          * @enum {string}
          */
         Change: "registered" | "online" | "offline" | "moved" | "deregistered";
+        /** @description The result of one step of a bulk action. */
+        ChangedJobs: {
+            /**
+             * Format: int64
+             * @description Number of jobs that were changed.
+             */
+            changed: number;
+            /**
+             * Format: int64
+             * @description Number of jobs that are unknown or in another state, that have failed for their dependencies, or whose queue is full.
+             */
+            skipped: number;
+            /** @description The `cursor` of the next step, unless the action is complete. */
+            next?: string | null;
+        };
         /** @description A registered client. */
         Client: {
             /** @description The client's name. */
@@ -892,6 +924,17 @@ export interface components {
              */
             at: string;
         };
+        /** @description A key under which a new job replaces one that has not started. The message's `delay_ms` is the quiet period. */
+        DebounceRequest: {
+            /** @description The key, of any length. Only its hash is stored. */
+            key: string;
+            /**
+             * Format: int64
+             * @description The job is due at the latest this many milliseconds after the first one of its series was sent. At least `delay_ms`.
+             *     Defaults to ten times that, or a minute if that is longer.
+             */
+            max_wait_ms?: number | null;
+        };
         /** @description The result of a step of a declaration. */
         Declared: {
             /** @description Whether a newer release has kept some or all of it from taking effect. */
@@ -1061,6 +1104,41 @@ export interface components {
             /** @description What happened to the message. */
             outcome: components["schemas"]["DeliveryOutcome"];
         };
+        /** @description A page of the jobs that another waits for. */
+        Dependencies: {
+            /** @description The dependencies, by position. */
+            dependencies: components["schemas"]["Dependency"][];
+            /** @description Whether another page follows. */
+            more: boolean;
+        };
+        /** @description A job that another waits for. */
+        Dependency: {
+            /**
+             * Format: int32
+             * @description Its place among the dependencies, from 0.
+             */
+            position: number;
+            /** @description Its queue, unless that was deleted. */
+            queue?: string | null;
+            /**
+             * Format: int64
+             * @description Its id.
+             */
+            id: number;
+            /** @description Its task, if it has one. */
+            task?: string | null;
+            /** @description Where it is, or how it ended. */
+            state: components["schemas"]["JobState"];
+            /** @description The first 256 bytes of its last error, unless it is acked. */
+            error?: string | null;
+            /** @description The exact result, if there is one and it is valid UTF-8. */
+            result?: string | null;
+            /** @description The result again as a JSON value, if it is valid JSON with at most 64 levels. */
+            result_json?: unknown;
+            /** @description The result in base64, if it is not valid UTF-8. */
+            result_base64?: string | null;
+            wait?: components["schemas"]["WaitProgress"] | null;
+        };
         /**
          * @description Where a message goes.
          *
@@ -1110,6 +1188,26 @@ export interface components {
             /** @description Number of quarantined copies of damaged data on the disk. */
             quarantined: number;
         };
+        /** @description A histogram of durations. */
+        Durations: {
+            /**
+             * Format: int64
+             * @description Their number.
+             */
+            count: number;
+            /**
+             * Format: int64
+             * @description Their sum in milliseconds.
+             */
+            sum_ms: number;
+            /**
+             * Format: int64
+             * @description Their mean in milliseconds, if there are any.
+             */
+            mean_ms?: number | null;
+            /** @description The number in each bucket. They are not cumulative. */
+            buckets: number[];
+        };
         /**
          * @description A request to extend a lease.
          * @example {
@@ -1132,6 +1230,15 @@ export interface components {
         FinishDeclarationRequest: {
             /** @description Whether the release has declared all schedules of its named application, so that the others are paused. */
             complete: boolean;
+        };
+        /** @description The jobs with one id. There are several if a publish has reached several queues. */
+        FoundJobs: {
+            /** @description The first 500 queues that have the job, in name order. */
+            queues: string[];
+            /** @description The job in the first of these queues: 1 to 8 of them, depending on its size. */
+            jobs: components["schemas"]["Job"][];
+            /** @description Whether `queues` has more entries than `jobs`. */
+            more: boolean;
         };
         /** @description Rates, backlog and latency over time. */
         History: {
@@ -1330,7 +1437,7 @@ export interface components {
              */
             retained: number;
         };
-        /** @description What a queue knows of one job. */
+        /** @description What a queue knows of one job. Its details are the task, the payload, the history and the relations to other jobs. */
         Job: {
             /**
              * Format: int64
@@ -1371,12 +1478,147 @@ export interface components {
             result_json?: unknown;
             /** @description The result in base64, if it is not valid UTF-8. */
             result_base64?: string | null;
+            /** @description The queue that it was sent to. */
+            queue?: string | null;
+            /** @description The value of its `task` header. */
+            task?: string | null;
+            /** @description The first 64 KiB of its payload, if they are valid UTF-8. A listing and the record of an ended job have 1 KiB. */
+            payload?: string | null;
+            /** @description The payload again as a JSON value, if it is complete and valid JSON with at most 64 levels. */
+            payload_json?: unknown;
+            /** @description The start of its payload in base64, if that is not valid UTF-8. */
+            payload_base64?: string | null;
+            /**
+             * Format: int32
+             * @description The size of the whole payload, in bytes.
+             */
+            payload_bytes?: number | null;
+            /** @description Whether some of the payload is left out. All of it is, unless the caller has sent the job or may consume the queue. */
+            payload_truncated?: boolean | null;
+            /**
+             * Format: date-time
+             * @description When it was sent, in RFC 3339.
+             */
+            sent_at?: string | null;
+            /** @description The worker of its last attempt. */
+            worker?: string | null;
+            /** @description Its last 10 failed attempts from the oldest, and then the running or acked one. */
+            history?: components["schemas"]["Attempt"][] | null;
+            wait?: components["schemas"]["WaitProgress"] | null;
+            /** @description The first 100 jobs that depend on it, as far as the caller may use their queues. */
+            dependents?: components["schemas"]["JobRef"][] | null;
+            /**
+             * Format: int64
+             * @description The debounced job for which it was cancelled.
+             */
+            replaced_by?: number | null;
+        };
+        /**
+         * @description What to do with jobs.
+         * @enum {string}
+         */
+        JobAction: "retry" | "cancel" | "delete" | "run_now";
+        /**
+         * @description One step of a bulk action. Give either `filter` or `jobs`.
+         * @example {
+         *       "action": "retry",
+         *       "filter": {
+         *         "task": "send_receipt"
+         *       }
+         *     }
+         */
+        JobActionRequest: {
+            /** @description What to do. */
+            action: components["schemas"]["JobAction"];
+            filter?: components["schemas"]["JobFilterRequest"] | null;
+            /** @description Selects the jobs by their ids. They are changed in this order. */
+            jobs?: number[] | null;
+            /** @description The `start` of a search or a count, and then the `next` of the previous step. It makes the request safe to repeat. */
+            cursor?: string | null;
+        };
+        /** @description The number of jobs with one task, state and kind of error. */
+        JobCount: {
+            /** @description Their task, if they have one. */
+            task?: string | null;
+            /** @description Their state. */
+            state: components["schemas"]["JobState"];
+            /** @description The start of their last error, with `#` for each word that has a digit. As a filter, it matches them. */
+            error?: string | null;
+            /**
+             * Format: int64
+             * @description Their number.
+             */
+            jobs: number;
+        };
+        /** @description The matching jobs in one part of a queue. Add up the pages. */
+        JobCounts: {
+            /**
+             * Format: int64
+             * @description The sum of `counts`.
+             */
+            total: number;
+            /** @description The numbers by task, state and kind of error, in that order. */
+            counts: components["schemas"]["JobCount"][];
+            /** @description The `cursor` of the next page, if there is one. */
+            next?: string | null;
+            /** @description The first `cursor` of a search or a bulk action among the jobs that existed when this count began. */
+            start: string;
+        };
+        /** @description Conditions that a job must all meet. Without any, it matches every job. */
+        JobFilterRequest: {
+            /** @description The states, except `forgotten`. Defaults to all. */
+            states?: components["schemas"]["JobState"][];
+            /** @description The task. */
+            task?: string | null;
+            /**
+             * Format: date-time
+             * @description The earliest time at which the job has ended, or else was sent, in RFC 3339.
+             */
+            since?: string | null;
+            /**
+             * Format: date-time
+             * @description The time that the job's must precede, in RFC 3339.
+             */
+            until?: string | null;
+            /** @description Text in the last error, ignoring the case of ASCII letters, or the `error` of a count. */
+            error?: string | null;
+            /** @description Text in the payload, ignoring the case of ASCII letters. */
+            text?: string | null;
+        };
+        /** @description A job in a queue of the caller's namespace. */
+        JobRef: {
+            /** @description The queue that the job was sent to. */
+            queue: string;
+            /**
+             * Format: int64
+             * @description The job's id.
+             */
+            id: number;
+        };
+        /** @description An existing job. */
+        JobRefRequest: {
+            /** @description The queue that it was sent to. */
+            queue: string;
+            /**
+             * Format: int64
+             * @description The `message_id` of its publish ack.
+             */
+            id: number;
         };
         /**
          * @description Where a job is, or how it ended.
          * @enum {string}
          */
-        JobState: "delayed" | "ready" | "blocked" | "in_flight" | "retrying" | "acked" | "dead_lettered" | "cancelled" | "expired" | "forgotten";
+        JobState: "delayed" | "ready" | "blocked" | "in_flight" | "retrying" | "acked" | "dead_lettered" | "cancelled" | "expired" | "forgotten" | "waiting";
+        /** @description A page of a search. It can be short or empty, and still have a next. */
+        Jobs: {
+            /** @description The matching jobs, with 1 KiB of their payloads, and without their results and dependents. */
+            jobs: components["schemas"]["Job"][];
+            /** @description The `cursor` of the next page, if there is one. */
+            next?: string | null;
+            /** @description The first `cursor` of a search or a bulk action among the jobs that existed when this search began. */
+            start: string;
+        };
         /** @description A lease to ack, and the result of its job. */
         LeaseResult: {
             /** @description The `lease` of the message. */
@@ -1531,6 +1773,10 @@ export interface components {
              * @description When the message is due, in RFC 3339; at once if that has passed. Excludes `delay_ms`.
              */
             deliver_at?: string | null;
+            unique?: components["schemas"]["UniqueRequest"] | null;
+            debounce?: components["schemas"]["DebounceRequest"] | null;
+            wait?: components["schemas"]["WaitRequest"] | null;
+            awaited_by?: components["schemas"]["JobRefRequest"] | null;
         };
         /**
          * @description How many messages came in, and how each of them ended. `received` is the sum of the other counters and of the
@@ -1813,6 +2059,13 @@ export interface components {
             backup_lag_ms?: number | null;
         };
         /**
+         * @description What a waiting job does when a dependency is dead-lettered, expired, cancelled or purged, or itself waits for a dead letter.
+         *
+         *     A waiting job that fails is dead-lettered, or cancelled if that dependency was. It cannot be retried.
+         * @enum {string}
+         */
+        OnFailure: "wait" | "fail" | "run";
+        /**
          * @description A request to open a producer.
          * @example {
          *       "client": "alice"
@@ -1919,6 +2172,10 @@ export interface components {
              * @description When the message is due, in RFC 3339; at once if that has passed. Excludes `delay_ms`.
              */
             deliver_at?: string | null;
+            unique?: components["schemas"]["UniqueRequest"] | null;
+            debounce?: components["schemas"]["DebounceRequest"] | null;
+            wait?: components["schemas"]["WaitRequest"] | null;
+            awaited_by?: components["schemas"]["JobRefRequest"] | null;
         };
         /** @description The outcome of one message in a batch: the fields of a publish ack, or `problem`. */
         PartOutcome: {
@@ -1954,6 +2211,15 @@ export interface components {
              * @description When a delayed message is due, in RFC 3339.
              */
             deliver_at?: string | null;
+            /** @description True if nothing was stored, because the job `message_id` has the same unique key. */
+            merged?: boolean;
+            /**
+             * Format: int64
+             * @description The id of the debounced job that this one has replaced.
+             */
+            replaced?: number | null;
+            /** @description True if the job was sent with `wait`, and enters its queue once its dependencies allow. */
+            waiting?: boolean;
             problem?: components["schemas"]["Problem"] | null;
         };
         /** @description A new password. */
@@ -1964,6 +2230,19 @@ export interface components {
              * @example correct horse battery
              */
             password: string;
+        };
+        /**
+         * @description A pause that ends by itself.
+         * @example {
+         *       "duration_ms": 30000
+         *     }
+         */
+        PauseRequest: {
+            /**
+             * Format: int64
+             * @description How long the queue leases nothing, in milliseconds.
+             */
+            duration_ms: number;
         };
         /** @description The result of a permission check. */
         PermissionCheck: {
@@ -2059,6 +2338,11 @@ export interface components {
             epoch?: number | null;
             lease_status?: components["schemas"]["LeaseStatus"] | null;
             job_state?: components["schemas"]["JobState"] | null;
+            /**
+             * Format: int64
+             * @description For a job that cannot depend on, be awaited by or replace another: the id of that other job.
+             */
+            job?: number | null;
             /** @description For `recipients`: the recipients that caused the rejection. */
             recipients?: components["schemas"]["Unreachable"][];
             /** @description For `permission_denied`: the missing permission, such as `send queue:jobs`. */
@@ -2140,6 +2424,15 @@ export interface components {
              * @description When a delayed message is due, in RFC 3339.
              */
             deliver_at?: string | null;
+            /** @description True if nothing was stored, because the job `message_id` has the same unique key. */
+            merged?: boolean;
+            /**
+             * Format: int64
+             * @description The id of the debounced job that this one has replaced.
+             */
+            replaced?: number | null;
+            /** @description True if the job was sent with `wait`, and enters its queue once its dependencies allow. */
+            waiting?: boolean;
         };
         /**
          * @description Messages with consecutive sequences.
@@ -2214,6 +2507,10 @@ export interface components {
              * @description When the message is due, in RFC 3339; at once if that has passed. Excludes `delay_ms`.
              */
             deliver_at?: string | null;
+            unique?: components["schemas"]["UniqueRequest"] | null;
+            debounce?: components["schemas"]["DebounceRequest"] | null;
+            wait?: components["schemas"]["WaitRequest"] | null;
+            awaited_by?: components["schemas"]["JobRefRequest"] | null;
         };
         /**
          * @description A job's progress.
@@ -2244,7 +2541,7 @@ export interface components {
             offset?: number | null;
             /**
              * Format: int32
-             * @description Number of inboxes and queues that received it. 0 if it is delayed.
+             * @description Number of inboxes and queues that received it. 0 if it is delayed, merged, debounced or waiting.
              */
             inboxes: number;
             /**
@@ -2262,6 +2559,15 @@ export interface components {
              * @description When a delayed message is due, in RFC 3339.
              */
             deliver_at?: string | null;
+            /** @description True if nothing was stored, because the job `message_id` has the same unique key. */
+            merged?: boolean;
+            /**
+             * Format: int64
+             * @description The id of the debounced job that this one has replaced.
+             */
+            replaced?: number | null;
+            /** @description True if the job was sent with `wait`, and enters its queue once its dependencies allow. */
+            waiting?: boolean;
             /**
              * Format: int64
              * @description The producer that the delivery receipt will name, if one was requested.
@@ -2344,6 +2650,16 @@ export interface components {
              *     the limits of this queue.
              */
             dead_letter_percent?: number;
+            /**
+             * Format: int64
+             * @description How many of its delayed jobs wait for other jobs.
+             */
+            waiting?: number;
+            /**
+             * Format: int64
+             * @description The milliseconds until it leases again, if it is paused for a time.
+             */
+            paused_for_ms?: number | null;
         };
         /** @description A frame from the client of a queue's WebSocket. */
         QueueClientFrame: components["schemas"]["SettleFrame"] | components["schemas"]["PingFrame"] | components["schemas"]["DetachFrame"];
@@ -2618,6 +2934,17 @@ export interface components {
             decline_timeout_ms?: number | null;
             /**
              * Format: int64
+             * @description Maximum number of jobs of one group that are ready or leased at once. The others count as blocked. Jobs without a
+             *     group are not limited. Unset by default.
+             */
+            group_concurrency_limit?: number | null;
+            /**
+             * @description Whether a user who may neither consume nor manage the queue sees only the jobs that it has sent, and their results.
+             *     It is on in a new queue, and off in one from release 0.2.
+             */
+            private_jobs: boolean;
+            /**
+             * Format: int64
              * @description The message is dead-lettered when this many attempts have failed. `null` retries without limit. With 1, a queue never
              *     starts a job twice: one that was running when its worker died or stopped is dead-lettered too.
              */
@@ -2719,6 +3046,13 @@ export interface components {
              * @description A job that workers have declined, because they do not know its task or its arguments, is dead-lettered once no worker has been able to take it for this long. If unset, that is one day. In milliseconds. Null unsets it.
              */
             decline_timeout_ms?: number | null;
+            /**
+             * Format: int64
+             * @description Maximum number of jobs of one group that are ready or leased at once. The others count as blocked. Jobs without a group are not limited. Unset by default. Null unsets it.
+             */
+            group_concurrency_limit?: number | null;
+            /** @description Whether a user who may neither consume nor manage the queue sees only the jobs that it has sent, and their results. It is on in a new queue, and off in one from release 0.2. */
+            private_jobs?: boolean | null;
         };
         /** @description A message in a queue, and its state. */
         QueuedMessage: components["schemas"]["Delivery"] & {
@@ -3447,6 +3781,10 @@ export interface components {
              * @description When the message is due, in RFC 3339; at once if that has passed. Excludes `delay_ms`.
              */
             deliver_at?: string | null;
+            unique?: components["schemas"]["UniqueRequest"] | null;
+            debounce?: components["schemas"]["DebounceRequest"] | null;
+            wait?: components["schemas"]["WaitRequest"] | null;
+            awaited_by?: components["schemas"]["JobRefRequest"] | null;
         };
         /** @description A server, as seen by the responding server. */
         Server: {
@@ -3621,7 +3959,7 @@ export interface components {
             in_flight: number;
             /**
              * Format: int64
-             * @description Messages that wait for an earlier one with the same key.
+             * @description Messages that wait for an earlier one with the same key, or for the concurrency limit of their group.
              */
             blocked: number;
             /**
@@ -3857,6 +4195,47 @@ export interface components {
             /** @description An opaque token that names this delivery in `/v1/leases`. */
             lease: string;
         };
+        /** @description The statistics of one task, since its first attempt in the queue. */
+        TaskStatistics: {
+            /** @description The task. Null stands for all tasks after the first 200. */
+            task?: string | null;
+            /**
+             * Format: int64
+             * @description Number of attempts that were acked.
+             */
+            acked: number;
+            /**
+             * Format: int64
+             * @description Number of attempts that have failed.
+             */
+            failed: number;
+            /**
+             * Format: int64
+             * @description Number of jobs that were dead-lettered.
+             */
+            dead_lettered: number;
+            /**
+             * Format: int64
+             * @description Number of attempts that were acked in the last 5 to 10 minutes.
+             */
+            recent_acked: number;
+            /**
+             * Format: int64
+             * @description Number of attempts that have failed in the last 5 to 10 minutes.
+             */
+            recent_failed: number;
+            /** @description The times from entering the queue to the first attempt. */
+            waiting: components["schemas"]["Durations"];
+            /** @description The times from the lease of an attempt to its end. */
+            running: components["schemas"]["Durations"];
+        };
+        /** @description The statistics of a queue's tasks. */
+        Tasks: {
+            /** @description The inclusive upper bounds of the buckets of each histogram, in milliseconds. A last bucket has the longer durations. */
+            bucket_bounds_ms: number[];
+            /** @description The tasks, in name order. */
+            tasks: components["schemas"]["TaskStatistics"][];
+        };
         /** @description A short-lived credential for the URL of an event stream or a WebSocket. */
         Ticket: {
             /** @description The value for the query parameter `ticket`. */
@@ -4070,6 +4449,17 @@ export interface components {
              */
             server: string;
         };
+        /** @description A key under which a queue has one job at a time. A further send is merged into that job. */
+        UniqueRequest: {
+            /** @description The key, of any length. Only its hash is stored. */
+            key: string;
+            until?: components["schemas"]["UniqueUntil"] | null;
+        };
+        /**
+         * @description Whether a unique key is free once its job has started, or only once it has ended.
+         * @enum {string}
+         */
+        UniqueUntil: "started" | "ended";
         /** @description A recipient that caused a send to several clients to be rejected. */
         Unreachable: {
             /** @description The recipient's name. */
@@ -4130,6 +4520,51 @@ export interface components {
              */
             max_voters: 3 | 5;
         };
+        /** @description How far the dependencies of a job have come. */
+        WaitProgress: {
+            /**
+             * Format: int32
+             * @description Number of dependencies, including the expected ones.
+             */
+            total: number;
+            /**
+             * Format: int32
+             * @description How many of them have been sent.
+             */
+            sent: number;
+            /**
+             * Format: int32
+             * @description How many of them are acked.
+             */
+            acked: number;
+            /**
+             * Format: int32
+             * @description How many of them have failed, or wait for a dead letter.
+             */
+            failed: number;
+            /** @description What a failure does. */
+            on_failure: components["schemas"]["OnFailure"];
+            /** @description Whether the job is acked without a worker. */
+            is_barrier: boolean;
+        };
+        /** @description The jobs that a job waits for. It enters its queue once all of them are sent and acked. */
+        WaitRequest: {
+            /** @description Different jobs that exist, and that the caller may read. They get the first positions. */
+            depends_on?: components["schemas"]["JobRefRequest"][];
+            /**
+             * Format: int64
+             * @description Number of further dependencies, each of which will be sent with `awaited_by`. Defaults to 0.
+             */
+            expects?: number | null;
+            /**
+             * Format: int64
+             * @description The job fails if expected dependencies are missing and none has arrived for this many milliseconds. Defaults to 5 minutes.
+             */
+            timeout_ms?: number | null;
+            on_failure?: components["schemas"]["OnFailure"] | null;
+            /** @description Whether the job is acked without a worker, instead of becoming ready. A barrier cannot be delayed. */
+            is_barrier?: boolean | null;
+        };
         /**
          * @description What a publish does if a subscription's inbox or queue is full. If several subscriptions of one subscriber match,
          *     `Reject` wins.
@@ -4164,4 +4599,6 @@ export const QUEUE_SETTINGS = [
     "resultTtlMs",
     "maxResultBytes",
     "declineTimeoutMs",
+    "groupConcurrencyLimit",
+    "privateJobs",
 ];

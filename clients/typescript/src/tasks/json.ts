@@ -26,7 +26,14 @@ export type Jsonified<T> = unknown extends T
         ? unknown
         : { [K in keyof T]: Jsonified<T[K]> };
 
+/** The arguments as a handler gets them. An async iterable is that of `Task.stream`. */
+type Arrived<Input> = {
+  [K in keyof Input]: Input[K] extends AsyncIterable<infer Item> ? AsyncIterable<Jsonified<Item>> : Jsonified<Input[K]>;
+};
+
 /** Makes a handler a type error if its arguments would not arrive as it declares them. */
 export type SurvivesJson<Input> = [Jsonified<Input>] extends [Input]
   ? unknown
-  : "arguments travel as JSON: declare a Date as a string, or convert it with an input schema";
+  : [Arrived<Input>] extends [Input]
+    ? unknown
+    : "arguments travel as JSON: declare a Date as a string, or convert it with an input schema";

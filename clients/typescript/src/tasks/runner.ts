@@ -4,6 +4,10 @@ import { show } from "../arguments.js";
 import { onAbort } from "../async.js";
 import type { Client } from "../client.js";
 import { InvalidArgumentError, messageOf } from "../errors.js";
+import { Flow } from "../flows/flow.js";
+import { FlowHandle } from "../flows/handle.js";
+import { readArguments, type StepPayload } from "../flows/input.js";
+import { continuation } from "../flows/results.js";
 import { checkUtf8, toJson } from "../payload.js";
 import { DECLARATION } from "../transport/declared-queues.js";
 import type { Job, JobContext, Run } from "../worker/job.js";
@@ -11,15 +15,18 @@ import type { JobPolicy } from "../worker/policy.js";
 import { ACK, checkResultSize, DeadLetter, Decline, isFailure, type Settlement } from "../worker/verdicts.js";
 import type { Hooks, TaskRun } from "./hooks.js";
 import { type Schema, validate } from "./schema.js";
+import type { UniquenessOptions } from "./uniqueness.js";
 
 /** How long a queue's limit on attempts is cached, in milliseconds. */
 const LIMIT_CACHE_MS = 10_000;
 
-export interface TaskOptions extends JobPolicy {
+export interface TaskOptions<Input = never> extends JobPolicy, UniquenessOptions<Input> {
   /** Default: `default`. */
   queue?: string | undefined;
   /** Workers decline its jobs in any other queue, so the permission to send to one of those does not reach it. */
   ownQueueOnly?: boolean | undefined;
+  /** Its handler may return the handle of a flow. A step that follows it then waits for that flow too. */
+  returnsFlow?: boolean | undefined;
 }
 
 /** The second argument of a task's handler. */
@@ -75,6 +82,14 @@ export class Runner {
       return this.#fail(name, job, run, error);
     }
     const task = this.#find(name, job);
+    if (!Array.isArray(input)) return this.#start(task, job, run, input);
+    return readArguments(input as StepPayload, job, run).then(
+      (all) => this.#start(task, job, run, all),
+      (error) => this.#fail(name, job, run, error),
+    );
+  }
+
+  #start(task: Implementation, job: Job, run: Run, input: unknown): unknown {
     return task.input ? this.#validateAndCall(task, task.input, job, run, input) : this.#call(task, job, run, input);
   }
 
@@ -162,9 +177,14 @@ export class Runner {
 }
 
 /** Acks with a task's result. One that cannot be stored is not retried, which would repeat its effects in vain. */
-export function complete(result: unknown, { lease }: Run): Settlement {
+export function complete(result: unknown, { lease, policy }: Run): Settlement {
   if (result === undefined || result === null) return ACK;
   const what = `the result of task ${show(lease.message.headers.task)}`;
+  if (result instanceof FlowHandle) {
+    if ((policy as TaskOptions).returnsFlow) return { action: "ack", result: continuation(result.job) };
+    throw new DeadLetter(`${what} is the handle of a flow; give the task returnsFlow: true, or return the flow's id`);
+  }
+  if (result instanceof Flow) throw new DeadLetter(`${what} is a flow that was not sent; return tasks.enqueue(flow)`);
   if (typeof result === "object" && DECLARATION in result) {
     throw new DeadLetter(`${what} is a prepared job; send it with job.ackAndSend([...]) instead of returning it`);
   }
@@ -177,6 +197,9 @@ export function complete(result: unknown, { lease }: Run): Settlement {
   }
 }
 
+const isObject = (value: unknown): boolean => typeof value === "object" && value !== null && !Array.isArray(value);
+
+/** Returns the arguments, or a {@link StepPayload}. */
 function parseArguments(task: string, job: Job): unknown {
   let input: unknown;
   try {
@@ -187,6 +210,7 @@ function parseArguments(task: string, job: Job): unknown {
   } catch (error) {
     throw new DeadLetter(`the payload of task ${show(task)} is not JSON: ${messageOf(error)}`);
   }
-  if (typeof input === "object" && input !== null && !Array.isArray(input)) return input;
+  if (isObject(input)) return input;
+  if (Array.isArray(input) && input.length === 2 && input.every(isObject) && "input" in input[1]) return input;
   throw new DeadLetter(`the payload of task ${show(task)} is not a JSON object`);
 }

@@ -1,47 +1,77 @@
 import { checkOptions, show } from "../arguments.js";
 import { abortable, ignore } from "../async.js";
 import { hasCode, invalid } from "../errors.js";
+import { type Binding, Flow, type Step } from "../flows/flow.js";
+import type { FlowHandle } from "../flows/handle.js";
+import { decodeResult } from "../flows/results.js";
 import type { Context } from "../handle.js";
 import { JobHandle } from "../job-handle.js";
-import { type Outgoing, SEND_OPTIONS, type SendOptions } from "../message.js";
-import { type Content, payloadToJson } from "../payload.js";
+import {
+  encode,
+  MESSAGE_OPTIONS,
+  type MessageOptions,
+  type Outgoing,
+  SEND_OPTIONS,
+  type SendOptions,
+} from "../message.js";
+import { payloadToJson } from "../payload.js";
 import { DECLARATION, type Declaration } from "../transport/declared-queues.js";
 import type { Hooks } from "./hooks.js";
 import type { Jsonified } from "./json.js";
 import { type Schema, validate } from "./schema.js";
+import { resolveUniqueness, UNIQUENESS_OPTIONS, type UniquenessOptions } from "./uniqueness.js";
 
 /** Options of one job of a task. */
-export interface EnqueueOptions extends Omit<SendOptions, "contentType" | "mandatory"> {
+export interface EnqueueOptions<Input = unknown>
+  extends Omit<SendOptions, "contentType" | "mandatory" | "barrier" | "unique" | "debounce">,
+    UniquenessOptions<Input> {
   /** Routes the job to this queue in place of the task's own. */
   queue?: string | undefined;
 }
 
 /** Options of a job that is sent with an ack. */
-export type PrepareOptions = Omit<EnqueueOptions, "idempotencyKey" | "signal">;
+export interface PrepareOptions
+  extends Omit<MessageOptions, "contentType" | "mandatory">,
+    Pick<EnqueueOptions, "queue"> {
+  /** Such a job cannot be merged, so a unique task requires `false`. */
+  unique?: false | undefined;
+  /** Such a job cannot be replaced, so a debounced task requires `false`. */
+  debounce?: false | undefined;
+}
+
+/** Options of a step of a flow. Its delay and its TTL count from when the flow is sent. */
+export type StepOptions = PrepareOptions;
 
 /** What a task's result is after its trip through JSON, where `undefined` becomes `null`, and a `Date` a string. */
 // biome-ignore lint/suspicious/noConfusingVoidType: it matches the return type of a handler.
-export type Returned<Result> = Result extends undefined | void ? null : Jsonified<Result>;
+export type Returned<Result> = Result extends undefined | void
+  ? null
+  : Result extends FlowHandle<infer Final>
+    ? Final
+    : Jsonified<Result>;
 
 /** The arguments may be omitted if the task requires none. */
-type EnqueueParameters<Input, Options = EnqueueOptions> =
+type EnqueueParameters<Input, Options = EnqueueOptions<Input>> =
   Record<never, never> extends Input ? [input?: Input, options?: Options] : [input: Input, options?: Options];
+
+/** The array whose items an argument of this type can take in pages. */
+type Streamed<Argument> = Argument extends AsyncIterable<infer Item> ? readonly Item[] : never;
 
 /** One job of a task, as a message for `ackAndSend`. */
 export type TaskCall = Outgoing & { to: { queue: string }; payload: string };
 
 /** What a task needs from its `Tasks`. */
-export interface Definition {
+export interface Definition extends UniquenessOptions {
   declarationOf(queue: string): Declaration;
   hooks: Hooks;
   schema: Schema | undefined;
   ownQueueOnly: boolean | undefined;
+  returnsFlow: boolean;
 }
 
-const ENQUEUE_OPTIONS = [...SEND_OPTIONS.filter((name) => name !== "contentType" && name !== "mandatory"), "queue"];
-const PREPARE_OPTIONS = ENQUEUE_OPTIONS.filter((name) => name !== "idempotencyKey" && name !== "signal");
-
-const decode = <Result>(result: Content) => result.json<Result>();
+const isForTasks = (option: string) => !["contentType", "mandatory", "barrier"].includes(option);
+const ENQUEUE_OPTIONS = [...SEND_OPTIONS.filter(isForTasks), "queue"];
+const PREPARE_OPTIONS = [...MESSAGE_OPTIONS.filter(isForTasks), "queue", ...UNIQUENESS_OPTIONS];
 
 /** A named function that workers run. Its arguments are one JSON object, and its result is JSON. */
 export class Task<Input = Record<string, unknown>, Result = unknown> {
@@ -78,7 +108,7 @@ export class Task<Input = Record<string, unknown>, Result = unknown> {
    */
   async enqueueMany(
     inputs: Iterable<Input> | AsyncIterable<Input>,
-    options: Omit<EnqueueOptions, "idempotencyKey"> = {},
+    options: Omit<EnqueueOptions<Input>, "idempotencyKey"> = {},
   ): Promise<JobHandle<Returned<Result>>[]> {
     checkOptions("enqueueMany", options, ENQUEUE_OPTIONS);
     const { queue = this.queue, ...rest } = options;
@@ -96,8 +126,7 @@ export class Task<Input = Record<string, unknown>, Result = unknown> {
    * @throws {@link InvalidArgumentError} as `enqueue` does. With an asynchronous schema, `ackAndSend` throws it.
    */
   prepare(...[input, options = {}]: EnqueueParameters<Input, PrepareOptions>): TaskCall {
-    checkOptions("prepare", options, PREPARE_OPTIONS);
-    const { queue = this.queue, ...rest } = options;
+    const [queue, rest] = this.#unmerged("prepare", options);
     const declaration = this.#declarationOf(queue);
     const payload = this.encode(input);
     const checked = Promise.resolve(this.check(payload));
@@ -107,9 +136,37 @@ export class Task<Input = Record<string, unknown>, Result = unknown> {
     return call;
   }
 
+  /**
+   * Returns a step for `chain`, `group` or `chord` that has all of its arguments, and ignores the result before it.
+   *
+   * @throws {@link InvalidArgumentError} as `enqueue` does. With an asynchronous schema, `Tasks.enqueue` throws it.
+   */
+  call(...[input, options]: EnqueueParameters<Input, StepOptions>): Flow<unknown, Returned<Result>> {
+    return new Flow([this.#step(input, undefined, options)]);
+  }
+
+  /**
+   * Returns a step that gets the result before it as the argument `name`. After a group, that is an array. `input` has
+   * the other arguments. Only the worker checks them against the task's schema.
+   */
+  receive<Name extends keyof Input & string>(
+    name: Name,
+    ...[input, options]: EnqueueParameters<Omit<Input, Name>, StepOptions>
+  ): Flow<Input[Name], Returned<Result>> {
+    return new Flow([this.#step(input, { into: name }, options)]);
+  }
+
+  /** Like `receive`, for an argument that is an `AsyncIterable`. It reads the results of a large group in pages. */
+  stream<Name extends keyof Input & string>(
+    name: Name,
+    ...[input, options]: EnqueueParameters<Omit<Input, Name>, StepOptions>
+  ): Flow<Streamed<Input[Name]>, Returned<Result>> {
+    return new Flow([this.#step(input, { into: name, paged: true }, options)]);
+  }
+
   /** Returns a handle for a job of this task by its id, for example in another process. */
   job(id: number, { queue = this.queue }: { queue?: string | undefined } = {}): JobHandle<Returned<Result>> {
-    return new JobHandle(this.#context.transport, queue, id, decode<Returned<Result>>, false, true);
+    return new JobHandle(this.#context.transport, queue, id, decodeResult<Returned<Result>>);
   }
 
   /** @internal Returns the payload for `input`. */
@@ -130,13 +187,44 @@ export class Task<Input = Record<string, unknown>, Result = unknown> {
     return { ...options, contentType: "application/json", headers: { ...options.headers, task: this.name } };
   }
 
-  #jobOptions<T extends SendOptions>(queue: string, input: unknown, options: T): T {
+  #step(input: unknown, binding: Binding | undefined, options: StepOptions = {}): Step {
+    const [queue, rest] = this.#unmerged("a step of a flow", options);
+    if (binding && typeof binding.into !== "string") {
+      throw invalid(`task ${show(this.name)} needs the name of the argument to receive, but got ${show(binding.into)}`);
+    }
+    const payload = this.encode(input);
+    const checking = binding ? undefined : this.check(payload);
+    const checked = checking instanceof Promise ? checking : undefined;
+    checked?.catch(ignore);
+    return {
+      task: this.name,
+      queue,
+      declaration: this.#declarationOf(queue),
+      binding,
+      returnsFlow: this.#definition.returnsFlow,
+      checked,
+      encode: (idempotencyKey) => encode({ queue }, payload, this.#jobOptions(queue, input, rest, idempotencyKey)),
+    };
+  }
+
+  /** Checks the options of a job that the cluster cannot merge, so that a task does not lose its uniqueness unnoticed. */
+  #unmerged(what: string, options: PrepareOptions): [queue: string, options: MessageOptions] {
+    checkOptions(what, options, PREPARE_OPTIONS);
+    const {
+      queue = this.queue,
+      unique = this.#definition.unique,
+      debounce = this.#definition.debounce,
+      ...rest
+    } = options;
+    if (!unique && !debounce) return [queue, rest];
+    const name = unique ? "unique" : "debounce";
+    throw invalid(`${what} cannot use ${name} of task ${show(this.name)}; pass { ${name}: false }, or use enqueue`);
+  }
+
+  #jobOptions<T extends MessageOptions>(queue: string, input: unknown, options: T, idempotencyKey?: string): T {
     // In Node 20, adding properties to a spread copy of options takes 3 µs, a sixth of an enqueue.
     const headers: Record<string, string> = Object.assign({}, options.headers);
-    this.#definition.hooks.beforeEnqueue(
-      { name: this.name, queue, input, idempotencyKey: options.idempotencyKey },
-      headers,
-    );
+    this.#definition.hooks.beforeEnqueue({ name: this.name, queue, input, idempotencyKey }, headers);
     headers.task = this.name;
     return Object.assign({}, options, { contentType: "application/json", headers });
   }
@@ -146,18 +234,22 @@ export class Task<Input = Record<string, unknown>, Result = unknown> {
     throw invalid(`task ${show(this.name)} has ownQueueOnly, so it cannot be sent to queue ${show(queue)}`);
   }
 
-  async #enqueue(queue: string, input: unknown, options: SendOptions): Promise<JobHandle<Returned<Result>>> {
+  async #enqueue(queue: string, input: unknown, options: EnqueueOptions<never>): Promise<JobHandle<Returned<Result>>> {
     const { transport, producer } = this.#context;
     const declaration = this.#declarationOf(queue);
-    const sendOptions = this.#jobOptions(queue, input, options);
+    const sendOptions = this.#jobOptions(queue, input, options, options.idempotencyKey) as SendOptions;
     const payload = this.encode(input);
     const checking = this.check(payload);
     // Concurrent calls keep their order, unless a schema is asynchronous.
     if (checking instanceof Promise) await checking;
+    const own = this.#definition;
+    if ((options.unique ?? options.debounce ?? own.unique ?? own.debounce) !== undefined) {
+      Object.assign(sendOptions, resolveUniqueness(this.name, own, options, input ?? {}, payload));
+    }
     await abortable(declaration.ensure(), options.signal);
     try {
-      const { id, duplicate } = await producer.send({ queue }, payload, sendOptions);
-      return new JobHandle(transport, queue, id, decode<Returned<Result>>, duplicate, true);
+      const ack = await producer.send({ queue }, payload, sendOptions);
+      return new JobHandle(transport, queue, ack.id, decodeResult<Returned<Result>>, ack);
     } catch (error) {
       if (hasCode(error, "no_such_queue")) declaration.forget();
       throw error;

@@ -2,6 +2,9 @@ import { type CallOptions, checkName, checkOptions, checkType, show } from "../a
 import { ignore } from "../async.js";
 import type { Client } from "../client.js";
 import { invalid } from "../errors.js";
+import type { Flow } from "../flows/flow.js";
+import { FlowHandle, parseFlowId } from "../flows/handle.js";
+import { type FlowOptions, sendFlow } from "../flows/send.js";
 import { encodeSchedule, type ScheduleDefinition, type ScheduleOptions } from "../schedule.js";
 import type { Handler, Run } from "../worker/job.js";
 import type { WorkerOptions } from "../worker/options.js";
@@ -14,6 +17,7 @@ import type { SurvivesJson } from "./json.js";
 import { complete, type Implementation, Runner, type TaskHandler, type TaskOptions } from "./runner.js";
 import type { Schema } from "./schema.js";
 import { Task } from "./task.js";
+import { checkUniqueness, UNIQUENESS_OPTIONS } from "./uniqueness.js";
 
 export interface TasksOptions extends DeclarationOptions {}
 
@@ -64,17 +68,24 @@ export class Tasks {
   task<Input, Parsed, Result>(
     name: string,
     handler: TaskHandler<NoInfer<Parsed>, Result>,
-    options: TaskOptions & { input: Schema<Input, Parsed> },
+    options: TaskOptions<NoInfer<Input>> & { input: Schema<Input, Parsed> },
   ): Task<Input, Result>;
   /** Defines a task. Its handler takes one object of arguments, and may return any JSON value. */
   task<Input extends object = Record<string, never>, Result = unknown>(
     name: string,
     handler: TaskHandler<Input, Result> & SurvivesJson<Input>,
-    options?: TaskOptions,
+    options?: TaskOptions<NoInfer<Input>>,
   ): Task<Input, Result>;
   task(name: string, handler: TaskHandler<never, unknown>, options: TaskOptions & { input?: Schema } = {}): Task {
     const what = `task ${show(name)}`;
-    checkOptions(what, options, ["queue", "input", "ownQueueOnly", ...POLICY_OPTIONS]);
+    checkOptions(what, options, [
+      "queue",
+      "input",
+      "ownQueueOnly",
+      "returnsFlow",
+      ...POLICY_OPTIONS,
+      ...UNIQUENESS_OPTIONS,
+    ]);
     checkPolicy(what, options);
     checkType(`ownQueueOnly of ${what}`, options.ownQueueOnly, "boolean");
     if (typeof handler !== "function") throw invalid(`the handler of ${what} must be a function`);
@@ -86,23 +97,55 @@ export class Tasks {
   /** Declares a task that another program implements, in any language, so that this one can enqueue it. */
   declare<Input = Record<string, unknown>, Result = unknown>(
     name: string,
-    options: { queue?: string | undefined; input?: Schema<Input, unknown> | undefined } = {},
+    options: Pick<TaskOptions<NoInfer<Input>>, "queue" | "unique" | "debounce" | "returnsFlow"> & {
+      input?: Schema<Input, unknown> | undefined;
+    } = {},
   ): Task<Input, Result> {
-    checkOptions(`task ${show(name)}`, options, ["queue", "input"]);
+    checkOptions(`task ${show(name)}`, options, ["queue", "input", "returnsFlow", ...UNIQUENESS_OPTIONS]);
     return this.#define(name, options);
   }
 
   #define<Input, Result>(name: string, options: TaskOptions & { input?: Schema | undefined }): Task<Input, Result> {
-    const { queue = "default", input, ownQueueOnly } = options;
+    const { queue = "default", input, ownQueueOnly, unique, debounce, returnsFlow = false } = options;
     if (this.#names.has(checkName("task", name))) throw invalid(`there is already a task ${show(name)}`);
     if (input !== undefined && typeof input?.["~standard"]?.validate !== "function") {
       throw invalid(`the input of task ${show(name)} must be a Standard Schema, such as one of Zod or Valibot`);
     }
+    checkType(`returnsFlow of task ${show(name)}`, returnsFlow, "boolean");
+    checkUniqueness(name, options);
     const own = this.#register(queue);
     const declarationOf = (other: string) => (other === queue ? own : this.#register(other));
-    const definition = { declarationOf, hooks: this.#hooks, schema: input, ownQueueOnly };
+    const definition = {
+      declarationOf,
+      hooks: this.#hooks,
+      schema: input,
+      ownQueueOnly,
+      unique,
+      debounce,
+      returnsFlow,
+    };
     this.#names.add(name);
     return new Task(this.#client.context, name, queue, definition);
+  }
+
+  /**
+   * Sends a chain, a group or a chord, and resolves when all of its jobs are durable. The first may start before that.
+   * A task with `returnsFlow` can return the handle, which makes the flow's result that of its own job.
+   *
+   * ```ts
+   * const flow = await tasks.enqueue(chord([square.call({ n: 2 }), square.call({ n: 3 })], sum.receive("numbers")));
+   * await flow.result(); // 13
+   * ```
+   *
+   * @throws {@link RejectedError} if nothing was stored, and {@link FlowIncompleteError} if a part was.
+   */
+  enqueue<Result>(flow: Flow<unknown, Result>, options: FlowOptions = {}): Promise<FlowHandle<Result>> {
+    return sendFlow(this.#client.context, flow, options, (queue) => this.#register(queue));
+  }
+
+  /** Returns a handle for a flow by its `id`, for example in another process. */
+  flow<Result = unknown>(id: string): FlowHandle<Result> {
+    return new FlowHandle(this.#client.context.transport, parseFlowId(id));
   }
 
   /** Makes every send of the client declare this queue first. */

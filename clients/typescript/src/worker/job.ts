@@ -1,6 +1,8 @@
 import { checkInteger, show } from "../arguments.js";
 import { backoff, sleep } from "../async.js";
 import { asUnknown, isFull, LeaseEndedError, OutcomeUnknownError, RestanteError } from "../errors.js";
+import { type Dependency, readDependencies } from "../jobs/info.js";
+import { pauseQueue } from "../jobs/pause.js";
 import { encodeAll, Message, type MessageOptions, type Outgoing, replyTo } from "../message.js";
 import { type Payload, truncate } from "../payload.js";
 import type { Owner, Subprocesses } from "../platform/platform.js";
@@ -200,6 +202,19 @@ export class Job extends Message {
   /** Stores the first 256 bytes of `progress` for `JobHandle.info`, in the background. It may be called often. */
   progress(progress: string | number): void {
     this.#run.reportProgress(String(progress));
+  }
+
+  /** Iterates over the jobs that it has waited for, in order and with their states and results. It reads them in pages. */
+  dependencies(): AsyncGenerator<Dependency, void, undefined> {
+    return readDependencies(this.#run.source.transport, this, true, this.#run.signal);
+  }
+
+  /**
+   * Keeps its queue from leasing to any worker for up to a day, as after an HTTP 429. Jobs that are already leased still
+   * run. Throw {@link Postpone} next, to give this one back without spending an attempt.
+   */
+  pauseQueue(durationMs: number): Promise<void> {
+    return pauseQueue(this.#run.source.transport, this.queue, durationMs);
   }
 
   /** Replaces the worker's `jobTimeoutMs` for this job. It counts from the start of the job. */

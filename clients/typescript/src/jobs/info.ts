@@ -1,0 +1,108 @@
+// What the cluster says about a job and its dependencies.
+
+import { segment, show } from "../arguments.js";
+import {
+  JobCancelledError,
+  type JobError,
+  JobExpiredError,
+  JobFailedError,
+  JobForgottenError,
+  NotFoundError,
+} from "../errors.js";
+import { Content } from "../payload.js";
+import type { Transport } from "../transport/transport.js";
+import { type Camel, camel, type Wire } from "../wire.js";
+import type { JobRef } from "./relations.js";
+
+/** The most items that a server puts in a page. */
+export const PAGE_MAX = 500;
+
+/** The three fields in which the HTTP API carries bytes. */
+type Encoded<Name extends string> = Name | `${Name}_json` | `${Name}_base64`;
+
+/** Where a job is, or how it has ended. */
+export type JobState = Wire["JobState"];
+
+/** What a queue knows of a job. Its task, payload, history and relations need feature level 3. */
+export type JobInfo = Camel<Omit<Wire["Job"], Encoded<"result" | "payload"> | "queue">> & {
+  /** The queue that it was sent to. */
+  queue: string;
+  /** What its handler has returned, if anything. A search omits it. */
+  result: Content | undefined;
+  /** Up to 64 KiB of its payload, or 1 KiB in a search or once it has ended. See `payloadTruncated`. */
+  payload: Content | undefined;
+};
+
+/** A job that another waits for. */
+export type Dependency = Camel<Omit<Wire["Dependency"], Encoded<"result">>> & {
+  /** What its handler has returned, if anything. */
+  result: Content | undefined;
+};
+
+export const pathOf = ({ queue, id }: JobRef) => `/queues/${segment("queue", queue)}/jobs/${id}`;
+export const nameOf = ({ queue, id }: JobRef) => `job ${id} of queue ${show(queue)}`;
+
+function content(text: string | null | undefined, base64: string | null | undefined): Content | undefined {
+  return typeof (text ?? base64) === "string" ? new Content(text, base64) : undefined;
+}
+
+export function decodeJob(wire: Wire["Job"]): JobInfo {
+  const { result, result_json: _, result_base64, payload, payload_json: __, payload_base64, ...job } = wire;
+  return {
+    ...camel(job),
+    queue: job.queue as string,
+    result: content(result, result_base64),
+    payload: content(payload, payload_base64),
+  };
+}
+
+export function hasFailed(state: JobState): boolean {
+  return state === "dead_lettered" || state === "cancelled" || state === "expired" || state === "forgotten";
+}
+
+/** The error for a job that has ended without an ack. */
+export function failureOf(job: JobInfo): JobError {
+  switch (job.state) {
+    case "dead_lettered":
+      return new JobFailedError(`${nameOf(job)} has failed: ${job.error ?? "no reason was given"}`, job);
+    case "cancelled":
+      return new JobCancelledError(`${nameOf(job)} was cancelled`, job);
+    case "expired":
+      return new JobExpiredError(`${nameOf(job)} has expired`, job);
+    default:
+      return new JobForgottenError(`there is no record of ${nameOf(job)}; set or raise the queue's resultTtlMs`, job);
+  }
+}
+
+export function dependenciesGone(job: JobRef): NotFoundError {
+  const message = `the dependencies of ${nameOf(job)} are no longer kept: it has ended, or was moved from another queue`;
+  return new NotFoundError(message, { code: "no_such_job" });
+}
+
+/** Yields the dependencies of a job in order, except for the empty barriers with which a flow releases its steps. */
+export async function* readDependencies(
+  transport: Transport,
+  job: JobRef,
+  results: boolean,
+  signal: AbortSignal | undefined,
+): AsyncGenerator<Dependency, void, undefined> {
+  const request = {
+    action: `reading the dependencies of ${nameOf(job)}`,
+    method: "GET",
+    path: `${pathOf(job)}/dependencies`,
+    signal,
+  } as const;
+  for (let from = 0, more = true; more; ) {
+    const page = await transport.request<Wire["Dependencies"]>({
+      ...request,
+      query: { from, limit: PAGE_MAX, results },
+    });
+    if (from > 0 && page.dependencies.length === 0) throw dependenciesGone(job);
+    for (const { position, queue, id, task, state, error, wait, result, result_base64 } of page.dependencies) {
+      from = position + 1;
+      if (wait?.is_barrier && wait.total === 0) continue;
+      yield { position, queue, id, task, state, error, wait: camel(wait), result: content(result, result_base64) };
+    }
+    more = page.more;
+  }
+}
