@@ -141,7 +141,7 @@ const LISTED: &[Probe] = &[
     inferred("JobWaiting", "client.returned", r#""outcome":"Waiting""#).rare(),
     inferred("DependencyNotExpected", "client.returned", "NotExpecting").rare(),
     inferred("DependencyCycleRejected", "client.returned", r#""Cycle""#).rare(),
-    inferred("JobsChanged", "client.returned", r#""changed":2"#).rare(),
+    inferred("JobsChanged", "client.returned", r#""changed":1"#).rare(),
     // Requests and replies.
     inferred("RequestReplied", "client.returned", "Replied(Some"),
     inferred("RequestTimedOut", "client.returned", "Replied(None"),

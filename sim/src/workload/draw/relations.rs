@@ -21,6 +21,10 @@ impl Draw<'_> {
         if let Some(wait) = &mut wait {
             let named = |it: &mut Self| if it.chance(0.4) { it.dependent() } else { it.job_ref() };
             wait.depends_on = self.several(0..=3, named);
+            // Random dependencies hardly ever close a cycle.
+            if awaited_by.is_some() && self.chance(0.4) {
+                wait.depends_on = Vec::from_iter(awaited_by.clone());
+            }
             if !self.is_odd() {
                 wait.depends_on.sort();
                 wait.depends_on.dedup();
