@@ -131,6 +131,15 @@ impl IdArgs {
 
     pub async fn find(&self, client: &Client) -> Result<NamedJob, Failure> {
         let JobRef { queue, id } = self.parse()?.resolve(client, self.record_topic.as_deref()).await?;
+        if self.after_queue.is_some()
+            && queue.parse::<u64>().is_ok()
+            && let Err(Error::Rejected(ErrorCode::NoSuchQueue)) = client.queue(&queue).job(id).info().await
+        {
+            return Err(Failure::new(
+                Exit::Usage,
+                format!("{queue} is not a queue, and this command takes one job id"),
+            ));
+        }
         Ok(NamedJob::new(client, &queue, id))
     }
 }

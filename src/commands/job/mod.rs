@@ -70,7 +70,7 @@ enum Command {
     Retry(Change),
     /// Cancel jobs that have not ended. The worker of a running job is told to stop it
     Cancel(Change),
-    /// Remove dead letters, and jobs that are neither running nor ended, without a record
+    /// Remove dead letters, and jobs that are neither running nor ended, without a record. Their dependents fail
     Delete(Change),
     /// End the wait of jobs that are delayed or retrying
     RunNow(Change),

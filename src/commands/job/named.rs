@@ -102,10 +102,14 @@ impl NamedJob {
                 if done.changed > 0 {
                     return view::print_changed(done, output, format!("{past} {name}"));
                 }
-                let state = self.handle.info().await.context(self.cannot(verb))?.state;
+                let JobDetails { info: JobInfo { state, attempts, error, .. }, wait, .. } =
+                    self.handle.details().await.context(self.cannot(verb))?;
                 let failure = Failure::new(Exit::Rejected, format!("{}; its state is {state}", self.cannot(verb)));
                 let gone = "The dead-letter queue may no longer have it";
                 Err(failure.hint(match (state, action) {
+                    (JobState::DeadLettered, JobAction::Retry) if attempts == 0 && wait.is_some() => {
+                        format!("It has never run: {}. Send it again.", printable(&error.unwrap_or_default()))
+                    }
                     (JobState::DeadLettered, JobAction::Retry) => format!("{gone}.\n{}", view::WHY_NOT_RETRIED),
                     (JobState::DeadLettered, _) => format!("{gone}, or a consumer there holds it."),
                     _ => view::applicable_states(action),

@@ -48,7 +48,7 @@ pub struct FilterArgs {
 fn state() -> impl TypedValueParser<Value = JobState> {
     let value = |state: JobState| {
         PossibleValue::new(state.name()).aliases(match state {
-            JobState::DeadLettered => vec!["dead", "dead-lettered"],
+            JobState::DeadLettered => vec!["dead", "dead-lettered", "failed"],
             JobState::InFlight => vec!["running", "in-flight"],
             JobState::Acked => vec!["succeeded"],
             _ => Vec::new(),
@@ -90,6 +90,11 @@ impl Scope {
             let all = client.queues().await.context("cannot list the queues")?;
             let dead_letter_queues = BTreeSet::from_iter(all.iter().map(|queue| &queue.dead_letter_queue));
             queues.extend(all.iter().map(|queue| &queue.name).filter(|it| !dead_letter_queues.contains(it)).cloned());
+        }
+        for origin in named.iter().filter_map(|name| name.strip_suffix(".dlq")) {
+            output::print_stderr(&format!(
+                "note: `--queue {origin} --state dead` finds dead letters with their errors"
+            ));
         }
         if queues.is_empty() {
             output::print_stderr("note: there is no queue that this user may monitor; name one with --queue");

@@ -258,7 +258,7 @@ impl Command {
             Self::Pause { target: target @ Target { queue, output }, duration: Some(duration) } => {
                 target.of(client).pause_for(*duration).await.context(target.cannot("pause"))?;
                 let done = json!({ "action": "paused", "queue": queue, "duration_ms": duration.as_millis() as u64 });
-                output.print(&done, |_| format!("paused queue {queue} for {}", human_duration(*duration)))
+                output.print(&done, |_| format!("paused queue {queue} for at least {}", human_duration(*duration)))
             }
             Self::Pause { target, duration: None } => {
                 target.of(client).pause().await.context(target.cannot("pause"))?;

@@ -27,9 +27,9 @@ pub struct JobFilter {
     pub since: Option<Timestamp>,
     /// The time that the job's must precede.
     pub until: Option<Timestamp>,
-    /// Text in the last error, or its [`error_kind`]. The case of ASCII letters in text is ignored.
+    /// Text in the last error, or its [`error_kind`]. Case is ignored.
     pub error: Option<String>,
-    /// Text in the payload, ignoring the case of ASCII letters. An ended job has only its first [`limits::ARGUMENTS_BYTES_MAX`].
+    /// Text in the payload, ignoring case. An ended job has only its first [`limits::ARGUMENTS_BYTES_MAX`].
     pub text: Option<String>,
 }
 
@@ -62,9 +62,8 @@ impl JobFilter {
 
     /// Whether it matches a job whose error and arguments are not shortened yet.
     pub fn matches(&self, job: &JobDetails) -> bool {
-        let contains = |text: &[u8], part: &str| {
-            String::from_utf8_lossy(text).to_ascii_lowercase().contains(&part.to_ascii_lowercase())
-        };
+        let contains =
+            |text: &[u8], part: &str| String::from_utf8_lossy(text).to_lowercase().contains(&part.to_lowercase());
         let has_error = |part: &str| {
             job.info.error.as_ref().is_some_and(|error| contains(error.as_bytes(), part) || error_kind(error) == part)
         };
@@ -77,14 +76,17 @@ impl JobFilter {
     }
 }
 
-/// What similar errors have in common: the start of the first line, with `#` for each later word that has a digit.
+/// What similar errors have in common: the start of the first line, with `#` for each later word that has a digit. A status code
+/// stays, because it decides whether a retry can help.
 pub fn error_kind(error: &str) -> String {
     let line = error[..error.floor_char_boundary(limits::SHORT_ERROR_BYTES)].lines().next().unwrap_or_default();
     let is_separator = |c: char| !c.is_alphanumeric() && c != '-' && c != '_';
     let mut kind = String::new();
     for part in line.split_inclusive(is_separator) {
         let word = part.trim_end_matches(is_separator);
-        kind += if !kind.is_empty() && word.contains(|c: char| c.is_ascii_digit()) { "#" } else { word };
+        let before = kind.trim_end_matches(is_separator).to_ascii_lowercase();
+        let is_status = word.len() == 3 && ["http", "status", "code", "error"].iter().any(|it| before.ends_with(it));
+        kind += if !kind.is_empty() && !is_status && word.contains(|c: char| c.is_ascii_digit()) { "#" } else { word };
         kind += &part[word.len()..];
     }
     kind[..kind.floor_char_boundary(120)].to_owned()
@@ -290,4 +292,17 @@ pub struct JobChange {
     /// [`JobPage::as_of`], which makes the step safe to repeat. It skips the jobs that were sent or dead-lettered later, and does
     /// not end a backoff that began later.
     pub as_of: Option<u64>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kind_of_error_keeps_status_codes_but_no_ids() {
+        assert_eq!(
+            error_kind("S3Error: HTTP 503 for order 402 (a1-b2)\ntraceback"),
+            "S3Error: HTTP 503 for order # (#)"
+        );
+    }
 }
