@@ -96,6 +96,12 @@ pub(super) fn actors(dice: &Dice) -> Vec<Actor> {
     [vec![draw(main); dice.pick(&[4, 20])], vec![draw(main), draw(NamespaceId(0)), draw(NamespaceId(1))]].concat()
 }
 
+/// A user who may only send to queues, and so meets the jobs of others that it may neither see nor change.
+pub(super) fn guest(namespace: NamespaceId) -> Actor {
+    let kind = UserKind::External(Claims::permanent(vec![valid_name("sender")]));
+    Actor { namespace, subject: Some(Subject { namespace, name: valid_name("guest"), kind }.into()) }
+}
+
 /// One of the `actors` as it would log in now: under the current id of its user, or with some JWT.
 pub(super) fn logged_in(dice: &Dice, model: &Model, actors: &[Actor]) -> Actor {
     let Actor { namespace, subject } = dice.pick(actors);

@@ -168,6 +168,7 @@ impl Run {
             }
         }
         let actor = draw::logged_in(dice, &self.model, &self.actors);
+        let actor = if self.has_many_flows && dice.one_in(4) { draw::guest(actor.namespace) } else { actor };
         reads::compare(&self.replica, &Draw { dice, model: &self.model, actor: &actor });
     }
 
@@ -216,7 +217,11 @@ impl Run {
             2 => (actor.clone(), draw(dice.choose(&self.earlier)?)?),
             3 => (actor.clone(), distort(&draw(model)?, dice)),
             4..10 if model.work_limit.is_some() => (actor.clone(), Draw { dice, model, actor: &actor }.bulk_command()?),
-            12.. if self.has_many_flows => (actor.clone(), Draw { dice, model, actor: &actor }.flow_command()?),
+            12..15 if self.has_many_flows => {
+                let actor = draw::guest(actor.namespace);
+                (actor.clone(), Draw { dice, model, actor: &actor }.flow_command()?)
+            }
+            15.. if self.has_many_flows => (actor.clone(), Draw { dice, model, actor: &actor }.flow_command()?),
             _ => (actor.clone(), draw(model)?),
         };
         // A leader admits no command that would halt the state machine. Long runs would only be slow.

@@ -6,6 +6,7 @@ use restante_proto::cluster::VoterCount;
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::operation::Operation::*;
 use restante_proto::operation::{MembershipChange, Operation};
+use restante_proto::permission::{Action, Kind, Permission};
 use restante_proto::queue::{QueueSetting, RetrySetting};
 use restante_proto::quota::ClusterQuota;
 use restante_proto::retention::Retention;
@@ -23,6 +24,10 @@ impl Draw<'_> {
         vec![
             Access(AccessChange::CreateNamespace { namespace: valid_name("other"), quotas: vec![] }),
             Access(AccessChange::CreateRole { role: custom.clone(), permissions }),
+            Access(AccessChange::CreateRole {
+                role: valid_name("sender"),
+                permissions: vec![Permission::on_all(Action::Send, Kind::Queue)],
+            }),
             Access(AccessChange::CreateUser { user: valid_name("alice"), roles: roles() }),
             Access(AccessChange::CreateUser { user: valid_name("b.b"), roles: roles() }),
         ]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use restante_proto::command::Command;
+use restante_proto::internal::ANONYMOUS;
 use restante_proto::job::JobState;
 use restante_proto::job::dependencies::{JobRef, JobTarget, OnFailure, Unique, UniqueMode, Wait};
 use restante_proto::job::search::{JobAction, JobChange, JobCursor, JobFilter, JobSearch};
@@ -23,6 +24,7 @@ impl Draw<'_> {
     pub(super) fn flow_command(&self) -> Option<Bytes> {
         let (dice, queue) = (self.dice, self.busy_queue());
         match dice.below(28) {
+            _ if self.producer().is_none() => self.operate(Operation::OpenProducer { name: valid_name(ANONYMOUS) }),
             0..9 => self.send_related(),
             9..12 => self.send_unique(),
             12..18 | 24.. => self.finish_job().or_else(|| {
