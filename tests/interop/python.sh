@@ -15,7 +15,7 @@ ruff format --quiet --check --config pyproject.toml "${sources[@]}"
 
 pip install --quiet --disable-pip-version-check --force-reinstall --no-index --no-deps "$work"/packages/*.whl
 
-mypy --strict python tests generate_sync.py
+mypy --strict python tests generate_*.py
 # The examples see the installed package, as a user's program does.
 (cd ../../examples/python && mypy --strict .)
 # These use Sentry's SDK, which must not reach the internet, and fixed ports.

@@ -11,6 +11,7 @@ from support import eventually
 import restante
 from restante import Client, JobFailedError, Tasks
 from restante._sync import flow_sending
+from restante._sync.flow_reading import FlowReader
 from restante.tasks import Flow, Results, Step, current_job
 from restante.testing import FakeJob
 
@@ -143,17 +144,23 @@ def test_failure_names_its_cause_and_a_retry_continues(app: App) -> None:
         failed.result()
 
 
-def test_cancel_releases_nothing(idle: App) -> None:
+def test_cancel_releases_nothing(idle: App, monkeypatch: pytest.MonkeyPatch) -> None:
     step = idle.echo.step()
     flow = idle.echo.prepare(1).then(idle.tasks.group([step, step.then(step).then(step)])).then(step)
     handle = idle.tasks.flow(flow.enqueue(on_failure="run").id)
     assert handle.progress().states == {"ready": 1, "waiting": 5}
     with pytest.raises(TimeoutError, match="waiting for its dependencies"):
         handle.result(timeout=0)
-    eventually(lambda: idle.queue.info().stats.ready == 1)
+    request, ready = FlowReader._request, set[int]()
+
+    def watch(reader: FlowReader, name: str, *arguments: object) -> object:
+        ready.update(job.id for job in idle.queue.jobs(state="ready"))
+        return request(reader, name, *arguments)
+
+    monkeypatch.setattr(FlowReader, "_request", watch)
     handle.cancel()
     assert handle.progress().states == {"cancelled": 6}
-    assert idle.queue.info().stats.counters.received == 1
+    assert len(ready) == 1
     with pytest.raises(restante.JobCancelledError):
         handle.result()
 

@@ -45,7 +45,7 @@ def test_details_and_statistics(client: Client, queue: Queue) -> None:
     assert (details.task, details.arguments, details.state) == ("divide", b"7", "dead_lettered")
     assert [(str(it.worker)[:8], str(it.error)[:4]) for it in details.history] == [("divider@", "Zero")] * 2
     assert (stats.failed, stats.dead_lettered, sum(stats.running.buckets.values())) == (2, 1, 2)
-    assert [job.retry(), job.retry(), job.delete(), client.find_job(job.id)] == [True, False, True, []]
+    assert [job.retry(), job.retry(), job.delete(), queue.count_jobs()] == [True, False, True, []]
 
 
 def test_pause_and_settings(queue: Queue) -> None:

@@ -87,7 +87,7 @@ def test_wrong_arguments_fail_at_enqueue_and_are_named() -> None:
         store.enqueue(line, datetime.now())
     with pytest.raises(TypeError, match="argument 'key'"):
         add.options(key=5)  # type: ignore[arg-type]
-    with pytest.raises(TypeError, match="'countdown'; expected queue, delay"):
+    with pytest.raises(TypeError, match="'countdown'; expected .*queue, delay"):
         add.options(countdown=5)  # type: ignore[call-arg]
     with pytest.raises(TypeError, match="pass its arguments by name"):
         tasks.declare("other").enqueue(1)

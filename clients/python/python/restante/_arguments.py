@@ -62,7 +62,9 @@ def seconds(duration: Duration | None) -> float | None:
 
 def job(name: str, given: Any) -> tuple[str, int]:
     if not (hasattr(given, "queue") and hasattr(given, "id")):
-        raise TypeError(f"argument '{name}': expected a job's handle or a JobRef, not {type(given).__name__}")
+        raise TypeError(
+            f"argument '{name}': expected a job's handle, a JobRef or flow.last, not {type(given).__name__}"
+        )
     return given.queue, given.id
 
 

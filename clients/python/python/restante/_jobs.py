@@ -74,7 +74,7 @@ class JobFilter(TypedDict, total=False):
     until: datetime | None
     """The instant which that time must precede."""
     error: str | None
-    """Text in the last error, or a `JobCount.error`. The case of ASCII letters is ignored."""
+    """Text in the last error, or a `JobCount.error`. Case is ignored."""
     text: str | None
     """Text in the payload, likewise. An ended job keeps only its first KiB."""
 

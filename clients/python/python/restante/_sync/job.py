@@ -201,7 +201,8 @@ class JobHandle(Handle):
     def _still(self, job: JobInfo, timeout: Duration | None) -> TimeoutError:
         state = {"ready": "waiting for a worker", "waiting": "waiting for its dependencies"}.get(job.state, job.state)
         seconds = _arguments.seconds(timeout)
-        return TimeoutError(f"job {job.id} of queue {self.queue} is still {state} after {seconds} s")
+        error = f"; its last error: {job.error.splitlines()[0]}" if job.error else ""
+        return TimeoutError(f"job {job.id} of queue {self.queue} is still {state} after {seconds} s{error}")
 
     def details(self) -> JobDetails:
         """Like `info`, with the job's task, its arguments, and the worker, the times and the error of each attempt."""

@@ -90,7 +90,7 @@ class Codec:
     """
 
     def __init__(self, task: str, function: Callable[..., Any] | None, *, is_step: bool = False) -> None:
-        self._task = task
+        self._task, self._is_step = task, is_step
         self._function = function or _anything
         self._parameters = list(signature(self._function).parameters.values())[1 if is_step else 0 :]
         for parameter in self._parameters:
@@ -232,7 +232,8 @@ class Codec:
         if self._function is _anything:
             return "it was declared without a signature, so pass its arguments by name"
         if len(positional) > len(self._positional):
-            return f"it takes {len(self._positional)} positional arguments, but {len(positional)} were given"
+            besides = " besides the previous result" if self._is_step else ""
+            return f"it takes {len(self._positional)} positional arguments{besides}, but {len(positional)} were given"
         return f"argument '{next(name for name in self._positional if name in named)}' was given twice"
 
     def decode_arguments(self, payload: bytes) -> dict[str, Any]:
