@@ -51,7 +51,7 @@ async function readQueues(get) {
 
 function QueueFailures({ name }) {
   const [mayConsume, mayManage] = [useMay("consume", "queue", name), useMay("manage", "queue", name)];
-  return mayConsume && html`<${Failures} queue=${name} title="Failures in ${name}" mayManage=${mayManage} />`;
+  return mayConsume && html`<${Failures} queue=${name} title="Failures in ${name}" mayManage=${mayManage} areExpected />`;
 }
 
 export function Jobs() {
@@ -77,8 +77,6 @@ function outcome({ ended_at, error }) {
 }
 
 const ATTEMPT_COLUMNS = [
-  { title: "Started", kind: "wide", cell: ({ started_at }) => dateTime(started_at) },
-  { title: "Worker", kind: "name wide", cell: ({ worker }) => worker ?? NONE },
   {
     title: "Outcome",
     kind: "text",
@@ -86,6 +84,8 @@ const ATTEMPT_COLUMNS = [
       ${outcome(attempt)}
       <div class="narrow muted">${dateTime(attempt.started_at)} ${attempt.worker}</div>`,
   },
+  { title: "Started", kind: "wide", cell: ({ started_at }) => dateTime(started_at) },
+  { title: "Worker", kind: "name wide", cell: ({ worker }) => worker ?? NONE },
   { title: "Ran for", kind: "number", cell: ({ started_at, ended_at }) => between(started_at, ended_at) },
 ];
 

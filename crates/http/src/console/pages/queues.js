@@ -16,6 +16,7 @@ import {
   diagnose,
   workerName,
 } from "../parts/backlog.js";
+import { changeMatching } from "../parts/bulk.js";
 import { Counters, DetailPage, OVERFLOW_FIELD, RETRY_FIELDS, Settings, purge } from "../parts/detail.js";
 import { History } from "../parts/history.js";
 import { RunNow, jobHref, runRetries } from "../parts/jobs.js";
@@ -290,6 +291,8 @@ export function Queue({ name, tab }) {
       });
     const purgeQueue = () =>
       purge({ name, url: `${url}/messages`, count: removable, remark: "Leased and delayed messages stay." });
+    // Cancelling a queue's delayed messages as such would also cancel the jobs that wait for others.
+    const cancelDelayed = waiting > 0 ? () => changeMatching(name, "cancel", { state: "delayed" }) : undefined;
     const figures = [
       {
         label: "Consumers",
@@ -360,7 +363,7 @@ export function Queue({ name, tab }) {
           title: "Delayed",
           count: stats.delayed - waiting,
           content: html`
-            <${Delayed} query=${{ queue: name }} count=${stats.delayed - waiting} mayCancel=${mayManage}
+            <${Delayed} query=${{ queue: name }} count=${stats.delayed - waiting} mayCancel=${mayManage} cancelAll=${cancelDelayed}
               actions=${({ message_id }) => html`<${RunNow} queue=${name} job=${message_id} />`} />`,
         },
         {

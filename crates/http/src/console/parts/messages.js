@@ -172,9 +172,9 @@ export function MessageBrowser({ title = "Messages", url, next, messages, action
 
 /**
  * The delayed messages of a destination. `query` names it, as in `{ queue: "jobs" }`. `count` is their number, if known.
- * `actions(message)` renders further buttons.
+ * `actions(message)` renders further buttons. `cancelAll()` replaces the default way to cancel them all.
  */
-export function Delayed({ query, count, mayCancel, actions }) {
+export function Delayed({ query, count, mayCancel, cancelAll, actions }) {
   const url = withQuery("delayed", query);
   function cancel(what, id) {
     ask({
@@ -196,7 +196,7 @@ export function Delayed({ query, count, mayCancel, actions }) {
         ${actions?.(message)}
         <${Button} kind="small danger" icon="x" onClick=${() => cancel("1 delayed message", message.id)}>Cancel message<//>`}
       toolbar=${(data) => mayCancel && data.delayed.length > 0 && html`
-        <${Button} kind="small danger" onClick=${() => cancel(all(data))}>Cancel all<//>`}
+        <${Button} kind="small danger" onClick=${cancelAll ?? (() => cancel(all(data)))}>Cancel all<//>`}
       empty=${html`
         <${Empty} title="Nothing is delayed">
           A message that is sent with a delay waits here until it is due.

@@ -34,11 +34,11 @@ export function useCounts(queue, filter) {
   return { ...resource, groups, more, format: (count) => `${number(count)}${isPartial ? "+" : ""}` };
 }
 
-/** The failed jobs of a queue by task and error. Renders nothing if there are none. */
-export function Failures({ queue, title = "Failures", mayManage }) {
-  const { groups, more, format } = useCounts(queue, { state: FAILED });
+/** The failed jobs of a queue by task and error. Renders nothing if there are none, and a placeholder only if some `areExpected`. */
+export function Failures({ queue, title = "Failures", mayManage, areExpected }) {
+  const { groups, more, format, isLoading } = useCounts(queue, { state: FAILED });
   const [shown, setShown] = useState(FAILURES_SHOWN);
-  if (groups.length === 0 && !more) return null;
+  if (groups.length === 0 && !more) return areExpected && isLoading && html`<${Card} title=${title}><${Loaded} resource=${{}} /><//>`;
 
   const filterOf = ({ state, task, error }) => ({ state, task: task ?? undefined, error: error || undefined });
   // A filter cannot ask for the absence of a task or an error, and it also matches a longer error.
@@ -49,13 +49,16 @@ export function Failures({ queue, title = "Failures", mayManage }) {
   const retry = (group) =>
     groups.every((other) => other === group || !covers(group, other)) &&
     html`<${Button} kind="small" icon="undo-2" onClick=${() => changeMatching(queue, "retry", filterOf(group))}>Retry<//>`;
-  const error = (group) => html`<a href=${searchHref(queue, filterOf(group))}>${group.error || "No error was given"}</a>`;
+  // On the queue's own page, a link changes only the list below, which may be out of view.
+  const showList = () => document.querySelector(".filters")?.scrollIntoView({ block: "center" });
+  const link = (filter, text) => html`<a href=${searchHref(queue, filter)} onClick=${showList}>${text}</a>`;
+  const error = (group) => link(filterOf(group), group.error || "No error was given");
   const columns = [
     {
       title: "Task",
       kind: "name",
       cell: (group) => html`
-        <a href=${searchHref(queue, { state: group.state, task: group.task })}><${TaskName} task=${group.task} /></a>
+        ${link({ state: group.state, task: group.task }, TaskName(group))}
         <div class="narrow muted">${error(group)}<br /><${JobState} state=${group.state} /></div>`,
     },
     { title: "Error", kind: "text wide", cell: error },
