@@ -1580,9 +1580,9 @@ export interface components {
              * @description The time that the job's must precede, in RFC 3339.
              */
             until?: string | null;
-            /** @description Text in the last error, ignoring the case of ASCII letters, or the `error` of a count. */
+            /** @description Text in the last error, ignoring case, or the `error` of a count. */
             error?: string | null;
-            /** @description Text in the payload, ignoring the case of ASCII letters. */
+            /** @description Text in the payload, ignoring case. */
             text?: string | null;
         };
         /** @description A job in a queue of the caller's namespace. */

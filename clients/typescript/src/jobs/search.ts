@@ -29,9 +29,9 @@ export interface JobFilter {
   since?: Date | undefined;
   /** The time that the job's must precede. */
   until?: Date | undefined;
-  /** Text in its last error, ignoring the case of ASCII letters, or the `error` of a count. */
+  /** Text in its last error, ignoring case, or the `error` of a count. */
   error?: string | undefined;
-  /** Text in its payload, ignoring the case of ASCII letters. An ended job has only its first KiB. */
+  /** Text in its payload, ignoring case. An ended job has only its first KiB. */
   text?: string | undefined;
 }
 
