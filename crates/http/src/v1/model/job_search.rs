@@ -27,10 +27,10 @@ pub struct JobFilterRequest {
     /// The time that the job's must precede, in RFC 3339.
     #[cfg_attr(test, schema(format = DateTime))]
     until: Option<String>,
-    /// Text in the last error, ignoring the case of ASCII letters, or the `error` of a count.
+    /// Text in the last error, ignoring case, or the `error` of a count.
     #[cfg_attr(test, schema(min_length = 1, max_length = 256))]
     error: Option<String>,
-    /// Text in the payload, ignoring the case of ASCII letters.
+    /// Text in the payload, ignoring case.
     #[cfg_attr(test, schema(min_length = 1, max_length = 256))]
     text: Option<String>,
 }

@@ -48,10 +48,10 @@ struct SearchParams {
     /// The time that the job's must precede, in RFC 3339.
     #[param(format = DateTime)]
     until: Option<String>,
-    /// Text in the last error, ignoring the case of ASCII letters, or the `error` of a count.
+    /// Text in the last error, ignoring case, or the `error` of a count.
     #[param(min_length = 1, max_length = 256)]
     error: Option<String>,
-    /// Text in the payload, ignoring the case of ASCII letters.
+    /// Text in the payload, ignoring case.
     #[param(min_length = 1, max_length = 256)]
     text: Option<String>,
     /// The `next` of the previous page, or the `start` of another search.
