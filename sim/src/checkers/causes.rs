@@ -460,7 +460,7 @@ impl<'b, 'a> Suspect<'b, 'a> {
         let holders = Vec::from_iter(holders.filter(|(it, _)| self.has_left(it) || self.is_detached_for(it)));
         self.require(!holders.is_empty(), Guarantee::Exclusive, "a consumer was detached, but not by the application")?;
         let Some(delivered) = delivered else { return Ok(()) };
-        // A job that counts as started loses an attempt with its consumer.
+        // A job that counts as started loses an attempt with its consumer, unless it was cancelled.
         let started = self.audit.state(self.logged.state).consumers.get(&consumer).map(|it| it.started);
         let has_run = |tag| {
             holders.iter().any(|(holder, _)| {
@@ -469,8 +469,10 @@ impl<'b, 'a> Suspect<'b, 'a> {
                     || holder.deliveries().any(|(_, id, _)| id == DeliveryId::Lease(consumer, tag))
             })
         };
-        let is_unfair =
-            |event: &Event| matches!(*event, Event::LeaseEnded { tag, .. } if Some(tag) <= started && !has_run(tag));
+        let is_unfair = |event: &Event| {
+            matches!(*event, Event::LeaseEnded { tag, lease, .. }
+                if Some(tag) <= started && !lease.is_cancelled && !has_run(tag))
+        };
         let rule = "a job loses an attempt, although the application never got it";
         self.require(!self.logged.step.events.iter().any(is_unfair), Guarantee::Honest, rule)?;
         // No message is left up to the ack floor, so a consumer may count those offsets as received.

@@ -250,7 +250,8 @@ fn compare_queues(namespace: NamespaceId, before: &StateMachine, after: &StateMa
         Vec::from_iter(listings::queues(state, namespace).into_iter().map(|queue| {
             let messages = single_messages(listings::queued(state, namespace, &queue.name));
             let (id, stats) = (renewed(queue.id, state, before), Stats { consumers: 0, ..queue.stats });
-            (QueueInfo { id, stats, ..queue }, messages)
+            // Whether all have declined a job depends on the connected consumers.
+            (QueueInfo { id, stats, declined_by_all: 0, ..queue }, messages)
         }))
     };
     expect_equal("queues", &queues(before), &queues(after))
