@@ -209,7 +209,7 @@ impl Draw<'_> {
                 // The same send every time, so that its idempotency key finds a duplicate.
                 let options = SendOptions { idempotency_key: Some(99), ..SendOptions::default() };
                 let send = Command::SendWithOptions { producer, sequence, confirmed, to: Target::Broadcast, options };
-                return encode(send, &[self.content()]);
+                return encode(send, &[encode_content(&Headers::new(), b"")]);
             }
             _ => Command::CollectReceipts {
                 producer,
