@@ -125,7 +125,7 @@ fn invalid_arguments_exit_with_2_and_a_reason() {
         (&["queue", "create", "q", "--burst", "5"], "--rate-limit"),
         (&["queue", "set", "q", "--rate-limit", "none", "--burst", "5"], "--burst cannot be used"),
         (&["queue", "set", "q", "--jitter", "101"], "0 to 100"),
-        (&["job", "show", "q", "first"], "'first'"),
+        (&["job", "show", "q", "first"], "\"first\" is not a job id"),
         (&["schedule", "create", "s", "--queue", "q"], "--cron"),
         (&["schedule", "create", "s", "--every", "1s"], "--queue"),
         (&["schedule", "create", "s", "--queue", "q", "--every", "10ms"], "not 10 ms"),
