@@ -21,6 +21,10 @@ impl Draw<'_> {
         if let Some(wait) = &mut wait {
             let named = |it: &mut Self| if it.chance(0.4) { it.dependent() } else { it.job_ref() };
             wait.depends_on = self.several(0..=3, named);
+            // Random dependencies hardly ever close a cycle.
+            if awaited_by.is_some() && self.chance(0.4) {
+                wait.depends_on = Vec::from_iter(awaited_by.clone());
+            }
             if !self.is_odd() {
                 wait.depends_on.sort();
                 wait.depends_on.dedup();
@@ -31,9 +35,7 @@ impl Draw<'_> {
 
     /// The next job of a flow: its last one, or one that is `awaited_by` another.
     pub(in crate::workload) fn flow_step(&mut self, awaited_by: Option<JobRef>) -> Arc<JobTarget> {
-        // Random dependencies hardly ever close a cycle.
-        let depends_on = Vec::from_iter(awaited_by.clone().filter(|_| self.chance(0.25)));
-        let wait = (awaited_by.is_none() || self.chance(0.25)).then(|| Wait { depends_on, ..self.wait(1..=3) });
+        let wait = (awaited_by.is_none() || self.chance(0.2)).then(|| self.wait(1..=3));
         Arc::new(JobTarget { queue: self.consumed_queue(), unique: None, wait, awaited_by })
     }
 
