@@ -209,7 +209,7 @@ test("jobs are searched, counted by task, and deleted in bulk through a lost res
   await admin.fill({ Task: "charge_card", "Arguments contain": '"order":7}' }, page);
   await admin.see("1 job matches");
   await page.getByRole("table", { name: "Jobs" }).getByRole("link").click();
-  await admin.see(/clerk.*CardDeclined: card 8/, page.getByRole("table", { name: "Attempts" }));
+  await admin.see(/CardDeclined: card 8.*clerk/, page.getByRole("table", { name: "Attempts" }));
   await admin.see('"order": 7');
   await admin.go("queues/shop/tasks", "shop");
   await admin.see("100% in all", admin.row("resize"));
