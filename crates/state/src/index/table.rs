@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 use std::collections::hash_map::Entry;
 use std::io;
 use std::ops::ControlFlow;
+use std::sync::{Mutex, PoisonError};
 
+use rangemap::RangeSet;
 use restante_proto::records::{Change, PackedRecords};
 use rustc_hash::FxHashMap;
 use serde::de::DeserializeOwned;
@@ -19,6 +21,9 @@ use super::store::SharedStore;
 
 /// Approximate memory of one changed row, including its share of the map and of a flush, in bytes.
 pub(crate) const CHANGED_ROW_BYTES: u64 = 320;
+
+/// A search remembers a gap if it has passed at least this many changed rows.
+const GAP_ROWS_MIN: usize = 3;
 
 /// The value type of a table.
 pub(crate) trait Row: Clone + Serialize + DeserializeOwned {
@@ -70,6 +75,9 @@ pub(crate) struct Table<const N: usize, V> {
     /// For each range that [`Table::first_in`] has searched since the last flush: no row in it that is only in the
     /// store precedes this key. `None` if there is no such row.
     stored_from: FxHashMap<[[u64; N]; 2], Option<[u64; N]>>,
+    /// Ranges in which a search has found every stored row changed. Without them, removing many adjacent rows, each
+    /// after a search, would take quadratic time.
+    gaps: Mutex<RangeSet<[u64; N]>>,
     /// Holds the row that is being encoded.
     scratch: Vec<u8>,
 }
@@ -91,6 +99,7 @@ impl<const N: usize, V> Table<N, V> {
             summary,
             in_memory: 0,
             stored_from: FxHashMap::default(),
+            gaps: Mutex::default(),
             scratch: Vec::new(),
         }
     }
@@ -235,15 +244,28 @@ impl<const N: usize, V: Row> Table<N, V> {
     fn first_stored(&self, from: [u64; N], to: [u64; N]) -> io::Result<Option<([u64; N], V)>> {
         let written = self.written[self.written.partition_point(|(key, _)| *key < from)..].iter();
         let written = written.take_while(|(key, _)| *key <= to).find(|(key, _)| !self.changed.contains_key(key));
-        let ([from, to], mut stored) =
-            ([from, written.map_or(to, |(key, _)| *key)].map(|ids| RowKey::new(V::KIND, ids)), Ok(None));
-        self.store.scan(&from, &to, &mut |key, value| {
-            stored = records::ids_of(key).and_then(|key| match self.changed.contains_key(&key) {
-                true => Ok(None),
-                false => Ok(Some((key, records::decode_all(value)?))),
-            });
-            if matches!(stored, Ok(None)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        })?;
+        let (to, mut gaps) =
+            (written.map_or(to, |(key, _)| *key), self.gaps.lock().unwrap_or_else(PoisonError::into_inner));
+        let (mut stored, mut passed, mut last_passed) = (Ok(None), 0, from);
+        let mut resume_at = Some(gaps.get(&from).map_or(from, |gap| gap.end));
+        while let Some(start) = resume_at.take().filter(|start| *start <= to) {
+            self.store.scan(&RowKey::new(V::KIND, start), &RowKey::new(V::KIND, to), &mut |key, value| {
+                stored = records::ids_of(key).and_then(|key| {
+                    if !self.changed.contains_key(&key) {
+                        return Ok(Some((key, records::decode_all(value)?)));
+                    }
+                    (passed, last_passed, resume_at) = (passed + 1, key, gaps.get(&key).map(|gap| gap.end));
+                    Ok(None)
+                });
+                match (&stored, resume_at) {
+                    (Ok(None), None) => ControlFlow::Continue(()),
+                    _ => ControlFlow::Break(()),
+                }
+            })?;
+        }
+        if passed >= GAP_ROWS_MIN && from < last_passed {
+            gaps.insert(from..last_passed);
+        }
         Ok(stored.map_err(unreadable)?.or_else(|| written.cloned()))
     }
 
@@ -333,7 +355,7 @@ impl<const N: usize, V: Row> Table<N, V> {
         self.written = Vec::new();
         let present = || self.changed.iter().filter(|(_, changed)| changed.value.is_some()).map(|(key, _)| *key);
         (self.in_memory, self.order) = (present().count() as u64, present().filter(|_| V::ORDERED).collect());
-        self.stored_from = FxHashMap::default();
+        (self.stored_from, self.gaps) = Default::default();
     }
 }
 
@@ -372,14 +394,52 @@ pub(super) fn unreadable(error: BadRecord) -> io::Error {
 mod tests {
     use std::collections::BTreeMap;
     use std::sync::Arc;
+    use std::sync::atomic::{AtomicU64, Ordering};
 
     use proptest::prelude::*;
 
     use super::*;
-    use crate::index::store::MemoryStore;
+    use crate::index::store::{MemoryStore, RecordStore, RecordVisitor};
 
     impl Row for u8 {
         const KIND: Kind = Kind::Run;
+    }
+
+    /// Counts the records that scans visit.
+    #[derive(Debug, Default)]
+    struct CountingStore(MemoryStore, AtomicU64);
+
+    impl RecordStore for CountingStore {
+        fn get(&self, key: &[u8]) -> io::Result<Option<bytes::Bytes>> {
+            self.0.get(key)
+        }
+
+        fn scan(&self, from: &[u8], to: &[u8], visit: RecordVisitor<'_>) -> io::Result<()> {
+            self.0.scan(from, to, &mut |key, value| {
+                self.1.fetch_add(1, Ordering::Relaxed);
+                visit(key, value)
+            })
+        }
+    }
+
+    #[test]
+    fn searches_pass_over_removed_rows_in_linear_time() {
+        const ROWS: u64 = 1000;
+        for ascends in [true, false] {
+            let (store, mut changes) = (Arc::new(CountingStore::default()), Vec::new());
+            let mut table = Table::<1, u8>::open(SharedStore(store.clone()), Summary::default());
+            (0..=ROWS).for_each(|key| table.insert([key], 0));
+            table.take_changes(&mut changes);
+            store.0.apply(&changes);
+            table.changes_durable();
+            for step in 0..ROWS {
+                let (key, from, next) =
+                    if ascends { (step, 0, step + 1) } else { (ROWS - 1 - step, ROWS - 1 - step, ROWS) };
+                table.remove([key]).unwrap();
+                assert_eq!(table.first([from], [ROWS]).unwrap().map(|(key, _)| key), Some([next]));
+            }
+            assert!(store.1.load(Ordering::Relaxed) < 10 * ROWS, "visited {:?} records", store.1);
+        }
     }
 
     proptest! {
