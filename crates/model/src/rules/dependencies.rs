@@ -41,7 +41,7 @@ impl Model {
         self.remove_if_unused(job);
     }
 
-    /// A dead letter that leaves its dead-letter queue has failed for good, unless it is [revived](Self::revive).
+    /// A dead letter that leaves its dead-letter queue has failed permanently, unless it is [revived](Self::revive).
     pub(super) fn lose_dead_letter(&mut self, stored: &Stored) {
         if let Some(job) = stored.charged_to.map(|log| (log, stored.message.id))
             && self.nodes.get_mut(&job).is_some_and(|node| std::mem::take(&mut node.is_dead_letter))

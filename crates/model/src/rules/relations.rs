@@ -87,7 +87,7 @@ impl Model {
         self.shows_job(actor, of, node.sender.as_ref()).then_some((key, node))
     }
 
-    /// A dead letter from release 0.2, or from an earlier queue with this name, has failed for good.
+    /// A dead letter from release 0.2, or from an earlier queue with this name, has failed permanently.
     fn new_node(&self, of: &Destination, id: MessageId) -> Option<Node> {
         let at = self.locate(of, id)?;
         let (job, copy) = (self.job_at(of, at), self.copy_at(of, at));

@@ -112,7 +112,7 @@ impl Logs<'_> {
         }
     }
 
-    /// Leaves the dependents from the id `from` on to a later step, unless this step has marked the job anew.
+    /// Leaves the dependents from the id `from` on to a later step, unless this step has marked the job again.
     fn continue_later(&mut self, job: JobKey, from: u64) -> io::Result<()> {
         if self.index.jobs.marks.get(job)?.is_none() {
             self.index.jobs.marks.insert(job, Mark(from));
