@@ -1,7 +1,7 @@
 //! What `apply` knows of the contents of jobs.
 //!
 //! It never reads the contents of a run, which can be large. So a send stores the task and the start of the arguments of its jobs
-//! beside the run, unless there is nothing to store. An inline message needs no such row.
+//! beside the run, if one has a task or its queue keeps results. An inline message needs no such row.
 
 use bytes::Bytes;
 use restante_proto::Name;
@@ -28,7 +28,7 @@ pub(crate) struct JobOrigin {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JobSummary {
     pub task: Option<Name>,
-    /// The start of the payload and its whole size, if [`JobOrigin::keeps_arguments`].
+    /// The start of the payload and its whole size.
     pub arguments: Bytes,
     pub payload_bytes: u32,
 }
@@ -48,7 +48,7 @@ impl Row for Summaries {
 }
 
 impl Summaries {
-    /// The rows for a run. Empty if they would say nothing.
+    /// The rows for a run. Empty if nothing needs them.
     pub fn of(origin: JobOrigin, sizes: impl ExactSizeIterator<Item = u32> + Clone, contents: &[u8]) -> Vec<Self> {
         let rows = sizes.len().div_ceil(SUMMARIES_PER_ROW);
         let mut jobs = sizes.scan(contents, |rest, size| rest.split_off(..size as usize)).map(task_and_payload);
@@ -58,8 +58,7 @@ impl Summaries {
         let row = |_| {
             let (mut row, mut arguments) = (Self::default(), Vec::new());
             for (task, payload) in jobs.by_ref().take(SUMMARIES_PER_ROW) {
-                let (task, payload) =
-                    (task.and_then(|task| row.add_task(task)), if origin.keeps_arguments { payload } else { &[] });
+                let task = task.and_then(|task| row.add_task(task));
                 arguments.extend_from_slice(start_of(payload, ARGUMENTS_BYTES_MAX));
                 row.jobs.push((task, arguments.len() as u32, payload.len() as u32));
             }

@@ -27,7 +27,12 @@ fn described(
     summary: Option<JobSummary>,
     history: Vec<Attempt>,
 ) -> EndedJob {
-    let details = origin.map(|_| Box::new(EndedDetails { summary: summary.unwrap_or_default(), sent_at, history }));
+    let summary = match summary.unwrap_or_default() {
+        summary if origin.is_some_and(|origin| origin.keeps_arguments) => summary,
+        // Whether such a job has a summary depends on the others in its run.
+        JobSummary { task, .. } => JobSummary { task, ..JobSummary::default() },
+    };
+    let details = origin.map(|_| Box::new(EndedDetails { summary, sent_at, history }));
     EndedJob { sender: origin.map(|origin| origin.sender), details, ..EndedJob::default() }
 }
 

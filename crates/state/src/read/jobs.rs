@@ -24,15 +24,23 @@ use crate::index::deadline::Deadline;
 use crate::index::log::{Located, LogId};
 use crate::index::relations::DependsOn;
 use crate::index::store::inconsistent;
+use crate::index::summaries::SUMMARIES_PER_ROW;
 
 /// The units that it takes to find a job by its id.
 const LOOKUP_UNITS: u64 = 8 * WorkBudget::ROW;
 
 /// The contents of the run that was read last, and the size of all that were read.
-#[derive(Default)]
 pub(super) struct ContentCache {
     last: Option<(MessageId, Bytes)>,
     pub read_bytes: u64,
+    /// Whether the start of each payload is enough. A job's summary then saves reading its whole run.
+    accepts_summaries: bool,
+}
+
+impl ContentCache {
+    pub fn new(accepts_summaries: bool) -> Self {
+        Self { last: None, read_bytes: 0, accepts_summaries }
+    }
 }
 
 fn may_use(grants: &Grants, queue: &Destination) -> bool {
@@ -68,7 +76,7 @@ impl Reader<'_> {
         };
         let may_read =
             grants.allows(Action::Consume, Kind::Queue, &job.queue) || is_sender(grants, found.sender(self.index)?);
-        let mut details = self.describe_job(key, found, &mut ContentCache::default())?;
+        let mut details = self.describe_job(key, found, &mut ContentCache::new(false))?;
         details.arguments =
             Bytes::copy_from_slice(start_of(&details.arguments, if may_read { SHOWN_PAYLOAD_BYTES_MAX } else { 0 }));
         let (row, mut from) = ([self.catalog.destinations.get(key).log_id().0, job.id.0], 0);
@@ -83,7 +91,7 @@ impl Reader<'_> {
         Ok(details)
     }
 
-    /// The details of a job of the queue at `key`, with all that is stored of its payload, and without its dependents.
+    /// The details of a job of the queue at `key`, with as much of its payload as `cache` asks for, and without its dependents.
     pub(super) fn describe_job(&self, key: u32, job: FoundJob, cache: &mut ContentCache) -> io::Result<JobDetails> {
         let (queue, mut details) = (self.catalog.destinations.get(key), JobDetails::new(job.info));
         if self.catalog.queue(key)?.jobs.relation_bytes > 0 {
@@ -114,16 +122,25 @@ impl Reader<'_> {
 
     fn add_content(&self, details: &mut JobDetails, message: &Located, cache: &mut ContentCache) -> io::Result<()> {
         let (id, run) = (message.span.run, self.index.run_of(message)?);
+        let position = run.indexes(message.span)?;
+        details.sent_at = Some(run.timestamp);
+        if cache.accepts_summaries && run.has_summaries && message.inline.is_none() {
+            let row = self.index.jobs.summaries.get([id.0, (position.start / SUMMARIES_PER_ROW) as u64])?;
+            let summary = row.and_then(|row| row.get(position.start % SUMMARIES_PER_ROW));
+            let summary = summary.ok_or_else(|| inconsistent("a job has no summary"))?;
+            (details.task, details.arguments, details.payload_bytes) =
+                (summary.task, summary.arguments, summary.payload_bytes);
+            return Ok(());
+        }
         let contents = match (&message.inline, cache.last.take()) {
             (Some(inline), _) => inline.shared_content(),
             (_, Some((last, contents))) if last == id => contents,
             _ => self.index.read_contents(id, &run).inspect(|read| cache.read_bytes += read.len() as u64)?,
         };
-        let position = run.indexes(message.span)?;
         let content = contents.get(run.sizes.sum(0..position.start) as usize..run.sizes.sum(0..position.end) as usize);
         let (task, payload) =
             task_and_payload(content.ok_or_else(|| inconsistent("the contents of a run are too short"))?);
-        (details.task, details.sent_at) = (task.and_then(|task| Name::new(task).ok()), Some(run.timestamp));
+        details.task = task.and_then(|task| Name::new(task).ok());
         (details.arguments, details.payload_bytes) = (contents.slice_ref(payload), payload.len() as u32);
         cache.last = Some((id, contents));
         Ok(())

@@ -39,7 +39,7 @@ pub(super) fn search<'a>(grants: &'a Grants, request: &'a JobSearch, mut bytes_l
     let JobSearch { queue, filter, limit, .. } = request;
     let (mut cursor, mut jobs, mut units) = (request.from, Vec::new(), 0);
     let (mut cache, mut counts) =
-        (ContentCache::default(), BTreeMap::<(Option<Name>, JobState, Option<String>), u64>::new());
+        (ContentCache::new(filter.text.is_none()), BTreeMap::<(Option<Name>, JobState, Option<String>), u64>::new());
     Scan::new(move |reader, step| {
         filter.check()?;
         let (key, mut row) = (reader.catalog.queue_key(grants.namespace(), queue)?, None);
@@ -144,7 +144,8 @@ impl Reader<'_> {
         let Some(found) = dead_letters.inbox.log.first(&self.index.spans, from, u64::MAX)?.map(Located::head) else {
             return Ok(None);
         };
-        let is_later = dead_letters.annotation(self.index, found.first)?.is_some_and(|it| it.failed_in > as_of);
+        let is_later = as_of < self.catalog.applied
+            && dead_letters.annotation(self.index, found.first)?.is_some_and(|it| it.failed_in > as_of);
         Ok(Some(([found.first + 1, 0], self.catalog.dead_job(self.index, queue, holder, found)?.filter(|_| !is_later))))
     }
 
