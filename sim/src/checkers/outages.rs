@@ -10,6 +10,7 @@ use restante_proto::limits::LEASE_TICK_MS;
 use super::audit::{Audit, Checked, ensure};
 use crate::guarantee::{Guarantee, Subject, Violation};
 use crate::history::Applied;
+use crate::plan::{DiskFault, Fault};
 
 /// The longest part of an outage that may count against a lease, in milliseconds: the interval of the leader's ticks, as
 /// much again until one is overdue, and a heartbeat.
@@ -44,6 +45,17 @@ fn may_have_stalled(audit: &Audit<'_>, from: Duration, to: Duration) -> bool {
         || audit.plan.client_names().iter().all(|client| audit.history.health.is_disturbed(client, from..to))
 }
 
+/// Whether every majority had a slow disk between two times, and nothing worse happened. The liveness checker demands progress of
+/// such a majority, so it is a quorum, and P9 excludes none of that time from leases.
+fn had_slow_quorum(audit: &Audit<'_>, from: Duration, to: Duration) -> bool {
+    let active = || audit.history.faults.iter().filter(|it| it.during.start <= to && from <= it.during.end);
+    let is_slow = |server: &&String| {
+        active().any(|it| matches!(&it.fault, Fault::Disk(DiskFault::SlowSync(host, _)) if host == *server))
+    };
+    active().all(|it| audit.plan.is_mere_slowness(&it.fault))
+        && 2 * audit.plan.servers.iter().filter(is_slow).count() >= audit.plan.servers.len()
+}
+
 /// Checks the entries that the leader stamped while `last` was the newest committed one. It has several in flight, so the
 /// time between two stamps may be short even in a long outage.
 fn check_stall(audit: &Audit<'_>, last: &Applied, later: &[&Applied]) -> Checked {
@@ -54,10 +66,13 @@ fn check_stall(audit: &Audit<'_>, last: &Applied, later: &[&Applied]) -> Checked
     let mut previous = last;
     for entry in later[..1].iter().chain(later[1..].iter().take_while(|it| quiet_ms(it) < outage_ms)) {
         let is_overdue = quiet_ms(entry) > unnoticed_ms && has_leases(&last.state) && has_leases(&previous.state);
-        ensure(!is_overdue || entry.follows_outage == Some(true), || {
-            violation(entry, "leases were not extended after a stall")
-                .answers("follows_outage", format!("no flag, {} ms after entry {}", quiet_ms(entry), last.index))
-        })?;
+        ensure(
+            !is_overdue || entry.follows_outage == Some(true) || had_slow_quorum(audit, last.at, later[0].at),
+            || {
+                violation(entry, "leases were not extended after a stall")
+                    .answers("follows_outage", format!("no flag, {} ms after entry {}", quiet_ms(entry), last.index))
+            },
+        )?;
         previous = entry;
     }
     Ok(())
