@@ -45,8 +45,8 @@ fn may_have_stalled(audit: &Audit<'_>, from: Duration, to: Duration) -> bool {
         || audit.plan.client_names().iter().all(|client| audit.history.health.is_disturbed(client, from..to))
 }
 
-/// Whether every majority had a slow disk between two times, and nothing worse happened. The liveness checker demands progress of
-/// such a majority, so it is a quorum, and P9 excludes none of that time from leases.
+/// Whether at least half of the servers had slow syncs between `from` and `to`, and all active faults only slowed the cluster.
+/// It then still had a quorum, so P9 does not require leases to be extended.
 fn had_slow_quorum(audit: &Audit<'_>, from: Duration, to: Duration) -> bool {
     let active = || audit.history.faults.iter().filter(|it| it.during.start <= to && from <= it.during.end);
     let is_slow = |server: &&String| {

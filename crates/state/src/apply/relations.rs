@@ -168,7 +168,7 @@ fn node_for(logs: &mut Logs<'_>, found: FoundJob) -> io::Result<(Node, Option<By
         Place::Queued(message) | Place::Scheduled(message) => (false, logs.index.task_of(message)?),
     };
     let mut is_dead_letter = false;
-    // The node would not learn of the removal of a dead letter that 0.2 has stored, so that counts as failed permanently.
+    // Deleting a dead letter that 0.2 has stored notifies no dependent job, so treat that dependency as permanently failed.
     if let Place::DeadLetter(key, message) = &found.place {
         let annotation = logs.catalog.destinations.get(*key).annotation(logs.index, message.first)?;
         is_dead_letter =

@@ -1,7 +1,7 @@
 //! What `apply` knows of the contents of jobs.
 //!
 //! It never reads the contents of a run, which can be large. So a send stores the task and the start of the arguments of its jobs
-//! beside the run, if one has a task or its queue keeps results. An inline message needs no such row.
+//! in summary rows, if any of them has a task or the queue keeps results. An inline message is small, and is read directly.
 
 use bytes::Bytes;
 use restante_proto::Name;
@@ -48,7 +48,7 @@ impl Row for Summaries {
 }
 
 impl Summaries {
-    /// The rows for a run. Empty if nothing needs them.
+    /// Builds the summary rows for a run (one batch of sends). Returns none if no job has a task and no results are kept.
     pub fn of(origin: JobOrigin, sizes: impl ExactSizeIterator<Item = u32> + Clone, contents: &[u8]) -> Vec<Self> {
         let rows = sizes.len().div_ceil(SUMMARIES_PER_ROW);
         let mut jobs = sizes.scan(contents, |rest, size| rest.split_off(..size as usize)).map(task_and_payload);

@@ -22,7 +22,7 @@ use super::store::SharedStore;
 /// Approximate memory of one changed row, including its share of the map and of a flush, in bytes.
 pub(crate) const CHANGED_ROW_BYTES: u64 = 320;
 
-/// A search remembers a gap if it has passed at least this many changed rows.
+/// A scan adds a key range to `Table::gaps` if it has skipped at least this many deleted or overwritten rows.
 const GAP_ROWS_MIN: usize = 3;
 
 /// The value type of a table.
@@ -75,8 +75,8 @@ pub(crate) struct Table<const N: usize, V> {
     /// For each range that [`Table::first_in`] has searched since the last flush: no row in it that is only in the
     /// store precedes this key. `None` if there is no such row.
     stored_from: FxHashMap<[[u64; N]; 2], Option<[u64; N]>>,
-    /// Ranges in which a search has found every stored row changed. Without them, removing many adjacent rows, each
-    /// after a search, would take quadratic time.
+    /// Key ranges whose rows on disk are all deleted or overwritten in memory. Scans skip these ranges; otherwise a bulk
+    /// deletion would read the same deleted rows again and again, in quadratic time.
     gaps: Mutex<RangeSet<[u64; N]>>,
     /// Holds the row that is being encoded.
     scratch: Vec<u8>,

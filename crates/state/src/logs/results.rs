@@ -29,7 +29,7 @@ fn described(
 ) -> EndedJob {
     let summary = match summary.unwrap_or_default() {
         summary if origin.is_some_and(|origin| origin.keeps_arguments) => summary,
-        // Whether such a job has a summary depends on the others in its run.
+        // The queue kept no results at the send. Drop the arguments, so that the record does not depend on batching.
         JobSummary { task, .. } => JobSummary { task, ..JobSummary::default() },
     };
     let details = origin.map(|_| Box::new(EndedDetails { summary, sent_at, history }));

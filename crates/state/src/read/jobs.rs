@@ -91,7 +91,7 @@ impl Reader<'_> {
         Ok(details)
     }
 
-    /// The details of a job of the queue at `key`, with as much of its payload as `cache` asks for, and without its dependents.
+    /// Describes a job of the queue at `key`, without its dependents. The payload may be truncated if `cache` accepts summaries.
     pub(super) fn describe_job(&self, key: u32, job: FoundJob, cache: &mut ContentCache) -> io::Result<JobDetails> {
         let (queue, mut details) = (self.catalog.destinations.get(key), JobDetails::new(job.info));
         if self.catalog.queue(key)?.jobs.relation_bytes > 0 {
