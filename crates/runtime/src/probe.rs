@@ -85,6 +85,8 @@ probes! {
     TieredReadContinued,
     /// A scan for an overview or for metrics needed a further step.
     ScanContinued,
+    /// A scan read a large payload between two steps, while the state was not locked.
+    ScanReadUnlocked,
     /// A response had only the first of the presence events after its cursor.
     PresenceEventsPaged,
     /// The journal of presence events was full, and dropped its oldest.

@@ -58,7 +58,7 @@ pub use machine::access::CredentialCounts;
 pub use machine::state::{ApplyError, StateMachine};
 pub use read::overdue::Overdue;
 pub use read::overview::{CursorSummary, Oldest, Summary};
-pub use read::scan::{Scan, ScanStep, ScanStop};
+pub use read::scan::{Scan, ScanStep, ScanStop, UnlockedRead};
 pub use read::schedules::ScheduleStop;
 pub use read::tiers::{TieredPage, TopicStorage};
 pub use read::views::{

@@ -111,6 +111,7 @@ const LISTED: &[Probe] = &[
     explicit(Explicit::BackupSnapshotContinued),
     explicit(Explicit::TieredReadContinued),
     explicit(Explicit::ScanContinued),
+    explicit(Explicit::ScanReadUnlocked).rare(),
     explicit(Explicit::PresenceEventEvicted),
     // Disks.
     inferred("ApplyFailed", "apply.failed", "").rare(),

@@ -69,20 +69,30 @@ impl<'a> Scanner<'a> {
                 Some(turn) => turn,
                 none => none.insert(scans.take(self.account).await),
             };
-            let mut state = store.state_machine.lock();
-            let budget = state.work_limits().budget().left().min(turn.left());
-            let mut step = ScanStep::new(WorkLimits::capped_at(budget).budget());
-            let result = advance(&mut state, &mut step);
-            turn.spend(step.spent().max(1));
-            runtime::observe(|| Event::ScanStep { spent: step.spent(), last_item: step.last_item(), budget });
-            match result {
-                Ok(result) => return Ok(result),
-                Err(ScanStop::Spent) => runtime::probe(Probe::ScanContinued),
-                Err(ScanStop::Failed(RequestError::Rejected(code))) => return Err(ScanError::Rejected(code)),
-                Err(ScanStop::Failed(RequestError::Read(error))) => {
-                    return Err(ScanError::Read(ReadFailure::record_query(store, &state, &error)));
+            let read = {
+                let mut state = store.state_machine.lock();
+                let budget = state.work_limits().budget().left().min(turn.left());
+                let mut step = ScanStep::new(WorkLimits::capped_at(budget).budget());
+                let result = advance(&mut state, &mut step);
+                turn.spend(step.spent().max(1));
+                runtime::observe(|| Event::ScanStep { spent: step.spent(), last_item: step.last_item(), budget });
+                match result {
+                    Ok(result) => return Ok(result),
+                    Err(ScanStop::Spent) => {
+                        runtime::probe(Probe::ScanContinued);
+                        continue;
+                    }
+                    Err(ScanStop::Read(read)) => read,
+                    Err(ScanStop::Failed(RequestError::Rejected(code))) => return Err(ScanError::Rejected(code)),
+                    Err(ScanStop::Failed(RequestError::Read(error))) => {
+                        return Err(ScanError::Read(ReadFailure::record_query(store, &state, &error)));
+                    }
                 }
-            }
+            };
+            // The read keeps the turn, so that only one runs at a time, and then ends it.
+            runtime::probe(Probe::ScanReadUnlocked);
+            runtime::blocking(|| read.run()).await;
+            turn.spend(turn.left());
         }
     }
 }

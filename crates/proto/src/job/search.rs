@@ -62,18 +62,24 @@ impl JobFilter {
 
     /// Whether it matches a job whose error and arguments are not shortened yet.
     pub fn matches(&self, job: &JobDetails) -> bool {
-        let contains =
-            |text: &[u8], part: &str| String::from_utf8_lossy(text).to_lowercase().contains(&part.to_lowercase());
         let has_error = |part: &str| {
-            job.info.error.as_ref().is_some_and(|error| contains(error.as_bytes(), part) || error_kind(error) == part)
+            job.info
+                .error
+                .as_ref()
+                .is_some_and(|error| contains_text(error.as_bytes(), part) || error_kind(error) == part)
         };
         self.has_state(job.info.state)
             && (self.task.is_none() || self.task == job.task)
             && self.since.is_none_or(|since| job.time() >= since)
             && self.until.is_none_or(|until| job.time() < until)
             && self.error.as_deref().is_none_or(has_error)
-            && self.text.as_ref().is_none_or(|part| contains(&job.arguments, part))
+            && self.text.as_ref().is_none_or(|part| contains_text(&job.arguments, part))
     }
+}
+
+/// Whether `bytes`, read as UTF-8, contain `text`. Case is ignored.
+pub fn contains_text(bytes: &[u8], text: &str) -> bool {
+    String::from_utf8_lossy(bytes).to_lowercase().contains(&text.to_lowercase())
 }
 
 /// What similar errors have in common: the start of the first line, with `#` for each later word that has a digit. A status code

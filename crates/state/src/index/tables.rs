@@ -124,7 +124,7 @@ pub(crate) struct Index {
     pub end_order: Table<2, EndOrder>,
     pub tiered: Tiered,
     pub jobs: JobTables,
-    store: SharedStore,
+    pub store: SharedStore,
     pub counts: Counts,
     /// The size of the errors, results and tiered runs in the rows that have changed since the last flush began, and in those that it
     /// has taken. The tables count only a fixed size for each row.
@@ -196,12 +196,14 @@ impl Index {
         }
     }
 
-    /// Reads all contents of the run `id`. They can be large, so `apply` never does.
-    pub fn read_contents(&self, id: MessageId, run: &Run) -> io::Result<Bytes> {
-        match self.runs.contents(id, 0..run.sizes.total() as usize) {
+    /// Returns a function that reads all contents of the run `id`. They can be large, so `apply` never does.
+    pub fn contents_reader(&self, id: MessageId, run: &Run) -> impl FnOnce() -> io::Result<Bytes> + use<> {
+        let bytes = run.sizes.total() as usize;
+        let (cached, store) = (self.runs.contents(id, 0..bytes), self.store.clone());
+        move || match cached {
             Some(contents) => Ok(contents),
-            None if run.sizes.total() == 0 => Ok(Bytes::new()),
-            None => self.store.get(&content_key(id))?.ok_or_else(|| inconsistent("the contents of a run are missing")),
+            None if bytes == 0 => Ok(Bytes::new()),
+            None => store.get(&content_key(id))?.ok_or_else(|| inconsistent("the contents of a run are missing")),
         }
     }
 

@@ -427,7 +427,7 @@ impl StateMachine {
     /// Runs the next step of `scan`, and returns its result if that was the last.
     ///
     /// # Errors
-    /// [`ScanStop::Spent`] if the scan needs a further step, or else why it has failed.
+    /// [`ScanStop::Spent`] or [`ScanStop::Read`] if the scan needs a further step, or else why it has failed.
     pub fn advance<'a, T: 'a>(&self, scan: &mut Scan<'a, T>, step: &mut ScanStep) -> Result<T, ScanStop> {
         self.check_usable()?;
         scan.advance(&self.reader(), step)
@@ -442,6 +442,7 @@ impl StateMachine {
             match self.advance(&mut scan, &mut ScanStep::new(self.work_limits().budget())) {
                 Ok(result) => return Ok(result),
                 Err(ScanStop::Failed(error)) => return Err(error),
+                Err(ScanStop::Read(read)) => read.run(),
                 Err(ScanStop::Spent) => {}
             }
         }

@@ -77,7 +77,6 @@ impl Reader<'_> {
                 let job = self.visible_job(grants, self.catalog.queue_key(namespace, queue)?, *id)?;
                 Answer::Job(Box::new(job.map_or(JobInfo::new(*id, JobState::Forgotten), |job| job.info)))
             }
-            Query::JobDetails(job) => Answer::JobDetails(Box::new(self.job_details(grants, job)?)),
             Query::Tasks(queue) => Answer::Tasks(self.tasks(self.catalog.queue_key(namespace, queue)?, now)?),
             Query::LastWithKey { topic, key } => {
                 let topic = self.catalog.destinations.get(self.catalog.topic_log(namespace, topic)?);
@@ -165,6 +164,7 @@ impl Reader<'_> {
             | Query::Subscriptions { .. }
             | Query::Sessions { .. }
             | Query::Jobs(_)
+            | Query::JobDetails(_)
             | Query::JobQueues(_)
             | Query::Dependencies { .. }
             | Query::LastValues { .. }

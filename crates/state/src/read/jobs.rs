@@ -3,7 +3,6 @@
 use std::io;
 
 use bytes::Bytes;
-use restante_proto::command::task_and_payload;
 use restante_proto::job::dependencies::{Dependency, JobRef};
 use restante_proto::job::search::{Attempt, JobDetails, start_of};
 use restante_proto::job::statistics::TaskStats;
@@ -13,6 +12,7 @@ use restante_proto::permission::{Action, Grants, Kind};
 use restante_proto::query::Page;
 use restante_proto::{ErrorCode, Id, MessageId, Name, Time};
 
+use super::contents::ContentCache;
 use super::pages::{Reader, capped};
 use super::scan::{PartialPage, Scan, ScanStop};
 use crate::catalog::destination::Destination;
@@ -21,27 +21,11 @@ use crate::entry::actor::Principal;
 use crate::entry::context::RequestError;
 use crate::entry::work::WorkBudget;
 use crate::index::deadline::Deadline;
-use crate::index::log::{Located, LogId};
+use crate::index::log::LogId;
 use crate::index::relations::DependsOn;
-use crate::index::store::inconsistent;
-use crate::index::summaries::SUMMARIES_PER_ROW;
 
 /// The units that it takes to find a job by its id.
 const LOOKUP_UNITS: u64 = 8 * WorkBudget::ROW;
-
-/// The contents of the run that was read last, and the size of all that were read.
-pub(super) struct ContentCache {
-    last: Option<(MessageId, Bytes)>,
-    pub read_bytes: u64,
-    /// Whether the start of each payload is enough. A job's summary then saves reading its whole run.
-    accepts_summaries: bool,
-}
-
-impl ContentCache {
-    pub fn new(accepts_summaries: bool) -> Self {
-        Self { last: None, read_bytes: 0, accepts_summaries }
-    }
-}
 
 fn may_use(grants: &Grants, queue: &Destination) -> bool {
     [Action::Consume, Action::Send].into_iter().any(|action| grants.allows(action, Kind::Queue, &queue.name))
@@ -69,14 +53,14 @@ impl Reader<'_> {
         }
     }
 
-    pub(super) fn job_details(&self, grants: &Grants, job: &JobRef) -> Result<JobDetails, RequestError> {
+    fn job_details(&self, grants: &Grants, job: &JobRef, cache: &mut ContentCache) -> Result<JobDetails, ScanStop> {
         let key = self.catalog.queue_key(grants.namespace(), &job.queue)?;
-        let Some(found) = self.visible_job(grants, key, job.id)? else {
+        let Some(found) = self.visible_job(grants, key, job.id).map_err(ScanStop::Failed)? else {
             return Ok(JobDetails::new(JobInfo::new(job.id, JobState::Forgotten)));
         };
         let may_read =
             grants.allows(Action::Consume, Kind::Queue, &job.queue) || is_sender(grants, found.sender(self.index)?);
-        let mut details = self.describe_job(key, found, &mut ContentCache::new(false))?;
+        let (mut details, _) = self.describe_job(key, found, cache)?;
         details.arguments =
             Bytes::copy_from_slice(start_of(&details.arguments, if may_read { SHOWN_PAYLOAD_BYTES_MAX } else { 0 }));
         let (row, mut from) = ([self.catalog.destinations.get(key).log_id().0, job.id.0], 0);
@@ -91,8 +75,13 @@ impl Reader<'_> {
         Ok(details)
     }
 
-    /// Describes a job of the queue at `key`, without its dependents. The payload may be truncated if `cache` accepts summaries.
-    pub(super) fn describe_job(&self, key: u32, job: FoundJob, cache: &mut ContentCache) -> io::Result<JobDetails> {
+    /// Describes a job of the queue at `key`, without its dependents. Also returns whether it has the text that `cache` searches for.
+    pub(super) fn describe_job(
+        &self,
+        key: u32,
+        job: FoundJob,
+        cache: &mut ContentCache,
+    ) -> Result<(JobDetails, bool), ScanStop> {
         let (queue, mut details) = (self.catalog.destinations.get(key), JobDetails::new(job.info));
         if self.catalog.queue(key)?.jobs.relation_bytes > 0 {
             let node = self.index.jobs.nodes.get([queue.log_id().0, details.info.id.0])?;
@@ -106,44 +95,19 @@ impl Reader<'_> {
                         (Some(kept.sent_at), kept.history, kept.summary.task);
                     (details.arguments, details.payload_bytes) = (kept.summary.arguments, kept.summary.payload_bytes);
                 }
-                return Ok(details);
+                let has_text = cache.has_text(&details.arguments);
+                return Ok((details, has_text));
             }
             Place::Queued(message) => (Some(queue), message),
             Place::DeadLetter(key, message) => (Some(self.catalog.destinations.get(key)), message),
             Place::Scheduled(message) => (None, message),
         };
-        self.add_content(&mut details, &message, cache)?;
+        let has_text = cache.describe(self, &message, &mut details)?;
         if let Some(annotation) = holder.map(|it| it.annotation(self.index, message.first)).transpose()?.flatten() {
             details.history = annotation.failures.clone();
         }
         details.history.extend(details.info.consumer.and_then(|_| self.running_attempt(queue, message.first)));
-        Ok(details)
-    }
-
-    fn add_content(&self, details: &mut JobDetails, message: &Located, cache: &mut ContentCache) -> io::Result<()> {
-        let (id, run) = (message.span.run, self.index.run_of(message)?);
-        let position = run.indexes(message.span)?;
-        details.sent_at = Some(run.timestamp);
-        if cache.accepts_summaries && run.has_summaries && message.inline.is_none() {
-            let row = self.index.jobs.summaries.get([id.0, (position.start / SUMMARIES_PER_ROW) as u64])?;
-            let summary = row.and_then(|row| row.get(position.start % SUMMARIES_PER_ROW));
-            let summary = summary.ok_or_else(|| inconsistent("a job has no summary"))?;
-            (details.task, details.arguments, details.payload_bytes) =
-                (summary.task, summary.arguments, summary.payload_bytes);
-            return Ok(());
-        }
-        let contents = match (&message.inline, cache.last.take()) {
-            (Some(inline), _) => inline.shared_content(),
-            (_, Some((last, contents))) if last == id => contents,
-            _ => self.index.read_contents(id, &run).inspect(|read| cache.read_bytes += read.len() as u64)?,
-        };
-        let content = contents.get(run.sizes.sum(0..position.start) as usize..run.sizes.sum(0..position.end) as usize);
-        let (task, payload) =
-            task_and_payload(content.ok_or_else(|| inconsistent("the contents of a run are too short"))?);
-        details.task = task.and_then(|task| Name::new(task).ok());
-        (details.arguments, details.payload_bytes) = (contents.slice_ref(payload), payload.len() as u32);
-        cache.last = Some((id, contents));
-        Ok(())
+        Ok((details, has_text))
     }
 
     fn running_attempt(&self, queue: &Destination, offset: u64) -> Option<Attempt> {
@@ -195,6 +159,17 @@ impl Reader<'_> {
             wait: node.waiter.map(|waiter| waiter.progress),
         })
     }
+}
+
+/// Answers `Query::JobDetails`.
+pub(super) fn details<'a>(grants: &'a Grants, job: &'a JobRef) -> Scan<'a, Box<JobDetails>> {
+    let mut cache = ContentCache::default();
+    Scan::new(move |reader, step| {
+        step.begin_item()?;
+        let details = reader.job_details(grants, job, &mut cache)?;
+        step.spend(LOOKUP_UNITS + cache.locked_units + WorkBudget::ROW * details.dependents.len() as u64);
+        Ok(Box::new(details))
+    })
 }
 
 /// Answers `Query::Dependencies`. The page has at least one item, whatever `bytes_left` is.

@@ -46,6 +46,7 @@ impl<'a> Scan<'a, (Answer, Vec<PendingRun>)> {
                 sessions::last_values(grants, (branch, *recursive), after, *limit).map(Answer::LastValues)
             }
             Query::Jobs(request) => search::search(grants, request, max_bytes).map(Answer::Jobs),
+            Query::JobDetails(job) => jobs::details(grants, job).map(Answer::JobDetails),
             Query::JobQueues(id) => jobs::queues_with(grants, *id).map(Answer::JobQueues),
             Query::Dependencies { job, from, limit, with_results } => {
                 jobs::dependencies(grants, job, (*from, *limit, *with_results), max_bytes).map(Answer::Dependencies)

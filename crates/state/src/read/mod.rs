@@ -2,6 +2,7 @@
 
 mod access;
 mod answers;
+mod contents;
 mod jobs;
 mod listings;
 pub(crate) mod overdue;

@@ -20,8 +20,26 @@ use crate::entry::work::WorkBudget;
 pub enum ScanStop {
     /// The budget is spent. The next step continues from here.
     Spent,
+    /// The next step needs this read. Run it while the state is not locked.
+    Read(UnlockedRead),
     /// The scan has failed, and must not be continued.
     Failed(RequestError),
+}
+
+/// A read that is too large for a step, and does not need the state. It passes its result to its scan.
+pub struct UnlockedRead(pub(super) Box<dyn FnOnce() + Send>);
+
+impl UnlockedRead {
+    /// Runs the read. It blocks on the disk.
+    pub fn run(self) {
+        (self.0)();
+    }
+}
+
+impl std::fmt::Debug for UnlockedRead {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("UnlockedRead").finish_non_exhaustive()
+    }
 }
 
 impl From<io::Error> for ScanStop {

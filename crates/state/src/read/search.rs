@@ -8,7 +8,7 @@ use restante_proto::job::search::{JobCount, JobCursor, JobFilter, JobPage, JobSe
 use restante_proto::permission::Grants;
 use restante_proto::{Id, Name};
 
-use super::jobs::ContentCache;
+use super::contents::ContentCache;
 use super::pages::{Reader, capped};
 use super::scan::Scan;
 use crate::catalog::jobs::FoundJob;
@@ -19,8 +19,6 @@ use crate::index::results::{EndedJobs, ended_key};
 
 /// The units after which a page ends, however few jobs it has.
 const PAGE_UNITS_MAX: u64 = 32 * WorkBudget::STEP;
-/// The bytes of content that count as one unit.
-const BYTES_PER_UNIT: u64 = 256;
 /// An upper bound on the encoded size of a [`JobCount`].
 const COUNT_BYTES: usize = 400;
 
@@ -38,13 +36,16 @@ type Advance = Option<([u64; 2], Option<FoundJob>)>;
 pub(super) fn search<'a>(grants: &'a Grants, request: &'a JobSearch, mut bytes_left: usize) -> Scan<'a, JobPage> {
     let JobSearch { queue, filter, limit, .. } = request;
     let (mut cursor, mut jobs, mut units) = (request.from, Vec::new(), 0);
-    let (mut cache, mut counts) =
-        (ContentCache::new(filter.text.is_none()), BTreeMap::<(Option<Name>, JobState, Option<String>), u64>::new());
+    let (mut cache, mut counts) = (
+        ContentCache::for_search(filter.text.clone()),
+        BTreeMap::<(Option<Name>, JobState, Option<String>), u64>::new(),
+    );
+    let other_conditions = JobFilter { text: None, ..filter.clone() };
     Scan::new(move |reader, step| {
         filter.check()?;
         let (key, mut row) = (reader.catalog.queue_key(grants.namespace(), queue)?, None);
         let cursor = cursor.get_or_insert(JobCursor::start(reader.catalog.applied));
-        while cursor.position[0] <= ENDED && units < PAGE_UNITS_MAX {
+        while cursor.position[0] <= ENDED && units + cache.unlocked_units < PAGE_UNITS_MAX {
             step.begin_item()?;
             let part = cursor.position[0];
             let Some(([major, minor], found)) = reader.next_job(key, filter, *cursor, &mut row)? else {
@@ -55,11 +56,11 @@ pub(super) fn search<'a>(grants: &'a Grants, request: &'a JobSearch, mut bytes_l
             let found = found.filter(|job| job.info.id.index() <= cursor.as_of && filter.has_state(job.info.state));
             let job = found.map(|job| reader.describe_job(key, job, &mut cache)).transpose()?;
             let cost = 3 * WorkBudget::ROW
-                + std::mem::take(&mut cache.read_bytes) / BYTES_PER_UNIT
+                + std::mem::take(&mut cache.locked_units)
                 + if is_leased { reader.description_units(reader.catalog.destinations.get(key)) } else { 0 };
             step.spend(cost);
             units += cost;
-            if let Some(mut job) = job.filter(|job| filter.matches(job)) {
+            if let Some((mut job, true)) = job.filter(|(job, _)| other_conditions.matches(job)) {
                 job.shorten();
                 let group = (job.task.clone(), job.info.state, job.info.error.as_deref().map(error_kind));
                 let bytes = if *limit > 0 {

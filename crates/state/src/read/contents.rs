@@ -1,0 +1,122 @@
+//! Reads the tasks and payloads of jobs. A large run is read and searched while the state is not locked.
+
+use std::io;
+use std::sync::{Arc, mpsc};
+
+use bytes::Bytes;
+use restante_proto::command::task_and_payload;
+use restante_proto::job::search::{JobDetails, contains_text};
+use restante_proto::{MessageId, Name};
+
+use super::pages::Reader;
+use super::scan::{ScanStop, UnlockedRead};
+use crate::index::log::Located;
+use crate::index::runs::{Run, Sizes};
+use crate::index::store::{SharedStore, inconsistent};
+use crate::index::summaries::SUMMARIES_PER_ROW;
+
+/// The largest run that a step reads while the state is locked.
+const LOCKED_READ_BYTES_MAX: u64 = 256 << 10;
+/// The bytes of content that count as one unit of work.
+const BYTES_PER_UNIT: u64 = 256;
+
+/// The contents of a run, and whether each of its payloads has the searched text.
+struct LoadedRun {
+    id: MessageId,
+    contents: Bytes,
+    has_text: Vec<bool>,
+}
+
+impl LoadedRun {
+    fn new(id: MessageId, contents: Bytes, sizes: &Sizes, text: Option<&str>) -> Self {
+        let jobs = (0..sizes.len()).scan(&contents[..], |rest, index| rest.split_off(..sizes.get(index) as usize));
+        let has_text = jobs.map(|job| text.is_none_or(|text| contains_text(task_and_payload(job).1, text))).collect();
+        Self { id, contents, has_text }
+    }
+}
+
+/// Keeps the run that a scan has read last.
+#[derive(Default)]
+pub(super) struct ContentCache {
+    /// The text to find in payloads.
+    text: Option<String>,
+    /// Whether the start of each payload is enough. A job's summary then saves reading its whole run.
+    accepts_summaries: bool,
+    last: Option<LoadedRun>,
+    /// The run, the store and the result of the latest [`UnlockedRead`].
+    requested: Option<(MessageId, SharedStore, mpsc::Receiver<io::Result<LoadedRun>>)>,
+    /// The units of the reads within steps. The scan resets it when it has counted them.
+    pub locked_units: u64,
+    /// The units of all reads between steps.
+    pub unlocked_units: u64,
+}
+
+impl ContentCache {
+    /// A cache for a listing, which shows only the start of each payload.
+    pub fn for_search(text: Option<String>) -> Self {
+        Self { accepts_summaries: text.is_none(), text, ..Self::default() }
+    }
+
+    /// Whether a small payload has the searched text, or there is no such text.
+    pub fn has_text(&self, payload: &[u8]) -> bool {
+        self.text.as_ref().is_none_or(|text| contains_text(payload, text))
+    }
+
+    /// Adds the time, task and payload of `message` to `details`. Returns whether the payload has the searched text.
+    ///
+    /// # Errors
+    /// [`ScanStop::Read`] if its run is large. Call again in the next step.
+    pub fn describe(
+        &mut self,
+        reader: &Reader<'_>,
+        message: &Located,
+        details: &mut JobDetails,
+    ) -> Result<bool, ScanStop> {
+        let (id, run) = (message.span.run, reader.index.run_of(message)?);
+        let position = run.indexes(message.span)?.start;
+        details.sent_at = Some(run.timestamp);
+        if self.accepts_summaries && run.has_summaries && message.inline.is_none() {
+            let row = reader.index.jobs.summaries.get([id.0, (position / SUMMARIES_PER_ROW) as u64])?;
+            let summary = row.and_then(|row| row.get(position % SUMMARIES_PER_ROW));
+            let summary = summary.ok_or_else(|| inconsistent("a job has no summary"))?;
+            (details.task, details.arguments, details.payload_bytes) =
+                (summary.task, summary.arguments, summary.payload_bytes);
+            return Ok(true);
+        }
+        let loaded = match (&message.inline, self.last.take()) {
+            (Some(inline), _) => LoadedRun::new(id, inline.shared_content(), &run.sizes, self.text.as_deref()),
+            (_, Some(last)) if last.id == id => last,
+            _ => self.load(reader, id, &run)?,
+        };
+        let LoadedRun { contents, has_text, .. } = self.last.insert(loaded);
+        let content = contents.get(run.sizes.sum(0..position) as usize..run.sizes.sum(0..position + 1) as usize);
+        let (content, has_text) =
+            content.zip(has_text.get(position)).ok_or_else(|| inconsistent("the contents of a run are too short"))?;
+        let (task, payload) = task_and_payload(content);
+        details.task = task.and_then(|task| Name::new(task).ok());
+        (details.arguments, details.payload_bytes) = (contents.slice_ref(payload), payload.len() as u32);
+        Ok(*has_text)
+    }
+
+    fn load(&mut self, reader: &Reader<'_>, id: MessageId, run: &Run) -> Result<LoadedRun, ScanStop> {
+        // A read may fail because its run was removed, or a snapshot replaced the store. Neither is a fault of the disk.
+        if let Some((requested, store, result)) = self.requested.take()
+            && requested == id
+            && Arc::ptr_eq(&store.0, &reader.index.store.0)
+            && let Ok(loaded) = result.try_recv()
+        {
+            return Ok(loaded?);
+        }
+        let (read, sizes, text) = (reader.index.contents_reader(id, run), run.sizes.clone(), self.text.clone());
+        let load = move || read().map(|contents| LoadedRun::new(id, contents, &sizes, text.as_deref()));
+        let bytes = run.sizes.total();
+        if bytes <= LOCKED_READ_BYTES_MAX {
+            self.locked_units += bytes / BYTES_PER_UNIT;
+            return Ok(load()?);
+        }
+        let (sender, result) = mpsc::sync_channel(1);
+        self.requested = Some((id, reader.index.store.clone(), result));
+        self.unlocked_units += bytes / BYTES_PER_UNIT;
+        Err(ScanStop::Read(UnlockedRead(Box::new(move || drop(sender.send(load()))))))
+    }
+}
