@@ -26,38 +26,80 @@ use crate::statistics;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an ending connection waits for the outcomes of its publishes, and then for its last commands.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// A connection frees its buffers after this long without traffic.
+/// A connection frees its buffers and its [`Driver`] after this long without traffic.
 const IDLE_DELAY: Duration = Duration::from_secs(1);
 
 /// Serves one MQTT connection until it closes. `prefix` holds the bytes that were already read from it.
 ///
 /// A failure concerns only this client, so it is logged and not returned.
-pub async fn serve(broker: &Broker, prefix: Bytes, connection: Connection) {
+pub fn serve(broker: &Broker, prefix: Bytes, connection: Connection) -> impl Future<Output = ()> {
+    // An `async fn` would keep the space of its arguments for as long as the connection lasts.
     let Connection { reader, writer, peer, tls } = connection;
     let (mut input, mut output) = (Input::new(reader, &prefix), Output::new(writer));
-    drop(prefix);
-    // Boxed, so that idle connections do not pay for the size of these futures.
-    let last = match Box::pin(accept(broker, &mut input, &peer, tls)).await {
-        Ok(mut accepted) => {
-            let Accepted { caller, pipeline, session, keep_alive, .. } = &mut *accepted;
-            let _counted = broker.metrics().mqtt.count_connection();
-            Driver::new(caller, pipeline, session, *keep_alive, &peer).run(&mut input, &mut output).await;
-            match session.ending() {
-                Some(Ending::Failed(failure)) => {
-                    if matches!(failure.code, Code::MalformedPacket | Code::ProtocolError) {
-                        broker.metrics().hit(Limit::Frames);
-                    }
-                    let is_takeover = failure.code == Code::SessionTakenOver;
-                    let incident = if is_takeover { Incident::TakenOver } else { Incident::Closed };
-                    broker.report_mqtt(incident, session.client(), &peer, &failure.reason);
+    async move {
+        // Boxed, so that idle connections do not pay for the size of these futures.
+        let last = match Box::pin(accept(broker, &mut input, &peer, tls)).await {
+            Ok(mut accepted) => {
+                let _counted = broker.metrics().mqtt.count_connection();
+                let mut idle = Idle { last_read: runtime::now(), deadline: None };
+                while Box::pin(drive(&mut accepted, &peer, &mut input, &mut output, &mut idle)).await {
+                    idle.wait(&mut accepted, &mut input).await;
                 }
-                ending => tracing::debug!(peer, client = %session.client(), ?ending, "an MQTT client has disconnected"),
+                let session = &mut accepted.session;
+                match session.ending() {
+                    Some(Ending::Failed(failure)) => {
+                        if matches!(failure.code, Code::MalformedPacket | Code::ProtocolError) {
+                            broker.metrics().hit(Limit::Frames);
+                        }
+                        let is_takeover = failure.code == Code::SessionTakenOver;
+                        let incident = if is_takeover { Incident::TakenOver } else { Incident::Closed };
+                        broker.report_mqtt(incident, session.client(), &peer, &failure.reason);
+                    }
+                    ending => {
+                        tracing::debug!(peer, client = %session.client(), ?ending, "an MQTT client has disconnected")
+                    }
+                }
+                std::mem::take(session.output())
             }
-            std::mem::take(session.output())
+            Err(rejection) => rejection,
+        };
+        Box::pin(output.close(last, input)).await;
+    }
+}
+
+/// Runs a [`Driver`] until the connection is idle or has ended. Returns whether it is still open.
+async fn drive(accepted: &mut Accepted, peer: &str, input: &mut Input, output: &mut Output, idle: &mut Idle) -> bool {
+    let Accepted { caller, pipeline, session, keep_alive, .. } = accepted;
+    let mut driver = Driver::new(caller, pipeline, session, *keep_alive, peer);
+    driver.last_read = idle.last_read;
+    let Some(next) = driver.run(input, output).await else { return false };
+    *idle = next;
+    true
+}
+
+/// What an idle connection keeps of its [`Driver`].
+struct Idle {
+    last_read: Instant,
+    /// The next timeout of the connection or its session.
+    deadline: Option<Instant>,
+}
+
+impl Idle {
+    /// Waits for input, an event or the deadline.
+    async fn wait(&mut self, accepted: &mut Accepted, input: &mut Input) {
+        tokio::select! {
+            biased;
+            is_open = std::future::poll_fn(|cx| input.poll_read_idle(cx)) => {
+                self.last_read = runtime::now();
+                if !is_open {
+                    accepted.pipeline.closed_by_client();
+                    accepted.session.end(Ending::Lost);
+                }
+            }
+            () = accepted.pipeline.woken() => {}
+            () = runtime::sleep_until(self.deadline.unwrap_or_else(runtime::now)), if self.deadline.is_some() => {}
         }
-        Err(rejection) => rejection,
-    };
-    Box::pin(output.close(last, input)).await;
+    }
 }
 
 /// Performs the handshake. Returns what to send to a client that is not accepted.
@@ -151,7 +193,8 @@ impl<'a> Driver<'a> {
         }
     }
 
-    async fn run(&mut self, input: &mut Input, output: &mut Output) {
+    /// Serves the connection until it is idle. Returns `None` once it has ended.
+    async fn run(&mut self, input: &mut Input, output: &mut Output) -> Option<Idle> {
         let mut fires_at = runtime::now() + IDLE_DELAY;
         let mut timer = pin!(runtime::sleep_until(fires_at));
         loop {
@@ -168,7 +211,8 @@ impl<'a> Driver<'a> {
             let writes = !self.is_output_broken && (output.needs_flush || !self.session.output().is_empty());
             let deadline = self.check_timeouts(now, reads, writes, input);
             if self.session.ending().is_some() && self.is_drained(now) {
-                return Box::pin(self.close()).await;
+                Box::pin(self.close()).await;
+                return None;
             }
             // Moving a timer is costly, so one that fires too early is left alone.
             if let Some(deadline) = deadline.into_iter().chain(self.drain_until).min()
@@ -179,6 +223,9 @@ impl<'a> Driver<'a> {
             }
             let is_timed = fires_at > now;
             let has_more = is_interrupted || (may_have_events && self.session.wants_deliveries());
+            if reads && !writes && !has_more && self.is_idle() {
+                return Some(Idle { last_read: self.last_read, deadline });
+            }
             let is_answered = reads && self.submitting.is_none() && !self.session.has_unanswered_publishes();
             tokio::select! {
                 biased;
@@ -208,6 +255,17 @@ impl<'a> Driver<'a> {
                 () = timer.as_mut(), if is_timed => fires_at = now,
             }
         }
+    }
+
+    /// Whether a driver that reads has had no traffic for [`IDLE_DELAY`], and holds nothing that a new one would lack.
+    fn is_idle(&self) -> bool {
+        self.shrink_at.is_none()
+            && self.session.ending().is_none()
+            && self.submitting.is_none()
+            && self.permit.is_none()
+            && self.delivery_permits.is_empty()
+            && self.finish_requests.is_empty()
+            && !self.is_output_broken
     }
 
     /// Passes the pipeline's events to the session. Returns whether it may have more without being woken.
@@ -351,5 +409,19 @@ async fn current_grants(caller: &Caller) -> Arc<Grants> {
             Ok(grants) => return grants,
             Err(_) => runtime::sleep(RETRY_DELAY).await,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn future_of_an_idle_connection_is_small() {
+        fn future_bytes<F>(_: impl Fn(&'static Broker, Bytes, Connection) -> F) -> usize {
+            size_of::<F>()
+        }
+        let bytes = future_bytes(serve);
+        assert!(bytes <= 768, "{bytes} bytes");
     }
 }

@@ -1,11 +1,13 @@
 //! Reads from and writes to a client, with buffers that are small while it is idle.
 
 use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{BufMut as _, BytesMut};
 use restante_runtime as runtime;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 
 /// The size of a read doubles from the first of these to the second while reads fill it.
 const READ_BYTES: (usize, usize) = (128, 64 << 10);
@@ -33,6 +35,15 @@ impl Input {
             self.read_bytes = (2 * read).min(READ_BYTES.1);
         }
         read > 0
+    }
+
+    /// Like [`Self::read`], but allocates nothing until input arrives.
+    pub fn poll_read_idle(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        let mut space = [0; READ_BYTES.0];
+        let mut input = ReadBuf::new(&mut space);
+        let result = ready!(Pin::new(&mut self.reader).poll_read(cx, &mut input));
+        self.bytes.extend_from_slice(input.filled());
+        Poll::Ready(result.is_ok() && !input.filled().is_empty())
     }
 
     /// Frees the memory of a past burst.

@@ -22,6 +22,7 @@
 //! * [`mqtt_topic`]: the inbox, queue or topic that an MQTT topic name stands for.
 //! * [`limits`]: protocol limits and the defaults of quotas and settings.
 //! * [`records`]: changes to a checkpoint, and the chunks in which snapshots carry its records.
+//! * [`small_map`]: an ordered map that holds a single entry inline.
 //! * [`backup`]: the backup file format.
 //! * [`release`] and [`mismatch`]: how all of these grow, and what happens when only one side knows something.
 //!
@@ -65,6 +66,7 @@ pub mod samples;
 pub mod schedule;
 pub mod session;
 pub mod sharing;
+pub mod small_map;
 mod status;
 mod time;
 pub mod topic;

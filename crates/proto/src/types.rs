@@ -59,6 +59,14 @@ impl NameKind {
     pub fn parse(self, text: &str) -> Result<Name, BadName> {
         self.check(text).map(|()| Name(text.into()))
     }
+
+    /// Like [`Self::parse`], but the name shares the memory of `text`.
+    ///
+    /// # Errors
+    /// As for [`Self::check`].
+    pub fn share(self, text: &Arc<str>) -> Result<Name, BadName> {
+        self.check(text).map(|()| Name(text.clone()))
+    }
 }
 
 /// A string that is not a valid name.

@@ -64,6 +64,8 @@ pub(crate) async fn accept(broker: Broker, port: Port, mut listener: Box<dyn Lis
         };
         let Some(permit) = broker.admit_connection(&connection.peer, port) else { continue };
         let is_unauthenticated = permit.broker().is_unauthenticated();
+        let connection =
+            Box::new(evictable(budget::limit_input(connection, permit.broker()), permit.broker().holder()));
         runtime::spawn(Accepted { permit, port, rejections: rejections.clone() }.run(connection, closed.clone()));
         if is_unauthenticated {
             // Let handshakes advance and evicted connections close, or a burst would displace its own beginning.
@@ -80,9 +82,9 @@ struct Accepted {
 }
 
 impl Accepted {
-    async fn run(mut self, connection: Connection, mut closed: WatchReceiver<bool>) {
+    /// `connection` is boxed, because a future keeps the space of its arguments after they are moved.
+    async fn run(mut self, connection: Box<Connection>, mut closed: WatchReceiver<bool>) {
         let (broker, peer) = (self.permit.broker().clone(), connection.peer.clone());
-        let connection = evictable(budget::limit_input(connection, &broker), broker.holder());
         tokio::select! {
             biased;
             _ = closed.changed() => {}
@@ -107,15 +109,15 @@ impl Accepted {
     }
 
     /// Serves a connection, which starts with a PROXY protocol header if a trusted proxy chose to send one.
-    async fn serve_proxied(&mut self, broker: &Broker, mut connection: Connection) -> io::Result<()> {
+    async fn serve_proxied(&mut self, broker: &Broker, mut connection: Box<Connection>) -> io::Result<()> {
         if broker.settings().trusted_proxies.contains_peer(&connection.peer) {
             let timeout = if self.permit.is_over_limit() { DETECT_TIMEOUT / 10 } else { DETECT_TIMEOUT };
-            connection = Box::pin(runtime::timeout(timeout, proxy_protocol::accept(connection))).await??;
+            *connection = Box::pin(runtime::timeout(timeout, proxy_protocol::accept(*connection))).await??;
         }
         self.serve(broker, connection).await
     }
 
-    async fn serve(&mut self, broker: &Broker, connection: Connection) -> io::Result<()> {
+    async fn serve(&mut self, broker: &Broker, connection: Box<Connection>) -> io::Result<()> {
         // Boxed, so that an idle MQTT connection does not keep the memory that it took to detect its protocol.
         let Some(mqtt) = Box::pin(self.dispatch(broker, connection)).await? else { return Ok(()) };
         mqtt.await;
@@ -126,9 +128,9 @@ impl Accepted {
     async fn dispatch<'a>(
         &mut self,
         broker: &'a Broker,
-        connection: Connection,
+        connection: Box<Connection>,
     ) -> io::Result<Option<BoxFuture<'a, ()>>> {
-        let Connection { reader, writer, peer, tls } = connection;
+        let Connection { reader, writer, peer, tls } = *connection;
         let mut reader = FrameReader::new(reader, limits::CLIENT_FRAME_BYTES_MAX);
         let mut writer = FrameWriter::new(writer);
         let over_limit = self.permit.is_over_limit();
@@ -211,7 +213,7 @@ impl Accepted {
             };
             tokio::select! {
                 biased;
-                ended = self.serve(broker, connection) => ended,
+                ended = self.serve(broker, Box::new(connection)) => ended,
                 never = withdrawn => never,
             }
         })

@@ -45,7 +45,7 @@ pub struct Caller(Arc<Inner>);
 struct Inner {
     broker: Broker,
     /// `None` while authentication is off.
-    login: Option<Login>,
+    login: Option<Box<Login>>,
     token_use: TokenUse,
     author: Author,
     who: Who,
@@ -71,7 +71,7 @@ struct Current {
     node: Weak<Node>,
     revision: u64,
     index: u64,
-    revoked: Option<ErrorCode>,
+    revoked: Option<Box<ErrorCode>>,
 }
 
 impl Standing {
@@ -117,7 +117,7 @@ impl Broker {
         }
         Ok(Caller(Arc::new(Inner {
             broker: self.clone(),
-            login,
+            login: login.map(Box::new),
             token_use: presented.token_use,
             author,
             who,
@@ -193,7 +193,7 @@ impl Caller {
 
     /// How the caller authenticated. `None` while authentication is off.
     pub fn login(&self) -> Option<&Login> {
-        self.0.login.as_ref()
+        self.0.login.as_deref()
     }
 
     /// The caller's permissions; after a revocation, the last that it had. They are for display and for filtering: the
@@ -288,7 +288,7 @@ impl Caller {
     /// has changed, but the calling code must never hold that lock.
     pub(crate) fn standing(&self, node: Option<&Arc<Node>>) -> Result<Standing, ErrorCode> {
         let mut current = self.0.current.lock();
-        if let Some(reason) = &current.revoked {
+        if let Some(reason) = current.revoked.as_deref() {
             return Err(reason.clone());
         }
         let is_same_node = node.is_some_and(|node| Arc::as_ptr(node) == current.node.as_ptr());
@@ -311,7 +311,8 @@ impl Caller {
                 lost => {
                     let reason = lost.map_or_else(ErrorCode::Unauthenticated, |_| ErrorCode::PermissionsChanged);
                     self.report(Some(node), || Ruling::Revoked { since, reason: reason.clone() });
-                    return Err(current.revoked.insert(reason).clone());
+                    current.revoked = Some(Box::new(reason.clone()));
+                    return Err(reason);
                 }
             }
         }
@@ -332,7 +333,7 @@ impl Caller {
     /// Reports what `node` has just decided about the caller.
     #[inline]
     pub(crate) fn report(&self, node: Option<&Node>, ruling: impl FnOnce() -> Ruling) {
-        decision::report(&self.0.who.remote, node, || (self.0.login.clone(), self.0.author.namespace(), ruling()));
+        decision::report(&self.0.who.remote, node, || (self.login().cloned(), self.0.author.namespace(), ruling()));
     }
 
     /// Turns an error of [`Self::check`] into that of the request, and records a denial.

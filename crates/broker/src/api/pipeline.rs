@@ -232,7 +232,7 @@ impl Pipeline {
     /// Starts a large transfer on this connection, which holds up all of its consumers.
     pub fn start_transfer(&self) -> Transfer {
         let consumers =
-            self.session.node.registry.lock().session(self.id).map(|it| Vec::from_iter(it.consumers.iter().copied()));
+            self.session.node.registry.lock().session(self.id).map(|it| Vec::from_iter(it.consumers.keys().copied()));
         self.session.caller.start_transfer(&consumers.unwrap_or_default())
     }
 

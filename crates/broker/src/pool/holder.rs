@@ -18,16 +18,23 @@ pub(super) enum Group {
     Address(Option<Account>, Arc<str>),
 }
 
-/// The groups of one connection, from the widest to the narrowest.
-pub(super) type Groups = [Group; 3];
+/// What decides the groups of one connection.
+pub(super) struct Groups {
+    pub account: Option<Account>,
+    pub address: Arc<str>,
+}
 
-pub(super) fn groups_of(account: Option<Account>, address: Arc<str>) -> Groups {
-    [Group::Namespace(account.map(|it| it.namespace)), Group::User(account), Group::Address(account, address)]
+impl Groups {
+    /// The groups, from the widest to the narrowest.
+    pub fn all(&self) -> [Group; 3] {
+        let (account, address) = (self.account, self.address.clone());
+        [Group::Namespace(account.map(|it| it.namespace)), Group::User(account), Group::Address(account, address)]
+    }
 }
 
 impl Group {
     /// The index in `groups` of the group that this one competes with: a different one within the same wider group.
-    pub fn rival_in(&self, groups: &Groups) -> Option<usize> {
+    pub fn rival_in(&self, groups: &[Group; 3]) -> Option<usize> {
         let (level, is_sibling) = match self {
             Self::Namespace(_) => (0, true),
             Self::User(account) => (1, groups[0] == Self::Namespace(account.map(|it| it.namespace))),
@@ -72,7 +79,7 @@ impl Holder {
     }
 
     pub(super) fn groups(&self) -> Groups {
-        groups_of(self.account(), self.0.address.clone())
+        Groups { account: self.account(), address: self.0.address.clone() }
     }
 
     /// Makes the connection close.

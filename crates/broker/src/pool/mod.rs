@@ -30,7 +30,7 @@ use restante_runtime::{Instant, Probe};
 use tokio::sync::oneshot;
 
 pub use self::holder::Holder;
-use self::holder::{Group, Groups, groups_of};
+use self::holder::{Group, Groups};
 use self::shares::subtract;
 pub(crate) use self::shares::{Account, Shares};
 pub(crate) use self::turns::{Turn, Turns};
@@ -149,7 +149,7 @@ impl FairPool {
     pub fn try_acquire_user_slot(&self, holder: &Holder, account: Account, capacity: usize) -> Option<PoolPermit> {
         let mut state = self.0.lock();
         state.capacity = capacity;
-        self.take_slot(&mut state, holder, groups_of(Some(account), Arc::default()), |victim| {
+        self.take_slot(&mut state, holder, Groups { account: Some(account), address: Arc::default() }, |victim| {
             runtime::observe(|| runtime::Event::Evicted { remote: victim.peer().into(), by: holder.peer().into() });
         })
     }
@@ -184,7 +184,7 @@ impl FairPool {
             let most = addresses.map(|(_, units)| units).max();
             let staying = || state.held.values().filter(|held| !held.holder.is_evicted());
             staying()
-                .find(|held| state.groups.get(&held.groups[2]) == most)
+                .find(|held| state.groups.get(&held.groups.all()[2]) == most)
                 .or_else(|| staying().next())?
                 .holder
                 .evict();
@@ -212,9 +212,9 @@ impl State {
 
     /// The connection that would give up its slot in a full pool to a newcomer in `groups`.
     fn slot_victim(&self, groups: &Groups) -> Option<&Holder> {
-        let own = self.held_by(groups);
+        let (own, groups) = (self.held_by(groups), groups.all());
         let is_unfair =
-            |group: &Group, units: u64| group.rival_in(groups).is_some_and(|level| units >= 2 * (own[level] + 1));
+            |group: &Group, units: u64| group.rival_in(&groups).is_some_and(|level| units >= 2 * (own[level] + 1));
         if !self.groups.iter().any(|(group, units)| is_unfair(group, *units))
             || self.held.values().filter(|held| held.holder.is_evicted()).count() >= SLOTS_CLOSING_MAX
         {
@@ -223,7 +223,7 @@ impl State {
         let candidates = self.held.values().filter(|held| held.since.is_some() && !held.holder.is_evicted());
         let candidates = candidates.map(|held| (held, self.held_by(&held.groups)));
         let unfair = candidates
-            .filter(|(held, units)| held.groups.iter().zip(units).any(|(group, units)| is_unfair(group, *units)));
+            .filter(|(held, units)| held.groups.all().iter().zip(units).any(|(group, units)| is_unfair(group, *units)));
         // Of equal elements `max_by_key` returns the last, which is the newest.
         unfair.max_by_key(|(_, units)| *units).map(|(held, _)| &held.holder)
     }
@@ -235,14 +235,14 @@ impl State {
 
     /// The units that each of `groups` holds.
     fn held_by(&self, groups: &Groups) -> [u64; 3] {
-        groups.each_ref().map(|group| self.groups.get(group).copied().unwrap_or(0))
+        groups.all().map(|group| self.groups.get(&group).copied().unwrap_or(0))
     }
 
     fn hold(&mut self, id: u64, held: Held) {
         self.used += held.units;
         self.granted += held.units as u64;
-        for group in &held.groups {
-            *self.groups.entry(group.clone()).or_default() += held.units as u64;
+        for group in held.groups.all() {
+            *self.groups.entry(group).or_default() += held.units as u64;
         }
         self.held.insert(id, held);
     }
@@ -253,7 +253,7 @@ impl State {
         let freed = held.units.saturating_sub(units);
         held.units -= freed;
         self.used -= freed;
-        held.groups.iter().for_each(|group| subtract(&mut self.groups, group, freed as u64));
+        held.groups.all().iter().for_each(|group| subtract(&mut self.groups, group, freed as u64));
     }
 
     fn serve_waiters(&mut self) {

@@ -1,10 +1,13 @@
 //! Framed reading and writing on a connection.
 
 use std::io;
+use std::mem::MaybeUninit;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
@@ -23,13 +26,15 @@ pub struct FrameReader {
     buffer: BytesMut,
     /// The buffer held a frame larger than [`RETAINED_BUFFER_BYTES_MAX`].
     is_large: bool,
+    /// The buffer was freed, and is allocated again when input arrives.
+    is_released: bool,
     max: usize,
 }
 
 impl FrameReader {
     /// Creates a reader that accepts frames of at most `max` bytes.
     pub fn new(reader: Box<dyn AsyncRead + Send + Sync + Unpin>, max: usize) -> Self {
-        Self { reader, buffer: BytesMut::with_capacity(BUFFER_BYTES), is_large: false, max }
+        Self { reader, buffer: BytesMut::with_capacity(BUFFER_BYTES), is_large: false, is_released: false, max }
     }
 
     /// Returns the next frame if it is fully buffered.
@@ -74,6 +79,9 @@ impl FrameReader {
     /// # Errors
     /// As for [`Self::next`].
     pub async fn read_more(&mut self, max_bytes: usize) -> io::Result<bool> {
+        if self.is_released {
+            return std::future::poll_fn(|cx| self.poll_released(cx, max_bytes)).await;
+        }
         if self.buffer.is_empty() && std::mem::take(&mut self.is_large) {
             self.buffer = BytesMut::with_capacity(BUFFER_BYTES);
         }
@@ -90,6 +98,25 @@ impl FrameReader {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         Ok(read > 0)
+    }
+
+    /// Frees the buffer, if it is empty, until more input arrives.
+    pub fn release(&mut self) {
+        if self.buffer.is_empty() {
+            (self.buffer, self.is_large, self.is_released) = (BytesMut::new(), false, true);
+        }
+    }
+
+    /// Reads through the stack, so that waiting takes no buffer.
+    #[cold]
+    fn poll_released(&mut self, cx: &mut Context<'_>, max_bytes: usize) -> Poll<io::Result<bool>> {
+        let mut space = [MaybeUninit::uninit(); BUFFER_BYTES];
+        let mut input = ReadBuf::uninit(&mut space[..max_bytes.min(BUFFER_BYTES)]);
+        ready!(Pin::new(&mut self.reader).poll_read(cx, &mut input))?;
+        self.is_released = false;
+        self.buffer.reserve(BUFFER_BYTES);
+        self.buffer.extend_from_slice(input.filled());
+        Poll::Ready(Ok(!input.filled().is_empty()))
     }
 
     /// Returns the total length of the incoming frame, or 0 until its length prefix has arrived.
@@ -416,6 +443,23 @@ pub fn decode_payload<T: serde::de::DeserializeOwned>(payload: &[u8]) -> io::Res
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn released_reader_waits_without_a_buffer_and_loses_nothing() {
+        let (near, mut far) = tokio::io::duplex(1 << 10);
+        let mut reader = FrameReader::new(Box::new(near), 1 << 10);
+        reader.release();
+        assert!(futures::FutureExt::now_or_never(reader.next()).is_none());
+        assert_eq!(reader.buffer.capacity(), 0);
+        far.write_all(&[3, 0, 0, 0, 7, 1, 2]).await.unwrap();
+        assert!(reader.read_more(6).await.unwrap());
+        reader.release();
+        assert_eq!(reader.buffered_len(), 6);
+        assert_eq!(reader.next().await.unwrap().unwrap().payload[..], [1, 2]);
+        reader.release();
+        drop(far);
+        assert!(reader.next().await.unwrap().is_none());
+    }
 
     #[tokio::test]
     async fn cancelled_read_keeps_partial_frame() {

@@ -97,7 +97,8 @@ pub(crate) struct RegistryState {
     pending_bytes_max: usize,
     server_name: Name,
     next_session: SessionId,
-    sessions: FxHashMap<SessionId, Outbox>,
+    /// Boxed, because up to half of the table's slots are unused.
+    sessions: FxHashMap<SessionId, Box<Outbox>>,
     /// The session that receives each producer's delivery receipts.
     producers: FxHashMap<ProducerKey, SessionId>,
     /// The unapplied commands that have results, in batch order.
@@ -202,7 +203,7 @@ impl SessionRegistry {
         registry.next_session += 1;
         let wake = Arc::new(Notify::new());
         let session = Outbox::new(wake.clone(), author.clone());
-        registry.sessions.insert(id, session);
+        registry.sessions.insert(id, Box::new(session));
         registry.reply(id, welcome);
         registry.wake();
         Ok((id, wake))
@@ -212,12 +213,12 @@ impl SessionRegistry {
     pub fn close_session(&self, id: SessionId) {
         let mut registry = self.lock();
         let Some(session) = registry.sessions.remove(&id) else { return };
-        for producer in session.producers.iter().map(|producer| (session.author.principal(), *producer)) {
+        for producer in session.producers.keys().map(|producer| (session.author.principal(), *producer)) {
             if registry.producers.get(&producer) == Some(&id) {
                 registry.producers.remove(&producer);
             }
         }
-        for key in session.consumers {
+        for (key, ()) in session.consumers {
             if let Some(consumer) = registry.consumers.get(&key).filter(|consumer| consumer.session == id) {
                 let link = consumer.link;
                 registry.consumers.remove(&key);

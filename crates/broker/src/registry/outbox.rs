@@ -1,6 +1,6 @@
 //! The queue of events waiting for each session.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,6 +8,7 @@ use restante_proto::access::AccessAnswer;
 use restante_proto::client::{DeliveryRun, OutcomeRun, Reply};
 use restante_proto::job::JobInfo;
 use restante_proto::query::Answer;
+use restante_proto::small_map::SmallMap;
 use restante_proto::topic::excess_bytes;
 use restante_proto::{Id, ProducerId, Sequence, limits};
 use tokio::sync::Notify;
@@ -137,9 +138,9 @@ pub(crate) struct Outbox {
     /// Number of fetches in progress for the session's consumers.
     pub fetches: usize,
     /// Producers whose delivery receipts are routed here. One connection may send for many clients.
-    pub producers: BTreeSet<ProducerId>,
+    pub producers: SmallMap<ProducerId, ()>,
     /// The keys of this session's consumers.
-    pub consumers: BTreeSet<Id>,
+    pub consumers: SmallMap<Id, ()>,
     /// Consumers that may have messages to pull, served round-robin.
     pub ready: VecDeque<Id>,
     /// Whether reads are paused until the events are written.
@@ -229,7 +230,7 @@ impl SessionRegistry {
 
 impl RegistryState {
     pub fn session(&mut self, id: SessionId) -> Option<&mut Outbox> {
-        self.sessions.get_mut(&id)
+        self.sessions.get_mut(&id).map(Box::as_mut)
     }
 
     /// Queues a reply without contents.

@@ -184,7 +184,7 @@ impl RegistryState {
         if self.producers.get(&producer).is_none_or(|known| *known < id)
             && let Some(session) = self.sessions.get_mut(&id)
         {
-            session.producers.insert(producer.1);
+            session.producers.insert(producer.1, ());
             self.producers.insert(producer, id);
         }
     }

@@ -1,11 +1,12 @@
 //! A session's subscriptions, and how they decide the delivery of a message.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Bound;
 
 use litemap::LiteMap;
 use mqtt_proto::QoS;
 use restante_proto::session::{SessionSubscription, Source, Superseded, is_hidden, matches_subscription};
+use restante_proto::small_map::SmallMap;
 use restante_proto::topic::visit_filters;
 use restante_proto::{Name, Offset};
 
@@ -66,13 +67,13 @@ type Settings = (Options, bool);
 /// A value for each of some sources.
 #[derive(Debug)]
 struct BySource<V> {
-    topics: BTreeMap<Name, V>,
+    topics: SmallMap<Name, V>,
     shared: LiteMap<Source, V>,
 }
 
 impl<V> Default for BySource<V> {
     fn default() -> Self {
-        Self { topics: BTreeMap::new(), shared: LiteMap::new() }
+        Self { topics: SmallMap::new(), shared: LiteMap::new() }
     }
 }
 
@@ -95,10 +96,9 @@ impl<V> BySource<V> {
 
     /// Calls `visit` for the filters that may match `topic`.
     fn visit(&self, topic: &str, visit: &mut dyn FnMut(&str, &V)) {
-        if self.topics.len() <= SCANNED_MAX {
-            self.topics.iter().for_each(|(filter, value)| visit(filter, value));
-        } else {
-            visit_filters(&self.topics, topic, true, visit);
+        match self.topics.as_tree().filter(|tree| tree.len() > SCANNED_MAX) {
+            Some(tree) => _ = visit_filters(tree, topic, true, visit),
+            None => self.topics.iter().for_each(|(filter, value)| visit(filter, value)),
         }
     }
 }

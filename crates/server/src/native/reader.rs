@@ -56,6 +56,7 @@ fn malformed(reason: impl ToString) -> Stop {
 /// the connection after it has sent the reason.
 pub(crate) async fn read_frames(caller: &Caller, pipeline: &Pipeline, frames: FrameReader) -> io::Result<()> {
     let (broker, mut frames) = (caller.broker(), Input::new(frames));
+    frames.socket.release();
     let reader = Reader { broker, pipeline, replier: pipeline.replier() };
     let mut requests = RequestHandler::new(caller, pipeline);
     let stop = loop {
@@ -130,7 +131,11 @@ impl Reader<'_> {
             self.with_keepalive(self.pipeline.ready()).await?;
             match request {
                 Err(rejection) => self.replier.send(rejection),
-                Ok(Request::Ping(sequence)) => self.replier.send(Reply::Pong(sequence)),
+                Ok(Request::Ping(sequence)) => {
+                    // Idle clients send pings, so no timer is needed to free their buffers.
+                    frames.socket.release();
+                    self.replier.send(Reply::Pong(sequence));
+                }
                 Ok(Request::Flush) => self.pipeline.flush(),
                 Ok(Request::Goodbye) => return Err(Stop::Disconnected),
                 Ok(Request::Hello { .. }) => return Err(malformed("duplicate hello")),

@@ -14,7 +14,6 @@ use restante_runtime as runtime;
 
 use crate::native::timeouts::{MIN_PROGRESS_BYTES, WRITE_TIMEOUT};
 
-const INITIAL_BUFFER_BYTES: usize = 16 << 10;
 /// An empty buffer larger than this is freed, so that idle sessions do not keep the memory of a past burst.
 const RETAINED_BUFFER_BYTES: usize = 64 << 10;
 /// Contents are copied into the buffer, unless their pieces are larger than this on average and so worth a write each.
@@ -23,7 +22,9 @@ const COPIED_PIECE_BYTES: usize = 128 << 10;
 /// Writes events until the pipeline closes, for a client that supports the protocol versions `client`. Deliveries are pulled
 /// only as fast as the socket takes them.
 pub(crate) async fn write_events(pipeline: &Pipeline, mut writer: FrameWriter, client: VersionRange) -> io::Result<()> {
-    let mut buffer = BytesMut::with_capacity(INITIAL_BUFFER_BYTES);
+    let mut buffer = BytesMut::new();
+    // Whether the last event was a pong. Idle clients send pings, so no timer is needed to free their buffers.
+    let mut is_idle = false;
     loop {
         let mut batch = pipeline.take_events();
         if batch.events.is_empty() {
@@ -31,13 +32,14 @@ pub(crate) async fn write_events(pipeline: &Pipeline, mut writer: FrameWriter, c
                 return Ok(());
             }
             drop(batch);
-            if buffer.capacity() > RETAINED_BUFFER_BYTES {
+            if is_idle || buffer.capacity() > RETAINED_BUFFER_BYTES {
                 buffer = BytesMut::new();
             }
             pipeline.woken().await;
             continue;
         }
         for mut event in std::mem::take(&mut batch.events) {
+            is_idle = matches!(event.reply, Reply::Pong(_));
             if let Reply::SessionUpdated { copied, .. } = &mut event.reply {
                 // The continuation of a replay may name a topic that the client must not know of.
                 copied.next = None;

@@ -128,11 +128,14 @@ pub(super) fn release_session(
         return shared.iter().rev().try_for_each(|source| unsubscribe_session(logs, key, &mut session, source, emit));
     }
     // All subscriptions end together, so none keeps a filter that it shares with another.
-    while let Some(entry) = session.subscriptions.first_entry() {
-        match entry.key().clone() {
-            Source::Topics(filter) => plain_filters(&filter, entry.remove().includes_parent)
-                .for_each(|it| logs.catalog.remove_filter(key, it)),
-            shared => unsubscribe_session(logs, key, &mut session, &shared, emit)?,
+    while let Some((source, &subscription)) = session.subscriptions.iter().next() {
+        let source = source.clone();
+        match &source {
+            Source::Topics(filter) => {
+                session.subscriptions.remove(&source);
+                plain_filters(filter, subscription.includes_parent).for_each(|it| logs.catalog.remove_filter(key, it));
+            }
+            shared => unsubscribe_session(logs, key, &mut session, shared, emit)?,
         }
     }
     Ok(())
@@ -147,7 +150,7 @@ fn clear_config(logs: &mut Logs<'_>, key: u32) -> io::Result<()> {
     if config.settings != InboxSettings::default() {
         logs.catalog.changes.touch(DirtyKey::Settings(registration));
     }
-    for id in config.topics.into_keys() {
+    for (id, _) in config.topics {
         if let Some(subscribers) = logs.catalog.topics.subscribers_mut(id) {
             subscribers.remove(&registration);
         }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use restante_proto::auth::{Actor, Claims};
+use restante_proto::small_map::SmallMap;
 use restante_proto::usage::{AccountUser, ObjectKey, Resource};
 use restante_proto::{MessageId, Name, NamespaceId};
 use rustc_hash::FxHashMap;
@@ -112,7 +113,7 @@ pub(crate) struct Accounts {
     namespaces: BTreeMap<NamespaceId, Totals>,
     pub cluster: Totals,
     /// Each object with its bytes. Those of a destination change with every message, and are not kept up to date.
-    objects: BTreeMap<(Principal, Resource, ObjectKey), u64>,
+    objects: BTreeMap<(Principal, Resource), SmallMap<ObjectKey, u64>>,
     /// The sum of [`AccountRecord::suspended`].
     pub suspended: u64,
     /// The accounts that were opened, or have gained or lost an object, in the current entry.
@@ -158,9 +159,9 @@ impl Accounts {
         resource: Resource,
         after: Option<ObjectKey>,
     ) -> impl Iterator<Item = (&ObjectKey, u64)> {
-        let from = after.map_or(Bound::Included(ObjectKey::default()), Bound::Excluded);
-        let objects = self.objects.range((from.map(|key| (owner, resource, key)), Bound::Unbounded));
-        objects.map_while(move |((of, kind, key), bytes)| (*of == owner && *kind == resource).then_some((key, *bytes)))
+        let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let objects = self.objects.get(&(owner, resource)).map(|all| all.range::<ObjectKey, _>(range));
+        objects.into_iter().flatten().map(|(key, bytes)| (key, *bytes))
     }
 
     /// Whether every object's account exists.
@@ -169,7 +170,7 @@ impl Accounts {
     }
 
     pub fn has_object(&self, owner: Principal, resource: Resource, key: &ObjectKey) -> bool {
-        self.objects.contains_key(&(owner, resource, key.clone()))
+        self.objects.get(&(owner, resource)).is_some_and(|all| all.contains_key(key))
     }
 
     pub fn insert(&mut self, owner: Principal, record: AccountRecord) {
@@ -210,8 +211,8 @@ impl Accounts {
         after: Amount,
     ) {
         match (before.count, after.count) {
-            (0, 1..) => _ = self.objects.insert((owner, resource, key), after.bytes),
-            (1.., 0) => _ = self.objects.remove(&(owner, resource, key)),
+            (0, 1..) => _ = self.objects.entry((owner, resource)).or_default().insert(key, after.bytes),
+            (1.., 0) => self.remove_objects(owner, resource, |all| _ = all.remove(&key)),
             _ => {}
         }
         self.replace_amount(owner, resource, before, after);
@@ -220,13 +221,28 @@ impl Accounts {
     /// Removes all objects of one kind and account whose keys have this `id`. It is much faster than one by one.
     /// Their names are moved to `names`.
     pub(super) fn refund_all(&mut self, owner: Principal, resource: Resource, id: u64, names: &mut Vec<Name>) {
-        let [from, to] = [id, id + 1].map(|id| (owner, resource, ObjectKey(id, None)));
         let mut sum = Amount::ZERO;
-        for ((_, _, key), bytes) in self.objects.extract_if(from..to, |_, _| true) {
-            sum = Amount { count: sum.count + 1, bytes: sum.bytes + bytes };
-            names.extend(key.1);
-        }
+        self.remove_objects(owner, resource, |all| {
+            all.remove_range(ObjectKey(id, None)..ObjectKey(id + 1, None), |(key, bytes)| {
+                sum = Amount { count: sum.count + 1, bytes: sum.bytes + bytes };
+                names.extend(key.1);
+            });
+        });
         self.replace_amount(owner, resource, sum, Amount::ZERO);
+    }
+
+    /// Calls `remove` with the objects of one kind and account, and drops their map if that empties it.
+    fn remove_objects(
+        &mut self,
+        owner: Principal,
+        resource: Resource,
+        remove: impl FnOnce(&mut SmallMap<ObjectKey, u64>),
+    ) {
+        let Some(objects) = self.objects.get_mut(&(owner, resource)) else { return };
+        remove(objects);
+        if objects.is_empty() {
+            self.objects.remove(&(owner, resource));
+        }
     }
 
     /// Changes what one destination counts against the quota of all offline sessions.

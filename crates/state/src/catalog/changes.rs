@@ -2,7 +2,7 @@
 //!
 //! An object's id shows whether it can be in the checkpoint. The tables of the index track their own changes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use restante_proto::usage::{ObjectKey, Resource};
 use restante_proto::{Id, IdBase, Name, NamespaceId, ProducerId, RegistrationId};
@@ -48,12 +48,45 @@ pub(crate) enum Charged {
 }
 
 /// What a [`Charged`] object cost when it was last measured.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Charge {
     pub owner: Principal,
     pub resource: Resource,
     pub key: ObjectKey,
     pub bytes: u64,
+}
+
+/// The [`Charge`] of each object. Every MQTT client has a session and a producer, so only the fields that vary are kept of those.
+#[derive(Debug, Default)]
+pub(crate) struct Charges {
+    /// The owner and the bytes.
+    sessions: BTreeMap<LogId, (Principal, u64)>,
+    /// The owner and the id in the key.
+    producers: BTreeMap<ProducerId, (Principal, u64)>,
+    others: BTreeMap<Charged, Charge>,
+}
+
+impl Charges {
+    /// Sets or removes the charge of `object`, and returns its previous one.
+    pub fn replace(&mut self, object: Charged, charge: Option<&Charge>) -> Option<Charge> {
+        fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) -> Option<V> {
+            match value {
+                Some(value) => map.insert(key, value),
+                None => map.remove(&key),
+            }
+        }
+        match object {
+            Charged::Record(DirtyKey::Session(log)) => {
+                let (owner, bytes) = set(&mut self.sessions, log, charge.map(|it| (it.owner, it.bytes)))?;
+                Some(Charge { owner, resource: Resource::Sessions, key: ObjectKey(log.0, None), bytes })
+            }
+            Charged::Producer(id) => {
+                let (owner, id) = set(&mut self.producers, id, charge.map(|it| (it.owner, it.key.0)))?;
+                Some(Charge { owner, resource: Resource::Producers, key: ObjectKey(id, None), bytes: 0 })
+            }
+            other => set(&mut self.others, other, charge.cloned()),
+        }
+    }
 }
 
 /// Everything that changed since the last flush started.

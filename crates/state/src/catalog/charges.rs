@@ -13,7 +13,7 @@ use restante_proto::limits::{
 use restante_proto::permission::Permission;
 use restante_proto::topic::excess_bytes;
 use restante_proto::usage::{ObjectKey, Resource};
-use restante_proto::{Name, NamespaceId, RegistrationId};
+use restante_proto::{Name, NameKind, NamespaceId, RegistrationId};
 
 use super::access::AccessKey;
 use super::accounts::{Account, AccountRecord, Amount};
@@ -79,7 +79,7 @@ impl Catalog {
         }
         for filter in client.config.iter().flat_map(|it| it.filters.keys()) {
             let object = Charged::Record(DirtyKey::Subscription(client.id, filter.clone()));
-            self.charges.remove(&object);
+            self.charges.replace(object.clone(), None);
             self.changes.uncharged.push(object);
         }
     }
@@ -89,21 +89,20 @@ impl Catalog {
             Charged::Record(DirtyKey::Access(key)) => self.access_charge(key),
             object => self.charge_of(object),
         };
-        if self.charges.get(&object) == charge.as_ref() {
-            return;
-        }
-        if matches!(
+        let is_bulk = matches!(
             object,
             Charged::Record(DirtyKey::Subscription(..) | DirtyKey::Subscriber(..) | DirtyKey::LastValue(..))
-        ) {
-            self.changes.bulk += u64::from(!self.charges.contains_key(&object));
+        );
+        let previous = self.charges.replace(object, charge.as_ref());
+        if previous == charge {
+            return;
         }
-        if let Some(Charge { owner, resource, key, bytes }) = self.charges.remove(&object) {
+        self.changes.bulk += u64::from(is_bulk && previous.is_none());
+        if let Some(Charge { owner, resource, key, bytes }) = previous {
             self.accounts.charge(owner, resource, key, Amount::one(bytes), Amount::ZERO);
         }
-        if let Some(new) = charge {
-            self.accounts.charge(new.owner, new.resource, new.key.clone(), Amount::ZERO, Amount::one(new.bytes));
-            self.charges.insert(object, new);
+        if let Some(Charge { owner, resource, key, bytes }) = charge {
+            self.accounts.charge(owner, resource, key, Amount::ZERO, Amount::one(bytes));
         }
     }
 
@@ -135,7 +134,8 @@ impl Catalog {
             }
             Charged::Record(DirtyKey::Subscription(id, filter)) => {
                 let of = subscriber(id)?;
-                subscription(of.config.as_ref()?.filters.get(filter)?.by, of, Name::filter(filter).ok()?, false)
+                let name = NameKind::Filter.share(filter).ok()?;
+                subscription(of.config.as_ref()?.filters.get(filter)?.by, of, name, false)
             }
             Charged::Record(DirtyKey::Consumer(id)) => {
                 let consumer = self.consumers.get(*id).filter(|consumer| !consumer.has_ended())?;

@@ -17,6 +17,7 @@ use restante_proto::permission::{Action, Grants, Kind};
 use restante_proto::queue::{History, QueueSetting, QueueSettings, RetryPolicy};
 use restante_proto::retention::{Bookmark, Retention, Start};
 use restante_proto::sharing::Address;
+use restante_proto::small_map::SmallMap;
 use restante_proto::{ErrorCode, Id, MessageId, Name, NamespaceId, Offset, RegistrationId, RequestId, Time, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -115,7 +116,7 @@ pub(crate) struct Destination {
     /// Time of the last attach, detach, send or ack.
     pub last_seen: Time,
     /// Keys of the client's open producers, by the request that opened each.
-    pub producers: BTreeMap<RequestId, u32>,
+    pub producers: SmallMap<RequestId, u32>,
     /// Its log. Only that of an inbox has a consumer here.
     pub inbox: Inbox,
     pub meter: Meter,

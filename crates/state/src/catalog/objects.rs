@@ -1,7 +1,5 @@
 //! The [`Catalog`] type, with the lookups and change tracking that all of its rules use.
 
-use std::collections::BTreeMap;
-
 use restante_proto::sharing::Address;
 use restante_proto::{ErrorCode, FeatureLevel, Id, IdBase, Name, NamespaceId, Quotas, Stamp, Time, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -9,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::access::Access;
 use super::accounts::Accounts;
 use super::activity::Activity;
-use super::changes::{Changes, Charge, Charged};
+use super::changes::{Changes, Charges};
 use super::consumers::Consumers;
 use super::cursors::Cursors;
 use super::destination::{Accounted, Destination, Role};
@@ -63,7 +61,7 @@ pub(crate) struct Catalog {
     pub servers: Servers,
     pub access: Access,
     pub accounts: Accounts,
-    pub(super) charges: BTreeMap<Charged, Charge>,
+    pub(super) charges: Charges,
     /// The deadline and ids of the delay timer at which an unfinished sweep continues.
     pub sweep: Option<[u64; 3]>,
     pub turns: Turns,
@@ -179,7 +177,7 @@ impl Catalog {
             assigned_server: name.clone(),
             name,
             last_seen: self.time,
-            producers: BTreeMap::new(),
+            producers: Default::default(),
             inbox: Inbox::new(Log::new(LogCounters::new(LogId(id.0)))),
             meter: Meter::default(),
             observed: Observed::default(),

@@ -144,14 +144,23 @@ impl Producer {
         SequenceCheck::Resolved(Err(failure))
     }
 
+    /// Sizes the first allocation exactly, because most devices never have more than one outcome.
+    fn reserve_first(&mut self, count: usize) {
+        if self.outcomes.capacity() == 0 {
+            self.outcomes.reserve_exact(count);
+        }
+    }
+
     /// Consumes the next sequence and stores its outcome.
     pub fn push(&mut self, digest: u64, ack: SendAck) {
+        self.reserve_first(1);
         self.outcomes.push_back(StoredOutcome { digest, ack });
     }
 
     /// Consumes one sequence per digest, for a run whose first message has the outcome `first`. Returns the run's digest.
     pub fn push_run(&mut self, digests: impl Iterator<Item = u64>, first: SendAck) -> u64 {
         let mut combined = 0;
+        self.reserve_first(digests.size_hint().0);
         self.outcomes.extend(digests.zip(0..).map(|(digest, index)| {
             combined = combine_digests(combined, digest);
             StoredOutcome { digest, ack: OutcomeRun::from(first).nth(index) }

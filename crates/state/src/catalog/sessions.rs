@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use restante_proto::limits::OBJECT_COST_BYTES;
 use restante_proto::session::{Copies, SessionSubscription, Source, Superseded, Will};
 use restante_proto::sharing::WhenFull;
+use restante_proto::small_map::SmallMap;
 use restante_proto::{Epoch, Id, MessageId, Name, NamespaceId, Offset, ProducerId, Time};
 use serde::{Deserialize, Serialize};
 
@@ -57,7 +58,7 @@ pub(crate) struct Session {
     /// How long it outlives a connection; `None` for ever.
     pub expiry_ms: Option<u64>,
     pub will: Option<Box<StoredWill>>,
-    pub subscriptions: BTreeMap<Source, SessionSubscription>,
+    pub subscriptions: SmallMap<Source, SessionSubscription>,
     pub received: BTreeSet<u16>,
     pub releasing: Vec<u16>,
     pub copies: Vec<Copies>,

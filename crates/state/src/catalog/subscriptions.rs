@@ -213,7 +213,7 @@ impl Catalog {
     pub(crate) fn remove_ended_filter(&mut self, client: RegistrationId, filter: Filter) {
         if self.topics.remove_ended(client, &filter) {
             let record = DirtyKey::Subscription(client, filter);
-            self.charges.remove(&Charged::Record(record.clone()));
+            self.charges.replace(Charged::Record(record.clone()), None);
             self.changes.dirty_keys.extend([DirtyKey::EndedFilters(client), record]);
             self.ended_names.truncate(self.ended_names.len().saturating_sub(2));
             if self.topics.ended.is_empty() {

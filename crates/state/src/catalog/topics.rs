@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use restante_proto::session::{SessionSubscription, is_hidden};
 use restante_proto::sharing::{InboxSettings, WhenFull};
+use restante_proto::small_map::SmallMap;
 use restante_proto::topic::visit_filters;
 use restante_proto::{Id, Name, NamespaceId, RegistrationId};
 use rustc_hash::FxHashMap;
@@ -24,7 +25,7 @@ pub(crate) type TopicId = Id;
 pub(crate) type Filter = Arc<str>;
 
 /// Maps the ids of inboxes and queues to their keys and their subscriptions.
-pub(crate) type Subscribers = BTreeMap<Id, (u32, Subscribed)>;
+pub(crate) type Subscribers = SmallMap<Id, (u32, Subscribed)>;
 
 /// One subscription, without its subscriber and its filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,14 +94,14 @@ pub(crate) struct EndedFilters {
     pub namespace: NamespaceId,
     /// Only the keys matter and are stored. The map is that of the client, which is too large to copy.
     #[serde(serialize_with = "serialize_filters", deserialize_with = "deserialize_filters")]
-    pub filters: BTreeMap<Filter, Subscribed>,
+    pub filters: SmallMap<Filter, Subscribed>,
 }
 
-fn serialize_filters<S: Serializer>(filters: &BTreeMap<Filter, Subscribed>, to: S) -> Result<S::Ok, S::Error> {
+fn serialize_filters<S: Serializer>(filters: &SmallMap<Filter, Subscribed>, to: S) -> Result<S::Ok, S::Error> {
     to.collect_seq(filters.keys())
 }
 
-fn deserialize_filters<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<Filter, Subscribed>, D::Error> {
+fn deserialize_filters<'de, D: Deserializer<'de>>(from: D) -> Result<SmallMap<Filter, Subscribed>, D::Error> {
     let ended = Subscribed { when_full: WhenFull::Skip, by: Principal::default(), feed: Feed::Session };
     Ok(Vec::<Filter>::deserialize(from)?.into_iter().map(|filter| (filter, ended)).collect())
 }
@@ -156,8 +157,8 @@ type Filters = BTreeMap<Filter, Subscribers>;
 /// The subscriptions of a client or a queue, and a client's inbox settings.
 #[derive(Debug, Default)]
 pub(crate) struct ClientConfig {
-    pub topics: BTreeMap<TopicId, Subscribed>,
-    pub filters: BTreeMap<Filter, Subscribed>,
+    pub topics: SmallMap<TopicId, Subscribed>,
+    pub filters: SmallMap<Filter, Subscribed>,
     pub settings: InboxSettings,
 }
 
@@ -224,7 +225,10 @@ impl Topics {
     pub fn remove(&mut self, id: TopicId) -> Option<Topic> {
         let topic = self.by_id.remove(&id)?;
         self.cache.clear();
-        remove_nested(&mut self.by_name, &topic.namespace, &topic.name);
+        let names = self.by_name.get_mut(&topic.namespace);
+        if names.is_some_and(|names| names.remove(&topic.name).is_some() && names.is_empty()) {
+            self.by_name.remove(&topic.namespace);
+        }
         Some(topic)
     }
 
@@ -243,7 +247,9 @@ impl Topics {
     pub fn unsubscribe(&mut self, namespace: NamespaceId, filter: &Filter, registration: RegistrationId) {
         self.cache.clear();
         if let Some(filters) = self.filters.get_mut(&namespace) {
-            remove_nested(filters, filter, &registration);
+            if filters.get_mut(filter).is_some_and(|all| all.remove(&registration).is_some() && all.is_empty()) {
+                filters.remove(filter);
+            }
             if filters.is_empty() {
                 self.filters.remove(&namespace);
             }
@@ -282,7 +288,7 @@ impl Topics {
 
     /// Number of a filter's `subscribers` that have not ended.
     pub fn live_count(&self, filter: &str, subscribers: &Subscribers) -> u64 {
-        let has_ended = |id: &&Id| subscribers.get(id).is_some_and(|(_, it)| self.has_ended(**id, filter, it));
+        let has_ended = |id: &&Id| subscribers.get(*id).is_some_and(|(_, it)| self.has_ended(**id, filter, it));
         let ended = match self.ended.len() < subscribers.len() {
             true => self.ended.keys().filter(has_ended).count(),
             false => subscribers.keys().filter(has_ended).count(),
@@ -327,13 +333,6 @@ impl Topics {
             visit(&existing.name, &existing.subscribers);
         }
         self.filters.get(&namespace).map_or(0, |filters| visit_filters(filters, topic, false, visit))
-    }
-}
-
-/// Removes an entry of an inner map, and that map if it becomes empty.
-fn remove_nested<A: Ord, B: Ord, V>(map: &mut BTreeMap<A, BTreeMap<B, V>>, outer: &A, inner: &B) {
-    if map.get_mut(outer).is_some_and(|entries| entries.remove(inner).is_some() && entries.is_empty()) {
-        map.remove(outer);
     }
 }
 

@@ -443,7 +443,7 @@ impl Loader {
             name,
             assigned_server: self.name(record.server)?,
             last_seen: record.last_seen,
-            producers: BTreeMap::new(),
+            producers: Default::default(),
             inbox,
             config: record.has_config.then(Box::default),
             scheduled: record.scheduled,

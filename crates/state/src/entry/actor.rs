@@ -12,6 +12,8 @@ use sha2::{Digest, Sha256};
 
 /// A hash of an [`Actor`]'s namespace and user. It is 0 for the default namespace without a user.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+// The alignment of a `u128` would add padding to every stored object that has an owner.
+#[repr(Rust, packed(8))]
 pub struct Principal(pub u128);
 
 impl Principal {

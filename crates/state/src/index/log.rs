@@ -371,6 +371,10 @@ impl Log {
         let first = self.end + 1;
         self.counters.end += u64::from(span.count);
         self.counters.len += u64::from(span.count);
+        if self.tail.capacity() == 0 {
+            // A quiet inbox holds one message at a time, and keeps this memory until the next checkpoint.
+            self.tail.reserve_exact(1);
+        }
         self.tail.push_back(Located { first, span, inline });
         first
     }
