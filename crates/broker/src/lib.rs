@@ -26,7 +26,7 @@
 //! | `object_store` | tiered topics and the continuous backup |
 //! | `monitoring` | health, status, the view of the cluster and the Prometheus page |
 //! | `cluster` | bootstrap, joining, membership and administration |
-//! | `replication` | forwarding, proposing and applying batches; linearizable reads |
+//! | `replication` | forwarding, proposing and applying batches; linearizable reads; relaying |
 //! | `delivery` | selects and loads messages for consumers |
 //! | `registry` | this server's sessions and their pending commands |
 //! | [`backup`] | exporting, checking and restoring backups |
@@ -104,6 +104,7 @@ pub use monitoring::view::Survey;
 pub use pool::{Holder, PoolPermit};
 pub use recovery::RecoveredState;
 pub use registry::outbox::{FinishRequest, Permit, SessionEvent};
+pub use registry::relayed::Relayed;
 pub use request_error::RequestError;
 pub use restante_state::{TokenUse, WorkLimits};
 pub use restante_storage::ADMIN_TOKEN_FILE;

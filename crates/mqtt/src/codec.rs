@@ -261,6 +261,19 @@ impl Encoder {
         Self { aliases_max: count, ..self }
     }
 
+    /// Whether the encoding of a PUBLISH depends on the earlier ones.
+    pub(crate) fn uses_aliases(&self) -> bool {
+        self.aliases_max > 0
+    }
+
+    /// Appends a PUBLISH that is encoded for the client's version, unless it is too large for the client.
+    pub(crate) fn put_encoded_publish(&mut self, packet: &[u8]) {
+        if packet.len() <= self.packet_bytes_max {
+            self.bytes.extend_from_slice(packet);
+            self.sent.add(true, packet.len());
+        }
+    }
+
     /// Like [`Self::put`], but uses a topic alias if one is known or free.
     pub fn put_publish(&mut self, publish: v5::Publish) -> bool {
         let known = self.aliases.get(&*publish.topic_name).copied();

@@ -139,6 +139,9 @@ struct Driver<'a> {
     /// Commands that wait under backpressure, and the acks that could not overtake them.
     submitting: Option<BoxFuture<'a, Result<(), SubmitError>>>,
     queued: Vec<Bytes>,
+    /// The publishes that are offered to the relay, and whether it took some of the previous offer.
+    relaying: Option<BoxFuture<'a, usize>>,
+    has_relayed: bool,
     /// Memory for a packet that exceeds the connection's share, with its size. It is held until the packet is answered.
     permit: Option<(PoolPermit, usize)>,
     reserving: Option<BoxFuture<'a, (PoolPermit, usize)>>,
@@ -178,6 +181,8 @@ impl<'a> Driver<'a> {
             peer,
             submitting: None,
             queued: Vec::new(),
+            relaying: None,
+            has_relayed: false,
             permit: None,
             reserving: None,
             catching_up: None,
@@ -203,6 +208,7 @@ impl<'a> Driver<'a> {
             let reads = self.take_input(input);
             let is_interrupted = self.session.advance(now);
             self.session.send_statistics(now, || statistics::read(self.caller));
+            self.relay();
             self.submit();
             self.report();
             if self.is_output_broken {
@@ -232,6 +238,10 @@ impl<'a> Driver<'a> {
                 submitted = finish(&mut self.submitting) => if let Err(SubmitError::Rejected(code)) = submitted {
                     self.session.end(Ending::Failed(code.into()));
                 },
+                count = finish(&mut self.relaying) => {
+                    self.has_relayed = count > 0;
+                    self.session.on_offer_ended(count);
+                }
                 permit = finish(&mut self.reserving) => self.permit = Some(permit),
                 grants = finish(&mut self.catching_up) => self.grants = Some(grants),
                 written = output.write(self.session.output()), if writes => {
@@ -280,7 +290,13 @@ impl<'a> Driver<'a> {
         self.delivery_permits.append(&mut batch.permits);
         self.finish_requests.append(&mut batch.finish_requests);
         let may_have_more = !pulls || !batch.events.is_empty();
-        batch.events.drain(..).for_each(|event| self.session.on_event(event, now));
+        let (mut events, mut taken) = (std::mem::take(&mut batch.events).into_iter(), 0);
+        for (position, relayed) in batch.relayed.drain(..) {
+            events.by_ref().take(position - taken).for_each(|event| self.session.on_event(event, now));
+            taken = position;
+            self.session.on_relayed(relayed);
+        }
+        events.for_each(|event| self.session.on_event(event, now));
         may_have_more
     }
 
@@ -315,6 +331,18 @@ impl<'a> Driver<'a> {
             }
         }
         self.session.wants_input(share) && self.reserving.is_none() && self.catching_up.is_none()
+    }
+
+    /// Starts to relay the publishes that may need no log entry.
+    fn relay(&mut self) {
+        let Some((producer, messages)) = self.session.take_offer() else { return };
+        let pipeline = self.pipeline;
+        // Asking first finds the recipients twice, which is wasted on a client whose publishes are being relayed.
+        if self.has_relayed || messages.first().is_some_and(|first| pipeline.may_relay(producer, first)) {
+            self.relaying = Some(Box::pin(async move { pipeline.relay(producer, &messages).await }));
+        } else {
+            self.session.on_offer_ended(0);
+        }
     }
 
     /// Starts to submit the session's commands, unless earlier ones still wait.

@@ -28,6 +28,9 @@ pub fn mqtt(data: &[u8]) {
     for piece in data.chunks(usize::from(*choice) + 1) {
         input.extend_from_slice(piece);
         session.on_input(&mut input, usize::MAX, Some(&grants));
+        if let Some((_, offer)) = session.take_offer() {
+            session.on_offer_ended(offer.len() / 2);
+        }
         for command in [session.take_acks(), session.take_commands()].concat() {
             answer(&command, &mut last_offset).into_iter().for_each(|event| session.on_event(event, now));
         }

@@ -71,6 +71,13 @@ impl<'a> Case<'_, 'a> {
                 let before = audit.state(audit.position_of(*since));
                 require(state.has_lost_permission(before, &decided.decision.actor()), "a revocation has no cause")
             }
+            Ruling::Relayed(run) => {
+                require(standing.is_ok(), "a publish was relayed although its login had ended")?;
+                require(
+                    state.relay_audience(*namespace, &run.topic).is_some(),
+                    "a publish that must be stored was relayed",
+                )
+            }
             Ruling::Revoked { .. } => require(standing.is_err(), "a valid login was revoked"),
             &Ruling::Rate { limit, admitted } => {
                 let (rate, now) = (limit.max(1) as f64, decided.local_ms);

@@ -29,8 +29,11 @@ pub struct Decided {
 impl Decided {
     /// Whether the client may go on at once.
     pub fn is_consent(&self) -> bool {
-        use Ruling::{Admitted, Deferred, Login, Rate};
-        matches!(self.decision.ruling, Login { refusal: None, .. } | Admitted | Deferred | Rate { admitted: 1.., .. })
+        use Ruling::{Admitted, Deferred, Login, Rate, Relayed};
+        matches!(
+            self.decision.ruling,
+            Login { refusal: None, .. } | Admitted | Deferred | Rate { admitted: 1.., .. } | Relayed(_)
+        )
     }
 }
 

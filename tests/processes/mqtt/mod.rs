@@ -7,6 +7,7 @@ pub mod client;
 mod limits;
 mod names;
 mod offline;
+mod relay;
 
 use mqtt_proto::v5::{self, ConnectReasonCode, DisconnectReasonCode as Code, Packet, SubscribeReasonCode};
 use mqtt_proto::{QoS, QosPid};

@@ -25,7 +25,7 @@ use crate::monitoring::usage::Usage;
 use crate::pool::{FairPool, Holder, Turns};
 
 /// Connections allowed beyond the limit, for peers and for clients that only get an error. Any more are closed
-/// immediately. Every other server keeps three open to the leader.
+/// immediately. Every other server keeps up to four open to the leader.
 const EXTRA_CONNECTIONS: usize = 4 * limits::SERVERS_MAX;
 
 /// Maximum number of connections to the peer port that have not authenticated.

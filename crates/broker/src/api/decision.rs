@@ -1,6 +1,7 @@
 //! The decisions of the gate, as it reports them to the simulator. In production nothing is built or reported.
 
 use restante_proto::auth::{Actor, Login, TokenHash};
+use restante_proto::peer::RelayRun;
 use restante_proto::{ErrorCode, NamespaceId, Timestamp, frame};
 use restante_runtime::{self as runtime, Event};
 use restante_state::TokenUse;
@@ -64,6 +65,8 @@ pub enum Ruling {
     },
     /// It refused a connection, because the namespace has its quota of this many.
     TooManyConnections(u64),
+    /// It relayed publishes instead of logging them.
+    Relayed(RelayRun),
 }
 
 /// The last log entry that `node` has applied.

@@ -25,6 +25,7 @@ pub(crate) mod presence;
 pub(crate) mod query;
 pub(crate) mod queues;
 pub(crate) mod quotas;
+mod relay;
 pub(crate) mod request_reply;
 mod resend;
 pub(crate) mod send;

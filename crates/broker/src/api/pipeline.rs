@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use restante_proto::client::Reply;
-use restante_proto::{ClusterId, ErrorCode, limits};
+use restante_proto::{ClusterId, ErrorCode, ProducerId, limits};
 use restante_runtime as runtime;
 use tokio::sync::Notify;
 
@@ -14,8 +14,10 @@ use crate::api::broker::Broker;
 use crate::api::caller::Caller;
 use crate::api::session::{Position, Session};
 use crate::api::transfer::Transfer;
+use crate::message::OutgoingMessage;
 use crate::pool::PoolPermit;
 use crate::registry::outbox::{Drained, FinishRequest, Permit, SessionEvent};
+use crate::registry::relayed::Relayed;
 use crate::registry::{SessionId, SessionRegistry};
 use crate::replication::read_index::ReadMark;
 use crate::task::AbortOnDrop;
@@ -62,6 +64,8 @@ pub struct EventBatch<'a> {
     /// The events, in the order in which the client must see them. Encode and drop them before waiting for the socket,
     /// because their contents may keep whole log entries in memory.
     pub events: Vec<SessionEvent>,
+    /// The publishes that were relayed to an MQTT session, each with the number of `events` that precede it.
+    pub relayed: Vec<(usize, Arc<Relayed>)>,
     /// Whether the connection must be closed once no events are left.
     pub closing: bool,
     /// The requests of connections that are about to take over this one's MQTT session.
@@ -167,6 +171,19 @@ impl Pipeline {
         self.session.admit_run(self.id, commands).await
     }
 
+    /// Delivers the leading `messages` of an MQTT session at most once and without the log, as far as nothing stores them. Returns
+    /// their number. The others must be [submitted](Self::submit).
+    ///
+    /// To keep their order, the earlier sends of `producer` must have their outcomes, and later ones must wait for this call.
+    pub async fn relay(&self, producer: ProducerId, messages: &[OutgoingMessage]) -> usize {
+        self.session.with_new_deadline().relay(producer, messages).await
+    }
+
+    /// Whether [`Self::relay`] would take `message` according to the local state. Asking first saves a stored message the read barrier.
+    pub fn may_relay(&self, producer: ProducerId, message: &OutgoingMessage) -> bool {
+        self.session.route_relay(producer, std::slice::from_ref(message)).is_some()
+    }
+
     /// Whether submitting `bytes` of commands now could wait under backpressure or for the namespace's rate quota.
     pub fn would_wait(&self, bytes: usize) -> bool {
         let node = &self.session.node;
@@ -236,11 +253,15 @@ impl Pipeline {
         self.session.caller.start_transfer(&consumers.unwrap_or_default())
     }
 
-    fn batch(&self, Drained { events, ending, reads_paused, permits, finish_requests }: Drained) -> EventBatch<'_> {
+    fn batch(
+        &self,
+        Drained { events, relayed, ending, reads_paused, permits, finish_requests }: Drained,
+    ) -> EventBatch<'_> {
         let node = &self.session.node;
         self.audit_replies(&events);
         EventBatch {
             events,
+            relayed,
             closing: ending,
             finish_requests,
             permits,

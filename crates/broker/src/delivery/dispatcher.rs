@@ -32,6 +32,7 @@ impl Dispatcher {
         {
             // Sessions without a ready consumer never touch the state lock.
             let mut registry = self.registry.lock();
+            registry.release_relayed(id);
             let Some(outbox) = registry.session(id) else { return registry.drain(id) };
             outbox.pace.on_written();
             if outbox.ready.is_empty() {

@@ -146,6 +146,10 @@ pub struct MqttMetrics {
     pub connections: Gauge<u64, AtomicU64>,
     /// Accepted CONNECTs.
     pub connects: Counter,
+    /// Publishes that this server has relayed instead of logging them.
+    pub relayed: Counter,
+    /// Deliveries of relayed publishes that were dropped, or that another server did not confirm.
+    pub relay_dropped: Counter,
     /// The packets from clients.
     pub received: Flow,
     /// The packets to clients.

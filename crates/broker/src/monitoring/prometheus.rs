@@ -187,6 +187,9 @@ fn put_mqtt(page: &mut MetricsPage, mqtt: &MqttMetrics) {
     page.counters("mqtt_incidents", "Rejections, takeovers and forced closes of MQTT clients.", None, incidents);
     let help = "Messages that offline MQTT sessions have missed, because they had reached a limit.";
     page.counter("mqtt_offline_skipped_messages", help, mqtt.offline_skips.messages.get());
+    page.counter("mqtt_relayed_messages", "Publishes at QoS 0 that bypassed the log.", mqtt.relayed.get());
+    let help = "Deliveries of relayed publishes that were dropped, or that another server did not confirm.";
+    page.counter("mqtt_relay_dropped_messages", help, mqtt.relay_dropped.get());
     let help = "MQTT incidents that were not logged, because there were too many.";
     page.counter("mqtt_log_lines_dropped", help, mqtt.log_lines_dropped.get());
 }

@@ -23,6 +23,7 @@ pub(crate) mod pollers;
 pub(crate) mod presence;
 pub(crate) mod producer_pool;
 mod rate_credit;
+pub(crate) mod relayed;
 pub(crate) mod reserve;
 pub(crate) mod routes;
 pub(crate) mod send_window;

@@ -17,6 +17,7 @@ use crate::pool::{Holder, PoolPermit};
 use crate::registry::author::Author;
 use crate::registry::pace::Pace;
 use crate::registry::rate_credit::RateCredit;
+use crate::registry::relayed::{HeldRuns, Relayed};
 use crate::registry::send_window::SessionPending;
 use crate::registry::{RegistryState, SessionId, SessionRegistry};
 
@@ -122,6 +123,10 @@ pub(crate) fn job_answer_bytes(answer: &Answer) -> Option<usize> {
 #[derive(Default)]
 pub(crate) struct Outbox {
     events: Vec<SessionEvent>,
+    /// The relayed runs that are not released yet.
+    pub held: HeldRuns,
+    /// The released ones, each with the number of `events` before it.
+    relayed: Vec<(usize, Arc<Relayed>)>,
     /// Estimated memory of `events`.
     bytes: usize,
     /// Limits the deliveries in `events` to what the connection can write soon.
@@ -167,6 +172,7 @@ pub struct FinishRequest {
 #[derive(Default)]
 pub(crate) struct Drained {
     pub events: Vec<SessionEvent>,
+    pub relayed: Vec<(usize, Arc<Relayed>)>,
     pub ending: bool,
     /// Reads were paused until these events are written.
     pub reads_paused: bool,
@@ -191,6 +197,11 @@ impl Outbox {
         self.bytes += bytes;
         self.events.push(event);
         bytes
+    }
+
+    /// Queues a relayed run behind the events so far.
+    pub fn push_relayed(&mut self, relayed: Arc<Relayed>) {
+        self.relayed.push((self.events.len(), relayed));
     }
 
     /// Queues the publish acks from `sequence` on. Acks for consecutive sequences share an event.
@@ -256,6 +267,7 @@ impl RegistryState {
         outbox.pace.on_taken(std::mem::take(&mut outbox.bytes));
         Drained {
             events: std::mem::take(&mut outbox.events),
+            relayed: std::mem::take(&mut outbox.relayed),
             ending: outbox.ending,
             reads_paused: std::mem::take(&mut outbox.reads_paused),
             permits: std::mem::take(&mut outbox.permits),

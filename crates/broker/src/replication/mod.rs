@@ -5,5 +5,6 @@ pub(crate) mod apply;
 pub(crate) mod forwarder;
 pub(crate) mod proposer;
 pub(crate) mod read_index;
+pub(crate) mod relay;
 pub(crate) mod resends;
 pub(crate) mod trims;

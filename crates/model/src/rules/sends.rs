@@ -396,6 +396,31 @@ impl Model {
         route
     }
 
+    /// The sessions that receive a publish at QoS 0 which bypasses the log, or `None` if something would store or count it.
+    pub fn relay_audience(&self, namespace: NamespaceId, topic: &str) -> Option<BTreeSet<RegistrationId>> {
+        let is_retained = self.all(namespace, Role::Topic).any(|log| covers(&log.name, topic));
+        if is_retained || self.paused_at.is_some() || self.follows_previous_release() {
+            return None;
+        }
+        let mut audience = BTreeSet::new();
+        for subscriber in self.destinations.values().filter(|it| it.namespace == namespace) {
+            let (session, is_offline) = (self.sessions.get(&subscriber.id), self.is_offline(subscriber));
+            let is_clean = session.is_some_and(|it| it.expiry_ms == Some(0) && it.owns_registration);
+            for ((filter, _), it) in subscriber.subscriptions.iter() {
+                if !covers(filter, topic) || (it.is_of_session && is_hidden(topic, filter)) {
+                    continue;
+                }
+                match self.policy(it, subscriber, topic) {
+                    None if session.is_some() => {}
+                    Some(_) if it.is_of_session && is_offline && !self.quotas.offline_qos0 => {}
+                    Some(_) if it.is_of_session && !is_offline && is_clean => _ = audience.insert(subscriber.id),
+                    _ => return None,
+                }
+            }
+        }
+        Some(audience)
+    }
+
     /// For each subscription that wants `message`, whether the quotas of offline sessions apply and its policy, or `None` if
     /// it is suspended. The subscriptions of a session match only what their user may read.
     fn policies(&self, subscriber: &Destination, message: &Message) -> Vec<Option<(bool, WhenFull)>> {

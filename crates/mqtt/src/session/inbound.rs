@@ -2,6 +2,9 @@
 //!
 //! They are the sends of the connection's producer. A send that fails without an outcome, such as on a full disk, is sent
 //! again with all later ones, which the producer's sequence deduplicates.
+//!
+//! A publish at QoS 0 is first offered to the broker's relay, and takes a sequence only if that declines. To keep the order, a
+//! connection uses one path at a time: an offer waits for the outcomes of earlier sends, and later sends wait for its result.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,6 +13,7 @@ use mqtt_proto::v5::{self, DisconnectReasonCode as Code};
 use mqtt_proto::{Pid, Protocol, QosPid, TopicName};
 use restante_broker::{OutgoingMessage, leading_run};
 use restante_proto::client::OutcomeRun;
+use restante_proto::sharing::Recipients;
 use restante_proto::{ProducerId, SendOutcome, SendRejection, Sequence, frame};
 use rustc_hash::FxHashMap;
 
@@ -27,6 +31,10 @@ const WINDOW_MIN: usize = 16;
 const MESSAGE_OVERHEAD_BYTES: usize = 256;
 /// The usual size of a send command without its content, in bytes.
 const COMMAND_BYTES: usize = 64;
+/// A larger content is logged, because only deliveries from an inbox reserve memory for each subscriber's copy.
+const RELAYED_BYTES_MAX: usize = 64 << 10;
+/// Maximum memory of the messages in one offer to the relay, in bytes.
+const OFFER_BYTES_MAX: usize = 4 * RELAYED_BYTES_MAX;
 
 /// The publishes of one connection.
 #[derive(Debug)]
@@ -39,6 +47,10 @@ pub(super) struct Inbound {
     ids: VecDeque<QosPid>,
     /// How many of `messages` were submitted.
     submitted: usize,
+    /// How many of the last `messages` may still be relayed.
+    relayable: usize,
+    /// How many of the first `messages` are offered to the relay.
+    offered: usize,
     bytes: usize,
     in_flight_max: usize,
     /// A further limit, and `confirmed` when it was set. It halves with each pause, because the sends after a failed one are
@@ -64,6 +76,8 @@ impl Inbound {
             messages: VecDeque::new(),
             ids: VecDeque::new(),
             submitted: 0,
+            relayable: 0,
+            offered: 0,
             bytes: 0,
             in_flight_max: IN_FLIGHT_MAX,
             window: (usize::MAX, 0),
@@ -102,6 +116,12 @@ impl Inbound {
             }
             self.received.insert(id.value(), false);
         }
+        let is_relayable = qos_pid == QosPid::Level0
+            && !retain
+            && matches!(message.to, Recipients::Topic(_))
+            && message.content.len() <= RELAYED_BYTES_MAX;
+        // The messages that wait before a stored one share its log entry, so that they do not delay it.
+        self.relayable = if is_relayable { self.relayable + 1 } else { 0 };
         self.bytes += message.content.len() + MESSAGE_OVERHEAD_BYTES;
         self.messages.push_back(message);
         self.ids.push_back(qos_pid);
@@ -138,9 +158,45 @@ impl Inbound {
         size.saturating_add(self.confirmed.saturating_sub(since) as usize).min(self.in_flight_max)
     }
 
+    /// Takes copies of the messages that may be relayed now, if there are any.
+    pub fn take_offer(&mut self) -> Option<Vec<OutgoingMessage>> {
+        if self.is_offering() || self.relayable == 0 || self.relayable < self.messages.len() {
+            return None;
+        }
+        let mut bytes = 0;
+        let fitting = self.messages.iter().take_while(|message| {
+            bytes += message.content.len() + MESSAGE_OVERHEAD_BYTES;
+            bytes <= OFFER_BYTES_MAX
+        });
+        let offer = Vec::from_iter(fitting.cloned());
+        self.offered = offer.len();
+        Some(offer)
+    }
+
+    /// Whether an offer awaits its result.
+    pub fn is_offering(&self) -> bool {
+        self.offered > 0
+    }
+
+    /// Removes the first `relayed` messages of the offer. If it had more, all waiting messages are logged.
+    pub fn on_offer_ended(&mut self, relayed: usize) {
+        let offered = std::mem::take(&mut self.offered);
+        // The messages may have been abandoned meanwhile.
+        let count = relayed.min(offered);
+        self.bytes -= self.messages.drain(..count).map(|it| it.content.len() + MESSAGE_OVERHEAD_BYTES).sum::<usize>();
+        self.ids.drain(..count);
+        self.relayable = if count < offered { 0 } else { self.relayable.min(self.messages.len()) };
+    }
+
+    /// Sends the waiting messages through the log, which orders them with the session's other commands.
+    pub fn log_waiting(&mut self) {
+        self.relayable = 0;
+    }
+
     /// Appends the commands for the messages that may be submitted now.
     pub fn submit(&mut self, commands: &mut Vec<Bytes>) {
-        let (end, mut encoded) = (self.messages.len().min(self.window()), BytesMut::new());
+        let logged = if self.is_offering() { 0 } else { self.messages.len() - self.relayable };
+        let (end, mut encoded) = (logged.min(self.window()), BytesMut::new());
         if !self.is_paused && self.submitted < end {
             encoded.reserve(self.messages.range(self.submitted..end).map(|it| it.content.len() + COMMAND_BYTES).sum());
         }
@@ -248,6 +304,7 @@ impl Inbound {
     /// Gives up the messages without an outcome. The client has no ack for them.
     pub fn abandon(&mut self) {
         (self.messages, self.ids, self.submitted, self.bytes) = (VecDeque::new(), VecDeque::new(), 0, 0);
+        (self.relayable, self.offered) = (0, 0);
     }
 
     /// Frees the memory of a past burst.

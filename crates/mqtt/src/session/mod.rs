@@ -6,19 +6,21 @@
 mod inbound;
 mod leases;
 mod outbound;
+mod relayed;
 mod requests;
 mod statistics;
 mod subscriptions;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use mqtt_proto::Protocol;
 use mqtt_proto::v5::{self, DisconnectReasonCode as Code, Packet};
-use restante_broker::SessionEvent;
 use restante_broker::metrics::mqtt::{Counts, Incident};
+use restante_broker::{OutgoingMessage, Relayed, SessionEvent};
 use restante_proto::client::{Reply, SendFailure};
 use restante_proto::permission::Grants;
 use restante_proto::session::{Replay, SessionChange, SessionState, Source};
@@ -42,6 +44,7 @@ const RESEND_DELAY: Duration = Duration::from_millis(100);
 const REQUESTS_MAX: usize = 256;
 /// The type of a SUBSCRIBE, in the upper half of its first byte.
 const SUBSCRIBE_TYPE: u8 = 8;
+const UNSUBSCRIBE_TYPE: u8 = 10;
 
 /// What the handshake has settled.
 #[derive(Debug, Clone)]
@@ -109,6 +112,8 @@ pub struct Session {
     /// The PUBRELs to record.
     released: Vec<u16>,
     resend_at: Option<Instant>,
+    /// Whether the next packet changes subscriptions, and so waits for the publishes that are offered to the relay.
+    awaits_offer: bool,
     ending: Option<Ending>,
 }
 
@@ -149,6 +154,7 @@ impl Session {
             answers: FxHashMap::default(),
             released: Vec::new(),
             resend_at: None,
+            awaits_offer: false,
             ending: None,
         };
         // Subscribing again checks the permissions, restores a group's queue that was deleted, and starts a consumer.
@@ -189,6 +195,7 @@ impl Session {
     /// Whether the session takes more packets, if unanswered publishes may take `budget_bytes` of memory.
     pub fn wants_input(&self, budget_bytes: usize) -> bool {
         self.ending.is_none()
+            && !self.awaits_offer
             && self.inbound.bytes() <= budget_bytes
             && self.requests.len() < REQUESTS_MAX
             && self.output.bytes.len() < 2 * OUTPUT_BYTES_MAX + self.packet_bytes_max
@@ -201,7 +208,9 @@ impl Session {
 
     /// Whether the broker should select more messages for the client.
     pub fn wants_deliveries(&self) -> bool {
-        self.ending.is_none() && self.outbound.waiting_bytes() + self.output.bytes.len() < OUTPUT_BYTES_MAX
+        self.ending.is_none()
+            && self.outbound.relayed.is_empty()
+            && self.outbound.waiting_bytes() + self.output.bytes.len() < OUTPUT_BYTES_MAX
     }
 
     /// Whether a publish from the client has no outcome yet.
@@ -215,6 +224,13 @@ impl Session {
     /// before the input arrived. Without them it stops at a SUBSCRIBE, and returns `true`.
     pub fn on_input(&mut self, input: &mut BytesMut, budget_bytes: usize, grants: Option<&Grants>) -> bool {
         while self.wants_input(budget_bytes) {
+            if input.first().is_some_and(|first| matches!(first >> 4, SUBSCRIBE_TYPE | UNSUBSCRIBE_TYPE)) {
+                self.inbound.log_waiting();
+                self.awaits_offer = self.inbound.is_offering();
+                if self.awaits_offer {
+                    break;
+                }
+            }
             let before = input.len();
             let is_complete = || self.packet_bytes(input).is_some_and(|bytes| bytes <= before);
             if grants.is_none() && input.first().is_some_and(|first| first >> 4 == SUBSCRIBE_TYPE) && is_complete() {
@@ -386,6 +402,28 @@ impl Session {
             commands.push(self.encode_change(progress, None));
         }
         commands
+    }
+
+    /// Takes the publishes to offer to the broker's relay, with their producer. Call it before [`Self::take_commands`], and pass the
+    /// result to [`Self::on_offer_ended`].
+    pub fn take_offer(&mut self) -> Option<(ProducerId, Vec<OutgoingMessage>)> {
+        // A relayed publish could overtake an unanswered SUBSCRIBE or UNSUBSCRIBE.
+        if !self.answers.is_empty() {
+            self.inbound.log_waiting();
+        }
+        Some((self.producer, self.inbound.take_offer()?))
+    }
+
+    /// Records how many of the offered publishes were relayed. The others become commands.
+    pub fn on_offer_ended(&mut self, relayed: usize) {
+        self.awaits_offer = false;
+        self.inbound.on_offer_ended(relayed);
+    }
+
+    /// Queues publishes that were relayed to this session, behind the deliveries so far.
+    pub fn on_relayed(&mut self, relayed: Arc<Relayed>) {
+        let found = self.subscriptions.match_published(&relayed.run.topic, relayed.run.from == self.client, false);
+        self.outbound.relayed.push(relayed, found);
     }
 
     /// Takes the other commands, which must be submitted in order.

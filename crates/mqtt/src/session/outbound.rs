@@ -25,6 +25,7 @@ use restante_runtime::Instant;
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::leases::Shared;
+use super::relayed::RelayedQueue;
 use super::subscriptions::{Match, Options, Subscriptions};
 use crate::codec::Encoder;
 use crate::message::Message;
@@ -55,6 +56,8 @@ struct Waiting {
     delivery: Delivery,
     content: Bytes,
     arrived: Instant,
+    /// The number of relayed runs that arrived before it.
+    relayed_before: u64,
     /// For one of several copies of a message, its options and the number of copies that follow it.
     copy: Option<(Options, u64)>,
 }
@@ -88,6 +91,7 @@ pub(super) struct Outbound {
     pub window: usize,
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
+    pub relayed: RelayedQueue,
     in_flight: FxHashMap<u16, Flight>,
     copying: BTreeMap<Offset, Copying>,
     /// Completed ids that the cluster may still list as releasing. Reusing one could draw a stray PUBREL after a failover.
@@ -133,6 +137,7 @@ impl Outbound {
             window,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
+            relayed: RelayedQueue::default(),
             in_flight: state.releasing.iter().map(|id| (*id, Flight::AwaitingPubcomp)).collect(),
             copying: BTreeMap::new(),
             completing: FxHashSet::default(),
@@ -181,7 +186,8 @@ impl Outbound {
                 }
             };
             let content = contents.split_to(delivery.content_bytes as usize);
-            self.waiting.push_back(Waiting { place, delivery, content, arrived: now, copy: None });
+            let relayed_before = self.relayed.end();
+            self.waiting.push_back(Waiting { place, delivery, content, arrived: now, relayed_before, copy: None });
         }
     }
 
@@ -220,6 +226,10 @@ impl Outbound {
     /// stopped before that, to let other connections run.
     pub fn send(&mut self, subscriptions: &mut Subscriptions, output: &mut Encoder, now: Instant) -> bool {
         for _ in 0..SENT_PER_CALL_MAX {
+            let end = self.waiting.front().map_or(u64::MAX, |waiting| waiting.relayed_before);
+            if output.bytes.len() < OUTPUT_BYTES_MAX && self.relayed.send_next(end, output, now) {
+                continue;
+            }
             let Some(waiting) = self.waiting.pop_front_if(|_| output.bytes.len() < OUTPUT_BYTES_MAX) else {
                 return false;
             };
@@ -520,6 +530,7 @@ impl Outbound {
     pub fn shrink(&mut self, subscriptions: &mut Subscriptions) {
         subscriptions.advance_to(self.unfinished.front().copied().unwrap_or(Offset(self.last_arrived.0 + 1)));
         self.waiting.shrink_to_fit();
+        self.relayed.shrink();
         self.in_flight.shrink_to_fit();
         self.completing.shrink_to_fit();
         self.unfinished.shrink_to_fit();

@@ -190,3 +190,23 @@ fn session_that_loses_its_server_is_not_told_that_its_queue_was_deleted() {
     session.reply(Reply::ConsumerDetached(Link { consumer: Id(1), epoch: Epoch(1), connection: 0 }));
     assert_eq!(session.ending, Some(Ending::Failed(session_lost())));
 }
+
+#[test]
+fn connection_uses_the_relay_and_the_log_in_turn() {
+    let mut session = session();
+    let publish = |qos_pid| v5::Publish::new(qos_pid, "t".try_into().unwrap(), Bytes::new());
+    session.receive(publish(QosPid::Level0));
+    assert!(session.take_offer().is_some());
+    session.receive(publish(QosPid::Level1(Pid::default())));
+    session.receive(publish(QosPid::Level0));
+    assert!(session.take_offer().is_none() && session.take_commands().is_empty());
+    session.on_offer_ended(1);
+    assert!(session.take_offer().is_none(), "the stored publish has no outcome");
+    assert_eq!(session.take_commands().len(), 1);
+
+    let outcomes = vec![OutcomeRun::from(SendAck::new(SendOutcome::Reached { inboxes: 1, full: 0 }, Id(9)))];
+    session.reply(Reply::PublishAcks { producer: Id(2), first: Sequence(1), outcomes });
+    assert!(session.take_offer().is_some());
+    session.on_offer_ended(0);
+    assert_eq!(session.take_commands().len(), 1, "a declined publish is logged");
+}

@@ -46,7 +46,7 @@ impl Release {
             ("Nack", "RetryUpTo" | "Decline") | ("QueueSetting", "DeclineTimeoutMs") => Self::V0_3,
             ("Operation", "AnnounceRelease" | "ChangeRelease") | ("Outcome", "Announced" | "Superseded") => Self::V0_3,
             ("Query" | "Answer", "Releases") | ("ErrorCode", "NoSuchRelease") => Self::V0_3,
-            ("Settlement", "Renew") => Self::V0_3,
+            ("Settlement", "Renew") | ("Purpose", "Relay") => Self::V0_3,
             ("Operation", "TakeDigest" | "Resume") | ("Outcome", "DigestTaken") => Self::V0_3,
             ("Sweep", "EndedFilters") | ("Timer", "Listed") => Self::V0_3,
             ("Target", "Job") | ("SendRejection", "Relation") | ("JobState", "waiting") => Self::V0_3,

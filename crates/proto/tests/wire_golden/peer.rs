@@ -107,7 +107,7 @@ mod bootstrap_reply {
 
 mod hello {
     use super::*;
-    variants!(Purpose: Raft, Snapshot, Forward, Bootstrap, LeaderRequest, ReadIndex, Status, FinishInput);
+    variants!(Purpose: Raft, Snapshot, Forward, Bootstrap, LeaderRequest, ReadIndex, Status, FinishInput, Relay);
 
     #[test]
     fn hellos() {
@@ -119,6 +119,7 @@ mod hello {
             Purpose::ReadIndex,
             Purpose::Status,
             Purpose::FinishInput,
+            Purpose::Relay,
         ] {
             let (cluster, from, to) = (Some(ClusterId(REQUEST_ID)), Some(3), Some(1 << 20));
             let hello = Hello { versions: VERSIONS, shard: 7, purpose, cluster, name: name("a"), from, to };
@@ -135,6 +136,18 @@ mod hello {
         golden.complete(VARIANTS);
         golden.finish();
     }
+}
+
+#[test]
+fn relayed_run() {
+    use restante_proto::{Epoch, Id, Offset, Sequence};
+    let mut golden = Golden::open("peer-relay.hex");
+    let messages = vec![(4, bytes::Bytes::from_static(b"\0x"))];
+    let run =
+        peer::RelayRun { index: 1, producer: Id(2), after: Sequence(3), from: name("a"), topic: name("t"), messages };
+    let recipients = vec![peer::RelayRecipient { inbox: Id(5), epoch: Epoch(6), after: Offset(7) }];
+    golden.frame("run", peer::RELAY, &(run, recipients), b"");
+    golden.finish();
 }
 
 mod hello_reply {
@@ -265,6 +278,7 @@ fn magics_versions_and_kinds() {
         ("status", peer::STATUS),
         ("probe", peer::PROBE),
         ("pollers", peer::POLLERS),
+        ("relay", peer::RELAY),
         ("finish_input", peer::FINISH_INPUT),
         ("finish_input_reply", peer::FINISH_INPUT_REPLY),
     ] {

@@ -26,6 +26,7 @@ mod offline;
 mod owners;
 pub(crate) mod producers;
 pub(crate) mod queues;
+mod relay;
 pub(crate) mod releases;
 pub(crate) mod schedules;
 pub(crate) mod servers;

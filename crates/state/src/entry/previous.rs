@@ -51,6 +51,11 @@ impl Rules {
         !self.is_previous
     }
 
+    /// 0.2 logs every publish, and cannot receive one that is relayed.
+    pub fn relays_publishes(self) -> bool {
+        !self.is_previous
+    }
+
     /// 0.2 refunds the rate of a queue's latest lease only.
     pub fn refunds_every_lease(self) -> bool {
         !self.is_previous

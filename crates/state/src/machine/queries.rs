@@ -1,6 +1,6 @@
 //! Read-only queries of the state.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use restante_proto::client::ClientInfo;
@@ -8,6 +8,7 @@ use restante_proto::cluster::VoterCount;
 use restante_proto::command::Command;
 use restante_proto::consumer::Link;
 use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
+use restante_proto::peer::RelayRecipient;
 use restante_proto::permission::Grants;
 use restante_proto::query::{Answer, Query};
 use restante_proto::queue::LeaseStatus;
@@ -194,6 +195,18 @@ impl StateMachine {
             last_used: producer.last_used,
             is_internal: producer.is_internal(),
         })
+    }
+
+    /// The connections at each server that receive a publish at QoS 0 to `topic`, or `None` if the publish must be logged.
+    ///
+    /// It must be logged unless all its recipients are MQTT sessions that end with their connections. The call changes only a cache.
+    pub fn relay_recipients(
+        &mut self,
+        namespace: NamespaceId,
+        topic: &str,
+    ) -> Option<BTreeMap<ReplicaId, Vec<RelayRecipient>>> {
+        self.check_usable().ok()?;
+        self.catalog.relay_recipients(namespace, topic)
     }
 
     /// The outcome of a send, while its producer is open and its publish ack is unconfirmed.

@@ -81,11 +81,11 @@ impl Held<'_> {
 }
 
 /// A leading wildcard never matches a leading `$`.
-fn is_hidden(topic: Option<&Name>, source: &Source) -> bool {
+pub(super) fn is_hidden(topic: Option<&Name>, source: &Source) -> bool {
     topic.zip(source.filter()).is_some_and(|(topic, filter)| topic.starts_with('$') && filter.starts_with(['*', '>']))
 }
 
-fn feeds(topic: &str, source: &Source, subscription: &SessionSubscription) -> bool {
+pub(super) fn feeds(topic: &str, source: &Source, subscription: &SessionSubscription) -> bool {
     let Source::Topics(filter) = source else { return false };
     let parent = filter.strip_suffix(".>").filter(|_| subscription.includes_parent);
     covers(filter, topic) || parent.is_some_and(|parent| covers(parent, topic))

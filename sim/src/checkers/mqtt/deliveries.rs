@@ -29,7 +29,7 @@ use crate::history::{Hangup, Label, Wire, brief};
 const CLAIMS_MAX: usize = 64;
 
 /// A PUBLISH that the client has read.
-type Arrival<'a> = (Moment, &'a Publish);
+pub(super) type Arrival<'a> = (Moment, &'a Publish);
 
 /// The messages that a connection has held, and its subscriptions over time.
 struct Holdings<'a, 'b> {
@@ -59,7 +59,7 @@ struct Reading {
 }
 
 /// The subscription identifier of a packet, or 0.
-fn identifier(publish: &Publish) -> u32 {
+pub(super) fn identifier(publish: &Publish) -> u32 {
     publish.properties.subscription_id.map_or(0, |id| id.value())
 }
 
@@ -74,7 +74,9 @@ impl<'a> Pair<'a> {
         let (holdings, full) = (Holdings { held: self.held()?, versions }, self.check_window()?);
         let (mut arrivals, mut readings) = (Vec::new(), vec![Reading::default()]);
         for &(moment, packet) in &self.socket.received {
-            if let Packet::Publish(publish) = packet {
+            if let Packet::Publish(publish) = packet
+                && self.relay_of(publish).is_none()
+            {
                 readings = self.read(&holdings, &readings, (moment, publish))?;
                 arrivals.push((moment, publish));
             }
@@ -87,6 +89,7 @@ impl<'a> Pair<'a> {
         readings.sort_by_key(|reading| reading.lost_acks);
         *self = complete(&readings[0])
             .or_else(|first| readings[1..].iter().find_map(|it| complete(it).ok()).ok_or(first))?;
+        self.check_relayed(&holdings.held, versions, &full)?;
         self.check_pubrels()
     }
 

@@ -11,6 +11,7 @@ mod deliveries;
 mod handshake;
 pub(crate) mod mapping;
 mod publishes;
+mod relays;
 mod socket;
 mod stay;
 mod subscriptions;
@@ -22,6 +23,7 @@ use std::time::Duration;
 use restante_proto::Offset;
 
 use self::deliveries::Sent;
+use self::relays::Relay;
 use self::socket::Socket;
 use self::stay::Stay;
 use super::audit::Audit;
@@ -55,7 +57,8 @@ fn judge(audit: &Audit<'_>) -> Checked<Vec<Wait>> {
     let stays = Stay::all(&audit.history.ledger);
     sockets.iter().try_for_each(Socket::check_handshake)?;
     let (mut waits, mut packet_ids) = (Vec::new(), BTreeMap::new());
-    let pairs = pair_up(&sockets, &stays)?;
+    let relays = Relay::all(audit, &stays);
+    let pairs = pair_up(&sockets, &stays, &relays)?;
     pairs.iter().try_for_each(|pair| pair.check_connection_quota(&pairs))?;
     for pair in pairs {
         for &(offset, ref copy, id, at) in &pair.packet_ids {
@@ -73,11 +76,11 @@ fn judge(audit: &Audit<'_>) -> Checked<Vec<Wait>> {
 /// Gives every stay a socket of its own, and every accepted socket a stay, so that each pair passes its checks.
 ///
 /// Nothing in the log names a socket, and equal CONNECTs may race. So this is a bipartite matching.
-fn pair_up<'a>(sockets: &'a [Socket<'a>], stays: &'a [Stay<'a>]) -> Checked<Vec<Pair<'a>>> {
+fn pair_up<'a>(sockets: &'a [Socket<'a>], stays: &'a [Stay<'a>], relays: &'a [Relay<'a>]) -> Checked<Vec<Pair<'a>>> {
     let (mut edges, mut failures) = (vec![Vec::new(); sockets.len()], Vec::new());
     for (index, socket) in sockets.iter().enumerate() {
         for (other, stay) in stays.iter().enumerate().rev().filter(|(_, stay)| socket.may_have_sent(&stay.attach)) {
-            match Pair::check(socket, stay) {
+            match Pair::check(socket, stay, relays) {
                 Ok(pair) => edges[index].push((other, pair)),
                 Err(violation) => failures.push((index, other, violation)),
             }
@@ -130,6 +133,8 @@ fn assign(
 struct Pair<'a> {
     socket: &'a Socket<'a>,
     stay: &'a Stay<'a>,
+    /// The relayed publishes of all connections.
+    relays: &'a [Relay<'a>],
     /// Whether a quota of its namespace has held it back.
     is_throttled: bool,
     waits: Vec<Wait>,
@@ -138,9 +143,9 @@ struct Pair<'a> {
 }
 
 impl<'a> Pair<'a> {
-    fn check(socket: &'a Socket<'a>, stay: &'a Stay<'a>) -> Checked<Self> {
+    fn check(socket: &'a Socket<'a>, stay: &'a Stay<'a>, relays: &'a [Relay<'a>]) -> Checked<Self> {
         let is_throttled = last_throttled(socket.audit, socket.call, stay.attach.at, Duration::MAX).is_some();
-        let mut pair = Self { socket, stay, is_throttled, waits: Vec::new(), packet_ids: Vec::new() };
+        let mut pair = Self { socket, stay, relays, is_throttled, waits: Vec::new(), packet_ids: Vec::new() };
         pair.check_connect()?;
         pair.check_publishes()?;
         let versions = pair.check_subscriptions()?;

@@ -1,4 +1,4 @@
-//! The client's publishes: each is stored once, in order and unchanged, and is acked as the model says.
+//! The client's publishes: each is stored or relayed once, in order and unchanged, and is acked as the model says.
 
 use std::collections::BTreeMap;
 
@@ -44,9 +44,14 @@ enum Answer {
 }
 
 impl<'a> Pair<'a> {
-    /// The publishes that must reach the log, in the order of their sequences. That leaves out those at QoS 2 whose
-    /// packet id an earlier connection has stored.
+    /// The publishes that must reach the log, in the order of their sequences.
     pub(super) fn new_publishes(&self) -> Vec<(Moment, &'a Publish)> {
+        let all = self.distinct_publishes().into_iter().enumerate();
+        all.filter(|(number, _)| self.own_relays().all(|it| it.number != *number)).map(|(_, publish)| publish).collect()
+    }
+
+    /// The client's publishes, without those at QoS 2 whose packet id an earlier connection has stored.
+    pub(super) fn distinct_publishes(&self) -> Vec<(Moment, &'a Publish)> {
         let (mut stored, mut publishes) = (self.stay.session.received.clone(), Vec::new());
         for &(moment, packet) in &self.socket.sent {
             match packet {
@@ -115,6 +120,7 @@ impl<'a> Pair<'a> {
                 }
             }
         }
+        self.check_own_relays(|sequence| outcomes.get(&sequence).map(|(logged, _)| logged.at))?;
         let (mut previous, mut is_closing) = (self.socket.opened.at, false);
         for (sequence, &(moment, publish)) in (1..).zip(&publishes) {
             let outcome = outcomes.get(&sequence).map(|(logged, outcome)| (logged, self.answer(publish, *outcome)));
@@ -131,6 +137,8 @@ impl<'a> Pair<'a> {
                     return Err(violation.answers(format!("{expected:x?}"), format!("{code:#x}")));
                 }
             }
+            previous =
+                self.own_relays().filter(|it| it.run.after.0 < sequence).map(|it| it.at).fold(previous, Ord::max);
             let done = outcome.map(|(logged, _)| logged.at);
             self.owe_command("the send of a PUBLISH", moment.at.max(previous), done)?;
             previous = done.unwrap_or(self.socket.closed.at);

@@ -105,7 +105,7 @@ impl Draw<'_> {
             options: SendOptions::default(),
             idempotency_key: None,
             // MQTT sends no large payload without a QoS. An oversized one would close its connection.
-            qos: Some(self.qos()).filter(|_| bytes as u64 <= self.plan.mix.max_payload),
+            qos: Some(self.publish_qos()).filter(|_| bytes as u64 <= self.plan.mix.max_payload),
         }
     }
 

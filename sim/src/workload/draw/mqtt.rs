@@ -15,6 +15,10 @@ impl Draw<'_> {
         self.pick(&[0, 1, 1, 2, 2])
     }
 
+    pub(super) fn publish_qos(&mut self) -> u8 {
+        self.pick(if self.plan.mix.relays > 0 { &[0, 0, 0, 1, 2] } else { &[0, 1, 1, 2, 2] })
+    }
+
     pub(super) fn expiry_s(&mut self) -> u32 {
         self.pick(&[0, 1, 2, 4, 7200, 7200, u32::MAX])
     }
@@ -24,6 +28,7 @@ impl Draw<'_> {
         let ids = (1..=6).map(|n| name(&format!("ann/device{n}")));
         let free = ids.clone().find(|id| self.find(Role::Client, id).is_none_or(|it| it.connected_to().is_none()));
         let kind = self.between(0..=9);
+        let is_transient = self.plan.mix.relays > 0 && self.chance(0.9);
         SessionOptions {
             // A bridge has a fixed id.
             is_bridge: kind >= 8,
@@ -33,8 +38,8 @@ impl Draw<'_> {
                 4..=6 => self.any(ids),
                 _ => free,
             },
-            is_clean: self.chance(0.2),
-            expiry_s: self.expiry_s(),
+            is_clean: is_transient || self.chance(0.2),
+            expiry_s: if is_transient { 0 } else { self.expiry_s() },
             will: self.option(Wills, 0.7, |draw| (draw.will(), draw.plain_message())),
             keep_alive_s: self.pick(&[0, 1, 1, 2, 60]),
             receive_maximum: self.maybe(0.5, |it| it.pick(&[1, 2, 5, u16::MAX])),
