@@ -2,10 +2,10 @@
 """Measures the memory that an idle MQTT connection takes.
 
     cargo build --release -p restante
-    benches/mqtt_idle.py [CONNECTIONS]        (default: as many as the limit of open files allows, up to 25,000)
+    benches/mqtt_idle.py [CONNECTIONS [SERVERS]]     (default: what the limit of open files allows, up to 25,000; and 3)
 
 Every client has a persistent session and one subscription, and has received and published one message at QoS 1. All
-connect to the first of three servers, so the other two show the part that is replicated state. Memory is the growth of
+connect to the first server, so the others show the part that is replicated state. Memory is the growth of
 the anonymous RSS, which does not include the kernel's sockets. Needs only Python 3. Prints one JSON object per server.
 """
 
@@ -16,6 +16,7 @@ import socket
 import struct
 import sys
 import time
+from string import ascii_lowercase
 
 from cluster import Cluster, report
 
@@ -63,7 +64,8 @@ def main():
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
     count = int(sys.argv[1]) if sys.argv[1:] else min(files - 1000, 25_000)
-    with Cluster(settings=[f"--connections={count + GROUP}"]) as cluster:
+    servers = int(sys.argv[2]) if sys.argv[2:] else 3
+    with Cluster(ascii_lowercase[:servers], settings=[f"--connections={count + GROUP}"]) as cluster:
         clients = connect_group(cluster.addresses[0], 0)
         before = settled_kib(cluster)
         while len(clients) < count:

@@ -35,7 +35,7 @@ def main():
     times, costs = {name: [] for name in targets}, {name: [] for name in targets}
     for round_number in range(1, options.rounds + 1):
         for name, target in targets.items():
-            rate, cost = measure(f"flow-{name}", target, jobs)
+            rate, cost, _ = measure(f"flow-{name}", target, jobs)
             times[name].append(1000 * jobs / rate)
             costs[name].append(cost)
             print(f"round {round_number}, {name}: {times[name][-1]:,.0f} ms", file=sys.stderr)

@@ -56,6 +56,7 @@ COUNTERS = {
     "errors": "errors",
     "lost": "lost",
     "dups": "duplicated",
+    "disordered": "reordered",
     "out_of_sequence": "duplicated or out of order",
     "altered": "corrupted",
     "empty.left": "left unacked",

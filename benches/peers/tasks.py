@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """Measures no-op jobs from enqueue to completion, with one producer process and one worker process.
 
+The producer enqueues as fast as its library allows (`bulk`), or awaits each enqueue before the next (`single`).
 Each measurement starts new servers: three of Restante, or one of Redis with `appendfsync always`. The targets take
 turns in each round. Packages are installed into $PEERS_HOME, and $RESTANTE names the server. See README.md.
 """
@@ -31,6 +32,8 @@ PYTHON = HOME / "tasks-venv/bin/python"
 REDIS = HOME / "conda/redis/bin"
 REDIS_VERSION = "8.8.0"
 WAIT_SECONDS_MAX = 300
+# The jobs of every target when they are enqueued one at a time.
+SINGLE_JOBS = 3_000
 
 
 class Target(NamedTuple):
@@ -175,7 +178,10 @@ def children_cpu_seconds():
 
 
 def measure(name, target, jobs):
-    """Returns the jobs per second, and the CPU microseconds per job of the clients and servers with their start."""
+    """Returns the jobs per second, the CPU microseconds per job, and the median milliseconds of a single enqueue.
+
+    The CPU time is that of the clients and servers, with their start. The last value is `None` for a bulk producer.
+    """
     directory = HOME / "run" / f"tasks-{name}"
     shutil.rmtree(directory, ignore_errors=True)
     (directory / "data").mkdir(parents=True)
@@ -205,17 +211,45 @@ def measure(name, target, jobs):
         for child in (producer, worker):
             if status := child.wait(WAIT_SECONDS_MAX):
                 raise RuntimeError(f"{child.args} exited with status {status}")
+        enqueue_ms = float(producer.stdout.read()) if "single" in target.arguments else None
     shutil.rmtree(directory / "data")
-    return jobs / seconds, 1e6 * (children_cpu_seconds() - cpu) / jobs
+    return jobs / seconds, 1e6 * (children_cpu_seconds() - cpu) / jobs, enqueue_ms
 
 
 def summary(values, form):
     return f"{statistics.median(values):{form}} ({min(values):{form}} to {max(values):{form}})"
 
 
+def compare(title, targets, options):
+    """Measures the targets in alternation, and prints their table."""
+    rates, costs, waits = ({name: [] for name in targets} for _ in range(3))
+    jobs = {name: options.jobs or target.jobs for name, target in targets.items()}
+    for round_number in range(1, options.rounds + 1):
+        for name, target in targets.items():
+            rate, cost, wait = measure(name, target, jobs[name])
+            rates[name].append(rate)
+            costs[name].append(cost)
+            waits[name].append(wait)
+            print(f"round {round_number}, {name}: {rate:,.0f} jobs/s, {cost:,.0f} µs of CPU per job", file=sys.stderr)
+
+    print(f"\n{title}:\n")
+    print("| target | jobs | jobs/s: median (range) | CPU µs per job, with start-up | enqueue p50, ms |")
+    print("|---|---|---|---|---|")
+    for name in targets:
+        rate, cost = summary(rates[name], ",.0f"), summary(costs[name], ",.0f")
+        wait = "–" if None in waits[name] else summary(waits[name], ".2f")
+        print(f"| `{name}` | {jobs[name]:,} | {rate} | {cost} | {wait} |")
+    print()
+    for ours, peer in RATIOS:
+        if {ours, peer} <= rates.keys():
+            ratios = [our / their for our, their in zip(rates[ours], rates[peer], strict=True)]
+            print(f"{ours} / {peer}, round by round: {summary(ratios, '.2f')}")
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--targets", default=",".join(TARGETS), help="default: %(default)s")
+    parser.add_argument("--enqueue", choices=["bulk", "single"], help="default: both")
     parser.add_argument("--rounds", type=int, default=3, help="default: %(default)s")
     parser.add_argument("--jobs", type=int, help="per measurement; default: enough for a few seconds of each target")
     parser.add_argument("--wheel", type=Path, help="an optimized wheel of the Python client; default: build one")
@@ -229,23 +263,11 @@ def main():
     if not options.no_install:
         install(names, options.wheel)
 
-    rates, costs = {name: [] for name in names}, {name: [] for name in names}
-    jobs = {name: options.jobs or TARGETS[name].jobs for name in names}
-    for round_number in range(1, options.rounds + 1):
-        for name in names:
-            rate, cost = measure(name, TARGETS[name], jobs[name])
-            rates[name].append(rate)
-            costs[name].append(cost)
-            print(f"round {round_number}, {name}: {rate:,.0f} jobs/s, {cost:,.0f} µs of CPU per job", file=sys.stderr)
-
-    print("\n| target | jobs | jobs/s: median (range) | CPU µs per job, with start-up |\n|---|---|---|---|")
-    for name in names:
-        print(f"| `{name}` | {jobs[name]:,} | {summary(rates[name], ',.0f')} | {summary(costs[name], ',.0f')} |")
-    print()
-    for ours, peer in RATIOS:
-        if {ours, peer} <= rates.keys():
-            ratios = [our / their for our, their in zip(rates[ours], rates[peer], strict=True)]
-            print(f"{ours} / {peer}, round by round: {summary(ratios, '.2f')}")
+    if options.enqueue != "single":
+        compare("Enqueued in bulk", {name: TARGETS[name] for name in names}, options)
+    if options.enqueue != "bulk":
+        targets = {name: TARGETS[name]._replace(jobs=SINGLE_JOBS, arguments=("single",)) for name in names}
+        compare("Enqueued one at a time", targets, options)
 
 
 if __name__ == "__main__":

@@ -1,16 +1,17 @@
-// Usage: node bullmq.mjs worker|producer HOST:PORT JOBS
+// Usage: node bullmq.mjs worker|producer HOST:PORT JOBS [single]
 //
 // Settings: `addBulk` of 200 jobs with 4 calls in flight, `removeOnComplete`, an event stream that is trimmed to its
 // minimum, and a concurrency of 200. All else is the default. Bulks of 1,000, and a concurrency of 50, 500 or 2,000,
 // took more CPU time per job.
 import { once } from "node:events";
 import { Queue, Worker } from "bullmq";
+import { enqueueOneAtATime } from "./single.mjs";
 
 const BULK = 200;
 const IN_FLIGHT = 4;
 const CONCURRENCY = 200;
 
-const [role, address, count] = process.argv.slice(2);
+const [role, address, count, mode] = process.argv.slice(2);
 const jobs = Number(count);
 const [host, port] = address.split(":");
 const connection = { host, port: Number(port) };
@@ -39,6 +40,7 @@ if (role === "worker") {
       await queue.addBulk(Array.from({ length }, () => ({ name: "noop", data: { i: next++ } })));
     }
   };
-  await Promise.all(Array.from({ length: IN_FLIGHT }, add));
+  if (mode === "single") await enqueueOneAtATime(jobs, (i) => queue.add("noop", { i }));
+  else await Promise.all(Array.from({ length: IN_FLIGHT }, add));
   await queue.close();
 }

@@ -1,10 +1,11 @@
-// Usage: node restante.mjs worker|producer HOST:PORT,... JOBS
+// Usage: node restante.mjs worker|producer HOST:PORT,... JOBS [single]
 //
 // Settings: the Tasks API with results turned off, `enqueueMany`, and a concurrency of 100. All else is the default.
 import { once } from "node:events";
 import { connect, Tasks } from "restante";
+import { enqueueOneAtATime } from "./single.mjs";
 
-const [role, servers, count] = process.argv.slice(2);
+const [role, servers, count, mode] = process.argv.slice(2);
 const jobs = Number(count);
 const client = connect({ servers });
 const settings = { resultTtlMs: null };
@@ -25,6 +26,7 @@ if (role === "worker") {
   console.log("ready");
   await once(process.stdin, "data");
   process.stdin.destroy();
-  await noop.enqueueMany(Array.from({ length: jobs }, (_, i) => ({ i })));
+  if (mode === "single") await enqueueOneAtATime(jobs, (i) => noop.enqueue({ i }));
+  else await noop.enqueueMany(Array.from({ length: jobs }, (_, i) => ({ i })));
 }
 await client.close();

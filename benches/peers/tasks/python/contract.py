@@ -1,6 +1,7 @@
-"""What the Python targets share: the command line `worker|producer ADDRESS JOBS`, and the lines for the driver."""
+"""What the Python targets share: the command line `worker|producer ADDRESS JOBS [single]`, and the driver's lines."""
 
 import os
+import statistics
 import sys
 import threading
 import time
@@ -9,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import redis
 
 ROLE, ADDRESS, JOBS = sys.argv[1], sys.argv[2], int(sys.argv[3])
+SINGLE = sys.argv[4:] == ["single"]
 
 _seen = set()
 all_ran = threading.Event()
@@ -29,6 +31,16 @@ def record(number):
     _seen.add(number)
     if len(_seen) == JOBS:
         all_ran.set()
+
+
+def timed_numbers():
+    """Yields each job's number to a loop that enqueues it, and prints the median time of a step in milliseconds."""
+    times = []
+    for number in range(JOBS):
+        start = time.perf_counter()
+        yield number
+        times.append(time.perf_counter() - start)
+    say(1000 * statistics.median(times))
 
 
 def enqueue_on_threads(enqueue_range, threads):

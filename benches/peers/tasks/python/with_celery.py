@@ -3,7 +3,7 @@
 import threading
 
 from celery import Celery, signals
-from contract import ADDRESS, ROLE, await_start, enqueue_on_threads, exit_when_acked, record, say
+from contract import ADDRESS, ROLE, SINGLE, await_start, enqueue_on_threads, exit_when_acked, record, say, timed_numbers
 
 PRODUCER_THREADS = 8
 
@@ -37,7 +37,10 @@ def main(*pool):
         with app.producer_or_acquire() as connected:
             connected.connection.ensure_connection()
         await_start()
-        enqueue_on_threads(enqueue, PRODUCER_THREADS)
+        if SINGLE:
+            enqueue(timed_numbers())
+        else:
+            enqueue_on_threads(enqueue, PRODUCER_THREADS)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 """Dramatiq on Redis. benches/peers/README.md explains the settings."""
 
 import dramatiq
-from contract import ADDRESS, ROLE, await_start, enqueue_on_threads, exit_when_acked, record, say
+from contract import ADDRESS, ROLE, SINGLE, await_start, enqueue_on_threads, exit_when_acked, record, say, timed_numbers
 from dramatiq.brokers.redis import RedisBroker
 from dramatiq.middleware import Retries
 
@@ -33,4 +33,7 @@ if ROLE == "worker":
     exit_when_acked("dramatiq:bench.msgs")
 else:
     await_start()
-    enqueue_on_threads(enqueue, PRODUCER_THREADS)
+    if SINGLE:
+        enqueue(timed_numbers())
+    else:
+        enqueue_on_threads(enqueue, PRODUCER_THREADS)

@@ -1,6 +1,6 @@
 """Restante's tasks, with results turned off. All else is the default."""
 
-from contract import ADDRESS, JOBS, ROLE, all_ran, await_start, record, say
+from contract import ADDRESS, JOBS, ROLE, SINGLE, all_ran, await_start, record, say, timed_numbers
 
 import restante
 
@@ -24,5 +24,9 @@ if ROLE == "worker":
 else:
     queue.create()
     await_start()
-    for first in range(0, JOBS, JOBS_PER_CALL):
-        tasks.enqueue_many(map(noop.prepare, range(first, min(first + JOBS_PER_CALL, JOBS))))
+    if SINGLE:
+        for number in timed_numbers():
+            noop.enqueue(number)
+    else:
+        for first in range(0, JOBS, JOBS_PER_CALL):
+            tasks.enqueue_many(map(noop.prepare, range(first, min(first + JOBS_PER_CALL, JOBS))))
