@@ -173,10 +173,11 @@ fn start(arguments: &Arguments, values: Values) -> Result<(), Failure> {
     if threads > 1 {
         builder.worker_threads(threads);
     }
-    let runtime = builder
-        .enable_all()
-        .build()
-        .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the runtime: {error}")))?;
+    let cannot_start = |error| Failure::new(Exit::Failed, format!("cannot start the runtime: {error}"));
+    let runtime = builder.enable_all().build().map_err(cannot_start)?;
+    if is_server {
+        return restante_runtime::run_server(runtime, run(arguments, reloader)).map_err(cannot_start)?;
+    }
     let result = restante_runtime::block_on(&runtime, async {
         match run(arguments, reloader).await {
             Err(failure) if failure.is_not_found => Err(arguments.connection.with_namespace(failure).await),

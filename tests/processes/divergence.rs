@@ -21,8 +21,7 @@ fn cluster_with_planted_difference() -> Cluster {
     let mut cluster = Cluster::start(3);
     cluster.run(&["register", "bob"]).ok();
     cluster.run(&["topic", "subscribe", "bob", "orders.>"]).ok();
-    let subscribed = row(&cluster.wait_until_equal(), "c")["applied_index"].as_u64();
-    cluster.wait_until("a checkpoint of c", |status| row(status, "c")["checkpoint_index"].as_u64() >= subscribed);
+    cluster.checkpoint(2);
     assert!(cluster.stop(2).success());
 
     let checkpoint = Checkpoint::open(Arc::new(RealDisk::new(cluster.data(2)).unwrap())).unwrap();

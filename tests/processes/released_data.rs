@@ -12,7 +12,7 @@ const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
 /// Enough messages for the checkpoint to have files beside its database.
 const BACKLOG: usize = 2000;
 
-/// CLI commands that run before a clean stop, so that their effects are stored in the checkpoint.
+/// CLI commands that run before a checkpoint, so that their effects are stored in it.
 const CHECKPOINTED: &[&[&str]] = &[
     &["register", "bob", "carol"],
     &["send", "--to", "bob", "hello", "--header", "colour=red"],
@@ -90,6 +90,7 @@ fn write(golden: &Path) {
     fs::write(path_in(&cluster, "lines"), backlog().join("\n")).expect("write");
     CHECKPOINTED.iter().for_each(|command| drop(cluster.run(command).ok()));
     cluster.run(&["send", "--to", "carol", "--lines", "--file", &path_in(&cluster, "lines")]).ok();
+    cluster.checkpoint(0);
     cluster.stop(0);
     start(&mut cluster);
     LOGGED.iter().for_each(|command| drop(cluster.run(command).ok()));

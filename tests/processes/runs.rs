@@ -13,7 +13,7 @@ use super::http_inbox::{Events, next_frame, socket};
 use crate::support::http::{ask, call, expect_status, request};
 use crate::support::raw::Raw;
 use crate::support::traffic::name;
-use crate::support::{Cluster, row, wait_for};
+use crate::support::{Cluster, wait_for};
 
 /// The payload of the message with this sequence. Sizes differ, so that a misplaced slice is noticed.
 fn text(sequence: u64) -> String {
@@ -126,10 +126,7 @@ fn run_that_half_fits_an_inbox_is_half_accepted() {
 
 /// Restarts the only server once its checkpoint has everything, so that no contents are left in memory.
 fn restart_cold(cluster: &mut Cluster) {
-    let index = |status: &Value, field: &str| row(status, "a")[field].as_u64();
-    let applied = index(&cluster.wait_until("a status", |_| true), "applied_index");
-    assert!(applied.is_some());
-    cluster.wait_until("a checkpoint", |status| index(status, "checkpoint_index") >= applied);
+    cluster.checkpoint(0);
     cluster.kill(0);
     cluster.start_server(0);
     cluster.wait_for_leader();

@@ -416,6 +416,11 @@ impl Cluster {
         run(&mut self.restante(arguments))
     }
 
+    /// Makes a server write a checkpoint with everything that was acked so far. It needs one for an online backup.
+    pub fn checkpoint(&self, index: usize) {
+        raw::Raw::welcome(&self.address(index)).start_backup();
+    }
+
     /// The output of `restante status --json`, if any server responds. Needs no leader.
     pub fn status(&self) -> Option<Value> {
         self.status_with(&[])

@@ -100,6 +100,18 @@ impl Raw {
         self.write(&bytes);
     }
 
+    /// Starts a backup, and waits for its first bytes.
+    pub fn start_backup(&mut self) {
+        let backup = self.request_id();
+        self.request(&Request::Backup { request_id: backup });
+        self.until("the backup to start", |reply, _| matches!(reply, Reply::BackupStarted { .. }).then_some(()));
+        super::wait_for("the first part of the backup", || {
+            let request_id = self.request_id();
+            self.request(&Request::ReadBackup { request_id, backup, offset: 0 });
+            self.until("a part", |reply, data| matches!(reply, Reply::BackupPart { .. }).then(|| data.first().copied()))
+        });
+    }
+
     /// Writes a `Send` command.
     pub fn send(&mut self, stream: ProducerId, sequence: u64, to: &str, payload: &[u8]) {
         let content = command::encode_content(&Headers::new(), payload);

@@ -272,6 +272,7 @@ impl<'a> Driver<'a> {
         self.shrink_at.is_none()
             && self.session.ending().is_none()
             && self.submitting.is_none()
+            && self.relaying.is_none()
             && self.permit.is_none()
             && self.delivery_permits.is_empty()
             && self.finish_requests.is_empty()

@@ -4,13 +4,17 @@
 //! single [`Purpose`], so a snapshot transfer cannot delay other traffic. [`super::release`] says how to add to these
 //! types.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::cluster::VoterCount;
 use super::consumer::ConsumerLabel;
 use super::release::v0_3;
 use super::time::Timestamp;
-use super::types::{ClusterId, ErrorCode, Id, Name, Quotas, ReplicaId, RequestId, ServerAddress, ShardId};
+use super::types::{
+    ClusterId, Epoch, ErrorCode, Id, Name, Offset, ProducerId, Quotas, RegistrationId, ReplicaId, RequestId, Sequence,
+    ServerAddress, ShardId,
+};
 use super::version::{FeatureLevel, VersionRange};
 
 /// Frame kind of a [`Hello`].
@@ -59,9 +63,13 @@ pub const SNAPSHOT_KEEPALIVE: u8 = 36;
 /// Frame kind of an empty [`APPEND`] that only advances the commit index. Answered only on rejection, since a success
 /// would repeat the previous append's reply.
 pub const COMMITTED: u8 = 37;
-/// Frame kind of a request on a [`Purpose::Forward`] connection, and of its reply. It has no payload. The leader
-/// answers it once it has queued all earlier batches.
+/// Frame kind of a request on a [`Purpose::Forward`] connection, and of its reply. The leader answers it once it has
+/// queued all earlier batches. Its payload is empty or [`NO_WAITERS`].
+///
+/// On a [`Purpose::Relay`] connection, the reply confirms all earlier [`RELAY`] frames.
 pub const PING: u8 = 48;
+/// The payload of a [`PING`] from a follower on which no client waits for entries. Release 0.2 ignores it.
+pub const NO_WAITERS: &[u8] = &[0];
 /// Frame kind of a follower's request for a read index. It has no payload.
 pub const READ_INDEX: u8 = 49;
 /// Frame kind of the reply to [`READ_INDEX`]: the log index that the follower must apply before it serves the read.
@@ -87,6 +95,36 @@ pub const FINISH_INPUT_REPLY: u8 = 63;
 /// Frame kind of a list of [`PollerReport`]s, which replaces the sender's previous list, and of its empty reply. Any server
 /// accepts it on a [`Purpose::LeaderRequest`] connection.
 pub const POLLERS: u8 = 55;
+/// Frame kind of a [`RelayRun`], followed by the list of its [`RelayRecipient`]s at the receiving server.
+pub const RELAY: u8 = 56;
+
+/// Consecutive publishes of one MQTT connection to one topic, which bypass the log because nothing stores them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RelayRun {
+    /// The log index of the state that chose the recipients.
+    pub index: u64,
+    /// The connection's producer.
+    pub producer: ProducerId,
+    /// The producer's last sequence in that state. Once it has a later one, the run is out of order.
+    pub after: Sequence,
+    /// The publisher's name.
+    pub from: Name,
+    /// The topic.
+    pub topic: Name,
+    /// The TTL of each message in milliseconds, or 0 for none, and its content.
+    pub messages: Vec<(u64, Bytes)>,
+}
+
+/// An MQTT connection that receives a [`RelayRun`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RelayRecipient {
+    /// The inbox of its session.
+    pub inbox: RegistrationId,
+    /// The epoch under which it consumes that inbox.
+    pub epoch: Epoch,
+    /// The run follows the inbox's messages up to this offset.
+    pub after: Offset,
+}
 
 /// Asks a server for its [`Report`](super::cluster::Report).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,6 +170,8 @@ pub enum Purpose {
     Status,
     /// A single [`FINISH_INPUT`] request.
     FinishInput,
+    /// [`RELAY`] frames, and the [`PING`]s that confirm them.
+    Relay,
 }
 
 /// An administrative request or check that only the leader can handle.

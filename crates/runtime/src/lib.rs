@@ -31,7 +31,7 @@ pub use object_store::{Misconfigured, ObjectInfo, ObjectStore};
 pub use partial_file::{FileError, PartialFile};
 pub use probe::Probe;
 pub use real::{RealDisk, RealNetwork};
-pub use task::{AnyOutput, BlockingWork, JoinHandle, block_on, blocking, spawn};
+pub use task::{AnyOutput, BlockingWork, JoinHandle, block_on, blocking, blocking_briefly, run_server, spawn};
 pub use tls::{TlsInfo, VerifiedCertificate};
 pub use watch::{WatchClosed, WatchReceiver, WatchRef, WatchSender, watch};
 
@@ -49,6 +49,11 @@ pub trait Runtime: Sync {
 
     /// Runs blocking work, such as disk I/O, without stalling other tasks.
     fn blocking(&self, work: BlockingWork) -> BoxFuture<'static, AnyOutput>;
+
+    /// Runs blocking work that is usually over within a millisecond. It may stall other tasks for a few milliseconds.
+    fn blocking_briefly(&self, work: BlockingWork) -> BoxFuture<'static, AnyOutput> {
+        self.blocking(work)
+    }
 
     /// Returns 64 random bits.
     fn random_u64(&self) -> u64;

@@ -259,6 +259,8 @@ probes! {
     CancelledHeartbeatKeptConnection,
     /// A connection to a peer was dropped because an append got no reply.
     AppendTimedOut,
+    /// Entries or a commit index were sent to a follower after a delay, because nothing waited for them.
+    AppendDeferred,
     /// openraft confirmed a read before a quorum had acked an append that was sent after it.
     ReadAwaitedLaterAcks,
     /// A follower could not open its connection for ReadIndex.
@@ -291,6 +293,8 @@ probes! {
     OutrankedOutsideCluster,
     /// A CONNECT was not held, because its client is better off at another server.
     MqttConnectTurnedAway,
+    /// A server received publishes that another had relayed outside the log.
+    RelayReceived,
     /// Deliveries waited until a session's link had taken the earlier ones.
     DeliveriesPaced,
     /// A server renewed leases, because a large message or result was on its way.

@@ -2,6 +2,8 @@
 
 #[cfg(target_os = "linux")]
 mod direct;
+#[cfg(target_os = "linux")]
+pub(crate) mod event_loop;
 
 use std::any::Any;
 use std::future::Future;
@@ -163,6 +165,11 @@ mod os {
                     },
                 }
             })
+        }
+
+        #[cfg(target_os = "linux")]
+        fn blocking_briefly(&self, work: crate::BlockingWork) -> BoxFuture<'static, crate::AnyOutput> {
+            event_loop::try_run(work).unwrap_or_else(|work| self.blocking(work))
         }
 
         fn random_u64(&self) -> u64 {

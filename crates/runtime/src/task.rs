@@ -40,6 +40,36 @@ where
     downcast(running.await)
 }
 
+/// Like [`blocking`], for work that is usually over within a millisecond, such as a small write with its sync.
+///
+/// Under [`run_server`] it may run between tasks, which saves two thread switches. Other tasks then wait for up to 5 ms.
+pub async fn blocking_briefly<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let running = CURRENT.get().blocking_briefly(Box::new(|| Box::new(work())));
+    downcast(running.await)
+}
+
+/// Runs `future` to completion, and then shuts `executor` down without waiting for blocking work.
+///
+/// Tasks may run on another thread than `future`, so it should [`spawn`] whatever wakes up often.
+///
+/// # Errors
+/// The OS error if a thread or a timer cannot be created.
+pub fn run_server<T: Send + 'static>(
+    executor: tokio::runtime::Runtime,
+    future: impl Future<Output = T>,
+) -> std::io::Result<T> {
+    #[cfg(target_os = "linux")]
+    if executor.handle().runtime_flavor() == tokio::runtime::RuntimeFlavor::CurrentThread {
+        let (handle, event_loop) = (executor.handle().clone(), crate::real::event_loop::EventLoop::start(executor)?);
+        let output = handle.block_on(future);
+        event_loop.stop();
+        return Ok(output);
+    }
+    let output = block_on(&executor, future);
+    executor.shutdown_background();
+    Ok(output)
+}
+
 /// Runs `future` to completion on `executor`, like [`tokio::runtime::Runtime::block_on`].
 ///
 /// A single-threaded executor runs all of its tasks inside that generic method. Erasing the future's type compiles the

@@ -263,6 +263,7 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
     if plan.fills_disks() {
         settings.append_bytes = settings.append_bytes.min(plan.segment_bytes as usize / 2);
     }
+    settings.checkpoint_min_bytes = plan.mix.checkpoint_min_bytes;
     settings.idle_delay = Duration::from_millis(plan.mix.idle_delay_ms);
     settings.run_cache_bytes = plan.cache_bytes;
     settings.log_cache_bytes = plan.cache_bytes;

@@ -41,6 +41,8 @@ mix! {
     overlaps = 0, 0..=1;
     /// If 1, consumers also decline messages, retry them with limits of their own, and confirm stops on every protocol that can.
     deploys = 0, 0..=1;
+    /// If 1, most MQTT sessions end with their connections and most publishes have QoS 0, so that many are relayed.
+    relays = 0, 0..=1;
     /// Percentage of connections with unusual settings: small in-flight limits, small buffers, short timeouts.
     odd_settings = 0, 0..=100;
     /// Sends per thousand with a payload near the maximum size.
@@ -74,6 +76,8 @@ mix! {
     message_segment_bytes = 64 << 20, 1..=64 << 20;
     /// Time without entries after which a server writes a checkpoint, and between its checks for compaction.
     idle_delay_ms = 2000, 1..=60_000;
+    /// Smaller changes are rarely worth a checkpoint. Unlike the shipped value, the default lets short runs write many.
+    checkpoint_min_bytes = 0, 0..=1 << 20;
     /// Size of an object, in bytes. With 0, the servers have no object store.
     object_bytes = 0, 0..=limits::OBJECT_BYTES_MAX as u64;
     /// Bytes that the retained topics keep on disk if there is an object store.

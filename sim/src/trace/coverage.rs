@@ -92,6 +92,7 @@ const LISTED: &[Probe] = &[
     explicit(Explicit::MessageSegmentRemoved),
     explicit(Explicit::SortedBlockRead),
     explicit(Explicit::SortedFilesMerged),
+    explicit(Explicit::AppendDeferred),
     explicit(Explicit::LogPurged),
     explicit(Explicit::SnapshotSent),
     explicit(Explicit::SnapshotInstalled),

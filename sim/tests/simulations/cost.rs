@@ -6,15 +6,14 @@
 
 use std::time::Duration;
 
-use restante_client::{Client, ClientSettings};
+use restante_client::{Client, ClientSettings, QueueOptions};
 use restante_proto::Name;
 use restante_runtime as runtime;
 use restante_sim::scenario::ClientContext;
 
 use crate::support::{Fallible, Scripted, passes_with};
 
-/// One client per server, so that it does not matter which of them leads.
-const PLAN: &str = "clients 3\nlatency 1ms..1ms\nsync-time 0ms..0ms\nblocking-delay 0ms..0ms";
+const PLAN: &str = "checkpoint-min-bytes 1048576\nlatency 1ms..1ms\nsync-time 0ms..0ms\nblocking-delay 0ms..0ms";
 const SERVERS: [&str; 3] = ["a", "b", "c"];
 
 /// Sends `count` messages to the client's own inbox, one per `interval`, and acks each as it arrives.
@@ -44,6 +43,29 @@ async fn exchange(ctx: ClientContext, count: u32, interval: Duration) -> Fallibl
     futures::future::try_join(send, receive).await.map(drop)
 }
 
+/// Like a web application: enqueues `count` jobs, one per `interval`, and works on them over the same connection.
+async fn run_jobs(ctx: ClientContext, count: u32, interval: Duration) -> Fallible {
+    runtime::sleep(Duration::from_secs(1)).await;
+    let client = Client::start(ClientSettings::new(ctx.addresses()), ctx.host.clone()).await?;
+    let queue = client.queue("jobs");
+    queue.create(QueueOptions::default()).await?;
+    let mut worker = queue.consume(8).await?;
+    let mut first = None;
+    for sent in 0..count {
+        let next = runtime::now() + interval;
+        queue.send(vec![0u8; 256]).await?;
+        let job = worker.next().await.ok_or("the consumer has ended")??;
+        let entries = job.id().index() - *first.get_or_insert(job.id().index());
+        // A few entries are automatic extensions and the servers' own.
+        assert!(entries <= u64::from(2 * sent + 10), "{sent} jobs took {entries} log entries");
+        // The worker reports the start of the job meanwhile.
+        runtime::sleep(Duration::from_millis(2)).await;
+        job.ack().await?;
+        runtime::sleep_until(next).await;
+    }
+    Ok(worker.close().await?)
+}
+
 /// Operations per delivered message, summed over all servers.
 #[derive(Debug)]
 struct Cost {
@@ -56,15 +78,19 @@ struct Cost {
 }
 
 impl Cost {
+    /// One client per server, so that it does not matter which of them leads.
     fn of(count: u32, interval: Duration) -> Self {
-        let plan = format!("{PLAN}\nduration {}ms", (interval * count).as_millis() + 1000);
-        let outcome = passes_with(&Scripted(|ctx| exchange(ctx, count, interval)), &plan);
+        let plan = format!("{PLAN}\nclients 3\nduration {}ms", (interval * count).as_millis() + 1000);
+        Self::in_trace(&passes_with(&Scripted(|ctx| exchange(ctx, count, interval)), &plan).lines, 3 * count)
+    }
+
+    fn in_trace(lines: &[String], messages: u32) -> Self {
         let per_message = |kind: &str| {
             let is_counted = |line: &&String| {
                 let mut words = line.split_whitespace().skip(2);
                 words.next().is_some_and(|host| SERVERS.contains(&host)) && words.next() == Some(kind)
             };
-            outcome.lines.iter().filter(is_counted).count() as f64 / f64::from(3 * count)
+            lines.iter().filter(is_counted).count() as f64 / f64::from(messages)
         };
         Self { writes: per_message("net.write"), syncs: per_message("disk.sync"), appends: per_message("log.append") }
     }
@@ -81,7 +107,7 @@ impl Cost {
     }
 }
 
-/// Each of the three servers appends three entries: the send, the ack, and the confirmation of the publish ack.
+/// Each of the three servers appends two entries: the send and the ack. The confirmation of the publish ack shares a later one.
 /// The status exchange takes 48 writes per second whatever the load, which is about five per message here.
 #[test]
 fn cost_of_an_isolated_message() {
@@ -91,4 +117,13 @@ fn cost_of_an_isolated_message() {
 #[test]
 fn cost_of_a_message_under_load() {
     Cost::of(1000, Duration::from_millis(1)).assert_at_most("under load", 4.6, 1.4, 1.85);
+}
+
+/// A job takes two entries, its send and its ack. Two servers sync each at once, and the third syncs several together.
+#[test]
+fn cost_of_a_job() {
+    const JOBS: u32 = 500;
+    let plan = format!("{PLAN}\nclients 1\nduration 11s");
+    let lines = passes_with(&Scripted(|ctx| run_jobs(ctx, JOBS, Duration::from_millis(20))), &plan).lines;
+    Cost::in_trace(&lines, JOBS).assert_at_most("job", 15.0, 5.0, 4.6);
 }

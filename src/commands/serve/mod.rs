@@ -198,7 +198,10 @@ impl Serve {
         restante_runtime::spawn(memory::release_periodically());
         tokio::select! {
             biased;
-            stopped = server.run(Box::pin(shutdown)) => stopped.map_err(|error| to_failure(&error)),
+            stopped = restante_runtime::spawn(server.run(Box::pin(shutdown))) => match stopped {
+                Ok(stopped) => stopped.map_err(|error| to_failure(&error)),
+                Err(error) => std::panic::resume_unwind(error.into_panic()),
+            },
             never = reloader.run(&broker, hangup) => match never {},
             never = recorder.run(&broker, self.location.cluster.is_some()) => match never {},
             never = systemd::report(&broker) => match never {},

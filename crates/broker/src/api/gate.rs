@@ -306,6 +306,17 @@ impl Session {
         .await
     }
 
+    /// Whether `messages` are valid, permitted and within the rate quota, which then counts them. They need no disk space.
+    pub(super) fn admit_relayed(&self, producer: ProducerId, messages: &[OutgoingMessage]) -> bool {
+        let is_admitted = messages.iter().all(|it| self.validate(&unnumbered(it), &it.content).is_ok())
+            && self.caller.check(Some(&self.node), Request::SendOn(producer, messages), false).is_ok()
+            && self.rate_quota().is_none_or(|rate| self.try_send(rate, messages.len() as u64).is_ok());
+        if let Some(first) = messages.first().filter(|_| is_admitted) {
+            self.sample(&first.command(producer, Sequence(0), Sequence(0)), first.content.len());
+        }
+        is_admitted
+    }
+
     /// Batches the command that sends admitted `messages`. Returns its results and its batch.
     pub(crate) fn submit_sends(&self, send: &Command<'_>, messages: &[OutgoingMessage]) -> (Results, u64) {
         let head = frame::encode(send);
@@ -651,7 +662,9 @@ impl Session {
         if replies > 0 {
             let added = registry.batcher.bytes() - pending_before;
             registry.note_pending(id, added, replies);
-            metrics.batch_started(registry.batcher.next_sequence(), runtime::now());
+            if !registry.batcher.is_lingering() {
+                metrics.batch_started(registry.batcher.next_sequence(), runtime::now());
+            }
         }
         let can_forward = registry.batcher.can_forward();
         registry.wake();

@@ -92,7 +92,9 @@ pub struct Settings {
     pub unflushed_bytes: u64,
     /// A checkpoint is written after this many bytes of new log.
     pub checkpoint_interval_bytes: u64,
-    /// A checkpoint is written once nothing has been applied for this long. Compaction looks for work at this interval.
+    /// With less new log and less freed space than this, in bytes, a checkpoint may wait for ten minutes.
+    pub checkpoint_min_bytes: u64,
+    /// Larger changes are written once nothing has been applied for this long. Compaction looks for work at this interval.
     pub idle_delay: Duration,
     /// Bytes of log that a truncation leaves in the WAL, so that a briefly absent follower needs no snapshot.
     pub log_bytes_kept: u64,
@@ -239,6 +241,7 @@ impl Settings {
             append_bytes: 0,
             unflushed_bytes: 0,
             checkpoint_interval_bytes: limits::CHECKPOINT_INTERVAL_BYTES_DEFAULT,
+            checkpoint_min_bytes: 1 << 20,
             idle_delay: Duration::from_secs(2),
             log_bytes_kept: limits::SEGMENT_BYTES_DEFAULT / 2,
             log_entries_kept: u64::MAX,

@@ -105,6 +105,23 @@ fn credit(state: &StateMachine, key: Id, consumer: &mut LocalConsumer) -> io::Re
     Ok(if next > inbox.end.0 || state.paused_at().is_some() { 0 } else { credit })
 }
 
+/// Releases the relayed runs that no message from `next` on precedes. Returns how many messages precede the first that remains.
+fn messages_before_relayed(
+    state: &StateMachine,
+    registry: &mut RegistryState,
+    session: SessionId,
+    inbox: Id,
+    next: Offset,
+) -> io::Result<usize> {
+    while let Some(after) = registry.relayed_after(session, inbox) {
+        match state.unacked(inbox, next, after)? {
+            0 => registry.release_first_relayed(session),
+            count => return Ok(count as usize),
+        }
+    }
+    Ok(usize::MAX)
+}
+
 /// The offset or tag of the first message of `run`.
 pub(crate) fn position(link: Link, run: &PendingRun) -> u64 {
     if link.is_queue() { run.tag.0 } else { run.deliveries.first.offset.0 }
@@ -125,6 +142,10 @@ fn next_frame(source: &Source<'_>, registry: &mut RegistryState, key: Id, stats:
         Err(error) => return fetch(registry, Need::Index((source.record_error)(&error))),
     };
     let next = consumer.next;
+    let max_messages = match messages_before_relayed(state, registry, session, key, Offset(next)) {
+        Ok(count) => max_messages.min(count),
+        Err(error) => return fetch(registry, Need::Index((source.record_error)(&error))),
+    };
     let outbox = registry.session(session)?;
     if max_messages == 0 || outbox.ending {
         return None;
@@ -201,10 +222,14 @@ pub(crate) fn queue_frame(
             (Reply::Deliver { registration: key, epoch: link.epoch, deliveries: parts.0 }, parts.1)
         }
         true => {
+            let is_redelivery = runs.iter().any(|run| run.deliveries.first.delivery_count() > 1);
             let tagged = runs.into_iter().map_while(|run| Some((run.tag, into_contents(run)?)));
             let (deliveries, contents) = tagged.map(|(tag, (run, contents))| ((tag, run), contents)).unzip();
             let (lease_ms, starts_once) =
                 state.queue_consumer(key).map_or((0, false), |it| (it.lease_ms, it.starts_once));
+            if let Some(consumer) = registry.consumers.get_mut(&key).filter(|_| is_redelivery || starts_once) {
+                consumer.awaits_start = true;
+            }
             (Reply::Leased { consumer: key, lease_ms, deliveries, starts_once }, contents)
         }
     };

@@ -171,7 +171,11 @@ async fn command_raft(replica: &Replica, view: &View, action: RaftAction) -> Res
     match action {
         RaftAction::Heartbeat => trigger.heartbeat().await,
         RaftAction::PreVote | RaftAction::Elect => trigger.elect(action == RaftAction::PreVote).await,
-        RaftAction::Transfer(to) => trigger.transfer_leader(to).await,
+        RaftAction::Transfer(to) => {
+            // The successor waits for the whole log.
+            replica.signals.record_waiters(Some(to));
+            trigger.transfer_leader(to).await
+        }
     }
 }
 

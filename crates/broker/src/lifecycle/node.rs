@@ -53,6 +53,7 @@ use crate::replication::apply::EffectRouter;
 use crate::replication::forwarder::run_forwarder;
 use crate::replication::proposer::{Proposer, run_proposer};
 use crate::replication::read_index::{ReadIndex, run_read_index};
+use crate::replication::relay::{RelayLinks, run_relay_links};
 use crate::replication::trims::run_trims;
 use crate::task::{AbortOnDrop, ExitSignal};
 
@@ -60,7 +61,7 @@ use crate::task::{AbortOnDrop, ExitSignal};
 const DISCONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Minimum time between checks of Raft's health.
-const HEALTH_CHECK_DELAY: Duration = Duration::from_millis(10);
+const HEALTH_CHECK_DELAY: Duration = Duration::from_millis(100);
 
 /// Owns the parts of one cluster member. Each task receives only the parts that it uses, never the node itself.
 pub(crate) struct Node {
@@ -68,6 +69,7 @@ pub(crate) struct Node {
     pub registry: Arc<SessionRegistry>,
     pub proposer: Arc<Proposer>,
     pub read_index: Arc<ReadIndex>,
+    pub relay_links: Arc<RelayLinks>,
     pub dispatcher: Dispatcher,
     pub backups: FairPool,
     pub object_cache: Arc<ObjectCache>,
@@ -195,6 +197,7 @@ impl Node {
             registry,
             proposer: Arc::new(Proposer::new()),
             read_index: Arc::default(),
+            relay_links: Arc::default(),
             dispatcher,
             backups,
             object_cache: Arc::default(),
@@ -210,6 +213,7 @@ impl Node {
             exit.spawn_critical(run_forwarder(replica(), registry(), self.proposer.clone())),
             exit.spawn_critical(run_proposer(replica(), registry(), self.proposer.clone())),
             exit.spawn_critical(run_read_index(replica(), self.read_index.clone())),
+            exit.spawn_critical(run_relay_links(replica(), self.relay_links.clone())),
             exit.spawn_critical(run_trims(replica(), registry())),
             exit.spawn_critical(reconcile(replica())),
             exit.spawn_critical(reassign_clients(replica(), registry())),

@@ -25,6 +25,7 @@ use crate::raft::{AdmissionChecks, LogStore, serve_raft, serve_snapshot};
 use crate::replica::Replica;
 use crate::replication::proposer::serve_forward;
 use crate::replication::read_index::serve_read_index;
+use crate::replication::relay::serve_relay;
 
 /// Time allowed for each step of a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -94,8 +95,11 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
         }
         Purpose::Status => serve_status(&node.replica, &hello, link).await,
         Purpose::Snapshot => receive_snapshot(&node.replica, &hello.name, link).await,
-        Purpose::Forward => serve_forward(&node.replica, &node.proposer, link).await,
-        Purpose::ReadIndex => serve_read_index(&node.replica, link).await,
+        Purpose::Forward => serve_forward(&node.replica, &node.proposer, hello.from, link).await,
+        Purpose::ReadIndex => serve_read_index(&node.replica, hello.from, link).await,
+        Purpose::Relay => {
+            serve_relay(&node.replica, &node.registry, &node.read_index, &node.relay_links, &hello, link).await
+        }
         Purpose::LeaderRequest => {
             let Ok(request) = runtime::timeout(HANDSHAKE_TIMEOUT, link.reader.next()).await else { return Ok(()) };
             let Some(Frame { kind, payload }) = request? else { return Ok(()) };

@@ -9,11 +9,16 @@ use restante_proto::ReplicaId;
 use restante_runtime as runtime;
 use restante_runtime::{Instant, Probe};
 
+use crate::config::settings::Settings;
 use crate::random::random_fraction;
 use crate::replica::Replica;
 
-/// Time between periodic checkpoints, plus up to 50% jitter.
+/// Time between checkpoints under load, plus up to 50% jitter.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+/// While entries keep coming, a checkpoint needs this many times [`Settings::checkpoint_min_bytes`] of new log.
+const BUSY_LOG_FACTOR: u64 = 8;
+/// Changes of any size are written after this long.
+const SMALL_CHANGES_INTERVAL: Duration = Duration::from_secs(600);
 /// How often a full disk triggers a checkpoint.
 const FULL_DISK_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum number of entries that is worth a truncation that deletes no segment.
@@ -36,6 +41,8 @@ pub(crate) struct CheckpointSchedule {
     stored: (u64, u64),
     /// The applied index, and when it was first seen.
     applied: (u64, Instant),
+    /// Whether the last checkpoint followed much log, or preceded this start. The rest of a burst is then written when it ends.
+    was_busy: bool,
     /// When the last checkpoint was seen.
     last: Instant,
     /// The time until the next periodic checkpoint. Jitter keeps a majority from writing one at once.
@@ -43,9 +50,10 @@ pub(crate) struct CheckpointSchedule {
 }
 
 impl CheckpointSchedule {
-    pub fn new() -> Self {
+    /// Creates the schedule of a server whose checkpoint is at the log index `stored`.
+    pub fn new(stored: u64) -> Self {
         let now = runtime::now();
-        Self { stored: (0, 0), applied: (0, now), last: now, interval: CHECKPOINT_INTERVAL }
+        Self { stored: (stored, 0), was_busy: true, applied: (0, now), last: now, interval: CHECKPOINT_INTERVAL }
     }
 
     /// Starts a checkpoint if one is due.
@@ -53,6 +61,7 @@ impl CheckpointSchedule {
         let (store, now, written) = (&replica.store, runtime::now(), replica.wal.bytes_written());
         let (stored, applied) = (store.stored(), store.applied().0.map_or(0, |id| id.index));
         if stored != self.stored.0 {
+            self.was_busy = written - self.stored.1 >= replica.settings.checkpoint_min_bytes;
             (self.stored, self.last) = ((stored, written), now);
             self.interval = CHECKPOINT_INTERVAL.mul_f64(1.0 + random_fraction() / 2.0);
         }
@@ -63,15 +72,28 @@ impl CheckpointSchedule {
             self.last = now;
             return;
         }
-        // Only a checkpoint frees space, in the WAL and in the message segments.
-        let interval = if replica.wal.disk_full() { FULL_DISK_INTERVAL } else { self.interval };
-        let is_periodic = now >= self.last + interval || now >= self.applied.1 + replica.settings.idle_delay;
+        let has_shrunk = store.has_shrunk(replica.settings.checkpoint_min_bytes);
+        let is_periodic = now >= self.deadline(written - self.stored.1, has_shrunk, &replica.settings)
+            // Only a checkpoint frees space, in the WAL and in the message segments.
+            || (replica.wal.disk_full() && now >= self.last + FULL_DISK_INTERVAL);
         let is_large =
             written - self.stored.1 >= replica.settings.checkpoint_interval_bytes || store.needs_checkpoint();
         let is_large = is_large || store.state_machine.lock().has_many_changes();
         let started = (is_periodic || is_large) && store.damage().is_none() && store.start_checkpoint();
         if started && !is_large {
             runtime::probe(Probe::CheckpointForFastRestart);
+        }
+    }
+
+    /// When a checkpoint is due after `log_bytes` of new log. Each one writes tens of kilobytes and syncs several files, so small ones are rare.
+    fn deadline(&self, log_bytes: u64, has_shrunk: bool, settings: &Settings) -> Instant {
+        let (min, idle) = (settings.checkpoint_min_bytes, self.applied.1 + settings.idle_delay);
+        if has_shrunk || log_bytes >= min.saturating_mul(BUSY_LOG_FACTOR) {
+            idle.min(self.last + self.interval)
+        } else if log_bytes >= min || self.was_busy {
+            idle.min(self.last + SMALL_CHANGES_INTERVAL)
+        } else {
+            self.last + SMALL_CHANGES_INTERVAL
         }
     }
 }
@@ -204,6 +226,18 @@ pub(crate) fn excess_unflushed_bytes(replica: &Replica) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn checkpoint_is_due_by_the_amount_of_log_or_of_freed_space() {
+        let settings = Settings::new(restante_proto::Name::new("a").unwrap(), "a:8080".to_owned(), Vec::new());
+        let mut schedule = CheckpointSchedule { was_busy: false, ..CheckpointSchedule::new(1) };
+        let (busy, min) = (Duration::from_secs(60), settings.checkpoint_min_bytes);
+        schedule.applied.1 += busy;
+        let delay = |log_bytes, has_shrunk| schedule.deadline(log_bytes, has_shrunk, &settings) - schedule.last;
+        assert_eq!(delay(min - 1, false), SMALL_CHANGES_INTERVAL);
+        assert_eq!(delay(min, false), busy + settings.idle_delay);
+        assert_eq!((delay(min * BUSY_LOG_FACTOR, false), delay(0, true)), (CHECKPOINT_INTERVAL, CHECKPOINT_INTERVAL));
+    }
 
     #[test]
     fn purge_is_overdue_only_after_the_timeout() {

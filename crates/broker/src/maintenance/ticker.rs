@@ -35,7 +35,7 @@ pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<Session
     let mut announcer = AddressAnnouncer::new();
     let mut feature_level = FeatureLevelDriver::default();
     let mut ignored_flags = IgnoredFlags::default();
-    let mut checkpoints = CheckpointSchedule::new();
+    let mut checkpoints = CheckpointSchedule::new(replica.store.stored());
     let mut truncation = LogTruncation::default();
     let mut timers = TimerDriver::default();
     loop {

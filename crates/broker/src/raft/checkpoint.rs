@@ -23,6 +23,7 @@ use restante_proto::command::Command;
 use restante_proto::frame;
 use restante_runtime as runtime;
 use restante_runtime::{Instant, Probe};
+use restante_state::StateMachine;
 use restante_storage::{Checkpoint, StorageError, is_full};
 
 /// After a failed attempt, back off for this multiple of the attempt's duration.
@@ -82,6 +83,13 @@ impl StateStore {
     /// Returns whether the unflushed changes are large enough for a checkpoint.
     pub fn needs_checkpoint(&self) -> bool {
         self.state_machine.lock().unflushed_bytes() > self.unflushed_limit / 2
+    }
+
+    /// Returns whether the state has shrunk since the checkpoint: by `bytes`, or by more than half of its message contents.
+    pub fn has_shrunk(&self, bytes: u64) -> bool {
+        let now = StateSize::of(&self.state_machine.lock());
+        let stored = *self.stored_size.lock();
+        stored.total.saturating_sub(now.total) >= bytes || now.contents.saturating_mul(2) < stored.contents
     }
 
     /// Accounts for an entry that added `bytes` of unflushed changes. Starts a checkpoint if they need one, and pauses
@@ -145,18 +153,18 @@ impl StateStore {
             return Ok(());
         }
         let started = runtime::now();
-        let (changes, meta, state_bytes) = {
+        let (changes, meta, size) = {
             let mut state_machine = self.state_machine.lock();
             // A partly applied entry must never be stored.
             let Ok(changes) = state_machine.take_changes() else { return Ok(()) };
             let (applied, membership) = self.applied();
-            (changes, CheckpointMeta { applied, membership }, state_machine.stored_bytes())
+            (changes, CheckpointMeta { applied, membership }, StateSize::of(&state_machine))
         };
         let (checkpoint, disk, encoded) = (self.checkpoint.clone(), self.disk.clone(), meta.encode());
         let flushed = runtime::blocking(move || {
             let needed = Checkpoint::space_needed(&changes).saturating_add(SPARE_BYTES);
             if disk.free_bytes().is_ok_and(|free| free < needed) {
-                return Ok(Some((needed, state_bytes)));
+                return Ok(Some((needed, size.total)));
             }
             match checkpoint.flush(&changes, &encoded).map_err(io::Error::from) {
                 // A flush can need far more than estimated: a small change rewrites a whole page, and only redb knows
@@ -177,6 +185,7 @@ impl StateStore {
             return Ok(());
         }
         runtime::probe(Probe::CheckpointWritten);
+        *self.stored_size.lock() = size;
         (*self.stored.lock(), *self.shortage.lock()) = (meta, None);
         self.state_machine.lock().changes_durable();
         Ok(())
@@ -255,6 +264,20 @@ fn has_sends(entry: &Entry) -> bool {
         std::iter::from_fn(|| frame::split_bytes(&mut batch.frames).ok()?)
             .any(|frame| Command::take(&frame.payload).is_ok_and(|(command, _)| command.first_send().is_some()))
     })
+}
+
+/// The estimated size of a state on disk, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct StateSize {
+    total: u64,
+    /// The part that is headers and payloads.
+    contents: u64,
+}
+
+impl StateSize {
+    pub fn of(state: &StateMachine) -> Self {
+        Self { total: state.stored_bytes(), contents: state.stored_bytes() - state.index_bytes() }
+    }
 }
 
 /// The outcome of a compaction step.

@@ -3,6 +3,7 @@
 //! Appends are pipelined, and replies are matched in order. A connection whose reply is overdue by [`APPEND_TIMEOUT`]
 //! is dropped, because after a partition it may never respond again.
 
+mod deferral;
 mod snapshot;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -22,6 +23,7 @@ use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
 use parking_lot::Mutex;
 
+use self::deferral::{Deferral, Demand};
 use super::addresses::AddressBook;
 use super::clock::ClockReading;
 use super::failure::StorageFailure;
@@ -37,9 +39,6 @@ use restante_proto::peer::{self, Purpose};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Host, Instant, Probe};
 
-/// With this many appends in flight, commit-only updates are deferred until a reply arrives or more entries are sent.
-/// Below it they go out at once, since clients on the follower may be waiting.
-const COMMIT_DEFER_THRESHOLD: usize = 2;
 /// How long an append may go unread or unanswered, excluding the time of its transfer and of a slow disk. openraft's own
 /// deadline, that of a heartbeat, would reset connections under load.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
@@ -298,7 +297,7 @@ impl PeerNetwork {
                 in_flight: VecDeque::new(),
                 is_writing: false,
                 has_sent_entries: false,
-                deferred_commit: None,
+                deferral: Deferral::default(),
                 has_ended: false,
                 out: BytesMut::new(),
             };
@@ -348,8 +347,7 @@ struct AppendStream<'s, S> {
     is_writing: bool,
     /// Whether this stream has sent entries. If so, their reply establishes whether the follower's log matches.
     has_sent_entries: bool,
-    /// A commit-only update that waits for fewer appends in flight. Sending entries supersedes it.
-    deferred_commit: Option<AppendEntriesRequest<TypeConfig>>,
+    deferral: Deferral,
     /// The peer closed its side of the connection.
     has_ended: bool,
     out: BytesMut,
@@ -362,48 +360,47 @@ where
     /// Returns the next reply, sending new requests meanwhile. Returns `None` once all requests are sent and answered.
     async fn next(&mut self) -> Option<Reply> {
         loop {
-            if self.in_flight.len() < COMMIT_DEFER_THRESHOLD
-                && let Some(committed) = self.deferred_commit.take()
-                && let Err(error) = self.send(&committed).await
+            let (peer, done, now) = (&*self.network, self.input.is_done(), runtime::now());
+            let signals = peer.shared.signals.clone();
+            let new_waiters = signals.new_waiters.notified();
+            let due = self.deferral.deadline(Demand {
+                has_waiters: signals.has_waiters(peer.target, now),
+                has_next_entry: signals.has_next_entry.load(Ordering::Relaxed),
+                in_flight: self.in_flight.len(),
+            });
+            if (done || !self.has_sent_entries || due.is_some_and(|due| due <= now))
+                && let Some(request) = self.deferral.take()
             {
-                return Some(Err(error));
-            }
-            let done = self.input.is_done();
-            let Some(&InFlight { deadline, .. }) = self.in_flight.front() else {
-                if done {
-                    return None;
-                }
-                tokio::select! {
-                    biased;
-                    // No reply is due, but the follower may still reject a commit-only update.
-                    reply = next_frame(&mut self.link), if !self.has_ended => match reply {
-                        Ok(Some(abandoned)) if self.skip_abandoned(&abandoned) => {}
-                        Ok(Some(rejection)) => return Some(self.reply(Ok(Some(rejection)))),
-                        // An idle connection may close. The next request then fails and openraft retries it.
-                        Ok(None) | Err(_) => self.has_ended = true,
-                    },
-                    request = self.input.next() => if let Err(error) = self.send(&request?).await {
-                        return Some(Err(error));
-                    },
+                if let Err(error) = self.send(&request).await {
+                    return Some(Err(error));
                 }
                 continue;
-            };
-            let peer = &*self.network;
+            }
+            let deadline = self.in_flight.front().map(|oldest| oldest.deadline);
+            if done && deadline.is_none() {
+                return None;
+            }
+            let overdue =
+                timeout_with_allowance(deadline.unwrap_or(now), || peer.disk_allowance(), std::future::pending::<()>());
             tokio::select! {
                 biased;
-                reply = next_frame(&mut self.link) => match reply {
+                // Even if no reply is due, the follower may reject a commit-only update.
+                reply = next_frame(&mut self.link), if deadline.is_some() || !self.has_ended => match reply {
                     Ok(Some(abandoned)) if self.skip_abandoned(&abandoned) => {}
+                    // An idle connection may close. The next request then fails and openraft retries it.
+                    Ok(None) | Err(_) if deadline.is_none() => self.has_ended = true,
                     reply => return Some(self.reply(reply)),
                 },
-                // If the input ends, the next iteration sees `is_done`.
-                Some(request) = self.input.next(), if !done => {
-                    if self.in_flight.len() >= COMMIT_DEFER_THRESHOLD && self.is_commit_only(&request) {
-                        self.deferred_commit = Some(request);
-                    } else if let Err(error) = self.send(&request).await {
+                request = self.input.next(), if !done => {
+                    if let Some(earlier) = request.and_then(|request| self.deferral.push(request, runtime::now()))
+                        && let Err(error) = self.send(&earlier).await
+                    {
                         return Some(Err(error));
                     }
                 }
-                _ = timeout_with_allowance(deadline, || peer.disk_allowance(), std::future::pending::<()>()) => {
+                () = new_waiters, if due.is_some() => {}
+                () = runtime::sleep_until(due.unwrap_or(now)), if due.is_some() => runtime::probe(Probe::AppendDeferred),
+                _ = overdue, if deadline.is_some() => {
                     runtime::probe(Probe::AppendTimedOut);
                     let problem = io::Error::new(io::ErrorKind::TimedOut, "append timed out");
                     return Some(Err(network(&problem)));
@@ -435,11 +432,7 @@ where
             let term = request.vote.leader_id.term;
             self.in_flight.push_back(InFlight { term, since, deadline, bytes: bytes as u64 });
         }
-        if !request.entries.is_empty() {
-            self.has_sent_entries = true;
-            // These entries carried the commit index.
-            self.deferred_commit = None;
-        }
+        self.has_sent_entries |= !request.entries.is_empty();
         Ok(())
     }
 
@@ -473,7 +466,9 @@ where
         // A rejection may answer a commit-only update, whose sending time is not recorded.
         let (signals, target) = (&self.network.shared.signals, self.network.target);
         match (self.in_flight.pop_front(), &reply) {
-            (Some(request), AppendReply::Appended(_)) => {
+            (Some(request), AppendReply::Appended(id)) => {
+                let reply_time = runtime::now().saturating_duration_since(request.since);
+                self.deferral.on_ack(id.map_or(0, |id| id.index), reply_time);
                 signals.record_clock(target, clock, request.since);
                 signals.record_ack(target, request.term, request.since);
             }

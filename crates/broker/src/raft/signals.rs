@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -18,6 +18,9 @@ use super::timeout::SYNCS_PER_COMMIT;
 
 /// The time assumed for a write of a server of release 0.2, which reports only that its disk is slow.
 const UNREPORTED_SYNC_TIME: Duration = Duration::from_secs(5);
+
+/// How long a follower counts as having waiters after it has shown any. It spans several pings.
+const WAITERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What has arrived from the leader of one term.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -107,6 +110,12 @@ pub struct Signals {
     acks: Mutex<BTreeMap<ReplicaId, (u64, Instant)>>,
     /// Wakes those who wait for [`Self::has_acked_since`].
     pub acked: Notify,
+    /// Until when the clients of each follower are assumed to wait for entries.
+    waiters: Mutex<BTreeMap<ReplicaId, Instant>>,
+    /// Notified when a follower without waiters gets one.
+    pub(super) new_waiters: Notify,
+    /// Whether the proposer has batches that wait for the entry in flight.
+    pub has_next_entry: AtomicBool,
 }
 
 impl Signals {
@@ -167,6 +176,20 @@ impl Signals {
     /// Whether the peer `id` has acked an append of `term` that was sent at `since` or later.
     pub fn has_acked_since(&self, id: ReplicaId, term: u64, since: Instant) -> bool {
         self.acks.lock().get(&id).is_some_and(|&(acked, sent)| acked == term && sent >= since)
+    }
+
+    /// Records that clients of the follower `id` wait for entries, so that it must get them and their commits at once.
+    pub fn record_waiters(&self, id: Option<ReplicaId>) {
+        let (Some(id), now) = (id, runtime::now()) else { return };
+        let mut waiters = self.waiters.lock();
+        waiters.retain(|_, until| now < *until);
+        if waiters.insert(id, now + WAITERS_TIMEOUT).is_none() {
+            self.new_waiters.notify_waiters();
+        }
+    }
+
+    pub(super) fn has_waiters(&self, id: ReplicaId, now: Instant) -> bool {
+        self.waiters.lock().get(&id).is_some_and(|until| now < *until)
     }
 
     /// Records the clock reading in the reply to a request that was sent at `sent`.

@@ -17,7 +17,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::checkpoint::SpaceShortage;
+use super::checkpoint::{SpaceShortage, StateSize};
 use super::divergence::{Comparison, Finding, Location};
 use super::failure::StorageFailure;
 use super::records::CheckpointRecords;
@@ -73,6 +73,8 @@ pub struct StateStore {
     pub(super) disk: Arc<dyn Disk>,
     /// Metadata of the durable checkpoint.
     pub(super) stored: Mutex<CheckpointMeta>,
+    /// The size of the state in the durable checkpoint.
+    pub(super) stored_size: Mutex<StateSize>,
     /// The earliest time for the next compaction of the catalog, after one was abandoned.
     pub(super) compact_after: Mutex<Option<Instant>>,
     /// Set when a checkpoint runs out of space; cleared by the next successful one.
@@ -164,6 +166,7 @@ impl StateStore {
         Ok(Self {
             comparison: Mutex::new(comparison),
             taken_digests: Mutex::default(),
+            stored_size: Mutex::new(StateSize::of(&state_machine)),
             state_machine: Mutex::new(state_machine),
             applied_state: Mutex::new(applied_state),
             checkpoint,
@@ -555,6 +558,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineHandle {
         state_machine.set_work_limits(current.work_limits());
         let mut applied_state = state.applied_state.lock();
         *state.stored.lock() = stored;
+        *state.stored_size.lock() = StateSize::of(&state_machine);
         *current = state_machine;
         *state.comparison.lock() = Comparison::new(current.effect_hash());
         state.halted.store(false, Ordering::SeqCst);

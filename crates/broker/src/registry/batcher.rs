@@ -23,7 +23,9 @@ use crate::registry::author::Author;
 const IN_FLIGHT_MAX: usize = 4;
 /// How long a non-urgent command may wait for other commands to share its batch. Every log entry costs each server a
 /// write, an fsync and messages, however small it is.
-const LINGER: Duration = Duration::from_millis(5);
+pub(crate) const LINGER: Duration = Duration::from_millis(5);
+/// The same for a command that only frees memory, and whose loss no client can notice.
+pub(crate) const BOOKKEEPING_LINGER: Duration = Duration::from_secs(1);
 /// The requests of a batch that has to be resent are abandoned at this age, at which their callers have timed out. See
 /// [`Batcher::abandon_requests`].
 const ABANDON_AFTER: Duration = Duration::from_secs(4);
@@ -46,8 +48,8 @@ pub(crate) struct Batcher {
     author: Author,
     /// Whether a caller is waiting for a command in the open batch.
     urgent: bool,
-    /// When the first non-urgent command entered the open batch.
-    linger_since: Option<Instant>,
+    /// The earliest deadline of the non-urgent commands in the open batch.
+    linger_until: Option<Instant>,
     /// Sealed but not yet applied, with contiguous sequences.
     sealed: VecDeque<Batch>,
     sealed_bytes: usize,
@@ -82,7 +84,7 @@ impl Batcher {
             open_commands: 0,
             author: Author::default(),
             urgent: false,
-            linger_since: None,
+            linger_until: None,
             sealed: VecDeque::new(),
             sealed_bytes: 0,
             applied_bytes: 0,
@@ -98,10 +100,15 @@ impl Batcher {
         }
     }
 
-    /// Appends an encoded command that may wait up to [`LINGER`] for other commands.
-    pub fn push_lingering(&mut self, author: &Author, payload: &[u8], now: Instant) {
+    /// Appends an encoded command that may wait for other commands until `deadline`.
+    pub fn push_lingering(&mut self, author: &Author, payload: &[u8], deadline: Instant) {
         self.append(author, 1, payload);
-        self.linger_since.get_or_insert(now);
+        self.linger_until = Some(self.linger_until.map_or(deadline, |until| until.min(deadline)));
+    }
+
+    /// Whether the open batch holds only commands that may linger.
+    pub fn is_lingering(&self) -> bool {
+        self.linger_until.is_some() && !self.urgent
     }
 
     /// Ends the linger period of the open batch.
@@ -119,6 +126,10 @@ impl Batcher {
         {
             self.seal();
             is_same_actor = self.author.is_same_actor(author);
+        }
+        if self.is_lingering() {
+            // The age of a batch limits how long its requests are valid, so it must not include the linger period.
+            self.started.pop_back();
         }
         if self.started.len() == self.sealed.len() {
             self.open_formed_at = self.time;
@@ -169,7 +180,7 @@ impl Batcher {
             return;
         }
         self.urgent = false;
-        self.linger_since = None;
+        self.linger_until = None;
         self.author = Author::default();
         self.sequence += 1;
         let frames: Bytes = self.open.split().freeze();
@@ -192,7 +203,7 @@ impl Batcher {
 
     /// When the open batch must be forwarded if it holds only non-urgent commands.
     pub fn linger_deadline(&self) -> Option<Instant> {
-        self.linger_since.filter(|_| !self.urgent).map(|since| since + LINGER)
+        self.linger_until.filter(|_| !self.urgent)
     }
 
     /// Number of batches forwarded but not yet applied.
@@ -365,21 +376,21 @@ mod tests {
     fn lingering_commands_join_the_next_batch_or_flush_on_timeout() {
         let mut batches = batcher();
         let start = now();
-        batches.push_lingering(Author::SERVER, b"a", start);
-        batches.push_lingering(Author::SERVER, b"b", start + LINGER / 2);
+        batches.push_lingering(Author::SERVER, b"a", start + BOOKKEEPING_LINGER);
+        batches.push_lingering(Author::SERVER, b"b", start + LINGER);
         assert!(batches.can_forward(), "forwardable after lingering");
         assert_eq!(batches.linger_deadline(), Some(start + LINGER));
         assert_eq!(batches.next(start + LINGER / 2), None);
         batches.push(&Command::Tick);
         let batch = batches.next(start + LINGER / 2).expect("the third command is urgent");
         assert_eq!((batch.header.commands, batches.linger_deadline()), (3, None));
-        batches.push_lingering(Author::SERVER, b"c", start);
+        batches.push_lingering(Author::SERVER, b"c", start + LINGER);
         assert_eq!(
             batches.next(start + LINGER).map(|batch| batch.header.commands),
             Some(1),
             "the linger period expired"
         );
-        batches.push_lingering(Author::SERVER, b"d", start);
+        batches.push_lingering(Author::SERVER, b"d", start + LINGER);
         batches.flush();
         assert_eq!(batches.next(start).map(|batch| batch.header.commands), Some(1), "flushed");
         batches.flush();

@@ -8,6 +8,7 @@ use restante_runtime as runtime;
 use restante_runtime::Instant;
 
 use crate::registry::author::Author;
+use crate::registry::batcher::{BOOKKEEPING_LINGER, LINGER};
 use crate::registry::reserve::is_releasing;
 use crate::registry::routes::{ReplyTo, Results};
 use crate::registry::{RegistryState, SessionId, SessionRegistry};
@@ -66,6 +67,9 @@ impl SessionRegistry {
 
     /// Waits until this server's batch `sequence` is applied.
     pub async fn batch_applied(&self, sequence: u64) {
+        if self.lock().batcher.next_sequence() == sequence {
+            self.flush();
+        }
         loop {
             let applied = self.applied.notified();
             if self.lock().batcher.is_applied(sequence) {
@@ -82,6 +86,13 @@ impl SessionRegistry {
         if registry.batcher.can_forward() {
             self.forward.notify_one();
         }
+    }
+
+    /// Whether a client of this server may be waiting for an entry: for a result, a delivery or a delivery receipt.
+    pub fn has_waiters(&self) -> bool {
+        let registry = self.lock();
+        self.requests() + registry.watchers.watched() + registry.consumers.len() + registry.producers.len() > 0
+            || registry.batcher.oldest_forwarded().is_some()
     }
 
     /// Returns the next batch to forward. The batcher keeps it until it is applied.
@@ -139,7 +150,20 @@ impl RegistryState {
             {
                 let consumer = self.consumers.get_mut(&registration);
                 if consumer.is_some_and(|consumer| !consumer.is_ack_urgent(up_to, !ranges.is_empty())) {
-                    return self.batcher.push_lingering(author, encoded, runtime::now());
+                    return self.batcher.push_lingering(author, encoded, runtime::now() + LINGER);
+                }
+            }
+            Command::Confirm { .. } => {
+                return self.batcher.push_lingering(author, encoded, runtime::now() + BOOKKEEPING_LINGER);
+            }
+            // A report that jobs have started shares an entry with their acks, unless the worker waits for its reply.
+            Command::Settle { consumer, started, ref settlements, prefetch: None, .. }
+                if self.is_consumer_of(consumer, principal) =>
+            {
+                let is_awaited = self.consumers.get_mut(&consumer).is_none_or(|it| it.is_start_awaited(started));
+                if settlements.is_empty() && !is_awaited {
+                    self.batcher.push_lingering(author, encoded, runtime::now() + LINGER);
+                    return self.add_route(ReplyTo::Pipeline(id), principal, command);
                 }
             }
             _ => {}

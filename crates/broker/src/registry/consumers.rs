@@ -7,7 +7,7 @@ use restante_proto::client::Reply;
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attached, Link};
 use restante_proto::queue::{LeaseStatus, Tags};
-use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Offset, RegistrationId, RequestId, limits};
+use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Offset, RegistrationId, RequestId, Tag, limits};
 use restante_state::Principal;
 use tokio::sync::oneshot;
 
@@ -34,6 +34,8 @@ pub(crate) struct LocalConsumer {
     pub reserved: Permit,
     /// The first and last delivered offsets whose senders requested a delivery receipt.
     pub receipt_range: Option<(Offset, Offset)>,
+    /// Whether the worker has a job that it starts only once the cluster has recorded that.
+    pub awaits_start: bool,
 }
 
 impl LocalConsumer {
@@ -48,6 +50,7 @@ impl LocalConsumer {
             queued: false,
             reserved: None,
             receipt_range: None,
+            awaits_start: false,
         }
     }
 
@@ -55,6 +58,12 @@ impl LocalConsumer {
     pub fn note_receipt_requested(&mut self, offset: Offset) {
         let first = self.receipt_range.map_or(offset, |(first, _)| first);
         self.receipt_range = Some((first, offset));
+    }
+
+    /// Records the worker's report that it has `started` a tag. Returns whether it may be waiting for the reply:
+    /// to run that job, or to report the start of a later one.
+    pub fn is_start_awaited(&mut self, started: Tag) -> bool {
+        started.0.saturating_add(1) < self.next || std::mem::take(&mut self.awaits_start)
     }
 
     /// Whether an ack should skip lingering, because it unblocks the consumer or triggers a delivery receipt. An ack
@@ -108,7 +117,7 @@ impl RegistryState {
             self.report_lost([attached.link], closed_by_client);
             return;
         };
-        session.consumers.insert(key);
+        session.consumers.insert(key, ());
         self.consumers.insert(key, LocalConsumer::new(id, attached.link, attached.acked.0 + 1));
         attached.session.iter().for_each(|session| self.route_producer((principal, session.producer), id));
         self.mark_ready(key);

@@ -32,7 +32,7 @@ pub(crate) mod watchers;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 use restante_proto::client::Reply;
@@ -64,6 +64,8 @@ pub(crate) struct SessionRegistry {
     /// When `state` is also needed, take this lock first.
     pool: Mutex<ProducerPool>,
     pub pollers: Pollers,
+    /// The memory of the relayed runs that sessions have not sent yet, in bytes.
+    relayed_bytes: Arc<AtomicUsize>,
     /// Each request in progress outside a pipeline holds a clone.
     pub request_guard: Arc<()>,
     /// Notified when there may be a batch to forward.
@@ -161,6 +163,7 @@ impl SessionRegistry {
             state: Mutex::new(state),
             pool: Mutex::default(),
             pollers,
+            relayed_bytes: Arc::default(),
             request_guard: Arc::default(),
             forward,
             applied,

@@ -19,6 +19,7 @@ use tokio::sync::SetOnce;
 use crate::random::new_request_id;
 use crate::registry::SessionRegistry;
 use crate::registry::author::Author;
+use crate::registry::batcher::LINGER;
 
 /// How often a task that is opening a producer checks whether the server has stopped.
 const STOP_POLL_INTERVAL: Duration = Duration::from_secs(4);
@@ -105,7 +106,7 @@ impl Drop for InternalProducer {
         let (Some(producer), Some(registry)) = (self.id(), self.registry.upgrade()) else { return };
         // No task waits for the close, so it lingers and usually shares a log entry with the next command.
         let close = frame::encode(&Operation::CloseProducer { producer }.command(new_request_id()));
-        registry.lock().batcher.push_lingering(&self.author, &close, runtime::now());
+        registry.lock().batcher.push_lingering(&self.author, &close, runtime::now() + LINGER);
         registry.forward.notify_one();
     }
 }

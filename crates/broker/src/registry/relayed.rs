@@ -3,18 +3,21 @@
 //! A run is released once the messages that the inbox had before it are delivered. Until then, no later one is delivered.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use restante_proto::peer::{RelayRecipient, RelayRun};
-use restante_proto::{Offset, RegistrationId, limits};
+use restante_proto::{Offset, RegistrationId};
 use restante_runtime::{self as runtime, Instant};
 
 use crate::metrics::Metrics;
 use crate::registry::{RegistryState, SessionId, SessionRegistry};
 
-/// A session misses new runs while it holds its share of the outbox memory. These are the bounds of that share, in bytes.
-const HELD_BYTES: (usize, usize) = (64 << 10, 16 << 20);
+/// A session misses new runs while it holds this many bytes.
+const HELD_BYTES_MAX: usize = 16 << 20;
+/// The same while all runs together exceed the outbox memory. Sessions that keep up stay below it.
+const HELD_BYTES_UNDER_PRESSURE: usize = 64 << 10;
 /// Memory that a message takes besides its topic and its content, in bytes.
 const MESSAGE_OVERHEAD_BYTES: usize = 128;
 
@@ -28,14 +31,23 @@ pub struct Relayed {
     /// The packets of the messages for MQTT 3 and for MQTT 5. The first connection that needs them encodes them.
     pub packets: [OnceLock<Vec<Option<Bytes>>>; 2],
     bytes: usize,
+    /// The bytes of all runs on this server.
+    total: Arc<AtomicUsize>,
+}
+
+impl Drop for Relayed {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
 }
 
 impl Relayed {
     /// Wraps a run that has just arrived.
-    pub fn new(run: RelayRun) -> Arc<Self> {
+    fn new(run: RelayRun, total: Arc<AtomicUsize>) -> Arc<Self> {
         let bytes =
             run.messages.iter().map(|(_, content)| content.len() + run.topic.len() + MESSAGE_OVERHEAD_BYTES).sum();
-        Arc::new(Self { run, arrived: runtime::now(), packets: Default::default(), bytes })
+        total.fetch_add(bytes, Ordering::Relaxed);
+        Arc::new(Self { run, arrived: runtime::now(), packets: Default::default(), bytes, total })
     }
 }
 
@@ -49,10 +61,15 @@ pub(crate) struct HeldRuns {
 impl SessionRegistry {
     /// Queues a run for those of its `recipients` that are still connected.
     pub fn deliver_relayed(&self, run: RelayRun, recipients: &[RelayRecipient], metrics: &Metrics) {
-        let (count, relayed) = (run.messages.len() as u64, Relayed::new(run));
+        let (count, relayed) = (run.messages.len() as u64, Relayed::new(run, self.relayed_bytes.clone()));
         let mut woken = Vec::with_capacity(recipients.len());
         let mut registry = self.lock();
-        let share = (limits::OUTBOXES_BYTES_MAX / registry.sessions.len().max(1)).clamp(HELD_BYTES.0, HELD_BYTES.1);
+        let budget = registry.batch_limits.pools.outbox_bytes.max(HELD_BYTES_MAX);
+        let share = if self.relayed_bytes.load(Ordering::Relaxed) > budget {
+            HELD_BYTES_UNDER_PRESSURE
+        } else {
+            HELD_BYTES_MAX
+        };
         for recipient in recipients {
             let Some(id) = registry.session_of(recipient.inbox, recipient.epoch) else { continue };
             let Some(outbox) = registry.session(id).filter(|outbox| !outbox.ending) else { continue };
@@ -132,7 +149,7 @@ mod tests {
             registry.release_relayed(id);
             registry.drain(id).relayed.len()
         };
-        let messages = vec![(0, Bytes::from(vec![0; HELD_BYTES.1 / 2]))];
+        let messages = vec![(0, Bytes::from(vec![0; HELD_BYTES_MAX / 2]))];
         let run = RelayRun { index: 1, producer: Id(2), after: Sequence(0), from: name.clone(), topic: name, messages };
         let deliver = |epoch| {
             registry.deliver_relayed(run.clone(), &[RelayRecipient { inbox, epoch, after: Offset(1) }], &metrics)
@@ -143,5 +160,6 @@ mod tests {
         deliver(Epoch(2));
         deliver(epoch);
         assert_eq!(take(2), 1, "only the run for this connection");
+        assert_eq!(registry.relayed_bytes.load(Ordering::Relaxed), 0);
     }
 }

@@ -109,6 +109,7 @@ impl SessionRegistry {
             if self.is_within_window(id) {
                 return;
             }
+            self.flush();
             applied.await;
         }
     }

@@ -163,7 +163,9 @@ impl Forwarder<'_> {
                 self.expect_answer(now + allowance);
                 connection.ping = Ping::Sent(now + timeout);
                 let mut ping = BytesMut::new();
-                frame::put(&mut ping, peer::PING, &(), &[]);
+                // After a new connection, this server may have to catch up before it can have clients.
+                let has_waiters = !has_answered || registry.has_waiters();
+                frame::put(&mut ping, peer::PING, &(), if has_waiters { &[] } else { peer::NO_WAITERS });
                 if connection.link.writer.send_with_timeout(&mut ping, self.resend_timeout()).await.is_err() {
                     return Interruption::Failed;
                 }

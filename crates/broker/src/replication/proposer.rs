@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -16,9 +17,9 @@ use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use restante_proto::batch::Batch;
 use restante_proto::health::Suspicion;
-use restante_proto::{Origin, Stamp, Time, batch, frame, limits, peer};
+use restante_proto::{Origin, ReplicaId, Stamp, Time, batch, frame, limits, peer};
 use restante_runtime as runtime;
-use restante_runtime::{Event, Probe, WatchReceiver, WatchSender, watch};
+use restante_runtime::{Event, Instant, Probe, WatchReceiver, WatchSender, watch};
 use tokio::sync::mpsc;
 
 use crate::raft::EntryBody;
@@ -38,6 +39,10 @@ const SLOW_COMMITS_PER_COUNTED: u32 = 4;
 const QUEUE_CAPACITY: usize = 64;
 /// A pipeline with this many commands in flight is busy.
 const BUSY_COMMANDS: u64 = 128;
+/// How long after a small entry the next one waits for its commit. Where commits are that fast, a second entry would only queue
+/// behind the first one's syncs. Where they are slower, the wait is a small part of the latency.
+const COMMIT_WAIT: Duration = Duration::from_millis(2);
+const SMALL_ENTRY_BYTES: u64 = 32 << 10;
 /// An entry with this many bytes or commands gains little from being larger.
 const LARGE_ENTRY_BYTES: u64 = 1 << 20;
 const LARGE_ENTRY_COMMANDS: u64 = limits::ENTRY_COMMANDS_MAX as u64 / 2;
@@ -80,6 +85,7 @@ struct ProposedEntry {
     commands: u64,
     large_sends: Vec<LargeSend>,
     stamped_at: Time,
+    proposed_at: Instant,
 }
 
 /// Whether one of `sends` repeats one that is in flight, or one of the `earlier` ones in the next entry. Its batch then
@@ -116,6 +122,10 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
     loop {
         let is_at_limit = in_flight.len() >= in_flight_max(&proposed)
             || left_over.as_ref().is_some_and(|batch| repeats_any(&LargeSend::all_in(batch), &proposed, &[]));
+        let small = proposed.back().filter(|last| last.bytes < SMALL_ENTRY_BYTES);
+        let wait_until = small.map(|last| last.proposed_at + COMMIT_WAIT).filter(|until| runtime::now() < *until);
+        let is_waiting = wait_until.is_some() && left_over.is_some();
+        replica.signals.has_next_entry.store(is_waiting, Ordering::Relaxed);
         // Handle results first: after a loss, the queued batches are useless.
         let first = tokio::select! {
             biased;
@@ -128,10 +138,11 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
                 }
                 continue;
             }
-            batch = next(&mut left_over, &mut queue), if !is_at_limit => match batch {
+            batch = next(&mut left_over, &mut queue), if !is_at_limit && !is_waiting => match batch {
                 Some(batch) => batch,
                 None => return,
             },
+            () = runtime::sleep_until(wait_until.unwrap_or_else(runtime::now)), if is_waiting => continue,
             // Entries never complete while the leader is isolated. Discard the queue, or every forwarder's retry would
             // stay blocked here with its connection.
             () = runtime::sleep(ISOLATION_CHECK_INTERVAL), if is_at_limit => {
@@ -143,7 +154,7 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
             }
         };
         let mut large_sends = LargeSend::all_in(&first);
-        if repeats_any(&large_sends, &proposed, &[]) {
+        if wait_until.is_some() || repeats_any(&large_sends, &proposed, &[]) {
             left_over = Some(first);
             continue;
         }
@@ -222,6 +233,7 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
             commands,
             large_sends,
             stamped_at: time.elapsed,
+            proposed_at: runtime::now(),
         });
         in_flight.push_back(async move { matches!(result.await, Ok(Ok(_))) });
         if is_out_of_space {
@@ -358,7 +370,12 @@ fn is_supported(replica: &Replica, batch: &Batch) -> bool {
 pub(super) const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Passes a peer's forwarded batches to the proposer while this server leads.
-pub(crate) async fn serve_forward(replica: &Replica, proposer: &Proposer, mut link: Link) -> io::Result<()> {
+pub(crate) async fn serve_forward(
+    replica: &Replica,
+    proposer: &Proposer,
+    from: Option<ReplicaId>,
+    mut link: Link,
+) -> io::Result<()> {
     // An entry larger than a peer frame could never be replicated, and would block the log.
     link.reader.set_max(limits::ENTRY_BYTES_MAX);
     let mut lost = proposer.lost();
@@ -372,6 +389,9 @@ pub(crate) async fn serve_forward(replica: &Replica, proposer: &Proposer, mut li
             sent = link.writer.drain(&mut out), if !out.is_empty() => sent.map(|()| None)?,
             frame = link.reader.next() => {
                 let Some(frame) = frame? else { return Ok(()) };
+                if frame.kind != peer::PING || frame.payload != peer::NO_WAITERS {
+                    replica.signals.record_waiters(from);
+                }
                 if frame.kind == peer::PING {
                     // A peer sends one ping at a time.
                     if out.is_empty() {

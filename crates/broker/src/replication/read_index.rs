@@ -269,7 +269,11 @@ impl Leader {
 }
 
 /// Confirms a follower's rounds while this server leads.
-pub(crate) async fn serve_read_index(replica: &Arc<Replica>, mut link: Link) -> io::Result<()> {
+pub(crate) async fn serve_read_index(
+    replica: &Arc<Replica>,
+    from: Option<ReplicaId>,
+    mut link: Link,
+) -> io::Result<()> {
     let mut confirmations = Confirmations::new();
     loop {
         tokio::select! {
@@ -280,6 +284,7 @@ pub(crate) async fn serve_read_index(replica: &Arc<Replica>, mut link: Link) -> 
             },
             request = link.read_response::<()>(peer::READ_INDEX), if confirmations.len() < ROUNDS_MAX => {
                 request?;
+                replica.signals.record_waiters(from);
                 confirmations.push_back(confirm(replica));
             }
             () = runtime::sleep(PEER_IDLE_TIMEOUT) => return Ok(()),

@@ -25,6 +25,8 @@ use restante_runtime::{Disk, Probe};
 
 /// The target maximum size of a batch.
 const BATCH_BYTES: usize = 8 << 20;
+/// A batch up to this size indicates a light load, with little other work to do during its sync.
+const SMALL_BATCH_BYTES: usize = 8 << 10;
 /// A batch smaller than this that reaches unwritten space is padded with up to twice this many zeros. The first write
 /// to a block also updates file system metadata, which on ext4 slowed a 4 KiB batch by 10% and a 64 KiB batch by 50%.
 /// For larger batches the zeros cost more than they save.
@@ -302,7 +304,8 @@ impl Writer {
         let buffer = std::mem::take(&mut self.buffer);
         let open = self.appending.take();
         let started = runtime::now();
-        let (items, locations, checksums, initialized_to, written, buffer, segment) = runtime::blocking(move || {
+        let is_small = items.iter().map(Item::bytes).sum::<usize>() <= SMALL_BATCH_BYTES;
+        let write = move || {
             let segment = open.filter(|open| open.number == segment.number).unwrap_or_else(|| segment.for_appending());
             let size = start.map_or(0, |_| record::START_BYTES)
                 + meta.values().chain(lazy.values()).map(|value| record::meta_bytes(value)).sum::<usize>()
@@ -325,8 +328,9 @@ impl Writer {
             }
             let written = write_batch(&segment, at, &batch);
             ((items, lazy), locations, checksums, initialized_to.max(at + batch.len() as u64), written, batch, segment)
-        })
-        .await;
+        };
+        let (items, locations, checksums, initialized_to, written, buffer, segment) =
+            if is_small { runtime::blocking_briefly(write).await } else { runtime::blocking(write).await };
         let (bytes, segment_number) = ((checksums.len() * SECTOR) as u64, segment.number);
         self.appending = Some(segment);
         self.initialized_to = initialized_to;

@@ -73,6 +73,8 @@ pub(super) fn storage(plan: &mut Plan, rng: &mut SeededRng) {
     if rng.random_bool(0.85) {
         plan.mix.message_segment_bytes = (plan.payload.end() + 100) * rng.random_range(1..=8);
         plan.mix.idle_delay_ms = rng.random_range(200..=800);
+    } else {
+        plan.mix.checkpoint_min_bytes = 1 << 20;
     }
     vary(rng, &mut plan.mix.scrub_ms, 0.3, &[1000, 3000, 10_000]);
 }
