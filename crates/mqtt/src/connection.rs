@@ -386,6 +386,7 @@ impl<'a> Driver<'a> {
         self.reassure_at = interval.map(|interval| self.reassure_at.unwrap_or(now + interval / 2));
         if self.shrink_at.take_if(|at| *at <= now).is_some() {
             self.session.shrink();
+            self.pipeline.shrink();
             input.shrink();
         }
         let silent_at = self.keep_alive.filter(|_| reads).map(|interval| self.last_read + interval * 3 / 2);

@@ -1,6 +1,6 @@
 //! The history checkers reject a passing history once it is corrupted.
 
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use restante_broker::Ruling;
@@ -24,16 +24,18 @@ const PLAN: &str = "servers a\ntick 5ms\noperations 400\nprotocols library http\
 /// Each corruption is tried at this many places of a history, because not all of them contradict something.
 const TRIES: usize = 20;
 
-/// A seed emphasizes some operations, so it takes a few to have them all.
-static RUNS: LazyLock<Vec<(Plan, History)>> = LazyLock::new(|| {
-    let texts = (0..3).map(|seed| format!("seed {seed}\n{PLAN}"));
-    texts.map(|text| (text.parse().expect("a plan"), passes(&text).history)).collect()
-});
+/// A seed emphasizes some operations, so it takes a few to have them all. Each runs only once a test needs it.
+static RUNS: [OnceLock<(Plan, History)>; 16] = [const { OnceLock::new() }; _];
+
+fn run_of(seed: usize) -> &'static (Plan, History) {
+    let text = format!("seed {seed}\n{PLAN}");
+    RUNS[seed].get_or_init(|| (text.parse().expect("a plan"), passes(&text).history))
+}
 
 /// Asserts that `corrupt`, which returns `None` where it does not apply, makes some entry violate `rule`.
 #[track_caller]
 fn rejects(rule: &str, corrupt: impl Fn(&mut Observation) -> Option<()>) {
-    let is_rejected = RUNS.iter().any(|(plan, history)| {
+    let is_rejected = (0..RUNS.len()).map(run_of).any(|(plan, history)| {
         let places = (0..history.entries.len())
             .rev()
             .filter(|index| corrupt(&mut history.entries[*index].observation.clone()).is_some());
@@ -176,7 +178,7 @@ fn success_needs_a_login_and_denial_a_missing_permission() {
 /// Asserts that the first history violates `rule` once `corrupt` has changed its decisions.
 #[track_caller]
 fn rejects_decisions(rule: &str, corrupt: impl Fn(&mut Vec<Decided>)) {
-    let (plan, mut history) = RUNS[0].clone();
+    let (plan, mut history) = run_of(0).clone();
     corrupt(&mut history.decisions);
     assert!(check(&history, &plan).iter().any(|it| it.text.starts_with(rule)), "no checker reports that {rule}");
 }
@@ -206,7 +208,7 @@ fn success_and_denial_need_a_decision() {
 
 #[test]
 fn due_timer_and_pending_message_are_not_left_waiting() {
-    let (plan, history) = &RUNS[0];
+    let (plan, history) = run_of(0);
     let mut stalled = History { health: Health::default(), ..history.clone() };
     stalled.entries.retain(|entry| !matches!(entry.observation, Observation::Received(..)));
     stalled.entries.last_mut().expect("the run has entries").at += Duration::from_hours(48);

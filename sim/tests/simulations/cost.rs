@@ -13,7 +13,7 @@ use restante_sim::scenario::ClientContext;
 
 use crate::support::{Fallible, Scripted, passes_with};
 
-const PLAN: &str = "checkpoint-min-bytes 1048576\nlatency 1ms..1ms\nsync-time 0ms..0ms\nblocking-delay 0ms..0ms";
+const PLAN: &str = "checkpoint-min-bytes 1048576\nsync-time 0ms..0ms\nblocking-delay 0ms..0ms";
 const SERVERS: [&str; 3] = ["a", "b", "c"];
 
 /// Sends `count` messages to the client's own inbox, one per `interval`, and acks each as it arrives.
@@ -80,7 +80,7 @@ struct Cost {
 impl Cost {
     /// One client per server, so that it does not matter which of them leads.
     fn of(count: u32, interval: Duration) -> Self {
-        let plan = format!("{PLAN}\nclients 3\nduration {}ms", (interval * count).as_millis() + 1000);
+        let plan = format!("{PLAN}\nlatency 1ms..1ms\nclients 3\nduration {}ms", (interval * count).as_millis() + 1000);
         Self::in_trace(&passes_with(&Scripted(|ctx| exchange(ctx, count, interval)), &plan).lines, 3 * count)
     }
 
@@ -111,19 +111,20 @@ impl Cost {
 /// The status exchange takes 48 writes per second whatever the load, which is about five per message here.
 #[test]
 fn cost_of_an_isolated_message() {
-    Cost::of(100, Duration::from_millis(300)).assert_at_most("alone", 39.0, 9.8, 9.4);
+    Cost::of(100, Duration::from_millis(300)).assert_at_most("alone", 33.0, 6.7, 6.4);
 }
 
 #[test]
 fn cost_of_a_message_under_load() {
-    Cost::of(1000, Duration::from_millis(1)).assert_at_most("under load", 4.6, 1.4, 1.85);
+    Cost::of(1000, Duration::from_millis(1)).assert_at_most("under load", 2.0, 0.7, 0.7);
 }
 
 /// A job takes two entries, its send and its ack. Two servers sync each at once, and the third syncs several together.
 #[test]
 fn cost_of_a_job() {
     const JOBS: u32 = 500;
-    let plan = format!("{PLAN}\nclients 1\nduration 11s");
+    // With equal latencies, both followers would always ack before the commit.
+    let plan = format!("{PLAN}\nlatency 1ms..2ms\nclients 1\nduration 11s");
     let lines = passes_with(&Scripted(|ctx| run_jobs(ctx, JOBS, Duration::from_millis(20))), &plan).lines;
     Cost::in_trace(&lines, JOBS).assert_at_most("job", 15.0, 5.0, 4.6);
 }

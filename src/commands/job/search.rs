@@ -34,7 +34,7 @@ pub struct FilterArgs {
     /// Text in its last error, in any case, or an error as `restante job list --summary` shows it
     #[arg(long, value_name = "TEXT")]
     error: Option<String>,
-    /// Text in its arguments, in any case
+    /// Text in its arguments, in any case. A job that has ended keeps only their first KiB
     #[arg(long, value_name = "TEXT")]
     text: Option<String>,
     /// It has ended, or else was sent, at or after this time: an age such as 1h, a date, or a timestamp in RFC 3339

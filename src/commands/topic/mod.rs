@@ -358,7 +358,7 @@ fn show(topic: &TopicDetails) -> String {
 
 fn list(topics: &[json::Topic]) -> String {
     if topics.is_empty() {
-        return "no topics; subscribing to one or retaining it creates it\n".to_owned();
+        return "no topics; one is listed once it is retained or has a subscription without wildcards\n".to_owned();
     }
     let row =
         |row: &json::Topic| [row.name.clone(), grouped(row.subscribers), row.retained.map_or("-".to_owned(), grouped)];

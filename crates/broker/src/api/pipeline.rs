@@ -223,6 +223,11 @@ impl Pipeline {
         takeovers.prepare(&node.replica, &node.registry, self.session.namespace(), client).await;
     }
 
+    /// Frees the memory of past traffic. Call it when the connection has become idle.
+    pub fn shrink(&self) {
+        self.session.node.registry.lock().shrink_session(self.id);
+    }
+
     /// Forwards lingering acks without further delay.
     pub fn flush(&self) {
         self.session.node.registry.flush();

@@ -41,7 +41,8 @@ pub(crate) struct CheckpointSchedule {
     stored: (u64, u64),
     /// The applied index, and when it was first seen.
     applied: (u64, Instant),
-    /// Whether the last checkpoint followed much log, or preceded this start. The rest of a burst is then written when it ends.
+    /// Whether the last checkpoint followed much log, or preceded this start. The next one is then due soon, to cover the
+    /// rest of that burst, or the replayed log.
     was_busy: bool,
     /// When the last checkpoint was seen.
     last: Instant,
@@ -61,7 +62,7 @@ impl CheckpointSchedule {
         let (store, now, written) = (&replica.store, runtime::now(), replica.wal.bytes_written());
         let (stored, applied) = (store.stored(), store.applied().0.map_or(0, |id| id.index));
         if stored != self.stored.0 {
-            self.was_busy = written - self.stored.1 >= replica.settings.checkpoint_min_bytes;
+            self.was_busy = (written - self.stored.1) / BUSY_LOG_FACTOR >= replica.settings.checkpoint_min_bytes;
             (self.stored, self.last) = ((stored, written), now);
             self.interval = CHECKPOINT_INTERVAL.mul_f64(1.0 + random_fraction() / 2.0);
         }
@@ -88,9 +89,9 @@ impl CheckpointSchedule {
     /// When a checkpoint is due after `log_bytes` of new log. Each one writes tens of kilobytes and syncs several files, so small ones are rare.
     fn deadline(&self, log_bytes: u64, has_shrunk: bool, settings: &Settings) -> Instant {
         let (min, idle) = (settings.checkpoint_min_bytes, self.applied.1 + settings.idle_delay);
-        if has_shrunk || log_bytes >= min.saturating_mul(BUSY_LOG_FACTOR) {
+        if has_shrunk || self.was_busy || log_bytes / BUSY_LOG_FACTOR >= min {
             idle.min(self.last + self.interval)
-        } else if log_bytes >= min || self.was_busy {
+        } else if log_bytes >= min {
             idle.min(self.last + SMALL_CHANGES_INTERVAL)
         } else {
             self.last + SMALL_CHANGES_INTERVAL

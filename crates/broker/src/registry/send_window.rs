@@ -116,6 +116,15 @@ impl SessionRegistry {
 }
 
 impl RegistryState {
+    /// Frees the spare capacity of an idle session's queues.
+    pub fn shrink_session(&mut self, id: SessionId) {
+        let Some(session) = self.sessions.get_mut(&id) else { return };
+        if self.batcher.is_applied(session.pending.last_batch()) {
+            session.pending = SessionPending::default();
+        }
+        session.ready.shrink_to_fit();
+    }
+
     /// Records that a session has just added `bytes` of commands to the batcher, which can cause `replies` replies.
     pub fn note_pending(&mut self, id: SessionId, bytes: usize, replies: usize) {
         let batch = self.batcher.next_sequence();
