@@ -66,8 +66,10 @@ fn check_stall(audit: &Audit<'_>, last: &Applied, later: &[&Applied]) -> Checked
     let mut previous = last;
     for entry in later[..1].iter().chain(later[1..].iter().take_while(|it| quiet_ms(it) < outage_ms)) {
         let is_overdue = quiet_ms(entry) > unnoticed_ms && has_leases(&last.state) && has_leases(&previous.state);
+        // The quiet time began when `last` was stamped, which on slow disks is long before its commit.
+        let quiet_since = last.at.min(entry.at.saturating_sub(Duration::from_millis(quiet_ms(entry))));
         ensure(
-            !is_overdue || entry.follows_outage == Some(true) || had_slow_quorum(audit, last.at, later[0].at),
+            !is_overdue || entry.follows_outage == Some(true) || had_slow_quorum(audit, quiet_since, later[0].at),
             || {
                 violation(entry, "leases were not extended after a stall")
                     .answers("follows_outage", format!("no flag, {} ms after entry {}", quiet_ms(entry), last.index))

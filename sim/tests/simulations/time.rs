@@ -91,11 +91,12 @@ fn first_read_after_an_outage_sees_the_timers_fired() {
 
 #[test]
 fn wrong_leader_clock_fires_nothing_early_and_is_reported() {
-    let [early, before, after] = look("at 3s for 5.5s clock-jump leader +86400s", [2500, 6700, 7300]);
+    let [early, confirmed, before, after] = look("at 3s for 5.5s clock-jump leader +86400s", [2500, 3500, 6700, 7300]);
     assert_eq!([&before.inbox, &after.inbox], ["expiring", "scheduled delayed"]);
     assert_eq!(early.problems, "");
     assert!(before.problems.contains("is 86400.0 s ahead of the cluster's time"), "{before:?}");
-    assert_eq!(early.last_index, before.last_index, "pending timers write nothing");
+    // The producer's confirmation lingers for a second.
+    assert_eq!(confirmed.last_index, before.last_index, "pending timers write nothing");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 
-use futures::{Stream, StreamExt, TryStreamExt, stream};
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
@@ -264,7 +264,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.failure.track(self.log.put_lazy(MetaKey::Purged, encode(&up_to)))?;
         runtime::probe(Probe::LogPurged);
         runtime::observe(|| Event::LogPurged { up_to: up_to.index });
-        self.failure.track(self.log.purge(up_to.index).await)
+        let (log, failure) = (self.log.clone(), self.failure.clone());
+        let mut purging = Box::pin(async move { failure.track(log.purge(up_to.index).await) });
+        // The next append may depend on a purge that empties the log.
+        if self.log.last() <= Some(up_to.index) {
+            return purging.await;
+        }
+        // openraft commits nothing until this returns, and a purge waits for all earlier writes. The first poll queues it. A
+        // later error is recorded, which stops the node.
+        purging.as_mut().now_or_never().unwrap_or_else(|| {
+            runtime::spawn(purging);
+            Ok(())
+        })
     }
 }
 
