@@ -92,6 +92,13 @@ pub const SESSION_PARTIAL_FILTERS_MAX: usize = 16;
 /// inbox. A client may subscribe to
 /// everything before it acks anything.
 pub const SESSION_COPIES_MAX: usize = SESSION_SUBSCRIPTIONS_MAX + 4096;
+/// The replay allowance: the size of the last values that all inboxes together may refer to, each with its overhead. The
+/// quota of all offline sessions applies instead if it is lower.
+pub const REPLAY_BYTES_MAX: u64 = 256 << 20;
+/// Each session may use this fraction of the replay allowance, however much the others use.
+pub const REPLAY_PAGE_DIVISOR: u64 = 4096;
+/// The longest pause before a server continues a replay whose client has acked everything, in milliseconds.
+pub const REPLAY_RETRY_MS_MAX: u64 = 1000;
 /// Maximum number of packet ids in each list of a session's progress.
 pub const PACKET_IDS_MAX: usize = 1024;
 /// Maximum number of topics that have a last value, in all namespaces.

@@ -271,8 +271,8 @@ pub struct Copied {
     pub copies: Option<Copies>,
     /// The subscription that still applies to the earlier messages, if it has changed one.
     pub superseded: Option<Superseded>,
-    /// Set if a replay has reached its limit of work. Continue it with [`SessionChange::ContinueReplay`]. It may name a
-    /// topic that the user cannot read, so it never leaves the server.
+    /// Set if a replay has reached its limit of work, or the session's share of the replay allowance. Continue it with
+    /// [`SessionChange::ContinueReplay`]. It may name a topic that the user cannot read, so it never leaves the server.
     pub next: Option<Name>,
 }
 
@@ -299,6 +299,9 @@ pub struct SessionState {
     pub copies: Vec<Copies>,
     /// The earlier subscriptions that may still apply to messages in the inbox, oldest first.
     pub superseded: Vec<Superseded>,
+    /// The filters whose replays are unfinished, each with its [`Copied::next`].
+    #[serde(default, with = "crate::release::v0_3")]
+    pub replays: Vec<(Name, Name)>,
 }
 
 #[cfg(test)]

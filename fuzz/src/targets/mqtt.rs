@@ -76,6 +76,7 @@ fn open(protocol: Protocol) -> Session {
         releasing: vec![2],
         copies: Vec::new(),
         superseded: Vec::new(),
+        replays: Vec::new(),
     };
     Session::new(terms, &state, Encoder::new(protocol, &v5::ConnectProperties::default()), restante_runtime::now())
 }

@@ -33,7 +33,10 @@ pub(crate) fn is_releasing(command: &Command<'_>) -> bool {
         || matches!(
             command,
             Command::UpdateSession {
-                change: SessionChange::Unsubscribe(_) | SessionChange::Claim { .. } | SessionChange::Close { .. },
+                change: SessionChange::Unsubscribe(_)
+                    | SessionChange::ContinueReplay { .. }
+                    | SessionChange::Claim { .. }
+                    | SessionChange::Close { .. },
                 ..
             }
         )

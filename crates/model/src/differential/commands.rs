@@ -331,11 +331,12 @@ impl Draw<'_> {
         };
         let change = match dice.below(10) {
             0 => SessionChange::Unsubscribe(dice.choose(session.subscriptions.keys().cloned()).unwrap_or(source)),
-            1 => SessionChange::ContinueReplay {
-                filter: valid_name("a.>"),
-                includes_parent: self.flag(),
-                from: self.topic(),
-            },
+            1 => {
+                let (includes_parent, other) = (self.flag(), (valid_name("a.>"), self.topic()));
+                let unfinished = session.replays.iter().next().filter(|_| !dice.one_in(4));
+                let (filter, from) = unfinished.map_or(other, |(filter, from)| (filter.clone(), from.clone()));
+                SessionChange::ContinueReplay { filter, includes_parent, from }
+            }
             2 => SessionChange::Progress {
                 released: dice.some(|| self.packet_id()),
                 delivered: dice.some(|| (self.offset(client), self.packet_id())),

@@ -55,6 +55,11 @@ impl Destination {
         self.messages.iter().find(|(_, it)| !it.is_leased()).map(|(offset, it)| (*offset, it.entered_at))
     }
 
+    /// What it counts against the replay allowance.
+    pub(super) fn replayed_bytes(&self) -> u64 {
+        self.messages.values().filter(|stored| stored.is_replayed).map(|stored| stored.message.cost()).sum()
+    }
+
     pub(crate) fn retained_bytes(&self) -> u64 {
         self.inbox.retained.values().map(|kept| kept.message.cost()).sum()
     }
@@ -81,7 +86,8 @@ impl Model {
     }
 
     pub(crate) fn used(&self, id: Id) -> Load {
-        self.destinations[&id].messages.values().fold(self.reserved(id), |sum, stored| sum + Load::of(&stored.message))
+        let charged = self.destinations[&id].messages.values().filter(|stored| !stored.is_replayed);
+        charged.fold(self.reserved(id), |sum, stored| sum + Load::of(&stored.message))
     }
 
     pub(super) fn has_capacity(&self, id: Id, more: Load) -> bool {
@@ -89,7 +95,9 @@ impl Model {
     }
 
     fn can_free_capacity(&self, id: Id, more: Load) -> bool {
-        self.destinations[&id].drops_oldest() && (self.reserved(id) + more).fits(self.limit(id))
+        self.destinations[&id].drops_oldest()
+            && self.destinations[&id].replayed_bytes() == 0
+            && (self.reserved(id) + more).fits(self.limit(id))
     }
 
     /// The dead letters that count against a queue, and the queue that holds them.

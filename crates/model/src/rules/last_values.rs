@@ -6,8 +6,9 @@ use restante_proto::auth::Actor;
 use restante_proto::operation::Outcome;
 use restante_proto::permission::{Action, Kind};
 use restante_proto::sharing::LastValue;
-use restante_proto::{Name, NamespaceId, RegistrationId};
+use restante_proto::{Name, NamespaceId, RegistrationId, limits};
 
+use crate::holdings::three_quarters;
 use crate::rules::capacity::Load;
 use crate::state::Owner;
 use crate::{Arrival, Destination, Event, Kept, Message, Model, Role, Stored, Work, covers};
@@ -64,8 +65,28 @@ impl Model {
         }
     }
 
+    /// A namespace may use three quarters of what the others leave of the allowance, and an inbox three quarters of what the
+    /// others leave of that. One page, or one message, always fits.
+    fn fits_replay_allowance(&self, id: RegistrationId, bytes: u64) -> bool {
+        let (own, allowance) = (&self.destinations[&id], self.quotas.offline_bytes.min(limits::REPLAY_BYTES_MAX));
+        let limit = [false, true].into_iter().fold(allowance, |limit, is_neighbour| {
+            let others =
+                self.destinations.values().filter(|it| it.id != id && (it.namespace == own.namespace) == is_neighbour);
+            three_quarters(limit.saturating_sub(others.map(|it| it.replayed_bytes()).sum()))
+        });
+        own.replayed_bytes() == 0 || own.replayed_bytes() + bytes <= limit.max(allowance / limits::REPLAY_PAGE_DIVISOR)
+    }
+
+    /// A session remembers where an unfinished replay continues.
+    pub(super) fn record_replay(&mut self, id: RegistrationId, filter: &Name, next: Option<Name>) {
+        match next.filter(|_| !self.follows_previous_release()) {
+            Some(next) => self.sessions[&id].replays.put(filter.clone(), next),
+            None => _ = self.sessions[&id].replays.take(filter),
+        }
+    }
+
     /// Copies the last values that match and that `reader` may subscribe to into an inbox, in the order of their topics
-    /// from `from` on. No message is dropped for them, and they may use the reserve of the inbox's owner. Returns the topic
+    /// from `from` on. None is skipped, and no message is dropped for them. Returns the topic
     /// from which a further command continues.
     pub(super) fn replay(&mut self, id: RegistrationId, reader: &Actor, filters: &[&str], from: &str) -> Option<Name> {
         let values = self.namespaces[&self.destinations[&id].namespace].last_values.clone();
@@ -79,6 +100,13 @@ impl Model {
             if !filters.iter().any(|filter| covers(filter, topic))
                 || !self.permits(reader, Action::Subscribe, Kind::Topic, topic)
             {
+                continue;
+            }
+            if !self.follows_previous_release() {
+                if !self.fits_replay_allowance(id, message.cost()) {
+                    return Some(topic.clone());
+                }
+                self.append(id, Stored { is_replayed: true, ..Stored::new(message.clone()) }, Arrival::Replayed);
                 continue;
             }
             let Destination { namespace, account, .. } = &self.destinations[&id];

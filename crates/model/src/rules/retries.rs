@@ -268,6 +268,7 @@ impl Model {
         let stored = Stored { died_among: 0, max_attempts: None, declined: None, charged_to: None, ..stored };
         let moved = Stored {
             is_moved: true,
+            is_replayed: false,
             entered_at,
             history,
             status,

@@ -67,6 +67,7 @@ impl Model {
                     (&source, (replay, is_new))
                 {
                     *next = self.replay(id, &call.actor, &with_parent(filter, subscription.includes_parent), "");
+                    self.record_replay(id, filter, next.clone());
                 }
                 return Ok(Some(source));
             }
@@ -74,6 +75,9 @@ impl Model {
                 let source = Source::Topics(filter.clone());
                 if self.sessions[&id].subscriptions.contains_key(&source) {
                     *next = self.replay(id, &call.actor, &with_parent(&filter, includes_parent), &from);
+                    if self.sessions[&id].replays.get(&filter).is_none_or(|position| from <= *position) {
+                        self.record_replay(id, &filter, next.clone());
+                    }
                 }
                 return Ok(Some(source));
             }
@@ -176,6 +180,7 @@ impl Model {
     pub(super) fn unsubscribe_session(&mut self, id: RegistrationId, source: &Source) {
         match (self.sessions[&id].subscriptions.take(source), source) {
             (Some(removed), Source::Topics(filter)) => {
+                self.record_replay(id, filter, None);
                 for filter in with_parent(filter, removed.includes_parent) {
                     if self.sessions[&id].feeding(filter).is_empty() {
                         self.set_filter(id, filter, None);

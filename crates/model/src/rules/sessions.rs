@@ -121,6 +121,7 @@ impl Model {
             releasing: session.releasing,
             copies: session.copies,
             superseded: session.superseded,
+            replays: session.replays.iter().map(|(filter, from)| (filter.clone(), from.clone())).collect(),
         };
         Attached { session: Some(Box::new(state)), ..attached }
     }

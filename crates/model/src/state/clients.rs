@@ -221,4 +221,6 @@ pub struct Session {
     pub copies: Vec<Copies>,
     /// The subscriptions that were changed while messages were in the inbox, oldest first.
     pub superseded: Vec<restante_proto::session::Superseded>,
+    /// The topic from which the unfinished replay of each filter continues.
+    pub replays: Table<Name, Name>,
 }

@@ -106,6 +106,8 @@ pub struct Stored {
     pub is_moved: bool,
     /// Whether a session has claimed it, which ends its part in a receipt.
     pub is_claimed: bool,
+    /// Whether it is a last value for a new subscription, and so counts only against the replay allowance.
+    pub is_replayed: bool,
     /// Whether it is in the object store. It then stays after its TTL has ended, although no reader gets it.
     pub is_tiered: bool,
     /// The time from which its age counts.
@@ -179,6 +181,7 @@ impl Stored {
             progress: None,
             is_moved: false,
             is_claimed: false,
+            is_replayed: false,
             is_tiered: false,
             history,
             status: Status::Waiting,

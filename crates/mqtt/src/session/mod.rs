@@ -7,6 +7,7 @@ mod inbound;
 mod leases;
 mod outbound;
 mod relayed;
+mod replays;
 mod requests;
 mod statistics;
 mod subscriptions;
@@ -31,6 +32,7 @@ use rustc_hash::FxHashMap;
 use self::inbound::Inbound;
 pub(crate) use self::inbound::TOPIC_ALIAS_MAX;
 use self::outbound::{OUTPUT_BYTES_MAX, Outbound};
+use self::replays::Replays;
 use self::requests::{Answer, Request, SHARED_PREFETCH_MAX};
 pub use self::statistics::Statistic;
 use self::statistics::Statistics;
@@ -104,6 +106,7 @@ pub struct Session {
     inbound: Inbound,
     outbound: Outbound,
     subscriptions: Subscriptions,
+    replays: Replays,
     /// The commands that must be submitted in order.
     commands: Vec<Bytes>,
     last_request_id: RequestId,
@@ -148,6 +151,7 @@ impl Session {
             rejections: Vec::new(),
             statistics: subscriptions.has_prefix(statistics::PREFIX).then(|| Box::new(Statistics::new(now))),
             subscriptions,
+            replays: Replays::new(&state.replays),
             commands: Vec::new(),
             last_request_id: terms.request_id,
             requests: FxHashMap::default(),
@@ -365,7 +369,8 @@ impl Session {
 
     /// When [`Self::advance`] and [`Self::send_statistics`] must be called at the latest.
     pub fn deadline(&self) -> Option<Instant> {
-        let renewals = self.outbound.consumers.values().filter_map(|shared| shared.renew_at);
+        let renewals =
+            self.outbound.consumers.values().filter_map(|shared| shared.renew_at).chain(self.replays.deadline());
         let while_open = renewals.chain(self.statistics.as_ref().map(|it| it.due)).filter(|_| self.ending.is_none());
         while_open.chain(self.resend_at).min()
     }
@@ -382,6 +387,10 @@ impl Session {
         let has_more = self.outbound.send(&mut self.subscriptions, &mut self.output, now);
         while let Some((source, consumer, tag)) = self.outbound.next_claim() {
             self.change(SessionChange::Claim { source, consumer, tag }, None);
+        }
+        for (filter, from) in self.replays.take_steps(self.outbound.has_unacked_replay(), now) {
+            let includes_parent = self.subscriptions.includes_parent(&filter);
+            self.change(SessionChange::ContinueReplay { filter, includes_parent, from }, None);
         }
         let withheld = if self.wants_deliveries() { 0 } else { SHARED_PREFETCH_MAX as u64 };
         self.outbound.consumers.iter_mut().for_each(|(_, shared)| shared.renew(self.max_lease, withheld, now));

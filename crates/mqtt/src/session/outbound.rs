@@ -98,6 +98,8 @@ pub(super) struct Outbound {
     completing: FxHashSet<u16>,
     next_lease_id: u16,
     copies: VecDeque<Copies>,
+    /// No retained message in the inbox has a higher offset.
+    last_copied: Offset,
     /// The offsets that the broker has delivered and that must not be acked yet, in ascending order.
     unfinished: VecDeque<Offset>,
     /// The last offset that the broker has delivered.
@@ -144,6 +146,7 @@ impl Outbound {
             // Some clients send the acks of one connection on the next, where they must not match.
             next_lease_id: (state.producer.index() as u16).wrapping_mul(4099),
             copies: state.copies.iter().cloned().collect(),
+            last_copied: state.copies.last().map_or(state.acked, |copies| copies.last),
             unfinished: VecDeque::new(),
             last_arrived: state.acked,
             finished: Vec::new(),
@@ -163,7 +166,15 @@ impl Outbound {
 
     /// Records which subscription some messages are for. They are delivered afterwards.
     pub fn on_copied(&mut self, copies: Copies) {
+        if matches!(copies.source, Source::Topics(_)) {
+            self.last_copied = copies.last;
+        }
         self.copies.push_back(copies);
+    }
+
+    /// Whether the client has yet to ack a retained message, or a message before one.
+    pub fn has_unacked_replay(&self) -> bool {
+        self.unfinished.front().is_some_and(|first| *first <= self.last_copied)
     }
 
     /// Queues a run from the inbox. With `lease`, the run is from a queue: that holds its consumer, its first tag and

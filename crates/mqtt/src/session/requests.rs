@@ -174,21 +174,20 @@ impl Session {
         match change {
             SessionChange::Subscribe { source, subscription, replay } => {
                 let is_new = self.subscriptions.insert(source.clone(), subscription);
-                self.start_statistics(&source, replay == Replay::Always || (replay == Replay::IfNew && is_new), now);
+                let replays = replay == Replay::Always || (replay == Replay::IfNew && is_new);
+                self.start_statistics(&source, replays, now);
                 self.fill(slot, |_, _| {});
-                if let (Source::Topics(filter), Some(from)) = (source.clone(), next) {
-                    let includes_parent = subscription.includes_parent;
-                    self.change(SessionChange::ContinueReplay { filter, includes_parent, from }, None);
+                if replays && let Source::Topics(filter) = &source {
+                    self.replays.set(filter, next);
                 }
                 self.consume(source);
             }
-            SessionChange::ContinueReplay { filter, includes_parent, .. } => {
-                if let Some(from) = next {
-                    self.change(SessionChange::ContinueReplay { filter, includes_parent, from }, None);
-                }
-            }
+            SessionChange::ContinueReplay { filter, from, .. } => self.replays.on_step(filter, &from, next),
             SessionChange::Unsubscribe(source) => {
                 self.stop_consuming(&source);
+                if let Source::Topics(filter) = &source {
+                    self.replays.set(filter, None);
+                }
                 let existed = self.subscriptions.remove(&source);
                 self.statistics.iter_mut().for_each(|statistics| statistics.forget(&source));
                 self.fill(slot, |packet, index| match packet {
@@ -225,6 +224,11 @@ impl Session {
                     }
                 });
             }
+            // The user has lost the permission since it subscribed. Closing the connection would repeat with every reconnect.
+            (
+                Some(Request::Change(SessionChange::ContinueReplay { filter, from, .. }, _)),
+                ErrorCode::PermissionDenied { .. },
+            ) => self.replays.on_step(filter, &from, None),
             // An UNSUBSCRIBE has overtaken it and deleted the group's queue.
             (Some(Request::Consume(source)), _) if self.subscriptions.get(&source).is_none() => {}
             _ => return Err(error.into()),

@@ -145,6 +145,11 @@ impl Subscriptions {
         self.current.get(source).map(|(options, _)| *options)
     }
 
+    /// Whether the subscription to a `filter` such as `a.>` also matches `a`.
+    pub fn includes_parent(&self, filter: &Name) -> bool {
+        self.current.topics.get(filter).is_some_and(|(_, includes_parent)| *includes_parent)
+    }
+
     /// Keeps the earlier settings of a subscription for the messages that arrived under them.
     pub fn on_superseded(&mut self, Superseded { last, source, subscription }: Superseded) {
         let mut settings = self.earlier.remove(&source).unwrap_or_default();

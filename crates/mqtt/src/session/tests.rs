@@ -42,6 +42,7 @@ fn session() -> Session {
         releasing: Vec::new(),
         copies: Vec::new(),
         superseded: Vec::new(),
+        replays: Vec::new(),
     };
     Session::new(terms, &state, Encoder::new(Protocol::V500, &Default::default()), restante_runtime::now())
 }

@@ -48,6 +48,7 @@ impl Release {
             ("Query" | "Answer", "Releases") | ("ErrorCode", "NoSuchRelease") => Self::V0_3,
             ("Settlement", "Renew") | ("Purpose", "Relay") => Self::V0_3,
             ("Operation", "TakeDigest" | "Resume") | ("Outcome", "DigestTaken") => Self::V0_3,
+            ("CopyKind", "Replayed") => Self::V0_3,
             ("Sweep", "EndedFilters") | ("Timer", "Listed") => Self::V0_3,
             ("Target", "Job") | ("SendRejection", "Relation") | ("JobState", "waiting") => Self::V0_3,
             ("SendOutcome", "Merged" | "Replaced" | "Waiting") => Self::V0_3,

@@ -128,6 +128,7 @@ mod replies {
             subscriptions: vec![(source.clone(), subscription)],
             received: vec![300],
             releasing: vec![7],
+            replays: Vec::new(),
             copies: vec![Copies { first: Offset(4), last: Offset(5), source: source.clone() }],
             superseded: vec![restante_proto::session::Superseded {
                 last: Offset(6),

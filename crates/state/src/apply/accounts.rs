@@ -172,7 +172,8 @@ fn delete_object(
     let (subscriber, is_topic) = split_subscription_key(object);
     let key = logs.catalog.owner_of(if resource == Resource::Subscriptions { subscriber } else { LogId(*id) });
     let backlog = |logs: &Logs<'_>| {
-        key.and_then(|key| logs.catalog.destinations.try_get(key)).map_or(0, |it| it.inbox.used_slots())
+        key.and_then(|key| logs.catalog.destinations.try_get(key))
+            .map_or(0, |it| it.inbox.backlog() + it.inbox.usage.reserved)
     };
     let (before, spent) = (backlog(logs), logs.budget.spent());
     match (resource, key, name) {

@@ -90,6 +90,7 @@ pub(super) fn unsubscribe_session(
     let namespace = logs.catalog.destinations.get(key).namespace;
     logs.catalog.remeasure_group(key, source);
     if let Source::Topics(_) = source {
+        session.replays.remove(filter);
         let unused = plain_filters(filter, removed.includes_parent).filter(|it| session.settings_of(it).is_none());
         unused.for_each(|filter| logs.catalog.remove_filter(key, filter));
     } else if logs.catalog.sessions.leave(namespace, source, logs.catalog.destinations.get(key).log_id())

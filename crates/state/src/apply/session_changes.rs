@@ -92,7 +92,9 @@ fn change_session(
             subscribe_session(logs, context, key, session, &source, subscription)?;
             let next = match &source {
                 Source::Topics(filter) if replays => {
-                    logs.replay_last_values(reader, (filter, subscription.includes_parent), None)?
+                    let next = logs.replay_last_values(reader, (filter, subscription.includes_parent), None)?;
+                    record_replay(logs, session, filter, next.clone());
+                    next
                 }
                 _ => None,
             };
@@ -105,6 +107,10 @@ fn change_session(
                 true => logs.replay_last_values(reader, (&filter, includes_parent), Some(&from))?,
                 false => None,
             };
+            // A subscription that has restarted the replay since this step was proposed keeps its earlier position.
+            if session.replays.get(&filter).is_none_or(|position| from <= *position) {
+                record_replay(logs, session, &filter, next.clone());
+            }
             (source, next)
         }
         SessionChange::Claim { source, consumer, tag } => {
@@ -138,6 +144,14 @@ fn change_session(
     session.superseded.extend(superseded.clone());
     session.superseded_bytes += superseded.as_ref().map_or(0, Superseded::stored_bytes);
     Ok(Copied { copies, superseded, next })
+}
+
+/// Stores where a replay continues, for the session's next connection.
+fn record_replay(logs: &Logs<'_>, session: &mut Session, filter: &Name, next: Option<Name>) {
+    match next.filter(|_| logs.catalog.rules().replays_without_charge()) {
+        Some(next) => session.replays.insert(filter.clone(), next),
+        None => session.replays.remove(filter),
+    };
 }
 
 /// Spends the budget for examining `items` of a session, each for `units`.

@@ -83,6 +83,7 @@ pub(super) fn open_session(
         releasing: session.releasing.clone(),
         copies: session.copies.clone(),
         superseded: session.superseded.clone(),
+        replays: session.replays.clone().into_iter().collect(),
     };
     logs.catalog.remeasure_session(key, &session);
     logs.catalog.put_session(key, session);

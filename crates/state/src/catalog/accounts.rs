@@ -40,10 +40,14 @@ pub(crate) struct Totals {
     bytes: u64,
     /// What counts against the quota of all offline sessions, in bytes.
     pub offline_bytes: u64,
+    /// What counts against the replay allowance, in bytes. The digest has it from the records of the inboxes.
+    #[serde(skip)]
+    pub replayed_bytes: u64,
 }
 
 impl Totals {
-    const ZERO: Self = Self { amounts: [Amount::ZERO; Resource::ALL.len()], bytes: 0, offline_bytes: 0 };
+    const ZERO: Self =
+        Self { amounts: [Amount::ZERO; Resource::ALL.len()], bytes: 0, offline_bytes: 0, replayed_bytes: 0 };
 
     pub fn of(&self, resource: Resource) -> Amount {
         self.amounts[resource as usize]
@@ -245,14 +249,15 @@ impl Accounts {
         }
     }
 
-    /// Changes what one destination counts against the quota of all offline sessions.
-    pub(super) fn charge_offline(&mut self, owner: Principal, before: u64, after: u64) {
+    /// Changes what one destination counts against the quota of all offline sessions, and against the replay allowance.
+    pub(super) fn charge_session(&mut self, owner: Principal, before: (u64, u64), after: (u64, u64)) {
         if before != after
             && let Some(account) = self.by_principal.get_mut(&owner)
         {
             let namespace = self.namespaces.entry(account.record.actor.namespace).or_default();
             for totals in [&mut account.totals, namespace, &mut self.cluster] {
-                totals.offline_bytes = totals.offline_bytes.wrapping_add(after.wrapping_sub(before));
+                totals.offline_bytes = totals.offline_bytes.wrapping_add(after.0.wrapping_sub(before.0));
+                totals.replayed_bytes = totals.replayed_bytes.wrapping_add(after.1.wrapping_sub(before.1));
             }
         }
     }

@@ -42,7 +42,8 @@ impl Catalog {
             if let Some(destination) = self.destinations.try_get_mut(key) {
                 destination.is_unmeasured = false;
                 let (bytes, keys) = (destination.stored_bytes(), destination.details().idempotency_keys);
-                self.charge_destination(key, Accounted { bytes, keys, offline: self.offline_bytes(key) });
+                let replayed = counted_bytes(destination.inbox.usage.replayed, destination.inbox.usage.replayed_bytes);
+                self.charge_destination(key, Accounted { bytes, keys, offline: self.offline_bytes(key), replayed });
             }
         }
         // In order, because a subscription to a topic that was created again has the key of the one that ended.
@@ -58,7 +59,7 @@ impl Catalog {
         let (owner, key) = (destination.account, ObjectKey(destination.log_id().0, None));
         let keys = |it: Accounted| Amount { count: it.keys, bytes: it.keys.saturating_mul(IDEMPOTENCY_KEY_COST_BYTES) };
         self.accounts.charge(owner, Resource::IdempotencyKeys, key.clone(), keys(before), keys(after));
-        self.accounts.charge_offline(owner, before.offline, after.offline);
+        self.accounts.charge_session(owner, (before.offline, before.replayed), (after.offline, after.replayed));
         let resource = match destination.role {
             Role::Client => Resource::Clients,
             Role::ReplyInbox => Resource::ReplyInboxes,

@@ -95,6 +95,9 @@ pub(crate) struct Accounted {
     pub keys: u64,
     /// What it counted against the quota of all offline sessions, in bytes.
     pub offline: u64,
+    /// What it counted against the replay allowance, in bytes. The digest has it from the inbox's record.
+    #[serde(skip)]
+    pub replayed: u64,
 }
 
 /// A client, a queue or a retained topic.

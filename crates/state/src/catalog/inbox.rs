@@ -35,6 +35,12 @@ pub(crate) struct Usage {
     pub reserved: u64,
     /// Bytes reserved for delayed messages.
     pub reserved_bytes: u64,
+    /// Number of pending messages that are replayed last values, which count against none of these limits.
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub replayed: u64,
+    /// Their part of `backlog_bytes`.
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub replayed_bytes: u64,
 }
 
 /// The counters of an inbox's retained messages.
@@ -78,14 +84,14 @@ impl Inbox {
         self.usage.backlog_bytes
     }
 
-    /// Slots that count against the quota: pending plus reserved.
+    /// Slots that count against the quota: pending plus reserved, without replayed last values.
     pub fn used_slots(&self) -> u64 {
-        self.backlog() + self.usage.reserved
+        self.backlog().saturating_sub(self.usage.replayed) + self.usage.reserved
     }
 
-    /// Bytes that count against the quota: pending plus reserved.
+    /// Bytes that count against the quota: pending plus reserved, without replayed last values.
     pub fn used_bytes(&self) -> u64 {
-        self.usage.backlog_bytes + self.usage.reserved_bytes
+        self.usage.backlog_bytes.saturating_sub(self.usage.replayed_bytes) + self.usage.reserved_bytes
     }
 
     /// Reserves capacity for `slots` messages with `bytes` bytes in total.

@@ -65,6 +65,9 @@ pub(crate) struct Session {
     pub superseded: Vec<Superseded>,
     /// The sum of their [`Superseded::stored_bytes`].
     pub superseded_bytes: u64,
+    /// The topic from which the unfinished replay of each filter continues.
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub replays: BTreeMap<Name, Name>,
 }
 
 impl Session {
@@ -132,6 +135,7 @@ impl Session {
             copies: Vec::new(),
             superseded: Vec::new(),
             superseded_bytes: 0,
+            replays: BTreeMap::new(),
         }
     }
 }

@@ -109,10 +109,12 @@ impl Catalog {
         self.limits(key).are_exceeded(inbox.used_slots() + extra_slots, inbox.used_bytes(), bytes)
     }
 
-    /// Whether the log's policy is drop-oldest and dropping all pending messages would free enough capacity.
+    /// Whether the log's policy is drop-oldest and dropping all pending messages would free enough capacity. An inbox
+    /// drops nothing while it has replayed last values: those could be the oldest, and free no capacity.
     pub(crate) fn can_free_capacity(&self, key: u32, bytes: u64, extra_slots: u64) -> bool {
         let (limits, usage) = (self.limits(key), &self.destinations.get(key).inbox.usage);
         limits.overflow == Overflow::DropOldest
+            && usage.replayed == 0
             && !limits.are_exceeded(usage.reserved + extra_slots, usage.reserved_bytes, bytes)
     }
 

@@ -421,6 +421,7 @@ impl Loader {
         let counters = [usage.backlog_bytes, usage.reserved, usage.reserved_bytes, retained.messages, retained.bytes];
         if !log.is_valid()
             || log.id().0 != self.catalog.id_base.strip(id).0
+            || usage.replayed.max(usage.replayed_bytes) > COUNTER_MAX
             || counters.iter().any(|n| *n > COUNTER_MAX)
         {
             return Err(LoadError::Inconsistent("an inbox's counters are invalid"));

@@ -313,6 +313,7 @@ impl Verifier {
                 return Err(LoadError::Inconsistent("a span lies outside its log"));
             }
             self.subtract(Relation::LogLength, log.0, count);
+            self.subtract(Relation::LogLength, !log.0, if span.copy == CopyKind::Replayed { count } else { 0 });
         }
         Ok(())
     }
@@ -336,6 +337,7 @@ impl Verifier {
         for client in catalog.destinations.iter() {
             let (inbox, log) = (&client.inbox, client.inbox.log.id().0);
             self.add(Relation::LogLength, log, inbox.backlog());
+            self.add(Relation::LogLength, !log, inbox.usage.replayed);
             self.add(Relation::Tiered, log, client.tier().messages);
             self.add(Relation::RetainedMessages, log, inbox.retained.messages);
             self.add(Relation::Annotations, log, client.details().annotated.count);

@@ -56,6 +56,17 @@ impl Rules {
         !self.is_previous
     }
 
+    /// 0.2 remembers that an operation was rejected as busy, so every retry gets that rejection too.
+    pub fn remembers_busy(self) -> bool {
+        self.is_previous
+    }
+
+    /// 0.2 charges the last values that a subscription starts with, skips those that do not fit, and forgets an unfinished
+    /// replay with its connection.
+    pub fn replays_without_charge(self) -> bool {
+        !self.is_previous
+    }
+
     /// 0.2 refunds the rate of a queue's latest lease only.
     pub fn refunds_every_lease(self) -> bool {
         !self.is_previous

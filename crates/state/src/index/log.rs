@@ -52,6 +52,8 @@ pub(crate) enum CopyKind {
     Moved,
     /// A session has claimed it from a queue, and it keeps its TTL.
     Claimed,
+    /// A last value that a new subscription starts with. It counts only against the replay allowance.
+    Replayed,
 }
 
 impl Span {

@@ -2,15 +2,20 @@
 //!
 //! A last value is stored like an acked message that an inbox retains, under the anonymous sender of its namespace. It is
 //! charged to its publisher, and a retention timer ends its TTL. Only the index by topic is in the catalog.
+//!
+//! A **replay** puts references to last values into the inbox of a new subscriber. They count against no quota, but against
+//! the **replay allowance**. A replay that has used its share of that pauses until the subscriber has acked.
 
 use std::io;
 use std::ops::Bound;
 
 use restante_proto::auth::Actor;
+use restante_proto::limits::{REPLAY_BYTES_MAX, REPLAY_PAGE_DIVISOR};
 use restante_proto::operation::Outcome;
 use restante_proto::permission::{Action, Kind};
 use restante_proto::session::matches_subscription;
 use restante_proto::sharing::LastValue;
+use restante_proto::usage::share;
 use restante_proto::{Name, NamespaceId, Offset};
 
 use super::append::Arrival;
@@ -22,7 +27,7 @@ use crate::catalog::shares::Budget;
 use crate::entry::actor::Principal;
 use crate::entry::budget::Task;
 use crate::entry::work::{COPIED_PER_STEP_MAX, COPY_UNITS, EXAMINED_PER_STEP_MAX, Work, WorkBudget};
-use crate::index::log::Span;
+use crate::index::log::{CopyKind, Span};
 use crate::index::reason::ReleaseReason;
 use crate::index::tables::RetainedMessage;
 use crate::index::timers::{Timer, retention_key};
@@ -92,6 +97,7 @@ impl Logs<'_> {
 
     /// Copies a bounded number of the last values that match a filter and that `reader` may subscribe to into the inbox
     /// at `key`, in the order of their topics and starting at `from`. Returns the topic to continue from, if there is one.
+    /// The accounts must be measured.
     pub(crate) fn replay_last_values(
         &mut self,
         (key, reader): (u32, &Actor),
@@ -110,6 +116,9 @@ impl Logs<'_> {
         let (turn, free) = (self.turn(Task::Subscribe, key), self.budget.free_units(1));
         let mut step = WorkBudget::of((self.budget.units_left(turn) + free).max(1));
         let check_units = self.catalog.access.permission_count(reader);
+        let is_free = self.catalog.rules().replays_without_charge();
+        let copy = if is_free { CopyKind::Replayed } else { CopyKind::Sent };
+        let ((mut held, limit), mut paused_at) = (self.replay_share(key), None);
         for (examined, (topic, value)) in candidates.take_while(|(topic, _)| is_candidate(topic)).enumerate() {
             if step.is_spent()
                 || examined as u64 == self.budget.lower(EXAMINED_PER_STEP_MAX)
@@ -122,8 +131,14 @@ impl Logs<'_> {
             let is_match = matches_subscription(topic, filter, includes_parent);
             step.spend(1 + topic.len() as u64 / 64 + if is_match { check_units } else { 0 });
             if is_match && grants.allows(Action::Subscribe, Kind::Topic, topic) {
+                let cost = counted_bytes(1, value.bytes.into());
+                if is_free && held > 0 && held.saturating_add(cost) > limit {
+                    paused_at = Some(topic.clone());
+                    break;
+                }
+                held = held.saturating_add(cost);
                 step.spend(COPY_UNITS);
-                matching.push(Span::single(value.message));
+                matching.push(Span { copy, ..Span::single(value.message) });
             }
         }
         self.budget.spend_units(turn, step.spent().saturating_sub(free));
@@ -132,7 +147,17 @@ impl Logs<'_> {
             self.copy_last_value(key, span, &mut budget)?;
         }
         next.iter().for_each(|(_, message)| self.report_stop_in(Work::Replay, key, message.0));
-        Ok(next.map(|(topic, _)| topic))
+        Ok(next.map(|(topic, _)| topic).or(paused_at))
+    }
+
+    /// What the inbox at `key` holds of the replay allowance, and what it may hold.
+    fn replay_share(&self, key: u32) -> (u64, u64) {
+        let (client, accounts) = (self.catalog.destinations.get(key), &self.catalog.accounts);
+        let allowance = self.catalog.quotas.offline_bytes.min(REPLAY_BYTES_MAX);
+        let (own, namespace) = (client.accounted.replayed, accounts.namespace(client.namespace).replayed_bytes);
+        let others = [accounts.cluster.replayed_bytes.saturating_sub(namespace), namespace.saturating_sub(own)];
+        let limit = others.into_iter().fold(allowance, |limit, taken| share(limit.saturating_sub(taken)));
+        (own, limit.max(allowance / REPLAY_PAGE_DIVISOR))
     }
 
     fn copy_last_value(&mut self, key: u32, span: Span, budget: &mut Option<Budget>) -> io::Result<()> {
@@ -140,8 +165,9 @@ impl Logs<'_> {
         let (bytes, expires_at) = (run.bytes_of(span)?, run.expiry_of(span));
         self.count_received(key, 1);
         let (owner, cost) = (self.catalog.destinations.get(key).account, counted_bytes(1, bytes));
-        if self.catalog.lacks_capacity(key, bytes, 0)
-            || budget.as_mut().is_some_and(|budget| !budget.claim_with_reserve(self.catalog, owner, cost))
+        if span.copy != CopyKind::Replayed
+            && (self.catalog.lacks_capacity(key, bytes, 0)
+                || budget.as_mut().is_some_and(|budget| !budget.claim_with_reserve(self.catalog, owner, cost)))
         {
             self.count_ended(key, ReleaseReason::Skipped, 1);
             return Ok(());

@@ -18,7 +18,7 @@ use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
 use crate::entry::work::{COMMAND_WORK_MAX, COPY_UNITS, Work};
-use crate::index::log::{Located, LogId};
+use crate::index::log::{CopyKind, Located, LogId};
 use crate::index::reason::ReleaseReason;
 use crate::index::timers::{Timer, TimerKind};
 
@@ -70,7 +70,7 @@ impl Logs<'_> {
                 self.retain(key, &removed)?;
             }
             self.remove_annotations(key, &removed)?;
-            bytes += self.index.release_removed(&removed, Some(ReleaseReason::Acked))?;
+            bytes += self.release_removed(key, &removed, Some(ReleaseReason::Acked))?;
             (messages, from) = (messages + removed.count(), removed.last() + 1);
         }
         if messages > 0 {
@@ -120,7 +120,7 @@ impl Logs<'_> {
             self.end_jobs(key, &removed, reason)?;
         }
         self.remove_annotations(key, &removed)?;
-        let bytes = self.index.release_removed(&removed, reason)?;
+        let bytes = self.release_removed(key, &removed, reason)?;
         self.count_removed(key, removed.count(), bytes, reason);
         Ok(Some(removed))
     }
@@ -128,6 +128,18 @@ impl Logs<'_> {
     /// The work that it takes to remove messages: a span costs the same as one message, unless they may be annotated.
     pub(super) fn removal_work(&self, key: u32, found: &Located) -> u64 {
         if found.first <= self.catalog.destinations.get(key).details().annotated.last { found.count() } else { 1 }
+    }
+
+    /// Releases messages that were taken out of the log at `key`, and returns the size of their contents.
+    #[inline]
+    fn release_removed(&mut self, key: u32, removed: &Located, reason: Option<ReleaseReason>) -> io::Result<u64> {
+        let bytes = self.index.release_removed(removed, reason)?;
+        if removed.span.copy == CopyKind::Replayed {
+            let usage = &mut self.catalog.destination_mut(key).inbox.usage;
+            usage.replayed = usage.replayed.saturating_sub(removed.count());
+            usage.replayed_bytes = usage.replayed_bytes.saturating_sub(bytes);
+        }
+        Ok(bytes)
     }
 
     /// Updates a log's counters for released messages with `bytes` bytes of content.

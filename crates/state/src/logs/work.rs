@@ -19,7 +19,7 @@ use crate::entry::work::{Position, Work, WorkBudget, WorkReport};
 use crate::index::Index;
 use crate::index::delays::scheduled_log;
 use crate::index::inline::Inline;
-use crate::index::log::{Located, LogId, Span};
+use crate::index::log::{CopyKind, Located, LogId, Span};
 use crate::index::reason::ReleaseReason;
 use crate::index::relations::JobKey;
 use crate::index::timers::{Timer, TimerKey};
@@ -257,6 +257,10 @@ impl<'a> Logs<'a> {
         self.catalog.touch_destination(key);
         let destination = self.catalog.destinations.get_mut(key);
         destination.inbox.usage.backlog_bytes += bytes;
+        if span.copy == CopyKind::Replayed {
+            destination.inbox.usage.replayed += u64::from(span.count);
+            destination.inbox.usage.replayed_bytes += bytes;
+        }
         self.index.tail_spans += 1;
         if destination.role != Role::Topic {
             self.index.counts.backlog += u64::from(span.count);

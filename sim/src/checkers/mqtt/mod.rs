@@ -12,6 +12,7 @@ mod handshake;
 pub(crate) mod mapping;
 mod publishes;
 mod relays;
+mod replays;
 mod socket;
 mod stay;
 mod subscriptions;
@@ -150,6 +151,7 @@ impl<'a> Pair<'a> {
         pair.check_publishes()?;
         let versions = pair.check_subscriptions()?;
         pair.check_deliveries(&versions)?;
+        pair.check_replays()?;
         pair.check_closing()?;
         Ok(pair)
     }

@@ -2,6 +2,7 @@
 
 use restante_proto::FeatureLevel;
 use restante_proto::consumer::ConsumerSource;
+use restante_proto::schedule::{Schedule, Timing};
 use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source};
 use restante_proto::sharing::{Address, LastValue};
 use restante_proto::usage::Resource;
@@ -108,6 +109,16 @@ fn fanout_of_one_namespace_leaves_a_turn_for_another() {
         [reached(400), Err(SendFailure::Unavailable(ErrorCode::Busy)), reached(0)]
     );
     assert_eq!(outcomes(fixture.run_in([(ACME, publish(greedy, 11))])), [reached(400)]);
+
+    let schedule = Schedule::new(Timing::Interval { every_ms: 3_600_000 }, Address::Topic(name("all")), "");
+    fixture.operate_in(ACME, [Operation::PutSchedule { name: name("hourly"), schedule: Box::new(schedule) }]);
+    let run = || Operation::RunSchedule { name: name("hourly") }.command(u128::MAX);
+    let sends = (12..=22).map(|sequence| (ACME, publish(greedy, sequence)));
+    let effects = fixture.run_in(sends.chain([(ACME, run())]));
+    let is_busy = |it: &Effect| matches!(it, Effect::Responded { response: Response::Rejected(ErrorCode::Busy), .. });
+    assert!(effects.iter().any(is_busy));
+    let retried = fixture.request_as(&server(ACME), run());
+    assert!(matches!(retried, Response::Operated(Outcome::Sent(_))), "{retried:?}");
 }
 
 #[test]
@@ -124,6 +135,35 @@ fn replays_of_one_entry_share_its_budget() {
     let effects = fixture.run_in((0..66).map(|number| subscribe(hub, &format!("*.other{number}"))));
     let stopped = effects.iter().filter(|it| matches!(it, Effect::Stopped(_))).count();
     assert_eq!(66 - stopped, 33, "each complete replay examines 1,000 topics");
+}
+
+#[test]
+fn replay_in_a_full_namespace_is_free_and_pauses_instead_of_skipping() {
+    for (allowance, pages) in [(u64::MAX, &[3][..]), (1000, &[2, 1][..]), (1, &[1, 1, 1][..])] {
+        let mut fixture = Fixture::with_budget();
+        let (producer, hub) = (fixture.open_as(&server(ACME)), fixture.open_hub());
+        for (topic, sequence) in ["a.1", "a.2", "a.3"].into_iter().zip(1..) {
+            fixture.run_in([(ACME, send_to(Target::Topic(topic), producer, sequence, Some(LastValue::Set)))]);
+        }
+        let quotas = &mut fixture.state.catalog.quotas;
+        (quotas.storage_bytes, quotas.inbox_bytes, quotas.offline_bytes) = (Some(1), 1, allowance);
+        fixture.run_in([subscribe(hub, "a.>")]);
+        for page in pages {
+            fixture.restart();
+            let catalog = &fixture.state.catalog;
+            let key = catalog.destinations.key_of(ACME, "hub").unwrap();
+            let client = catalog.destinations.get(key);
+            assert_eq!((client.inbox.backlog(), client.stored_bytes()), (*page, DESTINATION_COST_BYTES));
+            let (registration, epoch, up_to) = (client.id, client.inbox.epoch(), Offset(client.inbox.end()));
+            let ack = Command::Ack { registration, epoch, up_to, ranges: Vec::new(), request_id: None, name: None };
+            let steps = catalog.session(key).unwrap().replays.clone().into_iter().map(|(filter, from)| {
+                let change = SessionChange::ContinueReplay { filter, includes_parent: false, from };
+                (ACME, Command::UpdateSession { request_id: 2, producer: hub, change })
+            });
+            fixture.run_in([(ACME, ack)].into_iter().chain(steps));
+        }
+        assert_eq!(fixture.state.catalog.accounts.cluster.replayed_bytes, 0);
+    }
 }
 
 #[test]
