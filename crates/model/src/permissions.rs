@@ -267,7 +267,16 @@ impl Model {
     /// # Errors
     /// [`ErrorCode::PermissionDenied`] with the first need that is not met, in other words than a server's.
     pub fn authorize(&self, actor: &Actor, needs: &[Need]) -> Result<(), ErrorCode> {
-        let Some(missing) = needs.iter().find(|need| !self.meets(actor, need)) else { return Ok(()) };
+        // No request may publish under `$SYS`, except for the state of a bridge.
+        let is_reserved = |need: &Need| match need {
+            Need::On(Action::Publish, Kind::Topic, it) => {
+                it.split('.').next() == Some("$SYS") && bridge_of(it).is_none()
+            }
+            _ => false,
+        };
+        let Some(missing) = needs.iter().find(|need| is_reserved(need) || !self.meets(actor, need)) else {
+            return Ok(());
+        };
         ensure(*missing != Need::Server, malformed("only servers may propose the command"))?;
         let user = actor.subject.as_ref().map(|it| it.name.to_string()).unwrap_or_default();
         Err(ErrorCode::PermissionDenied { user, permission: format!("{missing:?}") })

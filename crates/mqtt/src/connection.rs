@@ -13,7 +13,7 @@ use restante_broker::{Broker, Caller, FinishRequest, Overtake, Pipeline, PoolPer
 use restante_proto::limits;
 use restante_proto::permission::Grants;
 use restante_runtime as runtime;
-use restante_runtime::{BoxFuture, Connection, Instant, TlsInfo};
+use restante_runtime::{BoxFuture, Connection, Instant, Probe, TlsInfo};
 
 use crate::codec::Encoder;
 use crate::failure::Failure;
@@ -26,6 +26,8 @@ use crate::statistics;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an ending connection waits for the outcomes of its publishes, and then for its last commands.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a takeover waits for publishes that the broker puts off, and for a client that keeps publishing.
+const TAKEOVER_GRACE: Duration = Duration::from_millis(200);
 /// A connection frees its buffers and its [`Driver`] after this long without traffic.
 const IDLE_DELAY: Duration = Duration::from_secs(1);
 
@@ -153,6 +155,9 @@ struct Driver<'a> {
     delivery_permits: Vec<PoolPermit>,
     /// The takeovers that wait until the client's input is applied.
     finish_requests: Vec<FinishRequest>,
+    /// The end of their [`TAKEOVER_GRACE`], and whether that has passed while the input is not held back.
+    finish_by: Option<Instant>,
+    is_overdue: bool,
     /// When input last arrived or was held back, and when output last made progress or there was none.
     last_read: Instant,
     last_written: Instant,
@@ -189,6 +194,8 @@ impl<'a> Driver<'a> {
             grants: None,
             delivery_permits: Vec::new(),
             finish_requests: Vec::new(),
+            finish_by: None,
+            is_overdue: false,
             last_read: now,
             last_written: now,
             reassure_at: None,
@@ -216,12 +223,13 @@ impl<'a> Driver<'a> {
             }
             let writes = !self.is_output_broken && (output.needs_flush || !self.session.output().is_empty());
             let deadline = self.check_timeouts(now, reads, writes, input);
+            let grace_end = self.check_takeovers(now, reads);
             if self.session.ending().is_some() && self.is_drained(now) {
                 Box::pin(self.close()).await;
                 return None;
             }
             // Moving a timer is costly, so one that fires too early is left alone.
-            if let Some(deadline) = deadline.into_iter().chain(self.drain_until).min()
+            if let Some(deadline) = deadline.into_iter().chain(self.drain_until).chain(grace_end).min()
                 && (deadline < fires_at || fires_at <= now)
             {
                 fires_at = deadline;
@@ -232,7 +240,7 @@ impl<'a> Driver<'a> {
             if reads && !writes && !has_more && self.is_idle() {
                 return Some(Idle { last_read: self.last_read, deadline });
             }
-            let is_answered = reads && self.submitting.is_none() && !self.session.has_unanswered_publishes();
+            let is_finished = !self.finish_requests.is_empty() && reads && self.is_input_finished();
             tokio::select! {
                 biased;
                 submitted = finish(&mut self.submitting) => if let Err(SubmitError::Rejected(code)) = submitted {
@@ -257,8 +265,8 @@ impl<'a> Driver<'a> {
                     }
                 }
                 // The socket has no input, or the read above would have been taken.
-                () = tokio::task::coop::consume_budget(), if is_answered && !self.finish_requests.is_empty() => {
-                    self.finish_requests = Vec::new();
+                () = tokio::task::coop::consume_budget(), if is_finished => {
+                    (self.finish_requests, self.finish_by) = (Vec::new(), None);
                 }
                 () = self.pipeline.woken() => {}
                 () = tokio::task::coop::consume_budget(), if has_more => {}
@@ -403,14 +411,48 @@ impl<'a> Driver<'a> {
         deadlines.into_iter().flatten().filter(|at| *at > now).min()
     }
 
+    /// Notes whether the waiting takeovers are overdue. Returns the end of their grace period, if that is still ahead.
+    fn check_takeovers(&mut self, now: Instant, reads: bool) -> Option<Instant> {
+        self.finish_requests.retain(FinishRequest::is_awaited);
+        self.finish_by = (!self.finish_requests.is_empty()).then(|| self.finish_by.unwrap_or(now + TAKEOVER_GRACE));
+        // Input that is held back may contain acks and a DISCONNECT, which only waiting can reach.
+        let is_overdue = self.finish_by.is_some_and(|at| at <= now) && (reads || self.session.ending().is_some());
+        if std::mem::replace(&mut self.is_overdue, is_overdue) != is_overdue {
+            self.pipeline.set_defers_throttled_sends(is_overdue);
+        }
+        self.finish_by.filter(|at| *at > now)
+    }
+
+    /// Whether a takeover goes ahead of publishes that the broker has put off. The client has no acks for them.
+    fn skips_deferred(&self) -> bool {
+        let skips = self.is_overdue && self.session.has_deferred_publishes();
+        if skips {
+            runtime::probe(Probe::TakeoverSkippedDeferredPublishes);
+        }
+        skips
+    }
+
+    /// Whether a takeover needs nothing more for the packets so far. The broker makes it wait for what is submitted.
+    fn is_input_finished(&self) -> bool {
+        self.submitting.is_none()
+            && (!self.session.has_unanswered_publishes()
+                || self.skips_deferred()
+                || (self.is_overdue && !self.session.has_unsubmitted_publishes()))
+    }
+
     /// Whether an ending connection has no publishes left to wait for.
     fn is_drained(&mut self, now: Instant) -> bool {
         let timeout = DRAIN_TIMEOUT + self.caller.broker().request_allowance();
-        *self.drain_until.get_or_insert(now + timeout) <= now || !self.session.has_unanswered_publishes()
+        *self.drain_until.get_or_insert(now + timeout) <= now
+            || !self.session.has_unanswered_publishes()
+            || self.skips_deferred()
     }
 
     /// Submits the last commands. If that fails, dropping the pipeline disconnects the session and publishes its will.
     async fn close(&mut self) {
+        if self.pipeline.was_frozen() {
+            self.session.on_freeze();
+        }
         let commands: Vec<_> = self.queued.drain(..).chain(self.session.close()).collect();
         self.report();
         let submitted = async {

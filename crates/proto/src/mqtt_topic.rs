@@ -63,3 +63,14 @@ pub fn bridge_of(topic: &str) -> Option<String> {
     let id = topic.strip_prefix("$SYS.broker.connection.")?.strip_suffix(".state")?;
     respell(id, Spelling::Native).ok().filter(|_| is_topic(topic))
 }
+
+/// Whether no client may publish to `topic`, in the native spelling. Only the [state of a bridge](bridge_of) is writable under `$SYS`.
+pub fn is_reserved(topic: &str) -> bool {
+    (topic == "$SYS" || topic.starts_with("$SYS.")) && bridge_of(topic).is_none()
+}
+
+/// The text of a denial for `permission`, if that is to publish to a [reserved](is_reserved) topic and so cannot be granted.
+pub fn reserved_denial(permission: &str) -> Option<String> {
+    let topic = permission.strip_prefix("publish topic:").filter(|topic| is_reserved(topic))?;
+    Some(format!("the topic {topic} is reserved for the broker; publish to a topic outside $SYS"))
+}

@@ -907,10 +907,7 @@ pub enum ErrorCode {
     #[error("authentication failed: {0}")]
     Unauthenticated(AuthFailure),
     /// The user lacks a permission. The request had no effect.
-    #[error(
-        "user {user} lacks the permission `{permission}`; an administrator can add it to one of the user's roles with \
-         `restante role grant`"
-    )]
+    #[error("{}", describe_denial(.user, .permission))]
     PermissionDenied {
         /// The user's name.
         user: String,
@@ -1075,4 +1072,14 @@ pub struct Origin {
     pub replica_id: ReplicaId,
     /// Identifies the boot. Increases with every restart.
     pub boot: u64,
+}
+
+/// The text of [`ErrorCode::PermissionDenied`].
+fn describe_denial(user: &str, permission: &str) -> String {
+    crate::mqtt_topic::reserved_denial(permission).unwrap_or_else(|| {
+        format!(
+            "user {user} lacks the permission `{permission}`; an administrator can add it to one of the user's roles with \
+             `restante role grant`"
+        )
+    })
 }

@@ -293,6 +293,10 @@ probes! {
     OutrankedOutsideCluster,
     /// A CONNECT was not held, because its client is better off at another server.
     MqttConnectTurnedAway,
+    /// A client that was waiting for its CONNACK sent a ping, and found its socket closed.
+    MqttPingFoundConnectLost,
+    /// A takeover stopped waiting for publishes of the old connection that a quota or a work budget holds back.
+    TakeoverSkippedDeferredPublishes,
     /// A server received publishes that another had relayed outside the log.
     RelayReceived,
     /// Deliveries waited until a session's link had taken the earlier ones.

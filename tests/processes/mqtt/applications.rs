@@ -164,6 +164,25 @@ fn user_of_one_subtree_may_run_a_bridge_and_subscribe_to_everything() {
     bridge.subscribe("site/+/more", QoS::Level0);
 }
 
+/// Health checks trust these values, and Mosquitto 2.0 lets no client write them.
+#[test]
+fn only_the_state_of_a_bridge_is_writable_under_sys() {
+    let (_cluster, address) = single();
+    let (version, state) = ("$SYS/broker/version", "$SYS/broker/connection/edge/state");
+    let will = v5::LastWill::new(QoS::Level1, version.try_into().unwrap(), "forged".into());
+    let refused = Client::try_connect(&address, &v5::Connect { last_will: Some(will), ..clean("forger") }).1;
+    assert_eq!(refused.reason_code, ConnectReasonCode::NotAuthorized);
+
+    let mut client = Client::connect(&address, &clean("forger"), false);
+    client.send(v5::Publish { qos_pid: QosPid::Level1(pid(1)), ..retained(version, "forged") });
+    assert!(matches!(client.next(), Packet::Puback(it) if it.reason_code == v5::PubackReasonCode::NotAuthorized));
+    client.publish_packet(retained(state, "1"));
+    client.subscribe("$SYS/broker/connection/+/state", QoS::Level1);
+    assert_eq!(client.take(), format!("{state} 1"));
+    client.send(message(QosPid::Level0, version, "forged"));
+    assert!(client.expect_disconnect(Code::NotAuthorized).contains("reserved for the broker"));
+}
+
 /// Health checks of Mosquitto's images wait for one value under `$SYS`, and mqtt-exporter 1.12.1 (PyPI) reads all.
 #[test]
 fn statistics_arrive_at_once_within_the_permissions() {

@@ -182,6 +182,30 @@ fn orderly_disconnect_is_applied_before_a_takeover_at_another_server() {
     (0..ROUNDS).for_each(|round| assert_eq!(watcher.take(), format!("value {round}")));
 }
 
+#[test]
+fn ack_and_disconnect_behind_throttled_publishes_precede_a_takeover() {
+    let (_cluster, address) = single();
+    let api = Api(address.clone());
+    let mut old = Client::connect(&address, &with_will(persistent("sensor"), "will", 0), false);
+    old.subscribe("status", QoS::Level1);
+    let mut other = Client::connect(&address, &clean("other"), false);
+    other.publish("status", "acked");
+    let held = old.receive().qos_pid.pid().unwrap();
+
+    api.patch("/namespaces/default/quotas", json!({ "messages_per_second": 1 }), 204);
+    for id in 1..=10 {
+        old.send(message(QosPid::Level1(pid(id)), "value", ""));
+        // The quota would admit consecutive publishes as one command.
+        old.send(v5::Unsubscribe::new(pid(100 + id), vec!["none".try_into().unwrap()]));
+    }
+    old.send(v5::Puback::new_success(held));
+    old.send(v5::Disconnect::new_normal());
+    let mut new = Client::connect(&address, &persistent("sensor"), true);
+    api.patch("/namespaces/default/quotas", json!({ "messages_per_second": 1000 }), 204);
+    other.publish("status", "next");
+    assert_eq!(new.take(), "status next");
+}
+
 /// Mosquitto 2.0.11 and 2.1.2 resend the original packet, as MQTT-4.4.0-1 requires.
 #[test]
 fn unacked_message_is_resent_as_it_was_whatever_the_subscriptions_have_become() {

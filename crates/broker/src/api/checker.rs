@@ -8,7 +8,7 @@ use std::sync::Arc;
 use restante_proto::auth::{Proof, Subject};
 use restante_proto::command::{REPLY_TO, RESPONSE_TOPIC};
 use restante_proto::internal::{ANONYMOUS, is_reply_name, requester_of};
-use restante_proto::mqtt_topic::address_of;
+use restante_proto::mqtt_topic::{address_of, is_reserved};
 use restante_proto::permission::{Action, Authorizer, Grants, Kind, Need, Permission};
 use restante_proto::session::{is_assigned_name, is_private_to};
 use restante_proto::sharing::Address;
@@ -44,6 +44,10 @@ impl Authorizer for Checker<'_> {
             Need::MonitorCluster if grants.monitors_cluster() => Ok(()),
             Need::ClusterAdmin => Err(self.cluster_denial(&Permission::Admin)),
             Need::MonitorCluster => Err(self.cluster_denial(&Permission::MonitorCluster)),
+            // This is not a rule of `Grants`, because the state machine must apply old entries as before.
+            Need::On(Action::Publish, Kind::Topic, topic) if is_reserved(topic) => {
+                Err(grants.denial(&Permission::on(Action::Publish, Kind::Topic, topic)))
+            }
             _ if grants.is_admin() => Ok(()),
             Need::On(action, Kind::Client, name) => self.require_on_client(action, name),
             Need::On(action, kind, name) => grants.require(action, kind, name),

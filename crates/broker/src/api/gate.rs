@@ -119,6 +119,13 @@ fn is_remembered(command: &Command<'_>) -> bool {
     matches!(command, Command::Operate { operation, .. } if operation.is_remembered())
 }
 
+/// Whether a rejection applies only to this copy of the command: it expired on its way to the log, or its entry had no
+/// budget left. A delayed copy may still succeed, so the caller must not be told that nothing was done.
+fn may_succeed_later(command: &Command<'_>, code: &ErrorCode) -> bool {
+    let needs_budget = matches!(command, Command::Operate { operation: Operation::RunSchedule { .. }, .. });
+    *code == ErrorCode::NoLeader || (*code == ErrorCode::Busy && needs_budget)
+}
+
 impl Session {
     /// Validates a command, and rejects one above the cluster's feature level, which would halt the state machine.
     fn validate(&self, command: &Command<'_>, content: &[u8]) -> Result<(), ErrorCode> {
@@ -222,11 +229,11 @@ impl Session {
             let (results, _) = self.node.registry.propose_encoded(author, command, &encoded, may_use_reserve);
             let answered = self.with_deadline(results.response()).await;
             match answered {
-                // The command expired on its way to the log, and did nothing.
-                Ok(Some(Response::Rejected(ErrorCode::NoLeader))) if self.is_expired() => {
-                    return Err(RequestError::Unknown);
+                Ok(Some(Response::Rejected(code))) if may_succeed_later(command, &code) => {
+                    if self.is_expired() {
+                        return Err(RequestError::Unknown);
+                    }
                 }
-                Ok(Some(Response::Rejected(ErrorCode::NoLeader))) => {}
                 // The first attempt may have succeeded, with the rejection caused by later changes.
                 Ok(Some(Response::Rejected(_))) if retried && !is_remembered(command) => {
                     return Err(RequestError::Unknown);
@@ -514,6 +521,11 @@ impl Session {
                 continue;
             }
             let count = self.wait_for_rate(id, &rest[..count]).await?;
+            if count == 0 {
+                self.reply(id, mismatch::reject_command(&rest[0].0, ErrorCode::Busy));
+                rest = &rest[1..];
+                continue;
+            }
             self.admit_commands(id, &rest[..count]).await?;
             rest = &rest[count..];
             if !rest.is_empty() {
@@ -539,6 +551,7 @@ impl Session {
     }
 
     /// Waits until the namespace's rate allows the first of `commands`. Returns how many it allows, which are counted.
+    /// That is 0 if the first is a send and the pipeline defers those instead of waiting.
     async fn wait_for_rate(&self, id: SessionId, commands: &[EncodedCommand<'_>]) -> Result<usize, SubmitError> {
         let mut has_waited = false;
         loop {
@@ -549,6 +562,10 @@ impl Session {
             let Some(Err(wait)) = results.next() else { return Ok(1 + results.take_while(Result::is_ok).count()) };
             if !std::mem::replace(&mut has_waited, true) {
                 self.metrics().limits.hit_in(Limit::NamespaceRate, Some(self.namespace()));
+            }
+            let defers = self.node.registry.lock().session(id).is_some_and(|it| it.defers_throttled_sends);
+            if defers && commands[0].0.first_send().is_some() {
+                return Ok(0);
             }
             runtime::sleep(wait.min(RATE_POLL_INTERVAL)).await;
         }

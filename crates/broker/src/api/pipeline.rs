@@ -216,11 +216,24 @@ impl Pipeline {
         }
     }
 
+    /// Whether this server has just been frozen for so long that its client may have given up on it.
+    pub fn was_frozen(&self) -> bool {
+        self.session.node.registry.lock().freezes.was_frozen(runtime::now())
+    }
+
     /// Lets the server that holds the connection of `client` finish what it has received from that. Call it before taking
     /// over the client's session. It returns within a second.
     pub async fn prepare_takeover(&self, client: &str) {
         let (node, takeovers) = (&self.session.node, &self.session.broker().0.process.takeovers);
         takeovers.prepare(&node.replica, &node.registry, self.session.namespace(), client).await;
+    }
+
+    /// Sets whether a send that exceeds the rate quota fails with [`ErrorCode::Busy`] instead of waiting, so that the commands
+    /// behind it get through. It also applies to a send that is waiting already.
+    pub fn set_defers_throttled_sends(&self, defers: bool) {
+        if let Some(outbox) = self.session.node.registry.lock().session(self.id) {
+            outbox.defers_throttled_sends = defers;
+        }
     }
 
     /// Frees the memory of past traffic. Call it when the connection has become idle.

@@ -1,8 +1,8 @@
 //! Lets the server of a session's connection finish before another connection takes the session over.
 //!
 //! Many clients send their last publishes and a DISCONNECT, and connect to another server without waiting. If the takeover
-//! reached the log first, it would discard those publishes and publish the will. The request changes nothing at the old
-//! connection, so one that arrives late does no harm.
+//! reached the log first, it would discard those publishes and publish the will. The request changes nothing at a
+//! connection that stays open, so one that arrives late does no harm.
 
 use std::time::Duration;
 

@@ -82,12 +82,12 @@ impl SessionRegistry {
     /// Waits until the connection that consumes `inbox` here, if there is one, has no input left, and its commands are
     /// applied.
     pub async fn finish_input(&self, inbox: RegistrationId) {
-        let (_done, finished) = oneshot::channel();
+        let (done, finished) = oneshot::channel();
         {
-            let (mut registry, request) = (self.lock(), FinishRequest { _done });
+            let (mut registry, request) = (self.lock(), FinishRequest { done });
             let id = registry.consumers.get(&inbox).map(|consumer| consumer.session);
             if let Some(outbox) = id.and_then(|id| registry.session(id)) {
-                outbox.finish_requests.retain(|earlier| !earlier._done.is_closed());
+                outbox.finish_requests.retain(FinishRequest::is_awaited);
                 outbox.finish_requests.push(request);
                 outbox.wake.notify_one();
             }

@@ -158,14 +158,23 @@ pub(crate) struct Outbox {
     pub closed_by_client: bool,
     /// `None` until the session has sent under a rate quota.
     pub rate_credit: Option<Box<RateCredit>>,
+    /// Whether a send that exceeds the rate quota fails instead of waiting.
+    pub defers_throttled_sends: bool,
     /// The requests to finish the input that its connection has not taken yet.
     pub finish_requests: Vec<FinishRequest>,
 }
 
 /// Asks a connection to submit what its client has sent so far, because another is about to take over its session. Drop it
-/// once those commands are answered.
+/// once those commands are submitted.
 pub struct FinishRequest {
-    pub(super) _done: tokio::sync::oneshot::Sender<()>,
+    pub(super) done: tokio::sync::oneshot::Sender<()>,
+}
+
+impl FinishRequest {
+    /// Whether the takeover has not timed out yet.
+    pub fn is_awaited(&self) -> bool {
+        !self.done.is_closed()
+    }
 }
 
 /// Everything that was in an outbox.

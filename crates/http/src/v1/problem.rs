@@ -7,6 +7,7 @@ use restante_broker::RequestError;
 use restante_proto::client::SendFailure;
 use restante_proto::job::JobState;
 use restante_proto::job::dependencies::BadRelation;
+use restante_proto::mqtt_topic::reserved_denial;
 use restante_proto::queue::LeaseStatus;
 use restante_proto::sharing::Recipients;
 use restante_proto::usage::{LimitScope, Resource, ShareExceeded};
@@ -333,7 +334,7 @@ impl From<ErrorCode> for Problem {
             ErrorCode::NotRetained => {
                 "the topic is not retained; set its retention with PUT /v1/topics/{topic}/retention".to_owned()
             }
-            ErrorCode::PermissionDenied { user, permission } => format!(
+            ErrorCode::PermissionDenied { user, permission } if reserved_denial(permission).is_none() => format!(
                 "user {user} lacks the permission `{permission}`; an administrator can add it to one of the user's \
                  roles with POST /v1/roles/{{role}}/grant"
             ),

@@ -58,6 +58,8 @@ pub(super) struct Inbound {
     window: (usize, u64),
     /// Whether a send has failed, so that nothing is submitted until [`Self::resume`].
     is_paused: bool,
+    /// The highest sequence that has failed.
+    last_failed: u64,
     /// The QoS 2 packet ids that are not released, and whether each one's message is stored.
     received: FxHashMap<u16, bool>,
     aliases: BTreeMap<u16, TopicName>,
@@ -82,6 +84,7 @@ impl Inbound {
             in_flight_max: IN_FLIGHT_MAX,
             window: (usize::MAX, 0),
             is_paused: false,
+            last_failed: 0,
             received: received.iter().map(|id| (*id, true)).collect(),
             aliases: BTreeMap::new(),
             denial: None,
@@ -92,6 +95,15 @@ impl Inbound {
     /// Memory that the messages without an outcome take, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Whether a send that has failed still has no outcome.
+    pub fn is_deferred(&self) -> bool {
+        self.last_failed > self.confirmed
+    }
+
+    pub fn has_unsubmitted(&self) -> bool {
+        self.submitted < self.messages.len()
     }
 
     pub fn on_publish(&mut self, publish: v5::Publish, output: &mut Encoder) -> Result<(), Failure> {
@@ -292,6 +304,7 @@ impl Inbound {
     /// Handles a send that has failed without an outcome. Returns whether that starts a pause.
     pub fn on_failed(&mut self, sequence: Sequence, in_flight_max: Option<u32>) -> bool {
         self.in_flight_max = in_flight_max.map_or(self.in_flight_max, |limit| limit.max(1) as usize);
+        self.last_failed = self.last_failed.max(sequence.0);
         sequence.0 > self.confirmed && !std::mem::replace(&mut self.is_paused, true)
     }
 

@@ -16,10 +16,21 @@ const RENEWALS_PER_LEASE: u32 = 3;
 /// The shortest interval between renewals.
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
+/// How far a consumer is from its end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    Subscribed,
+    /// The client has unsubscribed, and the queue must be told to lease no more.
+    Stopping,
+    /// The consumer only waits for the acks of what was sent.
+    Draining,
+}
+
 /// The consumer of a shared subscription.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub source: Source,
+    pub phase: Phase,
     /// The last lease that was sent to the client.
     pub started: Tag,
     /// The settlements that are not submitted yet.
@@ -41,6 +52,7 @@ impl Shared {
     pub fn new(source: Source, lease_ms: u64) -> Self {
         Self {
             source,
+            phase: Phase::Subscribed,
             started: Tag(0),
             settlements: BTreeMap::new(),
             open: BTreeMap::new(),
@@ -50,6 +62,15 @@ impl Shared {
             lease_ms,
             renew_at: None,
         }
+    }
+
+    pub fn is_subscribed(&self) -> bool {
+        self.phase == Phase::Subscribed
+    }
+
+    /// Whether the client has unsubscribed, and all leases have ended or have their settlements submitted.
+    pub fn is_drained(&self) -> bool {
+        self.phase == Phase::Draining && self.open.is_empty() && self.settlements.is_empty()
     }
 
     fn interval(&self) -> Duration {

@@ -118,6 +118,8 @@ pub struct Session {
     /// Whether the next packet changes subscriptions, and so waits for the publishes that are offered to the relay.
     awaits_offer: bool,
     ending: Option<Ending>,
+    /// Whether the server was frozen just before the connection ended.
+    was_frozen: bool,
 }
 
 /// Converts a Session Expiry Interval to milliseconds.
@@ -160,6 +162,7 @@ impl Session {
             resend_at: None,
             awaits_offer: false,
             ending: None,
+            was_frozen: false,
         };
         // Subscribing again checks the permissions, restores a group's queue that was deleted, and starts a consumer.
         for (source, subscription) in state.subscriptions.iter().filter(|(it, _)| !matches!(it, Source::Topics(_))) {
@@ -220,6 +223,16 @@ impl Session {
     /// Whether a publish from the client has no outcome yet.
     pub fn has_unanswered_publishes(&self) -> bool {
         self.inbound.bytes() > 0
+    }
+
+    /// Whether a publish has no outcome because the broker has put it off, for example under a quota.
+    pub fn has_deferred_publishes(&self) -> bool {
+        self.inbound.is_deferred()
+    }
+
+    /// Whether a publish from the client is in no command yet.
+    pub fn has_unsubmitted_publishes(&self) -> bool {
+        self.inbound.has_unsubmitted()
     }
 
     /// Removes and handles the complete packets in `input`, while the session [wants them](Self::wants_input).
@@ -344,11 +357,13 @@ impl Session {
                 self.on_consuming(request_id, attached.link.consumer, attached.lease_ms)
             }
             Reply::ConsumerDetached(link) if !link.is_queue() => return Err(session_lost()),
-            Reply::ConsumerDetached(link) if self.outbound.consumers.contains_key(&link.consumer) => {
-                return Err(Failure::new(
-                    Code::AdministrativeAction,
-                    "the queue of a subscription was deleted; reconnect",
-                ));
+            Reply::ConsumerDetached(link) => {
+                if self.outbound.consumers.get(&link.consumer).is_some_and(|shared| shared.is_subscribed()) {
+                    let reason = "the queue of a subscription was deleted; reconnect";
+                    return Err(Failure::new(Code::AdministrativeAction, reason));
+                }
+                // The UNSUBSCRIBE of a group's last member deletes the queue.
+                self.outbound.consumers.remove(&link.consumer);
             }
             Reply::Fenced { .. } => {
                 let reason = "another connection has taken over the client id, or the client was deregistered";
@@ -437,6 +452,7 @@ impl Session {
 
     /// Takes the other commands, which must be submitted in order.
     pub fn take_commands(&mut self) -> Vec<Bytes> {
+        self.close_drained_consumers();
         self.inbound.submit(&mut self.commands);
         std::mem::take(&mut self.commands)
     }
@@ -452,6 +468,11 @@ impl Session {
         self.ending.as_ref()
     }
 
+    /// Records that the server has just been frozen, so a lost or silent connection is not the client's fault.
+    pub fn on_freeze(&mut self) {
+        self.was_frozen = true;
+    }
+
     /// Returns the last commands, and queues a DISCONNECT if the server ends the connection.
     pub fn close(&mut self) -> Vec<Bytes> {
         let mut commands = self.take_acks();
@@ -463,7 +484,12 @@ impl Session {
         self.outbound.consumers.keys().copied().collect::<Vec<_>>().into_iter().for_each(|it| self.close_consumer(it));
         let publishes_will = self.ending != Some(Ending::Disconnected { publishes_will: false });
         let (expiry_ms, delivered) = (self.expiry_ms, self.outbound.last_sent);
-        self.change(SessionChange::Close { expiry_ms, publishes_will, delivered }, None);
+        let by_server = match self.ending {
+            Some(Ending::Failed(Failure { code: Code::ServerBusy | Code::ServerShuttingDown, .. })) => true,
+            Some(Ending::Lost | Ending::Failed(Failure { code: Code::KeepAliveTimeout, .. })) => self.was_frozen,
+            _ => false,
+        };
+        self.change(SessionChange::Close { expiry_ms, publishes_will, delivered, by_server }, None);
         if let Some(Ending::Failed(failure)) = &self.ending {
             // Without a property, paho 2.1 reports any DISCONNECT as normal.
             let properties =

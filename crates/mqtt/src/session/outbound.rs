@@ -17,6 +17,7 @@ use mqtt_proto::v5::{self, VarByteInt};
 use mqtt_proto::{Pid, QoS, QosPid};
 use restante_proto::client::{Delivery, DeliveryRun};
 use restante_proto::command::Command;
+use restante_proto::mqtt_topic::is_reserved;
 use restante_proto::queue::{Nack, Settlement, Tags};
 use restante_proto::session::{Copies, SessionState, Source};
 use restante_proto::sharing::Address;
@@ -200,6 +201,25 @@ impl Outbound {
             let relayed_before = self.relayed.end();
             self.waiting.push_back(Waiting { place, delivery, content, arrived: now, relayed_before, copy: None });
         }
+        if let Some((consumer, ..)) = lease {
+            self.return_unsent(consumer);
+        }
+    }
+
+    /// Gives the messages of `consumer` that are neither sent nor claimed back to their queue, if the client has unsubscribed.
+    pub fn return_unsent(&mut self, consumer: ConsumerId) {
+        let Some(shared) = self.consumers.get_mut(&consumer).filter(|it| !it.is_subscribed()) else { return };
+        let own_tag = |place: Place| match place {
+            Place::Lease(id, tag) if id == consumer => Some(tag),
+            _ => None,
+        };
+        let unclaimed = self.to_claim.iter().map(|(id, tag)| Place::Lease(*id, *tag));
+        for tag in self.waiting.iter().map(|it| it.place).chain(unclaimed).filter_map(own_tag) {
+            shared.close(tag);
+            shared.settlements.insert(tag, Settlement::Return);
+        }
+        self.to_claim.retain(|(id, _)| *id != consumer);
+        self.drop_waiting(|place| own_tag(place).is_some());
     }
 
     /// Drops a message that has expired or was purged, unless it was sent.
@@ -343,6 +363,8 @@ impl Outbound {
             }
         };
         let found = match (source, topic) {
+            // Release 0.2 accepted such publishes, and their last values, wills and schedules may remain.
+            (_, Some(topic)) if is_reserved(topic) && !matches!(source, Some(Source::Queue(_))) => Match::Excluded,
             (Some(source), _) => {
                 subscriptions.match_source(source, topic.as_deref(), matches!(waiting.place, Place::Inbox(_)))
             }

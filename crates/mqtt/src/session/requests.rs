@@ -5,13 +5,14 @@ use mqtt_proto::{Pid, QoS, TopicFilter};
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, ConsumerLabel, ConsumerSource, Transport};
 use restante_proto::permission::{Action, Grants, Kind};
+use restante_proto::queue::PrefetchChange;
 use restante_proto::session::{Copied, Replay, SessionChange, SessionSubscription, Source, plain_filters};
 use restante_proto::sharing::WhenFull;
 use restante_proto::{ConsumerId, Epoch, ErrorCode, RequestId, frame, limits};
 use restante_runtime::Instant;
 
 use super::Session;
-use super::leases::Shared;
+use super::leases::{Phase, Shared};
 use super::subscriptions::Options;
 use crate::failure::{Failure, reason_string};
 use crate::topic::{filter_of, source_of};
@@ -260,7 +261,7 @@ impl Session {
     }
 
     fn consumer_of(&self, source: &Source) -> Option<ConsumerId> {
-        self.outbound.consumers.iter().find(|(_, shared)| shared.source == *source).map(|(id, _)| *id)
+        self.outbound.consumers.iter().find(|(_, it)| it.is_subscribed() && it.source == *source).map(|(id, _)| *id)
     }
 
     pub(super) fn on_consuming(&mut self, request_id: RequestId, consumer: ConsumerId, lease_ms: u64) {
@@ -281,14 +282,21 @@ impl Session {
             .any(|it| matches!(it, Request::Change(SessionChange::Unsubscribe(of), _) if of == source))
     }
 
+    /// Takes no more messages from a queue. The consumer stays until those that were sent are acked (MQTT-3.10.4-3).
     fn stop_consuming(&mut self, source: &Source) {
-        self.consumer_of(source).into_iter().for_each(|consumer| self.close_consumer(consumer));
+        let Some(consumer) = self.consumer_of(source) else { return };
+        self.outbound.consumers.get_mut(&consumer).into_iter().for_each(|shared| shared.phase = Phase::Stopping);
+        self.outbound.return_unsent(consumer);
     }
 
-    /// Closes a consumer, which returns its unacked messages to the queue.
+    /// Closes the consumers that have outlived their subscriptions and wait for no more acks.
+    pub(super) fn close_drained_consumers(&mut self) {
+        let drained = self.outbound.consumers.iter().filter(|(_, shared)| shared.is_drained());
+        Vec::from_iter(drained.map(|(id, _)| *id)).into_iter().for_each(|id| self.close_consumer(id));
+    }
+
+    /// Closes a consumer whose settlements were taken, which returns its unacked messages to the queue.
     pub(super) fn close_consumer(&mut self, consumer: ConsumerId) {
-        let settlements = self.take_settlements();
-        self.commands.extend(settlements);
         let Some(Shared { started, .. }) = self.outbound.consumers.remove(&consumer) else { return };
         let request_id = self.request_id();
         let detach = Command::Detach { request_id, consumer, epoch: Epoch(0), delivered: Some(started.0) };
@@ -310,7 +318,12 @@ impl Session {
     /// The commands that ack, nack and renew leases. Their replies are of no interest.
     pub(super) fn take_settlements(&mut self) -> Vec<bytes::Bytes> {
         let mut commands = Vec::new();
-        for (consumer, shared) in self.outbound.consumers.iter_mut().filter(|(_, it)| !it.settlements.is_empty()) {
+        for (consumer, shared) in self.outbound.consumers.iter_mut() {
+            if shared.phase == Phase::Stopping {
+                shared.phase = Phase::Draining;
+            } else if shared.settlements.is_empty() {
+                continue;
+            }
             self.last_request_id += 1;
             // Single tags are never rejected as too much work, and the prefetch bounds their number.
             let settlements = std::mem::take(&mut shared.settlements).into_iter().map(|(tag, it)| (tag.into(), it));
@@ -319,7 +332,8 @@ impl Session {
                 consumer: *consumer,
                 started: shared.started,
                 settlements: settlements.collect(),
-                prefetch: None,
+                // These commands may overtake each other, so each one that can free a lease carries the limit.
+                prefetch: (!shared.is_subscribed()).then_some(PrefetchChange { revision: 1, prefetch: 0 }),
             }));
         }
         commands

@@ -4,9 +4,10 @@ use mqtt_proto::{Pid, QoS, QosPid};
 use restante_proto::client::{Delivery, OutcomeRun};
 use restante_proto::command::{Command, encode_content};
 use restante_proto::consumer::{Attached, Link};
+use restante_proto::queue::Settlement;
 use restante_proto::session::SessionSubscription;
 use restante_proto::sharing::WhenFull;
-use restante_proto::{Epoch, Id, NamespaceId, Offset, SendAck, SendOutcome, Sequence, Timestamp};
+use restante_proto::{Epoch, Id, NamespaceId, Offset, SendAck, SendOutcome, Sequence, Tag, Timestamp};
 
 use super::*;
 
@@ -58,6 +59,11 @@ impl Session {
     }
 
     fn deliver(&mut self, offset: u64, qos: &str) {
+        self.deliver_from(None, "t", offset, qos);
+    }
+
+    /// Delivers a message from the inbox, or leases it to `consumer` with its offset as the tag.
+    fn deliver_from(&mut self, consumer: Option<Id>, topic: &str, offset: u64, qos: &str) {
         let content = encode_content(&vec![("mqtt-qos".to_owned(), qos.to_owned())], b"x");
         let delivery = Delivery {
             offset: Offset(offset),
@@ -68,13 +74,19 @@ impl Session {
             timestamp: Timestamp(0),
             redelivered: false,
             content_bytes: content.len() as u32,
-            topic: Some(name("t")),
+            topic: Some(name(topic)),
             receipt: None,
             ttl_ms: None,
             priority: 0,
             history: None,
         };
-        let reply = Reply::Deliver { registration: Id(1), epoch: Epoch(1), deliveries: vec![delivery.into()] };
+        let reply = match consumer {
+            Some(consumer) => {
+                let deliveries = vec![(Tag(offset), delivery.into())];
+                Reply::Leased { consumer, lease_ms: limits::LEASE_MS_MAX, deliveries, starts_once: false }
+            }
+            None => Reply::Deliver { registration: Id(1), epoch: Epoch(1), deliveries: vec![delivery.into()] },
+        };
         self.on_event(SessionEvent { reply, contents: vec![content] }, restante_runtime::now());
     }
 
@@ -149,10 +161,12 @@ fn failed_send_is_resent_under_its_sequence_and_a_duplicate_is_not() {
     assert_eq!((session.take_commands(), session.sent()), (Vec::new(), Vec::new()));
     session.advance(session.deadline().unwrap());
     assert_eq!((first.len(), session.take_commands()), (1, first));
+    assert!(session.has_deferred_publishes());
 
     let outcomes = vec![OutcomeRun::from(SendAck::new(SendOutcome::Reached { inboxes: 1, full: 0 }, Id(9)))];
     session.reply(Reply::PublishAcks { producer: Id(2), first: Sequence(1), outcomes });
     assert_eq!(session.sent(), [v5::Pubrec::new_success(id).into()]);
+    assert!(!session.has_deferred_publishes());
     session.receive(v5::Pubrel::new_success(id));
     assert_eq!(session.sent(), [], "after an early PUBCOMP, a failover would drop the next message with this id");
     session.confirm_progress();
@@ -165,7 +179,7 @@ fn join_group(session: &mut Session) -> RequestId {
         let [command] = &std::mem::take(&mut session.commands)[..] else { panic!("expected one command") };
         Command::decode(command).unwrap().0.request_id().unwrap()
     };
-    let topics = vec![(GROUP.try_into().unwrap(), v5::SubscriptionOptions::new(QoS::Level1))];
+    let topics = vec![(GROUP.try_into().unwrap(), v5::SubscriptionOptions::new(QoS::Level2))];
     session.receive(v5::Subscribe::new(Pid::default(), topics));
     let subscribe = request_id(session);
     session.reply(Reply::SessionUpdated { request_id: subscribe, copied: Box::default() });
@@ -210,4 +224,75 @@ fn connection_uses_the_relay_and_the_log_in_turn() {
     assert!(session.take_offer().is_some());
     session.on_offer_ended(0);
     assert_eq!(session.take_commands().len(), 1, "a declined publish is logged");
+}
+
+/// The settlements in `command`, which must stop the consumer 9 from getting more.
+fn last_settlements(command: &Bytes) -> Vec<(u64, Settlement)> {
+    let Command::Settle { consumer, settlements, prefetch, .. } = Command::decode(command).unwrap().0 else {
+        panic!("expected settlements")
+    };
+    assert_eq!((consumer, prefetch.map(|it| it.prefetch)), (Id(9), Some(0)));
+    settlements.into_iter().map(|(tags, settlement)| (tags.first.0, settlement)).collect()
+}
+
+/// A session that has left a group, with the packet id of the one message that it still holds.
+fn former_member() -> (Session, Pid) {
+    let mut session = session();
+    let request_id = join_group(&mut session);
+    session.reply(Reply::Attached { request_id, attached: Attached::queue(Id(9), 0, 1000) });
+    session.output().clear();
+    session.outbound.window = 1;
+    for (tag, qos) in [(1, "1"), (2, "2"), (3, "1")] {
+        session.deliver_from(Some(Id(9)), "t", tag, qos);
+    }
+    let id = session.sent_id();
+    session.receive(v5::Unsubscribe::new(Pid::default(), vec![GROUP.try_into().unwrap()]));
+    session.deliver_from(Some(Id(9)), "t", 4, "1");
+    assert_eq!(last_settlements(&session.take_acks()[0]), [2, 3, 4].map(|tag| (tag, Settlement::Return)));
+    let [unsubscribe] = &session.take_commands()[..] else { panic!("the consumer must stay") };
+    let request_id = Command::decode(unsubscribe).unwrap().0.request_id().unwrap();
+    session.reply(Reply::SessionUpdated { request_id, copied: Box::default() });
+    assert!(matches!(session.sent()[..], [Packet::Unsuback(_)]));
+    (session, id)
+}
+
+#[test]
+fn ack_counts_after_unsubscribing_and_subscribing_again() {
+    let (mut session, id) = former_member();
+    let request_id = join_group(&mut session);
+    session.reply(Reply::Attached { request_id, attached: Attached::queue(Id(10), 0, 1000) });
+    session.receive(v5::Puback::new_success(id));
+    assert_eq!(last_settlements(&session.take_acks()[0]), [(1, Settlement::Ack)]);
+    let [detach] = &session.take_commands()[..] else { panic!("expected one command") };
+    assert!(matches!(Command::decode(detach).unwrap().0, Command::Detach { consumer: Id(9), .. }));
+}
+
+#[test]
+fn ack_of_a_former_member_precedes_the_end_of_its_connection() {
+    for ending in [Ending::Lost, Ending::Disconnected { publishes_will: false }] {
+        let (mut session, id) = former_member();
+        session.receive(v5::Puback::new_success(id));
+        session.end(ending);
+        assert_eq!(last_settlements(&session.close()[0]), [(1, Settlement::Ack)]);
+    }
+}
+
+#[test]
+fn last_member_keeps_its_connection_when_the_queue_is_deleted() {
+    let (mut session, id) = former_member();
+    session.reply(Reply::ConsumerDetached(Attached::queue(Id(9), 0, 1000).link));
+    session.receive(v5::Puback::new_success(id));
+    assert!(session.ending.is_none() && session.take_acks().is_empty());
+}
+
+#[test]
+fn stored_message_under_sys_is_sent_only_if_it_is_the_state_of_a_bridge() {
+    let mut session = session();
+    let subscription =
+        SessionSubscription { includes_parent: true, when_full: WhenFull::Skip, is_at_most_once: false, options: 1 };
+    session.subscriptions.insert(Source::Topics(name("$SYS.>")), subscription);
+    session.deliver_from(None, "$SYS.broker.version", 1, "1");
+    assert!(session.sent().is_empty());
+    session.deliver_from(None, "$SYS.broker.connection.edge.state", 2, "1");
+    assert_eq!(session.sent().len(), 1);
 }

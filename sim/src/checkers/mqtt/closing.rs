@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use mqtt_proto::v5::DisconnectReasonCode as Code;
 use restante_model::{Cause, Ending, Event};
+use restante_proto::FeatureLevel;
 use restante_proto::command::Command;
 use restante_proto::session::{SessionChange, Source};
 use restante_proto::sharing::Address;
@@ -12,6 +13,7 @@ use super::handshake::expiry_ms;
 use super::socket::disconnect;
 use super::stay::End;
 use super::{Checked, Pair};
+use crate::checkers::audit::ensure;
 use crate::checkers::log::deletes_by_account;
 use crate::guarantee::Guarantee::{Available, Honest};
 use crate::history::{Hangup, brief};
@@ -90,7 +92,7 @@ impl Pair<'_> {
     /// When the client has been silent for one and a half times its Keep Alive. Until it ends, it pings in time.
     fn silent_at(&self) -> Option<Duration> {
         let (socket, seconds) = (self.socket, u64::from(self.socket.options.keep_alive_s));
-        let last = socket.sent.last().map_or(self.stay.attach.at, |(moment, _)| moment.at);
+        let last = socket.sent.last().map_or(self.stay.attach.at, |(moment, _)| moment.at.max(self.stay.attach.at));
         (seconds > 0).then(|| last + Duration::from_millis(1500 * seconds))
     }
 
@@ -123,6 +125,7 @@ impl Pair<'_> {
     pub(super) fn check_closing(&mut self) -> Checked {
         self.check_hangup()?;
         self.stay.end.iter().filter(|end| self.is_own(end)).try_for_each(|end| self.check_end(end))?;
+        self.stay.end.iter().try_for_each(|end| self.check_blame(end))?;
         let (socket, closed) = (self.socket, self.socket.closed);
         // The client may have unsubscribed from a queue while that was deleted.
         let reasons = self.reasons(closed.applied).into_iter().filter(|(code, _)| *code != Code::AdministrativeAction);
@@ -161,6 +164,22 @@ impl Pair<'_> {
             }
             _ => Ok(()),
         }
+    }
+
+    /// A server that closes a connection for its own reasons says so in the log, or the will would override later publishes.
+    fn check_blame(&self, end: &End<'_>) -> Checked {
+        let by_server = match self.stay.own(end.step).and_then(|logged| logged.change()) {
+            Some(SessionChange::Close { by_server, .. }) => *by_server,
+            _ => return Ok(()),
+        };
+        let is_right = match disconnect(&self.socket.received).map(|(_, packet)| packet.reason_code) {
+            Some(Code::ServerBusy | Code::ServerShuttingDown) => {
+                by_server || self.socket.audit.state(self.stay.attach.position).feature_level < FeatureLevel::V0_3
+            }
+            None | Some(Code::KeepAliveTimeout) => !by_server || self.may_break(end.position, end.at),
+            Some(_) => !by_server,
+        };
+        ensure(is_right, || self.violation(Honest, end.at, "the end of a connection is blamed on the wrong side", ""))
     }
 
     /// The will is discarded, and the expiry replaced, exactly as a DISCONNECT asks.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use mqtt_proto::v5::{Packet, Publish};
 use mqtt_proto::{Pid, QosPid};
+use restante_model::Event;
 use restante_proto::command::{Command, decode_content};
 use restante_proto::queue::Nack;
 use restante_proto::session::{SessionChange, Source};
@@ -190,6 +191,21 @@ impl<'a> Pair<'a> {
         is_withdrawn || self.copies(held, holdings.versions, applied).iter().any(has_all)
     }
 
+    /// A message that was sent stays leased until its ack or the end of the connection, also after an UNSUBSCRIBE.
+    fn check_kept(&self, key: Key, held: &Held<'_>) -> Checked {
+        let ends_lease =
+            |event: &Event| matches!(event, Event::LeaseEnded { consumer, tag, .. } if (*consumer, tag.0) == key);
+        let mut commands = self.stay.commands.iter().filter(|logged| Some(logged.position) == held.until);
+        let returned = commands.find(|logged| {
+            matches!(logged.command, Command::Detach { .. } | Command::Settle { .. })
+                && logged.step.events.iter().any(ends_lease)
+        });
+        match returned.filter(|it| held.disposition.is_none() && !self.may_end(it.position, it.at)) {
+            Some(it) => Err(self.about(held, Deduplicated, it.at, "a message was given back while its ack was due")),
+            None => Ok(()),
+        }
+    }
+
     /// A connection renews a lease within a third of its duration.
     fn check_renewal(&self, held: &Held<'_>, arrived: Duration) -> Checked {
         let Some(until) = held.until.filter(|_| held.has_lapsed && held.disposition.is_none()) else { return Ok(()) };
@@ -365,6 +381,7 @@ impl<'a> Pair<'a> {
 
             let Some((moment, _)) = arrival.filter(|_| !may_lack_copies) else { continue };
             self.check_renewal(held, moment.at)?;
+            self.check_kept(*key, held)?;
             let acks = copies.iter().map(|&(moment, publish)| {
                 let ack = ack_of(&socket.sent, (moment, publish)).map(|(sent, _)| sent);
                 ack.or((publish.qos_pid == QosPid::Level0).then_some(moment))
@@ -373,12 +390,8 @@ impl<'a> Pair<'a> {
                 continue;
             };
             // Closing the connection ends its leases too, but must settle those that were acked.
-            let is_unsubscribed = held.source.is_some_and(|source| self.unsubscribes(source).any(|sent| sent < acked));
             let closed = self.stay.detach_of(key.0).map(|it| it.position).or(self.stay.end.map(|end| end.position));
-            let settled = held
-                .disposition
-                .map(|(logged, _)| logged.at)
-                .or(gone.filter(|_| is_unsubscribed || held.until != closed));
+            let settled = held.disposition.map(|(logged, _)| logged.at).or(gone.filter(|_| held.until != closed));
             self.owe_command("the settlement of an acked message", acked.at, settled)?;
         }
         Ok(())

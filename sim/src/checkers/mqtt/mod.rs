@@ -186,7 +186,7 @@ impl<'a> Pair<'a> {
         }
         // A client that has stopped pinging cannot fail over, so the liveness bound (P6) no longer applies to its socket.
         let last_sent =
-            self.socket.sent.last().map(|(moment, _)| moment.at).or(self.socket.connack().map(|it| it.0.at));
+            self.socket.sent.last().map(|(moment, _)| moment.at).max(self.socket.connack().map(|it| it.0.at));
         let silent_at = last_sent.filter(|_| until <= self.socket.closed.at).map(|at| at + Wire::PING_INTERVAL_MAX);
         let (client, until) =
             (self.socket.process.client.clone(), silent_at.map_or(until, |at| at.clamp(since, until)));

@@ -9,7 +9,7 @@ use restante_model::{Event, needs};
 use restante_proto::command::{Command, decode_content, encode_content};
 use restante_proto::session::SessionChange;
 use restante_proto::sharing::{SendOptions, Target};
-use restante_proto::{SendOutcome, SendRejection};
+use restante_proto::{ErrorCode, SendOutcome, SendRejection};
 
 use super::mapping::{address_of, headers_of, options_of};
 use super::socket::{Moment, ack_of, first_after};
@@ -140,10 +140,25 @@ impl<'a> Pair<'a> {
             previous =
                 self.own_relays().filter(|it| it.run.after.0 < sequence).map(|it| it.at).fold(previous, Ord::max);
             let done = outcome.map(|(logged, _)| logged.at);
-            self.owe_command("the send of a PUBLISH", moment.at.max(previous), done)?;
+            let given_up = || self.stay.end.filter(|end| self.has_yielded(end.position)).map(|end| end.at);
+            let ended = done.or_else(given_up);
+            self.owe_command("the send of a PUBLISH", moment.at.max(previous), ended)?;
             previous = done.unwrap_or(self.socket.closed.at);
         }
         self.check_releases()
+    }
+
+    /// Whether the log has put off a send, and another connection has asked for the session before the entry at `end`. Only then
+    /// may a DISCONNECT go ahead of unacked publishes.
+    fn has_yielded(&self, end: usize) -> bool {
+        let stay = self.stay;
+        let is_takeover = |logged: Logged<'_>| {
+            matches!(&logged.command, Command::Attach(attach) if attach.name == stay.client)
+                && matches!(logged.error(), Some(ErrorCode::EpochMismatch { .. }))
+        };
+        let mut events = stay.commands.iter().flat_map(|logged| &logged.step.events);
+        events.any(|event| matches!(event, Event::Sent { result: Err(_), .. }))
+            && Logged::since(&self.socket.audit.history.ledger[..end], stay.attach.position).any(is_takeover)
     }
 
     fn check_send(

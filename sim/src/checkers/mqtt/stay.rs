@@ -167,6 +167,14 @@ impl<'a> Stay<'a> {
         self.commands.iter().find(|logged| std::ptr::eq(logged.step, step))
     }
 
+    /// The first command with which the connection stopped a consumer from getting messages.
+    pub fn stop_of(&self, id: ConsumerId) -> Option<&Logged<'a>> {
+        self.commands.iter().find(|logged| match logged.command {
+            Command::Detach { consumer, .. } | Command::Settle { consumer, prefetch: Some(_), .. } => consumer == id,
+            _ => false,
+        })
+    }
+
     /// The command with which the connection closed a consumer.
     pub fn detach_of(&self, id: ConsumerId) -> Option<&Logged<'a>> {
         self.commands.iter().find(|logged| matches!(logged.command, Command::Detach { consumer, .. } if consumer == id))

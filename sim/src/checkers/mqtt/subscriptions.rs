@@ -239,7 +239,7 @@ impl<'a> Pair<'a> {
     }
 
     /// The moments at which the client sent an UNSUBSCRIBE for `source`.
-    pub(super) fn unsubscribes(&self, source: &Source) -> impl Iterator<Item = Moment> {
+    fn unsubscribes(&self, source: &Source) -> impl Iterator<Item = Moment> {
         let change = SessionChange::Unsubscribe(source.clone());
         self.socket.sent.iter().filter(move |(_, packet)| self.changes_of(packet).contains(&change)).map(|it| it.0)
     }
@@ -251,7 +251,7 @@ impl<'a> Pair<'a> {
         }
         let consumers = self.stay.consumers.iter().filter(|consumer| {
             consumer.source.as_ref() == Some(source)
-                && self.stay.detach_of(consumer.id).is_none_or(|detach| detach.position > subscribed.position)
+                && self.stay.stop_of(consumer.id).is_none_or(|stop| stop.position > subscribed.position)
         });
         let later = self.stay.commands.iter().skip_while(|logged| !std::ptr::eq(logged.step, subscribed.step));
         let ends =
@@ -267,7 +267,7 @@ impl<'a> Pair<'a> {
             let Some(source) = &consumer.source else {
                 return Err(self.violation(Honest, attach.at, "a consumer belongs to no subscription", details));
             };
-            let Some(detach) = self.stay.detach_of(consumer.id) else { continue };
+            let Some(detach) = self.stay.stop_of(consumer.id) else { continue };
             let has_twin = self.stay.consumers.iter().any(|it| it.source == consumer.source && it.id < consumer.id);
             let is_unsubscribed = self.unsubscribes(source).any(|moment| moment.applied <= detach.position);
             if !has_twin && !is_unsubscribed && !self.may_end(detach.position, detach.at) {

@@ -116,7 +116,12 @@ impl Driver {
                     && runtime::now() < patient_until
                     && first_alive(&self.ctx, std::slice::from_ref(&address)).await.is_some()
                 {
+                    // The server may be alive after a power cut that lost this socket. Only a write draws the reset.
+                    socket.write(Packet::Pingreq);
                     answer = runtime::timeout(round_trip, socket.read()).await;
+                    if matches!(answer, Ok(Err(Hangup::Server))) {
+                        runtime::probe(runtime::Probe::MqttPingFoundConnectLost);
+                    }
                 }
                 (sent, timeouts) = (sent + 1, timeouts + u32::from(answer.is_err()));
                 match answer.unwrap_or(Err(Hangup::Timeout)) {

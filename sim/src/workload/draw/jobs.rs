@@ -97,7 +97,7 @@ impl Draw<'_> {
         let to = match self.on_queues() > 0 && self.chance(0.7) {
             _ if self.is_odd() => self.address(),
             true => Address::Queue(self.queue()),
-            false => Address::Topic(self.topic()),
+            false => Address::Topic(self.published_topic()),
         };
         let may_skip = matches!(to, Address::Queue(_)) || self.is_odd();
         let message = self.plain_message();

@@ -45,7 +45,7 @@ impl Draw<'_> {
         let recipients = variant!(self, Recipients {
             6 => Client(self.client()),
             2 * self.on(Multicast) => Clients(if self.is_odd() { vec![] } else { self.several(1..=4, Self::client) }),
-            if is_mqtt { 30 } else { 8 * self.on_topics() } => Topic(self.topic()),
+            if is_mqtt { 30 } else { 8 * self.on_topics() } => Topic(self.published_topic()),
             self.on(Multicast) => Broadcast,
             8 * self.on_queues() => Queue(self.queue()),
             6 * self.on_queues() * self.on(Dependencies) => Job(self.job_target()),

@@ -61,7 +61,7 @@ impl Draw<'_> {
 
     fn will(&mut self) -> Will {
         Will {
-            topic: self.topic(),
+            topic: self.published_topic(),
             last_value: self.last_value(),
             ttl_ms: self.option(Expiry, 0.3, Self::millis).unwrap_or(0),
             delay_ms: self.maybe(0.5, Self::millis).unwrap_or(0),

@@ -9,7 +9,7 @@ use restante_proto::usage::{AccountUser, ObjectKey, Resource};
 use restante_proto::{Epoch, Id, Name, Offset};
 
 use super::Draw;
-use crate::plan::Feature::{Families, Multicast, Queues, Retention, Retries, StaleHandles, Topics};
+use crate::plan::Feature::{Families, Multicast, Queues, Retention, Retries, StaleHandles, Topics, Users};
 use crate::workload::name;
 
 impl<'a> Draw<'a> {
@@ -79,6 +79,14 @@ impl<'a> Draw<'a> {
 
     pub(super) fn topic(&mut self) -> Name {
         self.pick(&self.swarm.topics)
+    }
+
+    /// A topic to publish to. Some runs that have denials anyway also try those under `$SYS`.
+    pub(super) fn published_topic(&mut self) -> Name {
+        match self.plan.seed.is_multiple_of(5) && self.uses(Users, 0.05) {
+            true => name(self.pick(&["$SYS.broker.version", "$SYS.broker.connection.ann.state"])),
+            false => self.topic(),
+        }
     }
 
     pub(super) fn server(&mut self) -> Name {
