@@ -289,6 +289,7 @@ impl<'a> Command<'a> {
         let mut command = match self {
             Command::Attach(_)
             | Command::Settle { .. }
+            | Command::UpdateSession { change: SessionChange::Close { .. }, .. }
             | Command::Operate { operation: Operation::NackInbox { .. }, .. }
                 if Release::of(self) > Release::V0_2 =>
             {
@@ -300,6 +301,7 @@ impl<'a> Command<'a> {
             Command::Attach(Attach { source: ConsumerSource::Queue { confirms_stops, .. }, .. }) => {
                 *confirms_stops = false;
             }
+            Command::UpdateSession { change: SessionChange::Close { by_server, .. }, .. } => *by_server = false,
             Command::Operate { operation: Operation::NackInbox { nack, .. }, .. } => nack.downgrade(),
             Command::Settle { settlements, .. } => {
                 for (_, settlement) in settlements {

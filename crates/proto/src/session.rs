@@ -231,6 +231,9 @@ pub enum SessionChange {
         publishes_will: bool,
         /// The last offset that was sent to the client.
         delivered: Offset,
+        /// Whether the server is the cause, and not the client. Later publishes to its topic then supersede the will.
+        #[serde(default, with = "crate::release::v0_3")]
+        by_server: bool,
     },
 }
 

@@ -11,6 +11,7 @@ use rand::RngExt as _;
 use rand::seq::IteratorRandom as _;
 use restante_proto::auth::Actor;
 use restante_proto::session::private_name;
+use restante_proto::sharing::Recipients;
 use restante_proto::{Name, NamespaceId};
 use restante_runtime::BoxFuture;
 
@@ -141,6 +142,14 @@ impl Task {
             }
             let connection = occupant.clone()?;
             if let Some(session) = &connection.connect.session {
+                // A device announces itself on the topic of its will, which may supersede the will of its last connection.
+                if let Some((will, _)) = &session.will
+                    && self.rng.random_bool(0.5)
+                {
+                    let to = Recipients::Topic(will.topic.clone());
+                    let messages = self.draw(connection.namespace(), |it| it.messages(&to));
+                    self.start_call(&connection, Action::Send { from: Sender::Producer(connection.id), to, messages });
+                }
                 for action in self.draw(connection.namespace(), |it| it.first_subscriptions(session)) {
                     self.start_call(&connection, action);
                     if self.rng.random_bool(0.4) {

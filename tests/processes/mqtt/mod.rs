@@ -8,6 +8,7 @@ mod limits;
 mod names;
 mod offline;
 mod relay;
+mod wills;
 
 use mqtt_proto::v5::{self, ConnectReasonCode, DisconnectReasonCode as Code, Packet, SubscribeReasonCode};
 use mqtt_proto::{QoS, QosPid};

@@ -38,8 +38,12 @@ pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<Session
     let mut checkpoints = CheckpointSchedule::new(replica.store.stored());
     let mut truncation = LogTruncation::default();
     let mut timers = TimerDriver::default();
+    let mut last_confirmation = 0;
     loop {
+        registry.lock().freezes.on_sleep(runtime::now() + interval);
         runtime::sleep(interval).await;
+        registry.lock().freezes.on_wake(runtime::now());
+        confirm_connections(&replica, &registry, &mut last_confirmation);
         report_sizes(&replica, &registry, &backups);
         stale_consumers.tick(&replica, &registry);
         members.tick(&replica, &registry);
@@ -56,6 +60,18 @@ pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<Session
         truncation.tick(&replica).await;
         release_entries(&replica);
         timers.tick(&replica, &registry);
+    }
+}
+
+/// Shows in the log that this server has outlived the publishes to the topics of wills. Any batch does that.
+fn confirm_connections(replica: &Replica, registry: &SessionRegistry, last_batch: &mut u64) {
+    let (origin, has_failed) = {
+        let registry = registry.lock();
+        (registry.batcher.origin, registry.unavailable.is_some() || registry.freezes.was_frozen(runtime::now()))
+    };
+    let is_awaited = !has_failed && replica.store.state_machine.lock().wills_await_batch(origin);
+    if is_awaited {
+        registry.propose_unless_pending(last_batch, &Command::Tick);
     }
 }
 

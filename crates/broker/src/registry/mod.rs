@@ -17,6 +17,7 @@ pub(crate) mod batcher;
 pub(crate) mod commands;
 pub(crate) mod consumers;
 pub(crate) mod effects;
+mod freezes;
 pub(crate) mod outbox;
 mod pace;
 pub(crate) mod pollers;
@@ -46,6 +47,7 @@ use crate::pool::{FairPool, Turns};
 use crate::registry::author::{Author, ProducerKey};
 use crate::registry::batcher::Batcher;
 use crate::registry::consumers::LocalConsumer;
+use crate::registry::freezes::FreezeDetector;
 use crate::registry::outbox::Outbox;
 use crate::registry::pollers::Pollers;
 use crate::registry::presence::PresenceJournal;
@@ -125,6 +127,8 @@ pub(crate) struct RegistryState {
     dirty: Vec<SessionId>,
     /// Why this server is not serving clients, or `None` if it is.
     pub unavailable: Option<ErrorCode>,
+    /// Tells whether this process has just been frozen.
+    pub freezes: FreezeDetector,
     /// The server list published to clients.
     servers: Vec<ServerAddress>,
 }
@@ -156,6 +160,7 @@ impl SessionRegistry {
             send_window: SendWindow::default(),
             dirty: Vec::new(),
             unavailable: None,
+            freezes: FreezeDetector::default(),
             servers: Vec::new(),
         };
         let [forward, applied, capacity_freed, outbox_drained, presence] = [(); 5].map(|()| Notify::new());

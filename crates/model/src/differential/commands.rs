@@ -345,6 +345,7 @@ impl Draw<'_> {
             3 => SessionChange::Close {
                 expiry_ms: dice.maybe(|| self.millis()),
                 publishes_will: self.flag(),
+                by_server: self.flag() && !self.model.follows_previous_release(),
                 delivered: self.offset(client),
             },
             4 | 5 => self.lease().map(|(consumer, tag)| SessionChange::Claim { source, consumer, tag })?,

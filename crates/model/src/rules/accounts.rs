@@ -185,6 +185,7 @@ impl Model {
     }
 
     fn close_connection(&mut self, id: Id) {
+        self.unwatch_will(id);
         if self.sessions[&id].is_connected && self.sessions[&id].due.is_none() {
             self.with_presence(id, |model| model.lose_inbox_consumer(id));
         }

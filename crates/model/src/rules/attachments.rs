@@ -126,7 +126,12 @@ impl Model {
         let id = lost.consumer;
         match self.link(id).filter(|(_, link, it)| *link == lost && it.server.as_deref() == Some(server)) {
             Some(_) if lost.is_queue() => self.lose_consumer(id, closed_by_client),
-            Some(_) => self.with_presence(id, |model| model.lose_inbox_consumer(id)),
+            Some(_) => {
+                if closed_by_client {
+                    self.unwatch_will(id);
+                }
+                self.with_presence(id, |model| model.lose_inbox_consumer(id));
+            }
             None => {}
         }
     }

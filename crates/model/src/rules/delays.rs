@@ -45,7 +45,11 @@ impl Model {
             }
             let delayed = &self.scheduled[&key];
             let is_will = delayed.destination.is_none() && delayed.stored.message.sequence == Sequence(0);
-            if self.is_cancelled(delayed) || (is_will && (!self.is_permitted(delayed) || self.is_overdrawn(delayed))) {
+            let is_superseded = self.wills.get(&delayed.stored.message.id).is_some_and(|it| it.superseded_at.is_some());
+            if is_superseded
+                || self.is_cancelled(delayed)
+                || (is_will && (!self.is_permitted(delayed) || self.is_overdrawn(delayed)))
+            {
                 self.unschedule_copy(key, Removal::Cancelled);
             } else if self
                 .unfinished
@@ -147,7 +151,7 @@ impl Model {
             false if delayed.is_retry() => Arrival::Returned,
             false => Arrival::Due,
         };
-        let Delayed { namespace, destination, mut stored, last_value, owner, .. } = delayed;
+        let Delayed { namespace, destination, mut stored, mut last_value, owner, .. } = delayed;
         if cause != Arrival::Returned {
             Arc::make_mut(&mut stored.message).visible_at = self.now.elapsed;
             self.restart_ages(&stored.message);
@@ -159,6 +163,11 @@ impl Model {
         }
         if stored.message.sequence == Sequence(0) {
             self.emit(Event::WillPublished { namespace, message: stored.message.clone() });
+            if self.wills.take(&stored.message.id).is_some_and(|it| it.last_value_at.is_some()) {
+                last_value = None;
+            }
+        } else {
+            self.mark_publish(namespace, &stored.message, None, last_value.is_some());
         }
         route.recipients.iter().for_each(|id| self.free_capacity(*id, Load::of(&stored.message)));
         self.distribute(&stored, &route, cause);
@@ -249,6 +258,7 @@ impl Model {
 
     pub(super) fn unschedule_copy(&mut self, key: u64, cause: Removal) {
         let delayed = self.scheduled.take(&key).expect("the copy is scheduled");
+        self.wills.take(&delayed.stored.message.id);
         if let Some(owner) = delayed.owner.as_ref().filter(|it| self.cancelled_below.contains_key(it))
             && !self.scheduled.values().any(|it| it.owner == delayed.owner)
         {

@@ -101,6 +101,7 @@ impl Model {
         let (origin, end) = (header.origin, next_id + u64::from(header.commands));
         let is_stale = header.formed_at.is_none_or(|time| time < self.stale_before);
         let mut actor = Actor { namespace: header.scope.namespace, subject: None };
+        self.mark_alive(origin, header.formed_at.unwrap_or_default());
         while !frames.is_empty() {
             let Ok(Some(Frame { payload, .. })) = frame::split_bytes(&mut frames) else {
                 return steps.push(self.step(Cause::Malformed(origin)));
@@ -124,6 +125,7 @@ impl Model {
     fn apply_command(&mut self, call: &Applied, command: Command<'_>, content: Bytes) {
         (self.entry.work.step, self.entry.work.command) = (self.entry.work.step + 1, call.id);
         self.entry.work.namespace = Some(call.namespace());
+        self.entry.origin = Some(call.origin);
         self.open_account(&call.actor);
         match command {
             Command::Send { producer, sequence, confirmed, to } => {

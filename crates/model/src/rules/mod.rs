@@ -38,4 +38,5 @@ mod suspects;
 mod timers;
 mod topics;
 mod validation;
+mod wills;
 mod work;

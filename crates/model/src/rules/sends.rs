@@ -399,7 +399,8 @@ impl Model {
     /// The sessions that receive a publish at QoS 0 which bypasses the log, or `None` if something would store or count it.
     pub fn relay_audience(&self, namespace: NamespaceId, topic: &str) -> Option<BTreeSet<RegistrationId>> {
         let is_retained = self.all(namespace, Role::Topic).any(|log| covers(&log.name, topic));
-        if is_retained || self.paused_at.is_some() || self.follows_previous_release() {
+        let has_will = self.wills.values().any(|it| it.topic.0 == namespace && it.topic.1.as_str() == topic);
+        if is_retained || has_will || self.paused_at.is_some() || self.follows_previous_release() {
             return None;
         }
         let mut audience = BTreeSet::new();
@@ -482,6 +483,7 @@ impl Model {
             }
             return SendOutcome::Scheduled(stored.message.due);
         }
+        self.mark_publish(namespace, &stored.message, self.entry.origin, options.last_value.is_some());
         let offset = self.distribute(&stored, route, Arrival::Sent);
         self.change_last_value(outgoing.owner.clone(), &stored.message, options.last_value);
         let (inboxes, full) = (route.recipients.len() as u32, route.skipped.len() as u32);

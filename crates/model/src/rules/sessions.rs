@@ -48,6 +48,10 @@ impl Model {
         }
         let is_reserved = session.is_none_or(|it| it.is_reserved) && self.needs_reserve(call, client, expiry_ms)?;
         if let Some(id) = client.filter(|_| session.is_some()) {
+            // A client that returns through another process may have noticed a failure before the cluster has.
+            if self.connected_will(id).is_some_and(|will| self.wills[&will].process != self.process(call.origin)) {
+                self.blame_server(id);
+            }
             self.disconnect_session(id);
             if self.sessions[&id].due.is_some_and(|due| due <= self.now.elapsed) {
                 self.end_session(id, SessionEvent::Expired);
@@ -90,6 +94,7 @@ impl Model {
         let will = will.map(|(will, content)| {
             let message =
                 Message { content, topic: Some(will.topic.clone()), ..self.new_message(call.id, id, producer) };
+            self.watch_will(call, &message);
             (will, Arc::new(message))
         });
         let earlier = self.sessions.take(&id).unwrap_or(Session {
@@ -144,6 +149,7 @@ impl Model {
 
     /// Closes the producer, starts the expiry, and schedules the will for the end of its delay or of the session.
     pub(super) fn disconnect_session(&mut self, id: RegistrationId) {
+        self.unwatch_will(id);
         let session = &mut self.sessions[&id];
         if std::mem::take(&mut session.is_connected) {
             let Session { producer, expiry_ms, .. } = *session;
@@ -179,7 +185,10 @@ impl Model {
 
     /// A will that is already scheduled stays.
     pub(super) fn discard_will(&mut self, id: RegistrationId) {
-        if self.sessions[&id].is_connected && self.sessions[&id].will.take().is_some() {
+        if self.sessions[&id].is_connected
+            && let Some((_, message)) = self.sessions[&id].will.take()
+        {
+            self.wills.take(&message.id);
             self.report_session(id, SessionEvent::WillDiscarded);
         }
     }
@@ -211,6 +220,7 @@ impl Model {
             && self.fires(Work::Sessions, self.sessions[&id].due, id)
         {
             if self.sessions[&id].is_connected {
+                self.blame_server(id);
                 self.disconnect_session(id);
             } else {
                 self.end_session(id, SessionEvent::Expired);

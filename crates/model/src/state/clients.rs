@@ -8,7 +8,9 @@ use restante_proto::consumer::ConsumerLabel;
 use restante_proto::internal::is_internal_request_id;
 use restante_proto::queue::LeaseStatus;
 use restante_proto::session::{Copies, SessionSubscription, Source, Will};
-use restante_proto::{Name, Offset, ProducerId, RegistrationId, RequestId, SendAck, Sequence, Tag, Time};
+use restante_proto::{
+    IdBase, Name, NamespaceId, Offset, Origin, ProducerId, RegistrationId, RequestId, SendAck, Sequence, Tag, Time,
+};
 
 use crate::{Message, Owner, Place, RequestKey, Table, Tracked};
 
@@ -190,6 +192,25 @@ impl Consumer {
             None => LeaseStatus::Acked,
         }
     }
+}
+
+/// A will whose connection lasts, or was lost with its server.
+#[derive(Debug, Clone)]
+pub struct WatchedWill {
+    /// Its topic.
+    pub topic: (NamespaceId, Name),
+    /// Its headers and payload.
+    pub content: Bytes,
+    /// The server process that accepted its connection, and the id base of that cluster.
+    pub process: (Origin, IdBase),
+    /// The latest time at which that process is known to have run.
+    pub alive_at: Time,
+    /// Whether the connection was lost.
+    pub is_lost: bool,
+    /// The time of the last publish that supersedes it and may have followed the loss.
+    pub superseded_at: Option<Time>,
+    /// The same for a publish that changed the topic's last value.
+    pub last_value_at: Option<Time>,
 }
 
 /// An MQTT session.

@@ -70,6 +70,8 @@ pub struct Model {
     pub consumers: Table<ConsumerId, Consumer>,
     /// The MQTT sessions, by their client.
     pub sessions: Table<RegistrationId, Session>,
+    /// The wills that a publish may supersede, by their messages.
+    pub wills: Table<Id, WatchedWill>,
     /// The messages that are not due yet, in the order in which they were scheduled.
     pub scheduled: Table<u64, Delayed>,
     /// The jobs that are unique, wait for others or are waited for.
@@ -118,6 +120,8 @@ pub struct Model {
 /// What the model needs only while it applies an entry.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CurrentEntry {
+    /// The origin of the current command.
+    pub origin: Option<restante_proto::Origin>,
     /// The events of the current step.
     pub events: Vec<Event>,
 

@@ -330,7 +330,12 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ),
         (
             "close",
-            update_session(SessionChange::Close { expiry_ms: None, publishes_will: true, delivered: Offset(300) }),
+            update_session(SessionChange::Close {
+                expiry_ms: None,
+                publishes_will: true,
+                delivered: Offset(300),
+                by_server: false,
+            }),
             b"",
         ),
         ("last-value", retained_publish, b"\0on"),

@@ -237,6 +237,7 @@ pub(super) fn delete_session(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>
 
 /// Ends the connection of the session at `key`, if it has one.
 fn close_connection(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
+    logs.catalog.unwatch_will(key);
     let client = logs.catalog.destinations.get(key);
     if logs.catalog.session(key).is_some_and(|session| matches!(session.link, Link::Connected(_)))
         && let Some(server) = client.inbox.connected_server().cloned()

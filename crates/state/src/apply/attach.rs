@@ -88,6 +88,9 @@ pub(super) fn consumer_lost(
     match logs.catalog.destinations.key(link.consumer) {
         Some(key) => {
             let before = logs.catalog.destinations.get(key).presence();
+            if closed_by_client {
+                logs.catalog.unwatch_will(key);
+            }
             inboxes::lose_connection(logs, key, server, emit)?;
             logs.catalog.emit_presence_changes(key, before, emit);
         }

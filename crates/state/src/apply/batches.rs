@@ -74,6 +74,7 @@ fn apply_batch(logs: &mut Logs<'_>, entry: &Bytes, batch: &Batch, first: u32, em
     let is_stale = batch.header.formed_at.is_none_or(|time| time < logs.catalog.stale_before);
     let mut acting = Acting::new(Actor { namespace: batch.header.scope.namespace, subject: None });
     let mut has_account = false;
+    logs.catalog.mark_alive(origin, batch.header.formed_at.unwrap_or_default());
     while let Some(next) = next_frame(&mut frames) {
         let checked = next.and_then(|(kind, payload)| check_command(kind, payload));
         let is_unknown = match &checked {

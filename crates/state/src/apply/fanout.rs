@@ -220,6 +220,10 @@ pub(super) fn store(
     } else {
         logs.work.fanout += fanout_work(logs, route, labels.len());
     }
+    if let Target::Topic(topic) = send.to {
+        let sender = Some((send.context.origin, send.producer));
+        logs.catalog.mark_publish((send.context.namespace(), topic), sender, send.options.last_value.is_some());
+    }
     let (inboxes, full) = (route.recipients.len() as u32, route.missed());
     let expires_at = store_run(
         logs,

@@ -53,12 +53,17 @@ pub(super) fn update_session(
     logs.catalog.measure();
     let mut session = logs.catalog.take_session(key).ok_or(ErrorCode::AttachedElsewhere)?;
     let closing = match (&change, session.link) {
-        (SessionChange::Close { delivered, .. }, Link::Connected(epoch)) => Some((epoch, *delivered)),
+        (SessionChange::Close { delivered, by_server, .. }, Link::Connected(epoch)) => {
+            Some((epoch, *delivered, *by_server))
+        }
         _ => None,
     };
     let copied = change_session(logs, context, key, &mut session, change, emit);
     logs.catalog.put_session(key, session);
-    if let Some((epoch, delivered)) = closing {
+    if let Some((epoch, delivered, by_server)) = closing {
+        if by_server {
+            logs.catalog.blame_server(key);
+        }
         attach::detach(logs, context, logs.catalog.destinations.get(key).id, epoch, Some(delivered.0), emit)?;
     }
     copied.map(|copied| Response::SessionUpdated(Box::new(copied)))

@@ -43,6 +43,7 @@ pub(super) fn open_session(
     attachment.admit(attach, Epoch(logs.catalog.latest_connection(existing).0), None)?;
     check_opening(logs, context, &name, existing)?;
     let is_reserved = check_storage(logs, context, existing, &new)?;
+    existing.into_iter().for_each(|key| logs.catalog.blame_server_if_moved(key, context.origin));
     if let Some(key) = existing {
         wills::disconnect_session(logs, key, emit)?;
         let has_expired =
@@ -175,7 +176,10 @@ pub(super) fn expire_sessions(logs: &mut Logs<'_>, emit: EffectSink<'_>) -> io::
         let rows = 1 + logs.catalog.destinations.get(key).inbox.backlog() + session.subscriptions.len() as u64;
         logs.budget.spend(Task::EndSessions, rows);
         match session.link {
-            Link::Restored => wills::disconnect_session(logs, key, emit)?,
+            Link::Restored => {
+                logs.catalog.blame_server(key);
+                wills::disconnect_session(logs, key, emit)?;
+            }
             _ => end_session(logs, key, emit)?,
         }
     }

@@ -38,6 +38,7 @@ pub(super) fn store_will(
         contents,
     };
     fanout::store_run(logs, &send, &[], 1, 0);
+    logs.catalog.watch_will(context, &will.topic, send.digest);
     let labels = labels_of(send.sizes, contents).pop().unwrap_or_default();
     let (bytes, is_at_most_once) = (send.bytes() as u32, is_at_most_once(contents));
     Box::new(StoredWill { will, labels, message: context.id, bytes, is_at_most_once, due: None })
@@ -88,6 +89,7 @@ pub(super) fn schedule_will(
 pub(super) fn discard_will(logs: &mut Logs<'_>, session: &mut Session) -> io::Result<()> {
     let held = session.held_will();
     session.will = None;
+    held.into_iter().for_each(|message| logs.catalog.forget_will(message));
     held.map_or(Ok(()), |message| logs.index.release(Span::single(message), None).map(drop))
 }
 
@@ -105,6 +107,7 @@ pub(super) fn follow_inbox(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) 
 
 /// Closes the producer of a session, schedules its will and starts its expiry, unless it is disconnected already.
 pub(super) fn disconnect_session(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
+    logs.catalog.unwatch_will(key);
     let Some(mut session) = logs.catalog.take_session(key) else { return Ok(()) };
     if !matches!(session.link, Link::Disconnected { .. }) {
         if let Some(producer) = logs.catalog.producers.key(logs.catalog.id_base.apply(session.producer)) {

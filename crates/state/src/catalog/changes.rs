@@ -11,6 +11,7 @@ use super::access::AccessKey;
 use super::destination::Destination;
 use super::producers::Producer;
 use super::topics::{Filter, TopicId};
+use super::wills::MarkKey;
 use crate::entry::actor::Principal;
 use crate::index::log::LogId;
 
@@ -37,6 +38,8 @@ pub(crate) enum DirtyKey {
     Schedule(Id),
     EndedFilters(RegistrationId),
     Release(Id),
+    Will(Id),
+    WillMark(MarkKey),
 }
 
 /// An object other than a destination that may be charged to an account.

@@ -163,7 +163,12 @@ impl Catalog {
                 charge(value.owner, Resource::LastValues, 0, Some(topic.clone()), counted_bytes(1, value.bytes.into()))
             }
             Charged::Record(
-                DirtyKey::Settings(_) | DirtyKey::EndedFilters(_) | DirtyKey::Access(_) | DirtyKey::Account(_),
+                DirtyKey::Settings(_)
+                | DirtyKey::EndedFilters(_)
+                | DirtyKey::Will(_)
+                | DirtyKey::WillMark(_)
+                | DirtyKey::Access(_)
+                | DirtyKey::Account(_),
             ) => return None,
         })
     }

@@ -37,5 +37,7 @@ pub(crate) mod subscriptions;
 mod tombstones;
 pub(crate) mod topics;
 mod usage;
+mod will_changes;
+pub(crate) mod wills;
 
 pub(crate) use self::objects::{Catalog, Turns};

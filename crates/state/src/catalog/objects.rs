@@ -21,6 +21,7 @@ use super::schedules::Schedules;
 use super::servers::Servers;
 use super::sessions::Sessions;
 use super::topics::Topics;
+use super::wills::Wills;
 use crate::entry::actor::Principal;
 use crate::entry::previous::Rules;
 use crate::entry::unsupported::Unsupported;
@@ -76,6 +77,7 @@ pub(crate) struct Catalog {
     pub schedules: Schedules,
     pub releases: Releases,
     pub sessions: Sessions,
+    pub wills: Wills,
     pub last_values: LastValues,
     pub changes: Changes,
     /// Not replicated.

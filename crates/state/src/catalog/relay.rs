@@ -21,6 +21,10 @@ impl Catalog {
         if is_retained || self.paused_at.is_some() || !self.rules().relays_publishes() {
             return None;
         }
+        // Only a logged publish can supersede a will.
+        if self.wills_on(namespace, topic).is_some() {
+            return None;
+        }
         let (matches, mut last_check) = (self.topics.matches(namespace, topic), None);
         // Each subscriber gets the least of its feeds, which is `Always` if any subscription is not its session's.
         let (subscribers, _) = matches.recipients(|subscribed, key| {

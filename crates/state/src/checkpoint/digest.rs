@@ -81,6 +81,8 @@ enum DigestCursor {
     EndedFilters(Bound<restante_proto::Id>),
     /// The first release with at least this id.
     Release(restante_proto::Id),
+    Will(Bound<restante_proto::Id>),
+    WillMark(Bound<crate::catalog::wills::MarkKey>),
     Done,
 }
 
@@ -232,9 +234,25 @@ fn digest_at(catalog: &Catalog, index: &Index, progress_state: &mut DigestProgre
             (DigestCursor::EndedFilters(Bound::Excluded(*id)), ended.filters.len())
         }
         DigestCursor::Release(id) => {
-            let Some((id, stored)) = catalog.releases.at_or_after(id) else { return (DigestCursor::Done, 0) };
+            let Some((id, stored)) = catalog.releases.at_or_after(id) else {
+                return (DigestCursor::Will(Bound::Unbounded), 0);
+            };
             to.put(Kind::Release, Id::Numbers(&[id.0]), stored);
             (DigestCursor::Release(restante_proto::Id(id.0 + 1)), 1)
+        }
+        DigestCursor::Will(from) => {
+            let Some((id, will)) = catalog.wills.by_id.range((from, Bound::Unbounded)).next() else {
+                return (DigestCursor::WillMark(Bound::Unbounded), 0);
+            };
+            to.put(Kind::Will, Id::Numbers(&[id.0]), will);
+            (DigestCursor::Will(Bound::Excluded(*id)), 1)
+        }
+        DigestCursor::WillMark(from) => {
+            let Some((ids, mark)) = catalog.wills.marks.range((from, Bound::Unbounded)).next() else {
+                return (DigestCursor::Done, 0);
+            };
+            to.put(Kind::WillMark, Id::Numbers(ids), mark);
+            (DigestCursor::WillMark(Bound::Excluded(*ids)), 1)
         }
         DigestCursor::Done => (DigestCursor::Done, 0),
     }

@@ -279,6 +279,14 @@ impl Loader {
                 let stored = records::decode_all(value).map_err(bad("release"))?;
                 self.catalog.releases.insert(self.checked_id(ids, IdBase(0))?, stored);
             }
+            Kind::Will => {
+                let will = records::decode_all(value).map_err(bad("will"))?;
+                self.catalog.wills.insert(self.checked_id(ids, IdBase(0))?, will);
+            }
+            Kind::WillMark => {
+                let mark = records::decode_all(value).map_err(bad("will mark"))?;
+                self.catalog.wills.load_mark(std::array::from_fn(|index| records::id_at(ids, index)), mark);
+            }
             Kind::Globals => {
                 let GlobalsRecord { effect_hash, paused_at, turns } =
                     records::decode_all(value).map_err(bad("globals"))?;

@@ -91,6 +91,8 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
         | Kind::Rank
         | Kind::Due
         | Kind::Release
+        | Kind::Will
+        | Kind::WillMark
         | Kind::Schedule
         | Kind::Globals
         | Kind::Late
@@ -225,6 +227,8 @@ impl IdRenewal {
             | Kind::Rank => return Ok(()),
             Kind::Due | Kind::IdempotencyKey | Kind::Request | Kind::Session | Kind::LastValue => return Ok(()),
             Kind::Release
+            | Kind::Will
+            | Kind::WillMark
             | Kind::Schedule
             | Kind::Late
             | Kind::Ended

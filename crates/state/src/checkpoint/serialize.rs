@@ -258,6 +258,14 @@ pub(crate) fn dirty_key(catalog: &Catalog, dirty: &DirtyKey, to: &mut Vec<Change
             catalog.releases.get(*id).into_iter().for_each(|it| to.put(Kind::Release, Id::Numbers(&[id.0]), it));
             records::key(Kind::Release, &[id.0])
         }
+        DirtyKey::Will(id) => {
+            catalog.wills.by_id.get(id).into_iter().for_each(|it| to.put(Kind::Will, Id::Numbers(&[id.0]), it));
+            records::key(Kind::Will, &[id.0])
+        }
+        DirtyKey::WillMark(ids) => {
+            catalog.wills.marks.get(ids).into_iter().for_each(|it| to.put(Kind::WillMark, Id::Numbers(ids), it));
+            records::key(Kind::WillMark, ids)
+        }
         DirtyKey::Schedule(id) => {
             catalog.schedules.get(*id).into_iter().for_each(|it| to.put(Kind::Schedule, Id::Numbers(&[id.0]), it));
             records::key(Kind::Schedule, &[id.0])

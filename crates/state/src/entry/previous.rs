@@ -67,6 +67,11 @@ impl Rules {
         !self.is_previous
     }
 
+    /// 0.2 publishes a will whatever its topic has received since its server failed.
+    pub fn watches_wills(self) -> bool {
+        !self.is_previous
+    }
+
     /// 0.2 refunds the rate of a queue's latest lease only.
     pub fn refunds_every_lease(self) -> bool {
         !self.is_previous

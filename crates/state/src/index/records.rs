@@ -30,6 +30,8 @@ pub(crate) enum Kind {
     Registration = 5,
     Inbox = 6,
     Producer = 7,
+    Will = 8,
+    WillMark = 9,
     Server = 10,
     Retired = 11,
     Topic = 12,
@@ -85,19 +87,21 @@ impl Kind {
     /// The release that added the kind.
     pub fn since(self) -> Release {
         match self {
-            Self::Release | Self::Globals | Self::EndedFilters => Release::V0_3,
+            Self::Release | Self::Globals | Self::Will | Self::WillMark | Self::EndedFilters => Release::V0_3,
             _ if (Self::Summaries..=Self::KeptResult).contains(&self) => Release::V0_3,
             _ => Release::V0_2,
         }
     }
 
-    pub const ALL: [Self; 54] = [
+    pub const ALL: [Self; 56] = [
         Self::Meta,
         Self::Progress,
         Self::Disk,
         Self::Registration,
         Self::Inbox,
         Self::Producer,
+        Self::Will,
+        Self::WillMark,
         Self::Server,
         Self::Retired,
         Self::Topic,
@@ -236,13 +240,13 @@ pub(crate) fn split_key(key: &[u8]) -> Result<(Kind, &[u8]), BadRecord> {
         Kind::Release | Kind::Namespace | Kind::Token | Kind::Session | Kind::Schedule | Kind::EndedFilters => 8,
         Kind::Server => ids.len(),
         Kind::Progress | Kind::Registration | Kind::Inbox | Kind::Producer | Kind::Retired => 8,
-        Kind::Topic | Kind::Settings | Kind::Consumer | Kind::Run | Kind::Contents => 8,
+        Kind::Topic | Kind::Settings | Kind::Will | Kind::Consumer | Kind::Run | Kind::Contents => 8,
         Kind::Annotation | Kind::Due | Kind::Request | Kind::EndOrder | Kind::Tiered => 16,
         Kind::Chain | Kind::Ready | Kind::Rank | Kind::Late | Kind::Ended => 24,
         Kind::Account | Kind::Disk | Kind::Subscriber | Kind::Span | Kind::Retained => 16,
         Kind::Summaries | Kind::Node | Kind::KeptResult | Kind::Mark | Kind::TaskStats | Kind::HeldSlots => 16,
         Kind::DependsOn | Kind::Dependent | Kind::UniqueJob | Kind::DeadJob => 24,
-        Kind::Timer | Kind::IdempotencyKey | Kind::SlotWaiter => 32,
+        Kind::Timer | Kind::IdempotencyKey | Kind::WillMark | Kind::SlotWaiter => 32,
         Kind::Subscription | Kind::Cursor | Kind::Role | Kind::User | Kind::LastValue => ids.len().max(9),
     };
     if ShardId::from_be_bytes([*a, *b]) == SHARD && ids.len() == expected { Ok((kind, ids)) } else { Err(bad()) }

@@ -105,7 +105,7 @@ impl Logs<'_> {
                 self.is_cancelled(&delayed) || (is_will && (!is_permitted || self.is_overdrawn(&delayed)));
             let was_due = delayed.was_due.unwrap_or(deadline);
             self.change_reservation(&delayed, -1)?;
-            if is_cancelled {
+            if is_cancelled || self.catalog.wills.is_superseded(delayed.span.run) {
                 self.end_delayed(&delayed, ReleaseReason::Cancelled, emit)?;
             } else if self.awaits_dropping(schedule, message)? {
                 self.end_delayed(&delayed, ReleaseReason::Deregistered, emit)?;
@@ -291,8 +291,20 @@ impl Logs<'_> {
                 self.index.add_copies(span, route.recipients.len() as u32)?;
                 self.index.add_copies(Span { copy: CopyKind::Retained, ..span }, route.logs.len() as u32)?;
                 self.distribute(arrival, route, expires_at, emit)?;
-                if let DelayedTo::LastValue { change, .. } = to {
+                if let DelayedTo::LastValue { change, .. } = to
+                    && !self.catalog.wills.has_newer_last_value(span.run)
+                {
                     self.change_last_value((namespace, delayed.owner.unwrap_or_default()), span, change)?;
+                }
+                let run = self.index.runs.get(span.run)?;
+                if run.sequence == Sequence(0) {
+                    self.catalog.forget_will(span.run);
+                } else if let Some(topic) = run.topic() {
+                    self.catalog.mark_publish(
+                        (namespace, topic.as_str()),
+                        None,
+                        matches!(to, DelayedTo::LastValue { .. }),
+                    );
                 }
                 // The schedule's own copy has ended, without an outcome.
                 self.index.release(span, None)?;
@@ -370,6 +382,7 @@ impl Logs<'_> {
         {
             self.catalog.update_account(owner, |record| record.cancelled_below = Id(0));
         }
+        self.catalog.forget_will(delayed.span.run);
         let received = u64::from(delayed.history.is_none());
         match Some(delayed.to)
             .and_then(|to| if let DelayedTo::Log(log) = to { self.catalog.owner_of(log) } else { None })

@@ -197,6 +197,12 @@ impl StateMachine {
         })
     }
 
+    /// Whether `origin` should form a batch, to show that it has outlived the publishes to the topics of wills. Otherwise those
+    /// would supersede the wills of its connections if it failed.
+    pub fn wills_await_batch(&self, origin: Origin) -> bool {
+        self.catalog.wills_await_batch(origin)
+    }
+
     /// The connections at each server that receive a publish at QoS 0 to `topic`, or `None` if the publish must be logged.
     ///
     /// It must be logged unless all its recipients are MQTT sessions that end with their connections. The call changes only a cache.

@@ -8,7 +8,7 @@ use restante_proto::permission::Permission;
 use restante_proto::sharing::InboxSettings;
 
 use self::tracer::Schema;
-use crate::catalog::{access, accounts, consumers, cursors, last_values, releases, schedules, sessions, topics};
+use crate::catalog::{access, accounts, consumers, cursors, last_values, releases, schedules, sessions, topics, wills};
 use crate::checkpoint::values;
 use crate::index::records::Kind;
 use crate::index::{
@@ -41,6 +41,8 @@ fn every_change_to_a_released_record_names_its_release() {
             Kind::User => schema.root::<access::User>(name),
             Kind::Token => schema.root::<access::Token>(name),
             Kind::Session => schema.root::<sessions::Session>(name),
+            Kind::Will => schema.root::<wills::WatchedWill>(name),
+            Kind::WillMark => schema.root::<wills::Mark>(name),
             Kind::LastValue => schema.root::<last_values::StoredValue>(name),
             Kind::Account => schema.root::<accounts::AccountRecord>(name),
             Kind::Schedule => schema.root::<schedules::StoredSchedule>(name),

@@ -52,7 +52,7 @@ impl Draw<'_> {
             2 => UpdateSession {
                 request_id,
                 producer,
-                change: SessionChange::Close { expiry_ms: None, publishes_will: true, delivered: Offset(0) },
+                change: SessionChange::Close { expiry_ms: None, publishes_will: true, delivered: Offset(0), by_server: false },
             },
             4 => Ack {
                 registration: inbox?.id,

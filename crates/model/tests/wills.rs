@@ -1,0 +1,125 @@
+//! Which wills are published after a server's failure, by the state machine and by the model.
+
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use restante_model::Model;
+use restante_model::conformance::follow;
+use restante_proto::batch::{Batch, BatchHeader, encode_entry_with};
+use restante_proto::command::{Command, encode_content};
+use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
+use restante_proto::session::{SessionChange, Will};
+use restante_proto::sharing::{LastValue, SendOptions, Target};
+use restante_proto::{Epoch, FeatureLevel, Id, IdBase, Name, NamespaceId, Offset, Origin, Scope, Sequence, Time};
+use restante_state::{MemoryStore, StateMachine};
+
+const FAILING: Origin = Origin { replica_id: 1, boot: 1 };
+const OTHER: Origin = Origin { replica_id: 2, boot: 1 };
+
+/// Applies each command as an entry, 10 ms after the previous one.
+struct Log {
+    state: StateMachine,
+    model: Model,
+}
+
+impl Log {
+    /// Also returns a device at the failing server that has the will "offline" and has published "first".
+    fn with_device() -> (Self, Id) {
+        let mut log = Self { state: StateMachine::new(), model: Model::new(IdBase(0)) };
+        let members = [(1, Name::new("a").unwrap(), "a:1".to_owned())];
+        log.model.bootstrap(members.clone(), None);
+        log.state.bootstrap(members.into_iter(), None);
+        log.apply(FAILING, &Command::DeclareFeatureLevel { supported: FeatureLevel::V0_3 }, None);
+        log.apply(FAILING, &Command::RaiseFeatureLevel { level: FeatureLevel::V0_3 }, None);
+        let device = log.publish(FAILING, Some("offline"), "first");
+        (log, device)
+    }
+
+    fn apply(&mut self, origin: Origin, command: &Command<'_>, payload: Option<&str>) -> Id {
+        let (index, mut frames, mut effects) = (self.model.applied + 1, BytesMut::new(), Vec::new());
+        command.put(&mut frames, &payload.map(|it| encode_content(&Vec::new(), it.as_bytes())).unwrap_or_default());
+        let sequence = self.model.servers.batches.get(&origin.replica_id).map_or(1, |(_, last)| last + 1);
+        let (bytes, commands, formed_at) = (frames.len() as u32, command.id_count(), Some(self.model.now.elapsed));
+        let header = BatchHeader { scope: Scope::DEFAULT, origin, sequence, bytes, commands, formed_at };
+        let entry = encode_entry_with(Time(10 * index).into(), false, &[Batch { header, frames: frames.freeze() }]);
+        self.state.apply_entry(index, &entry, &mut |effect| effects.push(format!("{effect:?}"))).unwrap();
+        follow(&mut self.model, index, &entry, &effects).unwrap_or_else(|mismatch| panic!("{mismatch}"));
+        Id::at(index, 0)
+    }
+
+    /// Connects a new client, which publishes a last value. Its will has a delay of five entries.
+    fn publish(&mut self, origin: Origin, will_payload: Option<&str>, payload: &str) -> Id {
+        let (topic, last_value) = (Name::new("status").unwrap(), Some(LastValue::Set));
+        let will = will_payload.map(|_| Box::new(Will { topic, last_value, ttl_ms: 0, delay_ms: 50 }));
+        let session = ConsumerSource::Session { is_clean: true, expiry_ms: None, will };
+        let attach = Attach::new(self.model.applied.into(), payload, session, Transport::Push("a"), 5);
+        let producer = self.apply(origin, &attach.at(Epoch(0)), will_payload);
+        let (to, options) = (Target::Topic("status"), SendOptions { last_value, ..SendOptions::default() });
+        let send = Command::SendWithOptions { producer, sequence: Sequence(1), confirmed: Sequence(0), to, options };
+        self.apply(origin, &send, Some(payload));
+        producer
+    }
+
+    fn lose(&mut self, consumer: Id) {
+        let link = Link { consumer, epoch: Epoch(1), connection: 0 };
+        self.apply(OTHER, &Command::ConsumerLost { link, server: "a", closed_by_client: false }, None);
+    }
+
+    /// Restarts from a checkpoint and waits for the will.
+    #[track_caller]
+    fn expect(mut self, last_value: &str, discarded: u64) {
+        let (store, digest) = (MemoryStore::default(), self.state.digest());
+        store.apply(&self.state.take_changes().unwrap());
+        self.state = StateMachine::load(Arc::new(store)).unwrap();
+        assert_eq!(self.state.digest(), digest);
+        for _ in 0..6 {
+            self.apply(OTHER, &Command::Tick, None);
+        }
+        let kept = self.model.namespaces[&NamespaceId::DEFAULT].last_values.get("status").unwrap();
+        assert!(kept.message.content.ends_with(last_value.as_bytes()), "{:?}", kept.message.content);
+        assert_eq!((self.state.totals().scheduled, self.model.counters.cancelled), (0, discarded));
+    }
+}
+
+#[test]
+fn publish_after_the_failure_supersedes_the_will() {
+    for will in [None, Some("offline")] {
+        let (mut log, device) = Log::with_device();
+        log.publish(OTHER, will, "second");
+        log.lose(device);
+        log.expect("second", 1);
+    }
+}
+
+#[test]
+fn publish_before_the_failure_does_not_supersede_the_will() {
+    for origin in [FAILING, OTHER] {
+        let (mut log, device) = Log::with_device();
+        log.publish(origin, None, "second");
+        if log.state.wills_await_batch(FAILING) {
+            log.apply(FAILING, &Command::Tick, None);
+        }
+        assert!(!log.state.wills_await_batch(FAILING));
+        log.lose(device);
+        log.expect("offline", 0);
+    }
+}
+
+#[test]
+fn will_on_a_shared_topic_is_published_but_keeps_a_newer_last_value() {
+    let (mut log, device) = Log::with_device();
+    log.publish(OTHER, Some("another device is offline"), "second");
+    log.lose(device);
+    log.expect("second", 0);
+}
+
+#[test]
+fn publish_during_the_delay_supersedes_only_a_will_that_the_server_caused() {
+    for (by_server, last_value) in [(true, "second"), (false, "offline")] {
+        let (mut log, producer) = Log::with_device();
+        let change = SessionChange::Close { expiry_ms: None, publishes_will: true, delivered: Offset(0), by_server };
+        log.apply(FAILING, &Command::UpdateSession { request_id: 99, producer, change }, None);
+        log.publish(FAILING, Some("offline"), "second");
+        log.expect(last_value, by_server.into());
+    }
+}

@@ -1,0 +1,38 @@
+//! Wills that a server's failure causes.
+
+use mqtt_proto::{QoS, QosPid};
+
+use super::client::{Client, clean, message, persistent};
+use super::{ready_cluster, with_will};
+
+#[test]
+fn failed_server_causes_the_wills_only_of_devices_that_do_not_return() {
+    for (servers, is_graceful) in [(1, false), (3, true)] {
+        let mut cluster = ready_cluster(servers, &[], &[]);
+        let _stranded = ["returns", "gone"].map(|id| {
+            let connect = with_will(persistent(id), &format!("{id} offline"), 3000);
+            let mut device = Client::connect(&cluster.address(0), &connect, false);
+            device.publish("status", "online");
+            device
+        });
+        if is_graceful {
+            cluster.stop(0);
+        } else {
+            cluster.kill(0);
+            cluster.start_server(0);
+        }
+        let address = cluster.address(servers - 1);
+        let mut watcher = Client::connect(&address, &clean("watcher"), false);
+        watcher.subscribe("status", QoS::Level1);
+        let mut device = Client::connect(&address, &with_will(clean("renamed"), "returns offline", 0), false);
+        // Without the wills on its topic, this publish would be relayed.
+        device.send(message(QosPid::Level0, "status", "online"));
+        assert_eq!(watcher.take(), "status online");
+
+        // A clean start ends the delay of a will.
+        for id in ["returns", "gone"] {
+            Client::connect(&address, &clean(id), false).disconnect();
+        }
+        assert_eq!(watcher.take(), "status gone offline");
+    }
+}
