@@ -19,6 +19,7 @@ use rand::RngExt as _;
 use restante_broker::hash_token;
 use restante_proto::auth::{DEFAULT_NAMESPACE, Secret, TokenHash, split_login_name};
 use restante_proto::{Name, ServerAddress};
+use restante_runtime::tls::IdentityFiles;
 use serde::{Deserialize, Serialize};
 
 use crate::common::certificates::{CaKind, Identity};
@@ -70,6 +71,13 @@ impl ServerEntry {
 /// Returns the host of `HOST:PORT`, without brackets.
 pub fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
+}
+
+/// Returns a server's certificate and key, if `ca` is the servers' CA in that server's folder.
+pub fn server_identity_beside(ca: &Path) -> Option<IdentityFiles> {
+    let (certificate, key) = (ca.with_file_name("server.pem"), ca.with_file_name("server.key"));
+    let exists = ca.ends_with(ca_file(CaKind::Server)) && certificate.exists() && key.exists();
+    exists.then_some(IdentityFiles { certificate, key })
 }
 
 /// Creates an API token.

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use restante_broker::Broker;
 use restante_broker::metrics::limits::Limit;
+use restante_broker::{Broker, ClientProtocol};
 use restante_proto::auth::TOKEN_PREFIX;
 use restante_proto::limits;
 use restante_runtime::{Connection, WatchReceiver};
@@ -42,12 +42,15 @@ static ROUTER: LazyLock<Router> =
 /// `prefix` holds the bytes already read from the connection. If `over_limit` is set, the server has too many
 /// connections: it answers one request, with 503 unless that is a health check or a metrics scrape.
 ///
+/// `listener` is the index of the listener that accepted the connection, or `None` for the main port.
+///
 /// If a request opens a WebSocket for MQTT, it returns the byte stream inside that.
 ///
 /// # Errors
 /// If the connection fails.
 pub async fn serve(
     broker: Broker,
+    listener: Option<usize>,
     prefix: Bytes,
     connection: Connection,
     over_limit: bool,
@@ -57,7 +60,8 @@ pub async fn serve(
     let link = Arc::new(Link::new(connection.peer, connection.tls));
     let base = broker.settings().base_path.clone();
     let (upgrade, forwarded) = (UpgradeSlot::default(), Forwarded::default());
-    let context = Context { broker, over_limit, upgrade, link: link.clone(), forwarded, is_under_base_path: false };
+    let context =
+        Context { broker, listener, over_limit, upgrade, link: link.clone(), forwarded, is_under_base_path: false };
     tokio::select! {
         biased;
         ended = base_path::scope(base, serve_requests(io, context, shutdown)) => ended,
@@ -143,7 +147,13 @@ async fn route(
 ) -> Result<Response, Infallible> {
     let settings = context.broker.settings();
     context.forwarded = Forwarded::read(request.headers(), &context.link.remote, &settings.trusted_proxies);
-    if let Some(subprotocol) = mqtt::subprotocol(&request) {
+    let subprotocol = mqtt::subprotocol(&request);
+    let protocol = if subprotocol.is_some() { ClientProtocol::WebSocket } else { ClientProtocol::Http };
+    if !settings.serves(context.listener, protocol) {
+        let text = format!("this listener does not serve {}; use the server's main port\n", protocol.name());
+        return Ok((StatusCode::BAD_REQUEST, text).into_response());
+    }
+    if let Some(subprotocol) = subprotocol {
         return Ok(handover.accept(&context, request, subprotocol).into_response());
     }
     match base_path::resolve(request.uri(), &settings.base_path) {

@@ -10,7 +10,7 @@ use restante_proto::auth::{AuthFailure, Credentials, Secret};
 use restante_proto::client::Reply;
 use restante_proto::consumer::{Attach, Attached, ConsumerSource, Transport};
 use restante_proto::permission::{Action, Grants, Kind};
-use restante_proto::session::{ASSIGNED_PREFIX, SessionState, Will, is_assigned_name, private_name};
+use restante_proto::session::{ASSIGNED_PREFIX, SessionState, Will, is_assigned_name, is_private_name, private_name};
 use restante_proto::sharing::{Address, Recipients};
 use restante_proto::{Epoch, ErrorCode, Name, frame};
 use restante_runtime as runtime;
@@ -188,10 +188,11 @@ fn check_properties(properties: &v5::ConnectProperties, output: &mut Encoder) ->
 
 /// Adds the credentials and the namespace of a CONNECT to what the transport knows.
 fn present(connect: &v5::Connect, presented: Presented) -> Result<Presented, Refused> {
+    let uses_password = !presented.certificate.as_ref().is_some_and(|certificate| certificate.overrides_password);
     let user = connect.username.as_deref().unwrap_or_default();
-    // An empty password fails the login. Ignoring it would log the client in as the user of its certificate.
-    let credentials = connect.password.as_deref().map(|password| {
-        let password = Secret::new(String::from_utf8_lossy(password));
+    // An empty password is checked like any other. Ignoring it would log the client in as the user of its certificate.
+    let credentials = connect.password.as_deref().filter(|_| uses_password).map(|password| {
+        let password = Secret::from_bytes(password);
         // Most clients cannot send a password without a user name, so that is ignored beside a token.
         let is_jwt = password.expose().starts_with("eyJ") && password.expose().split('.').count() == 3;
         match user.is_empty() || password.is_token() || is_jwt {
@@ -255,9 +256,12 @@ async fn open(
         _ if connect.clean_start => Some(0),
         _ => Some(settings.mqtt.session_expiry.as_millis() as u64),
     };
-    let client = &if requested == Some(0) { temporary_name(&caller, client).await? } else { client.clone() };
+    let client = &session_name(&caller, client, requested == Some(0)).await?;
+    caller.enter_session(client);
+    let grants = caller.grants();
+    let may_persist = grants.allows(Action::Manage, Kind::Client, client) || (is_private_name(client) && grants.keeps_sessions());
     // Any user may connect without an id, but only for as long as the connection lasts.
-    let is_temporary = is_assigned_name(client) && !caller.grants().allows(Action::Manage, Kind::Client, client);
+    let is_temporary = is_assigned_name(client) && !may_persist;
     let window = connect.properties.receive_max.unwrap_or(u16::MAX).min(WINDOW_MAX);
     let terms = Terms {
         client: client.clone(),
@@ -286,22 +290,28 @@ async fn open(
     let mut output = Encoder::new(connect.protocol, &connect.properties).with_aliases(aliases);
     output.put(v5::Connack { session_present: state.is_resumed, reason_code: Code::Success, properties });
     let mut session = Session::new(terms, &state, output, runtime::now());
+    if grants.silences_denials() {
+        session.silence_denials();
+    }
     later.into_iter().for_each(|event| session.on_event(event, runtime::now()));
     let keep_alive = (connect.keep_alive > 0).then(|| Duration::from_secs(connect.keep_alive.into()));
     Ok(Accepted { caller, pipeline, session, keep_alive, _permit: permit })
 }
 
-/// The name of a session that ends with its connection. Many clients make up a random id, so a user who has no permission
-/// on `id` gets a private name instead of a denial.
-async fn temporary_name(caller: &Caller, id: &Name) -> Result<Name, RequestError> {
+/// The name of a session. Many clients make up a random id, so a user who has no permission on `id` gets a private name
+/// instead of a denial, if the session ends with its connection or the user may keep sessions.
+async fn session_name(caller: &Caller, id: &Name, is_temporary: bool) -> Result<Name, RequestError> {
     let may_use =
         |grants: &Grants| [Action::Manage, Action::Consume].iter().all(|it| grants.allows(*it, Kind::Client, id));
     if is_assigned_name(id) || may_use(&caller.grants()) {
         return Ok(id.clone());
     }
-    // The permission may have been granted a moment ago.
-    let grants = Box::pin(caller.current_grants()).await?;
-    let user = grants.actor().subject.as_ref().filter(|_| !may_use(&grants));
+    // The permission may have been granted a moment ago. A fleet that relies on private names is spared that wait.
+    let grants = match caller.grants() {
+        grants if grants.keeps_sessions() => grants,
+        _ => Box::pin(caller.current_grants()).await?,
+    };
+    let user = grants.actor().subject.as_ref().filter(|_| !may_use(&grants) && (is_temporary || grants.keeps_sessions()));
     Ok(user.map_or_else(|| id.clone(), |user| private_name(user, id)))
 }
 
@@ -312,7 +322,10 @@ async fn open_session(
     is_clean: bool,
     will: Option<&(Will, bytes::Bytes)>,
 ) -> Result<(SessionState, Vec<SessionEvent>), Refused> {
-    let (mut expected, mut request_id) = (Epoch(0), terms.request_id);
+    // The epoch from the local state saves a returning client a rejected command. A random name is open to any user only at 0.
+    let is_random = is_assigned_name(&terms.client) && !is_private_name(&terms.client);
+    let known = pipeline.offline_session_epoch(&terms.client).filter(|_| !is_random);
+    let (mut expected, mut request_id) = (known.unwrap_or(Epoch(0)), terms.request_id);
     let source =
         ConsumerSource::Session { is_clean, expiry_ms: terms.expiry_ms, will: will.map(|it| Box::new(it.0.clone())) };
     // An ack takes a commit to free its slot, so the window needs as many again to stay full.

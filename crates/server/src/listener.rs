@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use restante_broker::metrics::limits::Limit;
 use restante_broker::raft::link::{FrameReader, FrameWriter};
-use restante_broker::{Broker, ConnectionPermit, Port, Settings};
+use restante_broker::{Broker, ClientProtocol, ConnectionPermit, Port, Settings};
 use restante_proto as proto;
 use restante_proto::client::{REPLY_KIND, Reply};
 use restante_proto::{ErrorCode, limits};
 use restante_runtime as runtime;
-use restante_runtime::tls::{self, ServerTls, TlsError};
+use restante_runtime::tls::{self, ServerTls};
 use restante_runtime::{BoxFuture, Connection, Event, Listener, TlsInfo, WatchReceiver};
 
 use crate::eviction::evictable;
@@ -52,7 +52,7 @@ impl Protocol {
 
 /// Accepts connections until the task is aborted. They are all closed when `closed` changes.
 pub(crate) async fn accept(broker: Broker, port: Port, mut listener: Box<dyn Listener>, closed: WatchReceiver<bool>) {
-    let rejections = Arc::new(RejectionLog::default());
+    let rejections = Arc::new(RejectionLog::new(listener.address()));
     loop {
         let connection = match listener.accept().await {
             Ok(connection) => connection,
@@ -177,8 +177,14 @@ impl Accepted {
                     (prefix.into(), connection)
                 } else {
                     self.permit.mark_http();
-                    let http =
-                        restante_http::serve(broker.clone(), prefix.into(), connection, over_limit, broker.stopping());
+                    let http = restante_http::serve(
+                        broker.clone(),
+                        self.port.listener(),
+                        prefix.into(),
+                        connection,
+                        over_limit,
+                        broker.stopping(),
+                    );
                     let Some(websocket) = Box::pin(http).await? else { return Ok(None) };
                     (bytes::Bytes::new(), websocket)
                 };
@@ -198,16 +204,21 @@ impl Accepted {
     ) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move {
             let peer = connection.peer.clone();
-            let accepted = runtime::timeout(HANDSHAKE_TIMEOUT, Box::pin(tls.accept(&prefix, connection))).await?;
+            let handshake = Box::pin(tls.accept(self.port.listener(), &prefix, connection));
+            let accepted = runtime::timeout(HANDSHAKE_TIMEOUT, handshake).await?;
             let (connection, trust) = accepted.inspect_err(|error| {
-                if let Some(error) = TlsError::of(error) {
+                // Any other kind of error is a broken connection, such as that of a port scan.
+                if error.kind() == io::ErrorKind::InvalidData {
                     self.rejections.record(&peer, &error.to_string());
                 }
             })?;
             // The protocol sees a withdrawn CA as an eviction, so that it cleans up as for any broken connection.
             let withdrawn = async {
                 trust.withdrawn().await;
-                tracing::info!(from = peer, "closing a connection whose certificate's CA is no longer trusted");
+                tracing::info!(
+                    from = peer,
+                    "closing a connection whose certificate is revoked, or whose CA is no longer trusted"
+                );
                 broker.holder().evict();
                 std::future::pending().await
             };
@@ -225,11 +236,18 @@ fn check(settings: &Settings, port: Port, protocol: Protocol, tls: Option<&TlsIn
     let is_server = tls.and_then(|tls| tls.certificate.as_ref()).is_some_and(|certificate| certificate.is_server);
     let serves_clients = port != Port::Peers;
     let serves_peers = port == Port::Peers || (port == Port::Clients && settings.peer_port.is_none());
-    let (client_tls, peer_tls) = (settings.client_tls().is_some(), settings.peer_tls().is_some());
+    let (client_tls, peer_tls) = (settings.requires_tls(port.listener()), settings.peer_tls().is_some());
+    let serves = |protocol| settings.serves(port.listener(), protocol);
     match protocol {
         Protocol::Tls if tls.is_none() && ((serves_clients && client_tls) || (serves_peers && peer_tls)) => Ok(()),
         Protocol::Tls => Err(Rejection::TlsNotConfigured),
-        Protocol::Client | Protocol::Http | Protocol::Peer if port == Port::Mqtt => Err(Rejection::OnlyMqtt),
+        Protocol::Client if !serves(ClientProtocol::Native) => Err(Rejection::NotOnListener),
+        Protocol::Mqtt if !serves(ClientProtocol::Mqtt) => Err(Rejection::NotOnListener),
+        // Only the request tells these two apart.
+        Protocol::Http if !serves(ClientProtocol::Http) && !serves(ClientProtocol::WebSocket) => {
+            Err(Rejection::NotOnListener)
+        }
+        Protocol::Peer if port.listener().is_some() => Err(Rejection::NotOnListener),
         Protocol::Peer if !serves_peers => Err(Rejection::PeerOnClientPort),
         Protocol::Peer if peer_tls && !is_server => Err(Rejection::PeerCertificateRequired),
         Protocol::Peer if !peer_tls && !settings.accepts_plain_peers => Err(Rejection::PeersDisabled),

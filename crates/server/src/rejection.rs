@@ -31,13 +31,15 @@ pub(crate) enum Rejection {
     PeersDisabled,
     PeerOnClientPort,
     ClientOnPeerPort,
-    OnlyMqtt,
+    NotOnListener,
 }
 
 impl Rejection {
     pub fn text(self) -> &'static str {
         match self {
-            Self::TlsRequired => "plain text on a TLS port; connect with TLS, or use https://",
+            Self::TlsRequired => {
+                "plain text on a TLS port; connect with TLS, use https://, or add a --listener with plaintext=true"
+            }
             Self::TlsNotConfigured => "TLS on a plain-text port; connect without TLS, or give the server a certificate",
             Self::PeerCertificateRequired => {
                 "the peer protocol requires mutual TLS with a server certificate; set --peer-ca on every server"
@@ -46,7 +48,7 @@ impl Rejection {
             Self::PeerOnClientPort => {
                 "the peer protocol is served only on the peer port; give every server the same --peer-port-offset"
             }
-            Self::OnlyMqtt => "this port serves only MQTT over TCP or TLS; use the server's main port",
+            Self::NotOnListener => "this listener does not serve that protocol; use the server's main port",
             Self::ClientOnPeerPort => "this connection is for other servers only; clients must use the client port",
         }
     }
@@ -87,8 +89,11 @@ impl Rejection {
 }
 
 /// Logs rejected connections at a bounded rate, because anyone can cause them.
-#[derive(Default)]
-pub(crate) struct RejectionLog(Mutex<Interval>);
+pub(crate) struct RejectionLog {
+    /// The address of the port.
+    address: String,
+    interval: Mutex<Interval>,
+}
 
 #[derive(Default)]
 struct Interval {
@@ -98,17 +103,21 @@ struct Interval {
 }
 
 impl RejectionLog {
+    pub fn new(address: String) -> Self {
+        Self { address, interval: Mutex::default() }
+    }
+
     /// Logs that the connection from `peer` (`host:port`) was refused.
     pub fn record(&self, peer: &str, reason: &str) {
-        let (mut interval, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), runtime::now());
+        let (mut interval, now) = (self.interval.lock().unwrap_or_else(PoisonError::into_inner), runtime::now());
         if interval.started.is_none_or(|started| now >= started + LOG_INTERVAL) {
             *interval = Interval { started: Some(now), logged: BTreeSet::new() };
         }
         let host = peer.rsplit_once(':').map_or(peer, |(host, _)| host);
         if interval.logged.len() < LOG_LINES_MAX && interval.logged.insert((host.to_owned(), reason.to_owned())) {
-            tracing::warn!(from = peer, reason, "refused a connection");
+            tracing::warn!(from = peer, to = self.address, reason, "refused a connection");
         } else {
-            tracing::debug!(from = peer, reason, "refused a connection");
+            tracing::debug!(from = peer, to = self.address, reason, "refused a connection");
         }
     }
 }

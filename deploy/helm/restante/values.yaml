@@ -72,6 +72,11 @@ service:
   mqttPort: 0
   annotations: {}
 
+# Further ports of the pods and the Service. Each has a name, a port, and the keys of docs/reference/listeners.md other than
+# `address`. Mount their files with extraVolumes and extraVolumeMounts. For example:
+#   - { name: mqtt-plain, port: 1883, protocols: [mqtt], plaintext: true }
+listeners: []
+
 # For the console and the HTTP API. Unless tls.byProxy is set, tell the controller to use HTTPS towards the pods.
 ingress:
   enabled: false

@@ -23,6 +23,8 @@ const SAMPLES: &[(&str, &str)] = &[
     ("tls-cert", "\"server.pem\""),
     ("tls-key", "\"server.key\""),
     ("client-ca", "\"client-ca.pem\""),
+    ("client-crl", "\"client-crl.pem\""),
+    ("listener", "[{ address = 1883, plaintext = true }, { address = 9001, protocols = [\"websocket\"] }]"),
     ("peer-ca", "\"server-ca.pem\""),
     ("peer-cert", "\"peer.pem\""),
     ("peer-key", "\"peer.key\""),

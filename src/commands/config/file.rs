@@ -8,6 +8,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::schema::Setting;
+use crate::commands::serve::listeners;
 use crate::common::failure::{Exit, Failure};
 
 /// A validated config file.
@@ -45,6 +46,9 @@ impl File {
             if let (Some((value, _)), Some(directory)) = (values.get_mut(&setting.name), path.parent()) {
                 *value = directory.join(&*value).display().to_string();
             }
+        }
+        if let (Some((value, _)), Some(directory)) = (values.get_mut(listeners::SETTING), path.parent()) {
+            *value = listeners::resolve_paths(value, directory);
         }
         Ok(Self { path: shown, values })
     }
@@ -97,6 +101,10 @@ fn to_flag_value(setting: &Setting, value: &Spanned<DeValue<'_>>) -> Result<Stri
         DeValue::Boolean(on) if *is_switch => Ok(on.to_string()),
         _ if *is_switch => Err(format!("{name} must be true or false")),
         DeValue::Boolean(_) => Err(format!("{name} does not accept true or false")),
+        DeValue::Array(items) if name == listeners::SETTING => {
+            Ok(items.iter().map(|item| listener(item.get_ref())).collect::<Result<Vec<_>, _>>()?.join(";"))
+        }
+        single if name == listeners::SETTING => listener(single),
         DeValue::Array(items) => {
             let items = items.iter().map(|item| scalar(name, item.get_ref())).collect::<Result<Vec<_>, _>>()?;
             Ok(items.join(","))
@@ -110,6 +118,24 @@ fn to_flag_value(setting: &Setting, value: &Spanned<DeValue<'_>>) -> Result<Stri
         }
         other => scalar(name, other),
     }
+}
+
+/// Converts one `[[listener]]` table to the syntax of the flag.
+fn listener(value: &DeValue<'_>) -> Result<String, String> {
+    let DeValue::Table(entries) = value else { return scalar(listeners::SETTING, value) };
+    let mut fields = Vec::new();
+    for (key, value) in entries.iter() {
+        let key: &str = key.get_ref();
+        let value = match value.get_ref() {
+            DeValue::Boolean(on) => on.to_string(),
+            DeValue::Array(items) => {
+                items.iter().map(|item| scalar(key, item.get_ref())).collect::<Result<Vec<_>, _>>()?.join("+")
+            }
+            other => scalar(key, other)?,
+        };
+        fields.push(format!("{key}={}", listeners::escape(&value)));
+    }
+    Ok(fields.join(","))
 }
 
 fn scalar(name: &str, value: &DeValue<'_>) -> Result<String, String> {
@@ -168,6 +194,13 @@ mod tests {
         assert_eq!([value("servers"), value("ports"), value("cluster")], ["h:1,h:2", "1,2", "a=h:1,b=h:2"]);
         assert_eq!(value("clients"), "16");
         assert_eq!(values["segment"].1, 4);
+    }
+
+    #[test]
+    fn listener_tables_convert_to_flag_syntax() {
+        let text =
+            "[[listener]]\naddress = 1\nplaintext = true\n[[listener]]\naddress = 2\nprotocols = ['mqtt', 'http']";
+        assert_eq!(parsed(text).unwrap()["listener"].0, "address=1,plaintext=true;address=2,protocols=mqtt+http");
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! `restante serve`: runs one server.
 
 mod authentication;
+pub mod listeners;
 pub mod location;
 mod members;
 mod mqtt;
@@ -293,7 +294,7 @@ impl Serve {
         let Resolved { name, listen, cluster } = self.location.resolve(&self.location.stored())?;
         let mut settings = Settings::new(name, listen, cluster);
         settings.auth = self.auth.settings()?;
-        self.transport.apply(&mut settings, self.insecure)?;
+        self.transport.apply(&mut settings, self.mqtt.ports(), self.insecure)?;
         self.proxy.apply(&mut settings);
         self.mqtt.apply(&mut settings);
         settings.zone.clone_from(&self.zone);
@@ -443,6 +444,11 @@ mod tests {
             (remote, "--auth --tls-by-proxy --peer-port-offset 9", Err("without --peer-ca")),
             (remote, "--auth --tls-by-proxy --insecure-peers", Err("needs --peer-port-offset")),
             (local, "--peer-port-offset 9 --insecure-peers --tls-cert c --tls-key k --peer-ca p", Err("has no effect")),
+            (single, "--auth --tls-by-proxy --mqtt-ports 3 --listener address=4,plaintext=true", Ok(false)),
+            (local, "--listener address=3 --listener address=4", Ok(true)),
+            (local, "--listener address=3 --mqtt-ports 3", Err("is given twice")),
+            (local, "--auth --listener address=3", Err("has no certificate")),
+            (local, "--listener address=0.0.0.0:3,plaintext=true", Err("without authentication")),
             (local, "--jwt-issuer i", Err("without --auth")),
         ] {
             match (accepts_plain_peers(cluster, flags), expected) {

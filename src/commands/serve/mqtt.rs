@@ -11,7 +11,7 @@ use crate::common::values::{self, Ports};
 #[derive(Debug, Args)]
 #[command(next_help_heading = "MQTT")]
 pub struct MqttArgs {
-    /// Further ports for MQTT on the host of --listen, e.g. 1883, or 8883 with --tls-cert. The main port always serves MQTT
+    /// Further ports for MQTT on the host of --listen, e.g. 1883, or 8883 with --tls-cert. See also --listener
     #[arg(long, value_name = "PORTS", env = "RESTANTE_MQTT_PORTS")]
     mqtt_ports: Option<Ports>,
     /// How long the persistent session of an MQTT 3.1 or 3.1.1 client outlives its connection
@@ -31,11 +31,12 @@ pub struct MqttArgs {
 }
 
 impl MqttArgs {
+    pub fn ports(&self) -> &[u16] {
+        self.mqtt_ports.as_ref().map(|ports| ports.0.as_slice()).unwrap_or_default()
+    }
+
     pub fn apply(&self, settings: &mut Settings) {
-        let host = settings.listen.rsplit_once(':').map_or(settings.listen.as_str(), |(host, _)| host);
-        let ports = self.mqtt_ports.iter().flat_map(|ports| &ports.0);
         settings.mqtt = MqttSettings {
-            listen: ports.map(|port| format!("{host}:{port}")).collect(),
             session_expiry: self.mqtt_session_expiry,
             denied_filters: self.mqtt_deny_filters.iter().flat_map(|list| list.split(',')).map(str::to_owned).collect(),
             topic_aliases: self.mqtt_topic_aliases,

@@ -4,12 +4,16 @@ use std::path::PathBuf;
 
 use clap::Args;
 use restante_broker::{PeerPort, Settings};
-use restante_runtime::tls::{IdentityFiles, PeerFiles, ServerFiles, ServerTls};
+use restante_runtime::tls::{
+    CertificateLogin, ClientAuth, ClientFiles, IdentityFiles, PeerFiles, ServerFiles, ServerTls,
+};
 
+use super::listeners::{Listener, Listeners};
+use crate::common::cluster_directory::server_identity_beside;
 use crate::common::failure::{Exit, Failure};
 use crate::common::values;
 
-/// TLS and the peer port.
+/// TLS, further listeners and the peer port.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "TLS and other servers")]
 pub struct TransportArgs {
@@ -25,10 +29,21 @@ pub struct TransportArgs {
     /// CA certificates (PEM) for clients. A client's certificate logs it in as the user in its common name
     #[arg(long, value_name = "FILE", env = "RESTANTE_CLIENT_CA")]
     client_ca: Option<PathBuf>,
+    /// Certificate revocation lists (PEM) for --client-ca
+    #[arg(long, value_name = "FILE", env = "RESTANTE_CLIENT_CRL")]
+    client_crl: Option<PathBuf>,
+    /// A further address for clients, with its own protocols and TLS settings, e.g. address=1883,plaintext=true
+    ///
+    /// Repeat the flag, or separate listeners with semicolons. `address` is HOST:PORT, or a port on the host of --listen.
+    /// `protocols` is mqtt by default, or any of mqtt+websocket+http+native. `plaintext=true` turns TLS off, but not logins.
+    /// `tls-cert` and `tls-key` default to the server's. `client-ca` and `client-crl` verify the certificates of clients:
+    /// `require-certificate=true` refuses a client without one, and `certificate-as-user=true` makes one a login.
+    #[arg(long, value_name = "SETTINGS", env = "RESTANTE_LISTENER")]
+    listener: Vec<Listeners>,
     /// CA certificates (PEM) for mutual TLS between servers. Any server certificate that they sign has full access
     #[arg(long, value_name = "FILE", env = "RESTANTE_PEER_CA")]
     peer_ca: Option<PathBuf>,
-    /// Certificate chain (PEM) to present to other servers [default: --tls-cert]
+    /// Certificate chain (PEM) to present to other servers [default: --tls-cert, or else the one from `restante init`]
     #[arg(long, value_name = "FILE", env = "RESTANTE_PEER_CERT")]
     peer_cert: Option<PathBuf>,
     /// Private key (PEM) of --peer-cert
@@ -49,12 +64,41 @@ fn usage(text: impl ToString) -> Failure {
     Failure::new(Exit::Usage, text.to_string())
 }
 
+/// Adds `listener` to `settings`, and its certificates to `files`.
+fn add_listener(
+    listener: &Listener,
+    settings: &mut Settings,
+    files: &mut ServerFiles,
+    insecure: bool,
+) -> Result<(), Failure> {
+    let (added, tls) = (listener.settings(&settings.listen), listener.files(files.clients.get(&None)));
+    let (address, has_auth) = (&added.address, settings.auth.is_some());
+    if *address == settings.listen || settings.listeners.iter().any(|other| other.address == *address) {
+        return Err(usage(format!("the listen address {address} is given twice")));
+    }
+    if !(has_auth || insecure || values::is_loopback(address)) {
+        return Err(usage(format!("cannot listen on the non-loopback address {address} without authentication"))
+            .hint("Pass --auth, or --insecure if everyone who can reach the port may have full access."));
+    }
+    if !has_auth && listener.client_auth.as_ref().is_some_and(|auth| auth.login != CertificateLogin::Never) {
+        return Err(usage("certificate-as-user has no effect without --auth"));
+    }
+    if let Some(tls) = tls {
+        files.clients.insert(Some(settings.listeners.len()), tls);
+    } else if !listener.is_plaintext && (has_auth || listener.client_auth.is_some()) {
+        return Err(usage(format!("the listener on {address} has no certificate"))
+            .hint("Give it tls-cert and tls-key, or plaintext=true if passwords may cross its network unencrypted."));
+    }
+    settings.listeners.push(added);
+    Ok(())
+}
+
 impl TransportArgs {
     /// Loads the certificates into `settings`, whose addresses and authentication must already be set. Unless `insecure`,
     /// fails if strangers could read traffic or use the server.
-    pub fn apply(&self, settings: &mut Settings, insecure: bool) -> Result<(), Failure> {
-        let files = self.files()?;
-        if files.client_ca.is_some() && settings.auth.is_none() {
+    pub fn apply(&self, settings: &mut Settings, mqtt_ports: &[u16], insecure: bool) -> Result<(), Failure> {
+        let mut files = self.files()?;
+        if self.client_ca.is_some() && settings.auth.is_none() {
             return Err(usage("--client-ca has no effect without --auth"));
         }
         if files.peers.is_some() && self.insecure_peers {
@@ -72,10 +116,29 @@ impl TransportArgs {
                  Or use --peer-port-offset with --insecure-peers, and let only your servers reach that port.",
             ));
         }
+        for listener in self.listener.iter().flat_map(|listeners| &listeners.0) {
+            add_listener(listener, settings, &mut files, insecure)?;
+        }
+        for port in mqtt_ports {
+            let listener = Listener::mqtt_port(*port, files.clients.get(&None));
+            add_listener(&listener, settings, &mut files, insecure)?;
+        }
         if files != ServerFiles::default() {
-            settings.tls = Some(ServerTls::load(files).map_err(usage)?);
+            settings.tls = Some(self.load(files)?);
         }
         Ok(())
+    }
+
+    /// Loads `files`. If other servers would reject `--tls-cert`, they get the certificate from `restante init`.
+    fn load(&self, mut files: ServerFiles) -> Result<ServerTls, Failure> {
+        if self.peer_cert.is_none()
+            && let Some(peers) = &mut files.peers
+            && let Some(identity) = server_identity_beside(&peers.ca)
+            && ServerTls::load(ServerFiles { peers: Some(peers.clone()), ..ServerFiles::default() }).is_err()
+        {
+            peers.identity = identity;
+        }
+        ServerTls::load(files).map_err(usage)
     }
 
     /// Whether clients connect with TLS, to this server or to a proxy.
@@ -107,7 +170,13 @@ impl TransportArgs {
             return Err(usage("--tls-by-proxy and --tls-cert exclude each other")
                 .hint("For a certificate that only other servers see, use --peer-cert and --peer-key."));
         }
-        Ok(ServerFiles { identity, client_ca: self.client_ca.clone(), peers })
+        if self.client_crl.is_some() && self.client_ca.is_none() {
+            return Err(usage("--client-crl needs --client-ca"));
+        }
+        let (crl, login) = (self.client_crl.clone(), CertificateLogin::Fallback);
+        let client_auth = self.client_ca.clone().map(|ca| ClientAuth { ca, crl, is_required: false, login });
+        let main = identity.map(|identity| (None, ClientFiles { identity, client_auth }));
+        Ok(ServerFiles { clients: main.into_iter().collect(), peers })
     }
 
     fn peer_port(&self, listen: &str) -> Result<Option<PeerPort>, Failure> {

@@ -39,3 +39,5 @@ podSecurityContext: { runAsUser: null, runAsGroup: null, fsGroup: null }
 extraEnv: [{ name: TZ, value: UTC }]
 extraVolumes: [{ name: audit, emptyDir: {} }]
 extraVolumeMounts: [{ name: audit, mountPath: /audit }]
+listeners:
+  - { name: mqtt-plain, port: 1883, protocols: [mqtt, websocket], plaintext: true }

@@ -188,7 +188,7 @@ impl Broker {
         let is = |address: &str| address.rsplit_once(':').is_some_and(|(known, _)| known.eq_ignore_ascii_case(host));
         is(&self.settings().listen)
             || self.has_server_address(is)
-            || self.settings().client_tls().is_some_and(|tls| tls.is_valid_for(host))
+            || self.settings().tls.as_ref().is_some_and(|tls| tls.is_valid_for(host))
     }
 
     /// Whether the address of any known server satisfies the predicate.

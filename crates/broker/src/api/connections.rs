@@ -33,8 +33,18 @@ pub enum Port {
     Clients,
     /// The port for other servers.
     Peers,
-    /// A further port for MQTT clients.
-    Mqtt,
+    /// A further port for clients, with its index among the listeners in the settings.
+    Listener(usize),
+}
+
+impl Port {
+    /// The index of the listener, if this is one.
+    pub fn listener(self) -> Option<usize> {
+        match self {
+            Self::Listener(index) => Some(index),
+            Self::Clients | Self::Peers => None,
+        }
+    }
 }
 
 /// Counts one inbound connection until it is dropped.
@@ -92,7 +102,7 @@ impl Drop for ConnectionPermit {
 }
 
 impl Broker {
-    /// Binds the listen address, and the peer port if there is one. The traffic of their connections is counted in the metrics.
+    /// Binds the listen address, the listeners and any peer port. The traffic of their connections is counted in the metrics.
     /// If an address has a host name, this waits until the name resolves to an address of this machine.
     ///
     /// # Errors
@@ -106,10 +116,12 @@ impl Broker {
             tracing::info!(address = listener.address(), "accepting other servers on the peer port");
             ports.push((Port::Peers, listener));
         }
-        for address in &settings.mqtt.listen {
-            let listener = bind(&*host.network, address).await?;
-            tracing::info!(address = listener.address(), "accepting MQTT clients");
-            ports.push((Port::Mqtt, listener));
+        for (index, further) in settings.listeners.iter().enumerate() {
+            let listener = bind(&*host.network, &further.address).await?;
+            let protocols = further.protocols.iter().map(|protocol| protocol.name()).collect::<Vec<_>>().join("+");
+            let tls = settings.requires_tls(Some(index));
+            tracing::info!(address = listener.address(), protocols, tls, "accepting clients");
+            ports.push((Port::Listener(index), listener));
         }
         tracing::info!(name = %settings.name, address = port.address(), data = disk.describe(), "listening");
         if settings.resolves_to_loopback(&port.address()) {
@@ -130,7 +142,7 @@ impl Broker {
         let (shared, holder) = (&self.0, Holder::new(peer));
         let admission = if self.settings().auth.is_some() {
             let pool = match port {
-                Port::Clients | Port::Mqtt => &shared.unauthenticated_slots,
+                Port::Clients | Port::Listener(_) => &shared.unauthenticated_slots,
                 Port::Peers => &shared.unauthenticated_peer_slots,
             };
             // Whether there is a slot for the connection depends on its user, which is not known yet.

@@ -5,8 +5,6 @@ use std::time::Duration;
 /// Settings of the MQTT adapter. The main port always serves MQTT.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MqttSettings {
-    /// Further addresses to listen on, as `host:port`. They serve only MQTT, with TLS if the client port has it.
-    pub listen: Vec<String>,
     /// How long the persistent session of an MQTT 3 client outlives its connection. MQTT 5 clients choose that themselves.
     pub session_expiry: Duration,
     /// Topic filters, in the MQTT spelling, that no client may subscribe to. They are compared as text.
@@ -21,7 +19,6 @@ pub struct MqttSettings {
 impl Default for MqttSettings {
     fn default() -> Self {
         Self {
-            listen: Vec::new(),
             session_expiry: Duration::from_secs(7 * 24 * 60 * 60),
             denied_filters: Vec::new(),
             topic_aliases: 0,

@@ -2,6 +2,7 @@
 
 use restante_runtime::tls::ServerTls;
 
+use crate::config::listener::ClientProtocol;
 use crate::config::settings::{Settings, SettingsError};
 
 /// Slots for connections that have not authenticated, as a fraction of the connection limit, and their bounds.
@@ -36,9 +37,19 @@ impl PeerPort {
 }
 
 impl Settings {
-    /// The server's certificates, if clients must use TLS.
+    /// The server's certificates, if clients must use TLS on the main port.
     pub fn client_tls(&self) -> Option<&ServerTls> {
-        self.tls.as_ref().filter(|tls| tls.is_for_clients())
+        self.tls.as_ref().filter(|tls| tls.is_for_clients(None))
+    }
+
+    /// Whether clients must use TLS on the listener with this index, or on the main port for `None`.
+    pub fn requires_tls(&self, listener: Option<usize>) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.is_for_clients(listener))
+    }
+
+    /// Whether the listener with this index, or the main port for `None`, serves `protocol`.
+    pub fn serves(&self, listener: Option<usize>, protocol: ClientProtocol) -> bool {
+        listener.is_none_or(|index| self.listeners.get(index).is_some_and(|it| it.protocols.contains(&protocol)))
     }
 
     /// The server's certificates, if other servers must use mutual TLS.

@@ -12,6 +12,7 @@ use restante_storage::CheckpointSettings;
 
 use crate::config::auth::AuthSettings;
 use crate::config::batch_limits::BatchLimits;
+use crate::config::listener::ListenerSettings;
 use crate::config::mqtt::MqttSettings;
 use crate::config::object_store::ObjectStoreSettings;
 use crate::config::proxy::{AllowLists, BasePath, TrustedProxies};
@@ -38,6 +39,8 @@ pub struct Settings {
     pub name: Name,
     /// The listen address, as `host:port`.
     pub listen: String,
+    /// Further addresses for clients.
+    pub listeners: Vec<ListenerSettings>,
     /// The cluster's servers, including this one.
     pub cluster: Vec<ServerAddress>,
     /// The server's failure domain, such as a rack or an availability zone. The leader spreads the voters over zones.
@@ -214,6 +217,7 @@ impl Settings {
         let mut settings = Self {
             name,
             listen: listen.into(),
+            listeners: Vec::new(),
             cluster,
             zone: None,
             max_voters: None,

@@ -16,6 +16,8 @@ use super::link::Link;
 #[derive(Clone)]
 pub(crate) struct Context {
     pub broker: Broker,
+    /// The index of the listener that accepted the connection, or `None` for the main port.
+    pub listener: Option<usize>,
     /// Whether the server had too many connections when it accepted this one.
     pub over_limit: bool,
     pub upgrade: UpgradeSlot,

@@ -14,7 +14,7 @@ use tokio_rustls::TlsConnector;
 
 use super::pem::{Pem, Source, provider};
 use super::stream::{Transport, into_connection};
-use super::verify::{AnyCertificate, describe, explain_handshake};
+use super::verify::{AnyCertificate, ServerVerifier, describe, explain_handshake};
 use super::{TlsError, TlsInfo};
 use crate::{BoxFuture, Connection, Listener, Network};
 
@@ -101,7 +101,8 @@ pub(super) fn client_config(
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| TlsError::Config(error.to_string()))?
-        .with_root_certificates(roots);
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(ServerVerifier::new(roots)));
     let mut config = match identity {
         Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
         None => builder.with_no_client_auth(),

@@ -18,7 +18,9 @@ pub enum TlsError {
     #[error("it rejected our TLS certificate, which {0}")]
     Rejected(CertificateProblem),
     /// The other side presented no certificate, but needs one.
-    #[error("it presented no TLS certificate, but needs one")]
+    #[error(
+        "it presented no TLS certificate, but needs one; give it one from a CA that this port trusts, or use another port"
+    )]
     NoCertificate,
     /// This side presented no certificate, but needs one.
     #[error("it requires a TLS client certificate, and none was presented")]
@@ -27,7 +29,10 @@ pub enum TlsError {
     #[error("it does not use TLS on this port; connect without TLS, or give the server a certificate")]
     NotTls,
     /// The two sides have no protocol version or algorithm in common.
-    #[error("it has no TLS version or algorithm in common with us ({0}); TLS 1.2 or 1.3 is required")]
+    #[error(
+        "it has no TLS version or algorithm in common with us ({0}); TLS 1.2 or 1.3 is required, with ECDHE and \
+         AES-GCM or ChaCha20. Update it, or terminate its TLS at a proxy"
+    )]
     Incompatible(String),
 }
 
@@ -47,8 +52,14 @@ pub enum CertificateProblem {
     /// It is a client's certificate where a server's is needed, or the reverse.
     #[error("has the wrong extended key usage: a server needs serverAuth, and a client needs clientAuth")]
     WrongUsage,
+    /// It is on a certificate revocation list.
+    #[error("has been revoked; issue a new one")]
+    Revoked,
+    /// Its form or one of its algorithms is not accepted. The text says which, and what to do.
+    #[error("{0}")]
+    Unsupported(String),
     /// Any other reason.
-    #[error("is invalid ({0})")]
+    #[error("is invalid ({0}); inspect it with `openssl x509 -text`, and see the log of the side that refused it")]
     Other(String),
 }
 

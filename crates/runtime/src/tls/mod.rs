@@ -9,7 +9,11 @@
 //! TLS never runs in a simulation, because its randomness does not come from the [`Runtime`](crate::Runtime).
 
 #[cfg(feature = "tls")]
+mod certificate;
+#[cfg(feature = "tls")]
 mod client;
+#[cfg(feature = "tls")]
+mod client_verifier;
 mod error;
 #[cfg(feature = "tls")]
 mod pem;
@@ -17,13 +21,17 @@ mod pem;
 mod server;
 #[cfg(feature = "tls")]
 mod stream;
+#[cfg(all(test, feature = "tls"))]
+mod tests;
 #[cfg(feature = "tls")]
 mod verify;
 
 #[cfg(feature = "tls")]
 pub use self::{
     client::{ClientTls, TlsNetwork, connect_unverified},
-    server::{Expiry, IdentityFiles, PeerFiles, ServerFiles, ServerTls, Trust},
+    server::{
+        CertificateLogin, ClientAuth, ClientFiles, Expiry, IdentityFiles, PeerFiles, ServerFiles, ServerTls, Trust,
+    },
     verify::describe as describe_certificate,
 };
 pub use error::{CertificateProblem, TlsError};
@@ -31,7 +39,7 @@ pub use error::{CertificateProblem, TlsError};
 /// What the TLS handshake established about the other end of a connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TlsInfo {
-    /// The other end's certificate, if it presented one.
+    /// The other end's certificate, if it presented one that identifies it.
     pub certificate: Option<VerifiedCertificate>,
 }
 
@@ -51,6 +59,8 @@ pub struct VerifiedCertificate {
     pub expires_at_ms: u64,
     /// Whether it was verified as a server's certificate. Otherwise it was verified against the CA for clients.
     pub is_server: bool,
+    /// Whether an MQTT client logs in with it even if it also sends a password.
+    pub overrides_password: bool,
 }
 
 /// Returns whether a connection that starts with these bytes starts a TLS handshake.

@@ -4,6 +4,7 @@
 //! Any other connection is a client's: it is asked for a certificate only if there is a CA for clients, and that
 //! certificate is verified against no other CA. So the two kinds of certificate never meet the same verifier.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt;
 use std::io;
@@ -14,17 +15,21 @@ use std::time::Duration;
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{Acceptor, NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::server::{
+    Acceptor, ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier,
+};
+use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_rustls::LazyConfigAcceptor;
 
-use super::TlsError;
+use super::certificate::server_flaw;
 use super::client::{client_config, handshake, host_of, server_name};
+use super::client_verifier::ClientVerifier;
 use super::pem::{Pem, Source, date, parse, provider, validity};
 use super::stream::{Transport, into_connection};
 use super::verify::{PeerVerifier, describe, explain, problem};
+use super::{TlsError, VerifiedCertificate};
 use crate::{Connection, Instant, WatchReceiver, WatchSender};
 
 /// The ALPN protocol name with which a server connects to another.
@@ -56,13 +61,44 @@ pub struct PeerFiles {
     pub ca: PathBuf,
 }
 
+/// When a client's certificate logs it in as the user in its common name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CertificateLogin {
+    /// The client needs other credentials as well.
+    Never,
+    /// If the client sends no other credentials.
+    Fallback,
+    /// Also if an MQTT client sends a password.
+    Always,
+}
+
+/// How a port treats the certificates of clients.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClientAuth {
+    /// The PEM file with the CAs that sign them.
+    pub ca: PathBuf,
+    /// A PEM file with certificate revocation lists.
+    pub crl: Option<PathBuf>,
+    /// Whether a client without a certificate is refused.
+    pub is_required: bool,
+    /// When a certificate is a login.
+    pub login: CertificateLogin,
+}
+
+/// The PEM files of one port for clients.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClientFiles {
+    /// What the server presents.
+    pub identity: IdentityFiles,
+    /// `None` if clients are not asked for a certificate.
+    pub client_auth: Option<ClientAuth>,
+}
+
 /// The PEM files of a server.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ServerFiles {
-    /// What the server presents to clients. `None` if clients do not use TLS.
-    pub identity: Option<IdentityFiles>,
-    /// The CAs that sign client certificates. `None` if clients are not asked for one.
-    pub client_ca: Option<PathBuf>,
+    /// The ports on which clients use TLS, by the index of their listener. `None` is the main port.
+    pub clients: BTreeMap<Option<usize>, ClientFiles>,
     /// `None` if servers do not use TLS with each other.
     pub peers: Option<PeerFiles>,
 }
@@ -81,9 +117,17 @@ pub struct Expiry {
 /// What the files of a [`ServerFiles`] held at one time.
 #[derive(PartialEq, Eq)]
 struct Contents {
-    identity: Option<(Pem, Pem)>,
-    client_ca: Option<Pem>,
+    clients: BTreeMap<Option<usize>, PortContents>,
     peers: Option<((Pem, Pem), Pem)>,
+}
+
+/// What the files of a [`ClientFiles`] held at one time.
+#[derive(PartialEq, Eq)]
+struct PortContents {
+    identity: (Pem, Pem),
+    ca: Option<Pem>,
+    crl: Option<Pem>,
+    requires_certificate: bool,
 }
 
 impl Contents {
@@ -91,28 +135,58 @@ impl Contents {
         let read = |path: &Path| Source::File(path.to_owned()).read();
         let identity = |files: &IdentityFiles| Ok::<_, TlsError>((read(&files.certificate)?, read(&files.key)?));
         let peers = |files: &PeerFiles| Ok::<_, TlsError>((identity(&files.identity)?, read(&files.ca)?));
-        Ok(Self {
-            identity: files.identity.as_ref().map(identity).transpose()?,
-            client_ca: files.client_ca.as_deref().map(read).transpose()?,
-            peers: files.peers.as_ref().map(peers).transpose()?,
-        })
+        let mut clients = BTreeMap::new();
+        for (listener, port) in &files.clients {
+            let auth = port.client_auth.as_ref();
+            let contents = PortContents {
+                identity: identity(&port.identity)?,
+                ca: auth.map(|auth| read(&auth.ca)).transpose()?,
+                crl: auth.and_then(|auth| auth.crl.as_deref()).map(read).transpose()?,
+                requires_certificate: auth.is_some_and(|auth| auth.is_required),
+            };
+            clients.insert(*listener, contents);
+        }
+        Ok(Self { clients, peers: files.peers.as_ref().map(peers).transpose()? })
     }
 
     fn expiries(&self) -> Result<Vec<Expiry>, TlsError> {
-        let files = [
-            ("server", self.identity.as_ref().map(|(certificate, _)| certificate)),
-            ("client_ca", self.client_ca.as_ref()),
-            ("peer", self.peers.as_ref().map(|((certificate, _), _)| certificate)),
-            ("peer_ca", self.peers.as_ref().map(|(_, ca)| ca)),
-        ];
+        let mut files = Vec::new();
+        for port in self.clients.values() {
+            files.push(("server", &port.identity.0));
+            files.extend(port.ca.as_ref().map(|ca| ("client_ca", ca)));
+        }
+        if let Some(((certificate, _), ca)) = &self.peers {
+            files.extend([("peer", certificate), ("peer_ca", ca)]);
+        }
         let mut expiries = Vec::new();
         for (role, pem) in files {
-            let Some(pem) = pem else { continue };
             let earliest = pem.certificates()?.iter().map(validity).min_by_key(|(_, until)| *until);
             let (valid_from, unix_seconds) = earliest.unwrap_or_default();
             expiries.push(Expiry { role, unix_seconds, valid_from, file: pem.origin.clone() });
         }
         Ok(expiries)
+    }
+}
+
+/// The certificates that a port can present.
+#[derive(Debug)]
+struct Identities {
+    usual: Arc<CertifiedKey>,
+    /// The certificate for other servers. A client gets it if it names that CA and not the usual one, so that the
+    /// context from `restante init` keeps working beside a certificate from another CA.
+    alternative: Option<Arc<CertifiedKey>>,
+}
+
+impl ResolvesServerCert for Identities {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let (Some(names), Some(alternative)) = (hello.certificate_authorities(), &self.alternative) else {
+            return Some(self.usual.clone());
+        };
+        let names: Vec<&[u8]> = names.iter().map(AsRef::as_ref).collect();
+        let is_named = |identity: &CertifiedKey| {
+            identity.cert.iter().filter_map(parse).any(|certificate| names.contains(&certificate.issuer().as_raw()))
+        };
+        Some(if !is_named(&self.usual) && is_named(alternative) { alternative.clone() } else { self.usual.clone() })
     }
 }
 
@@ -124,16 +198,13 @@ struct Accepting {
 }
 
 impl Accepting {
-    fn new(
-        identity: Arc<CertifiedKey>,
-        verifier: Arc<dyn ClientCertVerifier>,
-        alpn: &[&[u8]],
-    ) -> Result<Self, TlsError> {
+    fn new(identities: Identities, verifier: Arc<dyn ClientCertVerifier>, alpn: &[&[u8]]) -> Result<Self, TlsError> {
+        let identity = identities.usual.clone();
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| TlsError::Config(error.to_string()))?
             .with_client_cert_verifier(verifier.clone())
-            .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity.clone())));
+            .with_cert_resolver(Arc::new(identities));
         config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
         // A resumed session would skip the verification of certificates.
         config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -146,23 +217,37 @@ impl Accepting {
 struct Loaded {
     contents: Contents,
     expiries: Vec<Expiry>,
-    clients: Option<Accepting>,
+    clients: BTreeMap<Option<usize>, Accepting>,
     peers: Option<(Accepting, Arc<ClientConfig>)>,
 }
 
 impl Loaded {
     fn new(contents: Contents) -> Result<Self, TlsError> {
-        let Contents { identity, client_ca, peers } = &contents;
-        if let (Some(client_ca), Some((_, peer_ca))) = (client_ca, peers) {
-            check_separate(client_ca, peer_ca)?;
+        let peers = contents.peers.as_ref().map(|(identity, ca)| for_peers(identity, ca)).transpose()?;
+        let mut clients = BTreeMap::new();
+        for (listener, port) in &contents.clients {
+            if let (Some(client_ca), Some((_, peer_ca))) = (&port.ca, &contents.peers) {
+                check_separate(client_ca, peer_ca)?;
+            }
+            let alternative = peers.as_ref().map(|(accepting, _)| accepting.identity.clone());
+            clients.insert(*listener, for_clients(port, alternative)?);
         }
-        let clients = identity.as_ref().map(|identity| for_clients(identity, client_ca.as_ref())).transpose()?;
-        let peers = peers.as_ref().map(|(identity, ca)| for_peers(identity, ca)).transpose()?;
         Ok(Self { expiries: contents.expiries()?, contents, clients, peers })
     }
 
-    fn accepting(&self, is_peer: bool) -> Option<&Accepting> {
-        if is_peer { self.peers.as_ref().map(|(accepting, _)| accepting) } else { self.clients.as_ref() }
+    fn accepting(&self, listener: Option<usize>, is_peer: bool) -> Option<&Accepting> {
+        if is_peer { self.peers.as_ref().map(|(accepting, _)| accepting) } else { self.clients.get(&listener) }
+    }
+
+    /// Warns of the server's own certificates that only lenient clients accept.
+    fn warn_of_flaws(&self) {
+        let files = self.contents.clients.values().map(|port| &port.identity.0);
+        let flaws: BTreeMap<&str, &str> = files
+            .filter_map(|file| Some((file.origin.as_str(), server_flaw(file.certificates().ok()?.first()?)?)))
+            .collect();
+        for (file, flaw) in flaws {
+            tracing::warn!(file, "some clients will refuse this TLS certificate, because it {flaw}");
+        }
     }
 
     /// Fails if this would replace one of the server's own certificates by one that is not valid now.
@@ -195,16 +280,13 @@ impl Loaded {
     }
 }
 
-fn for_clients((certificate, key): &(Pem, Pem), ca: Option<&Pem>) -> Result<Accepting, TlsError> {
-    let verifier = match ca {
-        Some(ca) => WebPkiClientVerifier::builder_with_provider(ca.roots()?, provider())
-            // A client may authenticate with a token or a password instead.
-            .allow_unauthenticated()
-            .build()
-            .map_err(|error| ca.error(format_args!("cannot be used: {error}")))?,
+fn for_clients(port: &PortContents, alternative: Option<Arc<CertifiedKey>>) -> Result<Accepting, TlsError> {
+    let verifier: Arc<dyn ClientCertVerifier> = match &port.ca {
+        Some(ca) => Arc::new(ClientVerifier::new(ca, port.crl.as_ref(), port.requires_certificate)?),
         None => WebPkiClientVerifier::no_client_auth(),
     };
-    Accepting::new(certificate.with_key(key)?, verifier, &[])
+    let (certificate, key) = &port.identity;
+    Accepting::new(Identities { usual: certificate.with_key(key)?, alternative }, verifier, &[])
 }
 
 fn for_peers((certificate, key): &(Pem, Pem), ca: &Pem) -> Result<(Accepting, Arc<ClientConfig>), TlsError> {
@@ -218,12 +300,17 @@ fn for_peers((certificate, key): &(Pem, Pem), ca: &Pem) -> Result<(Accepting, Ar
                 rustls::Error::InvalidCertificate(error) => problem(error).to_string(),
                 other => format!("is invalid ({other})"),
             };
-            certificate.error(format_args!("would be rejected by servers that trust {}: it {reason}", ca.origin))
+            let cure = "Give the servers a certificate from that CA with --peer-cert and --peer-key";
+            certificate
+                .error(format_args!("would be rejected by servers that trust {}: it {reason}. {cure}", ca.origin))
         },
     )?;
     let mut connecting = client_config(roots, Some(identity.clone()))?;
     connecting.alpn_protocols = vec![PEER_ALPN.to_vec()];
-    Ok((Accepting::new(identity, Arc::new(verifier), &[PEER_ALPN])?, Arc::new(connecting)))
+    Ok((
+        Accepting::new(Identities { usual: identity, alternative: None }, Arc::new(verifier), &[PEER_ALPN])?,
+        Arc::new(connecting),
+    ))
 }
 
 fn verify(verifier: &dyn ClientCertVerifier, chain: &[CertificateDer<'_>], at: UnixTime) -> Result<(), rustls::Error> {
@@ -288,9 +375,9 @@ impl ServerTls {
         Arc::clone(&self.0.loaded.borrow_watched())
     }
 
-    /// Whether clients connect with TLS.
-    pub fn is_for_clients(&self) -> bool {
-        self.0.files.identity.is_some()
+    /// Whether clients connect with TLS to the listener with this index, or to the main port for `None`.
+    pub fn is_for_clients(&self, listener: Option<usize>) -> bool {
+        self.0.files.clients.contains_key(&listener)
     }
 
     /// Whether servers connect to each other with mutual TLS.
@@ -298,17 +385,20 @@ impl ServerTls {
         self.0.files.peers.is_some()
     }
 
-    /// Whether the certificate for clients is valid for `host`, a DNS name or an IP address.
+    /// Whether a certificate for clients is valid for `host`, a DNS name or an IP address.
     pub fn is_valid_for(&self, host: &str) -> bool {
         let loaded = self.loaded();
-        let leaf = loaded.clients.as_ref().and_then(|clients| clients.identity.cert.first());
-        let parsed = leaf.and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
-        parsed.zip(server_name(host).ok()).is_some_and(|(leaf, name)| verify_server_name(&leaf, &name).is_ok())
+        let Ok(name) = server_name(host) else { return false };
+        let mut leaves = loaded.clients.values().filter_map(|port| port.identity.cert.first());
+        leaves.any(|leaf| ParsedCertificate::try_from(leaf).is_ok_and(|leaf| verify_server_name(&leaf, &name).is_ok()))
     }
 
-    /// When the certificates in use expire.
+    /// When the first certificate of each role expires.
     pub fn expiries(&self) -> Vec<Expiry> {
-        self.loaded().expiries.clone()
+        let mut expiries = self.loaded().expiries.clone();
+        expiries.sort_by_key(|expiry| (expiry.role, expiry.unix_seconds));
+        expiries.dedup_by_key(|expiry| expiry.role);
+        expiries
     }
 
     /// Reads the files again and returns whether they have changed. Open connections keep their keys. Blocks.
@@ -322,6 +412,7 @@ impl ServerTls {
         }
         let new = Loaded::new(contents)?;
         new.check_replaces(&old)?;
+        new.warn_of_flaws();
         // Sending cannot fail, because `self` holds a receiver.
         let _ = self.0.replace.send(Arc::new(new));
         Ok(true)
@@ -330,6 +421,7 @@ impl ServerTls {
     /// Reloads the files whenever they change, and warns of certificates that are about to expire.
     pub async fn watch_files(self) -> Infallible {
         let (mut last_error, mut warned_at) = (None, None::<Instant>);
+        self.loaded().warn_of_flaws();
         loop {
             if warned_at.is_none_or(|at| crate::now() >= at + EXPIRY_WARNING_INTERVAL) {
                 warned_at = Some(crate::now());
@@ -353,17 +445,22 @@ impl ServerTls {
     }
 
     /// Performs the handshake on an accepted connection, from which `prefix` has already been read. The caller must
-    /// apply a timeout.
+    /// apply a timeout. `listener` is `None` for the main port and the peer port, which alone accept other servers.
     ///
     /// # Errors
     /// An I/O error, which may hold a [`TlsError`].
-    pub async fn accept(&self, prefix: &[u8], connection: Connection) -> io::Result<(Connection, Trust)> {
+    pub async fn accept(
+        &self,
+        listener: Option<usize>,
+        prefix: &[u8],
+        connection: Connection,
+    ) -> io::Result<(Connection, Trust)> {
         let peer = connection.peer.clone();
         let hello = LazyConfigAcceptor::new(Acceptor::default(), Transport::new(prefix, connection));
         let hello = hello.await.map_err(explain)?;
         let wants_peer = hello.client_hello().alpn().is_some_and(|mut names| names.any(|name| name == PEER_ALPN));
-        let is_peer = self.is_for_peers() && (wants_peer || !self.is_for_clients());
-        let config = self.loaded().accepting(is_peer).map(|accepting| accepting.config.clone());
+        let is_peer = listener.is_none() && self.is_for_peers() && (wants_peer || !self.is_for_clients(None));
+        let config = self.loaded().accepting(listener, is_peer).map(|accepting| accepting.config.clone());
         let config = config.ok_or_else(|| TlsError::Config("this server has no certificate".to_owned()))?;
         let stream = match hello.into_stream(config).into_fallible().await {
             Ok(stream) => stream,
@@ -373,8 +470,12 @@ impl ServerTls {
             }
         };
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-        let certificate = chain.first().map(|leaf| describe(leaf, is_peer));
-        let trust = Trust { loaded: self.0.loaded.clone(), chain, is_peer, verified_at: UnixTime::now() };
+        let auth = self.0.files.clients.get(&listener).and_then(|port| port.client_auth.as_ref());
+        let login = auth.filter(|_| !is_peer).map(|auth| auth.login);
+        let overrides_password = login == Some(CertificateLogin::Always);
+        let leaf = chain.first().filter(|_| login != Some(CertificateLogin::Never));
+        let certificate = leaf.map(|leaf| VerifiedCertificate { overrides_password, ..describe(leaf, is_peer) });
+        let trust = Trust { loaded: self.0.loaded.clone(), chain, listener, is_peer, verified_at: UnixTime::now() };
         Ok((into_connection(stream.into(), peer, certificate), trust))
     }
 
@@ -402,6 +503,7 @@ async fn linger(mut transport: Transport) {
 pub struct Trust {
     loaded: WatchReceiver<Arc<Loaded>>,
     chain: Vec<CertificateDer<'static>>,
+    listener: Option<usize>,
     is_peer: bool,
     verified_at: UnixTime,
 }
@@ -413,12 +515,12 @@ impl fmt::Debug for Trust {
 }
 
 impl Trust {
-    /// Resolves once a reload has removed the CA. Never resolves for a connection without a certificate.
+    /// Resolves once a reload has removed the CA or revoked the certificate. Never resolves without a certificate.
     pub async fn withdrawn(mut self) {
         while !self.chain.is_empty() && self.loaded.changed().await.is_ok() {
             let loaded = Arc::clone(&self.loaded.borrow_watched());
             let is_trusted = |by: &Accepting| verify(&*by.verifier, &self.chain, self.verified_at).is_ok();
-            if !loaded.accepting(self.is_peer).is_some_and(is_trusted) {
+            if !loaded.accepting(self.listener, self.is_peer).is_some_and(is_trusted) {
                 return;
             }
         }

@@ -1,11 +1,11 @@
-//! Verifies the certificates of other servers, and explains why a handshake failed.
+//! Verifies the certificates of servers, and explains why a handshake failed.
 
 use std::io;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -14,8 +14,12 @@ use rustls::{
     SignatureScheme,
 };
 
+use super::certificate::{server_flaw, unsupported, verify_tls12_signature, verify_tls13_signature};
 use super::pem::{date, parse, provider, validity};
 use super::{CertificateProblem, TIMED_SERIAL_PREFIX, TlsError, VerifiedCertificate};
+
+/// A client that trusts more CAs than this, such as the system's, does not name them in its handshake.
+const NAMED_CAS_MAX: usize = 4;
 
 /// Admits a connecting server. It presents the certificate with which it also accepts connections, so this verifies
 /// the serverAuth usage where the standard verifier would verify clientAuth.
@@ -49,6 +53,66 @@ impl ClientCertVerifier for PeerVerifier {
             |certificate| matches!(certificate.extended_key_usage(), Ok(Some(usage)) if usage.value.server_auth),
         );
         if is_for_servers { Ok(ClientCertVerified::assertion()) } else { Err(CertificateError::InvalidPurpose.into()) }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+/// Verifies a server as rustls does. It also names the trusted CAs to the server, which may have several certificates.
+#[derive(Debug)]
+pub(super) struct ServerVerifier {
+    roots: Arc<RootCertStore>,
+    names: Option<Vec<DistinguishedName>>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerVerifier {
+    pub fn new(roots: Arc<RootCertStore>) -> Self {
+        let names = (1..=NAMED_CAS_MAX).contains(&roots.len()).then(|| roots.subjects());
+        Self { roots, names, algorithms: provider().signature_verification_algorithms }
+    }
+}
+
+impl ServerCertVerifier for ServerVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if let Some(flaw) = server_flaw(end_entity) {
+            return Err(unsupported(flaw));
+        }
+        let parsed = ParsedCertificate::try_from(end_entity)?;
+        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, self.algorithms.all)?;
+        verify_server_name(&parsed, server_name)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn root_hint_subjects(&self) -> Option<&[DistinguishedName]> {
+        self.names.as_deref()
     }
 
     fn verify_tls12_signature(
@@ -135,7 +199,13 @@ pub fn describe(der: &[u8], is_server: bool) -> VerifiedCertificate {
     let expires_at_ms = not_after.saturating_mul(1000);
     let stated = stated.map(u64::from_be_bytes).filter(|at| *at <= expires_at_ms);
     let issued_at_ms = stated.unwrap_or(not_before.saturating_mul(1000));
-    VerifiedCertificate { common_name: common_name.unwrap_or_default(), issued_at_ms, expires_at_ms, is_server }
+    VerifiedCertificate {
+        common_name: common_name.unwrap_or_default(),
+        issued_at_ms,
+        expires_at_ms,
+        is_server,
+        overrides_password: false,
+    }
 }
 
 /// Like [`explain`], for an error during the handshake.
@@ -171,9 +241,8 @@ fn explain_alert(alert: AlertDescription) -> Option<TlsError> {
         AlertDescription::CertificateExpired => CertificateProblem::Expired(None),
         AlertDescription::BadCertificate => CertificateProblem::WrongHost(None),
         AlertDescription::UnsupportedCertificate => CertificateProblem::WrongUsage,
-        AlertDescription::CertificateUnknown | AlertDescription::CertificateRevoked => {
-            CertificateProblem::Other(format!("alert {alert:?}"))
-        }
+        AlertDescription::CertificateRevoked => CertificateProblem::Revoked,
+        AlertDescription::CertificateUnknown => CertificateProblem::Other(format!("alert {alert:?}")),
         AlertDescription::CertificateRequired => return Some(TlsError::CertificateRequired),
         AlertDescription::HandshakeFailure | AlertDescription::ProtocolVersion => {
             return Some(TlsError::Incompatible(format!("alert {alert:?}")));
@@ -206,6 +275,21 @@ pub(super) fn problem(error: &CertificateError) -> CertificateProblem {
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             CertificateProblem::WrongUsage
         }
+        CertificateError::Revoked => CertificateProblem::Revoked,
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => CertificateProblem::Unsupported(
+            "or one of its CAs uses an unsupported algorithm, such as SHA-1 or P-521; reissue it with SHA-256 and RSA, \
+             P-256 or P-384"
+                .to_owned(),
+        ),
+        CertificateError::Other(other) => match other.0.downcast_ref::<CertificateProblem>() {
+            Some(problem) => problem.clone(),
+            // rustls does not export the type of its verifier's errors.
+            None if format!("{:?}", other.0) == "UnsupportedCertVersion" => CertificateProblem::Unsupported(
+                "or an intermediate CA has X.509 version 1; trust that CA directly, or reissue it as version 3".to_owned(),
+            ),
+            None => CertificateProblem::Other(other.0.to_string()),
+        },
         other => CertificateProblem::Other(other.to_string()),
     }
 }

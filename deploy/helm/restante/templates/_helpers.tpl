@@ -122,5 +122,16 @@ restante/{{ .Release.Namespace }}/{{ include "restante.name" . }}
 {{- if and .Values.ingress.enabled (ne .Values.ingress.path "/") -}}
   {{- $_ = set $settings "base-path" (trimSuffix "/" .Values.ingress.path) -}}
 {{- end -}}
+{{- $listeners := list -}}
+{{- range .Values.listeners -}}
+  {{- $fields := list (printf "address=%d" (int .port)) -}}
+  {{- range $key, $value := omit . "name" "port" -}}
+    {{- $fields = append $fields (printf "%s=%s" $key (join "+" $value)) -}}
+  {{- end -}}
+  {{- $listeners = append $listeners (join "," $fields) -}}
+{{- end -}}
+{{- if $listeners -}}
+  {{- $_ = set $settings "listener" (join ";" $listeners) -}}
+{{- end -}}
 {{- toJson (mergeOverwrite $settings .Values.settings) -}}
 {{- end -}}

@@ -18,6 +18,11 @@ spec:
       port: {{ . }}
       targetPort: restante
     {{- end }}
+    {{- range .Values.listeners }}
+    - name: {{ .name }}
+      port: {{ .port }}
+      targetPort: {{ .name }}
+    {{- end }}
 ---
 apiVersion: v1
 kind: Service

@@ -92,6 +92,10 @@ spec:
           ports:
             - name: restante
               containerPort: 8080
+            {{- range .Values.listeners }}
+            - name: {{ .name }}
+              containerPort: {{ .port }}
+            {{- end }}
           # A server is live while it recovers or waits for the others, so neither of these two can interrupt that.
           startupProbe:
             httpGet: { path: /health/live, port: restante, scheme: {{ $scheme }} }
