@@ -23,6 +23,7 @@ pub mod init;
 pub mod job;
 pub mod login;
 pub mod mqtt;
+pub mod mqtt_import;
 pub mod namespace;
 pub mod object_store;
 mod offline_backup;

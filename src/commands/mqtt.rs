@@ -1,4 +1,4 @@
-//! `restante mqtt`: lists and deletes MQTT sessions and retained messages.
+//! `restante mqtt`: lists and deletes MQTT sessions and retained messages, and imports Mosquitto's users.
 
 use std::time::Duration;
 
@@ -9,18 +9,20 @@ use restante_proto::mqtt_topic::respell;
 use restante_proto::topic::Spelling;
 
 use crate::commands::consume;
+use crate::commands::mqtt_import::Import;
 use crate::common::confirm::Confirm;
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Failure};
 use crate::common::output::{self, Output, counted, grouped, human_duration, human_size};
 use crate::common::table::{Align, render};
 
-/// List and delete MQTT sessions and retained messages.
+/// Manage MQTT sessions and retained messages, and import users.
 ///
 /// Topics are written as in MQTT, with slashes. The --json output has their native spelling, with dots.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
+  restante mqtt import --password-file passwd --acl-file acl --dry-run
   restante mqtt sessions --offline
   restante mqtt end-session old-laptop
   restante mqtt retained list                       the first level of the topic tree
@@ -52,6 +54,14 @@ enum Command {
     /// Browse and delete retained messages
     #[command(subcommand)]
     Retained(Retained),
+    /// Create users and roles from the password and ACL files of Mosquitto 2.0 or 2.1
+    ///
+    /// The hashes are kept, so clients keep their passwords. A line that cannot be carried over exactly is reported with its
+    /// number, and never grants more than it did. The rest is imported, and the exit code is then 1.
+    ///
+    /// It is safe to interrupt the command and to run it again. It deletes nothing, and changes existing users and roles only
+    /// with --overwrite.
+    Import(Import),
 }
 
 #[derive(Debug, Subcommand)]
@@ -109,13 +119,17 @@ fn mqtt_spelling(name: &Name) -> String {
 
 impl Mqtt {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
-        connection.with_client(async |client| self.command.execute(client).await).await
+        match &self.command {
+            Command::Import(import) => import.run(connection).await,
+            command => connection.with_client(async |client| command.execute(client).await).await,
+        }
     }
 }
 
 impl Command {
     async fn execute(&self, client: &Client) -> Result<(), Failure> {
         match self {
+            Self::Import(_) => unreachable!("an import opens its own connections"),
             Self::Sessions { offline, output } => {
                 let mut sessions = client.mqtt_sessions().await.context("cannot list the sessions")?;
                 sessions.retain(|session| !offline || session.server.is_none());

@@ -1,6 +1,7 @@
 //! `restante user`: manages the users of a namespace.
 
 use clap::{Args, Subcommand};
+use restante_broker::generate_password;
 use restante_client::{Client, Credentials, Error, UserInfo};
 use restante_http::json;
 use restante_proto::{Name, limits};
@@ -24,6 +25,7 @@ use crate::common::{secrets, stats};
 Examples:
   restante user create resizer --role worker
   restante user create alice --role admin --password        prompt for a password
+  restante user create lamp --role app --generate-password  print a password for a device
   restante user create bob --role app --namespace acme
   restante user grant alice monitor
   restante user password                                    change your own password
@@ -51,6 +53,9 @@ enum Command {
         /// Read a password from stdin
         #[arg(long)]
         password_stdin: bool,
+        /// Print a random password. Logins with it need no slow hash, so use it for devices
+        #[arg(long, conflicts_with_all = ["password", "password_stdin"])]
+        generate_password: bool,
     },
     /// List the users
     List,
@@ -70,6 +75,9 @@ enum Command {
         /// Remove the password
         #[arg(long, requires = "name", conflicts_with = "password_stdin")]
         remove: bool,
+        /// Print a random password. Logins with it need no slow hash, so use it for devices
+        #[arg(long, requires = "name", conflicts_with_all = ["remove", "password_stdin"])]
+        generate: bool,
     },
     /// Lock a user out, but keep its roles and credentials
     Disable(Target),
@@ -138,9 +146,9 @@ impl User {
                 let name = name.context("cannot change the password")?;
                 return self.report("password_set", &name, format!("set the password of {name}"));
             }
-            Command::Create { password: false, password_stdin: false, .. } | Command::Password { remove: true, .. } => {
-                None
-            }
+            Command::Create { password: false, password_stdin: false, .. }
+            | Command::Password { remove: true, .. }
+            | Command::Password { generate: true, .. } => None,
             Command::Create { password_stdin, .. } | Command::Password { password_stdin, .. } => {
                 Some(check_length(secrets::new_password(*password_stdin)?)?)
             }
@@ -154,6 +162,16 @@ impl User {
         let output = Output { json: self.json };
         let cannot = |verb: &str, name: &Name| format!("cannot {verb} user {name}");
         match &self.command {
+            Command::Create { name, roles, generate_password: true, .. } => {
+                let (password, hash) = generate_password();
+                access.import_user(name, &strs(roles), &hash).await.context(cannot("create", name))?;
+                self.report_generated("created", name, password.expose())
+            }
+            Command::Password { name: Some(name), generate: true, .. } => {
+                let (password, hash) = generate_password();
+                access.import_password(name, &hash).await.context(cannot("change the password of", name))?;
+                self.report_generated("password_set", name, password.expose())
+            }
             Command::Create { name, roles, .. } => {
                 access.create_user(name, &strs(roles)).await.context(cannot("create", name))?;
                 if password.is_some() {
@@ -210,6 +228,12 @@ impl User {
                 self.report("deleted", name, format!("deleted user {name}"))
             }
         }
+    }
+
+    /// The text is the password alone, so that a script can capture it.
+    fn report_generated(&self, action: &str, name: &Name, password: &str) -> Result<(), Failure> {
+        let value = json!({ "action": action, "user": name, "password": password });
+        Output { json: self.json }.print(&value, |_| password.to_owned())
     }
 
     fn report(&self, action: &str, name: &Name, text: String) -> Result<(), Failure> {

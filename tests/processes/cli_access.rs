@@ -263,3 +263,24 @@ async fn consumer_outlives_its_token_if_the_source_has_a_new_one() {
     admin.open_anonymous_producer().await.unwrap().send("ann", "still here").await.unwrap().await.unwrap();
     assert_eq!(within("the message", consumer.next()).await.unwrap().unwrap().payload, "still here");
 }
+
+#[tokio::test]
+async fn imported_and_generated_passwords_log_in() {
+    let cluster = SecureCluster::start(1, "");
+    let (file, (short, hash)) = (tempfile::NamedTempFile::new().unwrap(), restante_proto::samples::PASSWORD_HASHES[0]);
+    let import = |flags: &str| run(cluster.command(&format!("mqtt import {flags} --password-file")).arg(file.path()));
+    fs::write(&file, format!("Hall Lamp:{hash}\n")).unwrap();
+    assert_eq!(import("--json --dry-run").json()["users"]["created"], 1);
+    assert_eq!(import("--json").json()["users"]["created"], 1);
+    assert_eq!(import("--json").json()["users"]["unchanged"], 1);
+    fs::write(&file, format!("Hall Lamp:{hash}\nadmin:{hash}\n")).unwrap();
+    import("--overwrite").fails(1, "1 problem");
+    let generated = cluster.run("user create meter --role app --generate-password").ok().trim_end().to_owned();
+    for (user, password, is_right) in
+        [("Hall Lamp", short, true), ("meter", generated.as_str(), true), ("admin", short, false)]
+    {
+        let credentials = Some(Credentials::password(user, password));
+        let settings = ClientSettings { credentials, timeout: TIMEOUT, ..cluster.settings() };
+        assert_eq!(Client::connect_with(settings).await.is_ok(), is_right, "{user}");
+    }
+}

@@ -16,6 +16,10 @@ pub(crate) fn describe(change: &AccessChange) -> String {
             let state = disabled.map(|disabled| if disabled { "disable" } else { "enable" }.to_owned());
             format!("update user {user}: {}", roles.into_iter().chain(state).collect::<Vec<_>>().join("; "))
         }
+        AccessChange::ImportUser { user, roles, .. } => {
+            format!("create user {user} with a password hash and roles {}", list(roles))
+        }
+        AccessChange::ImportPassword { user, .. } => format!("set the password hash of user {user}"),
         AccessChange::DeleteUser { user } => format!("delete user {user}"),
         AccessChange::CreateRole { role, permissions } => {
             format!("create role {role} with permissions {}", list(permissions))

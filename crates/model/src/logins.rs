@@ -44,7 +44,8 @@ impl Model {
     /// # Errors
     /// The user does not exist, has another password or is disabled.
     pub fn login_with_password(&self, name: &str, verify: impl FnOnce(&str) -> bool) -> Result<Login, AuthFailure> {
-        let (namespace, name) = name.split_once('/').unwrap_or((DEFAULT_NAMESPACE, name));
+        let qualified = name.split_once('/').filter(|(namespace, _)| self.namespace_id(namespace).is_some());
+        let (namespace, name) = qualified.unwrap_or((DEFAULT_NAMESPACE, name));
         let namespace = self.namespace_id(namespace).ok_or(AuthFailure::WrongPassword)?;
         let password = self.user(namespace, name).and_then(|user| user.password.as_ref());
         let (_, set_by) = password.filter(|(hash, _)| verify(hash)).ok_or(AuthFailure::WrongPassword)?;

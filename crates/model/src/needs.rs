@@ -296,6 +296,7 @@ fn access_change(change: &AccessChange) -> Need {
     match change {
         CreateUser { .. } | UpdateUser { .. } | DeleteUser { .. } => Need::Admin,
         CreateRole { .. } | UpdateRole { .. } | DeleteRole { .. } => Need::Admin,
+        ImportUser { .. } | ImportPassword { .. } => Need::Admin,
         RevokeToken { token } => Need::Token(*token),
         CreateNamespace { .. } | UpdateNamespace { .. } | DeleteNamespace { .. } => Need::ClusterAdmin,
         SetPasswordHash { .. } | AddToken { .. } | InstallAdminToken { .. } => Need::Server,
@@ -337,6 +338,7 @@ pub fn query(query: &Query) -> Vec<Need> {
         },
         Query::Access(query) => match query {
             AccessQuery::Users { .. } | AccessQuery::Roles { .. } | AccessQuery::Role(_) => vec![Need::Admin],
+            AccessQuery::HasPasswordHash { .. } => vec![Need::Admin],
             AccessQuery::User(user) => vec![Need::User(user.clone())],
             AccessQuery::Tokens { user, .. } | AccessQuery::Check { user, .. } => {
                 user.iter().cloned().map(Need::User).collect()

@@ -259,7 +259,8 @@ async fn open(
     let client = &session_name(&caller, client, requested == Some(0)).await?;
     caller.enter_session(client);
     let grants = caller.grants();
-    let may_persist = grants.allows(Action::Manage, Kind::Client, client) || (is_private_name(client) && grants.keeps_sessions());
+    let may_persist =
+        grants.allows(Action::Manage, Kind::Client, client) || (is_private_name(client) && grants.keeps_sessions());
     // Any user may connect without an id, but only for as long as the connection lasts.
     let is_temporary = is_assigned_name(client) && !may_persist;
     let window = connect.properties.receive_max.unwrap_or(u16::MAX).min(WINDOW_MAX);
@@ -311,7 +312,8 @@ async fn session_name(caller: &Caller, id: &Name, is_temporary: bool) -> Result<
         grants if grants.keeps_sessions() => grants,
         _ => Box::pin(caller.current_grants()).await?,
     };
-    let user = grants.actor().subject.as_ref().filter(|_| !may_use(&grants) && (is_temporary || grants.keeps_sessions()));
+    let user =
+        grants.actor().subject.as_ref().filter(|_| !may_use(&grants) && (is_temporary || grants.keeps_sessions()));
     Ok(user.map_or_else(|| id.clone(), |user| private_name(user, id)))
 }
 

@@ -110,6 +110,22 @@ pub enum AccessChange {
         /// The token's hash.
         hash: TokenHash,
     },
+    /// Creates a user with a password that was hashed elsewhere.
+    ImportUser {
+        /// The user's name.
+        user: Name,
+        /// Its roles, which must exist.
+        roles: Vec<Name>,
+        /// A hash in one of the formats of [`crate::password_hash`].
+        hash: String,
+    },
+    /// Replaces a user's password with one that was hashed elsewhere.
+    ImportPassword {
+        /// The user's name.
+        user: Name,
+        /// A hash in one of the formats of [`crate::password_hash`].
+        hash: String,
+    },
 }
 
 /// A change to a set.
@@ -210,6 +226,13 @@ pub enum AccessQuery {
         /// The permission.
         permission: Permission,
     },
+    /// Asks whether a user has exactly this hash, since no query returns a hash. It is answered by [`AccessAnswer::Check`].
+    HasPasswordHash {
+        /// The user's name.
+        user: Name,
+        /// A hash in one of the formats of [`crate::password_hash`].
+        hash: String,
+    },
 }
 
 /// The answer to an [`AccessQuery`].
@@ -231,7 +254,7 @@ pub enum AccessAnswer {
     Namespace(NamespaceInfo),
     /// The caller.
     Identity(Identity),
-    /// Whether the user has the permission.
+    /// Whether the user has the permission, or the hash.
     Check(bool),
 }
 

@@ -19,27 +19,44 @@ pub const TOKEN_PREFIX: &str = "rst_";
 
 /// A password or a token. Its `Debug` output hides it, and it has no `Display`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Secret(String);
+#[serde(transparent)]
+pub struct Secret {
+    text: String,
+    /// The bytes, if they are not UTF-8. Only MQTT carries such a password, so they are never encoded.
+    #[serde(skip)]
+    binary: Option<Box<[u8]>>,
+}
 
 impl Secret {
     /// Wraps a password or a token.
     pub fn new(text: impl Into<String>) -> Self {
-        Self(text.into())
+        Self { text: text.into(), binary: None }
+    }
+
+    /// Wraps a password that need not be UTF-8.
+    pub fn from_bytes(bytes: &[u8]) -> Self {
+        let text = String::from_utf8_lossy(bytes).into_owned();
+        Self { binary: (text.as_bytes() != bytes).then(|| bytes.into()), text }
+    }
+
+    /// The exact bytes of the secret. [`Self::expose`] replaces those that are not UTF-8.
+    pub fn as_bytes(&self) -> &[u8] {
+        self.binary.as_deref().unwrap_or(self.text.as_bytes())
     }
 
     /// Makes a token from bytes of a cryptographically secure generator: [`TOKEN_PREFIX`] and 64 hexadecimal digits.
     pub fn token(random: [u8; 32]) -> Self {
-        Self(format!("{TOKEN_PREFIX}{}", TokenHash(random)))
+        Self::new(format!("{TOKEN_PREFIX}{}", TokenHash(random)))
     }
 
     /// Whether it has the form of a [`Self::token`].
     pub fn is_token(&self) -> bool {
-        self.0.strip_prefix(TOKEN_PREFIX).is_some_and(|digits| digits.parse::<TokenHash>().is_ok())
+        self.text.strip_prefix(TOKEN_PREFIX).is_some_and(|digits| digits.parse::<TokenHash>().is_ok())
     }
 
     /// The secret itself.
     pub fn expose(&self) -> &str {
-        &self.0
+        &self.text
     }
 }
 

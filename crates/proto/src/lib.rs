@@ -17,6 +17,7 @@
 //! * [`operation`] and [`query`]: the changes and the reads that are requested once and answered once.
 //! * [`overview`] and [`history`]: sorted listings, and the rates, backlog and latency of the last hour.
 //! * [`auth`], [`permission`] and [`access`]: credentials, permissions, and the management of users and namespaces.
+//! * [`password_hash`]: the formats of stored and imported password hashes.
 //! * [`usage`]: what namespaces and users store, and their shares of the limits.
 //! * [`topic`]: topics and filters, in their native and MQTT spellings.
 //! * [`mqtt_topic`]: the inbox, queue or topic that an MQTT topic name stands for.
@@ -52,6 +53,7 @@ pub mod mismatch;
 pub mod mqtt_topic;
 pub mod operation;
 pub mod overview;
+pub mod password_hash;
 pub mod peer;
 pub mod permission;
 pub mod query;

@@ -451,6 +451,14 @@ pub const HELLO_BYTES_MAX: usize = 16 << 10;
 pub const PASSWORD_BYTES_MIN: usize = 8;
 /// Maximum size of a password, in bytes.
 pub const PASSWORD_BYTES_MAX: usize = 1024;
+/// Maximum size of an imported password hash, in bytes.
+pub const PASSWORD_HASH_BYTES_MAX: u32 = 512;
+/// Maximum number of iterations of an imported PBKDF2 hash.
+pub const PBKDF2_ITERATIONS_MAX: u32 = 1_000_000;
+/// Maximum memory of an imported Argon2id hash, in KiB. Mosquitto 2.1 uses 46 MiB.
+pub const ARGON2_MEMORY_KIB_MAX: u32 = 64 << 10;
+/// Maximum number of passes of an imported Argon2id hash.
+pub const ARGON2_PASSES_MAX: u32 = 10;
 /// Maximum size of a token's description, in bytes.
 pub const DESCRIPTION_BYTES_MAX: usize = 255;
 /// Maximum number of namespaces.
@@ -459,8 +467,8 @@ pub const NAMESPACES_MAX: u64 = 10_000;
 pub const USERS_MAX: u64 = 1_000_000;
 /// Number of deleted users per namespace, and of deleted namespaces, whose time of deletion is remembered by name.
 pub const TOMBSTONES_MAX: usize = 256;
-/// Maximum number of roles per namespace.
-pub const ROLES_MAX: u64 = 10_000;
+/// Maximum number of roles per namespace. Each user may have one of its own.
+pub const ROLES_MAX: u64 = USERS_MAX;
 /// Maximum number of roles per user, stored or claimed.
 pub const ROLES_PER_USER_MAX: usize = 16;
 /// Maximum number of permissions per role.

@@ -16,6 +16,7 @@ use crate::declaration::{Announced, Announcement, ReleaseChange};
 use crate::internal::is_reply_name;
 use crate::job::search::{JobAction, JobChange, JobFilter};
 use crate::limits;
+use crate::password_hash::PasswordHash;
 use crate::permission::{Action, Authorizer, Kind, Need, check_subscription, not_for_clients, on_address};
 use crate::queue::{LeaseStatus, Nack, QueueSetting, RetrySetting};
 use crate::quota::ClusterQuota;
@@ -587,6 +588,7 @@ impl Operation {
             | Self::PutSchedule { name, .. }
             | Self::Access(
                 AccessChange::CreateUser { user: name, .. }
+                | AccessChange::ImportUser { user: name, .. }
                 | AccessChange::CreateRole { role: name, .. }
                 | AccessChange::CreateNamespace { namespace: name, .. },
             ) => Some(name),
@@ -697,6 +699,8 @@ fn check_move(checker: &mut dyn Authorizer, (kind, from): (Kind, &str), to: &str
 fn check_access_change(checker: &mut dyn Authorizer, change: &AccessChange) -> Result<(), ErrorCode> {
     match change {
         AccessChange::CreateUser { .. }
+        | AccessChange::ImportUser { .. }
+        | AccessChange::ImportPassword { .. }
         | AccessChange::UpdateUser { .. }
         | AccessChange::DeleteUser { .. }
         | AccessChange::CreateRole { .. }
@@ -722,10 +726,13 @@ fn validate_access_change(change: &AccessChange) -> Result<(), ErrorCode> {
     let at_most = |count: usize, kind, limit: usize| {
         if count <= limit { Ok(()) } else { Err(ErrorCode::TooMany { kind, limit: limit as u64 }) }
     };
+    let importable = |hash: &str| PasswordHash::check(hash).map_err(|bad| ErrorCode::InvalidSetting(bad.to_string()));
     let roles = |count| at_most(count, AccessKind::Role, limits::ROLES_PER_USER_MAX);
     let permissions = |count| at_most(count, AccessKind::Permission, limits::PERMISSIONS_PER_ROLE_MAX);
     match change {
         AccessChange::CreateUser { roles: names, .. } => roles(names.len()),
+        AccessChange::ImportUser { roles: names, hash, .. } => roles(names.len()).and_then(|()| importable(hash)),
+        AccessChange::ImportPassword { hash, .. } => importable(hash),
         AccessChange::UpdateUser { roles: change, .. } => roles(change.as_ref().map_or(0, count)),
         AccessChange::CreateRole { permissions: list, .. } => permissions(list.len()),
         AccessChange::UpdateRole { permissions: change, .. } => permissions(count(change)),

@@ -7,6 +7,7 @@ use argon2::{Argon2, PasswordVerifier};
 use restante_broker::hash_token;
 use restante_model::{Model, Need};
 use restante_proto::auth::{Actor, AuthFailure, Credentials, Secret, TokenHash};
+use restante_proto::samples::PASSWORD_HASHES;
 use restante_proto::{AccessKind, ErrorCode, NamespaceId, Timestamp};
 
 use crate::history::Connect;
@@ -16,6 +17,9 @@ pub(super) fn is_hash_of(password: &Secret, hash: &str) -> bool {
     thread_local! {
         /// The checkers ask about the same few passwords in every state, and hashing is slow.
         static VERIFIED: RefCell<BTreeMap<(String, String), bool>> = const { RefCell::new(BTreeMap::new()) };
+    }
+    if let Some((imported, _)) = PASSWORD_HASHES.into_iter().find(|(_, known)| *known == hash) {
+        return password.expose() == imported;
     }
     let verify = || Argon2::default().verify_password(password.expose().as_bytes(), hash).is_ok();
     VERIFIED.with_borrow_mut(|known| *known.entry((password.expose().into(), hash.into())).or_insert_with(verify))

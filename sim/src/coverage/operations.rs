@@ -134,6 +134,8 @@ operations! {
     Operate(Op::Membership(_)) => "membership", FOR_OPERATOR;
 
     Operate(Op::Access(Change::CreateUser { .. })) => "create user";
+    Operate(Op::Access(Change::ImportUser { .. })) => "import user";
+    Operate(Op::Access(Change::ImportPassword { .. })) => "import password";
     Operate(Op::Access(Change::UpdateUser { .. })) => "update user";
     Operate(Op::Access(Change::DeleteUser { .. })) => "delete user";
     Operate(Op::Access(Change::CreateRole { .. })) => "create role";
@@ -192,6 +194,7 @@ operations! {
     Query { query: Q::Access(Ask::Namespaces { .. }), .. } => "query namespaces", FILTERED, INFALLIBLE;
     Query { query: Q::Access(Ask::Namespace(_)), .. } => "query namespace", FILTERED;
     Query { query: Q::Access(Ask::Identity), .. } => "query identity", FOR_ANYONE, INFALLIBLE;
+    Query { query: Q::Access(Ask::HasPasswordHash { .. }), .. } => "query password hash";
     Query { query: Q::Access(Ask::Check { .. }), .. } => "query check";
 }
 
@@ -205,7 +208,7 @@ pub(super) fn classes(action: &Action, outcome: &Outcome) -> Vec<Class> {
         }
         // Any call can get these, so they say nothing about this one.
         let is_general = mentions(&["Unauthenticated", "PermissionsChanged", "Connections", "Busy", "NoLeader"]);
-        // Over HTTP, any call finds out that its namespace was deleted or has too many connections.
+        // Any call finds out that its namespace was deleted and, over HTTP, that it has too many connections.
         let names_access = match action {
             Query {
                 query: Q::Access(Ask::Users { .. } | Ask::Roles { .. } | Ask::Namespaces { .. } | Ask::Identity),
@@ -213,7 +216,8 @@ pub(super) fn classes(action: &Action, outcome: &Outcome) -> Vec<Class> {
             } => false,
             action => matches!(action, Operate(Op::Access(_)) | Query { query: Q::Access(_), .. }),
         };
-        let is_general = is_general || error == "QuotaExceeded" || (error == "NotFound" && !names_access);
+        let lacks_namespace = error == "NotFound" || error["NotFound"]["kind"] == "Namespace";
+        let is_general = is_general || error == "QuotaExceeded" || (lacks_namespace && !names_access);
         (is_login || !is_general).then_some(Rejected)
     };
     let of_failure = |failure: &Failure| match failure {

@@ -225,6 +225,7 @@ fn administration() -> Vec<Case> {
         ("PATCH /v1/users/{user}", json!({ "disabled": true }), admin()),
         ("DELETE /v1/users/{user}", NONE, admin()),
         ("PUT /v1/users/{user}/password", json!({ "password": "correct horse" }), admin()),
+        ("PUT /v1/users/{user}/password-hash", json!({ "password_hash": restante_proto::samples::PASSWORD_HASHES[0].1 }), admin()),
         ("DELETE /v1/users/{user}/password", NONE, admin()),
         ("GET /v1/roles", NONE, admin()),
         ("POST /v1/roles", json!({ "name": "{new}" }), admin()),

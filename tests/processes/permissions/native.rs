@@ -238,7 +238,10 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
         (Operation::UpdateQuotas(vec![ClusterQuota::IdempotencyWindowMs(60_000)]), cluster_admin()),
         (Operation::DeleteObjects { user: None, resource: Resource::Queues, key: None, as_of: None }, admin()),
     ];
+    let imported = || restante_proto::samples::PASSWORD_HASHES[0].1.to_owned();
     let changes = [
+        (AccessChange::ImportUser { user: new(), roles: Vec::new(), hash: imported() }, admin()),
+        (AccessChange::ImportPassword { user: user(), hash: imported() }, admin()),
         (AccessChange::CreateUser { user: new(), roles: Vec::new() }, admin()),
         (AccessChange::UpdateUser { user: user(), roles: None, disabled: Some(true) }, admin()),
         (AccessChange::DeleteUser { user: user() }, admin()),
@@ -332,6 +335,7 @@ fn requests<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         (AccessQuery::Tokens { user: Some(user()), after: None, limit }, admin()),
         (AccessQuery::Namespaces { after: None, limit }, monitor().lists("{namespace}")),
         (AccessQuery::Namespace(names.namespace.clone()), monitor().lists("stored_bytes")),
+        (AccessQuery::HasPasswordHash { user: user(), hash: String::new() }, admin()),
         (AccessQuery::Identity, needs("")),
         (AccessQuery::Check { user: None, permission: Permission::Admin }, needs("")),
         (AccessQuery::Check { user: Some(user()), permission: Permission::Admin }, admin()),

@@ -136,11 +136,19 @@ fn check_attach(checker: &mut Checker<'_>, attach: &Attach<'_>, content: &[u8]) 
         ConsumerSource::Session { expiry_ms, will, .. } => {
             // A session that is new or private, and ends with its connection, gives access to nothing that others own.
             let is_new = is_assigned_name(name) && !is_private_name(name) && attach.expected.0 == 0;
-            if !(*expiry_ms == Some(0) && (is_new || checker.is_own_private_name(name))) {
+            let is_exempt = match expiry_ms {
+                Some(0) => is_new || checker.is_own_private_name(name),
+                _ => checker.grants().keeps_sessions() && checker.is_own_private_name(name),
+            };
+            if !is_exempt {
                 checker.require(Need::On(Action::Manage, Kind::Client, name))?;
                 checker.require(Need::On(Action::Consume, Kind::Client, name))?;
             }
-            will.iter().try_for_each(|will| check_send(checker, &Target::Topic(&will.topic), content))
+            will.iter().try_for_each(|will| match checker.grants().silences_denials() {
+                // The state machine discards a forbidden will when it is due.
+                true => checker.check_reply_addresses([content.len() as u32].into_iter(), content),
+                false => check_send(checker, &Target::Topic(&will.topic), content),
+            })
         }
     }
 }
@@ -258,6 +266,7 @@ fn check_query(checker: &mut Checker<'_>, query: &Query) -> Result<(), ErrorCode
             AccessQuery::Users { .. }
             | AccessQuery::Roles { .. }
             | AccessQuery::Role(_)
+            | AccessQuery::HasPasswordHash { .. }
             | AccessQuery::Tokens { user: None, .. } => Need::Admin,
             AccessQuery::User(user)
             | AccessQuery::Tokens { user: Some(user), .. }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use restante_proto::client::Reply;
-use restante_proto::{ClusterId, ErrorCode, ProducerId, limits};
+use restante_proto::{ClusterId, Epoch, ErrorCode, ProducerId, limits};
 use restante_runtime as runtime;
 use tokio::sync::Notify;
 
@@ -234,6 +234,14 @@ impl Pipeline {
         if let Some(outbox) = self.session.node.registry.lock().session(self.id) {
             outbox.defers_throttled_sends = defers;
         }
+    }
+
+    /// The epoch at which to open the session of `client`, if this server knows it as offline. It may be outdated.
+    pub fn offline_session_epoch(&self, client: &str) -> Option<Epoch> {
+        let namespace = self.session.namespace();
+        let state = self.session.node.replica.store.state_machine.lock();
+        let is_offline = !state.client(namespace, client)?.online;
+        is_offline.then(|| Epoch(state.latest_connection(namespace, client).0))
     }
 
     /// Frees the memory of past traffic. Call it when the connection has become idle.

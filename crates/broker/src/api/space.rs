@@ -119,6 +119,7 @@ fn is_neutral(operation: &Operation) -> bool {
             | Operation::Access(
                 AccessChange::UpdateUser { .. }
                     | AccessChange::SetPasswordHash { .. }
+                    | AccessChange::ImportPassword { .. }
                     | AccessChange::AddToken { kind: TokenKind::Session(_) | TokenKind::Ticket(_), .. }
             )
     )

@@ -6,6 +6,7 @@
 //! Permissions are not checked here, but in the gate.
 
 pub(crate) mod audit;
+pub(crate) mod hashes;
 pub(crate) mod incidents;
 pub(crate) mod jwt;
 mod passwords;

@@ -1,13 +1,19 @@
-//! Hashes and verifies passwords with Argon2id.
+//! Hashes new passwords with Argon2id, and verifies passwords.
+//!
+//! A slow hash waits for one of a few workers. A fast one, as generated and most imported passwords have, is computed in the
+//! caller's task, so a right password never waits for a slow hash. A wrong password costs a slow hash in either case, so that the
+//! time does not show whether a user exists.
 
-use argon2::{Algorithm, Argon2, Params, PasswordHasher, PasswordVerifier, Version};
+use argon2::{Algorithm, Argon2, Params, PasswordHasher, Version};
 use parking_lot::Mutex;
 use rand::Rng as _;
 use restante_proto::ErrorCode;
 use restante_proto::auth::{AuthFailure, Login, Proof, Secret};
 use restante_proto::limits::{PASSWORD_BYTES_MAX, PASSWORD_BYTES_MIN};
+use restante_proto::password_hash::{PasswordHash, Scheme};
 use restante_runtime as runtime;
 
+use super::hashes::is_hash_of;
 use super::recent::{Key, Recent, key_of};
 use super::throttle::{Attempt, Source, Throttle};
 use super::workers::Workers;
@@ -22,10 +28,14 @@ const QUEUE_MAX: usize = 64;
 const TWO_WORKERS_BYTES_MIN: u64 = 512 << 20;
 /// Number of wrong passwords per user and address whose repetitions count as no further guess.
 const FAILED_PASSWORDS_KEPT: usize = 8;
+/// Maximum number of iterations of a fast hash, and of all fast hashes between two turns of the other tasks.
+const FAST_ITERATIONS_MAX: u32 = 5000;
 
 pub(super) struct Passwords {
     cost: PasswordCost,
     workers: Workers,
+    /// The iterations of fast hashes since the other tasks last had a turn.
+    fast_iterations: tokio::sync::Mutex<u32>,
     history: Mutex<History>,
 }
 
@@ -53,12 +63,12 @@ struct Digest {
 impl Digest {
     fn new(password: &Secret) -> Self {
         let salt = new_salt();
-        Self { salt, digest: key_of(&[&salt, password.expose().as_bytes()]) }
+        Self { salt, digest: key_of(&[&salt, password.as_bytes()]) }
     }
 
     /// The comparison need not take constant time, because the salt is secret.
     fn matches(&self, password: &Secret) -> bool {
-        self.digest == key_of(&[&self.salt, password.expose().as_bytes()])
+        self.digest == key_of(&[&self.salt, password.as_bytes()])
     }
 }
 
@@ -67,11 +77,17 @@ struct Failed {
     password: Digest,
     /// What it has proved wrong for: a generation of the user's password, or none. `None` until it has been hashed.
     wrong_for: Option<Option<Proof>>,
+    /// The generation whose fast hash it does not match. It is rejected only after a slow hash, which sets `wrong_for`.
+    mismatches: Option<Proof>,
 }
 
 impl History {
     fn find_failed(&mut self, attempt: &Attempt, password: &Secret) -> Option<&mut Failed> {
         self.failed.get_mut(&attempt.pair)?.iter_mut().find(|it| it.password.matches(password))
+    }
+
+    fn is_mismatch(&mut self, attempt: &Attempt, password: &Secret, proof: Proof) -> bool {
+        self.find_failed(attempt, password).is_some_and(|it| it.mismatches == Some(proof))
     }
 
     /// Counts a failure, unless this user has recently failed with the same password from this address. A repetition tells
@@ -83,7 +99,10 @@ impl History {
             self.throttle.count_failure(attempt, runtime::now());
             failed.truncate(FAILED_PASSWORDS_KEPT - 1);
         }
-        failed.insert(0, known.unwrap_or_else(|| Failed { password: Digest::new(password), wrong_for: None }));
+        failed.insert(
+            0,
+            known.unwrap_or_else(|| Failed { password: Digest::new(password), wrong_for: None, mismatches: None }),
+        );
         self.failed.insert(attempt.pair, failed);
     }
 
@@ -129,7 +148,12 @@ impl Drop for Guess<'_> {
 impl Passwords {
     pub fn new(cost: PasswordCost, memory_limit: u64) -> Self {
         let slots = if memory_limit < TWO_WORKERS_BYTES_MIN { 1 } else { 2 };
-        Self { cost, workers: Workers::new(slots, QUEUE_MAX), history: Mutex::default() }
+        Self {
+            cost,
+            workers: Workers::new(slots, QUEUE_MAX),
+            fast_iterations: Default::default(),
+            history: Mutex::default(),
+        }
     }
 
     pub async fn hash(&self, password: &Secret) -> Result<String, RequestError> {
@@ -177,7 +201,13 @@ impl Passwords {
         if let Some(login) = known_login()? {
             return Ok(login);
         }
+        if let Some(login) = self.check_fast(stored(), &attempt, password).await? {
+            return Ok(login);
+        }
         let failure = catch_up.await.err().unwrap_or(rejected(AuthFailure::WrongPassword));
+        if let Some(login) = self.check_fast(stored(), &attempt, password).await? {
+            return Ok(login);
+        }
         // Repetitions are not throttled, so they must not cost a hash.
         let is_known_wrong = || {
             let proof = stored().map(|(_, login)| login.proof);
@@ -192,7 +222,10 @@ impl Passwords {
         if is_known_wrong() {
             return Err(failure);
         }
-        if let Some(login) = known_login()? {
+        // A mismatch of a fast hash has been counted, and must not be throttled by its own failure.
+        let is_counted =
+            stored().is_some_and(|(_, login)| self.history.lock().is_mismatch(&attempt, password, login.proof));
+        if !is_counted && let Some(login) = known_login()? {
             return Ok(login);
         }
         let mut guess = Guess { history: &self.history, attempt, password, is_right: None };
@@ -210,6 +243,50 @@ impl Passwords {
         history.verified.insert(attempt.pair, Verified { proof: login.proof, password: Digest::new(password) });
         Ok(login)
     }
+
+    /// Returns the login if the stored hash is a fast one, and is that of `password`.
+    async fn check_fast(
+        &self,
+        stored: Option<(String, Login)>,
+        attempt: &Attempt,
+        password: &Secret,
+    ) -> Result<Option<Login>, RequestError> {
+        let Some((hash, login)) = stored else { return Ok(None) };
+        let Some(hash) = PasswordHash::parse(&hash) else { return Ok(None) };
+        let Some(iterations) = fast_iterations(&hash) else { return Ok(None) };
+        // A fleet waits for this lock instead of in the runtime's queue, where it would delay heartbeats.
+        let mut spent = self.fast_iterations.lock().await;
+        if *spent + iterations > FAST_ITERATIONS_MAX {
+            tokio::task::yield_now().await;
+            *spent = 0;
+        }
+        let mut history = self.history.lock();
+        if history.is_mismatch(attempt, password, login.proof) {
+            return Ok(None);
+        }
+        // The logins ahead may have verified this password, or used up the attempts.
+        if history.check(attempt, Some(&login), password).map_err(rejected)? {
+            return Ok(Some(login));
+        }
+        *spent += iterations;
+        if is_hash_of(password, &hash) {
+            history.verified.insert(attempt.pair, Verified { proof: login.proof, password: Digest::new(password) });
+            return Ok(Some(login));
+        }
+        // It counts at once, because a client can tell from the delay that it was wrong.
+        history.count_failure(attempt, password);
+        history.find_failed(attempt, password).into_iter().for_each(|it| it.mismatches = Some(login.proof));
+        Ok(None)
+    }
+}
+
+/// The number of iterations of a hash, if it is a fast one.
+fn fast_iterations(hash: &PasswordHash) -> Option<u32> {
+    match hash.scheme {
+        Scheme::Sha512 => Some(1),
+        Scheme::Pbkdf2(iterations) => (iterations.get() <= FAST_ITERATIONS_MAX).then_some(iterations.get()),
+        Scheme::Argon2id { .. } => None,
+    }
 }
 
 fn new_salt() -> [u8; 16] {
@@ -222,18 +299,16 @@ fn hash(cost: PasswordCost, password: &Secret, salt: &[u8]) -> Result<String, ar
     let min = PasswordCost::MIN;
     let params = Params::new(cost.memory_kib.max(min.memory_kib), cost.iterations.max(min.iterations), 1, None)?;
     let hasher = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
-    Ok(hasher.hash_password_with_salt(password.expose().as_bytes(), salt)?.to_string())
+    Ok(hasher.hash_password_with_salt(password.as_bytes(), salt)?.to_string())
 }
 
-/// Without a stored hash it does the same work, so that the time does not show whether a user exists.
+/// Computes a slow hash even if none is stored, so that the time does not show whether a user exists.
 fn is_right(cost: PasswordCost, password: &Secret, stored: Option<&str>) -> bool {
-    match stored {
-        Some(stored) => Argon2::default().verify_password(password.expose().as_bytes(), stored).is_ok(),
-        None => {
-            let _ = std::hint::black_box(hash(cost, password, &[0; 16]));
-            false
-        }
+    let stored = stored.and_then(PasswordHash::parse);
+    if stored.as_ref().is_none_or(|stored| fast_iterations(stored).is_some()) {
+        let _ = std::hint::black_box(hash(cost, password, &[0; 16]));
     }
+    stored.is_some_and(|stored| is_hash_of(password, &stored))
 }
 
 #[cfg(test)]
@@ -298,6 +373,34 @@ mod tests {
         drop(worker);
         let changed = passwords.check(|| stored("another one", 2), ready(Ok(())), from("h:2"), &password).await;
         assert_eq!(changed, Err(rejected(AuthFailure::WrongPassword)));
+    }
+
+    /// A user with a fast hash of the password `1234`.
+    fn imported() -> Option<(String, Login)> {
+        stored(RIGHT, 1).map(|(_, login)| (restante_proto::samples::PASSWORD_HASHES[0].1.to_owned(), login))
+    }
+
+    #[tokio::test]
+    async fn fleet_with_fast_hashes_needs_no_worker_or_leader_and_lets_other_tasks_run() {
+        let (passwords, password) = (passwords(), Secret::new("1234"));
+        let _worker = passwords.workers.acquire(false).await.unwrap();
+        let log_in =
+            |n: usize| passwords.check(imported, pending(), Attempt::new(&n.to_string(), Source::of("h:1")), &password);
+        assert!((0..60).any(|n| log_in(n).now_or_never().is_none()));
+        assert!(join_all((100..200).map(log_in)).await.iter().all(Result::is_ok));
+    }
+
+    #[tokio::test]
+    async fn wrong_password_for_a_fast_hash_waits_for_a_slow_one_and_counts_at_once() {
+        let passwords = passwords();
+        let check =
+            async |password: &str| passwords.check(imported, ready(Ok(())), from("h:1"), &Secret::new(password)).await;
+        assert_eq!(check("wrong").await, Err(rejected(AuthFailure::WrongPassword)));
+        let _worker = passwords.workers.acquire(false).await.unwrap();
+        for guess in 0..9 {
+            assert!(check(&guess.to_string()).now_or_never().is_none());
+        }
+        assert!(is_throttled(&check("1234").await));
     }
 
     #[tokio::test]

@@ -6,7 +6,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use restante_proto::auth::split_login_name;
+use restante_proto::auth::{DEFAULT_NAMESPACE, split_login_name};
 use restante_runtime::Instant;
 
 use super::recent::{Key, Recent, key_of};
@@ -84,7 +84,11 @@ pub(super) struct Attempt {
 
 impl Attempt {
     pub fn new(login_name: &str, source: Source) -> Self {
-        let (namespace, name) = split_login_name(login_name);
+        // `a/b` and `default/a/b` may be the same user.
+        let (namespace, name) = match split_login_name(login_name) {
+            (DEFAULT_NAMESPACE, name) => split_login_name(name),
+            other => other,
+        };
         let user = key_of(&[namespace.as_bytes(), name.as_bytes()]);
         Self { pair: key_of(&[&user, &source.0]), user, source }
     }

@@ -161,6 +161,30 @@ impl Access {
         self.client.request(|session, now, token| session.admin_request(now, request, token)).await.map(drop)
     }
 
+    /// Creates a user with a password that was [hashed elsewhere](restante_proto::password_hash), such as by Mosquitto.
+    ///
+    /// # Errors
+    /// As for [`Access::create_user`], or `InvalidSetting` if the hash is malformed or too costly.
+    pub async fn import_user(&self, user: &str, roles: &[&str], hash: &str) -> Result<(), Error> {
+        self.change(AccessChange::ImportUser { user: Name::new(user)?, roles: names(roles)?, hash: hash.into() }).await
+    }
+
+    /// Replaces a user's password with one that was hashed elsewhere, which closes the connections that used the old one.
+    ///
+    /// # Errors
+    /// `NotFound`, or `InvalidSetting` if the hash is malformed or too costly.
+    pub async fn import_password(&self, user: &str, hash: &str) -> Result<(), Error> {
+        self.change(AccessChange::ImportPassword { user: Name::new(user)?, hash: hash.into() }).await
+    }
+
+    /// Returns whether exactly this hash is stored for a user.
+    ///
+    /// # Errors
+    /// `NotFound`.
+    pub async fn has_password_hash(&self, user: &str, hash: &str) -> Result<bool, Error> {
+        self.get(AccessQuery::HasPasswordHash { user: Name::new(user)?, hash: hash.into() }, answer!(Check)).await
+    }
+
     /// Deletes a user with its tokens, and closes its connections.
     ///
     /// # Errors

@@ -69,6 +69,9 @@ impl Model {
                 monitors_cluster,
                 administers_cluster: self.meets(actor, &Need::ClusterAdmin),
             }),
+            AccessQuery::HasPasswordHash { user, hash } => {
+                AccessAnswer::Check(own.user(user)?.password.iter().any(|(stored, _)| stored == hash))
+            }
             AccessQuery::Check { user: None, permission } => AccessAnswer::Check(self.includes(actor, permission)),
             AccessQuery::Check { user: Some(name), permission } => {
                 let subject = own.user(name).map(|_| Some(self.stored_user(actor.namespace, name)))?;

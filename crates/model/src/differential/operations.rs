@@ -215,6 +215,9 @@ impl Draw<'_> {
             ),
         };
         match dice.below(17) {
+            0 if self.flag() => {
+                AccessChange::ImportUser { user, roles: dice.some(|| self.role()), hash: "imported".into() }
+            }
             0 => AccessChange::CreateUser { user, roles: dice.some(|| self.role()) },
             1 => AccessChange::UpdateUser {
                 user,
@@ -222,6 +225,7 @@ impl Draw<'_> {
                 disabled: dice.maybe(|| self.flag()),
             },
             2 => AccessChange::DeleteUser { user },
+            3 if self.flag() => AccessChange::ImportPassword { user, hash: "imported".into() },
             3 => AccessChange::SetPasswordHash { user, hash: dice.maybe(|| "hash".into()) },
             4 => AccessChange::CreateRole { role, permissions: dice.some(|| self.permission()) },
             5 => AccessChange::UpdateRole { role, permissions: self.list_change(|| self.permission()) },

@@ -86,6 +86,7 @@ impl Draw<'_> {
         let (dice, limit) = (self.dice, self.limit());
         match dice.below(12) {
             0 => AccessQuery::Users { after: dice.rarely(|| self.user()), limit },
+            1 if dice.one_in(2) => AccessQuery::HasPasswordHash { user: self.user(), hash: "imported".into() },
             1 => AccessQuery::User(self.user()),
             2 => AccessQuery::Roles { after: dice.rarely(|| self.role()), limit },
             3 => AccessQuery::Role(self.role()),

@@ -112,6 +112,14 @@ impl Model {
                 own.user(&user)?;
                 own.users[&user].password = hash.map(|hash| (hash, call.id));
             }
+            ImportUser { user, roles, hash } => {
+                self.change_access(call, CreateUser { user: user.clone(), roles })?;
+                self.namespaces[&id].users[&user].password = Some((hash, call.id));
+                return Ok(());
+            }
+            ImportPassword { user, hash } => {
+                return self.change_access(call, SetPasswordHash { user, hash: Some(hash) });
+            }
             DeleteUser { user } => {
                 own.users.take(&user).ok_or_else(|| not_found(AccessKind::User, &user))?;
                 own.deleted_users.all.push((user.clone(), self.now.utc));

@@ -55,6 +55,7 @@ impl Release {
             ("QueueSetting", "GroupConcurrencyLimit" | "PrivateJobs") => Self::V0_3,
             ("Operation", "ChangeJobs" | "PauseQueue") | ("Outcome", "Changed") => Self::V0_3,
             ("Query" | "Answer", "Jobs" | "JobDetails" | "JobQueues" | "Dependencies" | "Tasks") => Self::V0_3,
+            ("AccessChange", "ImportUser" | "ImportPassword") | ("AccessQuery", "HasPasswordHash") => Self::V0_3,
             _ => Self::V0_2,
         }
     }

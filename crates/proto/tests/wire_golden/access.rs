@@ -69,7 +69,7 @@ goldens!(failures, "auth-failures.hex", AuthFailure:
 
 goldens!(changes, "access-changes.hex", AccessChange:
     CreateUser, UpdateUser, DeleteUser, CreateRole, UpdateRole, DeleteRole, RevokeToken, CreateNamespace,
-    UpdateNamespace, DeleteNamespace, SetPasswordHash, AddToken, InstallAdminToken;
+    UpdateNamespace, DeleteNamespace, SetPasswordHash, AddToken, InstallAdminToken, ImportUser, ImportPassword;
     [
         AccessChange::CreateUser { user: name("alice"), roles: vec![name("app")] },
         AccessChange::UpdateUser { user: name("alice"), roles: Some(ListChange::Replace(vec![])), disabled: Some(true) },
@@ -96,10 +96,12 @@ goldens!(changes, "access-changes.hex", AccessChange:
         add_token(TokenKind::Ticket, Proof::Certificate),
         add_token(TokenKind::Ticket, Proof::Jwt),
         AccessChange::InstallAdminToken { hash: HASH },
+        AccessChange::ImportUser { user: name("alice"), roles: vec![name("app")], hash: "$7$".to_owned() },
+        AccessChange::ImportPassword { user: name("alice"), hash: "$7$".to_owned() },
     ]
 );
 
-goldens!(queries, "access-queries.hex", AccessQuery: Users, User, Roles, Role, Tokens, Namespaces, Namespace, Identity, Check; [
+goldens!(queries, "access-queries.hex", AccessQuery: Users, User, Roles, Role, Tokens, Namespaces, Namespace, Identity, Check, HasPasswordHash; [
     AccessQuery::Users { after: Some(name("alice")), limit: 300 },
     AccessQuery::User(name("alice")),
     AccessQuery::Roles { after: Some(name("app")), limit: 300 },
@@ -109,6 +111,7 @@ goldens!(queries, "access-queries.hex", AccessQuery: Users, User, Roles, Role, T
     AccessQuery::Namespace(name("acme")),
     AccessQuery::Identity,
     AccessQuery::Check { user: Some(name("alice")), permission: Permission::Admin },
+    AccessQuery::HasPasswordHash { user: name("alice"), hash: "$7$".to_owned() },
 ]);
 
 goldens!(answers, "access-answers.hex", AccessAnswer: Users, User, Roles, Role, Tokens, Namespaces, Namespace, Identity, Check; {

@@ -76,7 +76,7 @@ pub(crate) struct User {
     /// In name order.
     pub roles: Vec<Name>,
     pub disabled: bool,
-    /// The password's hash as a PHC string, and the id of the command that set it.
+    /// The password's [hash](restante_proto::password_hash), and the id of the command that set it.
     pub password: Option<(String, u64)>,
     /// A certificate that was issued before this time may be that of an earlier user of the same name.
     pub certificates_from: Timestamp,

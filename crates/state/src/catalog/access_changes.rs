@@ -6,8 +6,7 @@ use std::fmt::Display;
 use restante_proto::access::{ADMIN, AccessChange, ListChange, NamespaceQuota, NamespaceQuotas, TokenKind};
 use restante_proto::auth::{TokenHash, TokenId};
 use restante_proto::limits::{
-    NAMESPACES_MAX, OBJECT_COST_BYTES, PERMISSIONS_PER_ROLE_MAX, ROLES_MAX, ROLES_PER_USER_MAX, TOKENS_PER_USER_MAX,
-    USERS_MAX,
+    NAMESPACES_MAX, OBJECT_COST_BYTES, PERMISSIONS_PER_ROLE_MAX, ROLES_PER_USER_MAX, TOKENS_PER_USER_MAX, USERS_MAX,
 };
 use restante_proto::permission::Permission;
 use restante_proto::{AccessKind, ErrorCode, Id, Name, NameKind, NamespaceId, Timestamp};
@@ -82,6 +81,14 @@ impl Namespace {
         missing.map(|role| not_found(AccessKind::Role, role)).map_or(Ok(roles), Err)
     }
 
+    fn create_user(&mut self, name: &Name, roles: Vec<Name>, id: Id, now: Timestamp) -> Result<&mut User, ErrorCode> {
+        check_new(AccessKind::User, name, self.users.contains_key(name), self.users.len(), USERS_MAX)?;
+        let roles = self.changed_roles(&[], ListChange::Replace(roles))?;
+        let certificates_from = self.record.deleted_users.deleted_at(name);
+        let user = User { id: id.0, roles, disabled: false, password: None, certificates_from, created_at: now };
+        Ok(self.users.entry(name.clone()).or_insert(user))
+    }
+
     fn user_mut(&mut self, name: &Name) -> Result<&mut User, ErrorCode> {
         self.users.get_mut(name).ok_or_else(|| not_found(AccessKind::User, name))
     }
@@ -102,33 +109,14 @@ impl Catalog {
         change: AccessChange,
         emit: EffectSink<'_>,
     ) -> Result<(), RequestError> {
-        let (id, now) = (context.namespace(), self.utc);
+        let (id, now, roles_max) = (context.namespace(), self.utc, self.rules().roles_max());
         if let added @ 1.. = self.bytes_added_by(id, &change) {
             self.check_access_storage(context.acting, added)?;
         }
         let namespace = self.access.namespaces.get_mut(&id).ok_or_else(|| not_found(AccessKind::Namespace, id.0))?;
         let key = match change {
             AccessChange::CreateUser { user, roles } => {
-                check_new(
-                    AccessKind::User,
-                    &user,
-                    namespace.users.contains_key(&user),
-                    namespace.users.len(),
-                    USERS_MAX,
-                )?;
-                let roles = namespace.changed_roles(&[], ListChange::Replace(roles))?;
-                let certificates_from = namespace.record.deleted_users.deleted_at(&user);
-                namespace.users.insert(
-                    user.clone(),
-                    User {
-                        id: context.id.0,
-                        roles,
-                        disabled: false,
-                        password: None,
-                        certificates_from,
-                        created_at: now,
-                    },
-                );
+                namespace.create_user(&user, roles, context.id, now)?;
                 // A user of an identity provider with this name loses its `${user}` permissions.
                 AccessKey::User(id, user)
             }
@@ -143,6 +131,14 @@ impl Catalog {
                 namespace.user_mut(&user)?.password = hash.map(|hash| (hash, context.id.0));
                 AccessKey::User(id, user)
             }
+            AccessChange::ImportUser { user, roles, hash } => {
+                namespace.create_user(&user, roles, context.id, now)?.password = Some((hash, context.id.0));
+                AccessKey::User(id, user)
+            }
+            AccessChange::ImportPassword { user, hash } => {
+                namespace.user_mut(&user)?.password = Some((hash, context.id.0));
+                AccessKey::User(id, user)
+            }
             AccessChange::DeleteUser { user } => {
                 namespace.users.remove(&user).ok_or_else(|| not_found(AccessKind::User, &user))?;
                 namespace.record.deleted_users.record_deletion(&user, now);
@@ -151,7 +147,7 @@ impl Catalog {
                 AccessKey::User(id, user)
             }
             AccessChange::CreateRole { role, permissions } => {
-                check_new(AccessKind::Role, &role, namespace.role(&role).is_some(), namespace.roles.len(), ROLES_MAX)?;
+                check_new(AccessKind::Role, &role, namespace.role(&role).is_some(), namespace.roles.len(), roles_max)?;
                 let change = ListChange::Replace(permissions);
                 namespace
                     .roles
@@ -203,9 +199,9 @@ impl Catalog {
     /// The most that a change adds to the storage of the namespace `id`, in bytes.
     fn bytes_added_by(&self, id: NamespaceId, change: &AccessChange) -> u64 {
         match change {
-            AccessChange::CreateUser { .. } | AccessChange::AddToken { kind: TokenKind::Api { .. }, .. } => {
-                OBJECT_COST_BYTES
-            }
+            AccessChange::CreateUser { .. }
+            | AccessChange::ImportUser { .. }
+            | AccessChange::AddToken { kind: TokenKind::Api { .. }, .. } => OBJECT_COST_BYTES,
             AccessChange::CreateRole { permissions, .. } => role_bytes(permissions),
             AccessChange::UpdateRole { permissions: ListChange::Add(added), .. } => role_bytes(added) - role_bytes(&[]),
             AccessChange::UpdateRole { role, permissions: ListChange::Replace(new) } => {

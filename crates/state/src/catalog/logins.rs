@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use restante_proto::access::TokenKind;
-use restante_proto::auth::{Actor, AuthFailure, Login, Proof, Subject, TokenHash, UserKind, split_login_name};
+use restante_proto::auth::{
+    Actor, AuthFailure, DEFAULT_NAMESPACE, Login, Proof, Subject, TokenHash, UserKind, split_login_name,
+};
 use restante_proto::permission::Grants;
 use restante_proto::{Id, Name, NamespaceId, Timestamp};
 
@@ -49,7 +51,11 @@ impl Access {
 
     /// See [`crate::StateMachine::login_with_password`].
     pub(crate) fn login_with_password(&self, login_name: &str) -> Option<(String, Login)> {
-        let (subject, user) = self.stored_user(login_name)?;
+        let (subject, user) = match self.namespace_id(split_login_name(login_name).0) {
+            Some(_) => self.stored_user(login_name)?,
+            // An imported user may have a slash in its name.
+            None => self.stored_user(&format!("{DEFAULT_NAMESPACE}/{login_name}"))?,
+        };
         let (hash, generation) = user.password.clone()?;
         Some((hash, Login { subject, proof: Proof::Password { generation }, expires_at: None }))
     }
@@ -124,7 +130,11 @@ impl Access {
         let roles = home.flat_map(|home| home.roles_of(subject).iter().filter_map(|role| home.role(role)));
         // `${user}` would give a user of an identity provider the objects of the stored user with the same name.
         let is_name_taken = subject.is_external() && self.user(subject.namespace, &subject.name).is_some();
-        Grants::new(namespace, subject.clone(), roles.flatten().filter(|it| !(is_name_taken && it.has_placeholder())))
+        Grants::new(
+            namespace,
+            subject.clone(),
+            roles.flatten().filter(|it| !(is_name_taken && it.grants_by_user_name())),
+        )
     }
 
     pub(crate) fn grants_of_actor(&self, Actor { namespace, subject }: &Actor) -> Grants {
@@ -137,6 +147,14 @@ impl Access {
         let home = self.namespaces.get(&subject.namespace).into_iter();
         let roles = home.flat_map(|home| home.roles_of(subject).iter().filter_map(|role| home.role(role)));
         roles.map(|permissions| permissions.len() as u64).sum()
+    }
+
+    /// Whether the MQTT sessions of `actor` can have different permissions.
+    pub(crate) fn depends_on_client_id(&self, actor: &Actor) -> bool {
+        let Some(subject) = &actor.subject else { return false };
+        let home = self.namespaces.get(&subject.namespace).into_iter();
+        let roles = home.flat_map(|home| home.roles_of(subject).iter().filter_map(|role| home.role(role)));
+        roles.flatten().any(|permission| permission.depends_on_client_id())
     }
 
     pub(crate) fn is_admin(&self, actor: &Actor) -> bool {

@@ -59,6 +59,11 @@ impl StateMachine {
         self.catalog.producers.key(id).map(|key| self.catalog.is_session_producer(key))
     }
 
+    /// The producer of the latest connection of a client's session, or 0 if it has no session.
+    pub fn latest_connection(&self, namespace: NamespaceId, client: &str) -> ProducerId {
+        self.catalog.latest_connection(self.catalog.destinations.key_of(namespace, client))
+    }
+
     /// The ids of all namespaces.
     pub fn namespaces(&self) -> impl Iterator<Item = NamespaceId> {
         self.catalog.access.namespaces.keys().copied()
@@ -103,7 +108,7 @@ impl StateMachine {
         self.catalog.access.login_with_token(hash, now)
     }
 
-    /// The password hash of the user `login_name`, as a PHC string, and the login that the right password gives.
+    /// The password hash of the user `login_name`, and the login that the right password gives.
     /// `None` if there is no such user or it has no password.
     pub fn login_with_password(&self, login_name: &str) -> Option<(String, Login)> {
         self.catalog.access.login_with_password(login_name)

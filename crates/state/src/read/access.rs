@@ -126,6 +126,9 @@ impl Reader<'_> {
                     administers_cluster: grants.is_cluster_admin(),
                 })
             }
+            AccessQuery::HasPasswordHash { user: name, hash } => {
+                AccessAnswer::Check(user(name)?.1.password.as_ref().is_some_and(|(stored, _)| stored == hash))
+            }
             AccessQuery::Check { user: None, permission } => AccessAnswer::Check(grants.includes(permission)),
             AccessQuery::Check { user: Some(name), permission } => AccessAnswer::Check(
                 self.catalog

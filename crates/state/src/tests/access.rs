@@ -417,3 +417,17 @@ fn deleted_namespace_leaves_nothing_and_takes_no_late_command() {
         Response::Rejected(ErrorCode::NotFound { .. })
     ));
 }
+
+#[test]
+fn imported_user_keeps_its_hash_and_never_replaces_another() {
+    let mut fixture = Fixture::with_acme();
+    let import = |user, hash: &str| AccessChange::ImportUser { user: name(user), roles: Vec::new(), hash: hash.into() };
+    fixture.change(DEFAULT, import("site/7", "first")).unwrap();
+    assert!(matches!(fixture.change(DEFAULT, import("site/7", "second")), Err(ErrorCode::AlreadyExists { .. })));
+    let (stored, login) = fixture.state.login_with_password("site/7").unwrap();
+    assert_eq!(stored, "first");
+    fixture.change(DEFAULT, AccessChange::ImportPassword { user: name("site/7"), hash: "second".into() }).unwrap();
+    assert!(fixture.state.check_login(&login, Timestamp(0)).is_err());
+    fixture.change(DEFAULT, import("acme/7", "first")).unwrap();
+    assert!(fixture.state.login_with_password("acme/7").is_none(), "a namespace takes precedence");
+}

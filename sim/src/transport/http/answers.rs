@@ -163,7 +163,7 @@ fn access(query: &AccessQuery, json: &Value) -> Decoded<Value> {
         AccessQuery::Namespaces { .. } => json!({ "Namespaces": page(json, "namespaces", same)? }),
         AccessQuery::Namespace(_) => json!({ "Namespace": json }),
         AccessQuery::Identity => json!({ "Identity": json }),
-        AccessQuery::Check { .. } => json!({ "Check": json["allowed"] }),
+        AccessQuery::Check { .. } | AccessQuery::HasPasswordHash { .. } => json!({ "Check": json["allowed"] }),
     })
 }
 

@@ -243,6 +243,12 @@ fn access_request(change: &AccessChange, is_terse: bool) -> Option<Request> {
             };
             route!("PATCH /v1/users/{user}", user).body(json!({ "roles": roles, "disabled": disabled }))
         }
+        ImportUser { user, roles, hash } => {
+            route!("POST /v1/users").body(json!({ "name": user, "roles": roles, "password_hash": hash }))
+        }
+        ImportPassword { user, hash } => {
+            route!("PUT /v1/users/{user}/password-hash", user).body(json!({ "password_hash": hash }))
+        }
         DeleteUser { user } => route!("DELETE /v1/users/{user}", user),
         CreateRole { role, permissions } => {
             route!("POST /v1/roles").body(json!({ "name": role, "permissions": permissions }))

@@ -142,6 +142,8 @@ async fn change_access(client: &Client, change: AccessChange) -> Result<(), Erro
             ListChange::Add(list) => access.grant(&role, &strs(&texts(list))).await,
             ListChange::Remove(list) => access.revoke(&role, &strs(&texts(list))).await,
         },
+        ImportUser { user, roles, hash } => access.import_user(&user, &strs(&roles), &hash).await,
+        ImportPassword { user, hash } => access.import_password(&user, &hash).await,
         DeleteRole { role } => access.delete_role(&role).await,
         RevokeToken { token } => access.revoke_token(token).await,
         CreateNamespace { namespace, quotas } => access.create_namespace(&namespace, &quotas).await,
@@ -312,6 +314,7 @@ async fn query_access(client: &Client, query: AccessQuery) -> Result<Answer, Err
         Namespaces { after: None, limit: ALL } => AccessAnswer::Namespaces(page(access.namespaces().await?)),
         Namespace(name) => AccessAnswer::Namespace(access.namespace(&name).await?),
         Identity => AccessAnswer::Identity(access.identity().await?),
+        HasPasswordHash { user, hash } => AccessAnswer::Check(access.has_password_hash(&user, &hash).await?),
         Check { user: None, permission } => AccessAnswer::Check(access.can(&permission.to_string()).await?),
         Check { user: Some(user), permission } => {
             AccessAnswer::Check(access.user_can(&user, &permission.to_string()).await?)

@@ -6,6 +6,7 @@ use restante_proto::Name;
 use restante_proto::access::{ADMIN, APP, AccessChange, ListChange, MONITOR, NamespaceQuota, TokenKind};
 use restante_proto::auth::{Credentials, DEFAULT_NAMESPACE, Secret, TokenHash, TokenId};
 use restante_proto::permission::{self, Kind, Permission};
+use restante_proto::samples::PASSWORD_HASHES;
 
 use super::Draw;
 use crate::history::{Action, Connect, Observation, Reply};
@@ -40,6 +41,10 @@ impl<'a> Draw<'a> {
         Secret::new(if self.chance(0.8) { "password" } else { self.usually(&["pass: wörd"], &["7 bytes"]) })
     }
 
+    pub(super) fn password_hash(&mut self) -> String {
+        self.usually(&PASSWORD_HASHES.map(|(_, hash)| hash), &["$7$0$$"]).to_owned()
+    }
+
     pub(super) fn access_change(&mut self) -> AccessChange {
         let (changes, namespaces) = (self.on(AccessChanges), self.on(Namespaces));
         let forgeries = changes * self.on(StaleHandles);
@@ -62,6 +67,12 @@ impl<'a> Draw<'a> {
                 roles: self.maybe(0.7, |it| it.list_change(held_role, Self::role, |it| it.several(0..=2, Self::role))),
                 disabled: self.maybe(if is_disabled { 0.9 } else { 0.3 }, |_| !is_disabled),
             },
+            changes * if stored.is_some() { 1 } else { 30 } => ImportUser {
+                user,
+                roles: self.several(1..=2, Self::role),
+                hash: self.password_hash(),
+            },
+            5 * changes => ImportPassword { user, hash: self.password_hash() },
             2 * changes => DeleteUser { user },
             changes * if grants.is_some() { 1 } else { 30 } => CreateRole { role, permissions: self.permissions() },
             20 * changes => UpdateRole {
@@ -186,6 +197,10 @@ impl<'a> Draw<'a> {
             Action::SetPassword { user: of, password } if Some(of) == user.as_ref() && !may_fail => password.clone(),
             _ => None,
         });
+        let stored = user.as_ref().and_then(|user| model.user(namespace, user)?.password.as_ref());
+        let imported =
+            PASSWORD_HASHES.into_iter().find(|(_, hash)| !may_fail && stored.is_some_and(|it| it.0 == *hash));
+        let password = imported.map(|(password, _)| Secret::new(password)).or(password);
         let prefix = if home == DEFAULT_NAMESPACE && self.chance(0.7) { String::new() } else { format!("{home}/") };
         Some(variant!(self, Credentials {
             2 * u32::from(token.is_some() || user.is_none()) => Token(token?.clone()),

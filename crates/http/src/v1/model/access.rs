@@ -26,7 +26,7 @@ pub struct Users {
 pub struct RoleName(String);
 
 /// A request to create a user.
-#[derive(Debug, Deserialize)]
+#[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateUserRequest {
@@ -40,6 +40,8 @@ pub struct CreateUserRequest {
     #[serde(default)]
     #[cfg_attr(test, schema(max_items = 16))]
     pub roles: Vec<RoleName>,
+    /// The hash of its password, from a Mosquitto password file: `$6$…`, `$7$…` or `$argon2id$…`.
+    pub password_hash: Option<String>,
 }
 
 /// A change to a user. Omitted fields keep their values.
@@ -80,6 +82,15 @@ impl PasswordRequest {
         })?;
         check_size("password", password, limits::PASSWORD_BYTES_MAX).map(|()| Secret::new(password))
     }
+}
+
+/// A password that was hashed elsewhere.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct PasswordHashRequest {
+    /// The hash, from a Mosquitto password file: `$6$…`, `$7$…` or `$argon2id$…`.
+    pub password_hash: String,
 }
 
 /// A page of roles.

@@ -15,6 +15,7 @@ use crate::v1::authentication::is_stream;
     paths(
         login::identity, login::check, login::create_ticket, login::log_in, login::log_out,
         users::list, users::create, users::get, users::update, users::delete, users::set_password, users::remove_password,
+        users::import_password,
         roles::list, roles::create, roles::get, roles::update, roles::grant, roles::revoke, roles::delete,
         tokens::list, tokens::create, tokens::revoke,
         namespaces::list, namespaces::create, namespaces::get, namespaces::set_quotas, namespaces::delete,

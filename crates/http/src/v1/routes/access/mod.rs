@@ -30,6 +30,7 @@ pub(super) fn routes() -> Router {
         .route("/v1/users", get(users::list).post(users::create))
         .route("/v1/users/{user}", get(users::get).patch(users::update).delete(users::delete))
         .route("/v1/users/{user}/password", put(users::set_password).delete(users::remove_password))
+        .route("/v1/users/{user}/password-hash", put(users::import_password))
         .route("/v1/roles", get(roles::list).post(roles::create))
         .route("/v1/roles/{role}", get(roles::get).patch(roles::update).delete(roles::delete))
         .route("/v1/roles/{role}/grant", post(roles::grant))

@@ -8,7 +8,9 @@ use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery, ListChange
 
 use super::{change, new_request_id, read};
 use crate::v1::extract::{Json, UserPath};
-use crate::v1::model::access::{CreateUserRequest, PasswordRequest, UpdateUserRequest, Users, role_names};
+use crate::v1::model::access::{
+    CreateUserRequest, PasswordHashRequest, PasswordRequest, UpdateUserRequest, Users, role_names,
+};
 use crate::v1::model::name;
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
@@ -33,7 +35,7 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
     Ok(Reply::json(StatusCode::OK, &Users { users: page.items, more: page.more }))
 }
 
-/// Creates a user, who has no password and no token yet. Needs `admin`.
+/// Creates a user, who has no token yet, and no password unless its hash is given. Needs `admin`.
 #[cfg_attr(test, utoipa::path(
     post, path = "/v1/users", tag = "users", operation_id = "createUser",
     request_body(content = CreateUserRequest, content_type = "application/json"),
@@ -48,7 +50,12 @@ pub(super) async fn create(
     Json(body, _permit): Json<CreateUserRequest>,
 ) -> Result<Reply, Problem> {
     let (session, user) = (caller.connect()?, name("name", &body.name)?);
-    change(&session, AccessChange::CreateUser { user: user.clone(), roles: role_names(&body.roles)? }).await?;
+    let roles = role_names(&body.roles)?;
+    let creation = match body.password_hash {
+        Some(hash) => AccessChange::ImportUser { user: user.clone(), roles, hash },
+        None => AccessChange::CreateUser { user: user.clone(), roles },
+    };
+    change(&session, creation).await?;
     Ok(Reply::json(StatusCode::CREATED, &describe(&session, user).await.map_err(Problem::after_partial_success)?))
 }
 
@@ -126,6 +133,25 @@ pub(super) async fn set_password(
     Json(body, _permit): Json<PasswordRequest>,
 ) -> Result<Reply, Problem> {
     caller.connect()?.set_password(new_request_id(), &user, Some(body.password()?)).await?;
+    Ok(Reply::no_content())
+}
+
+/// Sets a user's password by its hash, and ends the sessions and connections that used the old one. Needs `admin`.
+#[cfg_attr(test, utoipa::path(
+    put, path = "/v1/users/{user}/password-hash", tag = "users", operation_id = "importPassword",
+    params(("user" = String, Path, description = "The user's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
+    request_body(content = PasswordHashRequest, content_type = "application/json"),
+    responses(
+        (status = 204, description = "The password was set."),
+        (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
+    ),
+))]
+pub(super) async fn import_password(
+    Extension(caller): Extension<Caller>,
+    UserPath(user): UserPath,
+    Json(body, _permit): Json<PasswordHashRequest>,
+) -> Result<Reply, Problem> {
+    change(&caller.connect()?, AccessChange::ImportPassword { user, hash: body.password_hash }).await?;
     Ok(Reply::no_content())
 }
 

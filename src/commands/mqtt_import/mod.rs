@@ -1,0 +1,189 @@
+//! `restante mqtt import`: creates users and roles from Mosquitto's password and ACL files.
+
+mod acl;
+mod passwords;
+mod plan;
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use clap::{ArgGroup, Args};
+use futures::{StreamExt as _, stream};
+use restante_client::{Client, Error};
+use restante_proto::Name;
+use restante_proto::auth::DEFAULT_NAMESPACE;
+use restante_proto::operation::Operation;
+use serde::Serialize;
+
+use self::passwords::PasswordFile;
+use self::plan::{Counts, Existing, Plan};
+use crate::common::connection::Connection;
+use crate::common::failure::{Context as _, Exit, Failure};
+use crate::common::output::{Output, counted, print_stderr, printable};
+
+/// Number of requests in flight. Concurrent changes share a log entry and its sync.
+const IN_FLIGHT: usize = 64;
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("input").required(true).multiple(true)))]
+pub struct Import {
+    /// Mosquitto's password_file
+    #[arg(long, value_name = "FILE", group = "input")]
+    password_file: Option<PathBuf>,
+    /// Mosquitto's acl_file. Without it, every imported user may use all topics
+    #[arg(long, value_name = "FILE", group = "input")]
+    acl_file: Option<PathBuf>,
+    /// The version that has read the ACL file. It decides what %c and %u mean within a topic level
+    #[arg(long, value_name = "VERSION")]
+    mosquitto_version: Option<acl::Version>,
+    /// A further user without a password, such as the common name of a client certificate; can be repeated
+    #[arg(long = "user", value_name = "NAME", group = "input")]
+    users: Vec<Name>,
+    /// A file with one such name on each line
+    #[arg(long, value_name = "FILE", group = "input")]
+    users_file: Option<PathBuf>,
+    /// Report what would happen, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Replace the passwords and roles of existing users, and the permissions of imported roles. Administrators never change
+    #[arg(long)]
+    overwrite: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Serialize)]
+struct Report {
+    dry_run: bool,
+    users: Counts,
+    roles: Counts,
+    problems: Vec<Problem>,
+}
+
+/// Something that is not carried over exactly.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize)]
+struct Problem {
+    file: Option<String>,
+    line: Option<usize>,
+    message: String,
+}
+
+impl Problem {
+    fn new(file: Option<&Path>, line: Option<usize>, message: String) -> Self {
+        Self { file: line.and(file).map(|path| path.display().to_string()), line, message }
+    }
+}
+
+fn read(path: Option<&Path>) -> Result<Option<Vec<u8>>, Failure> {
+    let Some(path) = path else { return Ok(None) };
+    std::fs::read(path)
+        .map(Some)
+        .map_err(|error| Failure::new(Exit::Usage, format!("cannot read {}: {error}", path.display())))
+}
+
+impl Import {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
+        // Translate before connecting, because a large file would block the connection's heartbeats.
+        let (password_file, acl_file) = (self.password_file.as_deref(), self.acl_file.as_deref());
+        let passwords = PasswordFile::parse(&read(password_file)?.unwrap_or_default());
+        let mut problems = Vec::new();
+        let mut users = self.further_users(&mut problems)?;
+        users.extend(passwords.users.keys().cloned());
+        let wanted = acl::translate(read(acl_file)?.as_deref(), &users, self.mosquitto_version);
+
+        let existing = connection.with_client(async |client| {
+            read_existing(client, &passwords).await.context("cannot read the users and roles")
+        });
+        let plan = Plan::new(&wanted, &passwords, &existing.await?, self.overwrite);
+        if !self.dry_run {
+            let stopped = "the import is incomplete, and continues if you run it again";
+            connection.with_client(async |client| apply(client, &plan).await.context(stopped)).await?;
+        }
+
+        let of_users = passwords.problems.into_iter().map(|(line, reason)| (Some(line), reason)).chain(plan.problems);
+        problems.extend(of_users.map(|(line, reason)| Problem::new(password_file, line, reason)));
+        problems.extend(wanted.reports.into_iter().map(|it| Problem::new(acl_file, Some(it.line), it.reason)));
+        problems.sort();
+        let report = Report { dry_run: self.dry_run, users: plan.users, roles: plan.roles, problems };
+        self.output.print(&report, report_text)?;
+        let verb = if self.dry_run { "would be" } else { "was" };
+        match report.problems.len() as u64 {
+            0 => Ok(()),
+            count => Err(Failure::new(
+                Exit::Failed,
+                format!("{}; everything else {verb} imported", counted(count, "problem")),
+            )),
+        }
+    }
+
+    /// The names of `--user` and `--users-file`.
+    fn further_users(&self, problems: &mut Vec<Problem>) -> Result<BTreeSet<Name>, Failure> {
+        let (mut users, file) = (BTreeSet::from_iter(self.users.iter().cloned()), self.users_file.as_deref());
+        let text = String::from_utf8(read(file)?.unwrap_or_default())
+            .map_err(|error| Failure::new(Exit::Usage, format!("cannot read --users-file: {error}")))?;
+        for (line, name) in (1..).zip(text.lines().map(str::trim)).filter(|(_, name)| !name.is_empty()) {
+            match Name::new(name) {
+                Ok(name) => _ = users.insert(name),
+                Err(error) => problems.push(Problem::new(file, Some(line), error.to_string())),
+            }
+        }
+        Ok(users)
+    }
+}
+
+async fn read_existing(client: &Client, passwords: &PasswordFile) -> Result<Existing, Error> {
+    let access = &client.access();
+    let identity = access.identity().await?;
+    if identity.user.is_none() {
+        print_stderr("note: authentication is off, so passwords and permissions have no effect yet");
+    }
+    if identity.namespace.as_str() != DEFAULT_NAMESPACE {
+        print_stderr(&format!("note: the users of this namespace log in as {}/USER", identity.namespace));
+    }
+    let mut existing = Existing {
+        roles: access.roles().await?.into_iter().map(|role| (role.name, role.permissions)).collect(),
+        users: access.users().await?.into_iter().map(|user| (user.name, user.roles)).collect(),
+        namespaces: access.namespaces().await?.into_iter().map(|namespace| namespace.name).collect(),
+        same_password: BTreeSet::new(),
+    };
+    let mut questions = Vec::new();
+    for (user, entry) in &passwords.users {
+        if let Some(hash) = entry.hash.clone().filter(|_| existing.users.contains_key(user)) {
+            questions.push((user.clone(), hash));
+        }
+    }
+    let mut answers = stream::iter(questions)
+        .map(|(user, hash)| async move {
+            let is_same = access.has_password_hash(&user, &hash).await?;
+            Ok::<_, Error>(is_same.then_some(user))
+        })
+        .buffer_unordered(IN_FLIGHT);
+    while let Some(answer) = answers.next().await {
+        existing.same_password.extend(answer?);
+    }
+    Ok(existing)
+}
+
+async fn apply(client: &Client, plan: &Plan) -> Result<(), Error> {
+    for changes in plan.stages.values() {
+        let requests = stream::iter(changes.clone()).map(|change| client.operate(Operation::Access(change)));
+        let mut outcomes = requests.buffer_unordered(IN_FLIGHT);
+        while let Some(outcome) = outcomes.next().await {
+            outcome?;
+        }
+    }
+    Ok(())
+}
+
+fn report_text(report: &Report) -> String {
+    let problems = report.problems.iter().map(|it| match it.file.as_ref().zip(it.line) {
+        Some((file, line)) => printable(&format!("{file}:{line}: {}", it.message)),
+        None => printable(&it.message),
+    });
+    let counts = [("users", report.users), ("roles", report.roles)].map(|(kind, counts)| {
+        let Counts { created, updated, unchanged, skipped } = counts;
+        format!("{kind}: {created} created, {updated} updated, {unchanged} unchanged, {skipped} skipped")
+    });
+    let dry_run = report.dry_run.then(|| "this was a dry run: nothing has changed".to_owned());
+    problems.chain(counts).chain(dry_run).collect::<Vec<_>>().join("\n")
+}

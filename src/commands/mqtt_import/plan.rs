@@ -1,0 +1,238 @@
+//! Compares the users and roles of an import with those of the cluster, and decides what to change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use restante_proto::Name;
+use restante_proto::access::{ADMIN, AccessChange, ListChange};
+use restante_proto::permission::Permission;
+use serde::Serialize;
+
+use super::acl::Translation;
+use super::passwords::PasswordFile;
+
+/// What the cluster has before the import.
+#[derive(Default)]
+pub struct Existing {
+    pub roles: BTreeMap<Name, Vec<Permission>>,
+    /// The roles of each user.
+    pub users: BTreeMap<Name, Vec<Name>>,
+    /// The users that already have the hash of the password file.
+    pub same_password: BTreeSet<Name>,
+    pub namespaces: BTreeSet<Name>,
+}
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct Counts {
+    pub created: u64,
+    pub updated: u64,
+    pub unchanged: u64,
+    pub skipped: u64,
+}
+
+#[derive(Default)]
+pub struct Plan {
+    pub users: Counts,
+    pub roles: Counts,
+    /// The changes of each [`Stage`]. Those of one stage are independent of each other.
+    pub stages: BTreeMap<Stage, Vec<AccessChange>>,
+    /// Each with its line of the password file, if it has one.
+    pub problems: Vec<(Option<usize>, String)>,
+}
+
+/// The order of the changes. Wherever an import stops, a user has its old access, its new access or none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Stage {
+    /// Takes the roles from the users whose update needs several changes.
+    Suspend,
+    /// Writes roles, and the passwords of existing users.
+    Prepare,
+    /// Creates users, and gives existing ones their roles.
+    Grant,
+}
+
+fn is_same_set<T: Ord>(one: &[T], other: &[T]) -> bool {
+    BTreeSet::from_iter(one) == BTreeSet::from_iter(other)
+}
+
+impl Plan {
+    pub fn new(wanted: &Translation, passwords: &PasswordFile, existing: &Existing, overwrite: bool) -> Self {
+        let mut plan = Self::default();
+        let is_admin = |role: &Name| existing.roles.get(role).is_some_and(|it| it.contains(&Permission::Admin));
+        let (mut updated, mut skipped) = (BTreeSet::new(), BTreeSet::new());
+        for (name, permissions) in &wanted.roles {
+            let (role, permissions) = (name.clone(), permissions.clone());
+            let obstacle = match existing.roles.get(name) {
+                Some(current) if is_same_set(current, &permissions) => {
+                    plan.roles.unchanged += 1;
+                    continue;
+                }
+                Some(_) if is_admin(name) => "it exists with the permission admin",
+                Some(_) if !overwrite => "it exists with other permissions; --overwrite replaces them",
+                Some(_) => {
+                    plan.roles.updated += 1;
+                    updated.insert(name);
+                    plan.add(
+                        Stage::Prepare,
+                        AccessChange::UpdateRole { role, permissions: ListChange::Replace(permissions) },
+                    );
+                    continue;
+                }
+                None => {
+                    plan.roles.created += 1;
+                    plan.add(Stage::Prepare, AccessChange::CreateRole { role, permissions });
+                    continue;
+                }
+            };
+            plan.roles.skipped += 1;
+            skipped.insert(name);
+            plan.problems.push((None, format!("role {name} is skipped: {obstacle}")));
+        }
+
+        let mut imported = BTreeSet::new();
+        for (user, roles) in &wanted.users {
+            let (entry, current) = (passwords.users.get(user), existing.users.get(user));
+            let new_hash = entry.and_then(|it| it.hash.clone()).filter(|_| !existing.same_password.contains(user));
+            let has_other_roles = current.is_some_and(|current| !is_same_set(current, roles));
+            let namespace = user.split_once('/').map(|(namespace, _)| namespace);
+            let obstacle = if entry.is_some_and(|it| it.hash.is_none()) {
+                // The password file has reported it.
+                None
+            } else if user.as_str() == ADMIN || current.is_some_and(|roles| roles.iter().any(is_admin)) {
+                Some("an administrator has this name, and is never changed; give its clients another user".to_owned())
+            } else if let Some(namespace) = namespace.filter(|it| entry.is_none() || existing.namespaces.contains(*it))
+            {
+                Some(format!("a login with this name would be one to the namespace {namespace}"))
+            } else if let Some(role) = roles.iter().find(|role| skipped.contains(role)) {
+                Some(format!("it needs the role {role}"))
+            } else if !overwrite && current.is_some() && (has_other_roles || new_hash.is_some()) {
+                let what = if new_hash.is_some() { "without this password hash" } else { "with other roles" };
+                Some(format!("it exists {what}; --overwrite replaces its password and roles"))
+            } else {
+                imported.insert(user);
+                match current {
+                    None => plan.create_user(user.clone(), roles.clone(), new_hash),
+                    Some(current) => {
+                        let updated_roles = current.iter().filter(|role| updated.contains(role)).count();
+                        plan.update_user(user, roles, new_hash, has_other_roles, updated_roles);
+                    }
+                }
+                continue;
+            };
+            plan.users.skipped += 1;
+            plan.problems
+                .extend(obstacle.map(|why| (entry.map(|it| it.line), format!("user {user} is skipped: {why}"))));
+        }
+
+        for (user, roles) in existing.users.iter().filter(|(user, _)| overwrite && !imported.contains(user)) {
+            let effect = if let Some(role) = roles.iter().find(|role| updated.contains(role)) {
+                format!("its permissions change with its role {role}")
+            } else if let Some(role) = roles.iter().find(|role| wanted.roles.contains_key(*role)) {
+                format!("it keeps the role {role}")
+            } else {
+                continue;
+            };
+            plan.problems
+                .push((None, format!("user {user} is not imported, but {effect}; delete it if it is obsolete")));
+        }
+        plan
+    }
+
+    fn add(&mut self, stage: Stage, change: AccessChange) {
+        self.stages.entry(stage).or_default().push(change);
+    }
+
+    fn create_user(&mut self, user: Name, roles: Vec<Name>, hash: Option<String>) {
+        self.users.created += 1;
+        let change = match hash {
+            Some(hash) => AccessChange::ImportUser { user, roles, hash },
+            None => AccessChange::CreateUser { user, roles },
+        };
+        self.add(Stage::Grant, change);
+    }
+
+    /// `updated_roles` counts the user's current roles whose permissions change.
+    fn update_user(
+        &mut self,
+        user: &Name,
+        roles: &[Name],
+        new_hash: Option<String>,
+        has_other_roles: bool,
+        updated_roles: usize,
+    ) {
+        let set_roles = |roles| AccessChange::UpdateUser {
+            user: user.clone(),
+            roles: Some(ListChange::Replace(roles)),
+            disabled: None,
+        };
+        let changes = usize::from(new_hash.is_some()) + usize::from(has_other_roles) + updated_roles;
+        match changes {
+            0 => self.users.unchanged += 1,
+            _ => self.users.updated += 1,
+        }
+        if changes > 1 {
+            self.add(Stage::Suspend, set_roles(Vec::new()));
+        }
+        if let Some(hash) = new_hash {
+            self.add(Stage::Prepare, AccessChange::ImportPassword { user: user.clone(), hash });
+        }
+        if changes > 1 || has_other_roles {
+            self.add(Stage::Grant, set_roles(roles.to_vec()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use restante_proto::samples::PASSWORD_HASHES;
+
+    use super::super::acl::translate;
+    use super::*;
+
+    fn name(text: &str) -> Name {
+        Name::new(text).unwrap()
+    }
+
+    fn files(users: &[&str]) -> (Translation, PasswordFile) {
+        let lines = Vec::from_iter(users.iter().map(|user| format!("{user}:{}", PASSWORD_HASHES[0].1)));
+        let passwords = PasswordFile::parse(lines.join("\n").as_bytes());
+        (translate(None, &passwords.users.keys().cloned().collect(), None), passwords)
+    }
+
+    #[test]
+    fn repeated_import_does_only_what_is_missing() {
+        let (wanted, passwords) = files(&["a", "b"]);
+        let existing = Existing {
+            roles: wanted.roles.clone(),
+            users: [(name("a"), wanted.users["a"].clone())].into(),
+            same_password: [name("a")].into(),
+            ..Existing::default()
+        };
+        let plan = Plan::new(&wanted, &passwords, &existing, false);
+        assert_eq!(plan.users, Counts { created: 1, unchanged: 1, ..Counts::default() });
+        assert_eq!((plan.stages.values().flatten().count(), plan.problems.len()), (1, 0));
+    }
+
+    #[test]
+    fn existing_users_need_overwrite_and_administrators_never_change() {
+        let (wanted, passwords) = files(&["admin", "ann", "bob"]);
+        let existing = Existing {
+            roles: [(name("ops"), vec![Permission::Admin])].into(),
+            users: [(name("ann"), vec![name("ops")]), (name("bob"), vec![name("app")])].into(),
+            ..Existing::default()
+        };
+        let plan = Plan::new(&wanted, &passwords, &existing, false);
+        assert_eq!(Vec::from_iter(plan.problems.iter().map(|it| it.0)), [Some(1), Some(2), Some(3)]);
+        assert!(plan.stages.values().flatten().all(|it| matches!(it, AccessChange::CreateRole { .. })));
+        let plan = Plan::new(&wanted, &passwords, &existing, true);
+        assert_eq!(plan.users, Counts { updated: 1, skipped: 2, ..Counts::default() });
+        assert_eq!(plan.stages[&Stage::Suspend].len(), 1, "the new password must not get the old roles");
+    }
+
+    #[test]
+    fn nobody_gets_an_existing_role_with_other_permissions() {
+        let (wanted, passwords) = files(&["a"]);
+        let roles = wanted.roles.keys().map(|role| (role.clone(), vec![Permission::MonitorCluster])).collect();
+        let plan = Plan::new(&wanted, &passwords, &Existing { roles, ..Existing::default() }, false);
+        assert!(plan.stages.is_empty() && plan.users.skipped == 1);
+    }
+}
