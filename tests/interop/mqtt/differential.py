@@ -222,12 +222,12 @@ def report(seed, mismatch):
 
 
 @contextmanager
-def run_mosquitto(program):
+def run_mosquitto(program, settings=""):
     """Yields the address of a new Mosquitto."""
     with socket.create_server(("127.0.0.1", 0)) as unused:
         address = unused.getsockname()
     with tempfile.NamedTemporaryFile("w", suffix=".conf") as config:
-        print(f"listener {address[1]} {address[0]}{MOSQUITTO_SETTINGS}", file=config, flush=True)
+        print(f"listener {address[1]} {address[0]}{MOSQUITTO_SETTINGS}{settings}", file=config, flush=True)
         process = subprocess.Popen([program, "-c", config.name], stderr=subprocess.DEVNULL)
         try:
             while True:

@@ -98,11 +98,15 @@ class Connection:
         self.packet_id = 0
         self.open = True
 
-    def connect(self, client_id, clean, properties, will):
+    def connect(self, client_id, clean, properties, will, login=None):
+        """`login` is a user name and a password."""
         flags, payload = clean << 1, encode("text", client_id)
         if will:
             flags |= 4 | will.qos << 3 | will.retain << 5
             payload += self.encode_properties(will.properties) + encode("text", will.topic) + encode("bytes", will.payload)
+        if login:
+            flags |= 0xC0
+            payload += encode("pair", login)
         header = encode("text", "MQTT") + bytes([self.version, flags, 0, 0])
         self.send(CONNECT, 0, header + self.encode_properties(properties) + payload)
         self.awaited.add((CONNACK, 0))
