@@ -28,12 +28,16 @@ A permission is `ACTION KIND:PATTERN`, `monitor cluster` or `admin`:
   monitor     client, queue, topic   see in listings; included in consume, subscribe and manage
 A client or queue pattern is a name, or a prefix followed by *. A topic pattern is a filter with * and >.
 ${user} stands for the user's name. It must be a whole level of a topic, or be delimited by / in other names.
+For publish and subscribe, mqtt:FILTER names topics as MQTT does, and ${client_id} stands for an MQTT client's id.
+Before those two, `deny` overrides the grants of all roles, and `fallback` applies where no other permission does.
+`keep sessions` allows persistent MQTT sessions with any id. `silence denials` drops forbidden MQTT publishes.
 Quote permissions, so that the shell leaves them alone.
 
 Examples:
   restante role create worker 'consume queue:jobs' 'send queue:results'
   restante role create device 'publish topic:devices.${user}.>' 'consume client:${user}'
   restante role grant worker 'publish topic:progress.>'
+  restante role grant device 'deny publish mqtt:devices/+/config/#'
   restante role revoke worker 'send queue:results'")]
 pub struct Role {
     #[command(subcommand)]

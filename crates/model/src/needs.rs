@@ -42,6 +42,10 @@ pub enum Need {
     ReplyOn(Name),
     /// To be the user to whom this client name is private, or `manage` and `consume` on it.
     PrivateName(String),
+    /// Like [`Self::PrivateName`], but that user also needs `keep sessions`.
+    KeptName(String),
+    /// `publish` on the topic of a will, or `silence denials`.
+    Will(String),
     /// The right to send under the name of this producer, if it is the caller's.
     Producer(ProducerId),
     /// `consume` on this inbox, if it is in the caller's namespace.
@@ -175,9 +179,15 @@ pub fn attach(attach: &Attach<'_>, content: &Bytes) -> Vec<Need> {
             let mut needs = match expiry_ms {
                 Some(0) if is_private_name(name) => vec![Need::PrivateName(name.to_owned())],
                 Some(0) if is_assigned_name(name) && attach.expected == Epoch(0) => vec![],
+                _ if is_private_name(name) => vec![Need::KeptName(name.to_owned())],
                 _ => vec![on(Manage, Client, name), on(Consume, Client, name)],
             };
-            needs.extend(will.iter().flat_map(|will| message(&Target::Topic(&will.topic), content)));
+            needs.extend(will.iter().flat_map(|will| message(&Target::Topic(&will.topic), content)).map(|need| {
+                match need {
+                    Need::On(Publish, Topic, topic) => Need::Will(topic),
+                    other => other,
+                }
+            }));
             needs
         }
     }

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 
 use restante_proto::auth::{Actor, Subject, UserKind};
 use restante_proto::internal::{ANONYMOUS, requester_of};
-use restante_proto::mqtt_topic::bridge_of;
+use restante_proto::mqtt_topic::{bridge_of, respell};
 use restante_proto::permission::{Action, Kind, Permission};
 use restante_proto::queue::{default_dead_letter_queue, kept_prefix};
-use restante_proto::session::{Source, group_filter, is_assigned_name, is_private_to, private_name};
+use restante_proto::session::{Source, client_id_of, group_filter, is_assigned_name, is_private_to, private_name};
 use restante_proto::sharing::WhenFull;
-use restante_proto::topic::escape_level;
+use restante_proto::topic::{Spelling, escape_level};
 use restante_proto::{ErrorCode, Name, NamespaceId};
 
 use crate::filters::{overlap, with_parent};
@@ -22,33 +22,97 @@ use crate::{Destination, Model, Need, Owner, Role, Subscribed, Table, covers};
 pub struct Grant {
     /// The permission.
     pub permission: Permission,
-    /// Its action, kind and pattern as they are written, unless it is `admin` or `monitor cluster`.
-    rule: Option<(Action, Kind, String)>,
+    /// Its words and its pattern as they are written, if it has a pattern.
+    rule: Option<(Action, Kind, Words, String)>,
+}
+
+/// The further words of a permission on topics.
+#[derive(Debug, Clone, Copy, Default)]
+struct Words {
+    fallback: bool,
+    deny: bool,
+    mqtt: bool,
 }
 
 impl Grant {
     pub(crate) fn new(permission: Permission) -> Self {
         let rule = permission.to_string().split_once(':').and_then(|(head, pattern)| {
-            let (action, kind) = head.split_once(' ')?;
-            let action = Action::ALL.into_iter().find(|it| it.name() == action)?;
-            let kind = [Kind::Client, Kind::Queue, Kind::Topic].into_iter().find(|it| it.name() == kind)?;
-            Some((action, kind, pattern.to_owned()))
+            let has = |word: &str| head.split(' ').any(|it| it == word);
+            let action = Action::ALL.into_iter().find(|it| has(it.name()))?;
+            let kind = [Kind::Client, Kind::Queue].into_iter().find(|it| has(it.name())).unwrap_or(Kind::Topic);
+            let words = Words { fallback: has("fallback"), deny: has("deny"), mqtt: has("mqtt") };
+            Some((action, kind, words, pattern.to_owned()))
         });
         Self { permission, rule }
     }
 
-    /// The rule with the name of the actor's user filled in.
-    fn rule_for(&self, actor: &Actor) -> Option<Rule<'_>> {
-        let &(action, kind, ref pattern) = self.rule.as_ref()?;
+    /// The rule with the name of the actor's user and the client id filled in, if it applies to them.
+    fn rule_for(&self, actor: &Actor, client_id: Option<&str>) -> Option<Rule<'_>> {
+        let &(action, kind, words, ref pattern) = self.rule.as_ref()?;
+        if words.fallback && client_id.is_some_and(|id| id.contains(['+', '#'])) {
+            return None;
+        }
         let prefix = pattern.strip_suffix('*').filter(|_| kind != Kind::Topic);
         let stem = prefix.unwrap_or(pattern);
-        let stem = match actor.subject.as_ref().filter(|_| stem.contains('$')) {
-            Some(user) if kind == Kind::Topic => stem.replace("${user}", &escape_level(&user.name)).into(),
+        let stem: Cow<'_, str> = match actor.subject.as_ref().filter(|_| stem.contains('$')) {
+            Some(user) if kind == Kind::Topic => fill_topics(stem, words, &user.name, client_id)?.into(),
             Some(user) => stem.replace("${user}", &as_segment(&user.name)).into(),
             None => stem.into(),
         };
-        Some(Rule { action, kind, stem, is_prefix: prefix.is_some() })
+        let stem = if words.mqtt { Cow::Owned(respell(&stem, Spelling::Mqtt).ok()?) } else { stem };
+        Some(Rule { action, kind, words, stem, is_prefix: prefix.is_some() })
     }
+}
+
+/// Fills in a pattern of topics. Without a usable value there is no grant, and a deny has a wildcard at that level.
+fn fill_topics(pattern: &str, words: Words, user: &str, client_id: Option<&str>) -> Option<String> {
+    let (separator, any) = if words.mqtt { ("/", "+") } else { (".", "*") };
+    let unusable: &[char] = if words.deny { &['+', '#'] } else { &['+', '#', '/'] };
+    let spell =
+        |it: &str| if words.mqtt { (!it.contains(unusable)).then(|| it.to_owned()) } else { Some(escape_level(it)) };
+    // No name has control characters, so no value is mistaken for these marks.
+    let marked = pattern.replace("${user}", "\u{1}").replace("${client_id}", "\u{2}");
+    let levels = marked.split(separator).map(|level| {
+        let parts = level.chars().map(|it| match it {
+            '\u{1}' => spell(user),
+            '\u{2}' => client_id.and_then(spell),
+            other => Some(other.to_string()),
+        });
+        parts.collect::<Option<String>>().or_else(|| words.deny.then(|| any.to_owned()))
+    });
+    let filled = levels.collect::<Option<Vec<_>>>()?.join(separator);
+    let may_add_dollar = words.deny || marked.starts_with('$') || (!words.mqtt && marked.starts_with('\u{1}'));
+    (may_add_dollar || !filled.starts_with('$')).then_some(filled)
+}
+
+/// A native filter, and whether it has MQTT's rule that a leading wildcard matches no `$`.
+type Topics<'a> = (&'a str, bool);
+
+fn has_dollar_topics((filter, is_mqtt): Topics<'_>) -> bool {
+    filter.starts_with('$') || (!is_mqtt && filter.starts_with(['*', '>']))
+}
+
+fn contains(one: Topics<'_>, other: Topics<'_>) -> bool {
+    covers(one.0, other.0) && (has_dollar_topics(one) || !has_dollar_topics(other))
+}
+
+fn intersect(one: Topics<'_>, other: Topics<'_>) -> bool {
+    let needs_dollar = one.0.starts_with('$') || other.0.starts_with('$');
+    overlap(one.0, other.0) && (!needs_dollar || (has_dollar_topics(one) && has_dollar_topics(other)))
+}
+
+/// The topics that the denies among `rules` take from `grant`.
+fn denied<'a>(rules: &'a [Rule<'_>], grant: &Rule<'_>) -> Vec<Topics<'a>> {
+    let denies = rules.iter().filter(|it| it.words.deny && it.action == grant.action);
+    denies.filter(|it| grant.words.fallback || !it.words.fallback).flat_map(|it| it.topics()).collect()
+}
+
+/// Whether one of `rules` grants `action` on all the `wanted` topics. Denies within `except` do not count.
+fn gives(rules: &[Rule<'_>], action: Action, wanted: Topics<'_>, except: &[Topics<'_>]) -> bool {
+    let is_harmless = |deny: Topics<'_>| !intersect(deny, wanted) || except.iter().any(|it| contains(*it, deny));
+    rules.iter().filter(|rule| rule.grants(action, Kind::Topic)).any(|rule| {
+        rule.topics().into_iter().any(|it| contains(it, wanted)) && denied(rules, rule).into_iter().all(is_harmless)
+    })
 }
 
 /// What `${user}` stands for in the name of a client or a queue.
@@ -64,17 +128,31 @@ fn as_segment(user: &str) -> String {
 struct Rule<'a> {
     action: Action,
     kind: Kind,
+    words: Words,
     stem: Cow<'a, str>,
     is_prefix: bool,
 }
 
-impl Rule<'_> {
-    fn includes(&self, other: &Rule<'_>) -> bool {
+impl<'a> Rule<'a> {
+    fn plain(action: Action, kind: Kind, stem: &'a str, is_prefix: bool) -> Self {
+        Self { action, kind, words: Words::default(), stem: stem.into(), is_prefix }
+    }
+
+    fn grants(&self, action: Action, kind: Kind) -> bool {
         let includes_monitor = !matches!(self.action, Action::Send | Action::Publish);
-        let has_action = self.action == other.action || (other.action == Action::Monitor && includes_monitor);
-        match self.kind {
-            kind if kind != other.kind || !has_action => false,
-            Kind::Topic => covers(&self.stem, &other.stem),
+        !self.words.deny
+            && self.kind == kind
+            && (self.action == action || (action == Action::Monitor && includes_monitor))
+    }
+
+    fn topics(&self) -> Vec<Topics<'_>> {
+        with_parent(&self.stem, self.words.mqtt).into_iter().map(|filter| (filter, self.words.mqtt)).collect()
+    }
+
+    /// Whether it allows all that a rule on clients or queues does.
+    fn includes(&self, other: &Rule<'_>) -> bool {
+        match self.grants(other.action, other.kind) {
+            false => false,
             _ if self.is_prefix => other.stem.starts_with(&*self.stem),
             _ => !other.is_prefix && self.stem == other.stem,
         }
@@ -129,12 +207,15 @@ impl Model {
         roles.filter_map(move |role| self.namespaces.get(&namespace)?.roles.get(role)).flatten()
     }
 
-    fn rules<'a>(&'a self, actor: &'a Actor) -> impl Iterator<Item = Rule<'a>> {
+    fn rules<'a>(&'a self, actor: &'a Actor, session: Option<&'a str>) -> impl Iterator<Item = Rule<'a>> {
+        let client_id = session.and_then(client_id_of);
         // The names of a stored user are not those of an identity provider's user who is called the same.
         let is_name_taken =
             actor.subject.iter().any(|it| it.is_external() && self.user(it.namespace, &it.name).is_some());
-        let applies = move |grant: &&Grant| !(is_name_taken && grant.permission.has_placeholder());
-        self.grants(actor, actor.namespace).filter(applies).filter_map(|grant| grant.rule_for(actor))
+        let applies = move |grant: &&Grant| !(is_name_taken && grant.permission.grants_by_user_name());
+        self.grants(actor, actor.namespace)
+            .filter(applies)
+            .filter_map(move |grant| grant.rule_for(actor, client_id.as_deref()))
     }
 
     /// Without authentication, an actor has every permission.
@@ -148,68 +229,120 @@ impl Model {
     }
 
     fn has_rule(&self, actor: &Actor, wanted: &Rule<'_>) -> bool {
-        self.is_admin(actor) || self.rules(actor).any(|rule| rule.includes(wanted))
+        self.is_admin(actor) || self.rules(actor, None).any(|rule| rule.includes(wanted))
     }
 
     /// Whether the actor has `action` on a name, or on a whole topic filter.
     pub fn permits(&self, actor: &Actor, action: Action, kind: Kind, name: &str) -> bool {
+        self.permits_in(actor, None, action, kind, name)
+    }
+
+    /// Like [`Self::permits`], within the MQTT session with this name.
+    pub fn permits_in(&self, actor: &Actor, session: Option<&str>, action: Action, kind: Kind, name: &str) -> bool {
         // The queues of a shared subscription also need every topic that can feed them.
         let filter = group_filter(name).filter(|_| kind == Kind::Queue);
         let on_topics = if action == Action::Monitor { action } else { Action::Subscribe };
         let mut topics = filter.iter().flat_map(|filter| with_parent(filter, true));
         // The state topic of a bridge belongs to its client id.
         let bridge = bridge_of(name).filter(|_| (action, kind) == (Action::Publish, Kind::Topic));
-        bridge.is_some_and(|client| self.permits_name(actor, Action::Manage, Kind::Client, &client))
-            || (self.permits_name(actor, action, kind, name)
-                && topics.all(|it| self.permits_name(actor, on_topics, Kind::Topic, it)))
+        let rules = || Vec::from_iter(self.rules(actor, session));
+        let has_topics =
+            |action, it: &str| self.is_admin(actor) || gives(&rules(), action, (it, session.is_some()), &[]);
+        if kind != Kind::Topic {
+            return self.permits_name(actor, action, kind, name) && topics.all(|it| has_topics(on_topics, it));
+        }
+        has_topics(action, name)
+            || (bridge.is_some_and(|client| self.permits_name(actor, Action::Manage, Kind::Client, &client))
+                && !denied(&rules(), &Rule::plain(action, kind, name, false))
+                    .into_iter()
+                    .any(|it| contains(it, (name, false))))
     }
 
-    fn may_subscribe_within(&self, actor: &Actor, filter: &str) -> bool {
-        let subscribes = |rule: &Rule<'_>| (rule.action, rule.kind) == (Action::Subscribe, Kind::Topic);
-        self.is_admin(actor) || self.rules(actor).filter(subscribes).any(|rule| overlap(&rule.stem, filter))
+    fn may_subscribe_within(&self, actor: &Actor, session: Option<&str>, filter: &str) -> bool {
+        let (rules, wanted) = (Vec::from_iter(self.rules(actor, session)), (filter, session.is_some()));
+        self.is_admin(actor)
+            || self.silences_denials(actor)
+            || rules.iter().filter(|rule| rule.grants(Action::Subscribe, Kind::Topic)).any(|rule| {
+                rule.topics().into_iter().any(|it| intersect(it, wanted))
+                    && !denied(&rules, rule).into_iter().any(|it| contains(it, wanted))
+            })
+    }
+
+    /// Whether the actor's sessions under private names may outlive their connections.
+    pub fn keeps_sessions(&self, actor: &Actor) -> bool {
+        self.is_admin(actor) || self.has(actor, actor.namespace, Permission::KeepSessions)
+    }
+
+    /// Whether the actor has `silence denials`, which `admin` does not include.
+    pub fn silences_denials(&self, actor: &Actor) -> bool {
+        actor.subject.is_some() && self.has(actor, actor.namespace, Permission::SilenceDenials)
     }
 
     /// The client name of an MQTT session with this client id and expiry.
     pub fn session_name(&self, actor: &Actor, id: &Name, expiry_ms: Option<u64>) -> Name {
         let may_use = [Action::Manage, Action::Consume].into_iter().all(|it| self.permits(actor, it, Kind::Client, id));
         match &actor.subject {
-            Some(user) if expiry_ms == Some(0) && !may_use && !is_assigned_name(id) => private_name(user, id),
+            Some(user) if (expiry_ms == Some(0) || self.keeps_sessions(actor)) && !may_use && !is_assigned_name(id) => {
+                private_name(user, id)
+            }
             _ => id.clone(),
         }
     }
 
     fn permits_name(&self, actor: &Actor, action: Action, kind: Kind, name: &str) -> bool {
-        let wanted = Rule { action, kind, stem: name.into(), is_prefix: false };
+        let wanted = Rule::plain(action, kind, name, false);
         let (Kind::Queue, Some(origin)) = (kind, name.strip_suffix(".dlq")) else {
             return self.has_rule(actor, &wanted);
         };
         // A default dead-letter queue has the permissions of its origin, and those that name it without a wildcard.
         let (kind, origin) = origin.strip_suffix(".inbox").map_or((Kind::Queue, origin), |it| (Kind::Client, it));
         let inherits = match kept_prefix(origin) {
-            Some(prefix) => self.has_rule(actor, &Rule { action, kind, stem: prefix.into(), is_prefix: true }),
+            Some(prefix) => self.has_rule(actor, &Rule::plain(action, kind, prefix, true)),
             None => self.permits_name(actor, action, kind, origin),
         };
-        inherits || self.rules(actor).any(|rule| !rule.is_prefix && rule.includes(&wanted))
+        inherits || self.rules(actor, None).any(|rule| !rule.is_prefix && rule.includes(&wanted))
     }
 
     /// Whether the actor may do everything that `permission` allows.
     pub fn includes(&self, actor: &Actor, permission: &Permission) -> bool {
-        match Grant::new(permission.clone()).rule_for(actor) {
-            Some(rule) if rule.is_prefix => self.has_rule(actor, &rule),
-            Some(rule) => self.permits(actor, rule.action, rule.kind, &rule.stem),
-            None if *permission == Permission::Admin => self.is_admin(actor),
-            None => self.meets(actor, &Need::MonitorCluster),
+        let grant = Grant::new(permission.clone());
+        match (permission, grant.rule_for(actor, None)) {
+            (Permission::MonitorCluster, _) => self.meets(actor, &Need::MonitorCluster),
+            (Permission::KeepSessions, _) => self.keeps_sessions(actor),
+            (Permission::SilenceDenials, _) => self.silences_denials(actor),
+            (_, None) => self.is_admin(actor),
+            (_, Some(rule)) if rule.words.deny => false,
+            (_, Some(rule)) if rule.words.mqtt => {
+                let rules = Vec::from_iter(self.rules(actor, None));
+                self.is_admin(actor) || rule.topics().into_iter().all(|it| gives(&rules, rule.action, it, &[]))
+            }
+            (_, Some(rule)) if rule.is_prefix => self.has_rule(actor, &rule),
+            (_, Some(rule)) => self.permits(actor, rule.action, rule.kind, &rule.stem),
         }
     }
 
-    /// Whether the actor lacks a permission that it had in `earlier`. Its connections then end.
-    pub fn has_lost_permission(&self, earlier: &Self, actor: &Actor) -> bool {
+    /// Whether the actor lacks a permission that it had in `earlier`, or its denials have become silent. Its connection, which may
+    /// be that of an MQTT `session`, then ends.
+    pub fn has_lost_permission(&self, earlier: &Self, actor: &Actor, session: Option<&str>) -> bool {
+        let (before, now) = (Vec::from_iter(earlier.rules(actor, session)), Vec::from_iter(self.rules(actor, session)));
+        let is_kept = |rule: &Rule<'_>| match rule.kind {
+            _ if rule.words.deny || self.is_admin(actor) => true,
+            Kind::Topic => rule.topics().into_iter().all(|it| gives(&now, rule.action, it, &denied(&before, rule))),
+            _ => self.has_rule(actor, rule),
+        };
         [Need::Admin, Need::MonitorCluster].iter().any(|need| earlier.meets(actor, need) && !self.meets(actor, need))
-            || earlier.rules(actor).any(|rule| !self.has_rule(actor, &rule))
+            || (earlier.keeps_sessions(actor) && !self.keeps_sessions(actor))
+            || earlier.silences_denials(actor) != self.silences_denials(actor)
+            || !before.iter().all(is_kept)
     }
 
     /// Whether the actor has one of the things that a request [needs](crate::needs).
     pub fn meets(&self, actor: &Actor, need: &Need) -> bool {
+        self.meets_in(actor, None, need)
+    }
+
+    /// Like [`Self::meets`], within the MQTT session with this name.
+    pub fn meets_in(&self, actor: &Actor, session: Option<&str>, need: &Need) -> bool {
         let in_default = |permission| self.has(actor, NamespaceId::DEFAULT, permission);
         let on_client = |action, name: &str| self.permits_on_client(actor, action, name);
         let is_user = |name: &Name| actor.subject.as_ref().is_some_and(|it| it.name == *name && !it.is_external());
@@ -221,22 +354,26 @@ impl Model {
             _ if self.is_admin(actor) => true,
             Need::Admin => false,
             Need::On(action, Kind::Client, name) => on_client(*action, name),
-            Need::On(action, kind, name) => self.permits(actor, *action, *kind, name),
+            Need::On(action, kind, name) => self.permits_in(actor, session, *action, *kind, name),
+            Need::Will(topic) => {
+                self.silences_denials(actor) || self.permits_in(actor, session, Action::Publish, Kind::Topic, topic)
+            }
             Need::Jobs(queue) => {
                 [Action::Send, Action::Consume].into_iter().any(|it| self.permits(actor, it, Kind::Queue, queue))
             }
-            Need::SubscribeWithin(filter) => self.may_subscribe_within(actor, filter),
-            &Need::OnAll(action, kind) => {
-                self.has_rule(actor, &Rule { action, kind, stem: "".into(), is_prefix: true })
-            }
+            Need::SubscribeWithin(filter) => self.may_subscribe_within(actor, session, filter),
+            &Need::OnAll(action, kind) => self.has_rule(actor, &Rule::plain(action, kind, "", true)),
             Need::Sender(name) => self.may_send_as(actor, name),
             Need::ReplyTo(name) | Need::PrivateName(name) if actor.subject.iter().any(|it| is_private_to(name, it)) => {
                 true
             }
-            Need::PrivateName(name) => on_client(Action::Manage, name) && on_client(Action::Consume, name),
-            Need::ReplyOn(topic) => {
-                [Action::Publish, Action::Subscribe].into_iter().any(|it| self.permits(actor, it, Kind::Topic, topic))
+            Need::KeptName(name) if self.keeps_sessions(actor) => self.meets(actor, &Need::PrivateName(name.clone())),
+            Need::PrivateName(name) | Need::KeptName(name) => {
+                on_client(Action::Manage, name) && on_client(Action::Consume, name)
             }
+            Need::ReplyOn(topic) => [Action::Publish, Action::Subscribe]
+                .into_iter()
+                .any(|it| self.permits_in(actor, session, it, Kind::Topic, topic)),
             Need::ReplyTo(name) => on_client(Action::Send, name) || on_client(Action::Manage, name),
             Need::Producer(id) => self.own_producer(&owner, *id).is_none_or(|producer| {
                 let name = &self.destinations[&producer.sender].name;
@@ -247,7 +384,7 @@ impl Model {
                 .is_none_or(|inbox| is_assigned_name(&inbox.name) || on_client(Action::Consume, &inbox.name)),
             Need::Consumer(id) => {
                 let queue = self.own_consumer(&owner, *id).and_then(|it| self.destinations.get(&it.queue.id));
-                queue.is_none_or(|queue| self.permits(actor, Action::Consume, Kind::Queue, &queue.name))
+                queue.is_none_or(|queue| self.permits_in(actor, session, Action::Consume, Kind::Queue, &queue.name))
             }
             Need::Cursor(topic, name) => {
                 let cursor = self.find(namespace, Role::Topic, topic).and_then(|log| log.topic.cursors.get(name));
@@ -267,14 +404,22 @@ impl Model {
     /// # Errors
     /// [`ErrorCode::PermissionDenied`] with the first need that is not met, in other words than a server's.
     pub fn authorize(&self, actor: &Actor, needs: &[Need]) -> Result<(), ErrorCode> {
+        self.authorize_in(actor, None, needs)
+    }
+
+    /// Like [`Self::authorize`], within the MQTT session with this name.
+    ///
+    /// # Errors
+    /// As for [`Self::authorize`].
+    pub fn authorize_in(&self, actor: &Actor, session: Option<&str>, needs: &[Need]) -> Result<(), ErrorCode> {
         // No request may publish under `$SYS`, except for the state of a bridge.
         let is_reserved = |need: &Need| match need {
-            Need::On(Action::Publish, Kind::Topic, it) => {
+            Need::On(Action::Publish, Kind::Topic, it) | Need::Will(it) => {
                 it.split('.').next() == Some("$SYS") && bridge_of(it).is_none()
             }
             _ => false,
         };
-        let Some(missing) = needs.iter().find(|need| is_reserved(need) || !self.meets(actor, need)) else {
+        let Some(missing) = needs.iter().find(|need| is_reserved(need) || !self.meets_in(actor, session, need)) else {
             return Ok(());
         };
         ensure(*missing != Need::Server, malformed("only servers may propose the command"))?;
@@ -325,21 +470,27 @@ impl Model {
     pub fn policy(&self, subscription: &Subscribed, subscriber: &Destination, topic: &str) -> Option<WhenFull> {
         let is_shared = subscriber.role == Role::Queue && subscription.by.user.is_none();
         let is_group = |it: &Source| matches!((it, it.queue()), (Source::Group { .. }, Ok(Some(queue))) if queue == subscriber.name);
-        let sessions = self.sessions.values().filter(|it| is_shared && it.owner.namespace == subscriber.namespace);
-        let mut owners =
-            Vec::from_iter(sessions.filter(|it| it.subscriptions.keys().any(is_group)).map(|it| &it.owner));
+        let sessions = self.sessions.iter().filter(|(_, it)| is_shared && it.owner.namespace == subscriber.namespace);
+        let members = sessions.filter(|(_, it)| it.subscriptions.keys().any(is_group));
+        let mut owners = Vec::from_iter(members.map(|(id, it)| (&it.owner, Some(self.destinations[id].name.as_str()))));
         if owners.is_empty() {
-            owners.push(&subscription.by);
+            owners.push((&subscription.by, self.sessions.get(&subscriber.id).map(|_| subscriber.name.as_str())));
         }
-        owners.retain(|owner| self.permits_standing(owner, Action::Subscribe, Kind::Topic, topic));
-        let may_reject = owners.iter().any(|owner| self.permits_standing(owner, Action::Manage, Kind::Topic, topic));
+        owners.retain(|(owner, session)| {
+            self.standing_actor(owner)
+                .is_some_and(|it| self.permits_in(it, *session, Action::Subscribe, Kind::Topic, topic))
+        });
+        let may_reject =
+            owners.iter().any(|(owner, _)| self.permits_standing(owner, Action::Manage, Kind::Topic, topic));
         (!owners.is_empty()).then_some(if may_reject { subscription.when_full } else { WhenFull::Skip })
     }
 
     /// Whether a subscription's owner may no longer read `filter`. For a session, that means none of its topics.
     pub fn is_suspended(&self, subscription: &Subscribed, subscriber: &Destination, filter: &str) -> bool {
         let reads_a_part = self.sessions.contains_key(&subscriber.id)
-            && self.standing_actor(&subscription.by).is_some_and(|actor| self.may_subscribe_within(actor, filter));
+            && self
+                .standing_actor(&subscription.by)
+                .is_some_and(|actor| self.may_subscribe_within(actor, Some(subscriber.name.as_str()), filter));
         self.policy(subscription, subscriber, filter).is_none() && !reads_a_part
     }
 
@@ -369,15 +520,24 @@ impl Model {
     /// The actor's permissions as text, in alphabetical order.
     pub(crate) fn describe_permissions(&self, actor: &Actor) -> Vec<String> {
         let describe = |rule: Rule<'_>| {
+            let word = |is_set: bool, word: &'static str| if is_set { word } else { "" };
+            let on = match rule.words.mqtt {
+                true => format!("mqtt:{}", respell(&rule.stem, Spelling::Native).unwrap_or_default()),
+                false => format!("{}:{}{}", rule.kind.name(), rule.stem, word(rule.is_prefix, "*")),
+            };
             format!(
-                "{} {}:{}{}",
-                rule.action.name(),
-                rule.kind.name(),
-                rule.stem,
-                if rule.is_prefix { "*" } else { "" }
+                "{}{}{} {on}",
+                word(rule.words.fallback, "fallback "),
+                word(rule.words.deny, "deny "),
+                rule.action.name()
             )
         };
-        let mut all: BTreeSet<String> = self.rules(actor).map(describe).collect();
+        let mut all: BTreeSet<String> = self.rules(actor, None).map(describe).collect();
+        let held = self.grants(actor, actor.namespace).map(|grant| &grant.permission);
+        all.extend(
+            held.filter(|it| matches!(it, Permission::KeepSessions | Permission::SilenceDenials))
+                .map(Permission::to_string),
+        );
         all.extend(self.is_admin(actor).then(|| "admin".into()));
         all.extend(self.has(actor, NamespaceId::DEFAULT, Permission::MonitorCluster).then(|| "monitor cluster".into()));
         all.into_iter().collect()

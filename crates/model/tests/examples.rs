@@ -77,5 +77,7 @@ fn request_needs_all_of_its_permissions_in_the_users_own_namespace() {
         assert_eq!(model.authorize(&bob, &needs).is_ok(), is_allowed, "{needs:?}");
         assert!(model.authorize(&Actor { namespace: NamespaceId(1), ..bob.clone() }, &needs).is_err(), "{needs:?}");
     }
-    assert!(Model::new(IdBase(0)).has_lost_permission(&model, &bob) && !model.has_lost_permission(&model, &bob));
+    assert!(
+        Model::new(IdBase(0)).has_lost_permission(&model, &bob, None) && !model.has_lost_permission(&model, &bob, None)
+    );
 }

@@ -1,16 +1,23 @@
 //! Permissions, and the check of an action against those of a user.
 //!
-//! A permission is written `ACTION KIND:PATTERN`, such as `send queue:jobs`. Two have no pattern: `monitor cluster` and
-//! `admin`. Nothing is allowed unless a permission allows it, and there are no rules that deny.
+//! A permission is written `ACTION KIND:PATTERN`, such as `send queue:jobs`. A few have no pattern, such as `admin`.
+//! Nothing is allowed unless a permission allows it.
 //!
 //! | kind | pattern |
 //! |---|---|
 //! | `client`, `queue` | a name, or a prefix followed by `*` |
 //! | `topic` | a topic filter, such as `orders.*.eu` or `orders.>` |
+//! | `mqtt` | topics, by an MQTT filter with MQTT's rules, such as `orders/#` |
 //!
 //! `${user}` in a pattern stands for the user's name. It must be a whole level of a topic, or a whole segment between
 //! the slashes of another name. The separator is escaped in the user's name, so the names of two users never overlap.
+//!
+//! `publish` and `subscribe` may follow `deny`, which overrides grants, and `fallback` or `fallback deny`, which apply only where no
+//! other permission does. In their patterns, `${client_id}` stands for the id of an MQTT client.
 
+mod topics;
+
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -19,16 +26,18 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::auth::{Actor, Subject, TokenId};
 use crate::internal::escape_segment;
-use crate::mqtt_topic::bridge_of;
+use crate::mqtt_topic::{bridge_of, respell};
 use crate::queue::kept_prefix;
 use crate::release::Release;
 use crate::session::{group_filter, plain_filters};
 use crate::sharing::{Address, WhenFull};
-use crate::topic;
+use crate::topic::{self, Spelling};
 use crate::types::{ConsumerId, ErrorCode, Name, NamespaceId, ProducerId, RegistrationId};
 
 /// The placeholder for the user's name.
 const USER: &str = "${user}";
+/// The placeholder for the id of an MQTT client.
+const CLIENT_ID: &str = "${client_id}";
 
 /// What a permission allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -107,25 +116,33 @@ pub struct Rule {
     /// A topic filter, or else a name or a prefix without its `*`.
     pattern: Arc<str>,
     is_prefix: bool,
+    form: Form,
+}
+
+/// What only a rule for `publish` or `subscribe` can have.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Form {
+    is_fallback: bool,
+    is_deny: bool,
+    /// Whether the pattern is written and matched as in MQTT. It is held in the native spelling.
+    is_mqtt: bool,
+    has_client_id: bool,
 }
 
 impl Rule {
-    /// Whether the pattern matches every name that `pattern` does.
+    /// Whether the pattern matches every client or queue that `pattern` does.
     fn covers(&self, pattern: &str, is_prefix: bool) -> bool {
-        match self.kind {
-            Kind::Topic => topic::covers_filter(&self.pattern, pattern),
-            _ if self.is_prefix => pattern.starts_with(&*self.pattern),
-            _ => !is_prefix && pattern == &*self.pattern,
-        }
+        if self.is_prefix { pattern.starts_with(&*self.pattern) } else { !is_prefix && pattern == &*self.pattern }
     }
 
-    fn for_user(&self, user: &str) -> Self {
-        let pattern = match self.kind {
-            _ if !self.pattern.contains(USER) => self.pattern.clone(),
-            Kind::Topic => self.pattern.replace(USER, &topic::escape_level(user)).into(),
-            _ => self.pattern.replace(USER, &escape_segment(user)).into(),
-        };
-        Self { pattern, ..*self }
+    /// The rule as it applies to `user` outside an MQTT session, if it does.
+    fn for_user(&self, user: &str) -> Option<Self> {
+        match self.kind {
+            _ if !self.pattern.contains("${") => Some(self.clone()),
+            _ if self.form.has_client_id && !self.form.is_deny => None,
+            Kind::Topic => self.fill_topics(user, None),
+            _ => Some(Self { pattern: self.pattern.replace(USER, &escape_segment(user)).into(), ..*self }),
+        }
     }
 }
 
@@ -139,23 +156,38 @@ pub enum Permission {
     MonitorCluster,
     /// An action on some names.
     Rule(Rule),
+    /// Persistent MQTT sessions with any client id, under [private names](crate::session::private_name).
+    KeepSessions,
+    /// An MQTT client keeps its connection after a forbidden publish, and may name any filter and will. It gives no topic.
+    SilenceDenials,
 }
 
 impl Permission {
     /// The permission for `action` on exactly one name, or on a topic filter.
     pub fn on(action: Action, kind: Kind, name: &str) -> Self {
-        Self::Rule(Rule { action, kind, pattern: name.into(), is_prefix: false })
+        Self::Rule(Rule { action, kind, pattern: name.into(), is_prefix: false, form: Form::default() })
     }
 
     /// The permission for `action` on all names of a kind.
     pub fn on_all(action: Action, kind: Kind) -> Self {
         let is_prefix = kind != Kind::Topic;
-        Self::Rule(Rule { action, kind, pattern: if is_prefix { "" } else { ">" }.into(), is_prefix })
+        Self::Rule(Rule {
+            action,
+            kind,
+            pattern: if is_prefix { "" } else { ">" }.into(),
+            is_prefix,
+            form: Form::default(),
+        })
     }
 
-    /// Whether the pattern contains `${user}`.
-    pub fn has_placeholder(&self) -> bool {
-        matches!(self, Self::Rule(rule) if rule.pattern.contains(USER))
+    /// Whether it is a grant whose pattern contains `${user}`.
+    pub fn grants_by_user_name(&self) -> bool {
+        matches!(self, Self::Rule(rule) if !rule.form.is_deny && rule.pattern.contains(USER))
+    }
+
+    /// Whether its effect can differ between the MQTT sessions of one user.
+    pub fn depends_on_client_id(&self) -> bool {
+        matches!(self, Self::Rule(rule) if rule.form.has_client_id || rule.form.is_fallback)
     }
 }
 
@@ -164,7 +196,16 @@ impl fmt::Display for Permission {
         match self {
             Self::Admin => f.write_str("admin"),
             Self::MonitorCluster => f.write_str("monitor cluster"),
-            Self::Rule(Rule { action, kind, pattern, is_prefix }) => {
+            Self::KeepSessions => f.write_str("keep sessions"),
+            Self::SilenceDenials => f.write_str("silence denials"),
+            Self::Rule(Rule { action, kind, pattern, is_prefix, form }) => {
+                f.write_str(if form.is_fallback { "fallback " } else { "" })?;
+                f.write_str(if form.is_deny { "deny " } else { "" })?;
+                if form.is_mqtt
+                    && let Ok(pattern) = respell(pattern, Spelling::Native)
+                {
+                    return write!(f, "{} mqtt:{pattern}", action.name());
+                }
                 write!(f, "{} {}:{pattern}{}", action.name(), kind.name(), if *is_prefix { "*" } else { "" })
             }
         }
@@ -188,6 +229,8 @@ impl FromStr for Permission {
         match text {
             "admin" => Ok(Self::Admin),
             "monitor cluster" => Ok(Self::MonitorCluster),
+            "keep sessions" => Ok(Self::KeepSessions),
+            "silence denials" => Ok(Self::SilenceDenials),
             _ => parse_rule(text)
                 .map(Self::Rule)
                 .map_err(|advice| BadPermission { given: text.chars().take(80).collect(), advice }),
@@ -197,21 +240,38 @@ impl FromStr for Permission {
 
 fn parse_rule(text: &str) -> Result<Rule, &'static str> {
     const SYNTAX: &str = "write ACTION KIND:PATTERN, such as `send queue:jobs`, or `monitor cluster`, or `admin`";
+    let (is_fallback, text) = text.strip_prefix("fallback ").map_or((false, text), |rest| (true, rest));
+    let (is_deny, text) = text.strip_prefix("deny ").map_or((false, text), |rest| (true, rest));
     let (action, rest) = text.split_once(' ').ok_or(SYNTAX)?;
     let (kind, pattern) = rest.split_once(':').ok_or(SYNTAX)?;
     let action = (Action::ALL.into_iter().find(|known| known.name() == action))
         .ok_or("the actions are send, publish, consume, subscribe, manage and monitor")?;
-    let kind = *action.kinds().iter().find(|known| known.name() == kind).ok_or(
+    let form = Form { is_fallback, is_deny, is_mqtt: kind == "mqtt", has_client_id: pattern.contains(CLIENT_ID) };
+    if form != Form::default() && !matches!(action, Action::Publish | Action::Subscribe) {
+        return Err("only publish and subscribe can have deny, fallback, mqtt: or ${client_id}");
+    }
+    let kind = *action.kinds().iter().find(|known| form.is_mqtt || known.name() == kind).ok_or(
         "send and consume apply to `client` and `queue`, publish and subscribe to `topic`, and manage and monitor to \
          all three",
     )?;
     let prefix = pattern.strip_suffix('*').filter(|_| kind != Kind::Topic);
     let stem = prefix.unwrap_or(pattern);
-    let is_delimited = |separator: char| pattern.split(separator).all(|part| part == USER || !part.contains(USER));
+    let is_delimited =
+        |separator: char| pattern.split(separator).all(|part| matches!(part, USER | CLIENT_ID) || !part.contains("${"));
+    let (users, client_ids) = (pattern.matches(USER).count(), pattern.matches(CLIENT_ID).count());
     Err(match kind {
         _ if !Name::is_valid(pattern) => "a pattern has 1 to 255 bytes and no control characters",
-        _ if pattern.replace(USER, "").contains("${") => "the only placeholder is ${user}",
-        _ if pattern.matches(USER).count() > 2 => "${user} may occur at most twice",
+        _ if pattern.matches("${").count() > users + client_ids => "the placeholders are ${user} and ${client_id}",
+        _ if users.max(client_ids) > 2 => "a placeholder may occur at most twice",
+        _ if form.is_mqtt => {
+            return Ok(Rule {
+                action,
+                kind,
+                pattern: topics::parse_mqtt_pattern(pattern)?.into(),
+                is_prefix: false,
+                form,
+            });
+        }
         Kind::Topic if !topic::is_filter(pattern) => {
             "in a topic pattern, * is a whole level and > the whole last level"
         }
@@ -219,13 +279,13 @@ fn parse_rule(text: &str) -> Result<Rule, &'static str> {
             "the only wildcard for clients and queues is a * at the end, as in jobs.*"
         }
         Kind::Topic if !is_delimited('.') => {
-            "${user} must be a whole level, as in devices.${user}.>, or it could match the topics of another user"
+            "a placeholder must be a whole level, as in devices.${user}.>, or it could match the topics of another user"
         }
         Kind::Client | Kind::Queue if !is_delimited('/') => {
             "only a slash may be next to ${user}, as in ${user}/* or jobs/${user}. Other characters occur in user \
              names: ${user}.* would give john the names of john.smith"
         }
-        _ => return Ok(Rule { action, kind, pattern: stem.into(), is_prefix: prefix.is_some() }),
+        _ => return Ok(Rule { action, kind, pattern: stem.into(), is_prefix: prefix.is_some(), form }),
     })
 }
 
@@ -241,7 +301,15 @@ impl Permission {
                 kind: Kind::Client | Kind::Queue | Kind::Topic,
                 pattern: _,
                 is_prefix: _,
+                form: Form { is_fallback: false, is_deny: false, is_mqtt: false, has_client_id: false },
             }) => Release::V0_2,
+            Self::KeepSessions
+            | Self::SilenceDenials
+            | Self::Rule(Rule {
+                action: Send | Publish | Consume | Subscribe | Manage | Monitor,
+                kind: Kind::Client | Kind::Queue | Kind::Topic,
+                ..
+            }) => Release::V0_3,
         }
     }
 }
@@ -261,18 +329,26 @@ impl<'de> Deserialize<'de> for Permission {
 /// What one actor may do: the permissions of its roles, with its name filled in.
 ///
 /// A check takes time linear in the number of those permissions, whatever the number of users.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Grants {
     actor: Actor,
     is_admin: bool,
     monitors_cluster: bool,
+    keeps_sessions: bool,
+    silences_denials: bool,
+    /// Whether they are those of an MQTT session.
+    is_session: bool,
+    /// The rules that grant.
     rules: Vec<Rule>,
+    denies: Vec<Rule>,
+    /// The rules with `${client_id}` as they are written, for [`Self::in_session`].
+    per_client: Vec<Rule>,
 }
 
 impl Grants {
     /// Allows everything, for a server's own work and while authentication is off.
     pub fn unrestricted(namespace: NamespaceId) -> Self {
-        Self { actor: Actor { namespace, subject: None }, is_admin: true, monitors_cluster: true, rules: Vec::new() }
+        Self { actor: Actor { namespace, subject: None }, is_admin: true, monitors_cluster: true, ..Self::default() }
     }
 
     /// The grants of `subject` in `namespace`, given the permissions of its roles. Outside its own namespace, only an
@@ -283,15 +359,28 @@ impl Grants {
         permissions: impl IntoIterator<Item = &'a Permission>,
     ) -> Self {
         let (is_at_home, is_in_default) = (subject.namespace == namespace, subject.namespace == NamespaceId::DEFAULT);
-        let (mut is_admin, mut monitors_cluster, mut rules) = (false, false, Vec::new());
+        let mut grants = Self::default();
         for permission in permissions {
             match permission {
-                Permission::Admin => is_admin = is_at_home || is_in_default,
-                Permission::MonitorCluster => monitors_cluster = is_in_default,
-                Permission::Rule(rule) => rules.extend(is_at_home.then(|| rule.for_user(&subject.name))),
+                Permission::Admin => grants.is_admin = is_at_home || is_in_default,
+                Permission::MonitorCluster => grants.monitors_cluster = is_in_default,
+                Permission::KeepSessions => grants.keeps_sessions = is_at_home,
+                Permission::SilenceDenials => grants.silences_denials = is_at_home,
+                Permission::Rule(rule) if is_at_home => {
+                    grants.per_client.extend(rule.form.has_client_id.then(|| rule.clone()));
+                    grants.add(rule.for_user(&subject.name));
+                }
+                Permission::Rule(_) => {}
             }
         }
-        Self { actor: Actor { namespace, subject: Some(subject) }, is_admin, monitors_cluster, rules }
+        Self { actor: Actor { namespace, subject: Some(subject) }, ..grants }
+    }
+
+    fn add(&mut self, rule: Option<Rule>) {
+        match rule {
+            Some(deny) if deny.form.is_deny => self.denies.push(deny),
+            grant => self.rules.extend(grant),
+        }
     }
 
     /// Who has these grants, and where.
@@ -319,7 +408,18 @@ impl Grants {
         self.monitors_cluster || self.is_cluster_admin()
     }
 
-    /// Whether `action` is allowed on `name`. For topics, `name` may be a filter, which one pattern must cover.
+    /// Whether the actor has [`Permission::KeepSessions`].
+    pub fn keeps_sessions(&self) -> bool {
+        self.keeps_sessions || self.is_admin
+    }
+
+    /// Whether the actor has [`Permission::SilenceDenials`].
+    pub fn silences_denials(&self) -> bool {
+        self.silences_denials
+    }
+
+    /// Whether `action` is allowed on `name`. For topics, `name` may be a filter, which one pattern must cover and no deny
+    /// may overlap.
     ///
     /// A default dead-letter queue holds the messages of another queue or of an inbox. So it has the permissions of that
     /// origin, and otherwise only those that name it without a wildcard.
@@ -331,18 +431,13 @@ impl Grants {
         self.is_admin
             || (self.has_rule_for(action, kind, name) && self.missing_on_topics(action, kind, name).is_none())
             || ((action, kind) == (Action::Publish, Kind::Topic)
-                && bridge_of(name).is_some_and(|client| self.has_rule_for(Action::Manage, Kind::Client, &client)))
+                && bridge_of(name).is_some_and(|client| self.has_rule_for(Action::Manage, Kind::Client, &client))
+                && !self.denies_publish(name))
     }
 
     /// The work of one call of [`Self::allows`] for `name`: one unit for each permission, and more for a long name.
     pub fn check_units(&self, name: &str) -> u64 {
-        (self.rules.len() * (1 + name.len().min(2 * crate::limits::NAME_BYTES_MAX) / 24)) as u64
-    }
-
-    /// Whether the actor may subscribe to some of the topics that match `filter`.
-    pub fn may_subscribe_within(&self, filter: &str) -> bool {
-        let mut rules = self.rules_for(Action::Subscribe, Kind::Topic);
-        self.is_admin || rules.any(|rule| topic::filters_overlap(&rule.pattern, filter))
+        ((self.rules.len() + self.denies.len()) * (1 + name.len().min(2 * crate::limits::NAME_BYTES_MAX) / 24)) as u64
     }
 
     /// The permission on topics that is missing, if `name` is the queue of a shared subscription or its dead-letter queue.
@@ -356,6 +451,7 @@ impl Grants {
     fn has_rule_for(&self, action: Action, kind: Kind, name: &str) -> bool {
         let mut rules = self.rules_for(action, kind);
         match name.strip_suffix(".dlq").filter(|_| kind == Kind::Queue) {
+            None if kind == Kind::Topic => self.allows_topics(action, self.topics(name)),
             None => rules.any(|rule| rule.covers(name, false)),
             Some(origin) => {
                 let (kind, origin) = origin.strip_suffix(".inbox").map_or((kind, origin), |name| (Kind::Client, name));
@@ -369,28 +465,41 @@ impl Grants {
         }
     }
 
-    /// Whether everything that `permission` allows is allowed.
+    /// Whether everything that `permission` allows is allowed. It is false for a deny.
     pub fn includes(&self, permission: &Permission) -> bool {
         match permission {
             Permission::Admin => self.is_admin,
             Permission::MonitorCluster => self.monitors_cluster(),
+            Permission::KeepSessions => self.keeps_sessions(),
+            Permission::SilenceDenials => self.silences_denials,
+            Permission::Rule(rule) if rule.form.is_deny => false,
             Permission::Rule(rule) => {
-                let Rule { action, kind, pattern, is_prefix } =
-                    self.actor.subject.as_ref().map_or(rule.clone(), |subject| rule.for_user(&subject.name));
-                match is_prefix {
-                    true => self.is_admin || self.rules_for(action, kind).any(|rule| rule.covers(&pattern, true)),
-                    false => self.allows(action, kind, &pattern),
+                match self.actor.subject.as_ref().map_or(Some(rule.clone()), |subject| rule.for_user(&subject.name)) {
+                    None => self.is_admin,
+                    Some(rule) if rule.form.is_mqtt => {
+                        self.is_admin || rule.topics().all(|topics| self.allows_topics(rule.action, topics))
+                    }
+                    Some(Rule { action, kind, pattern, is_prefix: true, .. }) => {
+                        self.is_admin || self.rules_for(action, kind).any(|rule| rule.covers(&pattern, true))
+                    }
+                    Some(rule) => self.allows(rule.action, rule.kind, &rule.pattern),
                 }
             }
         }
     }
 
-    /// Whether these grants allow everything that `earlier` did. If not, something was revoked.
+    /// Whether these grants allow everything that `earlier` did, and report denials alike. If not, connections must end.
     pub fn includes_all(&self, earlier: &Self) -> bool {
-        let has =
-            |rule: &Rule| self.rules_for(rule.action, rule.kind).any(|own| own.covers(&rule.pattern, rule.is_prefix));
-        (self.is_admin || (!earlier.is_admin && earlier.rules.iter().all(has)))
-            && (self.monitors_cluster() || !earlier.monitors_cluster())
+        let has = |rule: &Rule| match rule.kind {
+            Kind::Topic => self.keeps_topics(earlier, rule),
+            kind => self.rules_for(rule.action, kind).any(|own| own.covers(&rule.pattern, rule.is_prefix)),
+        };
+        // Most changes concern other users, and comparing rule by rule takes quadratic time.
+        self == earlier
+            || ((self.is_admin || (!earlier.is_admin && earlier.rules.iter().all(has)))
+                && (self.monitors_cluster() || !earlier.monitors_cluster())
+                && (self.keeps_sessions() || !earlier.keeps_sessions)
+                && self.silences_denials == earlier.silences_denials)
     }
 
     /// Like [`Self::allows`].
@@ -417,13 +526,22 @@ impl Grants {
         rules.map(|rule| (&*rule.pattern, rule.is_prefix)).chain(self.is_admin.then_some(("", true)))
     }
 
-    /// The actor's permissions as text, in order and with its name filled in.
+    /// The actor's permissions as text, with its name filled in. Denies come first, so that a truncated list overstates
+    /// nothing.
     pub fn describe(&self) -> Vec<String> {
-        let fixed = [(self.is_admin, Permission::Admin), (self.monitors_cluster, Permission::MonitorCluster)];
+        let fixed = [
+            (self.is_admin, Permission::Admin),
+            (self.monitors_cluster, Permission::MonitorCluster),
+            (self.keeps_sessions, Permission::KeepSessions),
+            (self.silences_denials, Permission::SilenceDenials),
+        ];
         let fixed = fixed.into_iter().filter_map(|(has, permission)| has.then_some(permission));
-        let all: std::collections::BTreeSet<_> =
-            fixed.chain(self.rules.iter().cloned().map(Permission::Rule)).collect();
-        all.iter().map(Permission::to_string).collect()
+        // A rule that was filled in can read like one that was written so.
+        let plain =
+            |rule: &Rule| Permission::Rule(Rule { form: Form { has_client_id: false, ..rule.form }, ..rule.clone() });
+        let denies = BTreeSet::from_iter(self.denies.iter().map(plain));
+        let others = BTreeSet::from_iter(fixed.chain(self.rules.iter().map(plain)));
+        denies.iter().chain(&others).map(Permission::to_string).collect()
     }
 
     fn rules_for(&self, action: Action, kind: Kind) -> impl Iterator<Item = &Rule> {
@@ -527,7 +645,7 @@ mod tests {
         Grants::new(NamespaceId(namespace), subject.into(), &permissions)
     }
 
-    fn grants(user: &str, permissions: &[&str]) -> Grants {
+    pub(super) fn grants(user: &str, permissions: &[&str]) -> Grants {
         grants_in(0, 0, user, permissions)
     }
 

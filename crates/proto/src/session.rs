@@ -17,6 +17,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::auth::Subject;
 use crate::internal::escape_segment;
+use crate::mqtt_topic::parse_name;
 use crate::queue::kept_prefix;
 use crate::sharing::{LastValue, WhenFull};
 use crate::topic::{Levels, Spelling, matches_filter};
@@ -45,6 +46,14 @@ pub fn is_private_name(name: &str) -> bool {
 /// Whether `name` is one of the [private names](private_name) of `user`.
 pub fn is_private_to(name: &str, user: &Subject) -> bool {
     is_private_name(name) && name.starts_with(&private_prefix(user))
+}
+
+/// The client id of the session `name`. `None` if a [private name](private_name) holds only its hash.
+pub fn client_id_of(name: &str) -> Option<Name> {
+    match name.rsplit_once('/').filter(|_| is_assigned_name(name)) {
+        Some((_, segment)) => parse_name(segment).ok().filter(|_| !segment.starts_with('$')),
+        None => Name::new(name).ok(),
+    }
 }
 
 fn private_prefix(user: &Subject) -> String {

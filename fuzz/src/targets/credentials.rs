@@ -69,6 +69,9 @@ fn permission(text: &str) {
         // The queue of a shared subscription also needs its topics.
         let topics: Permission = "subscribe topic:>".parse().expect("a permission");
         let needed = text.contains("queue:$share/").then_some(&topics).into_iter().chain([&permission]);
-        assert!(Grants::new(namespace, subject, needed).includes(&permission));
+        let grants = Grants::new(namespace, subject, needed);
+        let is_deny = text.trim_start_matches("fallback ").starts_with("deny ");
+        assert_eq!(grants.includes(&permission), !is_deny && !text.contains("${client_id}"));
+        assert!(grants.in_session(Some(user)).describe().len() <= 2);
     }
 }

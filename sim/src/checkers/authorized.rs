@@ -52,7 +52,7 @@ pub(super) fn is_admitted(audit: &Audit<'_>, connection: CallId, needs: &[Need],
             Ruling::Deferred => audit.state_at(to).max(first),
             _ => return false,
         };
-        audit.states(first..=last).any(|state| state.authorize(&actor, needs).is_ok())
+        audit.states(first..=last).any(|state| state.authorize_in(&actor, decision.session.as_deref(), needs).is_ok())
     })
 }
 
@@ -126,7 +126,8 @@ pub(super) fn is_denied(audit: &Audit<'_>, connection: CallId, needs: &[Need], f
     // permission was still missing when the call began.
     audit.decisions(connection, from.at.saturating_sub(audit.round_trip), to).any(|Decided { decision, .. }| {
         let state = audit.position_of(decision.index);
-        let lacks = |state| audit.state(state).authorize(&decision.actor(), needs).is_err();
+        let lacks =
+            |state| audit.state(state).authorize_in(&decision.actor(), decision.session.as_deref(), needs).is_err();
         decision.ruling == Ruling::Denied && lacks(state) && lacks(state.max(from.applied))
     })
 }
@@ -196,7 +197,14 @@ pub(super) fn check_quotas(audit: &Audit<'_>, first: &Record<'_>) -> Checked {
                 .iter()
                 .filter(|(_, it)| it.options.last_value == Some(restante_proto::sharing::LastValue::Clear))
                 .count();
-            messages += accepted.saturating_sub(clears) as u64;
+            // Nor does a forbidden publish, which MQTT 3 acks if denials are silent.
+            let is_silent =
+                record.protocol() == Protocol::Mqtt3 && record.actors.iter().any(|it| state.silences_denials(it));
+            let is_dropped = |it: &&Outgoing<'_>| {
+                is_silent && is_denied(audit, record.connection, &needs_of_message(it), record.start, record.end.at)
+            };
+            let dropped = outgoing(record).iter().filter(is_dropped).count();
+            messages += accepted.saturating_sub(clears + dropped) as u64;
             largest = audit.log.longest_run.max(outcomes.len() as u64).max(largest);
         }
         // Only the client library is known to hold one socket for as long as its connection is open.

@@ -47,13 +47,15 @@ struct Case<'b, 'a> {
 impl<'a> Case<'_, 'a> {
     fn verify(self, buckets: &mut Buckets<'a>) -> Result<(), String> {
         let Self { audit, decided, state } = self;
-        let Decision { now, login, namespace, ruling, .. } = &decided.decision;
+        let Decision { now, login, namespace, session, ruling, .. } = &decided.decision;
         let tolerance = audit.clock_error_ms.saturating_add(audit.round_trip.as_millis() as u64);
         // A server trusts its wall clock only as far as the log confirms it (P9), so its time lags with its log.
         let may_lag = decided.connection.is_none_or(|id| audit.is_disturbed(audit.call(id), decided.at, decided.at));
         let earliest = if may_lag { state.now.utc.0 } else { utc(decided.at) }.saturating_sub(tolerance);
         let is_timely = (earliest..=utc(decided.at).saturating_add(tolerance)).contains(&now.0);
         require(is_timely, "a gate goes by a wrong clock")?;
+        let is_mqtt = decided.connection.is_none_or(|id| audit.call(id).connect.session.is_some());
+        require(session.is_none() || is_mqtt, "a client has the permissions of a session without one")?;
         let standing = match login {
             Some(login) => state.act_as(login, *namespace, *now).map(drop),
             None => ensure(state.namespaces.contains_key(namespace), || AuthFailure::Revoked),
@@ -69,7 +71,10 @@ impl<'a> Case<'_, 'a> {
             }
             Ruling::Revoked { since, reason: ErrorCode::PermissionsChanged } => {
                 let before = audit.state(audit.position_of(*since));
-                require(state.has_lost_permission(before, &decided.decision.actor()), "a revocation has no cause")
+                require(
+                    state.has_lost_permission(before, &decided.decision.actor(), session.as_deref()),
+                    "a revocation has no cause",
+                )
             }
             Ruling::Relayed(run) => {
                 require(standing.is_ok(), "a publish was relayed although its login had ended")?;

@@ -43,6 +43,8 @@ mix! {
     deploys = 0, 0..=1;
     /// If 1, most MQTT sessions end with their connections and most publishes have QoS 0, so that many are relayed.
     relays = 0, 0..=1;
+    /// If 1, roles also have denies, fallbacks, MQTT patterns, `${client_id}`, `keep sessions` and `silence denials`.
+    acls = 0, 0..=1;
     /// Percentage of connections with unusual settings: small in-flight limits, small buffers, short timeouts.
     odd_settings = 0, 0..=100;
     /// Sends per thousand with a payload near the maximum size.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -49,6 +49,8 @@ struct Inner {
     token_use: TokenUse,
     author: Author,
     who: Who,
+    /// The name of the MQTT session that the caller is for.
+    session: OnceLock<Name>,
     current: Mutex<Current>,
     /// The ids whose names the caller is known to have the permission for. Losing a permission revokes the caller, so
     /// they stay valid.
@@ -80,6 +82,10 @@ impl Standing {
         let (_, quotas) = state.namespace(id).ok_or(AuthFailure::Revoked)?;
         Ok(Self { grants: Arc::new(grants), quotas })
     }
+
+    fn in_session(self, name: Option<&Name>) -> Self {
+        Self { grants: Arc::new(Arc::unwrap_or_clone(self.grants).in_session(name.map(Name::as_str))), ..self }
+    }
 }
 
 impl Broker {
@@ -98,7 +104,7 @@ impl Broker {
                     _ => None,
                 };
                 let ruling = Ruling::Login { token, since, refusal: refusal.cloned() };
-                (login.cloned(), namespace, ruling)
+                (login.cloned(), namespace, None, ruling)
             });
         };
         let (login, current, who) = self.log_in(node.as_ref(), &presented).await.inspect_err(|error| {
@@ -121,6 +127,7 @@ impl Broker {
             token_use: presented.token_use,
             author,
             who,
+            session: OnceLock::new(),
             current: Mutex::new(current),
             checked: Mutex::default(),
             unanswered: Mutex::default(),
@@ -200,6 +207,14 @@ impl Caller {
     /// gate checks every operation by itself.
     pub fn grants(&self) -> Arc<Grants> {
         self.latest().grants
+    }
+
+    /// Gives the caller the [permissions of the MQTT session](Grants::in_session) `name`. Only the first call has an effect.
+    pub fn enter_session(&self, name: &Name) {
+        let mut current = self.0.current.lock();
+        if self.0.session.set(name.clone()).is_ok() {
+            current.standing = current.standing.clone().in_session(Some(name));
+        }
     }
 
     /// Like [`Self::grants`], including every permission whose grant was acked before the call.
@@ -303,6 +318,7 @@ impl Caller {
             let now = node.replica.clock.utc();
             let state = node.replica.store.state_machine.lock();
             let standing = Standing::read(&state, self.login(), self.0.author.namespace(), now);
+            let standing = standing.map(|it| it.in_session(self.0.session.get()));
             (current.node, current.revision) = (Arc::downgrade(node), state.access_revision());
             let since = std::mem::replace(&mut current.index, state.applied());
             drop(state);
@@ -333,7 +349,9 @@ impl Caller {
     /// Reports what `node` has just decided about the caller.
     #[inline]
     pub(crate) fn report(&self, node: Option<&Node>, ruling: impl FnOnce() -> Ruling) {
-        decision::report(&self.0.who.remote, node, || (self.login().cloned(), self.0.author.namespace(), ruling()));
+        decision::report(&self.0.who.remote, node, || {
+            (self.login().cloned(), self.0.author.namespace(), self.0.session.get().cloned(), ruling())
+        });
     }
 
     /// Turns an error of [`Self::check`] into that of the request, and records a denial.

@@ -151,6 +151,10 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
+    pub fn grants(&self) -> &Grants {
+        &self.grants
+    }
+
     /// Whether `name` is a [private name](restante_proto::session::private_name) of the caller.
     pub fn is_own_private_name(&self, name: &str) -> bool {
         self.subject().is_some_and(|user| is_private_to(name, user))

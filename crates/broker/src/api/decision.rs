@@ -2,7 +2,7 @@
 
 use restante_proto::auth::{Actor, Login, TokenHash};
 use restante_proto::peer::RelayRun;
-use restante_proto::{ErrorCode, NamespaceId, Timestamp, frame};
+use restante_proto::{ErrorCode, Name, NamespaceId, Timestamp, frame};
 use restante_runtime::{self as runtime, Event};
 use restante_state::TokenUse;
 use serde::{Deserialize, Serialize};
@@ -20,6 +20,8 @@ pub struct Decision {
     pub login: Option<Login>,
     /// The namespace that the client acts in. It is the default one if the login was refused.
     pub namespace: NamespaceId,
+    /// The MQTT session whose permissions the client has.
+    pub session: Option<Name>,
     /// What was decided.
     pub ruling: Ruling,
 }
@@ -79,12 +81,13 @@ pub(super) fn applied_index(node: Option<&Node>) -> u64 {
 pub(super) fn report(
     remote: &str,
     node: Option<&Node>,
-    describe: impl FnOnce() -> (Option<Login>, NamespaceId, Ruling),
+    describe: impl FnOnce() -> (Option<Login>, NamespaceId, Option<Name>, Ruling),
 ) {
     runtime::observe(|| {
         let now = node.map_or_else(|| Timestamp(runtime::unix_millis()), |node| node.replica.clock.utc());
-        let (login, namespace, ruling) = describe();
-        let decision = frame::encode(&Decision { index: applied_index(node), now, login, namespace, ruling }).to_vec();
+        let (login, namespace, session, ruling) = describe();
+        let decision =
+            frame::encode(&Decision { index: applied_index(node), now, login, namespace, session, ruling }).to_vec();
         Event::Gate { remote: remote.to_owned(), decision }
     });
 }

@@ -225,7 +225,26 @@ impl Draw<'_> {
         Login { subject, proof, expires_at: self.dice.rarely(|| self.instant()) }
     }
 
+    /// A permission with words that release 0.2 does not have.
+    fn acl_permission(&self) -> Permission {
+        let prefix = self.dice.pick(&["", "", "deny ", "fallback ", "fallback deny "]);
+        let action = self.dice.pick(&["publish", "subscribe"]);
+        let on = self.dice.pick(&[
+            "topic:a.b",
+            "topic:*.${client_id}",
+            "mqtt:#",
+            "mqtt:a/#",
+            "mqtt:+/${client_id}",
+            "mqtt:b/${user}",
+        ]);
+        let rule = format!("{prefix}{action} {on}").parse().expect("a valid permission");
+        if self.dice.one_in(8) { self.dice.pick(&[Permission::KeepSessions, Permission::SilenceDenials]) } else { rule }
+    }
+
     pub fn permission(&self) -> Permission {
+        if !self.model.follows_previous_release() && self.dice.one_in(4) {
+            return self.acl_permission();
+        }
         let action = self.dice.pick(&Action::ALL);
         let kind = self.dice.pick(action.kinds());
         let pattern = self.dice.pick(match kind {

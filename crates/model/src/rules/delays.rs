@@ -83,8 +83,15 @@ impl Model {
 
     /// Whether the sender could send the message now. That its credential has expired does not count.
     pub(super) fn is_permitted(&self, delayed: &Delayed) -> bool {
+        // A will has the permissions of its session.
+        let message = &delayed.stored.message;
+        let session =
+            (delayed.destination.is_none() && message.sequence == Sequence(0)).then_some(message.from.as_str());
         delayed.destination.is_some_and(|id| !self.destinations.contains_key(&id))
-            || delayed.owner.as_ref().is_none_or(|owner| self.meets(&self.accounts[owner], &to_send(&delayed.to)))
+            || delayed
+                .owner
+                .as_ref()
+                .is_none_or(|owner| self.meets_in(&self.accounts[owner], session, &to_send(&delayed.to)))
     }
 
     fn is_overdrawn(&self, will: &Delayed) -> bool {

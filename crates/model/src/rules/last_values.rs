@@ -98,7 +98,13 @@ impl Model {
             }
             self.entry.work.has_progressed = true;
             if !filters.iter().any(|filter| covers(filter, topic))
-                || !self.permits(reader, Action::Subscribe, Kind::Topic, topic)
+                || !self.permits_in(
+                    reader,
+                    Some(self.destinations[&id].name.as_str()),
+                    Action::Subscribe,
+                    Kind::Topic,
+                    topic,
+                )
             {
                 continue;
             }

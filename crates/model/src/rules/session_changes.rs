@@ -124,7 +124,12 @@ impl Model {
             || !is_shared(&source)
             || (subscriptions.keys().filter(is_shared).count() as u64) < limit;
         ensure(fits, ErrorCode::TooManySubscriptions { limit })?;
-        let is_partial = |source: &&Source| matches!(source, Source::Topics(it) if !self.permits(&call.actor, Action::Subscribe, Kind::Topic, it));
+        let session = Some(self.destinations[&id].name.as_str());
+        let is_exempt = |it: &str| {
+            (self.silences_denials(&call.actor) && restante_proto::topic::is_topic(it))
+                || self.permits_in(&call.actor, session, Action::Subscribe, Kind::Topic, it)
+        };
+        let is_partial = |source: &&Source| matches!(source, Source::Topics(it) if !is_exempt(it));
         let (count, limit) = (subscriptions.keys().filter(is_partial).count(), limits::SESSION_PARTIAL_FILTERS_MAX);
         let fits = previous.is_some() || !is_partial(&source) || count < limit;
         ensure(fits, ErrorCode::TooManySubscriptions { limit: limit as u64 })?;

@@ -65,6 +65,8 @@ pub(super) struct Inbound {
     aliases: BTreeMap<u16, TopicName>,
     /// The reason for the latest denial.
     denial: Option<String>,
+    /// Whether a forbidden publish leaves the connection open. MQTT 3 then acks it like any other.
+    pub silences_denials: bool,
     /// The reasons for the publishes that were rejected without ending the connection.
     pub rejections: Vec<String>,
 }
@@ -88,6 +90,7 @@ impl Inbound {
             received: received.iter().map(|id| (*id, true)).collect(),
             aliases: BTreeMap::new(),
             denial: None,
+            silences_denials: false,
             rejections: Vec::new(),
         }
     }
@@ -246,18 +249,22 @@ impl Inbound {
         Ok(())
     }
 
+    fn ack(&mut self, id: QosPid, output: &mut Encoder) {
+        // "No matching subscribers" is optional, and MQTT.js reports it as an error for QoS 2.
+        match id {
+            QosPid::Level0 => {}
+            QosPid::Level1(id) => _ = output.put(v5::Puback::new_success(id)),
+            QosPid::Level2(id) => {
+                self.received.insert(id.value(), true);
+                output.put(v5::Pubrec::new_success(id));
+            }
+        }
+    }
+
     fn answer(&mut self, id: QosPid, outcome: SendOutcome, output: &mut Encoder) -> Result<(), Failure> {
         use v5::{PubackReasonCode as Ack, PubrecReasonCode as Rec};
         let SendOutcome::Rejected(rejection) = outcome else {
-            // "No matching subscribers" is optional, and MQTT.js reports it as an error for QoS 2.
-            match id {
-                QosPid::Level0 => {}
-                QosPid::Level1(id) => _ = output.put(v5::Puback::new_success(id)),
-                QosPid::Level2(id) => {
-                    self.received.insert(id.value(), true);
-                    output.put(v5::Pubrec::new_success(id));
-                }
-            }
+            self.ack(id, output);
             return Ok(());
         };
         let reason = match (rejection, &self.denial) {
@@ -274,8 +281,10 @@ impl Inbound {
             _ => (Ack::QuotaExceeded, Rec::QuotaExceeded, Code::QuotaExceeded),
         };
         let reason_string = Some(reason.as_str().into());
+        let is_silent = self.silences_denials && code == Code::NotAuthorized;
         match id {
-            QosPid::Level0 if code != Code::NotAuthorized => {}
+            QosPid::Level0 if is_silent || code != Code::NotAuthorized => {}
+            _ if is_silent && output.protocol != Protocol::V500 => self.ack(id, output),
             // Many clients take any PUBACK for a success. Closing makes them send the message again, which helps unless
             // the rejection is permanent. MQTT 3 has no other way to reject one.
             QosPid::Level0 => return Err(Failure::new(code, reason)),

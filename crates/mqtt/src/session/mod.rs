@@ -172,6 +172,11 @@ impl Session {
         session
     }
 
+    /// Drops forbidden publishes from now on, instead of closing the connection.
+    pub fn silence_denials(&mut self) {
+        self.inbound.silences_denials = true;
+    }
+
     /// The name of the client.
     pub fn client(&self) -> &Name {
         &self.client

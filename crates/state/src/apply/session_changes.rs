@@ -12,7 +12,7 @@ use restante_proto::queue::{LeaseStatus, QueueSetting, RetrySetting};
 use restante_proto::session::{
     Copied, Copies, Replay, SessionChange, SessionSubscription, Source, Superseded, plain_filters,
 };
-use restante_proto::sharing::WhenFull;
+use restante_proto::sharing::{WhenFull, is_topic};
 use restante_proto::{ConsumerId, ErrorCode, Name, NamespaceId, Offset, ProducerId, Tag};
 
 use super::{attach, deletion, wills};
@@ -208,7 +208,7 @@ fn subscribe_session(
         return Err(ErrorCode::TooManySubscriptions { limit: SESSION_SHARED_MAX as u64 }.into());
     }
     if previous.is_none() {
-        check_partial_filters(logs, context, session, source)?;
+        check_partial_filters(logs, context, key, session, source)?;
     }
     let inbox = &logs.catalog.destinations.get(key).inbox;
     let supersedes = previous != Some(subscription) && inbox.end() > inbox.ack_floor().0;
@@ -259,12 +259,16 @@ fn group_settings(logs: &Logs<'_>, queue: u32, filter: &str, member: SessionSubs
 fn check_partial_filters(
     logs: &mut Logs<'_>,
     context: CommandContext<'_>,
+    key: u32,
     session: &Session,
     source: &Source,
 ) -> Result<(), ErrorCode> {
-    let grants = logs.catalog.access.grants_of_actor(&context.acting.actor);
-    let is_partial =
-        |source: &&Source| matches!(source, Source::Topics(it) if !grants.allows(Action::Subscribe, Kind::Topic, it));
+    let name = logs.catalog.destinations.get(key).name.as_str();
+    let grants = logs.catalog.access.grants_of_actor(&context.acting.actor).in_session(Some(name));
+    // A publish matches at most one of a session's filters without wildcards.
+    let is_exempt =
+        |it: &str| (grants.silences_denials() && is_topic(it)) || grants.allows(Action::Subscribe, Kind::Topic, it);
+    let is_partial = |source: &&Source| matches!(source, Source::Topics(it) if !is_exempt(it));
     if is_partial(&source) {
         let check_units = logs.catalog.access.permission_count(&context.acting.actor).max(1);
         let limit = PARTIAL_CHECK_UNITS_MAX / check_units;

@@ -10,6 +10,7 @@ use super::destination::{Destination, Role};
 use super::objects::Catalog;
 use super::topics::Subscribed;
 use crate::entry::actor::Principal;
+use crate::index::log::LogId;
 
 impl Catalog {
     /// Whether `owner` is a user, and not the namespace itself.
@@ -30,6 +31,25 @@ impl Catalog {
         is_valid.then(|| self.access.grants_of_actor(&record.actor))
     }
 
+    /// Like [`Self::standing_grants`], within the session of `log` if that has one.
+    fn grants_at(&self, owner: Principal, log: LogId) -> Option<Grants> {
+        let client = self.sessions.by_log.get(&log).and_then(|_| self.owner_of(log));
+        Some(self.standing_grants(owner)?.in_session(client.map(|key| self.destinations.get(key).name.as_str())))
+    }
+
+    /// Whether the [policy](Self::policy) of a subscription depends on its subscriber: on the group of a queue, or on a client
+    /// id. `last` caches the latter for one owner.
+    pub(super) fn has_own_policy(
+        &self,
+        owner: Principal,
+        subscriber: &Destination,
+        last: &mut Option<(Principal, bool)>,
+    ) -> bool {
+        last.take_if(|(of, _)| *of != owner);
+        let depends = || self.accounts.get(owner).is_some_and(|it| self.access.depends_on_client_id(&it.record.actor));
+        subscriber.role == Role::Queue || last.get_or_insert_with(|| (owner, depends())).1
+    }
+
     /// The policy with which a subscription receives `topic`, or `None` if it is suspended. That of a shared group
     /// acts for whichever member may do most.
     pub(crate) fn policy(&self, subscribed: Subscribed, subscriber: &Destination, topic: &str) -> Option<WhenFull> {
@@ -37,8 +57,8 @@ impl Catalog {
         if subscriber.role != Role::Queue && !self.is_user(subscribed.by) {
             return Some(subscribed.when_full);
         }
-        let of = |owner| {
-            let grants = self.standing_grants(owner).filter(|it| it.allows(Action::Subscribe, Kind::Topic, topic))?;
+        let of = |(owner, log)| {
+            let grants = self.grants_at(owner, log).filter(|it| it.allows(Action::Subscribe, Kind::Topic, topic))?;
             let rejects = subscribed.when_full == WhenFull::Reject && grants.allows(Action::Manage, Kind::Topic, topic);
             Some(if rejects { WhenFull::Reject } else { WhenFull::Skip })
         };
@@ -50,12 +70,13 @@ impl Catalog {
             let first = *policies.peek()?;
             return policies.find(|policy| *policy == subscribed.when_full).or(Some(first));
         }
-        of(subscribed.by)
+        of((subscribed.by, subscriber.log_id()))
     }
 
     /// Whether the owner of a subscription to `filter` may not read it. For a session, that means none of its topics.
     pub(crate) fn is_suspended(&self, subscribed: Subscribed, subscriber: &Destination, filter: &str) -> bool {
-        let reads_a_part = || self.standing_grants(subscribed.by).is_some_and(|it| it.may_subscribe_within(filter));
+        let reads_a_part =
+            || self.grants_at(subscribed.by, subscriber.log_id()).is_some_and(|it| it.may_subscribe_within(filter));
         self.policy(subscribed, subscriber, filter).is_none()
             && !(self.sessions.by_log.contains_key(&subscriber.log_id()) && reads_a_part())
     }

@@ -6,7 +6,6 @@ use restante_proto::limits::FANOUT_MAX;
 use restante_proto::peer::RelayRecipient;
 use restante_proto::{NamespaceId, Offset, ReplicaId};
 
-use super::destination::Role;
 use super::objects::Catalog;
 use super::topics::Feed;
 
@@ -25,12 +24,12 @@ impl Catalog {
         if self.wills_on(namespace, topic).is_some() {
             return None;
         }
-        let (matches, mut last_check) = (self.topics.matches(namespace, topic), None);
+        let (matches, mut last_check, mut last_owner) = (self.topics.matches(namespace, topic), None, None);
         // Each subscriber gets the least of its feeds, which is `Always` if any subscription is not its session's.
         let (subscribers, _) = matches.recipients(|subscribed, key| {
             let subscriber = self.destinations.get(key);
-            // Consecutive subscriptions of one user share a permission check. That of a queue can depend on its group.
-            let check = (subscribed, (subscriber.role == Role::Queue).then_some(key));
+            // Consecutive subscriptions of one user share a permission check, if they can.
+            let check = (subscribed, self.has_own_policy(subscribed.by, subscriber, &mut last_owner).then_some(key));
             last_check.take_if(|(last, _)| *last != check);
             match last_check.get_or_insert_with(|| (check, self.policy(subscribed, subscriber, topic))).1 {
                 Some(when_full) => {

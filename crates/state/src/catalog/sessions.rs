@@ -180,10 +180,14 @@ impl Sessions {
         self.reserved.range((owner, LogId(0))..=(owner, LogId(u64::MAX))).count() as u64
     }
 
-    /// The owners of the sessions in the group that `queue` belongs to, if there is one.
-    pub fn owners_in_group(&self, namespace: NamespaceId, queue: &Name) -> Option<impl Iterator<Item = Principal>> {
+    /// The owners and inboxes of the sessions in the group that `queue` belongs to, if there is one.
+    pub fn owners_in_group(
+        &self,
+        namespace: NamespaceId,
+        queue: &Name,
+    ) -> Option<impl Iterator<Item = (Principal, LogId)>> {
         let members = self.members.get(&(namespace, queue.clone()))?;
-        Some(members.iter().filter_map(|log| Some(self.by_log.get(log)?.owner)))
+        Some(members.iter().filter_map(|log| Some((self.by_log.get(log)?.owner, *log))))
     }
 
     /// Whether `queue` belongs to a group whose members are all offline. One that is taken out is being changed by its

@@ -15,7 +15,7 @@ use restante_proto::{BadName, ErrorCode, Name, NameKind, NamespaceId, Offset, Re
 use rustc_hash::FxHashMap;
 
 use super::changes::{Charged, DirtyKey};
-use super::destination::{Destination, Role};
+use super::destination::Destination;
 use super::objects::Catalog;
 use super::sessions::Session;
 use super::topics::{ClientConfig, EndedFilters, Feed, Filter, Policy, Subscribed, Topic, TopicId};
@@ -232,12 +232,13 @@ impl Catalog {
         is_at_most_once: bool,
     ) -> Audience {
         let matches = topic.map(|topic| (topic, self.topics.matches(namespace, topic)));
-        let (mut units, mut last_check) = (matches.as_ref().map_or(0, |(_, it)| it.units), None);
+        let (mut units, mut last_check, mut last_owner) = (matches.as_ref().map_or(0, |(_, it)| it.units), None, None);
         let (mut subscribers, lookups) = match matches {
             Some((topic, matches)) => matches.recipients(|subscribed, key| {
                 let subscriber = self.destinations.get(key);
-                // Consecutive subscriptions of one user share a check. That of a queue can depend on its group.
-                let check = (subscribed, (subscriber.role == Role::Queue).then_some(key));
+                // Consecutive subscriptions of one user share a check, if they can.
+                let check =
+                    (subscribed, self.has_own_policy(subscribed.by, subscriber, &mut last_owner).then_some(key));
                 last_check.take_if(|(last, _)| *last != check);
                 let (_, policy) = last_check.get_or_insert_with(|| {
                     units +=

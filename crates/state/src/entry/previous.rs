@@ -72,6 +72,11 @@ impl Rules {
         !self.is_previous
     }
 
+    /// 0.2 allows fewer roles per namespace.
+    pub fn roles_max(self) -> u64 {
+        if self.is_previous { 10_000 } else { restante_proto::limits::ROLES_MAX }
+    }
+
     /// 0.2 refunds the rate of a queue's latest lease only.
     pub fn refunds_every_lease(self) -> bool {
         !self.is_previous

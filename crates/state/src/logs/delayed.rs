@@ -194,10 +194,15 @@ impl Logs<'_> {
                     to.is_reply_inbox() || grants.allows(Action::Send, kind, &to.name)
                 })
             }
-            _ => match self.index.runs.get(delayed.span.run)?.topic() {
-                Some(topic) => grants.allows(Action::Publish, Kind::Topic, topic),
-                None => grants.includes(&Permission::on_all(Action::Send, Kind::Client)),
-            },
+            _ => {
+                let run = self.index.runs.get(delayed.span.run)?;
+                // A will has the permissions of its session.
+                let grants = grants.in_session((run.sequence == Sequence(0)).then_some(run.from.as_str()));
+                match run.topic() {
+                    Some(topic) => grants.allows(Action::Publish, Kind::Topic, topic),
+                    None => grants.includes(&Permission::on_all(Action::Send, Kind::Client)),
+                }
+            }
         })
     }
 

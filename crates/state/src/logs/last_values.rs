@@ -115,6 +115,7 @@ impl Logs<'_> {
         let (mut matching, mut next, grants) = (Vec::new(), None, self.catalog.access.grants_of_actor(reader));
         let (turn, free) = (self.turn(Task::Subscribe, key), self.budget.free_units(1));
         let mut step = WorkBudget::of((self.budget.units_left(turn) + free).max(1));
+        let grants = grants.in_session(Some(self.catalog.destinations.get(key).name.as_str()));
         let check_units = self.catalog.access.permission_count(reader);
         let is_free = self.catalog.rules().replays_without_charge();
         let copy = if is_free { CopyKind::Replayed } else { CopyKind::Sent };

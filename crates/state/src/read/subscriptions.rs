@@ -199,7 +199,7 @@ impl Reader<'_> {
     ) -> bool {
         let members = self.catalog.sessions.owners_in_group(subscriber.namespace, &subscriber.name);
         let mut members = members.into_iter().flatten();
-        let first = members.next().unwrap_or(subscribed.by);
+        let first = members.next().map_or(subscribed.by, |(owner, _)| owner);
         step.spend(self.owner_units(first, filter) * (1 + members.count() as u64));
         self.catalog.is_suspended(subscribed, subscriber, filter)
     }

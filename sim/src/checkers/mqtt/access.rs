@@ -68,11 +68,19 @@ impl Pair<'_> {
         })
     }
 
+    /// Whether the user had `silence denials` when it logged in. A change ends the connection.
+    pub(super) fn silences_denials(&self) -> bool {
+        let attach = &self.stay.attach;
+        let own = self.socket.decisions(attach.at).filter(|(it, _)| it.connection == Some(self.socket.call));
+        let login = own.filter(|(it, _)| matches!(it.decision.ruling, Ruling::Login { refusal: None, .. })).last();
+        login.is_some_and(|(_, state)| state.silences_denials(attach.actor))
+    }
+
     /// Whether the connection's login has ended in `state`, or has lost a permission. Expiry is left aside.
     pub(super) fn is_revoked(&self, state: &Model) -> bool {
         let (attach, ledger) = (&self.stay.attach, &self.socket.audit.history.ledger);
         log_in(self.socket.connect, state, Timestamp(0)).as_ref() != Ok(attach.actor)
-            || state.has_lost_permission(&ledger[attach.position].state, attach.actor)
+            || state.has_lost_permission(&ledger[attach.position].state, attach.actor, Some(self.stay.client))
     }
 
     /// When the server must close the connection because of a revocation or an expiry that has lasted until its end.

@@ -63,7 +63,9 @@ impl Socket<'_> {
 
     /// What the CONNECT asks for under the id `client`, and the content of its will.
     fn request(&self, state: &Model, actor: &Actor, client: &str) -> (ConsumerSource, Bytes) {
-        let is_temporary = is_assigned_name(client) && !state.permits(actor, Action::Manage, Kind::Client, client);
+        let may_persist = state.permits(actor, Action::Manage, Kind::Client, client)
+            || (is_private_name(client) && state.keeps_sessions(actor));
+        let is_temporary = is_assigned_name(client) && !may_persist;
         let (is_clean, will) = (self.options.is_clean, self.options.will.as_ref());
         let expiry_ms = expiry_ms(if is_temporary { 0 } else { self.options.expiry_s });
         let content = will.map(|(_, message)| encode_content(&message.headers, &message.payload)).unwrap_or_default();
@@ -93,7 +95,9 @@ impl Socket<'_> {
                 // A takeover names the session that an earlier attempt has found, which may have ended since.
                 let (actor, last) = (it.decision.actor(), self.audit.position_of(it.decision.index));
                 let mut found = self.audit.states(opened.applied..=last);
-                code_of(&found.find_map(|found| state.authorize(&actor, &self.needs(found, &actor)).err())?)
+                code_of(&found.find_map(|found| {
+                    state.authorize_in(&actor, it.decision.session.as_deref(), &self.needs(found, &actor)).err()
+                })?)
             }
             Ruling::TooManyConnections(_) => Some(Code::QuotaExceeded),
             _ => None,
@@ -153,6 +157,9 @@ impl Pair<'_> {
             .any(|state| socket.session_name(state, logged.actor).is_none_or(|it| it.as_str() == attach.name))
         {
             return Err(fail(Authorized, "the name of a session does not follow from the permissions"));
+        }
+        if !socket.decisions(logged.at).any(|(it, _)| it.decision.session.as_deref() == Some(attach.name)) {
+            return Err(fail(Authorized, "a session was admitted with the permissions of another client id"));
         }
         let actual = (attach.source.clone(), logged.content.clone());
         if !states.clone().any(|state| socket.request(state, logged.actor, attach.name) == actual) {

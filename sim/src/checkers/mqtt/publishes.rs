@@ -78,6 +78,9 @@ impl<'a> Pair<'a> {
 
     fn answer(&self, publish: &Publish, outcome: SendOutcome) -> Answer {
         let code = match outcome {
+            SendOutcome::Rejected(SendRejection::PermissionDenied) if self.silences_denials() => {
+                return Answer::Ack(if self.socket.is_v5() { Code::NotAuthorized as u8 } else { 0 });
+            }
             SendOutcome::Rejected(SendRejection::PermissionDenied) => Code::NotAuthorized,
             SendOutcome::Rejected(SendRejection::NoSuchClient | SendRejection::NoSuchQueue) => Code::TopicNameInvalid,
             SendOutcome::Rejected(_) => Code::QuotaExceeded,

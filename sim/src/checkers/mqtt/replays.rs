@@ -17,7 +17,10 @@ impl Pair<'_> {
         let is_permitted = |(filter, from): (&Name, &Name)| {
             let step =
                 SessionChange::ContinueReplay { filter: filter.clone(), includes_parent: true, from: from.clone() };
-            ledger[stay.attach.position].state.authorize(stay.attach.actor, &needs::session_change(&step)).is_ok()
+            ledger[stay.attach.position]
+                .state
+                .authorize_in(stay.attach.actor, Some(stay.client), &needs::session_change(&step))
+                .is_ok()
         };
         let is_due = |state: &Model| {
             state.sessions.get(&inbox).is_some_and(|session| session.replays.iter().any(is_permitted))

@@ -224,7 +224,8 @@ impl<'a> Pair<'a> {
                 }
                 (need, _) => need,
             });
-            let includes_parent = state.authorize(logged.actor, &Vec::from_iter(for_parent)).is_ok();
+            let includes_parent =
+                state.authorize_in(logged.actor, Some(self.stay.client), &Vec::from_iter(for_parent)).is_ok();
             // The permission to subscribe may have been granted only after the packet had arrived.
             let mut to_reject = needs(includes_parent, WhenFull::Reject);
             to_reject.retain(|need| !needs(includes_parent, WhenFull::Skip).contains(need));

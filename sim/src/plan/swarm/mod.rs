@@ -32,6 +32,7 @@ const STEPS: &[Step] = &[
     ("overlaps", 0.5, |plan, _| plan.mix.overlaps = 1),
     ("deploys", 0.6, |plan, _| plan.mix.deploys = 1),
     ("relays", 0.3, |plan, _| plan.mix.relays = 1),
+    ("acls", 0.5, |plan, _| plan.mix.acls = 1),
     ("delays", 1.0, settings::delays),
     ("short timeouts", 0.25, settings::short_timeouts),
     ("storage", 1.0, settings::storage),

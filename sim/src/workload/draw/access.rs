@@ -2,11 +2,11 @@
 
 use restante_broker::hash_token;
 use restante_model::Namespace;
-use restante_proto::Name;
 use restante_proto::access::{ADMIN, APP, AccessChange, ListChange, MONITOR, NamespaceQuota, TokenKind};
 use restante_proto::auth::{Credentials, DEFAULT_NAMESPACE, Secret, TokenHash, TokenId};
 use restante_proto::permission::{self, Kind, Permission};
 use restante_proto::samples::PASSWORD_HASHES;
+use restante_proto::{FeatureLevel, Name};
 
 use super::Draw;
 use crate::history::{Action, Connect, Observation, Reply};
@@ -139,13 +139,48 @@ impl<'a> Draw<'a> {
                 }
             }
         }
+        if self.has_acls() {
+            permissions.extend(self.several(1..=6, Self::acl_rule));
+            permissions.extend(self.maybe(0.5, |_| Permission::KeepSessions));
+            permissions.extend(self.maybe(0.4, |_| Permission::SilenceDenials));
+        }
         permissions
     }
 
+    fn has_acls(&self) -> bool {
+        self.plan.mix.acls > 0 && self.model.feature_level >= FeatureLevel::V0_3
+    }
+
+    fn acl_rule(&mut self) -> Permission {
+        let prefix = self.pick(&["", "deny ", "fallback ", "fallback deny "]);
+        let action = self.pick(&["publish", "subscribe"]);
+        let on = self.pick(&[
+            "topic:jobs.eu",
+            "topic:${client_id}",
+            "mqtt:#",
+            "mqtt:+/eu",
+            "mqtt:jobs/#",
+            "mqtt:${client_id}/#",
+            "mqtt:jobs/${client_id}/+",
+            "mqtt:jobs/${user}n/#",
+        ]);
+        format!("{prefix}{action} {on}").parse().expect("the pools have only valid patterns")
+    }
+
     pub(super) fn permission(&mut self) -> Permission {
+        if self.has_acls() && self.chance(0.4) {
+            return self.acl_rule();
+        }
+        let acls = u32::from(self.has_acls());
         let action = self.pick(&permission::Action::ALL);
         let kind = self.pick(action.kinds());
-        variant!(self, Permission { 1 => Admin, 2 => MonitorCluster, 10 => Rule(self.rule(action, kind)), })
+        variant!(self, Permission {
+            1 => Admin,
+            2 => MonitorCluster,
+            10 => Rule(self.rule(action, kind)),
+            acls => KeepSessions,
+            acls => SilenceDenials,
+        })
     }
 
     fn rule(&mut self, action: permission::Action, kind: Kind) -> permission::Rule {

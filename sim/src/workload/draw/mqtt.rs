@@ -53,7 +53,7 @@ impl Draw<'_> {
         let Ok(actor) = log_in(connect, self.model, self.model.now.utc) else { return true };
         let is_allowed = |action| session.client.iter().all(|id| self.model.permits(&actor, action, Kind::Client, id));
         if !(is_allowed(permission::Action::Manage) && is_allowed(permission::Action::Consume)) {
-            return session.expiry_s > 0;
+            return session.expiry_s > 0 && !self.model.keeps_sessions(&actor);
         }
         let inbox = session.client.as_ref().and_then(|client| self.model.inbox(actor.namespace, client));
         inbox.and_then(|it| self.model.sessions.get(&it.id)).is_some_and(|it| !Owner::of(&actor).may_use(&it.owner))

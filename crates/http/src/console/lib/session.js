@@ -54,9 +54,11 @@ export async function logOut() {
 /** Whether the user administers the current namespace. Always true while authentication is off. */
 export const isAdmin = () => identity().user === null || identity().permissions.includes("admin");
 
+const plainForm = (permission) => permission.replace(/^fallback /, "").replace(" mqtt:", " topic:");
+
 /** Whether the user may do `action` to at least some names of this `kind`. */
 export const maySome = (action, kind) =>
-  isAdmin() || identity().permissions.some((text) => text.startsWith(`${action} ${kind}:`));
+  isAdmin() || identity().permissions.some((text) => plainForm(text).startsWith(`${action} ${kind}:`));
 
 function useCheck(permission) {
   const url = permission && !isAdmin() ? withQuery("auth/check", { permission }) : null;

@@ -14,7 +14,7 @@ const PERMISSIONS_FIELD = {
   type: "lines",
   rows: 6,
   placeholder: "send queue:jobs\nconsume queue:jobs.*\nsubscribe topic:orders.>",
-  hint: "One per line. The actions are send, publish, consume, subscribe, manage and monitor.",
+  hint: "One per line. The actions are send, publish, consume, subscribe, manage and monitor. Put deny before publish or subscribe to forbid topics.",
 };
 
 const byName = ({ name }) => name;
