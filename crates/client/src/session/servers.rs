@@ -205,8 +205,8 @@ impl Servers {
     }
 
     /// Records that an attempt at the current server has ended. Returns the error to shut down with if every address was
-    /// tried in vain, and most of the cluster's servers failed permanently. Before the first welcome, one is enough,
-    /// and so it is after a revocation, which it only has to confirm.
+    /// tried in vain, and at least half of the cluster's servers failed permanently, so that the others are no quorum.
+    /// Before the first welcome, one is enough, and so it is after a revocation, which it only has to confirm.
     ///
     /// So a lagging or misconfigured server does not end a client that another one accepts, or will accept after an outage.
     /// Only a revocation that most members confirm ends it at once: a member that still accepts the credential has
@@ -224,7 +224,7 @@ impl Servers {
             self.round = Some(round);
             return None;
         }
-        (has_gateways || self.is_revoked || 2 * round.failed.len() > members).then_some(round.error)
+        (has_gateways || self.is_revoked || 2 * round.failed.len() >= members).then_some(round.error)
     }
 
     /// Records that a server in contact with the cluster has accepted the client. Any other may have missed a revocation.

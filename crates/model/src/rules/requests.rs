@@ -47,7 +47,7 @@ impl Model {
         self.emit(Event::Responded { request_id, result });
     }
 
-    /// A rejection is remembered too, because its caller was told that nothing was done.
+    /// A rejection is remembered too, because its caller was told that nothing was done. `Busy` is not: the server retries.
     pub(super) fn operate_once(
         &mut self,
         call: &Applied,
@@ -62,6 +62,9 @@ impl Model {
             self.emit(Event::Repeated);
         } else {
             let result = self.operate(call, id, operation);
+            if result == Err(ErrorCode::Busy) && !self.follows_previous_release() {
+                return result;
+            }
             self.requests.put(key.clone(), (self.now.elapsed, result));
         }
         self.requests[&key].1.clone()

@@ -21,7 +21,8 @@ fn halves(value: u128) -> [u64; 2] {
 }
 
 /// Returns the remembered result of a request, or else runs `operation` and remembers its result. A rejection is
-/// remembered too: its caller was told that nothing was done, so a delayed copy must not succeed.
+/// remembered too: its caller was told that nothing was done, so a delayed copy must not succeed. `Busy` is not,
+/// because the server proposes the request again.
 pub(super) fn once(
     logs: &mut Logs<'_>,
     acting: &Acting,
@@ -36,7 +37,9 @@ pub(super) fn once(
     logs.catalog.check_result(acting, frees_space)?;
     let result = match operation(logs) {
         Ok(outcome) => Ok(outcome),
-        Err(RequestError::Rejected(code)) => Err(code),
+        Err(RequestError::Rejected(code)) if code != ErrorCode::Busy || logs.catalog.rules().remembers_busy() => {
+            Err(code)
+        }
         Err(error) => return Err(error),
     };
     store_result(logs, acting.principal, ids, result.clone());

@@ -126,11 +126,12 @@ impl Exchange<'_> {
             let socket = self.socket().await?;
             let mut replies = socket.send(frame(&socket));
             match runtime::timeout(self.attempts.time_left(), find(&mut replies, is_answer)).await.ok().flatten() {
-                Some((Reply::SendFailed { reason: SendFailure::Unavailable(_), .. }, _)) | None => {}
-                Some((Reply::Rejected { error_code, .. }, _)) if is_temporary(&error_code) => {}
+                // The work budget is the cluster's, so another server would not help. Consumers share this socket.
+                Some((Reply::SendFailed { reason: SendFailure::Unavailable(ErrorCode::Busy), .. }, _)) => {}
+                Some((Reply::SendFailed { reason: SendFailure::Unavailable(_), .. }, _)) | None => socket.close(),
+                Some((Reply::Rejected { error_code, .. }, _)) if is_temporary(&error_code) => socket.close(),
                 Some((reply, contents)) => return Ok((reply, contents, replies)),
             }
-            socket.close();
             self.attempts.retry(true, "no server answers").await?;
         }
     }

@@ -114,6 +114,26 @@ fn minority_does_not_end_a_client_during_an_outage() {
 }
 
 #[test]
+fn one_of_two_servers_ends_a_client_that_cannot_reach_the_other() {
+    let mut harness = Harness::new(with_token());
+    harness.next_address();
+    harness.session.connected(harness.now);
+    let (versions, servers) = (restante_proto::CLIENT_VERSIONS, vec![address("a"), address("b")]);
+    harness.reply(&Reply::Welcome { versions, cluster: Some(ClusterId(7)), server: name("a"), servers });
+    harness.session.disconnected(harness.now, "removed");
+    while let Some(dialed) = harness.try_next_address() {
+        assert!(harness.now < ms(5000), "the client keeps trying");
+        if dialed == "b:1" {
+            harness.session.connected(harness.now);
+            harness.reply(&Reply::Rejected { request_id: None, error_code: UNKNOWN_TOKEN });
+        } else {
+            harness.session.disconnected(harness.now, "refused");
+        }
+    }
+    assert_eq!(harness.session.ended, Some(unauthenticated("b:1")));
+}
+
+#[test]
 fn revocation_that_a_majority_confirms_is_not_put_to_a_lagging_server() {
     let mut harness = Harness::up(with_token());
     harness.session.disconnected(harness.now, "gone");
