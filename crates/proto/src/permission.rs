@@ -490,13 +490,13 @@ impl Grants {
 
     /// Whether these grants allow everything that `earlier` did, and report denials alike. If not, connections must end.
     pub fn includes_all(&self, earlier: &Self) -> bool {
-        let has = |rule: &Rule| match rule.kind {
-            Kind::Topic => self.keeps_topics(earlier, rule),
-            kind => self.rules_for(rule.action, kind).any(|own| own.covers(&rule.pattern, rule.is_prefix)),
+        let has = |rule: &Rule| {
+            rule.kind == Kind::Topic
+                || self.rules_for(rule.action, rule.kind).any(|own| own.covers(&rule.pattern, rule.is_prefix))
         };
         // Most changes concern other users, and comparing rule by rule takes quadratic time.
         self == earlier
-            || ((self.is_admin || (!earlier.is_admin && earlier.rules.iter().all(has)))
+            || ((self.is_admin || (!earlier.is_admin && earlier.rules.iter().all(has) && self.keeps_topics(earlier)))
                 && (self.monitors_cluster() || !earlier.monitors_cluster())
                 && (self.keeps_sessions() || !earlier.keeps_sessions)
                 && self.silences_denials == earlier.silences_denials)

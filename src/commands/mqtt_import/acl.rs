@@ -12,7 +12,7 @@ use restante_proto::limits::{NAME_BYTES_MAX, PERMISSIONS_PER_ROLE_MAX, ROLES_PER
 use restante_proto::mqtt_topic::{INBOX_PREFIX, QUEUE_PREFIX};
 use restante_proto::permission::Permission;
 
-/// The role of all imported users, and the start of the names of the other roles.
+/// The role of all users of an ACL file, and the start of the names of the other roles.
 const BASE_ROLE: &str = "mosquitto";
 /// What Mosquitto gives to every user. A shared subscription also needs its topics.
 const BASE_PERMISSIONS: [&str; 3] = ["keep sessions", "silence denials", "consume queue:$share/*"];
@@ -94,7 +94,9 @@ pub fn translate(acl: Option<&[u8]>, users: &BTreeSet<Name>, version: Option<Ver
 
     let on_topics = ["publish topic:>", "subscribe topic:>"].into_iter().filter(|_| acl.is_none());
     let base = BASE_PERMISSIONS.into_iter().chain(on_topics).map(|text| text.parse().expect("a valid permission"));
-    let base = translation.add_roles(base.collect(), |_| BASE_ROLE.to_owned());
+    // The role with all topics has its own name, so that it never replaces that of users with an ACL.
+    let suffix = if acl.is_none() { "-all" } else { "" };
+    let base = translation.add_roles(base.collect(), |_| format!("{BASE_ROLE}{suffix}"));
     translation.report_withheld(&patterns, &[]);
     let (permissions, _) = translation.fit(&mut patterns, ROLES_PER_USER_MAX / 2);
     let shared = translation.add_roles(permissions, |number| format!("{BASE_ROLE}-patterns{number}"));
@@ -158,7 +160,8 @@ impl Translation {
                 _ if text.is_empty() || text.starts_with('#') => {}
                 ("user", _) => {
                     let name = Name::new(rest.trim_ascii()).ok();
-                    match name.filter(|name| !name.contains(['/', char::REPLACEMENT_CHARACTER])) {
+                    // A user of the password file gets the patterns whatever its name, so it must also get its denies.
+                    match name.filter(|it| users.contains_key(it) || !it.contains(['/', char::REPLACEMENT_CHARACTER])) {
                         Some(name) => {
                             users.entry(name.clone()).or_default();
                             section = Section::User(name);
@@ -354,6 +357,19 @@ mod tests {
         assert_eq!(access(&it, "bob", "c", &["a", "bob", "b"]), "-- -- --");
         let it = translated("user bob\ntopic #\ntopc deny a\n", None);
         assert_eq!((reported(&it), access(&it, "bob", "c", &["a"]).as_str()), (vec![3], "--"));
+    }
+
+    #[test]
+    fn user_with_a_slash_keeps_its_denies() {
+        let acl = "pattern a/#\nuser site/7\ntopic deny a/b\n";
+        let it = translate(Some(acl.as_bytes()), &BTreeSet::from([Name::new("site/7").unwrap()]), None);
+        assert_eq!(access(&it, "site/7", "c", &["a/b", "a/c"]), "-- rw");
+    }
+
+    #[test]
+    fn import_without_a_file_shares_no_role_with_another() {
+        let (open, limited) = (translate(None, &BTreeSet::new(), None), translated("pattern a", None));
+        assert!(open.roles.keys().all(|role| !limited.roles.contains_key(role)));
     }
 
     #[test]

@@ -19,6 +19,7 @@ use self::passwords::PasswordFile;
 use self::plan::{Counts, Existing, Plan};
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
+use crate::common::files;
 use crate::common::output::{Output, counted, print_stderr, printable};
 
 /// Number of requests in flight. Concurrent changes share a log entry and its sync.
@@ -75,10 +76,7 @@ impl Problem {
 }
 
 fn read(path: Option<&Path>) -> Result<Option<Vec<u8>>, Failure> {
-    let Some(path) = path else { return Ok(None) };
-    std::fs::read(path)
-        .map(Some)
-        .map_err(|error| Failure::new(Exit::Usage, format!("cannot read {}: {error}", path.display())))
+    path.map(files::read).transpose()
 }
 
 impl Import {
@@ -140,9 +138,11 @@ async fn read_existing(client: &Client, passwords: &PasswordFile) -> Result<Exis
     if identity.namespace.as_str() != DEFAULT_NAMESPACE {
         print_stderr(&format!("note: the users of this namespace log in as {}/USER", identity.namespace));
     }
+    let users = access.users().await?;
     let mut existing = Existing {
+        with_password: users.iter().filter(|user| user.has_password).map(|user| user.name.clone()).collect(),
         roles: access.roles().await?.into_iter().map(|role| (role.name, role.permissions)).collect(),
-        users: access.users().await?.into_iter().map(|user| (user.name, user.roles)).collect(),
+        users: users.into_iter().map(|user| (user.name, user.roles)).collect(),
         namespaces: access.namespaces().await?.into_iter().map(|namespace| namespace.name).collect(),
         same_password: BTreeSet::new(),
     };

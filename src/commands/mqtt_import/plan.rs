@@ -18,6 +18,8 @@ pub struct Existing {
     pub users: BTreeMap<Name, Vec<Name>>,
     /// The users that already have the hash of the password file.
     pub same_password: BTreeSet<Name>,
+    /// The users that have any password.
+    pub with_password: BTreeSet<Name>,
     pub namespaces: BTreeSet<Name>,
 }
 
@@ -42,7 +44,7 @@ pub struct Plan {
 /// The order of the changes. Wherever an import stops, a user has its old access, its new access or none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// Takes the roles from the users whose update needs several changes.
+    /// Takes the roles from the users whose update needs several changes, or is skipped although their roles change.
     Suspend,
     /// Writes roles, and the passwords of existing users.
     Prepare,
@@ -109,6 +111,12 @@ impl Plan {
                 Some(format!("it exists {what}; --overwrite replaces its password and roles"))
             } else {
                 imported.insert(user);
+                // `mosquitto_passwd -D` revokes a password, but leaves the user's lines in the ACL file.
+                if overwrite && entry.is_none() && !passwords.users.is_empty() && existing.with_password.contains(user)
+                {
+                    let advice = "is not in the password file, but keeps its password; delete it if it is obsolete";
+                    plan.problems.push((None, format!("user {user} {advice}")));
+                }
                 match current {
                     None => plan.create_user(user.clone(), roles.clone(), new_hash),
                     Some(current) => {
@@ -125,7 +133,14 @@ impl Plan {
 
         for (user, roles) in existing.users.iter().filter(|(user, _)| overwrite && !imported.contains(user)) {
             let effect = if let Some(role) = roles.iter().find(|role| updated.contains(role)) {
-                format!("its permissions change with its role {role}")
+                // A skipped user would get new grants without the new denies that limit them.
+                if wanted.users.contains_key(user) && !roles.iter().any(is_admin) {
+                    let roles = Some(ListChange::Replace(Vec::new()));
+                    plan.add(Stage::Suspend, AccessChange::UpdateUser { user: user.clone(), roles, disabled: None });
+                    format!("it loses its roles, because {role} changes")
+                } else {
+                    format!("its permissions change with its role {role}")
+                }
             } else if let Some(role) = roles.iter().find(|role| wanted.roles.contains_key(*role)) {
                 format!("it keeps the role {role}")
             } else {
@@ -226,6 +241,28 @@ mod tests {
         let plan = Plan::new(&wanted, &passwords, &existing, true);
         assert_eq!(plan.users, Counts { updated: 1, skipped: 2, ..Counts::default() });
         assert_eq!(plan.stages[&Stage::Suspend].len(), 1, "the new password must not get the old roles");
+    }
+
+    /// Imports the user `a` with a password and one pattern, and plans to overwrite that with these files.
+    fn second_import(passwords: &PasswordFile, acl: &str) -> Plan {
+        let users = BTreeSet::from([name("a")]);
+        let first = translate(Some(b"pattern x".as_slice()), &users, None);
+        let wanted = translate(Some(acl.as_bytes()), &users, None);
+        let existing = Existing { roles: first.roles, users: first.users, with_password: users, ..Existing::default() };
+        Plan::new(&wanted, passwords, &existing, true)
+    }
+
+    #[test]
+    fn skipped_user_gets_no_new_patterns_without_its_new_denies() {
+        let plan = second_import(&PasswordFile::parse(b"a:plain"), "pattern #\nuser a\ntopic deny y");
+        assert_eq!(plan.stages[&Stage::Suspend].len(), 1);
+        assert!(!plan.stages.contains_key(&Stage::Grant));
+    }
+
+    #[test]
+    fn password_that_has_left_the_file_is_reported() {
+        let plan = second_import(&files(&["b"]).1, "pattern x\nuser a");
+        assert!(plan.problems.iter().any(|(_, text)| text.contains("keeps its password")));
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Permissions on topics: denies, fallbacks, MQTT patterns and the client id.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::{Action, CLIENT_ID, Grants, Kind, Rule, USER};
 use crate::mqtt_topic::respell;
 use crate::session::{client_id_of, is_hidden, plain_filters};
@@ -122,10 +124,24 @@ impl Grants {
         self.covers_topics(action, wanted, |_| false)
     }
 
-    /// Whether these grants allow all that `rule`, a grant of `earlier`, did there.
-    pub(super) fn keeps_topics(&self, earlier: &Self, rule: &Rule) -> bool {
-        rule.topics().all(|wanted| {
-            self.covers_topics(rule.action, wanted, |denied| earlier.denied_to(rule).any(|it| it.covers(denied)))
+    /// Whether these grants allow all that `earlier` did on topics.
+    pub(super) fn keeps_topics(&self, earlier: &Self) -> bool {
+        let (granted, denied) = (BTreeSet::from_iter(&self.rules), BTreeSet::from_iter(&earlier.denies));
+        let has_new_deny = self.denies.iter().any(|deny| !denied.contains(deny));
+        // The denies that applied before are found once per action and rank. Once per grant, that takes cubic time.
+        let mut applied: BTreeMap<(Action, bool), BTreeSet<(&str, bool)>> = BTreeMap::new();
+        earlier.rules.iter().filter(|rule| rule.kind == Kind::Topic).all(|rule| {
+            if !has_new_deny && granted.contains(rule) {
+                return true;
+            }
+            let applied = applied.entry((rule.action, rule.form.is_fallback)).or_insert_with(|| {
+                let denies = self.denies.iter().flat_map(|deny| deny.topics());
+                let old = denies.filter(|topics| earlier.denied_to(rule).any(|it| it.covers(*topics)));
+                old.map(|it| (it.filter, it.is_mqtt)).collect()
+            });
+            let applied = &*applied;
+            rule.topics()
+                .all(|wanted| self.covers_topics(rule.action, wanted, |it| applied.contains(&(it.filter, it.is_mqtt))))
         })
     }
 
@@ -230,6 +246,16 @@ mod tests {
         }
         let denied = grants("a", &["publish topic:>", "deny publish topic:d.${client_id}"]);
         assert!(!denied.allows(Publish, Topic, "d.x") && denied.in_session(Some("y")).allows(Publish, Topic, "d.x"));
+    }
+
+    #[test]
+    fn many_overlapping_grants_and_denies_are_compared() {
+        let pair = |n| [format!("publish topic:a.*.{n}"), format!("deny publish topic:a.{n}.*")];
+        let texts = Vec::from_iter((0..300).flat_map(pair));
+        let with = |last: &'static str| grants("a", &Vec::from_iter(texts.iter().map(String::as_str).chain([last])));
+        let earlier = with("deny publish topic:b");
+        assert!(with("publish topic:b").includes_all(&earlier) && with("deny publish topic:c").includes_all(&earlier));
+        assert!(!with("deny publish topic:a.x.0").includes_all(&earlier));
     }
 
     #[test]
