@@ -389,8 +389,8 @@ impl Session {
 
     /// When [`Self::advance`] and [`Self::send_statistics`] must be called at the latest.
     pub fn deadline(&self) -> Option<Instant> {
-        let renewals =
-            self.outbound.consumers.values().filter_map(|shared| shared.renew_at).chain(self.replays.deadline());
+        let replay = self.replays.deadline().filter(|_| self.answers.is_empty());
+        let renewals = self.outbound.consumers.values().filter_map(|shared| shared.renew_at).chain(replay);
         let while_open = renewals.chain(self.statistics.as_ref().map(|it| it.due)).filter(|_| self.ending.is_none());
         while_open.chain(self.resend_at).min()
     }
@@ -408,9 +408,12 @@ impl Session {
         while let Some((source, consumer, tag)) = self.outbound.next_claim() {
             self.change(SessionChange::Claim { source, consumer, tag }, None);
         }
-        for (filter, from) in self.replays.take_steps(self.outbound.has_unacked_replay(), now) {
-            let includes_parent = self.subscriptions.includes_parent(&filter);
-            self.change(SessionChange::ContinueReplay { filter, includes_parent, from }, None);
+        // A step behind an unanswered SUBSCRIBE or UNSUBSCRIBE could continue a replay that those restart or cancel.
+        if self.answers.is_empty() {
+            for (filter, from) in self.replays.take_steps(self.outbound.has_unacked_replay(), now) {
+                let includes_parent = self.subscriptions.includes_parent(&filter);
+                self.change(SessionChange::ContinueReplay { filter, includes_parent, from }, None);
+            }
         }
         let withheld = if self.wants_deliveries() { 0 } else { SHARED_PREFETCH_MAX as u64 };
         self.outbound.consumers.iter_mut().for_each(|(_, shared)| shared.renew(self.max_lease, withheld, now));

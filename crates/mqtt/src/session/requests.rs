@@ -230,6 +230,11 @@ impl Session {
                 Some(Request::Change(SessionChange::ContinueReplay { filter, from, .. }, _)),
                 ErrorCode::PermissionDenied { .. },
             ) => self.replays.on_step(filter, &from, None),
+            // The session has too many unacked steps, so the replay pauses as it does at its share of the allowance.
+            (
+                Some(Request::Change(SessionChange::ContinueReplay { filter, from, .. }, _)),
+                ErrorCode::TooManySubscriptions { .. },
+            ) => self.replays.on_step(filter, &from, Some(from.clone())),
             // An UNSUBSCRIBE has overtaken it and deleted the group's queue.
             (Some(Request::Consume(source)), _) if self.subscriptions.get(&source).is_none() => {}
             _ => return Err(error.into()),

@@ -296,3 +296,31 @@ fn stored_message_under_sys_is_sent_only_if_it_is_the_state_of_a_bridge() {
     session.deliver_from(None, "$SYS.broker.connection.edge.state", 2, "1");
     assert_eq!(session.sent().len(), 1);
 }
+
+/// Advances the session, and returns the request id of its only command.
+fn only_request(session: &mut Session) -> RequestId {
+    session.advance(restante_runtime::now());
+    let [command] = &session.take_commands()[..] else { panic!("expected one command") };
+    Command::decode(command).unwrap().0.request_id().unwrap()
+}
+
+#[test]
+fn replay_does_not_continue_behind_the_subscribe_that_restarts_it() {
+    let mut session = session();
+    session.replays.set(&name(">"), Some(name("t")));
+    let topics = vec![("#".try_into().unwrap(), v5::SubscriptionOptions::new(QoS::Level2))];
+    session.receive(v5::Subscribe::new(Pid::default(), topics));
+    let request_id = only_request(&mut session);
+    session.reply(Reply::SessionUpdated { request_id, copied: Box::default() });
+    assert!(matches!(session.sent()[..], [Packet::Suback(_)]) && session.take_commands().is_empty());
+}
+
+#[test]
+fn replay_with_too_many_unacked_steps_keeps_the_connection_and_is_retried() {
+    let mut session = session();
+    session.replays.set(&name(">"), Some(name("t")));
+    let request_id = Some(only_request(&mut session));
+    session.reply(Reply::Rejected { request_id, error_code: ErrorCode::TooManySubscriptions { limit: 1 } });
+    assert_eq!(session.ending, None);
+    only_request(&mut session);
+}

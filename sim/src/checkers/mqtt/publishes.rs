@@ -151,17 +151,19 @@ impl<'a> Pair<'a> {
         self.check_releases()
     }
 
-    /// Whether the log has put off a send, and another connection has asked for the session before the entry at `end`. Only then
-    /// may a DISCONNECT go ahead of unacked publishes.
+    /// Whether another connection has asked for the session before the entry at `end`, and before the outcome of a send that the
+    /// log has put off. Only then may a DISCONNECT go ahead of unacked publishes.
     fn has_yielded(&self, end: usize) -> bool {
-        let stay = self.stay;
-        let is_takeover = |logged: Logged<'_>| {
+        let (stay, outcomes) = (self.stay, self.outcomes());
+        let takeover = Logged::since(&self.socket.audit.history.ledger[..end], stay.attach.position).find(|logged| {
             matches!(&logged.command, Command::Attach(attach) if attach.name == stay.client)
+                && logged.actor.namespace == stay.attach.actor.namespace
                 && matches!(logged.error(), Some(ErrorCode::EpochMismatch { .. }))
-        };
+        });
+        let Some(takeover) = takeover else { return false };
+        let was_open = |sequence: u64| outcomes.get(&sequence).is_none_or(|it| it.0.position >= takeover.position);
         let mut events = stay.commands.iter().flat_map(|logged| &logged.step.events);
-        events.any(|event| matches!(event, Event::Sent { result: Err(_), .. }))
-            && Logged::since(&self.socket.audit.history.ledger[..end], stay.attach.position).any(is_takeover)
+        events.any(|event| matches!(event, Event::Sent { sequence, result: Err(_), .. } if was_open(sequence.0)))
     }
 
     fn check_send(

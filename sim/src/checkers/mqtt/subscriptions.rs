@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use mqtt_proto::v5::{Packet, RetainHandling};
 use restante_model::{Model, Need, needs};
-use restante_proto::ErrorCode;
 use restante_proto::permission::{Action, Kind};
 use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source};
 use restante_proto::sharing::WhenFull;
+use restante_proto::{AccessKind, ErrorCode};
 use std::time::Duration;
 
 use super::mapping::source_of;
@@ -168,6 +168,8 @@ impl<'a> Pair<'a> {
                         | ErrorCode::TooManySubscriptions { .. },
                     ),
                 ) => self.failure_code(0x97),
+                // The login has ended with its namespace, and the filter is not at fault.
+                (_, Some(ErrorCode::NotFound { kind: AccessKind::Namespace, .. })) => self.failure_code(0x87),
                 _ => self.failure_code(0x8f),
             };
             self.check_code(&request, code)?;
