@@ -273,8 +273,10 @@ async fn imported_and_generated_passwords_log_in() {
     assert_eq!(import("--json --dry-run").json()["users"]["created"], 1);
     assert_eq!(import("--json").json()["users"]["created"], 1);
     assert_eq!(import("--json").json()["users"]["unchanged"], 1);
-    fs::write(&file, format!("Hall Lamp:{hash}\nadmin:{hash}\n")).unwrap();
+    fs::write(&file, format!("Hall Lamp:{hash}\nadmin:{hash}\nplain:text\n")).unwrap();
     import("--overwrite").fails(1, "1 problem");
+    fs::write(&file, format!("admin:{hash}\n")).unwrap();
+    assert_eq!(import("--json").json()["users"]["unchanged"], 1);
     let generated = cluster.run("user create meter --role app --generate-password").ok().trim_end().to_owned();
     for (user, password, is_right) in
         [("Hall Lamp", short, true), ("meter", generated.as_str(), true), ("admin", short, false)]

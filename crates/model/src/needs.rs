@@ -38,7 +38,7 @@ pub enum Need {
     Sender(String),
     /// The right to ask for replies to this name.
     ReplyTo(String),
-    /// The right to ask for replies on this topic: `publish` or `subscribe`.
+    /// The right to ask for replies on this topic: `publish`, `subscribe` or `silence denials`.
     ReplyOn(Name),
     /// To be the user to whom this client name is private, or `manage` and `consume` on it.
     PrivateName(String),

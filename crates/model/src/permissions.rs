@@ -371,6 +371,7 @@ impl Model {
             Need::PrivateName(name) | Need::KeptName(name) => {
                 on_client(Action::Manage, name) && on_client(Action::Consume, name)
             }
+            Need::ReplyOn(_) if self.silences_denials(actor) => true,
             Need::ReplyOn(topic) => [Action::Publish, Action::Subscribe]
                 .into_iter()
                 .any(|it| self.permits_in(actor, session, it, Kind::Topic, topic)),
@@ -414,6 +415,7 @@ impl Model {
     pub fn authorize_in(&self, actor: &Actor, session: Option<&str>, needs: &[Need]) -> Result<(), ErrorCode> {
         // No request may publish under `$SYS`, except for the state of a bridge.
         let is_reserved = |need: &Need| match need {
+            Need::Will(_) if self.silences_denials(actor) => false,
             Need::On(Action::Publish, Kind::Topic, it) | Need::Will(it) => {
                 it.split('.').next() == Some("$SYS") && bridge_of(it).is_none()
             }

@@ -202,7 +202,8 @@ fn present(connect: &v5::Connect, presented: Presented) -> Result<Presented, Ref
     });
     let namespace = connect.properties.user_properties.iter().find(|property| &*property.name == NAMESPACE_PROPERTY);
     let namespace = namespace.map(|property| Name::new(&property.value)).transpose();
-    Ok(Presented { credentials, namespace: namespace.map_err(|bad| refuse(Code::NotAuthorized, bad))?, ..presented })
+    let namespace = namespace.map_err(|bad| refuse(Code::NotAuthorized, bad))?;
+    Ok(Presented { credentials, namespace, is_mqtt: true, ..presented })
 }
 
 fn client_id(connect: &v5::Connect) -> Result<Name, Refused> {

@@ -12,6 +12,8 @@ use crate::types::Name;
 
 /// The built-in role that has the `admin` permission, and the user that a cluster starts with.
 pub const ADMIN: &str = "admin";
+/// The name under which Mosquitto's user `admin` is imported. No name in a password file has a colon.
+pub const IMPORTED_ADMIN: &str = "mosquitto:admin";
 /// The built-in role that may do everything with clients, queues and topics, but not administer.
 pub const APP: &str = "app";
 /// The built-in role that may see everything except messages, users and tokens, and change nothing.

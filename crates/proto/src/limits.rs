@@ -88,6 +88,9 @@ pub const SESSION_SHARED_MAX: usize = 500;
 /// Maximum number of a session's filters that also match topics which its user may not read. Each costs the publishers
 /// of those topics a lookup.
 pub const SESSION_PARTIAL_FILTERS_MAX: usize = 16;
+/// With `silence denials`, a filter counts against [`SESSION_PARTIAL_FILTERS_MAX`] only if it has a wildcard after this many
+/// levels. A topic matches at most 511 filters that have none.
+pub const SHALLOW_FILTER_LEVELS: usize = 8;
 /// Maximum number of replays and claims, and of subscriptions that have changed, whose messages are still in a session's
 /// inbox. A client may subscribe to
 /// everything before it acks anything.

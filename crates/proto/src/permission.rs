@@ -158,7 +158,8 @@ pub enum Permission {
     Rule(Rule),
     /// Persistent MQTT sessions with any client id, under [private names](crate::session::private_name).
     KeepSessions,
-    /// An MQTT client keeps its connection after a forbidden publish, and may name any filter and will. It gives no topic.
+    /// An MQTT client keeps its connection after a forbidden publish, and may name any filter, will and Response Topic.
+    /// It gives no topic.
     SilenceDenials,
 }
 

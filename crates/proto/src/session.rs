@@ -17,6 +17,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::auth::Subject;
 use crate::internal::escape_segment;
+use crate::limits::NAME_BYTES_MAX;
 use crate::mqtt_topic::parse_name;
 use crate::queue::kept_prefix;
 use crate::sharing::{LastValue, WhenFull};
@@ -33,9 +34,12 @@ pub fn is_assigned_name(name: &str) -> bool {
 }
 
 /// The name of the session of a `user` who has no permission on its `client_id`: `$auto-user/USER/ID`, or
-/// `$auto-jwt/USER/ID` for a user of an identity provider. A part of more than 120 bytes is replaced by its hash.
+/// `$auto-jwt/USER/ID` for a user of an identity provider. A user name of more than 120 bytes is replaced by its hash,
+/// and so is an id that does not fit into the rest of a name.
 pub fn private_name(user: &Subject, client_id: &Name) -> Name {
-    Name::new(&(private_prefix(user) + &short_segment(client_id))).expect("two short segments fit into a name")
+    let prefix = private_prefix(user);
+    let id = short_segment(client_id, NAME_BYTES_MAX - prefix.len());
+    Name::new(&(prefix + &id)).expect("two short segments fit into a name")
 }
 
 /// Whether `name` is reserved for the [private names](private_name) of users.
@@ -57,13 +61,13 @@ pub fn client_id_of(name: &str) -> Option<Name> {
 }
 
 fn private_prefix(user: &Subject) -> String {
-    format!("{ASSIGNED_PREFIX}{}/{}/", if user.is_external() { "jwt" } else { "user" }, short_segment(&user.name))
+    format!("{ASSIGNED_PREFIX}{}/{}/", if user.is_external() { "jwt" } else { "user" }, short_segment(&user.name, 120))
 }
 
-fn short_segment(name: &str) -> String {
+fn short_segment(name: &str, bytes_max: usize) -> String {
     let segment = escape_segment(name);
     // No escaped segment starts with `$`.
-    if segment.len() <= 120 { segment } else { format!("${:032x}", xxh3_128(name.as_bytes())) }
+    if segment.len() <= bytes_max { segment } else { format!("${:032x}", xxh3_128(name.as_bytes())) }
 }
 
 /// The filter that feeds `queue`, if that is the queue of a [group](Source::Group) or one of its default dead-letter

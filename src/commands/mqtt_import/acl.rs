@@ -8,16 +8,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use restante_proto::Name;
+use restante_proto::access::ADMIN;
 use restante_proto::limits::{NAME_BYTES_MAX, PERMISSIONS_PER_ROLE_MAX, ROLES_PER_USER_MAX};
 use restante_proto::mqtt_topic::{INBOX_PREFIX, QUEUE_PREFIX};
 use restante_proto::permission::Permission;
+use serde::Serialize;
 
 /// The role of all users of an ACL file, and the start of the names of the other roles.
 const BASE_ROLE: &str = "mosquitto";
 /// What Mosquitto gives to every user. A shared subscription also needs its topics.
 const BASE_PERMISSIONS: [&str; 3] = ["keep sessions", "silence denials", "consume queue:$share/*"];
 /// Maximum length of a user name that fits into the name of a role, in bytes.
-const USER_BYTES_MAX: usize = NAME_BYTES_MAX - "mosquitto-user16-".len();
+const USER_BYTES_MAX: usize = NAME_BYTES_MAX - "mosquitto-patterns8-".len();
+
+const ADMIN_NOTE: &str = "the user admin is stored as mosquitto:admin; its MQTT clients still log in as admin";
+const CLIENT_ID_NOTE: &str = "%c grants nothing to a client id that contains /, would start the topic with $, or exceeds \
+                              243 bytes together with its user's name";
+const SHARED_NOTE: &str =
+    "a shared subscription is refused unless one line lets its user read the whole filter, and no deny overlaps that";
 
 /// A version of Mosquitto. They differ in how they read a placeholder that is not a whole level, as in `dev-%c`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -39,6 +47,15 @@ pub struct Translation {
     pub users: BTreeMap<Name, Vec<Name>>,
     /// In the order of their lines.
     pub reports: Vec<Report>,
+    pub notes: Vec<Note>,
+}
+
+/// A difference that affects only some clients, which the files do not show.
+#[derive(Debug, Serialize)]
+pub struct Note {
+    /// The lines of the ACL file that it concerns.
+    pub lines: BTreeSet<usize>,
+    pub message: &'static str,
 }
 
 /// A line that is not carried over exactly.
@@ -63,6 +80,10 @@ struct Entry {
 }
 
 impl Entry {
+    fn has(&self, placeholder: &str) -> bool {
+        self.filter.as_ref().is_some_and(|filter| filter.contains(placeholder))
+    }
+
     fn permissions(&self) -> Result<Vec<Permission>, &'static str> {
         let (rank, effect) = (if self.is_pattern { "fallback " } else { "" }, if self.is_deny { "deny " } else { "" });
         let on = self.filter.as_ref().map_or_else(|| "topic:>".to_owned(), |filter| format!("mqtt:{filter}"));
@@ -70,7 +91,7 @@ impl Entry {
         parsed.map(|result| result.map_err(|bad| bad.advice)).collect()
     }
 
-    /// Whether a widened deny, which ends in `#`, may cover a topic of `grant`.
+    /// Whether a deny may cover a topic of `grant`, judging by the levels that both have.
     fn limits(&self, grant: &Self) -> bool {
         let is_open = |level: &str| matches!(level, "+" | "#") || level.contains("${");
         let may_match = |(one, other): (&str, &str)| one == other || is_open(one) || is_open(other);
@@ -98,9 +119,23 @@ pub fn translate(acl: Option<&[u8]>, users: &BTreeSet<Name>, version: Option<Ver
     let suffix = if acl.is_none() { "-all" } else { "" };
     let base = translation.add_roles(base.collect(), |_| format!("{BASE_ROLE}{suffix}"));
     translation.report_withheld(&patterns, &[]);
-    let (permissions, _) = translation.fit(&mut patterns, ROLES_PER_USER_MAX / 2);
-    let shared = translation.add_roles(permissions, |number| format!("{BASE_ROLE}-patterns{number}"));
+    let (fallbacks, _) = translation.fit(&mut patterns, ROLES_PER_USER_MAX / 2);
+    let shared = translation.add_roles(fallbacks.clone(), |number| format!("{BASE_ROLE}-patterns{number}"));
+    translation.notes = notes(&own, &patterns);
+    let has_user = patterns.iter().any(|it| it.has("${user}"));
     for (user, mut entries) in own {
+        // `${user}` cannot stand for these names: `admin` is stored under another, and a value is only one level.
+        let needs_copy = has_user && (user.as_str() == ADMIN || user.contains('/'));
+        let shared = match needs_copy.then(|| fill_user(&fallbacks, &user, version)) {
+            Some(Ok(filled)) => translation.add_roles(filled, |number| format!("{BASE_ROLE}-patterns{number}-{user}")),
+            Some(Err(reason)) => {
+                for entry in &patterns {
+                    translation.report(entry.line, format!("left out for users such as {user}: {reason}"));
+                }
+                Vec::new()
+            }
+            None => shared.clone(),
+        };
         translation.report_withheld(&entries, &patterns);
         let free = if user.len() > USER_BYTES_MAX { 0 } else { ROLES_PER_USER_MAX - base.len() - shared.len() };
         let (permissions, has_all_denies) = translation.fit(&mut entries, free);
@@ -116,6 +151,37 @@ pub fn translate(acl: Option<&[u8]>, users: &BTreeSet<Name>, version: Option<Ver
     translation.reports.sort();
     translation.reports.dedup_by_key(|report| report.line);
     translation
+}
+
+/// The permissions of the `pattern` lines with the name of `user` in place of its placeholder.
+fn fill_user(patterns: &[Permission], user: &str, version: Option<Version>) -> Result<Vec<Permission>, &'static str> {
+    let has_slash = user.contains('/');
+    if has_slash && version.is_none() {
+        return Err("Mosquitto 2.0 matches %u with a name that has a /, and 2.1 does not; pass --mosquitto-version");
+    }
+    if user.len() > USER_BYTES_MAX || user.contains(['$', '{', '+', '#']) {
+        return Err("the name is too long for a role, or has a character that is special in a pattern");
+    }
+    let matches_name = !has_slash || version == Some(Version::V2_0);
+    let texts = patterns.iter().map(Permission::to_string).filter(|text| matches_name || !text.contains("${user}"));
+    texts.map(|text| text.replace("${user}", user).parse::<Permission>().map_err(|bad| bad.advice)).collect()
+}
+
+/// The notes on the `topic` lines of `users` and on the `pattern` lines.
+fn notes(users: &BTreeMap<Name, Vec<Entry>>, patterns: &[Entry]) -> Vec<Note> {
+    let (mut has_reads, mut denies) = (false, BTreeSet::new());
+    for entries in users.values().map(Vec::as_slice).chain([patterns]) {
+        let reads = || entries.iter().chain(patterns).filter(|it| !it.is_deny && it.actions.contains(&"subscribe"));
+        has_reads |= reads().next().is_some();
+        denies.extend(entries.iter().filter(|it| it.is_deny && reads().any(|read| it.limits(read))).map(|it| it.line));
+    }
+    let by_id = BTreeSet::from_iter(patterns.iter().filter(|it| it.has("${client_id}")).map(|it| it.line));
+    let notes = [
+        (users.contains_key(ADMIN), BTreeSet::new(), ADMIN_NOTE),
+        (!by_id.is_empty(), by_id, CLIENT_ID_NOTE),
+        (has_reads, denies, SHARED_NOTE),
+    ];
+    notes.into_iter().filter_map(|(applies, lines, message)| applies.then_some(Note { lines, message })).collect()
 }
 
 /// Splits off the first word. The rest may contain spaces.
@@ -161,16 +227,13 @@ impl Translation {
                 ("user", _) => {
                     let name = Name::new(rest.trim_ascii()).ok();
                     // A user of the password file gets the patterns whatever its name, so it must also get its denies.
-                    match name.filter(|it| users.contains_key(it) || !it.contains(['/', char::REPLACEMENT_CHARACTER])) {
+                    match name.filter(|it| users.contains_key(it) || !it.contains(char::REPLACEMENT_CHARACTER)) {
                         Some(name) => {
                             users.entry(name.clone()).or_default();
                             section = Section::User(name);
                         }
                         None => {
-                            self.report(
-                                line,
-                                "a user name has 1 to 255 bytes of UTF-8, without / or control characters",
-                            );
+                            self.report(line, "a user name has 1 to 255 bytes of UTF-8, without control characters");
                             section = Section::Unusable;
                         }
                     }
@@ -295,6 +358,7 @@ mod tests {
     use restante_proto::session::private_name;
     use restante_proto::topic::Spelling;
 
+    use super::super::plan::stored_name;
     use super::*;
 
     fn translated(acl: &str, version: Option<Version>) -> Translation {
@@ -305,7 +369,7 @@ mod tests {
     fn access(translation: &Translation, user: &str, id: &str, topics: &[&str]) -> String {
         let (namespace, name) = (NamespaceId::DEFAULT, Name::new(user).unwrap());
         let permissions = translation.users[&name].iter().flat_map(|role| &translation.roles[role]);
-        let subject = Subject { namespace, name, kind: UserKind::Stored(1) };
+        let subject = Subject { namespace, name: stored_name(&name), kind: UserKind::Stored(1) };
         let session = private_name(&subject, &Name::new(id).unwrap());
         let grants = Grants::new(namespace, subject.into(), permissions).in_session(Some(session.as_str()));
         let letters = topics.iter().map(|topic| {
@@ -352,7 +416,7 @@ mod tests {
 
     #[test]
     fn inexact_lines_are_reported_and_grant_nothing() {
-        let it = translated("topic a\nuser bob\ntopic ${user}\ntopic $queue/q\nuser x/y\ntopic b\n", None);
+        let it = translated("topic a\nuser bob\ntopic ${user}\ntopic $queue/q\nuser x\u{1}y\ntopic b\n", None);
         assert_eq!(reported(&it), [1, 3, 4, 5, 6]);
         assert_eq!(access(&it, "bob", "c", &["a", "bob", "b"]), "-- -- --");
         let it = translated("user bob\ntopic #\ntopc deny a\n", None);
@@ -370,6 +434,28 @@ mod tests {
     fn import_without_a_file_shares_no_role_with_another() {
         let (open, limited) = (translate(None, &BTreeSet::new(), None), translated("pattern a", None));
         assert!(open.roles.keys().all(|role| !limited.roles.contains_key(role)));
+    }
+
+    #[test]
+    fn admin_and_names_with_a_slash_keep_their_lines() {
+        let acl = "pattern a/#\npattern deny a/%u\npattern b/%u\nuser x/y\ntopic c\nuser admin\n";
+        let topics = ["a/x/y", "b/x/y", "c"];
+        assert_eq!(access(&translated(acl, Some(Version::V2_0)), "x/y", "c", &topics), "-- rw rw");
+        assert_eq!(access(&translated(acl, Some(Version::V2_1)), "x/y", "c", &topics), "rw -- rw");
+        let it = translated(acl, None);
+        assert_eq!((reported(&it), access(&it, "x/y", "c", &topics).as_str()), (vec![1, 2, 3], "-- -- rw"));
+        assert_eq!(access(&it, "admin", "c", &["a/admin", "b/admin", "b/mosquitto:admin"]), "-- rw --");
+    }
+
+    #[test]
+    fn notes_name_the_lines_that_depend_on_the_client() {
+        let it = translated("pattern c/%c\nuser bob\ntopic read a/#\ntopic deny a/b\ntopic deny b\n", None);
+        let notes = Vec::from_iter(it.notes.iter().map(|note| (note.message, note.lines.clone())));
+        assert_eq!(notes, [(CLIENT_ID_NOTE, BTreeSet::from([1])), (SHARED_NOTE, BTreeSet::from([4]))]);
+        for (bytes, expected) in [(240, "rw"), (241, "--")] {
+            let id = "x".repeat(bytes);
+            assert_eq!(access(&it, "bob", &id, &[format!("c/{id}").as_str()]), expected);
+        }
     }
 
     #[test]

@@ -16,7 +16,7 @@ use restante_proto::operation::Operation;
 use serde::Serialize;
 
 use self::passwords::PasswordFile;
-use self::plan::{Counts, Existing, Plan};
+use self::plan::{Counts, Existing, Plan, stored_name};
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::files;
@@ -59,6 +59,7 @@ struct Report {
     users: Counts,
     roles: Counts,
     problems: Vec<Problem>,
+    notes: Vec<acl::Note>,
 }
 
 /// Something that is not carried over exactly.
@@ -102,7 +103,8 @@ impl Import {
         problems.extend(of_users.map(|(line, reason)| Problem::new(password_file, line, reason)));
         problems.extend(wanted.reports.into_iter().map(|it| Problem::new(acl_file, Some(it.line), it.reason)));
         problems.sort();
-        let report = Report { dry_run: self.dry_run, users: plan.users, roles: plan.roles, problems };
+        let report =
+            Report { dry_run: self.dry_run, users: plan.users, roles: plan.roles, problems, notes: wanted.notes };
         self.output.print(&report, report_text)?;
         let verb = if self.dry_run { "would be" } else { "was" };
         match report.problems.len() as u64 {
@@ -148,8 +150,9 @@ async fn read_existing(client: &Client, passwords: &PasswordFile) -> Result<Exis
     };
     let mut questions = Vec::new();
     for (user, entry) in &passwords.users {
-        if let Some(hash) = entry.hash.clone().filter(|_| existing.users.contains_key(user)) {
-            questions.push((user.clone(), hash));
+        let user = stored_name(user);
+        if let Some(hash) = entry.hash.clone().filter(|_| existing.users.contains_key(&user)) {
+            questions.push((user, hash));
         }
     }
     let mut answers = stream::iter(questions)
@@ -180,10 +183,14 @@ fn report_text(report: &Report) -> String {
         Some((file, line)) => printable(&format!("{file}:{line}: {}", it.message)),
         None => printable(&it.message),
     });
+    let notes = report.notes.iter().map(|it| match Vec::from_iter(it.lines.iter().map(usize::to_string)).join(", ") {
+        lines if lines.is_empty() => format!("note: {}", it.message),
+        lines => format!("note: {} (ACL lines: {lines})", it.message),
+    });
     let counts = [("users", report.users), ("roles", report.roles)].map(|(kind, counts)| {
         let Counts { created, updated, unchanged, skipped } = counts;
         format!("{kind}: {created} created, {updated} updated, {unchanged} unchanged, {skipped} skipped")
     });
     let dry_run = report.dry_run.then(|| "this was a dry run: nothing has changed".to_owned());
-    problems.chain(counts).chain(dry_run).collect::<Vec<_>>().join("\n")
+    problems.chain(notes).chain(counts).chain(dry_run).collect::<Vec<_>>().join("\n")
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use restante_proto::Name;
-use restante_proto::access::{ADMIN, AccessChange, ListChange};
+use restante_proto::access::{ADMIN, AccessChange, IMPORTED_ADMIN, ListChange};
 use restante_proto::permission::Permission;
 use serde::Serialize;
 
@@ -52,6 +52,11 @@ pub enum Stage {
     Grant,
 }
 
+/// The name that a user of Mosquitto has in the cluster.
+pub fn stored_name(user: &Name) -> Name {
+    if user.as_str() == ADMIN { Name::new(IMPORTED_ADMIN).expect("a valid name") } else { user.clone() }
+}
+
 fn is_same_set<T: Ord>(one: &[T], other: &[T]) -> bool {
     BTreeSet::from_iter(one) == BTreeSet::from_iter(other)
 }
@@ -91,15 +96,18 @@ impl Plan {
         }
 
         let mut imported = BTreeSet::new();
-        for (user, roles) in &wanted.users {
-            let (entry, current) = (passwords.users.get(user), existing.users.get(user));
+        for (original, roles) in &wanted.users {
+            let user = &stored_name(original);
+            let (entry, current) = (passwords.users.get(original), existing.users.get(user));
             let new_hash = entry.and_then(|it| it.hash.clone()).filter(|_| !existing.same_password.contains(user));
             let has_other_roles = current.is_some_and(|current| !is_same_set(current, roles));
             let namespace = user.split_once('/').map(|(namespace, _)| namespace);
             let obstacle = if entry.is_some_and(|it| it.hash.is_none()) {
                 // The password file has reported it.
                 None
-            } else if user.as_str() == ADMIN || current.is_some_and(|roles| roles.iter().any(is_admin)) {
+            } else if original.as_str() == IMPORTED_ADMIN {
+                Some("the name is reserved for Mosquitto's user admin".to_owned())
+            } else if current.is_some_and(|roles| roles.iter().any(is_admin)) {
                 Some("an administrator has this name, and is never changed; give its clients another user".to_owned())
             } else if let Some(namespace) = namespace.filter(|it| entry.is_none() || existing.namespaces.contains(*it))
             {
@@ -110,7 +118,7 @@ impl Plan {
                 let what = if new_hash.is_some() { "without this password hash" } else { "with other roles" };
                 Some(format!("it exists {what}; --overwrite replaces its password and roles"))
             } else {
-                imported.insert(user);
+                imported.insert(user.clone());
                 // `mosquitto_passwd -D` revokes a password, but leaves the user's lines in the ACL file.
                 if overwrite && entry.is_none() && !passwords.users.is_empty() && existing.with_password.contains(user)
                 {
@@ -131,10 +139,11 @@ impl Plan {
                 .extend(obstacle.map(|why| (entry.map(|it| it.line), format!("user {user} is skipped: {why}"))));
         }
 
-        for (user, roles) in existing.users.iter().filter(|(user, _)| overwrite && !imported.contains(user)) {
+        for (user, roles) in existing.users.iter().filter(|(user, _)| overwrite && !imported.contains(*user)) {
             let effect = if let Some(role) = roles.iter().find(|role| updated.contains(role)) {
                 // A skipped user would get new grants without the new denies that limit them.
-                if wanted.users.contains_key(user) && !roles.iter().any(is_admin) {
+                let original = if user.as_str() == IMPORTED_ADMIN { ADMIN } else { user.as_str() };
+                if wanted.users.contains_key(original) && !roles.iter().any(is_admin) {
                     let roles = Some(ListChange::Replace(Vec::new()));
                     plan.add(Stage::Suspend, AccessChange::UpdateUser { user: user.clone(), roles, disabled: None });
                     format!("it loses its roles, because {role} changes")
@@ -236,10 +245,13 @@ mod tests {
             ..Existing::default()
         };
         let plan = Plan::new(&wanted, &passwords, &existing, false);
-        assert_eq!(Vec::from_iter(plan.problems.iter().map(|it| it.0)), [Some(1), Some(2), Some(3)]);
-        assert!(plan.stages.values().flatten().all(|it| matches!(it, AccessChange::CreateRole { .. })));
+        assert_eq!(Vec::from_iter(plan.problems.iter().map(|it| it.0)), [Some(2), Some(3)]);
+        assert!(plan.stages.values().flatten().all(|it| match it {
+            AccessChange::ImportUser { user, .. } => user.as_str() == IMPORTED_ADMIN,
+            other => matches!(other, AccessChange::CreateRole { .. }),
+        }));
         let plan = Plan::new(&wanted, &passwords, &existing, true);
-        assert_eq!(plan.users, Counts { updated: 1, skipped: 2, ..Counts::default() });
+        assert_eq!(plan.users, Counts { created: 1, updated: 1, skipped: 1, ..Counts::default() });
         assert_eq!(plan.stages[&Stage::Suspend].len(), 1, "the new password must not get the old roles");
     }
 

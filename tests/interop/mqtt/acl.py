@@ -3,7 +3,8 @@
     acl.py [--seeds A..B]
 
 It starts `mosquitto` and `restante` from PATH for each seed. Restante must allow nothing that Mosquitto forbids. It must allow
-everything that Mosquitto allows once the grants that the import has reported are removed from the file.
+everything that Mosquitto allows once the grants that the import has reported are removed from the file, except as the
+import's notes on client ids and shared subscriptions say.
 
 A message counts as forbidden if a later marker on the same path has arrived without it. Neither broker may end a connection for it.
 """
@@ -21,6 +22,7 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from itertools import zip_longest
 from pathlib import Path
 from typing import NamedTuple
 
@@ -28,14 +30,21 @@ from differential import run_mosquitto
 from scripts import Publish
 from wire import TIMEOUT_SECONDS, Connection, Message
 
-USERS = ["ann", "bob", "a.b@example.com"]
+USERS = ["ann", "admin", "a.b@example.com", "site/7"]
+# The user who may do everything. In Restante, it has the administrator's token.
+OPERATOR = "operator"
 PASSWORD = "pw"
 # No generated line matches this topic, because wildcards do not match a leading `$`.
 MARKER = "$marker"
 EVERYTHING = ["#", "$app/#", MARKER]
+# Every user is granted this topic, but neither broker lets a client publish to it.
+RESERVED = "$SYS/forged"
 PLAIN_IDS = ["a", "b", "ann", "dev-1"]
 # Each has a meaning in a topic or a permission of one of the brokers.
 SPECIAL_IDS = ["+", "#", "a+", "*", ">", "a.b", "a.>", "a/b", "%u", "%2E", "${user}", "a b", "ü"]
+LONG_ID = "x" * 200
+# They match no generated topic, and few users may read all that they match.
+IDLE_FILTERS = [f"+/idle-{number}/#" for number in range(200)]
 LEVELS = ["a", "b"] * 6 + ["ann", "a.b", "*", ">", "", "a b", "%2E", "ü"]
 
 
@@ -65,18 +74,19 @@ class Case:
         self.random = draw = random.Random(seed)
         self.exact = seed % 2 == 0
         self.rule_filters = []
+        users = draw.sample(USERS, 3)
         self.lines = ["# Generated."]
         if not self.exact and draw.random() < 0.3:
             self.lines.append(self.rule("topic"))
-        for user in draw.choices(USERS, k=4):
+        for user in draw.choices(users, k=4):
             self.lines += ["", f"user {user}"]
             self.lines += [self.rule(draw.choice(["topic", "topic", "pattern"])) for _ in range(draw.randint(1, 4))]
-        for user in USERS:
-            self.lines += [f"user {user}", f"topic {MARKER}"]
+        for user in users:
+            self.lines += [f"user {user}", f"topic {MARKER}", f"topic write {RESERVED}"]
 
-        self.attempts = []
-        for client_id in draw.sample(PLAIN_IDS, 2) + draw.sample(SPECIAL_IDS, 2):
-            client = Client(draw.choice(USERS), client_id, draw.choice([4, 5]), draw.randint(0, 1), draw.random() < 0.5)
+        self.users, self.attempts = users, []
+        for client_id in draw.sample(PLAIN_IDS, 2) + draw.sample(SPECIAL_IDS, 2) + [LONG_ID] * (seed % 3 == 0):
+            client = Client(draw.choice(users), client_id, draw.choice([4, 5]), draw.randint(0, 1), draw.random() < 0.5)
             topics = sorted({self.topic(client) for _ in range(14)})
             filters = ["#", "$app/#", *(self.widen(draw.choice(topics)) for _ in range(3))]
             self.attempts.append((client, topics, filters))
@@ -116,11 +126,38 @@ class Case:
             levels[0] = "$app"
         return "/".join(levels).replace("+", "a").replace("#", "b") or "a"
 
+    def lines_of(self, user):
+        """Yields the number, keyword, access and filter of each line that applies to a user."""
+        section = None
+        for number, line in enumerate(self.lines, 1):
+            if line.startswith("user "):
+                section = line[5:]
+            elif match := re.fullmatch(r"(topic|pattern) (?:(read|write|readwrite|deny) )?(.+)", line):
+                if match[1] == "pattern" or section == user:
+                    yield number, *match.groups()
+
+    def readable(self, user):
+        """The filters of a user's own grants for reading."""
+        lines = self.lines_of(user)
+        return [text for _, keyword, access, text in lines if keyword == "topic" and access not in ("write", "deny") and text != MARKER]
+
     def widen(self, topic):
         levels = ["+" if self.random.random() < 0.3 else level for level in topic.split("/")]
         if self.random.random() < 0.4:
             levels[self.random.randint(1, len(levels)) :] = ["#"]
         return "/".join(levels)
+
+
+def overlap(one, other):
+    """Whether some topic matches both filters."""
+    if one.startswith("$") != other.startswith("$"):
+        return False
+    for levels in zip_longest(one.split("/"), other.split("/")):
+        if "#" in levels:
+            return True
+        if None in levels or (levels[0] != levels[1] and "+" not in levels):
+            return False
+    return True
 
 
 @contextmanager
@@ -148,27 +185,29 @@ def receive(sender, receiver, marker):
     return [it for it in receiver.events if isinstance(it, Message) and it.topic != MARKER]
 
 
-def play(case, address, admin_password):
-    """Returns the set of arrivals."""
-    with connect(address, Client("admin", "sender", 5, 1, False), admin_password) as sender:
-        with connect(address, Client("admin", "observer", 5, 1, False), admin_password) as observer:
-            observer.subscribe([(text, 1) for text in EVERYTHING])
+def play(case, address, admin_password, has_queues=False):
+    """Returns the set of arrivals. `has_queues` says that a marker can overtake the messages of a shared subscription."""
+    with connect(address, Client(OPERATOR, "sender", 5, 1, False), admin_password) as sender:
+        with connect(address, Client(OPERATOR, "observer", 5, 1, False), admin_password) as observer:
+            observer.subscribe([(text, 1) for text in [*EVERYTHING, RESERVED]])
             observer.receive_replies()
             sent = list(try_publishes(case, address))
             arrivals = {sent[int(message.payload)] for message in receive(sender, observer, b"end")}
-        return arrivals | set(try_subscriptions(case, address, sender))
+        return arrivals | set(try_subscriptions(case, address, sender)) | set(try_groups(case, address, sender, has_queues))
 
 
 def try_publishes(case, address):
     """Yields each attempt. Its index is its payload. Each has its own connection, as a will needs."""
-    attempts = [Arrival(client, how, topic) for how in ("will", "publish") for client, topics, _ in case.attempts for topic in topics]
+    pairs = [(client, topic) for client, topics, _ in case.attempts for topic in [RESERVED, *topics]]
+    attempts = [Arrival(client, how, topic) for how in ("will", "publish") for client, topic in pairs]
     for index, attempt in enumerate(attempts):
         client, how, topic = attempt
-        message = Publish(client.id, topic, b"%d" % index, client.qos, index % 3 == 0, ())
+        properties = (("response_topic", case.topics[index % len(case.topics)]),) if index % 2 else ()
+        message = Publish(client.id, topic, b"%d" % index, client.qos, index % 3 == 0, properties)
         # A will is published before the client's next connection is accepted.
         with connect(address, client, will=message if how == "will" else None) as connection:
             if how == "publish":
-                connection.publish(topic, message.payload, message.qos, message.retain)
+                connection.publish(topic, message.payload, message.qos, message.retain, properties)
                 connection.publish(MARKER, b"published", 1)
                 connection.receive_replies()
         yield attempt
@@ -182,14 +221,35 @@ def try_subscriptions(case, address, sender):
     for client, _, filters in case.attempts:
         for index, text in enumerate(filters):
             with connect(address, client) as connection:
-                connection.subscribe([(text, client.qos), (MARKER, 1)])
+                idle = IDLE_FILTERS if index == 0 else []
+                connection.subscribe([*((it, 0) for it in idle), (text, client.qos), (MARKER, 1)])
                 connection.receive_replies()
                 for topic in case.topics:
                     sender.publish(topic, b"live", client.qos)
                 for message in receive(sender, connection, b"%d" % index):
                     yield Arrival(client, f"{message.payload.decode()} for {text}", message.topic)
-                connection.unsubscribe([text, MARKER])
+                connection.unsubscribe([*idle, text, MARKER])
                 connection.receive_replies()
+
+
+def try_groups(case, address, sender, has_queues):
+    """Yields the deliveries to the only member of a shared subscription."""
+    for client, topics, filters in case.attempts:
+        for index, text in enumerate(dict.fromkeys([*case.readable(client.user), *topics[:2], filters[-1]])):
+            shared = f"$share/{index}/{text}"
+            if len(shared.encode()) > 240:
+                continue
+            with connect(address, client._replace(persistent=False)) as connection:
+                connection.subscribe([(shared, 1), (MARKER, 1)])
+                connection.receive_replies()
+                is_granted = connection.events[-1].values[0] < 0x80
+                matching = [topic for topic in case.topics if overlap(text, topic)]
+                for topic in matching:
+                    sender.publish(topic, b"shared", 1)
+                if has_queues and is_granted:
+                    connection.receive_until(lambda: sum(isinstance(it, Message) for it in connection.events) >= len(matching))
+                for message in receive(sender, connection, b"end"):
+                    yield Arrival(client, f"shared for {text}", message.topic)
 
 
 def mosquitto_version():
@@ -198,16 +258,16 @@ def mosquitto_version():
 
 def in_mosquitto(case, lines, folder):
     file = folder / "mosquitto.acl"
-    file.write_text("\n".join([*lines, "user admin", *(f"topic {text}" for text in EVERYTHING), ""]))
+    file.write_text("\n".join([*lines, f"user {OPERATOR}", *(f"topic {text}" for text in [*EVERYTHING, RESERVED]), ""]))
     # Without `user`, a Mosquitto that root has started changes to an account that cannot read the folder.
     with run_mosquitto("mosquitto", f"user root\nacl_file {file}\n") as address:
         return play(case, address, PASSWORD)
 
 
 def in_restante(case, folder):
-    """Returns the arrivals, and the import's reports by line number."""
+    """Returns the arrivals, the import's reports by line number, and the lines in its note on shared subscriptions."""
     (folder / "acl").write_text("\n".join([*case.lines, ""]))
-    (folder / "passwords").write_text("".join(f"{user}:{PASSWORD}\n" for user in USERS))
+    (folder / "passwords").write_text("".join(f"{user}:{PASSWORD}\n" for user in case.users))
     subprocess.run(["mosquitto_passwd", "-U", folder / "passwords"], check=True, capture_output=True)
     with socket.create_server(("127.0.0.1", 0)) as unused:
         address = unused.getsockname()
@@ -233,7 +293,8 @@ def in_restante(case, folder):
         problems = json.loads(result.stdout)["problems"]
         if any(problem["file"] != "acl" or not problem["line"] for problem in problems):
             raise ChildProcessError(f"the import reported more than ACL lines: {problems}")
-        return play(case, address, token), {problem["line"]: problem["message"] for problem in problems}
+        noted = {line for note in json.loads(result.stdout)["notes"] if "shared" in note["message"] for line in note["lines"]}
+        return play(case, address, token, has_queues=True), {problem["line"]: problem["message"] for problem in problems}, noted
     finally:
         server.kill()
         server.wait()
@@ -243,14 +304,15 @@ def check(seed):
     case = Case(seed)
     with tempfile.TemporaryDirectory() as name:
         try:
-            allowed, reports = in_restante(case, Path(name))
+            allowed, reports, noted = in_restante(case, Path(name))
             at_most = in_mosquitto(case, case.lines, Path(name))
             kept = [line for number, line in enumerate(case.lines, 1) if number not in reports or not is_grant(line)]
             at_least = at_most if kept == case.lines else in_mosquitto(case, kept, Path(name))
         except OSError as error:
             raise RuntimeError(f"seed {seed} did not finish") from error
     failures = [f"only Restante allows {arrival}" for arrival in sorted(allowed - at_most)]
-    failures += [f"only Mosquitto allows {arrival}" for arrival in sorted(at_least - allowed) if not id_spans_levels(arrival)]
+    missing = [it for it in sorted(at_least - allowed) if not id_spans_levels(it) and not may_refuse_group(case, it, noted, reports)]
+    failures += [f"only Mosquitto allows {arrival}" for arrival in missing]
     if case.exact and reports:
         failures.append("the import reported lines that it should carry over")
     if failures:
@@ -262,6 +324,16 @@ def check(seed):
 def id_spans_levels(arrival):
     """Whether the topic contains a client id with a `/`. The versions of Mosquitto differ there, and Restante follows the stricter."""
     return "/" in arrival.client.id and arrival.client.id in arrival.topic
+
+
+def may_refuse_group(case, arrival, noted, reports):
+    """Whether it came through a shared filter that has wildcards and is not a grant's, or that a listed line overlaps."""
+    kind, _, text = arrival.how.partition(" for ")
+    if kind != "shared" or text == arrival.topic:
+        return False
+    user = arrival.client.user
+    listed = [it for number, keyword, _, it in case.lines_of(user) if keyword == "topic" and (number in noted or number in reports)]
+    return text not in case.readable(user) or any(overlap(text, it) for it in listed)
 
 
 def is_grant(line):

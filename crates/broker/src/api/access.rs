@@ -8,7 +8,6 @@ use restante_proto::access::AccessQuery;
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, ConsumerSource};
 use restante_proto::history::Subject;
-use restante_proto::mqtt_topic::is_reserved;
 use restante_proto::permission::{Action, Authorizer, Kind, Need, check_subscription, not_for_clients, on_address};
 use restante_proto::query::Query;
 use restante_proto::session::{SessionChange, Source, is_assigned_name, is_private_name, plain_filters};
@@ -145,8 +144,8 @@ fn check_attach(checker: &mut Checker<'_>, attach: &Attach<'_>, content: &[u8]) 
                 checker.require(Need::On(Action::Manage, Kind::Client, name))?;
                 checker.require(Need::On(Action::Consume, Kind::Client, name))?;
             }
-            will.iter().try_for_each(|will| match checker.grants().silences_denials() && !is_reserved(&will.topic) {
-                // The state machine discards a forbidden will when it is due, but knows no reserved topics.
+            will.iter().try_for_each(|will| match checker.grants().silences_denials() {
+                // The state machine discards a forbidden will when it is due.
                 true => checker.check_reply_addresses([content.len() as u32].into_iter(), content),
                 false => check_send(checker, &Target::Topic(&will.topic), content),
             })

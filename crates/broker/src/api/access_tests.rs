@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery, ListChange, NamespaceQuota, TokenKind};
+use restante_proto::access::{
+    AccessAnswer, AccessChange, AccessQuery, IMPORTED_ADMIN, ListChange, NamespaceQuota, TokenKind,
+};
 use restante_proto::auth::{Actor, AuthFailure, Credentials, Secret, TokenHash};
 use restante_proto::client::{Reply, SendFailure};
 use restante_proto::command::{Command, REPLY_TO, encode_content};
@@ -606,4 +608,35 @@ async fn listing_of_hidden_topics_lets_others_pass_and_returns_a_complete_page()
     }
     let Answer::LastValues(page) = listing.await.unwrap().answer else { panic!("another answer") };
     assert!(page.more && page.items.iter().map(|it| it.name.as_str()).eq(["a.shown1", "x.shown1"]), "{page:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn device_named_admin_is_the_imported_user() {
+    let server = start().await;
+    let is_admin = async |presented: Presented, is_mqtt: bool| {
+        server.broker.authenticate(Presented { is_mqtt, ..presented }).await.ok().map(|it| it.grants().is_admin())
+    };
+    let with = |password: &str| {
+        presenting(Credentials::Password { user: "admin".to_owned(), password: Secret::new(password) })
+    };
+    server.session().set_password(1, &name("admin"), Some(Secret::new("of the operator"))).await.unwrap();
+    assert_eq!(is_admin(with("of the operator"), true).await, Some(true));
+
+    user(&server.caller, IMPORTED_ADMIN, &[]).await;
+    server.session().set_password(2, &name(IMPORTED_ADMIN), Some(Secret::new("of the device"))).await.unwrap();
+    assert_eq!(is_admin(with("of the device"), true).await, Some(false));
+    assert_eq!(is_admin(with("of the device"), false).await, None);
+    assert_eq!(is_admin(with("of the operator"), false).await, Some(true));
+    assert_eq!(is_admin(presenting(Credentials::Token(admin_token())), true).await, Some(true));
+    for (is_mqtt, overrides_password, expected) in [(true, false, false), (false, true, false), (false, false, true)] {
+        let certificate = Some(runtime::VerifiedCertificate {
+            common_name: "admin".to_owned(),
+            issued_at_ms: 0,
+            expires_at_ms: 1 << 42,
+            is_server: false,
+            overrides_password,
+        });
+        let presented = Presented { certificate, ..Presented::nothing("127.0.0.1:2") };
+        assert_eq!(is_admin(presented, is_mqtt).await, Some(expected));
+    }
 }

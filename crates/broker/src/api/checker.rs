@@ -169,6 +169,7 @@ impl<'a> Checker<'a> {
         match name.eq_ignore_ascii_case(RESPONSE_TOPIC).then(|| address_of(value)) {
             Some(Ok(Address::Inbox(client))) => self.require_reply_address(&client),
             Some(Ok(Address::Queue(queue))) => self.grants.require(Action::Send, Kind::Queue, &queue),
+            Some(Ok(Address::Topic(_))) if self.grants.silences_denials() => Ok(()),
             Some(Ok(Address::Topic(topic))) if !self.grants.allows(Action::Publish, Kind::Topic, &topic) => {
                 self.grants.require(Action::Subscribe, Kind::Topic, &topic)
             }

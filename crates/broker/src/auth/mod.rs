@@ -18,7 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use restante_proto::auth::{Actor, AuthFailure, Credentials, Login, Secret, TokenHash};
+use restante_proto::access::{ADMIN, IMPORTED_ADMIN};
+use restante_proto::auth::{Actor, AuthFailure, Credentials, Login, Secret, TokenHash, split_login_name};
 use restante_proto::operation::Operation;
 use restante_proto::{ErrorCode, Name, Timestamp};
 use restante_runtime::VerifiedCertificate;
@@ -55,12 +56,21 @@ pub struct Presented {
     pub namespace: Option<Name>,
     /// The client's address, as `ip:port`.
     pub remote: String,
+    /// Whether the client speaks MQTT.
+    pub is_mqtt: bool,
 }
 
 impl Presented {
     /// What a client at `remote` presents if it has no credentials.
     pub fn nothing(remote: impl Into<String>) -> Self {
-        Self { credentials: None, token_use: TokenUse::Api, certificate: None, namespace: None, remote: remote.into() }
+        Self {
+            credentials: None,
+            token_use: TokenUse::Api,
+            certificate: None,
+            namespace: None,
+            remote: remote.into(),
+            is_mqtt: false,
+        }
     }
 
     fn method(&self) -> LoginMethod {
@@ -160,8 +170,10 @@ impl Authenticator {
             (None, Some(certificate)) => {
                 let (issued_at, expires_at) =
                     (Timestamp(certificate.issued_at_ms), Timestamp(certificate.expires_at_ms));
-                look_up(node?, |state, now| {
-                    current(state, state.login_with_certificate(&certificate.common_name, issued_at, expires_at)?, now)
+                let (node, is_device) = (node?, presented.is_mqtt || certificate.overrides_password);
+                let user = login_name(node, &certificate.common_name, is_device).await?;
+                look_up(node, |state, now| {
+                    current(state, state.login_with_certificate(&user, issued_at, expires_at)?, now)
                 })
                 .await
             }
@@ -170,7 +182,9 @@ impl Authenticator {
             }
             (Some(_), _) if presented.token_use != TokenUse::Api => Err(misplaced(presented.token_use)),
             (Some(Credentials::Password { user, password }), _) => {
-                self.passwords.verify(node?, user, password, source).await
+                let node = node?;
+                let user = login_name(node, user, presented.is_mqtt).await?;
+                self.passwords.verify(node, &user, password, source).await
             }
             (Some(Credentials::Token(token)), _) if !jwt::is_jwt(token) => Err(rejected(AuthFailure::UnknownToken)),
             (Some(Credentials::Token(token)), _) => {
@@ -191,6 +205,21 @@ impl Authenticator {
         let (login, usage) = look_up(node, |state, now| state.login_with_token(hash, now)).await?;
         if usage == place { Ok(login) } else { Err(misplaced(place)) }
     }
+}
+
+/// The user that a client means by `name`. A device that calls itself `admin` means [`IMPORTED_ADMIN`], if that exists.
+async fn login_name(node: &Node, name: &str, is_device: bool) -> Result<String, RequestError> {
+    let (namespace, user) = split_login_name(name);
+    if !is_device || user != ADMIN {
+        return Ok(name.to_owned());
+    }
+    let imported = format!("{namespace}/{IMPORTED_ADMIN}");
+    let exists = || node.replica.store.state_machine.lock().has_user(&imported);
+    // A server that has not applied the import yet must not take the device for the administrator.
+    if !exists() {
+        Box::pin(catch_up(node)).await?;
+    }
+    Ok(if exists() { imported } else { name.to_owned() })
 }
 
 /// Waits until this server knows every change that was acked before the call.

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use restante_proto::mqtt_topic::is_reserved;
 use restante_proto::operation::Outcome;
 use restante_proto::query::Counters;
 use restante_proto::sharing::Address;
@@ -87,6 +88,12 @@ impl Model {
         let message = &delayed.stored.message;
         let session =
             (delayed.destination.is_none() && message.sequence == Sequence(0)).then_some(message.from.as_str());
+        if session.is_some()
+            && !self.follows_previous_release()
+            && matches!(&delayed.to, Address::Topic(topic) if is_reserved(topic))
+        {
+            return false;
+        }
         delayed.destination.is_some_and(|id| !self.destinations.contains_key(&id))
             || delayed
                 .owner

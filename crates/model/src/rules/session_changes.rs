@@ -126,7 +126,8 @@ impl Model {
         ensure(fits, ErrorCode::TooManySubscriptions { limit })?;
         let session = Some(self.destinations[&id].name.as_str());
         let is_exempt = |it: &str| {
-            (self.silences_denials(&call.actor) && restante_proto::topic::is_topic(it))
+            let is_deep = it.split('.').skip(limits::SHALLOW_FILTER_LEVELS).any(|level| ["*", ">"].contains(&level));
+            (self.silences_denials(&call.actor) && !is_deep)
                 || self.permits_in(&call.actor, session, Action::Subscribe, Kind::Topic, it)
         };
         let is_partial = |source: &&Source| matches!(source, Source::Topics(it) if !is_exempt(it));

@@ -41,7 +41,7 @@ pub(crate) async fn serve_client(
     };
     writer.reader = proto::Release::of_client_protocol(versions);
     let certificate = tls.and_then(|tls| tls.certificate);
-    let presented = Presented { credentials, token_use: TokenUse::Api, certificate, namespace, remote };
+    let presented = Presented { credentials, token_use: TokenUse::Api, certificate, namespace, remote, is_mqtt: false };
     // Boxed, so that idle connections do not pay for the size of this future.
     let admitted = broker.within(LOGIN_TIMEOUT, Box::pin(admit(broker, presented))).await;
     let (caller, _permit) = match admitted.unwrap_or(Err(RequestError::Busy)) {

@@ -5,14 +5,14 @@ use std::io;
 
 use restante_proto::limits::{
     FANOUT_ENTRY_MAX, OBJECT_COST_BYTES, RESERVED_SUBSCRIPTIONS, SESSION_COPIES_MAX, SESSION_PARTIAL_FILTERS_MAX,
-    SESSION_SHARED_MAX, SESSION_SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_MAX,
+    SESSION_SHARED_MAX, SESSION_SUBSCRIPTIONS_MAX, SHALLOW_FILTER_LEVELS, SUBSCRIPTIONS_MAX,
 };
 use restante_proto::permission::{Action, Kind};
 use restante_proto::queue::{LeaseStatus, QueueSetting, RetrySetting};
 use restante_proto::session::{
     Copied, Copies, Replay, SessionChange, SessionSubscription, Source, Superseded, plain_filters,
 };
-use restante_proto::sharing::{WhenFull, is_topic};
+use restante_proto::sharing::WhenFull;
 use restante_proto::{ConsumerId, ErrorCode, Name, NamespaceId, Offset, ProducerId, Tag};
 
 use super::{attach, deletion, wills};
@@ -265,9 +265,9 @@ fn check_partial_filters(
 ) -> Result<(), ErrorCode> {
     let name = logs.catalog.destinations.get(key).name.as_str();
     let grants = logs.catalog.access.grants_of_actor(&context.acting.actor).in_session(Some(name));
-    // A publish matches at most one of a session's filters without wildcards.
+    let is_shallow = |it: &str| !it.split('.').skip(SHALLOW_FILTER_LEVELS).any(|level| matches!(level, "*" | ">"));
     let is_exempt =
-        |it: &str| (grants.silences_denials() && is_topic(it)) || grants.allows(Action::Subscribe, Kind::Topic, it);
+        |it: &str| (grants.silences_denials() && is_shallow(it)) || grants.allows(Action::Subscribe, Kind::Topic, it);
     let is_partial = |source: &&Source| matches!(source, Source::Topics(it) if !is_exempt(it));
     if is_partial(&source) {
         let check_units = logs.catalog.access.permission_count(&context.acting.actor).max(1);

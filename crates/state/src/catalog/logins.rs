@@ -76,7 +76,7 @@ impl Access {
         Ok(Login { subject, proof: Proof::Certificate, expires_at: Some(expires_at) })
     }
 
-    fn stored_user(&self, login_name: &str) -> Option<(Arc<Subject>, &User)> {
+    pub(crate) fn stored_user(&self, login_name: &str) -> Option<(Arc<Subject>, &User)> {
         let (namespace, name) = split_login_name(login_name);
         let namespace = self.namespace_id(namespace)?;
         let (name, user) = self.namespaces.get(&namespace)?.users.get_key_value(name)?;

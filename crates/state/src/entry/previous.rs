@@ -72,6 +72,11 @@ impl Rules {
         !self.is_previous
     }
 
+    /// 0.2 publishes a will under `$SYS` like any other.
+    pub fn discards_reserved_wills(self) -> bool {
+        !self.is_previous
+    }
+
     /// 0.2 allows fewer roles per namespace.
     pub fn roles_max(self) -> u64 {
         if self.is_previous { 10_000 } else { restante_proto::limits::ROLES_MAX }

@@ -17,6 +17,7 @@ use std::io;
 use std::ops::Bound;
 
 use restante_proto::limits::{FANOUT_MAX, POSTPONE_MS};
+use restante_proto::mqtt_topic::is_reserved;
 use restante_proto::operation::Outcome;
 use restante_proto::permission::{Action, Kind, Permission};
 use restante_proto::queue::History;
@@ -196,9 +197,13 @@ impl Logs<'_> {
             }
             _ => {
                 let run = self.index.runs.get(delayed.span.run)?;
+                let is_will = run.sequence == Sequence(0);
                 // A will has the permissions of its session.
-                let grants = grants.in_session((run.sequence == Sequence(0)).then_some(run.from.as_str()));
+                let grants = grants.in_session(is_will.then_some(run.from.as_str()));
                 match run.topic() {
+                    Some(topic) if is_will && is_reserved(topic) && self.catalog.rules().discards_reserved_wills() => {
+                        false
+                    }
                     Some(topic) => grants.allows(Action::Publish, Kind::Topic, topic),
                     None => grants.includes(&Permission::on_all(Action::Send, Kind::Client)),
                 }

@@ -108,6 +108,11 @@ impl StateMachine {
         self.catalog.access.login_with_token(hash, now)
     }
 
+    /// Whether the user `login_name` exists, even if it is disabled.
+    pub fn has_user(&self, login_name: &str) -> bool {
+        self.catalog.access.stored_user(login_name).is_some()
+    }
+
     /// The password hash of the user `login_name`, and the login that the right password gives.
     /// `None` if there is no such user or it has no password.
     pub fn login_with_password(&self, login_name: &str) -> Option<(String, Login)> {
