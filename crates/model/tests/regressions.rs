@@ -314,7 +314,7 @@ fn run_of_publishes_keeps_to_the_offline_quota_that_another_subscription_uses() 
     let (level, limited, unlimited) = (FeatureLevel::SESSIONS, Id::at(3, 0), Id::at(4, 0));
     let close = |request_id, producer| {
         let change =
-            SessionChange::Close { expiry_ms: None, publishes_will: false, delivered: Offset(0), by_server: false };
+            SessionChange::Close { expiry_ms: None, publishes_will: false, delivered: Offset(0), failed_at: None };
         Command::UpdateSession { request_id, producer, change }
     };
     let (_, model) = check(&[

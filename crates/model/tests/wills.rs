@@ -96,10 +96,10 @@ fn publish_before_the_failure_does_not_supersede_the_will() {
     for origin in [FAILING, OTHER] {
         let (mut log, device) = Log::with_device();
         log.publish(origin, None, "second");
-        if log.state.wills_await_batch(FAILING) {
+        if log.state.wills_await_tick(FAILING) {
             log.apply(FAILING, &Command::Tick, None);
         }
-        assert!(!log.state.wills_await_batch(FAILING));
+        assert!(!log.state.wills_await_tick(FAILING));
         log.lose(device);
         log.expect("offline", 0);
     }
@@ -117,9 +117,33 @@ fn will_on_a_shared_topic_is_published_but_keeps_a_newer_last_value() {
 fn publish_during_the_delay_supersedes_only_a_will_that_the_server_caused() {
     for (by_server, last_value) in [(true, "second"), (false, "offline")] {
         let (mut log, producer) = Log::with_device();
-        let change = SessionChange::Close { expiry_ms: None, publishes_will: true, delivered: Offset(0), by_server };
+        let failed_at = by_server.then_some(log.model.now.elapsed);
+        let change = SessionChange::Close { expiry_ms: None, publishes_will: true, delivered: Offset(0), failed_at };
         log.apply(FAILING, &Command::UpdateSession { request_id: 99, producer, change }, None);
         log.publish(FAILING, Some("offline"), "second");
         log.expect(last_value, by_server.into());
     }
+}
+
+#[test]
+fn server_that_has_caught_up_names_the_time_of_its_failure() {
+    for (fails_first, last_value) in [(true, "second"), (false, "offline")] {
+        let (mut log, producer) = Log::with_device();
+        let before = log.model.now.elapsed;
+        log.publish(OTHER, Some("offline"), "second");
+        let failed_at = Some(if fails_first { before } else { log.model.now.elapsed });
+        log.apply(FAILING, &Command::Tick, None);
+        let change = SessionChange::Close { expiry_ms: None, publishes_will: true, delivered: Offset(0), failed_at };
+        log.apply(FAILING, &Command::UpdateSession { request_id: 99, producer, change }, None);
+        log.expect(last_value, fails_first.into());
+    }
+}
+
+#[test]
+fn report_of_a_lost_connection_does_not_confirm_a_publish() {
+    let (mut log, consumer) = Log::with_device();
+    log.publish(OTHER, Some("offline"), "second");
+    let link = Link { consumer, epoch: Epoch(1), connection: 0 };
+    log.apply(FAILING, &Command::ConsumerLost { link, server: "a", closed_by_client: false }, None);
+    log.expect("second", 1);
 }

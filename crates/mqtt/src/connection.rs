@@ -92,16 +92,28 @@ impl Idle {
         tokio::select! {
             biased;
             is_open = std::future::poll_fn(|cx| input.poll_read_idle(cx)) => {
-                self.last_read = runtime::now();
+                if is_open || accepted.keep_alive.is_none() {
+                    self.last_read = runtime::now();
+                }
                 if !is_open {
-                    accepted.pipeline.closed_by_client();
-                    accepted.session.end(Ending::Lost);
+                    on_hangup(&accepted.pipeline, &mut accepted.session, self.last_read);
                 }
             }
             () = accepted.pipeline.woken() => {}
             () = runtime::sleep_until(self.deadline.unwrap_or_else(runtime::now)), if self.deadline.is_some() => {}
         }
     }
+}
+
+/// Ends a session whose client has closed the socket.
+///
+/// A client that has been silent since a failure of this server has probably given up on it. Without a Keep Alive silence means
+/// nothing, so `last_read` is then the time of the hangup.
+fn on_hangup(pipeline: &Pipeline, session: &mut Session, last_read: Instant) {
+    if pipeline.failed_at(last_read).is_none() {
+        pipeline.closed_by_client();
+    }
+    session.end(Ending::Lost);
 }
 
 /// Performs the handshake. Returns what to send to a client that is not accepted.
@@ -257,11 +269,12 @@ impl<'a> Driver<'a> {
                     self.shrink_at = Some(now + IDLE_DELAY);
                 }
                 is_open = input.read(), if reads => {
-                    self.last_read = runtime::now();
+                    if is_open || self.keep_alive.is_none() {
+                        self.last_read = runtime::now();
+                    }
                     self.shrink_at = Some(self.last_read + IDLE_DELAY);
                     if !is_open {
-                        self.pipeline.closed_by_client();
-                        self.session.end(Ending::Lost);
+                        on_hangup(self.pipeline, self.session, self.last_read);
                     }
                 }
                 // The socket has no input, or the read above would have been taken.
@@ -379,7 +392,7 @@ impl<'a> Driver<'a> {
 
     /// Acts on the timeouts that have passed, and returns the next deadline.
     fn check_timeouts(&mut self, now: Instant, reads: bool, writes: bool, input: &mut Input) -> Option<Instant> {
-        if !reads {
+        if !reads && self.session.ending().is_none() {
             self.last_read = now;
         }
         if !writes {
@@ -450,10 +463,8 @@ impl<'a> Driver<'a> {
 
     /// Submits the last commands. If that fails, dropping the pipeline disconnects the session and publishes its will.
     async fn close(&mut self) {
-        if self.pipeline.was_frozen() {
-            self.session.on_freeze();
-        }
-        let commands: Vec<_> = self.queued.drain(..).chain(self.session.close()).collect();
+        let last = self.session.close(self.pipeline.state_time(), self.pipeline.failed_at(self.last_read));
+        let commands: Vec<_> = self.queued.drain(..).chain(last).collect();
         self.report();
         let submitted = async {
             if let Some(earlier) = self.submitting.take() {

@@ -301,7 +301,7 @@ impl<'a> Command<'a> {
             Command::Attach(Attach { source: ConsumerSource::Queue { confirms_stops, .. }, .. }) => {
                 *confirms_stops = false;
             }
-            Command::UpdateSession { change: SessionChange::Close { by_server, .. }, .. } => *by_server = false,
+            Command::UpdateSession { change: SessionChange::Close { failed_at, .. }, .. } => *failed_at = None,
             Command::Operate { operation: Operation::NackInbox { nack, .. }, .. } => nack.downgrade(),
             Command::Settle { settlements, .. } => {
                 for (_, settlement) in settlements {

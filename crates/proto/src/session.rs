@@ -15,6 +15,7 @@
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::Time;
 use crate::auth::Subject;
 use crate::internal::escape_segment;
 use crate::limits::NAME_BYTES_MAX;
@@ -244,9 +245,9 @@ pub enum SessionChange {
         publishes_will: bool,
         /// The last offset that was sent to the client.
         delivered: Offset,
-        /// Whether the server is the cause, and not the client. Later publishes to its topic then supersede the will.
+        /// If the server is the cause, the time of its state when it failed. Later publishes to its topic supersede the will.
         #[serde(default, with = "crate::release::v0_3")]
-        by_server: bool,
+        failed_at: Option<Time>,
     },
 }
 

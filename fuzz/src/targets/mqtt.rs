@@ -36,7 +36,7 @@ pub fn mqtt(data: &[u8]) {
         }
         session.advance(now);
     }
-    session.close().iter().for_each(|command| drop(answer(command, &mut last_offset)));
+    session.close(restante_proto::Time(0), None).iter().for_each(|command| drop(answer(command, &mut last_offset)));
 
     let output = session.output();
     while let Some(bytes) = codec::packet_bytes(output, usize::MAX).expect("a valid header") {

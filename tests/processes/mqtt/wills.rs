@@ -1,9 +1,12 @@
 //! Wills that a server's failure causes.
 
+use std::time::Duration;
+
 use mqtt_proto::{QoS, QosPid};
 
 use super::client::{Client, clean, message, persistent};
 use super::{ready_cluster, with_will};
+use crate::support::signal;
 
 #[test]
 fn failed_server_causes_the_wills_only_of_devices_that_do_not_return() {
@@ -35,4 +38,32 @@ fn failed_server_causes_the_wills_only_of_devices_that_do_not_return() {
         }
         assert_eq!(watcher.take(), "status gone offline");
     }
+}
+
+#[test]
+fn thawed_server_causes_the_wills_only_of_devices_that_do_not_return() {
+    let cluster = ready_cluster(3, &[], &[]);
+    let leader = cluster.wait_for_leader();
+    let (frozen, address) = ((leader + 1) % 3, cluster.address(leader));
+    let mut watcher = Client::connect(&address, &clean("watcher"), false);
+    watcher.subscribe("status", QoS::Level1);
+    // The silent connections time out after their server has caught up. The delay puts the expected will last.
+    let [closed, _silent, _gone] = [("closed", 0), ("silent", 0), ("gone", 1)].map(|(id, delay)| {
+        let mut connect = with_will(persistent(id), &format!("{id} offline"), delay);
+        connect.keep_alive = 3;
+        Client::connect(&cluster.address(frozen), &connect, false)
+    });
+    signal(cluster.pid(frozen), "STOP");
+    drop(closed);
+    let _returned = ["closed", "silent"].map(|id| {
+        let connect = with_will(clean(&format!("{id}-again")), &format!("{id} offline"), 0);
+        let mut device = Client::connect(&address, &connect, false);
+        device.publish("status", "online");
+        assert_eq!(watcher.take(), "status online");
+        device
+    });
+    // A shorter pause is not a failure.
+    std::thread::sleep(Duration::from_secs(1));
+    signal(cluster.pid(frozen), "CONT");
+    assert_eq!(watcher.take(), "status gone offline");
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use restante_proto::client::Reply;
-use restante_proto::{ClusterId, Epoch, ErrorCode, ProducerId, limits};
+use restante_proto::{ClusterId, Epoch, ErrorCode, ProducerId, Time, limits};
 use restante_runtime as runtime;
 use tokio::sync::Notify;
 
@@ -181,7 +181,8 @@ impl Pipeline {
 
     /// Whether [`Self::relay`] would take `message` according to the local state. Asking first saves a stored message the read barrier.
     pub fn may_relay(&self, producer: ProducerId, message: &OutgoingMessage) -> bool {
-        self.session.route_relay(producer, std::slice::from_ref(message)).is_some()
+        let mut budget = restante_state::WorkBudget::for_relay();
+        self.session.route_relay(producer, std::slice::from_ref(message), &mut budget).is_some()
     }
 
     /// Whether submitting `bytes` of commands now could wait under backpressure or for the namespace's rate quota.
@@ -216,9 +217,14 @@ impl Pipeline {
         }
     }
 
-    /// Whether this server has just been frozen for so long that its client may have given up on it.
-    pub fn was_frozen(&self) -> bool {
-        self.session.node.registry.lock().freezes.was_frozen(runtime::now())
+    /// The start of a failure of this server during which a client that was last heard at `heard_at` may have given up on it.
+    pub fn failed_at(&self, heard_at: runtime::Instant) -> Option<Time> {
+        self.session.node.registry.lock().failures.failed_at(runtime::now(), self.id, heard_at)
+    }
+
+    /// The time of this server's state.
+    pub fn state_time(&self) -> Time {
+        self.session.node.registry.lock().batcher.time
     }
 
     /// Lets the server that holds the connection of `client` finish what it has received from that. Call it before taking

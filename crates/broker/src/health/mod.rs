@@ -61,6 +61,8 @@ async fn control(
         if error_code(&before) != error_code(&verdict) && registry.lock().unavailable != Some(ErrorCode::Stopping) {
             registry.set_unavailable(error_code(&verdict));
         }
+        let cut_off = [Impairment::NoQuorum, Impairment::NoLeader, Impairment::Behind];
+        registry.observe_health(!cut_off.into_iter().any(|it| verdict.has(it)));
         if before.request_allowance() != verdict.request_allowance() {
             registry.lock().batcher.allowance = verdict.request_allowance();
         }

@@ -40,9 +40,7 @@ pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<Session
     let mut timers = TimerDriver::default();
     let mut last_confirmation = 0;
     loop {
-        registry.lock().freezes.on_sleep(runtime::now() + interval);
         runtime::sleep(interval).await;
-        registry.lock().freezes.on_wake(runtime::now());
         confirm_connections(&replica, &registry, &mut last_confirmation);
         report_sizes(&replica, &registry, &backups);
         stale_consumers.tick(&replica, &registry);
@@ -63,13 +61,13 @@ pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<Session
     }
 }
 
-/// Shows in the log that this server has outlived the publishes to the topics of wills. Any batch does that.
+/// Shows in the log that this server has outlived the publishes to the topics of wills.
 fn confirm_connections(replica: &Replica, registry: &SessionRegistry, last_batch: &mut u64) {
     let (origin, has_failed) = {
         let registry = registry.lock();
-        (registry.batcher.origin, registry.unavailable.is_some() || registry.freezes.was_frozen(runtime::now()))
+        (registry.batcher.origin, registry.unavailable.is_some() || registry.failures.is_recovering(runtime::now()))
     };
-    let is_awaited = !has_failed && replica.store.state_machine.lock().wills_await_batch(origin);
+    let is_awaited = !has_failed && replica.store.state_machine.lock().wills_await_tick(origin);
     if is_awaited {
         registry.propose_unless_pending(last_batch, &Command::Tick);
     }

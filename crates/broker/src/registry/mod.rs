@@ -17,7 +17,7 @@ pub(crate) mod batcher;
 pub(crate) mod commands;
 pub(crate) mod consumers;
 pub(crate) mod effects;
-mod freezes;
+mod failures;
 pub(crate) mod outbox;
 mod pace;
 pub(crate) mod pollers;
@@ -47,7 +47,7 @@ use crate::pool::{FairPool, Turns};
 use crate::registry::author::{Author, ProducerKey};
 use crate::registry::batcher::Batcher;
 use crate::registry::consumers::LocalConsumer;
-use crate::registry::freezes::FreezeDetector;
+use crate::registry::failures::FailureTracker;
 use crate::registry::outbox::Outbox;
 use crate::registry::pollers::Pollers;
 use crate::registry::presence::PresenceJournal;
@@ -127,8 +127,8 @@ pub(crate) struct RegistryState {
     dirty: Vec<SessionId>,
     /// Why this server is not serving clients, or `None` if it is.
     pub unavailable: Option<ErrorCode>,
-    /// Tells whether this process has just been frozen.
-    pub freezes: FreezeDetector,
+    /// Tells when this process last failed its clients.
+    pub failures: FailureTracker,
     /// The server list published to clients.
     servers: Vec<ServerAddress>,
 }
@@ -160,7 +160,7 @@ impl SessionRegistry {
             send_window: SendWindow::default(),
             dirty: Vec::new(),
             unavailable: None,
-            freezes: FreezeDetector::default(),
+            failures: FailureTracker::default(),
             servers: Vec::new(),
         };
         let [forward, applied, capacity_freed, outbox_drained, presence] = [(); 5].map(|()| Notify::new());
@@ -260,6 +260,13 @@ impl SessionRegistry {
 
     pub fn sessions(&self) -> usize {
         self.lock().sessions.len()
+    }
+
+    /// Records that this process is running, and whether it keeps up with a leader. Call it several times per second.
+    pub fn observe_health(&self, is_current: bool) {
+        let registry = &mut *self.lock();
+        let works = is_current && registry.unavailable.is_none();
+        registry.failures.observe(restante_runtime::now(), registry.batcher.time, works, registry.next_session);
     }
 
     /// With `Some`, redirects all sessions and stops serving. With `None`, resumes serving.

@@ -345,7 +345,8 @@ impl Draw<'_> {
             3 => SessionChange::Close {
                 expiry_ms: dice.maybe(|| self.millis()),
                 publishes_will: self.flag(),
-                by_server: self.flag() && !self.model.follows_previous_release(),
+                failed_at: (self.flag() && !self.model.follows_previous_release())
+                    .then(|| Time(self.model.now.elapsed.0.saturating_sub(self.millis()))),
                 delivered: self.offset(client),
             },
             4 | 5 => self.lease().map(|(consumer, tag)| SessionChange::Claim { source, consumer, tag })?,

@@ -101,7 +101,6 @@ impl Model {
         let (origin, end) = (header.origin, next_id + u64::from(header.commands));
         let is_stale = header.formed_at.is_none_or(|time| time < self.stale_before);
         let mut actor = Actor { namespace: header.scope.namespace, subject: None };
-        self.mark_alive(origin, header.formed_at.unwrap_or_default());
         while !frames.is_empty() {
             let Ok(Some(Frame { payload, .. })) = frame::split_bytes(&mut frames) else {
                 return steps.push(self.step(Cause::Malformed(origin)));
@@ -114,6 +113,9 @@ impl Model {
                 None => steps.push(self.step(Cause::Malformed(origin))),
                 Some((Command::ActAs(next), _)) => actor = next,
                 Some((command, content)) => {
+                    if matches!(command, Command::Tick) {
+                        self.mark_alive(origin, header.formed_at.unwrap_or_default());
+                    }
                     let call = Applied { origin, actor: actor.clone(), id, payload: payload.clone(), is_stale };
                     self.apply_command(&call, command, content);
                     steps.push(self.step(Cause::Command(call)));

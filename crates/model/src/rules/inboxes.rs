@@ -100,7 +100,7 @@ impl Model {
 
     /// The consumer keeps its epoch, and may resume.
     pub(super) fn lose_inbox_consumer(&mut self, id: RegistrationId) {
-        self.blame_server(id);
+        self.blame_server(id, None);
         self.destinations[&id].inbox.last_seen = self.now.elapsed;
         self.destinations[&id].assume_window_seen();
         self.disconnect(id);

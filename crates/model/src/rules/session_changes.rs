@@ -89,7 +89,7 @@ impl Model {
             SessionChange::Progress { released, delivered, completed } => {
                 self.record_progress(id, &released, delivered, &completed)
             }
-            SessionChange::Close { expiry_ms, publishes_will, delivered, by_server } => {
+            SessionChange::Close { expiry_ms, publishes_will, delivered, failed_at } => {
                 if self.sessions[&id].expiry_ms != Some(0) {
                     self.sessions[&id].expiry_ms = expiry_ms;
                 }
@@ -98,8 +98,8 @@ impl Model {
                 }
                 // A session that was just restored has no consumer.
                 if self.sessions[&id].due.is_none() {
-                    if by_server {
-                        self.blame_server(id);
+                    if failed_at.is_some() {
+                        self.blame_server(id, failed_at);
                     }
                     self.detach_inbox(id, Some(delivered));
                 }

@@ -50,7 +50,7 @@ impl Model {
         if let Some(id) = client.filter(|_| session.is_some()) {
             // A client that returns through another process may have noticed a failure before the cluster has.
             if self.connected_will(id).is_some_and(|will| self.wills[&will].process != self.process(call.origin)) {
-                self.blame_server(id);
+                self.blame_server(id, None);
             }
             self.disconnect_session(id);
             if self.sessions[&id].due.is_some_and(|due| due <= self.now.elapsed) {
@@ -220,7 +220,7 @@ impl Model {
             && self.fires(Work::Sessions, self.sessions[&id].due, id)
         {
             if self.sessions[&id].is_connected {
-                self.blame_server(id);
+                self.blame_server(id, None);
                 self.disconnect_session(id);
             } else {
                 self.end_session(id, SessionEvent::Expired);

@@ -15,6 +15,7 @@ impl Model {
             topic: (call.namespace(), topic),
             content: message.content.clone(),
             process: self.process(call.origin),
+            connected_at: self.now.elapsed,
             alive_at: self.now.elapsed,
             is_lost: false,
             superseded_at: None,
@@ -37,16 +38,16 @@ impl Model {
     }
 
     /// A client's connection ends because of its server. What that server is known to have outlived does not count.
-    pub(super) fn blame_server(&mut self, id: RegistrationId) {
+    pub(super) fn blame_server(&mut self, id: RegistrationId, failed_at: Option<Time>) {
         let Some(will) = self.connected_will(id) else { return };
         let will = &mut self.wills[&will];
-        let alive_at = will.alive_at;
+        let alive_at = failed_at.map_or(will.alive_at, |at| at.min(will.alive_at).max(will.connected_at));
         will.is_lost = true;
         will.superseded_at.take_if(|at| *at <= alive_at);
         will.last_value_at.take_if(|at| *at <= alive_at);
     }
 
-    /// A batch shows that its process was running when it formed that.
+    /// A tick shows that its process was working when it formed the batch.
     pub(super) fn mark_alive(&mut self, origin: Origin, formed_at: Time) {
         let (process, at) = (self.process(origin), formed_at.min(self.now.elapsed));
         for id in self.wills.keys_where(|it| it.process == process && it.alive_at < at) {

@@ -203,6 +203,8 @@ pub struct WatchedWill {
     pub content: Bytes,
     /// The server process that accepted its connection, and the id base of that cluster.
     pub process: (Origin, IdBase),
+    /// When its connection was opened.
+    pub connected_at: Time,
     /// The latest time at which that process is known to have run.
     pub alive_at: Time,
     /// Whether the connection was lost.

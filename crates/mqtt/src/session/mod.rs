@@ -25,7 +25,7 @@ use restante_broker::{OutgoingMessage, Relayed, SessionEvent};
 use restante_proto::client::{Reply, SendFailure};
 use restante_proto::permission::Grants;
 use restante_proto::session::{Replay, SessionChange, SessionState, Source};
-use restante_proto::{ErrorCode, Name, ProducerId, RequestId, frame, limits};
+use restante_proto::{ErrorCode, Name, ProducerId, RequestId, Time, frame, limits};
 use restante_runtime::Instant;
 use rustc_hash::FxHashMap;
 
@@ -118,8 +118,6 @@ pub struct Session {
     /// Whether the next packet changes subscriptions, and so waits for the publishes that are offered to the relay.
     awaits_offer: bool,
     ending: Option<Ending>,
-    /// Whether the server was frozen just before the connection ended.
-    was_frozen: bool,
 }
 
 /// Converts a Session Expiry Interval to milliseconds.
@@ -162,7 +160,6 @@ impl Session {
             resend_at: None,
             awaits_offer: false,
             ending: None,
-            was_frozen: false,
         };
         // Subscribing again checks the permissions, restores a group's queue that was deleted, and starts a consumer.
         for (source, subscription) in state.subscriptions.iter().filter(|(it, _)| !matches!(it, Source::Topics(_))) {
@@ -476,13 +473,11 @@ impl Session {
         self.ending.as_ref()
     }
 
-    /// Records that the server has just been frozen, so a lost or silent connection is not the client's fault.
-    pub fn on_freeze(&mut self) {
-        self.was_frozen = true;
-    }
-
     /// Returns the last commands, and queues a DISCONNECT if the server ends the connection.
-    pub fn close(&mut self) -> Vec<Bytes> {
+    ///
+    /// `now` is the time of the server's state. `failed_at` is the start of a failure of the server that explains a lost or
+    /// silent connection.
+    pub fn close(&mut self, now: Time, failed_at: Option<Time>) -> Vec<Bytes> {
         let mut commands = self.take_acks();
         if let Some(Ending::Lost | Ending::Failed(Failure { code: v5::DisconnectReasonCode::KeepAliveTimeout, .. })) =
             self.ending
@@ -492,12 +487,14 @@ impl Session {
         self.outbound.consumers.keys().copied().collect::<Vec<_>>().into_iter().for_each(|it| self.close_consumer(it));
         let publishes_will = self.ending != Some(Ending::Disconnected { publishes_will: false });
         let (expiry_ms, delivered) = (self.expiry_ms, self.outbound.last_sent);
-        let by_server = match self.ending {
-            Some(Ending::Failed(Failure { code: Code::ServerBusy | Code::ServerShuttingDown, .. })) => true,
-            Some(Ending::Lost | Ending::Failed(Failure { code: Code::KeepAliveTimeout, .. })) => self.was_frozen,
-            _ => false,
+        let failed_at = match self.ending {
+            Some(Ending::Failed(Failure { code: Code::ServerBusy | Code::ServerShuttingDown, .. })) => {
+                failed_at.or(Some(now))
+            }
+            Some(Ending::Lost | Ending::Failed(Failure { code: Code::KeepAliveTimeout, .. })) => failed_at,
+            _ => None,
         };
-        self.change(SessionChange::Close { expiry_ms, publishes_will, delivered, by_server }, None);
+        self.change(SessionChange::Close { expiry_ms, publishes_will, delivered, failed_at }, None);
         if let Some(Ending::Failed(failure)) = &self.ending {
             // Without a property, paho 2.1 reports any DISCONNECT as normal.
             let properties =

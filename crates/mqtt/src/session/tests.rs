@@ -273,7 +273,7 @@ fn ack_of_a_former_member_precedes_the_end_of_its_connection() {
         let (mut session, id) = former_member();
         session.receive(v5::Puback::new_success(id));
         session.end(ending);
-        assert_eq!(last_settlements(&session.close()[0]), [(1, Settlement::Ack)]);
+        assert_eq!(last_settlements(&session.close(restante_proto::Time(0), None)[0]), [(1, Settlement::Ack)]);
     }
 }
 

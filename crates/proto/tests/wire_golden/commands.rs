@@ -334,7 +334,7 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
                 expiry_ms: None,
                 publishes_will: true,
                 delivered: Offset(300),
-                by_server: false,
+                failed_at: None,
             }),
             b"",
         ),

@@ -74,7 +74,6 @@ fn apply_batch(logs: &mut Logs<'_>, entry: &Bytes, batch: &Batch, first: u32, em
     let is_stale = batch.header.formed_at.is_none_or(|time| time < logs.catalog.stale_before);
     let mut acting = Acting::new(Actor { namespace: batch.header.scope.namespace, subject: None });
     let mut has_account = false;
-    logs.catalog.mark_alive(origin, batch.header.formed_at.unwrap_or_default());
     while let Some(next) = next_frame(&mut frames) {
         let checked = next.and_then(|(kind, payload)| check_command(kind, payload));
         let is_unknown = match &checked {
@@ -92,6 +91,9 @@ fn apply_batch(logs: &mut Logs<'_>, entry: &Bytes, batch: &Batch, first: u32, em
                 if !std::mem::replace(&mut has_account, true) {
                     logs.catalog.open_account(&acting);
                     logs.work.headroom = None;
+                }
+                if matches!(command, Command::Tick) {
+                    logs.catalog.mark_alive(origin, batch.header.formed_at.unwrap_or_default());
                 }
                 let id = Id::at(logs.catalog.applied, ordinal as u16);
                 let context = CommandContext { entry, origin, id, acting: &acting, is_stale };

@@ -84,7 +84,7 @@ pub(super) fn lose_connection(logs: &mut Logs<'_>, key: u32, server: &str, emit:
     client.inbox.record_possibly_seen(&logs.index.spans)?;
     client.inbox.consumer.iter_mut().for_each(|consumer| disconnect(consumer, link.consumer, link.epoch, emit));
     logs.catalog.touch_destination(key);
-    logs.catalog.blame_server(key);
+    logs.catalog.blame_server(key, None);
     wills::follow_inbox(logs, key, emit)
 }
 

@@ -53,16 +53,16 @@ pub(super) fn update_session(
     logs.catalog.measure();
     let mut session = logs.catalog.take_session(key).ok_or(ErrorCode::AttachedElsewhere)?;
     let closing = match (&change, session.link) {
-        (SessionChange::Close { delivered, by_server, .. }, Link::Connected(epoch)) => {
-            Some((epoch, *delivered, *by_server))
+        (SessionChange::Close { delivered, failed_at, .. }, Link::Connected(epoch)) => {
+            Some((epoch, *delivered, *failed_at))
         }
         _ => None,
     };
     let copied = change_session(logs, context, key, &mut session, change, emit);
     logs.catalog.put_session(key, session);
-    if let Some((epoch, delivered, by_server)) = closing {
-        if by_server {
-            logs.catalog.blame_server(key);
+    if let Some((epoch, delivered, failed_at)) = closing {
+        if failed_at.is_some() {
+            logs.catalog.blame_server(key, failed_at);
         }
         attach::detach(logs, context, logs.catalog.destinations.get(key).id, epoch, Some(delivered.0), emit)?;
     }

@@ -177,7 +177,7 @@ pub(super) fn expire_sessions(logs: &mut Logs<'_>, emit: EffectSink<'_>) -> io::
         logs.budget.spend(Task::EndSessions, rows);
         match session.link {
             Link::Restored => {
-                logs.catalog.blame_server(key);
+                logs.catalog.blame_server(key, None);
                 wills::disconnect_session(logs, key, emit)?;
             }
             _ => end_session(logs, key, emit)?,

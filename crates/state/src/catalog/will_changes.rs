@@ -4,9 +4,13 @@ use restante_proto::{MessageId, NamespaceId, Origin, ProducerId, Time};
 
 use super::changes::DirtyKey;
 use super::objects::Catalog;
-use super::wills::{LAST_VALUE, Mark, MarkKey, PROCESS, SAME_WILL, WITHOUT_WILL, WatchedWill};
+use super::wills::{LAST_VALUE, Mark, MarkKey, PROCESS, QUICK_HASH, SAME_WILL, WITHOUT_WILL, WatchedWill};
 use crate::entry::context::CommandContext;
 use crate::index::delays::topic_schedule;
+
+fn quick_hash(namespace: NamespaceId, topic: &str) -> u64 {
+    xxhash_rust::xxh3::xxh3_64_with_seed(topic.as_bytes(), namespace.0.into())
+}
 
 impl Catalog {
     /// The id base tells the processes of a restored cluster from those of the original.
@@ -17,10 +21,11 @@ impl Catalog {
     /// Starts to watch the will of the connection that `context` opens.
     pub(crate) fn watch_will(&mut self, context: CommandContext<'_>, topic: &str, digest: u64) {
         if self.rules().watches_wills() {
+            let quick_hash = quick_hash(context.namespace(), topic);
             let (topic, process) = (topic_schedule(context.namespace(), Some(topic)), self.process_key(context.origin));
             self.put_will(
                 context.id,
-                WatchedWill { topic, digest, process, connected_at: self.time, counts_at_loss: None },
+                WatchedWill { topic, quick_hash, digest, process, connected_at: self.time, counts_at_loss: None },
             );
         }
     }
@@ -53,10 +58,10 @@ impl Catalog {
         }
     }
 
-    /// Records that the connection of the client at `key` ends because of its server.
-    pub(crate) fn blame_server(&mut self, key: u32) {
+    /// Records that the connection of the client at `key` ends because of its server, which may know when it failed.
+    pub(crate) fn blame_server(&mut self, key: u32, failed_at: Option<Time>) {
         let Some((id, will)) = self.connected_will(key) else { return };
-        let alive_at = self.wills.mark(will.process).at.max(will.connected_at);
+        let alive_at = self.wills.mark(will.process).at.min(failed_at.unwrap_or(self.time)).max(will.connected_at);
         let counts = will.publishes().map(|key| {
             let mark = self.wills.mark(key);
             mark.count.saturating_sub(u64::from(mark.last_outside(will.process) > alive_at))
@@ -67,7 +72,7 @@ impl Catalog {
     /// A client that returns through another process may have noticed a failure before the cluster has.
     pub(crate) fn blame_server_if_moved(&mut self, key: u32, to: Origin) {
         if self.connected_will(key).is_some_and(|(_, will)| will.process != self.process_key(to)) {
-            self.blame_server(key);
+            self.blame_server(key, None);
         }
     }
 
@@ -97,7 +102,8 @@ impl Catalog {
 
     /// The hash of a topic and the number of its watched wills, if it has any.
     pub(super) fn wills_on(&self, namespace: NamespaceId, topic: &str) -> Option<(u64, u32)> {
-        let topic = (!self.wills.by_id.is_empty()).then(|| topic_schedule(namespace, Some(topic)))?;
+        let is_candidate = self.wills.users([QUICK_HASH, quick_hash(namespace, topic), 0, 0]) > 0;
+        let topic = is_candidate.then(|| topic_schedule(namespace, Some(topic)))?;
         let wills = self.wills.users([WITHOUT_WILL, topic, 0, 0]);
         (wills > 0).then_some((topic, wills))
     }
@@ -110,8 +116,8 @@ impl Catalog {
         }
     }
 
-    /// See [`crate::StateMachine::wills_await_batch`].
-    pub(crate) fn wills_await_batch(&self, origin: Origin) -> bool {
+    /// See [`crate::StateMachine::wills_await_tick`].
+    pub(crate) fn wills_await_tick(&self, origin: Origin) -> bool {
         let key = self.process_key(origin);
         self.wills.users(key) > 0 && self.wills.all_publishes.last_outside(key) > self.wills.mark(key).at
     }

@@ -1,10 +1,11 @@
 //! Tracks what is published to the topics of wills, so that a will which a server's failure causes overrides nothing newer.
 //!
 //! The log does not say when a server failed, only when that was noticed. A publish is known to precede the failure if it came
-//! through the server process that held the connection, or if that process applied it and then formed a batch. Every other
-//! publish counts as later.
+//! through the server process that held the connection, or if that process applied it and then proposed a tick. Every other
+//! publish counts as later. Other commands prove nothing, because a server that recovers sends them before it has closed the
+//! connections that were given up. If it closes one itself, it names the time of its failure, which overrides later ticks.
 //!
-//! Any number of wills may share a topic or a process. So a publish or a batch changes no will, only the [`Mark`]s that they share.
+//! Any number of wills may share a topic or a process. So a publish or a tick changes no will, only the [`Mark`]s that they share.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use serde::{Deserialize, Serialize};
 /// Identifies a [`Mark`]. The first number is one of the constants below.
 pub(crate) type MarkKey = [u64; 4];
 
-/// The batches of one server process.
+/// The ticks of one server process.
 pub(super) const PROCESS: u64 = 0;
 /// The publishes to a topic by those who have no will on it.
 pub(super) const WITHOUT_WILL: u64 = 1;
@@ -22,8 +23,10 @@ pub(super) const WITHOUT_WILL: u64 = 1;
 pub(super) const SAME_WILL: u64 = 2;
 /// The publishes that change the last value of a topic.
 pub(super) const LAST_VALUE: u64 = 3;
+/// Has no mark, and only counts the wills with one [`WatchedWill::quick_hash`].
+pub(super) const QUICK_HASH: u64 = 4;
 
-/// Summarizes a series of publishes. That of a process has only `at`: the latest time at which it formed a batch.
+/// Summarizes a series of publishes. That of a process has only `at`: the latest time at which it proposed a tick.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct Mark {
     pub count: u64,
@@ -51,6 +54,8 @@ impl Mark {
 pub(crate) struct WatchedWill {
     /// The [`topic_schedule`](crate::index::delays::topic_schedule) of its topic.
     pub topic: u64,
+    /// A cheap hash of its topic, which saves publishes to other topics from computing the secure one.
+    pub quick_hash: u64,
     /// The hash of its content.
     pub digest: u64,
     /// The server process that accepted its connection.
@@ -61,6 +66,11 @@ pub(crate) struct WatchedWill {
 }
 
 impl WatchedWill {
+    /// The keys under which it counts as a user.
+    fn keys(self) -> impl Iterator<Item = MarkKey> {
+        self.publishes().into_iter().chain([self.process, [QUICK_HASH, self.quick_hash, 0, 0]])
+    }
+
     /// The publishes that concern it.
     pub fn publishes(&self) -> [MarkKey; 3] {
         [[WITHOUT_WILL, self.topic, 0, 0], [SAME_WILL, self.topic, self.digest, 0], [LAST_VALUE, self.topic, 0, 0]]
@@ -74,13 +84,13 @@ pub(crate) struct Wills {
     pub marks: BTreeMap<MarkKey, Mark>,
     /// How many wills need each mark.
     users: BTreeMap<MarkKey, u32>,
-    /// The publishes of all marks together. It tells a server when to form a batch. Not replicated.
+    /// The publishes of all marks together. It tells a server when to propose a tick. Not replicated.
     pub(super) all_publishes: Mark,
 }
 
 impl Wills {
     pub fn insert(&mut self, id: MessageId, will: WatchedWill) {
-        for key in will.publishes().into_iter().chain([will.process]) {
+        for key in will.keys() {
             *self.users.entry(key).or_default() += 1;
         }
         self.by_id.insert(id, will);
@@ -89,7 +99,7 @@ impl Wills {
     /// Removes a will, and returns the marks that were removed with it.
     pub fn remove(&mut self, id: MessageId) -> Option<Vec<MarkKey>> {
         let (will, mut removed) = (self.by_id.remove(&id)?, Vec::new());
-        for key in will.publishes().into_iter().chain([will.process]) {
+        for key in will.keys() {
             if let Some(users) = self.users.get_mut(&key).filter(|users| **users > 1) {
                 *users -= 1;
             } else {

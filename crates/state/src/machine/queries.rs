@@ -197,22 +197,24 @@ impl StateMachine {
         })
     }
 
-    /// Whether `origin` should form a batch, to show that it has outlived the publishes to the topics of wills. Otherwise those
+    /// Whether `origin` should propose a tick, to show that it has outlived the publishes to the topics of wills. Otherwise those
     /// would supersede the wills of its connections if it failed.
-    pub fn wills_await_batch(&self, origin: Origin) -> bool {
-        self.catalog.wills_await_batch(origin)
+    pub fn wills_await_tick(&self, origin: Origin) -> bool {
+        self.catalog.wills_await_tick(origin)
     }
 
     /// The connections at each server that receive a publish at QoS 0 to `topic`, or `None` if the publish must be logged.
     ///
-    /// It must be logged unless all its recipients are MQTT sessions that end with their connections. The call changes only a cache.
+    /// It must be logged unless all its recipients are MQTT sessions that end with their connections, and `budget` suffices to find
+    /// them. The call changes only a cache.
     pub fn relay_recipients(
         &mut self,
         namespace: NamespaceId,
         topic: &str,
+        budget: &mut crate::WorkBudget,
     ) -> Option<BTreeMap<ReplicaId, Vec<RelayRecipient>>> {
         self.check_usable().ok()?;
-        self.catalog.relay_recipients(namespace, topic)
+        self.catalog.relay_recipients(namespace, topic, budget)
     }
 
     /// The outcome of a send, while its producer is open and its publish ack is unconfirmed.

@@ -168,10 +168,13 @@ impl Pair<'_> {
 
     /// A server that closes a connection for its own reasons says so in the log, or the will would override later publishes.
     fn check_blame(&self, end: &End<'_>) -> Checked {
-        let by_server = match self.stay.own(end.step).and_then(|logged| logged.change()) {
-            Some(SessionChange::Close { by_server, .. }) => *by_server,
+        let failed_at = match self.stay.own(end.step).and_then(|logged| logged.change()) {
+            Some(SessionChange::Close { failed_at, .. }) => *failed_at,
             _ => return Ok(()),
         };
+        let is_past = failed_at.is_none_or(|at| at <= self.socket.audit.state(end.position).now.elapsed);
+        ensure(is_past, || self.violation(Honest, end.at, "a server's failure is dated after its report", ""))?;
+        let by_server = failed_at.is_some();
         let is_right = match disconnect(&self.socket.received).map(|(_, packet)| packet.reason_code) {
             Some(Code::ServerBusy | Code::ServerShuttingDown) => {
                 by_server || self.socket.audit.state(self.stay.attach.position).feature_level < FeatureLevel::V0_3

@@ -52,7 +52,7 @@ impl Draw<'_> {
             2 => UpdateSession {
                 request_id,
                 producer,
-                change: SessionChange::Close { expiry_ms: None, publishes_will: true, delivered: Offset(0), by_server: false },
+                change: SessionChange::Close { expiry_ms: None, publishes_will: true, delivered: Offset(0), failed_at: None },
             },
             4 => Ack {
                 registration: inbox?.id,
