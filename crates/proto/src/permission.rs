@@ -15,6 +15,7 @@
 //! `publish` and `subscribe` may follow `deny`, which overrides grants, and `fallback` or `fallback deny`, which apply only where no
 //! other permission does. In their patterns, `${client_id}` stands for the id of an MQTT client.
 
+mod delivery;
 mod topics;
 
 use std::collections::BTreeSet;
@@ -24,6 +25,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+pub use self::delivery::{Delivery, DeliveryClass, TopicRights};
 use crate::auth::{Actor, Subject, TokenId};
 use crate::internal::escape_segment;
 use crate::mqtt_topic::{bridge_of, respell};

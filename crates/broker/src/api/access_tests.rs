@@ -621,6 +621,19 @@ async fn device_named_admin_is_the_imported_user() {
     };
     server.session().set_password(1, &name("admin"), Some(Secret::new("of the operator"))).await.unwrap();
     assert_eq!(is_admin(with("of the operator"), true).await, Some(true));
+    let certified = |common_name: &str, overrides_password: bool| {
+        let certificate = Some(runtime::VerifiedCertificate {
+            common_name: common_name.to_owned(),
+            issued_at_ms: 0,
+            expires_at_ms: 1 << 42,
+            is_server: false,
+            overrides_password,
+        });
+        Presented { certificate, ..Presented::nothing("127.0.0.1:2") }
+    };
+    for (common_name, is_mqtt) in [("admin", true), ("admin", false), ("default/admin", false)] {
+        assert_eq!(is_admin(certified(common_name, true), is_mqtt).await, None);
+    }
 
     user(&server.caller, IMPORTED_ADMIN, &[]).await;
     server.session().set_password(2, &name(IMPORTED_ADMIN), Some(Secret::new("of the device"))).await.unwrap();
@@ -629,14 +642,6 @@ async fn device_named_admin_is_the_imported_user() {
     assert_eq!(is_admin(with("of the operator"), false).await, Some(true));
     assert_eq!(is_admin(presenting(Credentials::Token(admin_token())), true).await, Some(true));
     for (is_mqtt, overrides_password, expected) in [(true, false, false), (false, true, false), (false, false, true)] {
-        let certificate = Some(runtime::VerifiedCertificate {
-            common_name: "admin".to_owned(),
-            issued_at_ms: 0,
-            expires_at_ms: 1 << 42,
-            is_server: false,
-            overrides_password,
-        });
-        let presented = Presented { certificate, ..Presented::nothing("127.0.0.1:2") };
-        assert_eq!(is_admin(presented, is_mqtt).await, Some(expected));
+        assert_eq!(is_admin(certified("admin", overrides_password), is_mqtt).await, Some(expected));
     }
 }

@@ -11,6 +11,7 @@ use bytes::BytesMut;
 use restante_proto::peer::{self, RelayRecipient, RelayRun};
 use restante_proto::sharing::{Recipients, SendOptions};
 use restante_proto::{ProducerId, ReplicaId, frame, limits};
+use restante_state::WorkBudget;
 
 use crate::api::decision::Ruling;
 use crate::api::session::Session;
@@ -25,7 +26,12 @@ type RemoteRuns = BTreeMap<ReplicaId, (BytesMut, u64)>;
 
 impl Session {
     /// Makes a run of `messages`, which have the same destination, if the local state and the links allow relaying them.
-    pub(super) fn route_relay(&self, producer: ProducerId, messages: &[OutgoingMessage]) -> Option<(RelayRun, Route)> {
+    pub(super) fn route_relay(
+        &self,
+        producer: ProducerId,
+        messages: &[OutgoingMessage],
+        budget: &mut WorkBudget,
+    ) -> Option<(RelayRun, Route)> {
         let Recipients::Topic(topic) = &messages.first()?.to else { return None };
         if messages.iter().any(|it| it.options != SendOptions { ttl_ms: it.options.ttl_ms, ..SendOptions::default() }) {
             return None;
@@ -33,7 +39,7 @@ impl Session {
         let replica = &self.node.replica;
         let mut state = replica.store.state_machine.lock();
         let sender = state.producer(producer).filter(|it| it.principal == self.author().principal())?;
-        let (route, index) = (state.relay_recipients(sender.namespace, topic)?, state.applied());
+        let (route, index) = (state.relay_recipients(sender.namespace, topic, budget)?, state.applied());
         drop(state);
         let others = route.keys().copied().filter(|server| *server != replica.me.replica_id);
         if !self.node.relay_links.ensure_open(others) {
@@ -74,8 +80,9 @@ impl Session {
     /// Routes and admits the leading runs of `messages`.
     fn relay_runs(&self, producer: ProducerId, messages: &[OutgoingMessage]) -> (LocalRuns, RemoteRuns) {
         let (mut local, mut remote, mut fanout) = (LocalRuns::new(), RemoteRuns::new(), 0);
+        let mut budget = WorkBudget::for_relay();
         for messages in messages.chunk_by(|one, next| one.to == next.to) {
-            let Some((run, mut route)) = self.route_relay(producer, messages) else { break };
+            let Some((run, mut route)) = self.route_relay(producer, messages, &mut budget) else { break };
             // The log spreads a larger fan-out over several entries.
             fanout += route.values().map(Vec::len).sum::<usize>();
             if fanout > limits::FANOUT_MAX || !self.admit_relayed(producer, messages) {

@@ -170,8 +170,12 @@ impl Authenticator {
             (None, Some(certificate)) => {
                 let (issued_at, expires_at) =
                     (Timestamp(certificate.issued_at_ms), Timestamp(certificate.expires_at_ms));
-                let (node, is_device) = (node?, presented.is_mqtt || certificate.overrides_password);
-                let user = login_name(node, &certificate.common_name, is_device).await?;
+                let node = node?;
+                let user = match imported_admin(&certificate.common_name) {
+                    // A listener's CA issues the certificates of devices, so it never speaks for the administrator.
+                    Some(imported) if certificate.overrides_password => imported,
+                    _ => login_name(node, &certificate.common_name, presented.is_mqtt).await?,
+                };
                 look_up(node, |state, now| {
                     current(state, state.login_with_certificate(&user, issued_at, expires_at)?, now)
                 })
@@ -207,13 +211,15 @@ impl Authenticator {
     }
 }
 
-/// The user that a client means by `name`. A device that calls itself `admin` means [`IMPORTED_ADMIN`], if that exists.
-async fn login_name(node: &Node, name: &str, is_device: bool) -> Result<String, RequestError> {
+/// The login name of [`IMPORTED_ADMIN`], if `name` is that of `admin` in the same namespace.
+fn imported_admin(name: &str) -> Option<String> {
     let (namespace, user) = split_login_name(name);
-    if !is_device || user != ADMIN {
-        return Ok(name.to_owned());
-    }
-    let imported = format!("{namespace}/{IMPORTED_ADMIN}");
+    (user == ADMIN).then(|| format!("{namespace}/{IMPORTED_ADMIN}"))
+}
+
+/// The user that a client means by `name`. An MQTT client that calls itself `admin` means [`IMPORTED_ADMIN`], if that exists.
+async fn login_name(node: &Node, name: &str, is_mqtt: bool) -> Result<String, RequestError> {
+    let Some(imported) = imported_admin(name).filter(|_| is_mqtt) else { return Ok(name.to_owned()) };
     let exists = || node.replica.store.state_machine.lock().has_user(&imported);
     // A server that has not applied the import yet must not take the device for the administrator.
     if !exists() {

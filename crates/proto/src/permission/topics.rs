@@ -21,7 +21,7 @@ impl Topics<'_> {
         self.is_mqtt && is_hidden(filter, self.filter)
     }
 
-    fn covers(self, other: Topics<'_>) -> bool {
+    pub(super) fn covers(self, other: Topics<'_>) -> bool {
         let has_more = self.is_mqtt && !other.is_mqtt && other.filter.starts_with(['*', '>']);
         covers_filter(self.filter, other.filter) && !self.hides(other.filter) && !has_more
     }

@@ -6,7 +6,7 @@ use restante_proto::access::TokenKind;
 use restante_proto::auth::{
     Actor, AuthFailure, DEFAULT_NAMESPACE, Login, Proof, Subject, TokenHash, UserKind, split_login_name,
 };
-use restante_proto::permission::Grants;
+use restante_proto::permission::{Grants, Permission};
 use restante_proto::{Id, Name, NamespaceId, Timestamp};
 
 use super::access::{Access, Namespace, Token, TokenUse, User};
@@ -126,15 +126,15 @@ impl Access {
     }
 
     pub(crate) fn grants_of(&self, subject: &Arc<Subject>, namespace: NamespaceId) -> Grants {
+        Grants::new(namespace, subject.clone(), self.permissions_of(subject))
+    }
+
+    pub(super) fn permissions_of<'a>(&'a self, subject: &'a Subject) -> impl Iterator<Item = &'a Permission> {
         let home = self.namespaces.get(&subject.namespace).into_iter();
-        let roles = home.flat_map(|home| home.roles_of(subject).iter().filter_map(|role| home.role(role)));
+        let roles = home.flat_map(move |home| home.roles_of(subject).iter().filter_map(move |role| home.role(role)));
         // `${user}` would give a user of an identity provider the objects of the stored user with the same name.
         let is_name_taken = subject.is_external() && self.user(subject.namespace, &subject.name).is_some();
-        Grants::new(
-            namespace,
-            subject.clone(),
-            roles.flatten().filter(|it| !(is_name_taken && it.grants_by_user_name())),
-        )
+        roles.flatten().filter(move |it| !(is_name_taken && it.grants_by_user_name()))
     }
 
     pub(crate) fn grants_of_actor(&self, Actor { namespace, subject }: &Actor) -> Grants {

@@ -1,9 +1,11 @@
 //! Stored objects act with the current permissions of their owners.
 
 use restante_proto::Name;
-use restante_proto::permission::{Action, Grants, Kind};
+use restante_proto::auth::Actor;
+use restante_proto::permission::{Action, Delivery, DeliveryClass, Grants, Kind, TopicRights};
 use restante_proto::queue::{RetrySetting, default_dead_letter_queue};
 use restante_proto::sharing::WhenFull;
+use rustc_hash::FxHashMap;
 
 use super::changes::Charged;
 use super::destination::{Destination, Role};
@@ -11,6 +13,50 @@ use super::objects::Catalog;
 use super::topics::Subscribed;
 use crate::entry::actor::Principal;
 use crate::index::log::LogId;
+
+/// The units of work that it takes to fill in the placeholders of a pattern.
+const FILL_UNITS: u64 = 4;
+
+/// The permission checks of one publish. The subscribers of a user share a check, unless the topic contains their client ids.
+pub(super) struct PublishChecks<'a> {
+    catalog: &'a Catalog,
+    topic: &'a str,
+    depends_on_client_id: FxHashMap<Principal, bool>,
+    known: FxHashMap<(Principal, DeliveryClass), TopicRights>,
+    /// The work so far, which the caller must charge to its budget.
+    pub units: u64,
+}
+
+impl<'a> PublishChecks<'a> {
+    pub fn new(catalog: &'a Catalog, topic: &'a str) -> Self {
+        Self { catalog, topic, depends_on_client_id: FxHashMap::default(), known: FxHashMap::default(), units: 0 }
+    }
+
+    /// The policy with which a subscription of the destination at `key` receives the topic, or `None` if it is suspended.
+    pub fn policy(&mut self, subscribed: Subscribed, key: u32) -> Option<WhenFull> {
+        let catalog = self.catalog;
+        catalog.policy(subscribed, catalog.destinations.get(key), |owner, log| self.rights(owner, log))
+    }
+
+    fn rights(&mut self, owner: Principal, log: LogId) -> Option<TopicRights> {
+        let (catalog, access) = (self.catalog, &self.catalog.access);
+        let actor = catalog.standing_actor(owner)?;
+        let Some(subject) = &actor.subject else { return Some(TopicRights::ALL) };
+        let depends = *self.depends_on_client_id.entry(owner).or_insert_with(|| access.depends_on_client_id(actor));
+        self.units += u64::from(depends);
+        let delivery = Delivery::new(self.topic, if depends { catalog.session_name_at(log) } else { None });
+        let mut check = || {
+            let mut filled = 0;
+            let rights = delivery.rights(actor.namespace, subject, access.permissions_of(subject), &mut filled);
+            self.units += access.permission_count(actor) + filled * FILL_UNITS;
+            rights
+        };
+        Some(match delivery.class() {
+            Some(class) => *self.known.entry((owner, class)).or_insert_with(check),
+            None => check(),
+        })
+    }
+}
 
 impl Catalog {
     /// Whether `owner` is a user, and not the namespace itself.
@@ -26,40 +72,40 @@ impl Catalog {
 
     /// What the subscriptions, dead-letter routes and schedules of `owner` may do. `None` once its newest JWT has expired.
     pub(crate) fn standing_grants(&self, owner: Principal) -> Option<Grants> {
+        self.standing_actor(owner).map(|actor| self.access.grants_of_actor(actor))
+    }
+
+    fn standing_actor(&self, owner: Principal) -> Option<&Actor> {
         let record = &self.accounts.get(owner)?.record;
         let is_valid = record.claims().is_none_or(|claims| self.utc < claims.expires_at);
-        is_valid.then(|| self.access.grants_of_actor(&record.actor))
+        is_valid.then_some(&record.actor)
     }
 
     /// Like [`Self::standing_grants`], within the session of `log` if that has one.
     fn grants_at(&self, owner: Principal, log: LogId) -> Option<Grants> {
+        Some(self.standing_grants(owner)?.in_session(self.session_name_at(log)))
+    }
+
+    fn session_name_at(&self, log: LogId) -> Option<&str> {
         let client = self.sessions.by_log.get(&log).and_then(|_| self.owner_of(log));
-        Some(self.standing_grants(owner)?.in_session(client.map(|key| self.destinations.get(key).name.as_str())))
+        client.map(|key| self.destinations.get(key).name.as_str())
     }
 
-    /// Whether the [policy](Self::policy) of a subscription depends on its subscriber: on the group of a queue, or on a client
-    /// id. `last` caches the latter for one owner.
-    pub(super) fn has_own_policy(
+    /// The policy with which a subscription receives topics on which its owner has `rights`, or `None` if it is suspended.
+    /// That of a shared group acts for whichever member may do most.
+    fn policy(
         &self,
-        owner: Principal,
+        subscribed: Subscribed,
         subscriber: &Destination,
-        last: &mut Option<(Principal, bool)>,
-    ) -> bool {
-        last.take_if(|(of, _)| *of != owner);
-        let depends = || self.accounts.get(owner).is_some_and(|it| self.access.depends_on_client_id(&it.record.actor));
-        subscriber.role == Role::Queue || last.get_or_insert_with(|| (owner, depends())).1
-    }
-
-    /// The policy with which a subscription receives `topic`, or `None` if it is suspended. That of a shared group
-    /// acts for whichever member may do most.
-    pub(crate) fn policy(&self, subscribed: Subscribed, subscriber: &Destination, topic: &str) -> Option<WhenFull> {
+        mut rights: impl FnMut(Principal, LogId) -> Option<TopicRights>,
+    ) -> Option<WhenFull> {
         // Without authentication there is nothing to check, and this runs for every subscriber of every publish.
         if subscriber.role != Role::Queue && !self.is_user(subscribed.by) {
             return Some(subscribed.when_full);
         }
-        let of = |(owner, log)| {
-            let grants = self.grants_at(owner, log).filter(|it| it.allows(Action::Subscribe, Kind::Topic, topic))?;
-            let rejects = subscribed.when_full == WhenFull::Reject && grants.allows(Action::Manage, Kind::Topic, topic);
+        let mut of = |(owner, log)| {
+            let allowed = rights(owner, log).filter(|it| it.subscribes)?;
+            let rejects = subscribed.when_full == WhenFull::Reject && allowed.manages;
             Some(if rejects { WhenFull::Reject } else { WhenFull::Skip })
         };
         if subscriber.role == Role::Queue
@@ -77,7 +123,12 @@ impl Catalog {
     pub(crate) fn is_suspended(&self, subscribed: Subscribed, subscriber: &Destination, filter: &str) -> bool {
         let reads_a_part =
             || self.grants_at(subscribed.by, subscriber.log_id()).is_some_and(|it| it.may_subscribe_within(filter));
-        self.policy(subscribed, subscriber, filter).is_none()
+        let rights = |owner, log| {
+            let subscribes = self.grants_at(owner, log)?.allows(Action::Subscribe, Kind::Topic, filter);
+            // Whether the subscription may reject publishes is of no interest here.
+            Some(TopicRights { subscribes, manages: true })
+        };
+        self.policy(subscribed, subscriber, rights).is_none()
             && !(self.sessions.by_log.contains_key(&subscriber.log_id()) && reads_a_part())
     }
 

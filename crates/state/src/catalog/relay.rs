@@ -7,7 +7,9 @@ use restante_proto::peer::RelayRecipient;
 use restante_proto::{NamespaceId, Offset, ReplicaId};
 
 use super::objects::Catalog;
+use super::owners::PublishChecks;
 use super::topics::Feed;
+use crate::entry::work::WorkBudget;
 
 impl Catalog {
     /// See [`crate::StateMachine::relay_recipients`].
@@ -15,6 +17,7 @@ impl Catalog {
         &mut self,
         namespace: NamespaceId,
         topic: &str,
+        budget: &mut WorkBudget,
     ) -> Option<BTreeMap<ReplicaId, Vec<RelayRecipient>>> {
         let is_retained = !self.destinations.logs_of_topic(namespace, topic).is_empty();
         if is_retained || self.paused_at.is_some() || !self.rules().relays_publishes() {
@@ -24,14 +27,15 @@ impl Catalog {
         if self.wills_on(namespace, topic).is_some() {
             return None;
         }
-        let (matches, mut last_check, mut last_owner) = (self.topics.matches(namespace, topic), None, None);
+        let matches = self.topics.matches(namespace, topic);
+        budget.spend(matches.units);
+        let mut checks = PublishChecks::new(self, topic);
         // Each subscriber gets the least of its feeds, which is `Always` if any subscription is not its session's.
         let (subscribers, _) = matches.recipients(|subscribed, key| {
-            let subscriber = self.destinations.get(key);
-            // Consecutive subscriptions of one user share a permission check, if they can.
-            let check = (subscribed, self.has_own_policy(subscribed.by, subscriber, &mut last_owner).then_some(key));
-            last_check.take_if(|(last, _)| *last != check);
-            match last_check.get_or_insert_with(|| (check, self.policy(subscribed, subscriber, topic))).1 {
+            if checks.units >= budget.left() {
+                return None;
+            }
+            match checks.policy(subscribed, key) {
                 Some(when_full) => {
                     self.feed_policy(key, subscribed.feed, when_full, true).map(|_| Some(subscribed.feed))
                 }
@@ -39,7 +43,8 @@ impl Catalog {
                 None => self.session(key).is_none().then_some(None),
             }
         });
-        if subscribers.len() > FANOUT_MAX {
+        budget.spend(checks.units);
+        if budget.is_spent() || subscribers.len() > FANOUT_MAX {
             return None;
         }
         let mut by_server = BTreeMap::<_, Vec<_>>::new();

@@ -17,6 +17,7 @@ use rustc_hash::FxHashMap;
 use super::changes::{Charged, DirtyKey};
 use super::destination::Destination;
 use super::objects::Catalog;
+use super::owners::PublishChecks;
 use super::sessions::Session;
 use super::topics::{ClientConfig, EndedFilters, Feed, Filter, Policy, Subscribed, Topic, TopicId};
 use crate::entry::actor::{Acting, Principal};
@@ -232,32 +233,23 @@ impl Catalog {
         is_at_most_once: bool,
     ) -> Audience {
         let matches = topic.map(|topic| (topic, self.topics.matches(namespace, topic)));
-        let (mut units, mut last_check, mut last_owner) = (matches.as_ref().map_or(0, |(_, it)| it.units), None, None);
-        let (mut subscribers, lookups) = match matches {
-            Some((topic, matches)) => matches.recipients(|subscribed, key| {
-                let subscriber = self.destinations.get(key);
-                // Consecutive subscriptions of one user share a check, if they can.
-                let check =
-                    (subscribed, self.has_own_policy(subscribed.by, subscriber, &mut last_owner).then_some(key));
-                last_check.take_if(|(last, _)| *last != check);
-                let (_, policy) = last_check.get_or_insert_with(|| {
-                    units +=
-                        self.accounts.get(subscribed.by).map_or(0, |it| self.access.permission_count(&it.record.actor));
-                    (check, self.policy(subscribed, subscriber, topic))
-                });
-                match *policy {
-                    Some(when_full) => self.feed_policy(key, subscribed.feed, when_full, is_at_most_once).map(Some),
-                    // A session's filter may reach beyond its permissions, and its counters must not reveal the other topics.
-                    None => self.session(key).is_none().then_some(None),
-                }
-            }),
+        let (mut subscribers, lookups, units) = match matches {
+            Some((topic, matches)) => {
+                let mut checks = PublishChecks::new(self, topic);
+                let (subscribers, lookups) =
+                    matches.recipients(|subscribed, key| match checks.policy(subscribed, key) {
+                        Some(when_full) => self.feed_policy(key, subscribed.feed, when_full, is_at_most_once).map(Some),
+                        // A session's filter may reach beyond its permissions, and its counters must not reveal the other topics.
+                        None => self.session(key).is_none().then_some(None),
+                    });
+                (subscribers, lookups, matches.units + checks.units)
+            }
             None => {
                 let policy = |key| Policy { is_offline: self.is_offline(key), when_full: WhenFull::Skip };
                 let clients = self.destinations.names(namespace).oldest_clients();
                 let clients: Vec<_> = clients.map(|key| (key, Some(policy(key)))).collect();
                 let lookups = clients.len();
-                units = lookups as u64 / 2;
-                (clients, lookups)
+                (clients, lookups, lookups as u64 / 2)
             }
         };
         if subscribers.iter().any(|(_, policy)| policy.is_some_and(|it| it.is_offline)) {

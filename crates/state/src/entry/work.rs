@@ -60,6 +60,12 @@ impl WorkBudget {
     /// The units that it takes to read, write or remove one stored row or object.
     pub const ROW: u64 = 16;
 
+    /// The budget for finding the recipients of publishes that are relayed together. The log takes the rest, and shares its
+    /// work among namespaces.
+    pub fn for_relay() -> Self {
+        Self::of(4 * Self::STEP)
+    }
+
     pub(crate) fn of(limit: u64) -> Self {
         Self { limit, spent: 0 }
     }
