@@ -856,6 +856,8 @@ export interface components {
             name: string;
             /** @description Its roles, which must exist. Without any, it may do nothing. */
             roles?: components["schemas"]["RoleName"][];
+            /** @description The hash of its password, from a Mosquitto password file: `$6$…`, `$7$…` or `$argon2id$…`. */
+            password_hash?: string | null;
         };
         /** @description A new API token. */
         CreatedToken: {
@@ -2222,6 +2224,11 @@ export interface components {
             waiting?: boolean;
             problem?: components["schemas"]["Problem"] | null;
         };
+        /** @description A password that was hashed elsewhere. */
+        PasswordHashRequest: {
+            /** @description The hash, from a Mosquitto password file: `$6$…`, `$7$…` or `$argon2id$…`. */
+            password_hash: string;
+        };
         /** @description A new password. */
         PasswordRequest: {
             /**
@@ -2252,6 +2259,8 @@ export interface components {
         /**
          * @description `ACTION KIND:PATTERN`, such as `send queue:jobs`, or `monitor cluster`, or `admin`. The pattern of a client or a queue
          *     is a name, or a prefix followed by `*`. That of a topic is a filter. `${user}` stands for the user's name.
+         *     `publish` and `subscribe` may follow `deny` or `fallback`, and may have `${client_id}` and an MQTT filter, as in
+         *     `deny publish mqtt:devices/${client_id}/#`. `keep sessions` and `silence denials` concern MQTT clients.
          * @example send queue:jobs
          */
         PermissionText: string;

@@ -277,7 +277,7 @@ mod tests {
             assert_eq!(routed, documented, "{path}");
             operations += documented.len();
         }
-        assert_eq!(operations, 159, "the number of documented operations changed");
+        assert_eq!(operations, 160, "the number of documented operations changed");
     }
 
     #[test]
