@@ -237,7 +237,8 @@ def try_groups(case, address, sender, has_queues):
     for client, topics, filters in case.attempts:
         for index, text in enumerate(dict.fromkeys([*case.readable(client.user), *topics[:2], filters[-1]])):
             shared = f"$share/{index}/{text}"
-            if len(shared.encode()) > 240:
+            # Mosquitto 2.0.11 and 2.1.2 deliver nothing to a shared filter that starts with `$`, even without an ACL file.
+            if len(shared.encode()) > 240 or text.startswith("$"):
                 continue
             with connect(address, client._replace(persistent=False)) as connection:
                 connection.subscribe([(shared, 1), (MARKER, 1)])
