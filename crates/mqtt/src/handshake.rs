@@ -16,10 +16,11 @@ use restante_proto::{Epoch, ErrorCode, Name, frame};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 
+use crate::abandonment::Unanswered;
 use crate::codec::{self, Encoder};
 use crate::failure::{Failure, reason_string};
 use crate::message::Message;
-use crate::session::{Session, TOPIC_ALIAS_MAX, Terms, expiry_ms};
+use crate::session::{Ending, Session, TOPIC_ALIAS_MAX, Terms, expiry_ms};
 use crate::socket::Input;
 use crate::topic::topic_name;
 
@@ -125,8 +126,11 @@ pub(crate) async fn accept(
     check_properties(&connect.properties, output)?;
     let (presented, client) = (present(connect, presented)?, client_id(connect)?);
     let will = connect.last_will.clone().map(will_of).transpose()?;
+    let read_at = runtime::now();
     loop {
-        match open(broker, &hello, presented.clone(), &client, will.as_ref()).await {
+        let unanswered =
+            Unanswered { input: &mut *input, input_bytes_max: CONNECT_BYTES_MAX, protocol: connect.protocol, read_at };
+        match open(broker, &hello, presented.clone(), &client, will.as_ref(), unanswered).await {
             Err(Refused::Temporarily(reason)) if broker.is_outranked() => {
                 runtime::probe(Probe::MqttConnectTurnedAway);
                 return Err(Refused::Silently(reason.to_string()));
@@ -247,6 +251,7 @@ async fn open(
     presented: Presented,
     client: &Name,
     will: Option<&(Will, bytes::Bytes)>,
+    mut unanswered: Unanswered<'_>,
 ) -> Result<Accepted, Refused> {
     let caller = broker.authenticate(presented).await?;
     let permit = caller.count_connection()?;
@@ -276,7 +281,12 @@ async fn open(
         max_payload: settings.max_payload,
         request_id: runtime::rng().random::<u128>() >> 2,
     };
-    let (state, later) = open_session(&pipeline, &terms, connect.clean_start, will).await?;
+    let (state, later) = open_session(&pipeline, &terms, connect.clean_start, will, &mut unanswered).await?;
+    // The client may have given up during the commit. Resuming a session cancels its delayed will, so the new one must stay in
+    // that case, or a dead device would get none.
+    let withdraws_will = will.is_some_and(|(will, _)| !state.is_resumed || will.delay_ms == 0)
+        && unanswered.is_abandoned(&pipeline).await
+        && !unanswered.discards_will();
 
     let wants_response_info = connect.properties.request_response_info == Some(true);
     let inbox = topic_name(&Address::Inbox(client.clone())).filter(|_| wants_response_info);
@@ -294,6 +304,10 @@ async fn open(
     let mut session = Session::new(terms, &state, output, runtime::now());
     if grants.silences_denials() {
         session.silence_denials();
+    }
+    if withdraws_will {
+        session.output().clear();
+        session.end(Ending::Disconnected { publishes_will: false });
     }
     later.into_iter().for_each(|event| session.on_event(event, runtime::now()));
     let keep_alive = (connect.keep_alive > 0).then(|| Duration::from_secs(connect.keep_alive.into()));
@@ -324,6 +338,7 @@ async fn open_session(
     terms: &Terms,
     is_clean: bool,
     will: Option<&(Will, bytes::Bytes)>,
+    unanswered: &mut Unanswered<'_>,
 ) -> Result<(SessionState, Vec<SessionEvent>), Refused> {
     // The epoch from the local state saves a returning client a rejected command. A random name is open to any user only at 0.
     let is_random = is_assigned_name(&terms.client) && !is_private_name(&terms.client);
@@ -334,6 +349,12 @@ async fn open_session(
     // An ack takes a commit to free its slot, so the window needs as many again to stay full.
     let prefetch = (2 * terms.window).max(64) as u32;
     'attempts: loop {
+        // The epoch was read before this check, so the command fails if the client gives up later and connects elsewhere first.
+        if unanswered.is_abandoned(pipeline).await
+            && (expected != Epoch(0) || (will.is_some() && !unanswered.discards_will()))
+        {
+            return Err(Refused::Silently("the client has closed the connection before its CONNACK".into()));
+        }
         request_id = request_id.wrapping_sub(1);
         let attach = Attach::new(request_id, &terms.client, source.clone(), Transport::Push(&terms.server), prefetch);
         let command = frame::encode(&attach.at(expected));

@@ -5,11 +5,13 @@
 //!
 //! * `connection`: moves bytes and events between the socket, the pipeline and the session.
 //! * `handshake`: reads the CONNECT, authenticates it and opens the session.
+//! * `abandonment`: tells whether a client has given up on its CONNECT.
 //! * `statistics`: reads the values of the `$SYS` topics.
 //! * [`session`]: the protocol's rules for one connection. Pure.
 //! * `message` and `topic`: map properties to headers, and topic names to addresses. Pure.
 //! * [`codec`]: splits the input into packets, and translates MQTT 3 to and from MQTT 5. Pure.
 
+mod abandonment;
 pub mod codec;
 mod connection;
 mod failure;

@@ -37,6 +37,24 @@ impl Input {
         read > 0
     }
 
+    /// Like [`Self::read`], but takes what has arrived without waiting, until it holds `limit` bytes.
+    pub async fn read_available(&mut self, limit: usize) -> bool {
+        while self.bytes.len() < limit {
+            let polled = std::future::poll_fn(|cx| Poll::Ready(self.poll_read_idle(cx)));
+            // A task that has used up its budget would not see the end of the input.
+            match tokio::task::coop::unconstrained(polled).await {
+                Poll::Pending => break,
+                Poll::Ready(true) => {}
+                Poll::Ready(false) => {
+                    // A reader may report an error only once.
+                    self.reader = Box::new(tokio::io::empty());
+                    return false;
+                }
+            }
+        }
+        true
+    }
+
     /// Like [`Self::read`], but allocates nothing until input arrives.
     pub fn poll_read_idle(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         let mut space = [0; READ_BYTES.0];

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use mqtt_proto::{QoS, QosPid};
+use mqtt_proto::{QoS, QosPid, v5};
 
 use super::client::{Client, clean, message, persistent};
 use super::{ready_cluster, with_will};
-use crate::support::signal;
+use crate::support::http::ask;
+use crate::support::{signal, wait_for};
 
 #[test]
 fn failed_server_causes_the_wills_only_of_devices_that_do_not_return() {
@@ -66,4 +67,39 @@ fn thawed_server_causes_the_wills_only_of_devices_that_do_not_return() {
     std::thread::sleep(Duration::from_secs(1));
     signal(cluster.pid(frozen), "CONT");
     assert_eq!(watcher.take(), "status gone offline");
+}
+
+#[test]
+fn abandoned_connect_takes_no_session_over_and_causes_no_will() {
+    let cluster = ready_cluster(3, &[], &[]);
+    let leader = cluster.wait_for_leader();
+    let (frozen, address) = ((leader + 1) % 3, cluster.address(leader));
+    let mut watcher = Client::connect(&address, &clean("watcher"), false);
+    watcher.subscribe("status", QoS::Level1);
+    signal(cluster.pid(frozen), "STOP");
+    for (id, publishes) in [("device", false), ("device", true), ("random-1", false), ("random-2", true)] {
+        let mut abandoned = Client::open(&cluster.address(frozen));
+        abandoned.send(with_will(clean(id), "offline", 0));
+        if publishes {
+            abandoned.send(message(QosPid::Level0, "status", "stale"));
+        }
+    }
+    let mut device = Client::connect(&address, &with_will(clean("device"), "offline", 0), false);
+    // A shorter pause is not a failure.
+    std::thread::sleep(Duration::from_millis(1500));
+    signal(cluster.pid(frozen), "CONT");
+    wait_for("the CONNECTs to be dropped", || {
+        let metrics = ask(&cluster.address(frozen), "GET", "/metrics", None).text;
+        metrics.contains("restante_mqtt_incidents_total{kind=\"connect_rejected\"} 4\n").then_some(())
+    });
+    device.publish("status", "online");
+    assert_eq!(watcher.take(), "status online");
+
+    // A client that never waits for its CONNACK is served.
+    let mut sensor = Client::open(&address);
+    sensor.send(with_will(clean("sensor"), "offline", 0));
+    sensor.send(message(QosPid::Level0, "status", "reading"));
+    sensor.send(v5::Disconnect::new_normal());
+    drop(sensor);
+    assert_eq!(watcher.take(), "status reading");
 }

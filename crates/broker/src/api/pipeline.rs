@@ -222,6 +222,11 @@ impl Pipeline {
         self.session.node.registry.lock().failures.failed_at(runtime::now(), self.id, heard_at)
     }
 
+    /// Whether this server was frozen or unable to serve shortly before `at`, or has noticed such a failure since.
+    pub fn has_failed_since(&self, at: runtime::Instant) -> bool {
+        self.session.node.registry.lock().failures.is_recovering(at)
+    }
+
     /// The time of this server's state.
     pub fn state_time(&self) -> Time {
         self.session.node.registry.lock().batcher.time

@@ -198,7 +198,12 @@ impl Pair<'_> {
                 let is_valid = self.stay.expiry_ms != Some(0) || expiry == Some(0);
                 if is_valid { (packet.reason_code != Code::NormalDisconnect, expiry) } else { broken }
             });
-        if asked == Some(actual) || (actual == broken && self.may_break(end.position, end.at)) {
+        // A CONNECT that was given up leaves no will, unless it may have cancelled a delayed one.
+        let will = self.socket.options.will.as_ref();
+        let is_withdrawn = actual == (false, self.stay.expiry_ms)
+            && self.socket.connack().is_none()
+            && will.is_some_and(|(will, _)| !self.stay.session.is_resumed || will.delay_ms == 0);
+        if asked == Some(actual) || ((actual == broken || is_withdrawn) && self.may_break(end.position, end.at)) {
             return Ok(());
         }
         let describe =
