@@ -3,10 +3,14 @@
 use clap::{Args, Subcommand};
 use restante_client::{Access, Identity, Permission};
 use restante_http::json;
-use restante_proto::Name;
+use restante_proto::auth::{Subject, UserKind};
+use restante_proto::permission::{Action, Grants, Kind};
+use restante_proto::session::private_name;
+use restante_proto::{Name, NamespaceId};
 
 use crate::commands::disable_auth::DisableAuth;
 use crate::commands::recover::Recover;
+use crate::commands::role::warn_of_spelling;
 use crate::common::connection::ConnectArgs;
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::output::{Output, joined};
@@ -18,7 +22,8 @@ use crate::common::stats;
 Examples:
   restante auth whoami
   restante auth can-i send queue:jobs
-  restante auth can-i subscribe 'topic:orders.>' --user billing")]
+  restante auth can-i subscribe 'topic:orders.>' --user billing
+  restante auth can-i publish mqtt:plugs/p1/power --user plugs --client-id p1")]
 pub struct Auth {
     #[command(subcommand)]
     command: Command,
@@ -42,6 +47,9 @@ struct CanI {
     /// Ask about this user instead of yourself; for administrators
     #[arg(long, value_name = "USER")]
     user: Option<Name>,
+    /// Ask about that user's MQTT client with this id, for roles with `${client_id}`; for administrators
+    #[arg(long, value_name = "ID", requires = "user")]
+    client_id: Option<Name>,
     #[command(flatten)]
     output: Output,
 }
@@ -66,18 +74,46 @@ impl Auth {
 
 impl CanI {
     async fn check(&self, access: &Access, permission: &Permission) -> Result<(), Failure> {
-        let permission = permission.to_string();
-        let allowed = match &self.user {
-            Some(user) => access.user_can(user, &permission).await,
-            None => access.can(&permission).await,
+        warn_of_spelling(permission);
+        let text = permission.to_string();
+        if text.contains("${client_id}") {
+            return Err(Failure::new(Exit::Usage, "write the id itself in the topic, and pass it with --client-id"));
+        }
+        let allowed = match (&self.user, &self.client_id, permission) {
+            (Some(user), Some(id), Permission::Rule(_)) => client_can(access, user, id, permission).await,
+            (Some(user), _, _) => access.user_can(user, &text).await,
+            (None, _, _) => access.can(&text).await,
         };
         let allowed = allowed.context("cannot check the permission")?;
         self.output.print(&json::PermissionCheck { allowed }, |_| if allowed { "yes" } else { "no" }.to_owned())?;
         match allowed {
             true => Ok(()),
-            false => Err(Failure::new(Exit::PermissionDenied, format!("no role of the user permits `{permission}`"))),
+            false => Err(Failure::new(
+                Exit::PermissionDenied,
+                format!("no role of the user permits `{permission}`, or one denies it"),
+            )),
         }
     }
+}
+
+/// Evaluates the roles of `user` as a server does for an MQTT session. The server's own check takes no client id.
+async fn client_can(
+    access: &Access,
+    user: &Name,
+    id: &Name,
+    permission: &Permission,
+) -> Result<bool, restante_client::Error> {
+    let (stored, mut permissions) = (access.user(user).await?, Vec::new());
+    for role in &stored.roles {
+        permissions.extend(access.role(role).await?.permissions);
+    }
+    // A rule means the same in every namespace, and for every id of a user.
+    let subject = Subject { namespace: NamespaceId::DEFAULT, name: stored.name, kind: UserKind::Stored(0) };
+    let private = private_name(&subject, id);
+    let grants = Grants::new(NamespaceId::DEFAULT, subject.into(), &permissions);
+    let owns_id = [Action::Manage, Action::Consume].iter().all(|it| grants.allows(*it, Kind::Client, id));
+    let session = if owns_id { id } else { &private };
+    Ok(!stored.disabled && grants.in_session(Some(session.as_str())).includes(permission))
 }
 
 fn whoami(Identity { user, namespace, roles, permissions, .. }: &Identity) -> String {

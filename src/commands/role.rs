@@ -92,7 +92,7 @@ impl Role {
         | Command::Grant(Change { permissions, .. })
         | Command::Set(Change { permissions, .. }) = &self.command
         {
-            permissions.iter().for_each(warn_of_mqtt_wildcards);
+            permissions.iter().for_each(warn_of_spelling);
         }
         connection.with_client(async |client| self.execute(&client.access()).await).await
     }
@@ -136,17 +136,39 @@ impl Role {
     }
 }
 
-/// An MQTT filter is a valid pattern, but matches only a topic with that literal name.
-fn warn_of_mqtt_wildcards(permission: &Permission) {
-    let text = permission.to_string();
-    if let Some((action, pattern)) = text.split_once(" topic:")
-        && pattern.split('/').any(|level| level == "#" || level == "+")
-        && let Ok(native) = respell(pattern, Spelling::Mqtt)
-    {
-        print_stderr(&format!(
-            "warning: `{text}` has no wildcard; the MQTT filter {pattern} is `{action} topic:{native}`"
-        ));
+/// Warns of a pattern that mixes the native spelling, MQTT's and Mosquitto's. It is valid, but matches other topics.
+pub fn warn_of_spelling(permission: &Permission) {
+    if let Some((reason, meant)) = misspelling(&permission.to_string()) {
+        print_stderr(&format!("warning: in `{permission}`, {reason}; did you mean '{meant}'?"));
     }
+}
+
+/// What a permission takes literally, and the permission that was probably meant.
+fn misspelling(text: &str) -> Option<(&'static str, String)> {
+    let (head, written) = text.split_once(':')?;
+    let (action, kind) = head.rsplit_once(' ')?;
+    let pattern = written.replace("%c", "${client_id}").replace("%u", "${user}");
+    let levels = Vec::from_iter(pattern.split(if pattern.contains('/') { '/' } else { '.' }));
+    let has = |wildcards: [&str; 2]| levels.iter().any(|level| wildcards.contains(level));
+    let reason = match kind {
+        "topic" if pattern.contains('/') || has(["+", "#"]) => "/, + and # are ordinary characters",
+        "mqtt" if has(["*", ">"]) => "dots, * and > are ordinary characters",
+        "topic" | "mqtt" if pattern != written => {
+            return Some(("%c and %u are not placeholders", format!("{head}:{pattern}")));
+        }
+        _ => return None,
+    };
+    let filter = Vec::from_iter(levels.iter().map(|level| match *level {
+        "*" => "+",
+        ">" => "#",
+        other => other,
+    }))
+    .join("/");
+    let meant = match action {
+        "manage" | "monitor" => format!("{action} topic:{}", respell(&filter, Spelling::Mqtt).ok()?),
+        _ => format!("{action} mqtt:{filter}"),
+    };
+    Some((reason, meant))
 }
 
 fn title(role: &RoleInfo) -> String {
@@ -168,4 +190,26 @@ fn list(roles: &[RoleInfo]) -> String {
         rows.extend(permissions.map(|permission| [String::new(), permission]));
     }
     render([("ROLE", Align::Left), ("PERMISSIONS", Align::Left)], &rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mixed_spellings_are_corrected() {
+        for (given, expected) in [
+            ("deny publish topic:secret/a", Some("deny publish mqtt:secret/a")),
+            ("publish mqtt:secret/*", Some("publish mqtt:secret/+")),
+            ("publish mqtt:secret.>", Some("publish mqtt:secret/#")),
+            ("publish mqtt:a/%c/#", Some("publish mqtt:a/${client_id}/#")),
+            ("manage topic:a/#", Some("manage topic:a.>")),
+            ("publish mqtt:v1.2/+", None),
+            ("publish topic:a.>", None),
+            ("consume queue:a/*", None),
+        ] {
+            let text = given.parse::<Permission>().unwrap().to_string();
+            assert_eq!(misspelling(&text).map(|it| it.1).as_deref(), expected, "{given}");
+        }
+    }
 }

@@ -7,7 +7,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use restante_proto::limits;
+use restante_proto::mqtt_topic::respell;
 use restante_proto::retention::Start;
+use restante_proto::topic::Spelling;
 use restante_proto::{BadName, Name, NameKind, Offset, ServerAddress, Timestamp};
 use restante_runtime as runtime;
 
@@ -188,13 +190,20 @@ pub fn filter(text: &str) -> Result<Name, BadName> {
     NameKind::Topic.parse(text).or_else(|_| NameKind::Filter.parse(text))
 }
 
-/// Warns if a topic or a filter has what MQTT reads as a wildcard. It is valid, but matches only itself.
-pub fn warn_of_mqtt_wildcards(filter: &str) {
+/// Warns if a topic or a filter has what MQTT reads as a wildcard or a separator. It is valid, but names another topic.
+pub fn warn_of_mqtt_spelling(filter: &str) {
     if let Some(native) = with_native_wildcards(filter) {
         print_stderr(&format!(
             "warning: # and + are not wildcards here, so {filter} matches only a topic of that name; did you mean '{native}'?"
         ));
+    } else if let Some(native) = with_native_separators(filter) {
+        print_stderr(&format!("warning: / does not separate levels here; for MQTT's {filter}, write '{native}'"));
     }
+}
+
+/// The native spelling of an MQTT topic with several levels.
+fn with_native_separators(topic: &str) -> Option<String> {
+    respell(topic, Spelling::Mqtt).ok().filter(|_| topic.contains('/'))
 }
 
 /// The native spelling of a filter that has MQTT's wildcards, whether its levels are separated by dots or by slashes.
@@ -333,5 +342,11 @@ mod tests {
         for bad in ["", "MiB", "1 parsec", "-1", "1e9", "1.2.3", "99999999999999999999", "18014398509481984TiB"] {
             assert!(bytes(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn slashes_suggest_the_native_topic() {
+        assert_eq!(with_native_separators("h/t").as_deref(), Some("h.t"));
+        assert_eq!(with_native_separators("h.t"), None);
     }
 }

@@ -140,6 +140,10 @@ fn commands_need_only_their_own_permissions() {
     cli(&sender, "queue send jobs one").ok();
     cli(&sender, "queue send results one").fails(12, "`send queue:results`");
     cli(&sender, "queue peek jobs").fails(12, "queue:jobs");
+    let plug = add_user(&cluster, "plug", &["publish mqtt:a/${client_id}", "deny publish topic:news"]);
+    cli(&plug, "send --topic news hello").fails(12, "a matching deny");
+    cluster.run("auth can-i publish mqtt:a/p1 --user plug --client-id p1").ok();
+    cluster.run("auth can-i publish mqtt:a/p1 --user plug --client-id p2").fails(12, "mqtt:a/p1");
     assert_eq!(cli(&sender, "auth can-i send queue:jobs").ok(), "yes\n");
     assert_eq!(cli(&sender, "auth can-i consume queue:jobs").fails(12, "consume queue:jobs").stdout, "no\n");
     assert_eq!(cli(&sender, "clients --json").json(), json!({ "clients": [], "more": false }));

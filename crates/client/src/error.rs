@@ -324,8 +324,13 @@ pub enum SendError {
     /// The user lacks a permission. The message was not stored, and the producer remains usable. The client reports
     /// [`SendRejection::PermissionDenied`] in this form only.
     #[error(
-        "rejected: the user lacks {}; an administrator can add it to one of the user's roles with `restante role grant`",
-        permission.as_ref().map_or("a permission".to_owned(), |permission| format!("the permission `{permission}`"))
+        "rejected: the user lacks {}; {}",
+        permission.as_ref().map_or("a permission".to_owned(), |permission| format!("the permission `{permission}`")),
+        restante_proto::permission::denial_advice(
+            permission.as_deref().unwrap_or_default(),
+            "`restante auth whoami`",
+            "`restante role grant`"
+        )
     )]
     PermissionDenied {
         /// The missing permission. `None` if the server that named it failed first.

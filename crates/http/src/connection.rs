@@ -150,7 +150,10 @@ async fn route(
     let subprotocol = mqtt::subprotocol(&request);
     let protocol = if subprotocol.is_some() { ClientProtocol::WebSocket } else { ClientProtocol::Http };
     if !settings.serves(context.listener, protocol) {
-        let text = format!("this listener does not serve {}; use the server's main port\n", protocol.name());
+        let text = format!(
+            "this listener does not serve {}; add it to its `protocols`, or use another port\n",
+            protocol.name()
+        );
         return Ok((StatusCode::BAD_REQUEST, text).into_response());
     }
     if let Some(subprotocol) = subprotocol {

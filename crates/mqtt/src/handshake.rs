@@ -66,6 +66,10 @@ impl From<ErrorCode> for Refused {
             ErrorCode::Unauthenticated(AuthFailure::WrongPassword | AuthFailure::UnknownToken) => {
                 refuse(Code::BadUserNameOrPassword, error)
             }
+            ErrorCode::Unauthenticated(AuthFailure::Missing) => refuse(
+                Code::NotAuthorized,
+                "the CONNECT has no password; give the client a user name and a password, or a token as its password",
+            ),
             ErrorCode::Unauthenticated(_)
             | ErrorCode::PermissionDenied { .. }
             | ErrorCode::NotOwner

@@ -215,6 +215,17 @@ impl fmt::Display for Permission {
     }
 }
 
+/// What to do about the lack of `permission`. `show` and `grant` name the requests that show and add permissions.
+pub fn denial_advice(permission: &str, show: &str, grant: &str) -> String {
+    if permission.starts_with("publish ") || permission.starts_with("subscribe ") {
+        format!(
+            "if {show} shows a matching deny, an administrator must revoke that, and can otherwise add the permission with {grant}"
+        )
+    } else {
+        format!("an administrator can add it to one of the user's roles with {grant}")
+    }
+}
+
 /// A string that is not a permission.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid permission {given:?}: {advice}")]

@@ -1077,9 +1077,7 @@ pub struct Origin {
 /// The text of [`ErrorCode::PermissionDenied`].
 fn describe_denial(user: &str, permission: &str) -> String {
     crate::mqtt_topic::reserved_denial(permission).unwrap_or_else(|| {
-        format!(
-            "user {user} lacks the permission `{permission}`; an administrator can add it to one of the user's roles with \
-             `restante role grant`"
-        )
+        let advice = crate::permission::denial_advice(permission, "`restante auth whoami`", "`restante role grant`");
+        format!("user {user} lacks the permission `{permission}`; {advice}")
     })
 }

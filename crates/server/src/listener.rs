@@ -241,13 +241,13 @@ fn check(settings: &Settings, port: Port, protocol: Protocol, tls: Option<&TlsIn
     match protocol {
         Protocol::Tls if tls.is_none() && ((serves_clients && client_tls) || (serves_peers && peer_tls)) => Ok(()),
         Protocol::Tls => Err(Rejection::TlsNotConfigured),
-        Protocol::Client if !serves(ClientProtocol::Native) => Err(Rejection::NotOnListener),
-        Protocol::Mqtt if !serves(ClientProtocol::Mqtt) => Err(Rejection::NotOnListener),
+        Protocol::Client if !serves(ClientProtocol::Native) => Err(Rejection::NativeNotOnListener),
+        Protocol::Mqtt if !serves(ClientProtocol::Mqtt) => Err(Rejection::MqttNotOnListener),
         // Only the request tells these two apart.
         Protocol::Http if !serves(ClientProtocol::Http) && !serves(ClientProtocol::WebSocket) => {
-            Err(Rejection::NotOnListener)
+            Err(Rejection::HttpNotOnListener)
         }
-        Protocol::Peer if port.listener().is_some() => Err(Rejection::NotOnListener),
+        Protocol::Peer if port.listener().is_some() => Err(Rejection::PeerOnListener),
         Protocol::Peer if !serves_peers => Err(Rejection::PeerOnClientPort),
         Protocol::Peer if peer_tls && !is_server => Err(Rejection::PeerCertificateRequired),
         Protocol::Peer if !peer_tls && !settings.accepts_plain_peers => Err(Rejection::PeersDisabled),

@@ -31,7 +31,10 @@ pub(crate) enum Rejection {
     PeersDisabled,
     PeerOnClientPort,
     ClientOnPeerPort,
-    NotOnListener,
+    NativeNotOnListener,
+    MqttNotOnListener,
+    HttpNotOnListener,
+    PeerOnListener,
 }
 
 impl Rejection {
@@ -48,7 +51,16 @@ impl Rejection {
             Self::PeerOnClientPort => {
                 "the peer protocol is served only on the peer port; give every server the same --peer-port-offset"
             }
-            Self::NotOnListener => "this listener does not serve that protocol; use the server's main port",
+            Self::NativeNotOnListener => {
+                "this listener does not serve the native protocol; add native to its `protocols`, or use the main port"
+            }
+            Self::MqttNotOnListener => {
+                "this listener does not serve MQTT without WebSocket; add mqtt to its `protocols`, or use another port"
+            }
+            Self::HttpNotOnListener => {
+                "this listener does not serve http or websocket; add one to its `protocols`, or use another port"
+            }
+            Self::PeerOnListener => "this listener does not serve the peer protocol; use the server's main port",
             Self::ClientOnPeerPort => "this connection is for other servers only; clients must use the client port",
         }
     }

@@ -82,6 +82,15 @@ pub fn parse(text: &str, settings: &[Setting]) -> Result<BTreeMap<String, (Strin
             problems.push(at(key.span().start, unknown_key_message(name, value.get_ref().is_table(), settings)));
             continue;
         };
+        if name == listeners::SETTING
+            && let DeValue::Array(items) = value.get_ref()
+        {
+            let found = Vec::from_iter(items.iter().filter_map(|item| listener_problem(item, settings)));
+            if !found.is_empty() {
+                problems.extend(found.into_iter().map(|(offset, what)| at(offset, what)));
+                continue;
+            }
+        }
         let converted = to_flag_value(setting, value).and_then(|value| setting.check(&value).map(|()| value));
         match converted {
             Ok(converted) => {
@@ -118,6 +127,21 @@ fn to_flag_value(setting: &Setting, value: &Spanned<DeValue<'_>>) -> Result<Stri
         }
         other => scalar(name, other),
     }
+}
+
+/// The first error in one `[[listener]]` table, and its byte offset.
+fn listener_problem(item: &Spanned<DeValue<'_>>, settings: &[Setting]) -> Option<(usize, String)> {
+    if let DeValue::Table(entries) = item.get_ref() {
+        for key in entries.keys() {
+            let name: &str = key.get_ref();
+            if !listeners::is_key(name) && settings.iter().any(|setting| setting.name == name) {
+                let advice = "is a setting of the server; move it above the first [[listener]] and any other section";
+                return Some((key.span().start, format!("{name} {advice}")));
+            }
+        }
+    }
+    let error = listener(item.get_ref()).and_then(|text| text.parse::<listeners::Listeners>()).err()?;
+    Some((item.span().start, format!("in this listener: {error}")))
 }
 
 /// Converts one `[[listener]]` table to the syntax of the flag.
@@ -233,5 +257,14 @@ mod tests {
         assert_eq!(nearest("Heart_beat", names.into_iter()), Some("heartbeat"));
         assert_eq!(nearest("dta", names.into_iter()), Some("data"));
         assert_eq!(nearest("quorum", names.into_iter()), None);
+    }
+
+    #[test]
+    fn each_listener_reports_its_own_error() {
+        let text = "[[listener]]\naddress = 1\n[[listener]]\naddress = 2\nprotocols = ['websockets']\n\
+                    [[listener]]\naddress = 3\nheartbeat = '1s'";
+        let problems = parsed(text).unwrap_err();
+        assert!(problems[0].starts_with("3:1: in this listener: unknown protocol"), "{problems:#?}");
+        assert!(problems[1].starts_with("8:1: heartbeat") && problems[1].contains("move it above"), "{problems:#?}");
     }
 }

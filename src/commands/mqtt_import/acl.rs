@@ -16,6 +16,8 @@ use serde::Serialize;
 
 /// The role of all users of an ACL file, and the start of the names of the other roles.
 const BASE_ROLE: &str = "mosquitto";
+/// Denies all topics to a user with roles of its own, while that user is without the denies of its imported roles.
+pub const SUSPENDED_ROLE: &str = "mosquitto-suspended";
 /// What Mosquitto gives to every user. A shared subscription also needs its topics.
 const BASE_PERMISSIONS: [&str; 3] = ["keep sessions", "silence denials", "consume queue:$share/*"];
 /// Maximum length of a user name that fits into the name of a role, in bytes.
@@ -48,6 +50,7 @@ pub struct Translation {
     /// In the order of their lines.
     pub reports: Vec<Report>,
     pub notes: Vec<Note>,
+    pub has_acl_file: bool,
 }
 
 /// A difference that affects only some clients, which the files do not show.
@@ -107,9 +110,20 @@ enum Section {
     Unusable,
 }
 
+/// Whether an import can give `role` to the user that Mosquitto calls `user`.
+pub fn is_imported_role(role: &str, user: &str) -> bool {
+    let Some(suffix) = role.strip_prefix(BASE_ROLE) else { return false };
+    let after = |kind: &str| suffix.strip_prefix(kind).map(|it| it.trim_start_matches(|c: char| c.is_ascii_digit()));
+    let is_for_user = |rest: &str| rest.strip_prefix('-') == Some(user);
+    matches!(suffix, "" | "-all")
+        || role == SUSPENDED_ROLE
+        || after("-patterns").is_some_and(|rest| rest.is_empty() || is_for_user(rest))
+        || after("-user").is_some_and(is_for_user)
+}
+
 /// Translates an ACL file for `users` and the users that it names. Without a file, all topics are allowed.
 pub fn translate(acl: Option<&[u8]>, users: &BTreeSet<Name>, version: Option<Version>) -> Translation {
-    let mut translation = Translation::default();
+    let mut translation = Translation { has_acl_file: acl.is_some(), ..Translation::default() };
     let mut own: BTreeMap<Name, Vec<Entry>> = users.iter().map(|user| (user.clone(), Vec::new())).collect();
     let mut patterns = translation.parse(acl.unwrap_or_default(), version, &mut own);
 

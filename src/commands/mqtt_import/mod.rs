@@ -31,7 +31,7 @@ pub struct Import {
     /// Mosquitto's password_file
     #[arg(long, value_name = "FILE", group = "input")]
     password_file: Option<PathBuf>,
-    /// Mosquitto's acl_file. Without it, every imported user may use all topics
+    /// Mosquitto's acl_file. Without it, new users may use all topics, and existing users keep their roles
     #[arg(long, value_name = "FILE", group = "input")]
     acl_file: Option<PathBuf>,
     /// The version that has read the ACL file. It decides what %c and %u mean within a topic level
@@ -46,7 +46,7 @@ pub struct Import {
     /// Report what would happen, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Replace the passwords and roles of existing users, and the permissions of imported roles. Administrators never change
+    /// Replace the passwords of existing users and, with --acl-file, their imported roles. Administrators never change
     #[arg(long)]
     overwrite: bool,
     #[command(flatten)]
@@ -103,8 +103,9 @@ impl Import {
         problems.extend(of_users.map(|(line, reason)| Problem::new(password_file, line, reason)));
         problems.extend(wanted.reports.into_iter().map(|it| Problem::new(acl_file, Some(it.line), it.reason)));
         problems.sort();
-        let report =
-            Report { dry_run: self.dry_run, users: plan.users, roles: plan.roles, problems, notes: wanted.notes };
+        let mut notes = wanted.notes;
+        notes.extend(plan.note.map(|message| acl::Note { lines: BTreeSet::new(), message }));
+        let report = Report { dry_run: self.dry_run, users: plan.users, roles: plan.roles, problems, notes };
         self.output.print(&report, report_text)?;
         let verb = if self.dry_run { "would be" } else { "was" };
         match report.problems.len() as u64 {

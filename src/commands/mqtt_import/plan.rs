@@ -4,11 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use restante_proto::Name;
 use restante_proto::access::{ADMIN, AccessChange, IMPORTED_ADMIN, ListChange};
+use restante_proto::limits::ROLES_PER_USER_MAX;
 use restante_proto::permission::Permission;
 use serde::Serialize;
 
-use super::acl::Translation;
+use super::acl::{SUSPENDED_ROLE, Translation, is_imported_role};
 use super::passwords::PasswordFile;
+
+const OWN_ROLES_NOTE: &str = "some users keep roles that no import has given them; `restante user list` shows them";
+const NO_ACL_NOTE: &str = "without --acl-file, existing users keep their roles, and new users may use all topics";
 
 /// What the cluster has before the import.
 #[derive(Default)]
@@ -39,12 +43,16 @@ pub struct Plan {
     pub stages: BTreeMap<Stage, Vec<AccessChange>>,
     /// Each with its line of the password file, if it has one.
     pub problems: Vec<(Option<usize>, String)>,
+    /// Says why some users have other roles than the files give them.
+    pub note: Option<&'static str>,
 }
 
-/// The order of the changes. Wherever an import stops, a user has its old access, its new access or none.
+/// The order of the changes. Wherever an import stops, a user has its old topics, its new topics or none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// Takes the roles from the users whose update needs several changes, or is skipped although their roles change.
+    /// Writes [`SUSPENDED_ROLE`], if a user needs it.
+    Begin,
+    /// Takes the imported roles from the users whose update needs several changes, or is skipped although their roles change.
     Suspend,
     /// Writes roles, and the passwords of existing users.
     Prepare,
@@ -55,6 +63,23 @@ pub enum Stage {
 /// The name that a user of Mosquitto has in the cluster.
 pub fn stored_name(user: &Name) -> Name {
     if user.as_str() == ADMIN { Name::new(IMPORTED_ADMIN).expect("a valid name") } else { user.clone() }
+}
+
+/// The name that a user of the cluster has in Mosquitto.
+fn original_name(user: &Name) -> &str {
+    if user.as_str() == IMPORTED_ADMIN { ADMIN } else { user.as_str() }
+}
+
+impl Existing {
+    /// The roles of `user` that no import has given it.
+    fn own_roles(&self, user: &Name) -> Vec<Name> {
+        let roles = self.users.get(user).into_iter().flatten();
+        roles.filter(|role| !is_imported_role(role, original_name(user))).cloned().collect()
+    }
+}
+
+fn set_roles(user: &Name, roles: Vec<Name>) -> AccessChange {
+    AccessChange::UpdateUser { user: user.clone(), roles: Some(ListChange::Replace(roles)), disabled: None }
 }
 
 fn is_same_set<T: Ord>(one: &[T], other: &[T]) -> bool {
@@ -74,6 +99,9 @@ impl Plan {
                     continue;
                 }
                 Some(_) if is_admin(name) => "it exists with the permission admin",
+                Some(_) if !wanted.has_acl_file => {
+                    "it exists with other permissions, and its users would get all topics"
+                }
                 Some(_) if !overwrite => "it exists with other permissions; --overwrite replaces them",
                 Some(_) => {
                     plan.roles.updated += 1;
@@ -96,10 +124,14 @@ impl Plan {
         }
 
         let mut imported = BTreeSet::new();
-        for (original, roles) in &wanted.users {
+        for (original, translated) in &wanted.users {
             let user = &stored_name(original);
             let (entry, current) = (passwords.users.get(original), existing.users.get(user));
             let new_hash = entry.and_then(|it| it.hash.clone()).filter(|_| !existing.same_password.contains(user));
+            let roles = &match current {
+                Some(current) if !wanted.has_acl_file => current.clone(),
+                _ => [translated.clone(), existing.own_roles(user)].concat(),
+            };
             let has_other_roles = current.is_some_and(|current| !is_same_set(current, roles));
             let namespace = user.split_once('/').map(|(namespace, _)| namespace);
             let obstacle = if entry.is_some_and(|it| it.hash.is_none()) {
@@ -112,13 +144,20 @@ impl Plan {
             } else if let Some(namespace) = namespace.filter(|it| entry.is_none() || existing.namespaces.contains(*it))
             {
                 Some(format!("a login with this name would be one to the namespace {namespace}"))
-            } else if let Some(role) = roles.iter().find(|role| skipped.contains(role)) {
+            } else if let Some(role) = roles.iter().find(|role| skipped.contains(role))
+                && (wanted.has_acl_file || current.is_none())
+            {
                 Some(format!("it needs the role {role}"))
+            } else if roles.len() > ROLES_PER_USER_MAX {
+                Some(format!("with the roles that it keeps, it would have more than {ROLES_PER_USER_MAX}"))
             } else if !overwrite && current.is_some() && (has_other_roles || new_hash.is_some()) {
                 let what = if new_hash.is_some() { "without this password hash" } else { "with other roles" };
-                Some(format!("it exists {what}; --overwrite replaces its password and roles"))
+                Some(format!("it exists {what}; --overwrite replaces its password and imported roles"))
             } else {
                 imported.insert(user.clone());
+                if !is_same_set(roles, translated) {
+                    plan.note = Some(if wanted.has_acl_file { OWN_ROLES_NOTE } else { NO_ACL_NOTE });
+                }
                 // `mosquitto_passwd -D` revokes a password, but leaves the user's lines in the ACL file.
                 if overwrite && entry.is_none() && !passwords.users.is_empty() && existing.with_password.contains(user)
                 {
@@ -129,7 +168,7 @@ impl Plan {
                     None => plan.create_user(user.clone(), roles.clone(), new_hash),
                     Some(current) => {
                         let updated_roles = current.iter().filter(|role| updated.contains(role)).count();
-                        plan.update_user(user, roles, new_hash, has_other_roles, updated_roles);
+                        plan.update_user(existing, user, roles, new_hash, has_other_roles, updated_roles);
                     }
                 }
                 continue;
@@ -142,11 +181,9 @@ impl Plan {
         for (user, roles) in existing.users.iter().filter(|(user, _)| overwrite && !imported.contains(*user)) {
             let effect = if let Some(role) = roles.iter().find(|role| updated.contains(role)) {
                 // A skipped user would get new grants without the new denies that limit them.
-                let original = if user.as_str() == IMPORTED_ADMIN { ADMIN } else { user.as_str() };
-                if wanted.users.contains_key(original) && !roles.iter().any(is_admin) {
-                    let roles = Some(ListChange::Replace(Vec::new()));
-                    plan.add(Stage::Suspend, AccessChange::UpdateUser { user: user.clone(), roles, disabled: None });
-                    format!("it loses its roles, because {role} changes")
+                if wanted.users.contains_key(original_name(user)) && !roles.iter().any(is_admin) {
+                    plan.suspend(existing, user);
+                    format!("it loses its topics, because {role} changes")
                 } else {
                     format!("its permissions change with its role {role}")
                 }
@@ -165,6 +202,23 @@ impl Plan {
         self.stages.entry(stage).or_default().push(change);
     }
 
+    /// Takes all topics from `user`. Its own roles stay, because an import that is run again could not restore them.
+    fn suspend(&mut self, existing: &Existing, user: &Name) {
+        let mut roles = existing.own_roles(user);
+        if !roles.is_empty() {
+            let role = Name::new(SUSPENDED_ROLE).expect("a valid name");
+            roles.push(role.clone());
+            let denies = ["deny publish topic:>", "deny subscribe topic:>"];
+            let permissions = Vec::from(denies.map(|it| it.parse::<Permission>().expect("a valid permission")));
+            let change = match existing.roles.contains_key(&role) {
+                true => AccessChange::UpdateRole { role, permissions: ListChange::Replace(permissions) },
+                false => AccessChange::CreateRole { role, permissions },
+            };
+            self.stages.insert(Stage::Begin, vec![change]);
+        }
+        self.add(Stage::Suspend, set_roles(user, roles));
+    }
+
     fn create_user(&mut self, user: Name, roles: Vec<Name>, hash: Option<String>) {
         self.users.created += 1;
         let change = match hash {
@@ -177,30 +231,26 @@ impl Plan {
     /// `updated_roles` counts the user's current roles whose permissions change.
     fn update_user(
         &mut self,
+        existing: &Existing,
         user: &Name,
         roles: &[Name],
         new_hash: Option<String>,
         has_other_roles: bool,
         updated_roles: usize,
     ) {
-        let set_roles = |roles| AccessChange::UpdateUser {
-            user: user.clone(),
-            roles: Some(ListChange::Replace(roles)),
-            disabled: None,
-        };
         let changes = usize::from(new_hash.is_some()) + usize::from(has_other_roles) + updated_roles;
         match changes {
             0 => self.users.unchanged += 1,
             _ => self.users.updated += 1,
         }
         if changes > 1 {
-            self.add(Stage::Suspend, set_roles(Vec::new()));
+            self.suspend(existing, user);
         }
         if let Some(hash) = new_hash {
             self.add(Stage::Prepare, AccessChange::ImportPassword { user: user.clone(), hash });
         }
         if changes > 1 || has_other_roles {
-            self.add(Stage::Grant, set_roles(roles.to_vec()));
+            self.add(Stage::Grant, set_roles(user, roles.to_vec()));
         }
     }
 }
@@ -252,7 +302,7 @@ mod tests {
         }));
         let plan = Plan::new(&wanted, &passwords, &existing, true);
         assert_eq!(plan.users, Counts { created: 1, updated: 1, skipped: 1, ..Counts::default() });
-        assert_eq!(plan.stages[&Stage::Suspend].len(), 1, "the new password must not get the old roles");
+        assert_eq!(plan.note, Some(NO_ACL_NOTE));
     }
 
     /// Imports the user `a` with a password and one pattern, and plans to overwrite that with these files.
@@ -283,5 +333,33 @@ mod tests {
         let roles = wanted.roles.keys().map(|role| (role.clone(), vec![Permission::MonitorCluster])).collect();
         let plan = Plan::new(&wanted, &passwords, &Existing { roles, ..Existing::default() }, false);
         assert!(plan.stages.is_empty() && plan.users.skipped == 1);
+    }
+
+    #[test]
+    fn overwrite_without_an_acl_file_changes_only_passwords() {
+        let (wanted, passwords) = files(&["a", "b"]);
+        let existing = Existing {
+            roles: [(name("mosquitto-all"), vec![Permission::KeepSessions])].into(),
+            users: [(name("a"), vec![name("mosquitto")]), (name("b"), vec![name("mosquitto-all")])].into(),
+            ..Existing::default()
+        };
+        let plan = Plan::new(&wanted, &passwords, &existing, true);
+        assert_eq!(plan.users.updated, 2);
+        assert!(plan.stages.values().flatten().all(|it| matches!(it, AccessChange::ImportPassword { .. })));
+    }
+
+    #[test]
+    fn roles_granted_by_hand_stay_in_every_stage() {
+        let (user, own) = (name("a"), name("mosquitto-user-limits"));
+        let wanted = translate(Some(b"user a".as_slice()), &BTreeSet::new(), None);
+        for old in ["mosquitto-all", "mosquitto-user2-a", "mosquitto-patterns", "mosquitto-patterns-a", SUSPENDED_ROLE]
+        {
+            let existing =
+                Existing { users: [(user.clone(), vec![name(old), own.clone()])].into(), ..Existing::default() };
+            let plan = Plan::new(&wanted, &files(&["a"]).1, &existing, true);
+            assert_eq!(plan.stages[&Stage::Begin].len(), 1);
+            assert_eq!(plan.stages[&Stage::Suspend], [set_roles(&user, vec![own.clone(), name(SUSPENDED_ROLE)])]);
+            assert_eq!(plan.stages[&Stage::Grant], [set_roles(&user, vec![name("mosquitto"), own.clone()])]);
+        }
     }
 }

@@ -291,7 +291,7 @@ impl Command {
             Self::Subscribe { target: target @ Target { queue, output }, topic, when_full } => {
                 let subscribed = target.of(client).subscribe(topic, (*when_full).into()).await;
                 subscribed.context(format_args!("cannot subscribe queue {queue} to {topic}"))?;
-                values::warn_of_mqtt_wildcards(topic);
+                values::warn_of_mqtt_spelling(topic);
                 let done = json!({ "action": "subscribed", "queue": queue, "topic": topic });
                 output.print(&done, |_| format!("subscribed queue {queue} to {topic}"))
             }

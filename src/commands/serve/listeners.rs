@@ -83,6 +83,11 @@ impl Listener {
     }
 }
 
+/// Whether a listener has this key.
+pub fn is_key(key: &str) -> bool {
+    PATH_KEYS.contains(&key) || OTHER_KEYS.contains(&key)
+}
+
 fn protocol(name: &str) -> Result<ClientProtocol, String> {
     ClientProtocol::ALL.into_iter().find(|protocol| protocol.name() == name).ok_or_else(|| {
         format!("unknown protocol {name:?}; use {}", ClientProtocol::ALL.map(ClientProtocol::name).join(", "))
@@ -99,7 +104,7 @@ impl<'a> Fields<'a> {
             let (key, value) = field.trim().split_once('=').ok_or_else(|| {
                 format!("{field:?} is not KEY=VALUE, as in address=1883,protocols=mqtt+websocket,plaintext=true")
             })?;
-            if !PATH_KEYS.contains(&key) && !OTHER_KEYS.contains(&key) {
+            if !is_key(key) {
                 return Err(format!("unknown key {key:?}; use {}, {}", OTHER_KEYS.join(", "), PATH_KEYS.join(", ")));
             }
             if fields.insert(key, unescape(value)).is_some() {

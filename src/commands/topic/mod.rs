@@ -195,7 +195,7 @@ impl Command {
                 let subscribed = client.subscribe_with(name, topic, (*when_full).into()).await;
                 let subscribed = suggest_if_queue(client, name, "queue subscribe", subscribed).await;
                 subscribed.context(format_args!("cannot subscribe {name} to {topic}"))?;
-                values::warn_of_mqtt_wildcards(topic);
+                values::warn_of_mqtt_spelling(topic);
                 let done = json!({ "action": "subscribed", "name": name, "topic": topic });
                 output.print(&done, |_| format!("subscribed {name} to {topic}"))
             }
@@ -285,7 +285,7 @@ impl Retain {
             self.confirm.dropping(format!("changing the retention of topic {topic}"), loss).await?;
         }
         client.topic(topic).retain(retention).await.context(target.cannot("retain"))?;
-        values::warn_of_mqtt_wildcards(topic);
+        values::warn_of_mqtt_spelling(topic);
         output.print(&target.info(client).await?, title)
     }
 }

@@ -58,12 +58,13 @@ async fn each_listener_has_its_own_protocols_and_logins() {
 
     assert!(logs_in(plain, None, password).await);
     assert!(!logs_in(plain, None, None).await);
+    cluster.wait_for_log("a", "the CONNECT has no password");
     let mut upgrade = tungstenite::ClientRequestBuilder::new(format!("ws://{}/any", local(plain)).parse().unwrap());
     upgrade = upgrade.with_sub_protocol("mqtt");
     assert!(tungstenite::connect(upgrade).is_ok());
     let request = b"GET /health/live HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n";
     assert!(exchange(&local(plain), None, request).await.unwrap().starts_with("HTTP/1.1 400 "));
-    assert!(exchange(&local(plain), None, &PEER_MAGIC).await.unwrap().contains("does not serve"));
+    assert!(exchange(&local(plain), None, &PEER_MAGIC).await.unwrap().contains("does not serve the peer protocol"));
 
     let stranger = ClientTls::new().ca_file(cluster.path("ca.pem"));
     let device = |name: &str| stranger.clone().identity_files(cluster.path(name), cluster.path("leaf.key"));

@@ -174,6 +174,7 @@ async fn both_sides_name_the_cause_of_a_failed_handshake() {
     let expired = TlsError::Rejected(CertificateProblem::Expired(None));
     assert_eq!(tls_error(&cluster, identity(&cluster, "expired")).await, expired);
     cluster.wait_for_log("a", "its TLS certificate expired on Jan  1 00:00:00 2001");
+    cluster.wait_for_log("a", "correct the clock (subject: ");
 
     cluster.run_as_stranger("clients").fails(EXIT_TLS, "requires TLS");
     let response = exchange(&cluster.addresses["a"], None, b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();

@@ -8,6 +8,7 @@ use restante_proto::client::SendFailure;
 use restante_proto::job::JobState;
 use restante_proto::job::dependencies::BadRelation;
 use restante_proto::mqtt_topic::reserved_denial;
+use restante_proto::permission::denial_advice;
 use restante_proto::queue::LeaseStatus;
 use restante_proto::sharing::Recipients;
 use restante_proto::usage::{LimitScope, Resource, ShareExceeded};
@@ -335,8 +336,8 @@ impl From<ErrorCode> for Problem {
                 "the topic is not retained; set its retention with PUT /v1/topics/{topic}/retention".to_owned()
             }
             ErrorCode::PermissionDenied { user, permission } if reserved_denial(permission).is_none() => format!(
-                "user {user} lacks the permission `{permission}`; an administrator can add it to one of the user's \
-                 roles with POST /v1/roles/{{role}}/grant"
+                "user {user} lacks the permission `{permission}`; {}",
+                denial_advice(permission, "GET /v1/auth/identity", "POST /v1/roles/{role}/grant")
             ),
             ErrorCode::QuotaExceeded(quota) => format!("the namespace has reached its quota of {quota}; {RAISE_QUOTA}"),
             ErrorCode::NoSuchCursor => "the cursor does not exist; open it to create it".to_owned(),

@@ -4,7 +4,7 @@
 //! extensions to interpret: it is accepted within its validity period if a trusted CA has signed it directly.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rustls::client::danger::HandshakeSignatureValid;
@@ -19,6 +19,20 @@ use x509_parser::x509::X509Version;
 use super::TlsError;
 use super::certificate::{flaw, is_issued_by, unsupported, verify_tls12_signature, verify_tls13_signature};
 use super::pem::{CertificateId, Pem, parse, provider, validity};
+
+tokio::task_local! {
+    /// Receives the certificate of the current handshake. rustls drops one that is refused, and an error that carried it
+    /// would change the alert that the client gets.
+    pub(super) static PRESENTED: Arc<OnceLock<Vec<u8>>>;
+}
+
+/// The subject and the issuer of a certificate, for the log. They are truncated, because anyone can choose them.
+pub(super) fn names(der: &[u8]) -> Option<String> {
+    let certificate = CertificateDer::from(der);
+    let parsed = parse(&certificate)?;
+    let [subject, issuer] = [parsed.subject(), parsed.issuer()].map(|it| it.to_string().replace(char::is_control, " "));
+    Some(format!("subject: {subject:.256}; issuer: {issuer:.256}"))
+}
 
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
@@ -88,6 +102,7 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        _ = PRESENTED.try_with(|slot| slot.set(end_entity.to_vec()));
         let leaf = parse(end_entity).ok_or(CertificateError::BadEncoding)?;
         if let Some(flaw) = flaw(&leaf) {
             return Err(unsupported(format!("{flaw}, or terminate this client's TLS at a proxy")));

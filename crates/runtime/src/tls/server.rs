@@ -9,7 +9,7 @@ use std::convert::Infallible;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rustls::client::verify_server_name;
@@ -25,7 +25,7 @@ use tokio_rustls::LazyConfigAcceptor;
 
 use super::certificate::server_flaw;
 use super::client::{client_config, handshake, host_of, server_name};
-use super::client_verifier::ClientVerifier;
+use super::client_verifier::{self, ClientVerifier, PRESENTED};
 use super::pem::{Pem, Source, date, parse, provider, validity};
 use super::stream::{Transport, into_connection};
 use super::verify::{PeerVerifier, describe, explain, problem};
@@ -462,11 +462,16 @@ impl ServerTls {
         let is_peer = listener.is_none() && self.is_for_peers() && (wants_peer || !self.is_for_clients(None));
         let config = self.loaded().accepting(listener, is_peer).map(|accepting| accepting.config.clone());
         let config = config.ok_or_else(|| TlsError::Config("this server has no certificate".to_owned()))?;
-        let stream = match hello.into_stream(config).into_fallible().await {
+        let presented = Arc::new(OnceLock::new());
+        let stream = match PRESENTED.scope(presented.clone(), hello.into_stream(config).into_fallible()).await {
             Ok(stream) => stream,
             Err((error, transport)) => {
                 linger(transport).await;
-                return Err(explain(error));
+                let error = explain(error);
+                return Err(match presented.get().and_then(|der| client_verifier::names(der)) {
+                    Some(names) => io::Error::new(error.kind(), format!("{error} ({names})")),
+                    None => error,
+                });
             }
         };
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
