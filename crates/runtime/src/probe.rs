@@ -251,6 +251,8 @@ probes! {
     HttpBatchRemainderResent,
     /// A server without a cluster reached a peer at the address that the peer had announced.
     AnnouncedAddressAnswered,
+    /// A server did not adopt a bootstrap record, because its sender had lost its disk since.
+    OutdatedBootstrapRecordIgnored,
     /// A peer's status had an address that the replicated state does not list.
     MovedPeerReportedItself,
     /// A referral had an address that the replicated state does not list.

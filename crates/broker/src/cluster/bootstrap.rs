@@ -14,7 +14,7 @@
 //! Servers restored from a backup bootstrap like empty ones, provided that all hold the same backup. A restored
 //! directory never joins an existing cluster, because that would discard its contents.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
@@ -66,6 +66,8 @@ pub(crate) struct Bootstrapper {
     state: Mutex<Option<BootstrapState>>,
     /// Addresses that peers announced, where they differ from the configured ones.
     announced_addresses: Mutex<Vec<ServerAddress>>,
+    /// The disks with which listed servers have probed this one during its current round of probes.
+    probing_disks: Mutex<BTreeMap<Name, RequestId>>,
     /// The other servers known to the last quarantined replica.
     pub known_servers: Mutex<Vec<ServerAddress>>,
 }
@@ -77,6 +79,7 @@ impl Bootstrapper {
             host,
             state: Mutex::default(),
             announced_addresses: Mutex::default(),
+            probing_disks: Mutex::default(),
             known_servers: Mutex::default(),
         }
     }
@@ -91,13 +94,16 @@ impl Bootstrapper {
         let Some(state) = self.state() else {
             return BootstrapReply::Rejected("the server is still starting".to_owned());
         };
-        let Bootstrap::Probe { servers, .. } = request else {
+        let Bootstrap::Probe { disk: peer_disk, servers, .. } = request else {
             return BootstrapReply::Rejected("the server does not belong to a cluster yet".to_owned());
         };
         if let Some(announced) = servers.iter().find(|server| server.name == *peer_name) {
             note_address(self, announced);
         }
         let (disk, servers) = (state.disk, self.settings.servers());
+        if servers.iter().any(|server| server.name == *peer_name) {
+            self.probing_disks.lock().insert(peer_name.clone(), *peer_disk);
+        }
         match state.backup {
             _ if state.quarantined => BootstrapReply::Quarantined,
             Some(backup) => BootstrapReply::Restored { disk, servers, backup },
@@ -148,7 +154,9 @@ pub(crate) async fn find_identity(
             let counts = at < configured || matches!(answer, Ok(BootstrapReply::Member { .. }));
             counts.then_some((other, answer))
         });
-        let answers: Vec<_> = futures::future::join_all(probes).await.into_iter().flatten().collect();
+        server.probing_disks.lock().clear();
+        let mut answers: Vec<_> = futures::future::join_all(probes).await.into_iter().flatten().collect();
+        answers.retain(|(other, answer)| !is_from_lost_disk(server, &other.name, answer));
         let secured = answers.iter().find(|(_, answer)| matches!(answer, Ok(BootstrapReply::AuthenticationRequired)));
         if let Some((other, _)) = secured {
             return Err(ServerError::AuthenticationRequired { peer: other.name.to_string() });
@@ -229,6 +237,18 @@ pub(crate) async fn find_identity(
         *server.state.lock() = Some(BootstrapState { problems, ..me.clone() });
         runtime::sleep(PROBE_INTERVAL).await;
     }
+}
+
+/// Whether `peer` has lost the disk from which it gave `answer`. This server has then told the new disk that it is empty,
+/// so the peer may bootstrap again, and adopting the old record would leave the two in different clusters.
+fn is_from_lost_disk(server: &Bootstrapper, peer: &Name, answer: &io::Result<BootstrapReply>) -> bool {
+    let Ok(BootstrapReply::Member { bootstrap: Some(record), .. }) = answer else { return false };
+    let Some(disk) = server.probing_disks.lock().get(peer).copied() else { return false };
+    let is_lost = record.members.iter().any(|member| member.server.name == *peer && member.disk != disk);
+    if is_lost {
+        runtime::probe(Probe::OutdatedBootstrapRecordIgnored);
+    }
+    is_lost
 }
 
 fn initial_settings(own: &Settings, answers: &[(&ServerAddress, io::Result<BootstrapReply>)]) -> InitialSettings {
