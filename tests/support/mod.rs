@@ -177,6 +177,17 @@ pub fn signal(pid: u32, name: &str) {
     // Use the shell's builtin, because minimal systems have no `kill` program.
     let sent = Command::new("sh").args(["-c", &format!("kill -s {name} {pid}")]).status().expect("sh runs");
     assert!(sent.success(), "cannot send SIG{name} to {pid}");
+    // The other threads run on until one of them has taken the signal.
+    if name == "STOP" {
+        wait_for("the process to stop", || (!has_active_thread(pid)).then_some(()));
+    }
+}
+
+/// Whether a thread of the process runs or can be woken. Always false on a system without `/proc`.
+fn has_active_thread(pid: u32) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let mut statuses = threads.flat_map(|thread| std::fs::read_to_string(thread.path().join("status")));
+    statuses.any(|status| status.contains("State:\tR") || status.contains("State:\tS"))
 }
 
 /// Server processes named `a`, `b`, `c` and so on.

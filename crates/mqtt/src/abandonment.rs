@@ -28,10 +28,12 @@ pub(crate) struct Unanswered<'a> {
 impl Unanswered<'_> {
     /// Whether the client has given up. One that sends more packets and closes at once has not, unless the server is late.
     pub async fn is_abandoned(&mut self, pipeline: &Pipeline) -> bool {
-        !self.input.read_available(self.input_bytes_max).await
-            && (self.input.bytes.is_empty()
-                || runtime::now() >= self.read_at + CLIENT_TIMEOUT_MIN
-                || pipeline.has_failed_since(self.read_at))
+        let is_late = runtime::now() >= self.read_at + CLIENT_TIMEOUT_MIN || pipeline.has_failed_since(self.read_at);
+        if is_late {
+            // tokio 1.54 reads from a new socket at once, but after a short read it sees a close only once its driver has run.
+            runtime::sleep(Duration::from_millis(1)).await;
+        }
+        !self.input.read_available(self.input_bytes_max).await && (is_late || self.input.bytes.is_empty())
     }
 
     /// Whether a DISCONNECT behind the CONNECT discards the will.
