@@ -17,7 +17,7 @@ use super::authorized::last_throttled;
 use super::links::{at_tag, commands_of};
 use super::{deliveries, mqtt};
 use crate::guarantee::{Guarantee, Subject, Violation};
-use crate::history::{Action, ActionKind, DeliveryId, Pace, Settle, is_answer};
+use crate::history::{Action, ActionKind, DeliveryId, Pace, Reply, Settle, is_answer};
 use crate::observed::Observed;
 use crate::plan::Protocol;
 
@@ -93,11 +93,19 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
             start = start.min(answer.map_or(earlier.start, |at| earlier.start.max(*at)));
         }
         last_answers.extend(record.outcome.is_some_and(is_answer).then_some((key, record.end.at)));
-        // A producer's calls keep their order (P3), so each is owed only once the one before it has been answered.
-        if matches!(audit.call(record.handle()).action, Action::OpenProducer(_)) {
+        // A producer's calls keep their order (P3), so each is owed only once the one before it has been answered. An MQTT
+        // connection is the producer of its publishes.
+        let is_publish = record.connect.session.is_some() && matches!(record.action, Action::Send { .. });
+        if is_publish || matches!(audit.call(record.handle()).action, Action::OpenProducer(_)) {
             let before = last_answered.get(&record.handle()).filter(|before| before.id < record.id);
             start = before.map_or(start, |before| start.max(before.end.at));
-            last_answered.extend(record.outcome.is_some_and(is_answer).then_some((record.handle(), record)));
+            // A publish at QoS 0 gets no answer of its own.
+            let is_answered = record.outcome.is_some_and(|outcome| match outcome {
+                Ok(Reply::Sent(sent)) if is_publish && sent.iter().any(Result::is_ok) => true,
+                Ok(Reply::Unconfirmed) if is_publish => false,
+                other => is_answer(other),
+            });
+            last_answered.extend(is_answered.then_some((record.handle(), record)));
         }
         // A connection of the client library has one backup at a time, so each is owed only once the one before it has
         // ended.
