@@ -75,7 +75,7 @@ struct Entry {
     line: usize,
     is_deny: bool,
     is_pattern: bool,
-    /// Whether it is a deny that covers more than its line did.
+    /// Whether this is a deny that matches more topics than the ACL line that it was translated from.
     is_widened: bool,
     actions: &'static [&'static str],
     /// The MQTT pattern of its permissions. `None` stands for all topics, including those that start with `$`.

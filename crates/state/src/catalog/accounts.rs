@@ -40,7 +40,7 @@ pub(crate) struct Totals {
     bytes: u64,
     /// What counts against the quota of all offline sessions, in bytes.
     pub offline_bytes: u64,
-    /// What counts against the replay allowance, in bytes. The digest has it from the records of the inboxes.
+    /// Bytes of retained messages that await acks from new subscribers. The digest covers them through the inbox records.
     #[serde(skip)]
     pub replayed_bytes: u64,
 }
