@@ -106,6 +106,17 @@ fn publish_before_the_failure_does_not_supersede_the_will() {
 }
 
 #[test]
+fn publish_before_a_takeover_supersedes_the_will_only_if_the_server_has_restarted() {
+    for (to, last_value, discarded) in [(OTHER, "offline", 0), (Origin { boot: 2, ..FAILING }, "second", 1)] {
+        let (mut log, device) = Log::with_device();
+        log.publish(OTHER, None, "second");
+        let session = ConsumerSource::Session { is_clean: true, expiry_ms: None, will: None };
+        log.apply(to, &Attach::new(99, "first", session, Transport::Push("a"), 5).at(Epoch(device.0)), None);
+        log.expect(last_value, discarded);
+    }
+}
+
+#[test]
 fn will_on_a_shared_topic_is_published_but_keeps_a_newer_last_value() {
     let (mut log, device) = Log::with_device();
     log.publish(OTHER, Some("another device is offline"), "second");

@@ -48,10 +48,7 @@ impl Model {
         }
         let is_reserved = session.is_none_or(|it| it.is_reserved) && self.needs_reserve(call, client, expiry_ms)?;
         if let Some(id) = client.filter(|_| session.is_some()) {
-            // A client that returns through another process may have noticed a failure before the cluster has.
-            if self.connected_will(id).is_some_and(|will| self.wills[&will].process != self.process(call.origin)) {
-                self.blame_server(id, None);
-            }
+            self.blame_server_if_moved(id, call.origin);
             self.disconnect_session(id);
             if self.sessions[&id].due.is_some_and(|due| due <= self.now.elapsed) {
                 self.end_session(id, SessionEvent::Expired);

@@ -47,6 +47,18 @@ impl Model {
         will.last_value_at.take_if(|at| *at <= alive_at);
     }
 
+    /// A takeover after a restart or a restore shows that the server has failed. One at another server shows no earlier failure.
+    pub(super) fn blame_server_if_moved(&mut self, id: RegistrationId, to: Origin) {
+        let Some(will) = self.connected_will(id) else { return };
+        let (from, id_base) = self.wills[&will].process;
+        if id_base != self.id_base || (from.replica_id == to.replica_id && from != to) {
+            self.blame_server(id, None);
+        } else if from != to {
+            let will = &mut self.wills[&will];
+            (will.is_lost, will.superseded_at, will.last_value_at) = (true, None, None);
+        }
+    }
+
     /// A tick shows that its process was working when it formed the batch.
     pub(super) fn mark_alive(&mut self, origin: Origin, formed_at: Time) {
         let (process, at) = (self.process(origin), formed_at.min(self.now.elapsed));

@@ -69,9 +69,15 @@ impl Catalog {
         self.put_will(id, WatchedWill { counts_at_loss: Some(counts), ..will });
     }
 
-    /// A client that returns through another process may have noticed a failure before the cluster has.
+    /// A client that returns through another process may have noticed a failure before the cluster has. But unless the first server
+    /// has restarted, it may as well be working, so only the publishes from now on count.
     pub(crate) fn blame_server_if_moved(&mut self, key: u32, to: Origin) {
-        if self.connected_will(key).is_some_and(|(_, will)| will.process != self.process_key(to)) {
+        let Some((id, will)) = self.connected_will(key) else { return };
+        let [_, replica_id, _, id_base] = will.process;
+        if replica_id != to.replica_id && id_base == self.id_base.0 {
+            let counts = will.publishes().map(|key| self.wills.mark(key).count);
+            self.put_will(id, WatchedWill { counts_at_loss: Some(counts), ..will });
+        } else if will.process != self.process_key(to) {
             self.blame_server(key, None);
         }
     }
