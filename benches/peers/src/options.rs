@@ -12,7 +12,7 @@ Usage: peers TARGET WORKLOAD [OPTIONS]
 
 Targets (README.md describes them; each name with [-tuned] is two targets):
   restante  floor  nats[-always][-batches][-tuned]  redis-always[-tuned]  redis-everysec[-tuned]
-  rabbitmq[-tuned]  rabbitmq-stream[-tuned]  etcd  mosquitto  restante-mqtt
+  rabbitmq[-tuned]  rabbitmq-stream[-tuned]  etcd  mosquitto  restante-mqtt  restante-amqp
 
 Workloads: w1 to w8, batch and fanout. Nothing is printed if the target does not run the workload.
 

@@ -56,6 +56,8 @@ pub async fn start(options: &Options) -> Result<Arc<dyn Broker>> {
         #[cfg(feature = "rabbitmq")]
         "rabbitmq" => Arc::new(rabbitmq::QuorumQueues::start(tuned, workload).await?),
         #[cfg(feature = "rabbitmq")]
+        "restante-amqp" if !tuned => Arc::new(rabbitmq::QuorumQueues::start_restante(options).await?),
+        #[cfg(feature = "rabbitmq")]
         "rabbitmq-stream" => Arc::new(rabbitmq_stream::Streams::start(tuned).await?),
         #[cfg(feature = "etcd")]
         "etcd" if !tuned => Arc::new(etcd::Etcd::start().await?),

@@ -1,4 +1,4 @@
-//! RabbitMQ over AMQP 0-9-1: a quorum queue with three members for each inbox.
+//! RabbitMQ over AMQP 0-9-1: a quorum queue with three members for each inbox. The same client also measures Restante.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -21,7 +21,9 @@ use restante_bench::{Consumer, Name, Producer, PublishAck, Sink, Target, WORKER_
 use tokio::time::{sleep, timeout};
 
 use super::next_to_ack;
+use super::restante::Restante;
 use crate::cluster::{Cluster, SERVERS, home, port, retry};
+use crate::options::Options;
 use crate::target::{ACK_EVERY, Broker, Description, PREFETCH, RECONNECT_DELAY};
 
 const PORT: u16 = 15_672;
@@ -104,14 +106,14 @@ pub async fn start_cluster(tuned: bool, stream_port: Option<u16>) -> Result<Clus
 
 /// Declares an exchange at the first node, or checks that another node knows it and so is in the same cluster.
 async fn check_membership(index: usize) -> Result<()> {
-    let (connection, channel) = connect(index).await?;
+    let (connection, channel) = connect(PORT, index).await?;
     let options = ExchangeDeclareOptions { passive: index > 0, durable: true, ..Default::default() };
     channel.exchange_declare("ready".into(), ExchangeKind::Fanout, options, FieldTable::default()).await?;
     Ok(connection.close(200, "done".into()).await?)
 }
 
-async fn connect(index: usize) -> Result<(Connection, Channel)> {
-    let uri = format!("amqp://guest:guest@127.0.0.1:{}/%2f?heartbeat=5", port(PORT, index));
+async fn connect(first_port: u16, index: usize) -> Result<(Connection, Channel)> {
+    let uri = format!("amqp://guest:guest@127.0.0.1:{}/%2f?heartbeat=5", port(first_port, index));
     let runtime = async_rs::Runtime::tokio_current();
     let connecting = Connection::connect_with_runtime(&uri, ConnectionProperties::default(), runtime);
     let connection = timeout(Duration::from_secs(15), connecting).await??;
@@ -119,16 +121,26 @@ async fn connect(index: usize) -> Result<(Connection, Channel)> {
     Ok((connection, channel))
 }
 
-async fn subscribe(index: usize, queue: &str, prefetch: usize) -> Result<(Connection, lapin::Consumer)> {
-    let (connection, channel) = connect(index).await?;
+async fn subscribe(
+    first_port: u16,
+    index: usize,
+    queue: &str,
+    prefetch: usize,
+) -> Result<(Connection, lapin::Consumer)> {
+    let (connection, channel) = connect(first_port, index).await?;
     channel.basic_qos(prefetch as u16, BasicQosOptions::default()).await?;
     let options = BasicConsumeOptions::default();
     let consumer = channel.basic_consume(queue.to_owned().into(), "".into(), options, FieldTable::default()).await?;
     Ok((connection, consumer))
 }
 
+enum Servers {
+    RabbitMq(Cluster),
+    Restante(Box<Restante>),
+}
+
 pub struct QuorumQueues {
-    cluster: Cluster,
+    servers: Servers,
     tuned: bool,
     prefetch: usize,
     ack_every: usize,
@@ -138,22 +150,46 @@ pub struct QuorumQueues {
 
 impl QuorumQueues {
     pub async fn start(tuned: bool, workload: Workload) -> Result<Self> {
+        Ok(Self::new(Servers::RabbitMq(start_cluster(tuned, None).await?), tuned, workload))
+    }
+
+    /// Uses the client settings of the tuned RabbitMQ.
+    pub async fn start_restante(options: &Options) -> Result<Self> {
+        let target = Self::new(Servers::Restante(Box::new(Restante::start(options).await?)), true, options.workload);
+        for index in 0..SERVERS {
+            retry(|| connect(target.first_port(), index)).await?;
+        }
+        Ok(target)
+    }
+
+    fn first_port(&self) -> u16 {
+        if let Servers::RabbitMq(_) = self.servers { PORT } else { super::restante::PORT }
+    }
+
+    fn new(servers: Servers, tuned: bool, workload: Workload) -> Self {
         let (prefetch, ack_every) = match workload {
             Workload::W7 => (WORKER_PREFETCH, 1),
             _ => (PREFETCH, if tuned { ACK_EVERY } else { 1 }),
         };
-        Ok(Self { cluster: start_cluster(tuned, None).await?, tuned, prefetch, ack_every, admin: Mutex::default() })
+        Self { servers, tuned, prefetch, ack_every, admin: Mutex::default() }
     }
 }
 
 #[async_trait]
 impl Broker for QuorumQueues {
     fn cluster(&self) -> &Cluster {
-        &self.cluster
+        match &self.servers {
+            Servers::RabbitMq(cluster) => cluster,
+            Servers::Restante(restante) => restante.cluster(),
+        }
     }
 
     fn describe(&self) -> Description {
         let acks = if self.ack_every > 1 { "cumulative acks" } else { "an ack per message" };
+        if let Servers::Restante(restante) = &self.servers {
+            let settings = format!("AMQP, publisher confirms, prefetch {}, {acks}", self.prefetch);
+            return Description { settings, ..restante.describe() };
+        }
         let schedulers = if self.tuned { "a third of the cores per node" } else { "default schedulers" };
         Description {
             version: version(),
@@ -162,9 +198,12 @@ impl Broker for QuorumQueues {
         }
     }
 
-    async fn leader(&self, _inboxes: &[Name]) -> Result<usize> {
-        // The first node declared the first inbox.
-        Ok(0)
+    async fn leader(&self, inboxes: &[Name]) -> Result<usize> {
+        match &self.servers {
+            // The first node declared the first inbox.
+            Servers::RabbitMq(_) => Ok(0),
+            Servers::Restante(restante) => restante.leader(inboxes).await,
+        }
     }
 }
 
@@ -173,7 +212,7 @@ impl Target for QuorumQueues {
     async fn create_inboxes(&self, inboxes: &[Name]) -> Result<()> {
         // A queue is led by the node that declares it, so this spreads the leaders evenly.
         for node in 0..SERVERS {
-            let (connection, channel) = connect(node).await?;
+            let (connection, channel) = connect(self.first_port(), node).await?;
             for inbox in inboxes.iter().skip(node).step_by(SERVERS) {
                 let mut arguments = FieldTable::default();
                 arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
@@ -187,14 +226,15 @@ impl Target for QuorumQueues {
     }
 
     async fn producer(&self, index: usize) -> Result<Box<dyn Producer>> {
-        let (connection, channel) = connect(index).await?;
+        let (connection, channel) = connect(self.first_port(), index).await?;
         channel.confirm_select(ConfirmSelectOptions::default()).await?;
         Ok(Box::new(AmqpProducer { _connection: connection, channel }))
     }
 
     async fn consumer(&self, mut index: usize, inbox: &str, sink: Arc<Sink>) -> Result<Consumer> {
         let (queue, prefetch, ack_every) = (inbox.to_owned(), self.prefetch, self.ack_every);
-        let mut subscription = Some(subscribe(index, inbox, prefetch).await?);
+        let first_port = self.first_port();
+        let mut subscription = Some(subscribe(first_port, index, inbox, prefetch).await?);
         Ok(Consumer::spawn(async move {
             let receive = |delivery: &Delivery| sink.receive(&delivery.data);
             loop {
@@ -207,7 +247,7 @@ impl Target for QuorumQueues {
                 }
                 sleep(RECONNECT_DELAY).await;
                 index += 1;
-                let subscribing = timeout(Duration::from_secs(5), subscribe(index, &queue, prefetch));
+                let subscribing = timeout(Duration::from_secs(5), subscribe(first_port, index, &queue, prefetch));
                 subscription = subscribing.await.ok().and_then(Result::ok);
             }
         }))
@@ -218,7 +258,7 @@ impl Target for QuorumQueues {
         let cached = self.admin.lock().take();
         let (connection, channel) = match cached {
             Some(admin) => admin,
-            None => connect(0).await?,
+            None => connect(self.first_port(), 0).await?,
         };
         let mut backlog = 0;
         for inbox in inboxes {
