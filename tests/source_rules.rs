@@ -166,7 +166,9 @@ fn library_crates_use_the_runtime() {
 #[test]
 fn servers_do_not_reset_timers() {
     let mut problems = Vec::new();
-    for source in ["broker", "http", "mqtt", "server"].iter().flat_map(|it| sources(&format!("crates/{it}/src"))) {
+    for source in
+        ["amqp", "broker", "http", "mqtt", "server"].iter().flat_map(|it| sources(&format!("crates/{it}/src")))
+    {
         let resets = source.code().filter(|(_, line)| line.contains(".as_mut().reset("));
         problems.extend(resets.map(|(number, _)| format!("{}:{number}", source.path)));
     }

@@ -3,6 +3,7 @@
 #     docker compose -f deploy/compose/compose.yaml up --wait
 #
 # There is no TLS and no authentication, so every port is published on the loopback only.
+# Each server's port also serves MQTT and AMQP, as in amqp://guest:guest@localhost:8080/.
 name: restante
 
 x-server: &server

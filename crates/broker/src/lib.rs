@@ -18,8 +18,10 @@
 //!
 //! | module | responsibility |
 //! |---|---|
+//! | `adapter` | [`Publisher`], [`Consumers`] and what else protocol adapters share |
 //! | `api` | [`Broker`], [`Caller`], [`Session`], [`Pipeline`] and the gate |
-//! | `auth` | verifies credentials; the audit log, and the log of MQTT incidents |
+//! | [`buffered`] | the socket buffers of the MQTT and AMQP adapters |
+//! | `auth` | verifies credentials; the audit log, and the log of MQTT and AMQP incidents |
 //! | `lifecycle` | assembles and runs the parts; restarts them after a quarantine |
 //! | `health` | exchanges statuses with the other servers, and runs the controller |
 //! | `maintenance` | checkpoints, scrubbing and cleanup |
@@ -41,10 +43,12 @@
 //! [`raft`], [`backup`] and [`RecoveredState`] are public for offline tools and the simulator, which work on the files
 //! of a stopped server.
 
+mod adapter;
 mod api;
 mod audit_text;
 mod auth;
 pub mod backup;
+pub mod buffered;
 mod cluster;
 mod config;
 mod controller;
@@ -68,6 +72,11 @@ mod request_error;
 mod task;
 mod trace;
 
+pub use adapter::consumer::Consumer;
+pub use adapter::consumers::{ConsumerEvent, Consumers};
+pub use adapter::driver::{InputPermit, OutputPermits, Submitter, finish};
+pub use adapter::publisher::{Published, Publisher};
+pub use api::bound::BoundConnection;
 pub use api::broker::Broker;
 pub use api::caller::Caller;
 pub use api::clients::{MoveOutcome, ServerSelector};
@@ -100,7 +109,7 @@ pub use config::proxy::{AllowLists, AllowedHosts, AllowedOrigins, BasePath, Prox
 pub use config::security::PeerPort;
 pub use config::settings::{Settings, SettingsError};
 pub use error::{ServerError, StartError};
-pub use message::{OutgoingMessage, anonymous, leading_run};
+pub use message::{OutgoingMessage, anonymous};
 pub use monitoring::usage::Usage;
 pub use monitoring::view::Survey;
 pub use pool::{Holder, PoolPermit};

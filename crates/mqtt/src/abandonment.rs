@@ -6,11 +6,11 @@ use std::time::Duration;
 use mqtt_proto::Protocol;
 use mqtt_proto::v5::{DisconnectReasonCode as Code, Packet};
 use restante_broker::Pipeline;
+use restante_broker::buffered::Input;
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 
 use crate::codec;
-use crate::socket::Input;
 
 /// A client may stop waiting for a CONNACK after this long. It is the shortest Keep Alive.
 const CLIENT_TIMEOUT_MIN: Duration = Duration::from_secs(1);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use mqtt_proto::Protocol;
 use mqtt_proto::v5::{self, ConnectReasonCode as Code, Packet};
 use rand::RngExt as _;
+use restante_broker::buffered::Input;
 use restante_broker::{Broker, Caller, NamespacePermit, Pipeline, Presented, RequestError, SessionEvent, SubmitError};
 use restante_proto::auth::{AuthFailure, Credentials, Secret};
 use restante_proto::client::Reply;
@@ -21,7 +22,6 @@ use crate::codec::{self, Encoder};
 use crate::failure::{Failure, reason_string};
 use crate::message::Message;
 use crate::session::{Ending, Session, TOPIC_ALIAS_MAX, Terms, expiry_ms};
-use crate::socket::Input;
 use crate::topic::topic_name;
 
 /// How long a CONNECT may take to arrive and be answered. Within it, a server without a leader waits for one.

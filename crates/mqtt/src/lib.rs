@@ -18,7 +18,6 @@ mod failure;
 mod handshake;
 mod message;
 pub mod session;
-mod socket;
 mod statistics;
 mod topic;
 

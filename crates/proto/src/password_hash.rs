@@ -5,6 +5,7 @@
 //! | `$6$SALT$DIGEST` | SHA-512 of the password and the salt. This is Mosquitto's format, not that of `crypt`. |
 //! | `$7$ITERATIONS$SALT$DIGEST` | PBKDF2 with HMAC-SHA-512 |
 //! | `$argon2id$v=19$m=KIB,t=PASSES,p=LANES$SALT$DIGEST` | Argon2id |
+//! | `$rabbitmq$SALT$DIGEST` | SHA-256 or SHA-512 of the salt and the password, by the size of the digest |
 //!
 //! Salts and digests are in Base64.
 
@@ -28,6 +29,8 @@ pub struct PasswordHash {
 pub enum Scheme {
     /// One SHA-512.
     Sha512,
+    /// One SHA-256 or SHA-512, with the salt first.
+    RabbitMq,
     /// PBKDF2 with this many iterations of HMAC-SHA-512.
     Pbkdf2(NonZeroU32),
     /// Argon2id, version 19.
@@ -45,7 +48,9 @@ pub enum Scheme {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadHash {
     /// It has none of the formats.
-    #[error("the password hash is not a $6$, $7$ or $argon2id$ hash as mosquitto_passwd writes them")]
+    #[error(
+        "the password hash is not a $6$, $7$ or $argon2id$ hash as mosquitto_passwd writes them, or a $rabbitmq$ hash"
+    )]
     Format,
     /// It exceeds a limit.
     #[error("the password hash has {value} {unit}, but the limit is {limit}; set the password again")]
@@ -64,6 +69,7 @@ impl PasswordHash {
     pub fn parse(text: &str) -> Option<Self> {
         let (scheme, salt, digest) = match text.split('$').collect::<Vec<_>>()[..] {
             ["", "6", salt, digest] => (Scheme::Sha512, salt, digest),
+            ["", "rabbitmq", salt, digest] => (Scheme::RabbitMq, salt, digest),
             ["", "7", iterations, salt, digest] => (Scheme::Pbkdf2(iterations.parse().ok()?), salt, digest),
             ["", "argon2id", "v=19", cost, salt, digest] => {
                 let (memory, rest) = cost.strip_prefix("m=")?.split_once(",t=")?;
@@ -76,6 +82,7 @@ impl PasswordHash {
         let (salt, digest) = (decode_base64(salt)?, decode_base64(digest)?);
         let is_valid = match scheme {
             Scheme::Sha512 | Scheme::Pbkdf2(_) => digest.len() == 64,
+            Scheme::RabbitMq => matches!(digest.len(), 32 | 64),
             Scheme::Argon2id { memory_kib, passes, lanes } => {
                 passes > 0 && (1..=memory_kib / 8).contains(&lanes) && salt.len() >= 8 && digest.len() >= 16
             }
@@ -93,7 +100,7 @@ impl PasswordHash {
         };
         at_most(text.len() as u64, PASSWORD_HASH_BYTES_MAX, "bytes")?;
         match Self::parse(text).ok_or(BadHash::Format)?.scheme {
-            Scheme::Sha512 => Ok(()),
+            Scheme::Sha512 | Scheme::RabbitMq => Ok(()),
             Scheme::Pbkdf2(iterations) => at_most(iterations.get().into(), PBKDF2_ITERATIONS_MAX, "iterations"),
             Scheme::Argon2id { memory_kib, passes, .. } => {
                 at_most(memory_kib.into(), ARGON2_MEMORY_KIB_MAX, "KiB of memory")?;

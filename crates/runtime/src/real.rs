@@ -397,12 +397,17 @@ impl Listener for RealListener {
 
 /// How long a connection is silent before the kernel starts to probe it.
 const KEEPALIVE_DELAY: std::time::Duration = std::time::Duration::from_secs(120);
+/// The time between two probes, and how many may go unanswered.
+const KEEPALIVE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(20);
+const KEEPALIVE_PROBES: u32 = 6;
 
 fn connection(stream: TcpStream, peer: String) -> io::Result<Connection> {
     // Callers batch their own writes, so Nagle's algorithm would only add latency.
     stream.set_nodelay(true)?;
-    // Nothing else would ever close the connection of a vanished MQTT client that has turned its Keep Alive off.
-    socket2::SockRef::from(&stream).set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(KEEPALIVE_DELAY))?;
+    // Nothing else would ever close the connection of a vanished MQTT or AMQP client that has turned its heartbeats off.
+    // `TCP_USER_TIMEOUT` is not set, because it also closes that of a live worker that reads nothing during a long task.
+    let keepalive = socket2::TcpKeepalive::new().with_time(KEEPALIVE_DELAY).with_interval(KEEPALIVE_INTERVAL);
+    socket2::SockRef::from(&stream).set_tcp_keepalive(&keepalive.with_retries(KEEPALIVE_PROBES))?;
     // Some sandboxes lack this option, and a connection works without it.
     #[cfg(any(target_os = "linux", target_os = "android"))]
     let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(crate::UNSENT_BYTES_MAX as u32);

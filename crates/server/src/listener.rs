@@ -33,6 +33,7 @@ pub(crate) enum Protocol {
     Peer,
     Http,
     Mqtt,
+    Amqp,
     Tls,
 }
 
@@ -43,6 +44,7 @@ impl Protocol {
         match first {
             proto::CLIENT_MAGIC => Some(Self::Client),
             proto::PEER_MAGIC => Some(Self::Peer),
+            _ if restante_amqp::codec::PROTOCOL_HEADER.starts_with(&first) => Some(Self::Amqp),
             _ if tls::is_handshake(&first) => Some(Self::Tls),
             [byte, ..] if restante_mqtt::is_first_byte(byte) => Some(Self::Mqtt),
             _ => is_http.then_some(Self::Http),
@@ -118,13 +120,13 @@ impl Accepted {
     }
 
     async fn serve(&mut self, broker: &Broker, connection: Box<Connection>) -> io::Result<()> {
-        // Boxed, so that an idle MQTT connection does not keep the memory that it took to detect its protocol.
-        let Some(mqtt) = Box::pin(self.dispatch(broker, connection)).await? else { return Ok(()) };
-        mqtt.await;
+        // Boxed, so that an idle MQTT or AMQP connection does not keep the memory that it took to detect its protocol.
+        let Some(adapter) = Box::pin(self.dispatch(broker, connection)).await? else { return Ok(()) };
+        adapter.await;
         Ok(())
     }
 
-    /// Detects the protocol and serves it. For MQTT, it instead returns a future that serves the connection.
+    /// Detects the protocol and serves it. For MQTT and AMQP, it instead returns a future that serves the connection.
     async fn dispatch<'a>(
         &mut self,
         broker: &'a Broker,
@@ -145,7 +147,7 @@ impl Accepted {
             self.rejections.record(&peer, rejection.text());
             return Box::pin(rejection.send(protocol, reader, writer)).await.map(|()| None);
         }
-        if over_limit && matches!(protocol, Protocol::Client | Protocol::Http | Protocol::Mqtt) {
+        if over_limit && matches!(protocol, Protocol::Client | Protocol::Http | Protocol::Mqtt | Protocol::Amqp) {
             broker.metrics().hit(Limit::Connections);
         }
         // Each protocol's future is boxed, so that other connections do not pay for its size.
@@ -160,7 +162,9 @@ impl Accepted {
             Protocol::Peer => {}
             // Every MQTT client reconnects after a plain close, but some give up on "server unavailable".
             Protocol::Mqtt if over_limit => {}
-            Protocol::Http | Protocol::Mqtt | Protocol::Tls => {
+            // AMQP has no way to give a reason before the login.
+            Protocol::Amqp if over_limit => {}
+            Protocol::Http | Protocol::Mqtt | Protocol::Amqp | Protocol::Tls => {
                 // The bytes already read are the start of the request or handshake.
                 let (reader, rest) = reader.into_parts();
                 let prefix = [&first[..], &rest].concat();
@@ -172,6 +176,9 @@ impl Accepted {
                 let connection = Connection { reader, writer: writer.stream, peer, tls };
                 if let (Protocol::Tls, Some(tls)) = (protocol, &broker.settings().tls) {
                     return self.serve_tls(broker, tls, prefix, connection).await.map(|()| None);
+                }
+                if protocol == Protocol::Amqp {
+                    return Ok(Some(Box::pin(restante_amqp::serve(broker, prefix.into(), connection))));
                 }
                 let (prefix, connection) = if protocol == Protocol::Mqtt {
                     (prefix.into(), connection)
@@ -243,6 +250,7 @@ fn check(settings: &Settings, port: Port, protocol: Protocol, tls: Option<&TlsIn
         Protocol::Tls => Err(Rejection::TlsNotConfigured),
         Protocol::Client if !serves(ClientProtocol::Native) => Err(Rejection::NativeNotOnListener),
         Protocol::Mqtt if !serves(ClientProtocol::Mqtt) => Err(Rejection::MqttNotOnListener),
+        Protocol::Amqp if !serves(ClientProtocol::Amqp) => Err(Rejection::AmqpNotOnListener),
         // Only the request tells these two apart.
         Protocol::Http if !serves(ClientProtocol::Http) && !serves(ClientProtocol::WebSocket) => {
             Err(Rejection::HttpNotOnListener)
@@ -254,6 +262,6 @@ fn check(settings: &Settings, port: Port, protocol: Protocol, tls: Option<&TlsIn
         Protocol::Peer => Ok(()),
         _ if !serves_clients || is_server => Err(Rejection::ClientOnPeerPort),
         _ if client_tls && tls.is_none() => Err(Rejection::TlsRequired),
-        Protocol::Client | Protocol::Http | Protocol::Mqtt => Ok(()),
+        Protocol::Client | Protocol::Http | Protocol::Mqtt | Protocol::Amqp => Ok(()),
     }
 }

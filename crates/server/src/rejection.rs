@@ -6,6 +6,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use restante_amqp::codec::{Encoder, FRAME_BYTES_MAX};
+use restante_amqp::{Code, Failure};
 use restante_broker::raft::link::{FrameReader, FrameWriter};
 use restante_proto::client::{REPLY_KIND, Reply};
 use restante_proto::{ErrorCode, frame, peer};
@@ -33,6 +35,7 @@ pub(crate) enum Rejection {
     ClientOnPeerPort,
     NativeNotOnListener,
     MqttNotOnListener,
+    AmqpNotOnListener,
     HttpNotOnListener,
     PeerOnListener,
 }
@@ -57,6 +60,9 @@ impl Rejection {
             Self::MqttNotOnListener => {
                 "this listener does not serve MQTT without WebSocket; add mqtt to its `protocols`, or use another port"
             }
+            Self::AmqpNotOnListener => {
+                "this listener does not serve AMQP; add amqp to its `protocols`, or use another port"
+            }
             Self::HttpNotOnListener => {
                 "this listener does not serve http or websocket; add one to its `protocols`, or use another port"
             }
@@ -78,6 +84,12 @@ impl Rejection {
             }
             // The form of a CONNACK depends on the version in the CONNECT, which was not read.
             Protocol::Mqtt => {}
+            // A client expects `connection.start` here, but many report the text of a close.
+            Protocol::Amqp => {
+                let mut output = Encoder::new(FRAME_BYTES_MAX);
+                output.close(0, &Failure::new(Code::NotAllowed, self.text().replace("https://", "amqps://")));
+                buffer = output.bytes;
+            }
             Protocol::Peer => frame::put(&mut buffer, peer::UNAVAILABLE, &self.text(), &[]),
             // A TLS client recognizes any plain-text answer as a server without TLS.
             Protocol::Http | Protocol::Tls => {

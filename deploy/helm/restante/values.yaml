@@ -66,10 +66,12 @@ resources:
 
 service:
   type: ClusterIP
-  # Serves every protocol, including MQTT.
+  # Serves every protocol, including MQTT and AMQP.
   port: 8080
   # A second port for devices that expect MQTT on 8883, or on 1883 without TLS. 0 means none.
   mqttPort: 0
+  # Likewise for AMQP on 5671, or on 5672 without TLS.
+  amqpPort: 0
   annotations: {}
 
 # Further ports of the pods and the Service. Each has a name, a port, and the keys of docs/reference/listeners.md other than

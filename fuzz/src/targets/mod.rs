@@ -1,5 +1,6 @@
 //! One module per fuzz target, plus generators of damage to files and of server replies.
 
+mod amqp;
 mod backup;
 mod checkpoint;
 mod credentials;
@@ -21,6 +22,7 @@ mod state_machine;
 mod wal;
 mod wire;
 
+pub use self::amqp::amqp;
 pub use self::backup::backup;
 pub use self::checkpoint::checkpoint;
 pub use self::credentials::credentials;
@@ -44,7 +46,7 @@ pub use self::wire::wire;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every fuzz target.
-pub const TARGETS: [Target; 18] = [
+pub const TARGETS: [Target; 19] = [
     ("wire", wire),
     ("peer", peer),
     ("state_machine", state_machine),
@@ -63,4 +65,5 @@ pub const TARGETS: [Target; 18] = [
     ("credentials", credentials),
     ("jwt", jwt),
     ("mqtt", mqtt),
+    ("amqp", amqp),
 ];

@@ -95,6 +95,10 @@ impl Cluster {
         for index in 0..supervisor.servers.len() {
             supervisor.start(index)?;
         }
+        // A configuration file may turn on TLS or authentication.
+        if let Some(first) = supervisor.servers.first().filter(|_| config.is_none()) {
+            supervisor.printer.note(&format!("AMQP clients connect to amqp://guest:guest@{}/", first.address()));
+        }
         supervisor.printer.note(&format!("data is in {}; press Ctrl-C to stop all servers", self.data.display()));
         let control = Control::serve(&self.data, supervisor.clone());
         if let Err(error) = &control {

@@ -13,6 +13,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("allow-origin", "[\"http://localhost:8000\"]"),
     ("base-path", "\"/restante\""),
     ("trusted-proxies", "[\"10.0.0.5\", \"10.1.0.0/16\"]"),
+    ("amqp-ports", "5672"),
     ("mqtt-ports", "1883"),
     ("mqtt-deny-filters", "[\"#\"]"),
     ("object-store", "\"s3://BUCKET/PREFIX\""),

@@ -37,11 +37,11 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// One of `--mqtt-ports`, which has the TLS settings of the main port.
-    pub fn mqtt_port(port: u16, main: Option<&ClientFiles>) -> Self {
+    /// One of `--mqtt-ports` or `--amqp-ports`, which has the TLS settings of the main port.
+    pub fn port(protocol: ClientProtocol, port: u16, main: Option<&ClientFiles>) -> Self {
         Self {
             address: port.to_string(),
-            protocols: BTreeSet::from([ClientProtocol::Mqtt]),
+            protocols: BTreeSet::from([protocol]),
             is_plaintext: main.is_none(),
             identity: None,
             client_auth: main.and_then(|main| main.client_auth.clone()),

@@ -44,7 +44,7 @@ use crate::local::parent;
 /// Run a server, alone or as one of a cluster.
 ///
 /// Without flags, it runs a single server on 127.0.0.1:8080, to which `restante server add` can add others later. The same
-/// port serves the native protocol, MQTT, the HTTP API and the web console. The data directory remembers the server's name and
+/// port serves the native protocol, MQTT, AMQP, the HTTP API and the web console. The data directory remembers the server's name and
 /// the cluster's addresses.
 ///
 /// To start with several servers, give each the same --cluster list. The cluster bootstraps once all listed servers have
@@ -446,6 +446,7 @@ mod tests {
             (local, "--peer-port-offset 9 --insecure-peers --tls-cert c --tls-key k --peer-ca p", Err("has no effect")),
             (single, "--auth --tls-by-proxy --mqtt-ports 3 --listener address=4,plaintext=true", Ok(false)),
             (local, "--listener address=3 --listener address=4", Ok(true)),
+            (local, "--listener address=3,protocols=amqp --amqp-ports 3", Err("is given twice")),
             (local, "--listener address=3 --mqtt-ports 3", Err("is given twice")),
             (local, "--auth --listener address=3", Err("has no certificate")),
             (local, "--listener address=0.0.0.0:3,plaintext=true", Err("without authentication")),

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use restante_broker::{PeerPort, Settings};
+use restante_broker::{ClientProtocol, PeerPort, Settings};
 use restante_runtime::tls::{
     CertificateLogin, ClientAuth, ClientFiles, IdentityFiles, PeerFiles, ServerFiles, ServerTls,
 };
@@ -11,7 +11,7 @@ use restante_runtime::tls::{
 use super::listeners::{Listener, Listeners};
 use crate::common::cluster_directory::server_identity_beside;
 use crate::common::failure::{Exit, Failure};
-use crate::common::values;
+use crate::common::values::{self, Ports};
 
 /// TLS, further listeners and the peer port.
 #[derive(Debug, Args)]
@@ -35,11 +35,14 @@ pub struct TransportArgs {
     /// A further address for clients, with its own protocols and TLS settings, e.g. address=1883,plaintext=true
     ///
     /// Repeat the flag, or separate listeners with semicolons. `address` is HOST:PORT, or a port on the host of --listen.
-    /// `protocols` is mqtt by default, or any of mqtt+websocket+http+native. `plaintext=true` turns TLS off, but not logins.
+    /// `protocols` is mqtt by default, or any of mqtt+websocket+http+native+amqp. `plaintext=true` turns TLS off, but not logins.
     /// `tls-cert` and `tls-key` default to the server's. `client-ca` and `client-crl` verify the certificates of clients:
     /// `require-certificate=true` refuses a client without one, and `certificate-as-user=true` makes one a login.
     #[arg(long, value_name = "SETTINGS", env = "RESTANTE_LISTENER")]
     listener: Vec<Listeners>,
+    /// Further ports for AMQP on the host of --listen, e.g. 5672, or 5671 with --tls-cert. See also --listener
+    #[arg(long, value_name = "PORTS", env = "RESTANTE_AMQP_PORTS")]
+    amqp_ports: Option<Ports>,
     /// CA certificates (PEM) for mutual TLS between servers. Any server certificate that they sign has full access
     #[arg(long, value_name = "FILE", env = "RESTANTE_PEER_CA")]
     peer_ca: Option<PathBuf>,
@@ -119,8 +122,9 @@ impl TransportArgs {
         for listener in self.listener.iter().flat_map(|listeners| &listeners.0) {
             add_listener(listener, settings, &mut files, insecure)?;
         }
-        for port in mqtt_ports {
-            let listener = Listener::mqtt_port(*port, files.clients.get(&None));
+        let amqp = self.amqp_ports.iter().flat_map(|ports| &ports.0).map(|port| (ClientProtocol::Amqp, port));
+        for (protocol, port) in mqtt_ports.iter().map(|port| (ClientProtocol::Mqtt, port)).chain(amqp) {
+            let listener = Listener::port(protocol, *port, files.clients.get(&None));
             add_listener(&listener, settings, &mut files, insecure)?;
         }
         if files != ServerFiles::default() {

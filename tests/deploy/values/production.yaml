@@ -15,6 +15,7 @@ service:
   type: LoadBalancer
   port: 443
   mqttPort: 8883
+  amqpPort: 5671
   annotations: { example.com/internal: "true" }
 serviceMonitor:
   enabled: true

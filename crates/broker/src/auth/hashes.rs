@@ -31,13 +31,17 @@ fn sha512(password: &[u8], salt: &[u8]) -> digest::Digest {
 pub(super) fn is_hash_of(password: &Secret, hash: &PasswordHash) -> bool {
     let mut password = password.as_bytes();
     // Mosquitto ignores everything from the first NUL, so a device may send the terminator of a C string.
-    if hash.digest.len() == MOSQUITTO_DIGEST_BYTES {
+    if hash.digest.len() == MOSQUITTO_DIGEST_BYTES && hash.scheme != Scheme::RabbitMq {
         password = password.split(|byte| *byte == 0).next().unwrap_or_default();
     }
     // Digests are hashed again, so that the time of the comparison says nothing about the stored one.
     let is_stored = |digest: &[u8]| key_of(&[digest]) == key_of(&[&hash.digest]);
     match hash.scheme {
         Scheme::Sha512 => is_stored(sha512(password, &hash.salt).as_ref()),
+        Scheme::RabbitMq => {
+            let function = if hash.digest.len() == 32 { &digest::SHA256 } else { &digest::SHA512 };
+            is_stored(digest::digest(function, &[&hash.salt, password].concat()).as_ref())
+        }
         Scheme::Pbkdf2(iterations) => {
             pbkdf2::verify(pbkdf2::PBKDF2_HMAC_SHA512, iterations, &hash.salt, password, &hash.digest).is_ok()
         }
@@ -71,6 +75,16 @@ mod tests {
         for (password, hash) in PASSWORD_HASHES {
             assert!(matches(password.as_bytes(), hash) && matches(format!("{password}\0").as_bytes(), hash), "{hash}");
             assert!(!matches(b"", hash) && !matches(format!("{password}x").as_bytes(), hash), "{hash}");
+        }
+    }
+
+    #[test]
+    fn rabbitmq_hashes_have_the_salt_first() {
+        for hash in [
+            "$rabbitmq$kI3GCg==$pbkkswlriJfWWjtfgPpdtiqUuDEizfT4/q0Q1RXY85E=",
+            "$rabbitmq$kI3GCg==$G424hh/yVFsILFmOCMrCxjX2ezr64U7TNxdEEYD9cYk9gPw5YzLsQHxNo6YDOM/ZrO/zgZsg1jBfZwNZvgMedw==",
+        ] {
+            assert!(matches(b"test12", hash) && !matches(b"test12\0", hash) && !matches(b"", hash), "{hash}");
         }
     }
 

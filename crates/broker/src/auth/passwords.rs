@@ -283,7 +283,7 @@ impl Passwords {
 /// The number of iterations of a hash, if it is a fast one.
 fn fast_iterations(hash: &PasswordHash) -> Option<u32> {
     match hash.scheme {
-        Scheme::Sha512 => Some(1),
+        Scheme::Sha512 | Scheme::RabbitMq => Some(1),
         Scheme::Pbkdf2(iterations) => (iterations.get() <= FAST_ITERATIONS_MAX).then_some(iterations.get()),
         Scheme::Argon2id { .. } => None,
     }

@@ -13,11 +13,13 @@ pub enum ClientProtocol {
     Http,
     /// The protocol of the Rust and Python clients and the CLI.
     Native,
+    /// AMQP 0-9-1.
+    Amqp,
 }
 
 impl ClientProtocol {
     /// Every protocol.
-    pub const ALL: [Self; 4] = [Self::Mqtt, Self::WebSocket, Self::Http, Self::Native];
+    pub const ALL: [Self; 5] = [Self::Mqtt, Self::WebSocket, Self::Http, Self::Native, Self::Amqp];
 
     /// The name in settings and logs.
     pub fn name(self) -> &'static str {
@@ -26,6 +28,7 @@ impl ClientProtocol {
             Self::WebSocket => "websocket",
             Self::Http => "http",
             Self::Native => "native",
+            Self::Amqp => "amqp",
         }
     }
 }

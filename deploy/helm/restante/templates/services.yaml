@@ -18,6 +18,11 @@ spec:
       port: {{ . }}
       targetPort: restante
     {{- end }}
+    {{- with .Values.service.amqpPort }}
+    - name: amqp
+      port: {{ . }}
+      targetPort: restante
+    {{- end }}
     {{- range .Values.listeners }}
     - name: {{ .name }}
       port: {{ .port }}

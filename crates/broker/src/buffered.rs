@@ -15,7 +15,7 @@ const READ_BYTES: (usize, usize) = (128, 64 << 10);
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The read half of a connection.
-pub(crate) struct Input {
+pub struct Input {
     reader: Box<dyn AsyncRead + Send + Sync + Unpin>,
     /// The bytes that are not decoded yet.
     pub bytes: BytesMut,
@@ -23,6 +23,7 @@ pub(crate) struct Input {
 }
 
 impl Input {
+    /// Wraps `reader`, from which `prefix` was already read.
     pub fn new(reader: Box<dyn AsyncRead + Send + Sync + Unpin>, prefix: &[u8]) -> Self {
         Self { reader, bytes: prefix.into(), read_bytes: READ_BYTES.0 }
     }
@@ -73,13 +74,14 @@ impl Input {
 }
 
 /// The write half of a connection.
-pub(crate) struct Output {
+pub struct Output {
     writer: Box<dyn AsyncWrite + Send + Sync + Unpin>,
     /// Whether written bytes may still be in a TLS or WebSocket buffer.
     pub needs_flush: bool,
 }
 
 impl Output {
+    /// Wraps `writer`.
     pub fn new(writer: Box<dyn AsyncWrite + Send + Sync + Unpin>) -> Self {
         Self { writer, needs_flush: false }
     }

@@ -1,0 +1,3 @@
+//! See `restante_fuzz::amqp`.
+#![no_main]
+libfuzzer_sys::fuzz_target!(|data: &[u8]| restante_fuzz::amqp(data));
