@@ -99,7 +99,10 @@ impl Entry {
         let is_open = |level: &str| matches!(level, "+" | "#") || level.contains("${");
         let may_match = |(one, other): (&str, &str)| one == other || is_open(one) || is_open(other);
         let filters = self.filter.as_ref().zip(grant.filter.as_ref());
-        filters.is_none_or(|(one, other)| one.split('/').zip(other.split('/')).all(may_match))
+        // A wildcard does not match a leading `$`.
+        let is_apart =
+            |one: &str, other: &str| one.starts_with(['+', '#']) && other.starts_with('$') && !other.starts_with("${");
+        filters.is_none_or(|(one, other)| !is_apart(one, other) && one.split('/').zip(other.split('/')).all(may_match))
     }
 }
 
