@@ -145,7 +145,30 @@ async fn survey(process: &Process, request: ReportRequest) -> Survey {
 }
 
 /// Returns the report of `server`, or the reason for a failure.
+///
+/// A digest can take long. Meanwhile, plain reports tell a server that is computing one from a server that cannot answer.
 async fn request_report(
+    process: &Process,
+    own: &Status,
+    server: &ServerAddress,
+    request: ReportRequest,
+) -> Result<Report, String> {
+    let unreachable = async {
+        let mut pause = process.settings.request_timeout() / 4;
+        loop {
+            runtime::sleep(pause).await;
+            Box::pin(request_once(process, own, server, ReportRequest { digest: false, taken_at: None })).await?;
+            pause *= 2;
+        }
+    };
+    tokio::select! {
+        biased;
+        report = request_once(process, own, server, request) => report,
+        failure = unreachable, if request.digest => failure,
+    }
+}
+
+async fn request_once(
     process: &Process,
     own: &Status,
     ServerAddress { name, address }: &ServerAddress,
