@@ -106,6 +106,7 @@ async fn malformed_frames_are_rejected_without_affecting_other_clients() {
         max_bytes: 1,
         lease_ms: None,
         label: Default::default(),
+        connection: None,
     };
     let mut request = BytesMut::new();
     let hello = Request::Hello {

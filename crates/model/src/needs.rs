@@ -13,10 +13,14 @@ use restante_proto::internal::is_reply_name;
 use restante_proto::mqtt_topic::address_of;
 use restante_proto::operation::Operation;
 use restante_proto::permission::Action::{Consume, Manage, Monitor, Publish, Send, Subscribe};
-use restante_proto::permission::Kind::{Client, Queue, Topic};
+use restante_proto::permission::Kind::{Client, Exchange, Queue, Topic};
 use restante_proto::permission::{Action, Kind};
 use restante_proto::query::Query;
 use restante_proto::queue::{QueueSetting, RetrySetting};
+use restante_proto::routing::headers::Envelope;
+use restante_proto::routing::{
+    Arguments, BindingTarget, ConnectionId, RoutingChange, RoutingQuery, Value, is_reply_queue,
+};
 use restante_proto::session::{SessionChange, Source, is_assigned_name, is_private_name};
 use restante_proto::sharing::{AckAndSend, Address, Delivered, Target, WhenFull};
 use restante_proto::{ConsumerId, Epoch, Name, ProducerId, RegistrationId};
@@ -32,6 +36,8 @@ pub enum Need {
     SubscribeWithin(String),
     /// `send` or `consume` on this queue, to follow its jobs.
     Jobs(Name),
+    /// Any permission on a queue or an exchange.
+    Any(Kind, Name),
     /// A permission on all clients or all queues.
     OnAll(Action, Kind),
     /// The right to send under this name.
@@ -129,6 +135,8 @@ pub fn message(to: &Target<'_>, content: &Bytes) -> Vec<Need> {
     let mut needs = match to {
         Target::Client(name) => vec![on(Send, Client, name)],
         Target::Clients(names) => names.iter().map(|name| on(Send, Client, name)).collect(),
+        Target::Exchange(name) => Envelope::of(content).keys().filter_map(|key| publish(name, key)).collect(),
+        Target::Queue(name) if is_reply_queue(name) => vec![],
         Target::Queue(name) => vec![on(Send, Queue, name)],
         Target::Job(job) => {
             let others = job.depends_on().iter().chain(&job.awaited_by).map(|other| Need::Jobs(other.queue.clone()));
@@ -173,7 +181,8 @@ pub fn attach(attach: &Attach<'_>, content: &Bytes) -> Vec<Need> {
     let name = attach.name;
     match &attach.source {
         ConsumerSource::Inbox { .. } => vec![on(Consume, Client, name)],
-        ConsumerSource::Queue { .. } => vec![on(Consume, Queue, name)],
+        ConsumerSource::Bound { .. } if is_reply_queue(name) => vec![],
+        ConsumerSource::Queue { .. } | ConsumerSource::Bound { .. } => vec![on(Consume, Queue, name)],
         ConsumerSource::Cursor { .. } => vec![on(Subscribe, Topic, name)],
         ConsumerSource::Session { expiry_ms, will, .. } => {
             let mut needs = match expiry_ms {
@@ -298,6 +307,58 @@ pub fn operation(operation: &Operation) -> Vec<Need> {
             vec![Need::ClusterAdmin]
         }
         Operation::Access(change) => vec![access_change(change)],
+        Operation::Routing { connection, change } => routing_change(*connection, change),
+    }
+}
+
+/// What it takes to publish to an exchange. For the default exchange, the key names a queue.
+pub(crate) fn publish(exchange: &str, key: &str) -> Option<Need> {
+    match exchange {
+        "" => (Name::is_valid(key) && !is_reply_queue(key)).then(|| on(Send, Queue, key)),
+        _ => Some(on(Publish, Exchange, exchange)),
+    }
+}
+
+/// What it takes to add, keep or remove a binding.
+pub(crate) fn bind(source: &str, target: &BindingTarget) -> Vec<Need> {
+    let on_target = match target {
+        BindingTarget::Queue(queue) => Need::Jobs(queue.clone()),
+        BindingTarget::Exchange(exchange) => on(Publish, Exchange, exchange),
+    };
+    vec![on(Subscribe, Exchange, source), on_target]
+}
+
+fn queue_arguments(queue: &str, arguments: &Arguments) -> Vec<Need> {
+    let text = |name: &str| arguments.get(name).and_then(Value::as_text);
+    let (exchange, key) = (text("x-dead-letter-exchange"), text("x-dead-letter-routing-key"));
+    let mut needs = vec![on(Manage, Queue, queue)];
+    needs.extend(exchange.or(key).map(|_| on(Consume, Queue, queue)));
+    needs.extend(exchange.and_then(|exchange| publish(exchange, key.unwrap_or_default())));
+    needs
+}
+
+fn routing_change(connection: Option<ConnectionId>, change: &RoutingChange) -> Vec<Need> {
+    use RoutingChange::*;
+    let is_reply = |queue: &str| connection.is_some() && is_reply_queue(queue);
+    match change {
+        OpenConnection { .. } => vec![Need::Server],
+        CloseConnection(id) => Vec::from_iter((connection != Some(*id)).then_some(Need::Admin)),
+        CancelConsumer(_) => Vec::from_iter(connection.is_none().then_some(Need::Admin)),
+        DeclareExchange { name, declaration } => {
+            let onward =
+                declaration.alternate.iter().flat_map(|to| [Some(on(Subscribe, Exchange, name)), publish(to, "")]);
+            [on(Manage, Exchange, name)].into_iter().chain(onward.flatten()).collect()
+        }
+        DeleteExchange { name, .. } => vec![on(Manage, Exchange, name)],
+        Bind(binding) | Unbind(binding) => bind(&binding.source, &binding.target),
+        DeclareQueue { name, declaration } => {
+            let is_plain = declaration.exclusive && !declaration.arguments.contains_key("x-dead-letter-exchange");
+            if is_reply(name) && is_plain { vec![] } else { queue_arguments(name, &declaration.arguments) }
+        }
+        OverrideArguments { name, overrides } => queue_arguments(name, overrides),
+        TouchQueue(name) | PurgeQueue(name) | DeleteQueue { name, .. } if is_reply(name) => vec![],
+        TouchQueue(name) => vec![Need::Any(Queue, name.clone())],
+        PurgeQueue(name) | DeleteQueue { name, .. } => vec![on(Manage, Queue, name)],
     }
 }
 
@@ -337,6 +398,13 @@ pub fn query(query: &Query) -> Vec<Need> {
         }
         Query::Subscriptions { of, .. } => vec![on_address(Monitor, of)],
         Query::Scheduled { to, .. } => to.iter().map(|to| on_address(Consume, to)).collect(),
+        Query::Routing(query) => match &**query {
+            RoutingQuery::Exchange(name) => vec![Need::Any(Exchange, name.clone())],
+            RoutingQuery::Queue(name) if is_reply_queue(name) => vec![],
+            RoutingQuery::Queue(name) => vec![Need::Any(Queue, name.clone())],
+            RoutingQuery::IsBound(binding) => bind(&binding.source, &binding.target),
+            RoutingQuery::Exchanges { .. } | RoutingQuery::Bindings { .. } | RoutingQuery::Connections { .. } => vec![],
+        },
         Query::Usage(_) => vec![],
         Query::Totals | Query::Quotas => vec![Need::MonitorCluster],
         Query::History { subject, .. } => match subject {

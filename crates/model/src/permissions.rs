@@ -8,6 +8,7 @@ use restante_proto::internal::{ANONYMOUS, requester_of};
 use restante_proto::mqtt_topic::{bridge_of, respell};
 use restante_proto::permission::{Action, Kind, Permission};
 use restante_proto::queue::{default_dead_letter_queue, kept_prefix};
+use restante_proto::routing::{BindingTarget, is_reply_queue};
 use restante_proto::session::{Source, client_id_of, group_filter, is_assigned_name, is_private_to, private_name};
 use restante_proto::sharing::WhenFull;
 use restante_proto::topic::{Spelling, escape_level};
@@ -15,7 +16,7 @@ use restante_proto::{ErrorCode, Name, NamespaceId};
 
 use crate::filters::{overlap, with_parent};
 use crate::state::{ensure, malformed, valid_name};
-use crate::{Destination, Model, Need, Owner, Role, Subscribed, Table, covers};
+use crate::{Destination, Model, Need, Owner, Role, Subscribed, Table, covers, needs};
 
 /// One permission of a role.
 #[derive(Debug, Clone)]
@@ -39,7 +40,10 @@ impl Grant {
         let rule = permission.to_string().split_once(':').and_then(|(head, pattern)| {
             let has = |word: &str| head.split(' ').any(|it| it == word);
             let action = Action::ALL.into_iter().find(|it| has(it.name()))?;
-            let kind = [Kind::Client, Kind::Queue].into_iter().find(|it| has(it.name())).unwrap_or(Kind::Topic);
+            let kind = [Kind::Client, Kind::Queue, Kind::Exchange]
+                .into_iter()
+                .find(|it| has(it.name()))
+                .unwrap_or(Kind::Topic);
             let words = Words { fallback: has("fallback"), deny: has("deny"), mqtt: has("mqtt") };
             Some((action, kind, words, pattern.to_owned()))
         });
@@ -167,15 +171,18 @@ const BUILT_IN_ROLES: [(&str, &[&str]); 3] = [
             "send client:*",
             "send queue:*",
             "publish topic:>",
+            "publish exchange:*",
             "consume client:*",
             "consume queue:*",
             "subscribe topic:>",
+            "subscribe exchange:*",
             "manage client:*",
             "manage queue:*",
             "manage topic:>",
+            "manage exchange:*",
         ],
     ),
-    ("monitor", &["monitor cluster", "monitor client:*", "monitor queue:*", "monitor topic:>"]),
+    ("monitor", &["monitor cluster", "monitor client:*", "monitor queue:*", "monitor topic:>", "monitor exchange:*"]),
 ];
 
 pub(crate) fn built_in_roles() -> Table<Name, Vec<Grant>> {
@@ -361,6 +368,7 @@ impl Model {
             Need::Jobs(queue) => {
                 [Action::Send, Action::Consume].into_iter().any(|it| self.permits(actor, it, Kind::Queue, queue))
             }
+            Need::Any(kind, name) => Action::ALL.into_iter().any(|it| self.permits(actor, it, *kind, name)),
             Need::SubscribeWithin(filter) => self.may_subscribe_within(actor, session, filter),
             &Need::OnAll(action, kind) => self.has_rule(actor, &Rule::plain(action, kind, "", true)),
             Need::Sender(name) => self.may_send_as(actor, name),
@@ -385,6 +393,7 @@ impl Model {
                 .is_none_or(|inbox| is_assigned_name(&inbox.name) || on_client(Action::Consume, &inbox.name)),
             Need::Consumer(id) => {
                 let queue = self.own_consumer(&owner, *id).and_then(|it| self.destinations.get(&it.queue.id));
+                let queue = queue.filter(|it| !is_reply_queue(&it.name));
                 queue.is_none_or(|queue| self.permits_in(actor, session, Action::Consume, Kind::Queue, &queue.name))
             }
             Need::Cursor(topic, name) => {
@@ -440,6 +449,22 @@ impl Model {
 
     fn may_send_as(&self, actor: &Actor, name: &str) -> bool {
         name == ANONYMOUS || self.permits(actor, Action::Manage, Kind::Client, name)
+    }
+
+    /// Whether the actor may add a binding, and whether one that it owns is in effect.
+    pub fn may_bind(&self, actor: &Actor, source: &str, target: &BindingTarget) -> bool {
+        needs::bind(source, target).iter().all(|need| self.meets(actor, need))
+    }
+
+    /// Whether the actor may publish to an exchange with this routing key.
+    pub fn may_publish(&self, actor: &Actor, exchange: &str, key: &str) -> bool {
+        needs::publish(exchange, key).is_none_or(|need| self.meets(actor, &need))
+    }
+
+    /// Whether listings show a binding to the actor.
+    pub fn may_see_binding(&self, actor: &Actor, source: &str, target: &BindingTarget) -> bool {
+        self.permits(actor, Action::Monitor, Kind::Exchange, source)
+            && self.permits(actor, Action::Monitor, target.kind(), target.name())
     }
 
     /// Whether listings show a destination to the actor.

@@ -532,6 +532,9 @@ pub enum SendFailure {
     /// A temporary condition such as [`ErrorCode::DiskFull`]. Retry later or on another server.
     #[error(transparent)]
     Unavailable(ErrorCode),
+    /// The producer of a [connection](crate::routing) has met a quota or a full queue. It resends from this sequence on.
+    #[error(transparent)]
+    Blocked(crate::SendRejection),
 }
 
 /// The metadata of a delivered message.

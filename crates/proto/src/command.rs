@@ -19,6 +19,7 @@ use super::operation::Operation;
 use super::queue::{PrefetchChange, Settlement, Tags};
 use super::release::{Release, split_marker};
 use super::retention::TieredObject;
+use super::routing::ConnectionId;
 use super::run::{SendGroup, deserialize_groups};
 use super::schedule::ScheduleStep;
 use super::session::SessionChange;
@@ -189,6 +190,9 @@ pub enum Command<'a> {
         lease_ms: Option<u64>,
         /// How listings show the consumer.
         label: ConsumerLabel,
+        /// An open connection of the caller. The leases then last as those of a [`ConsumerSource::Bound`] do.
+        #[serde(default, with = "crate::release::v0_3")]
+        connection: Option<ConnectionId>,
     },
     /// Acks, nacks or extends leases. A lease that has ended is left as it is, so a retry changes nothing. The reply
     /// has the resulting status of each tag.

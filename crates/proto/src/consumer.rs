@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::Command;
 use crate::retention::{Bookmark, Start};
+use crate::routing::ConnectionId;
 use crate::session::{SessionState, Will};
 use crate::types::{Epoch, ErrorCode, Id, Name, Offset, RegistrationId, RequestId};
 
@@ -116,6 +117,17 @@ pub enum ConsumerSource {
         expiry_ms: Option<u64>,
         /// What to publish when the connection ends.
         will: Option<Box<Will>>,
+    },
+    /// Like [`Self::Queue`], but the leases have no deadline. They last until the consumer detaches or its connection ends.
+    Bound {
+        /// An open connection of the caller.
+        connection: ConnectionId,
+        /// Whether it must be the queue's only consumer.
+        is_exclusive: bool,
+        /// It is given messages only while no consumer with a higher priority can take them.
+        priority: i32,
+        /// How listings show the consumer.
+        label: ConsumerLabel,
     },
 }
 

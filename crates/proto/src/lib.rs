@@ -13,6 +13,7 @@
 //! * [`queue`]: queue settings, leases, acks and nacks.
 //! * [`job`] and [`schedule`]: the state and result of a job, and recurring messages.
 //! * [`declaration`]: the releases of applications, which declare queue settings and schedules.
+//! * [`routing`]: the exchanges, bindings, declared queues and connections of AMQP.
 //! * [`retention`]: retained topics and the places from which they are read.
 //! * [`operation`] and [`query`]: the changes and the reads that are requested once and answered once.
 //! * [`overview`] and [`history`]: sorted listings, and the rates, backlog and latency of the last hour.
@@ -62,6 +63,7 @@ pub mod quota;
 pub mod records;
 pub mod release;
 pub mod retention;
+pub mod routing;
 pub mod run;
 #[doc(hidden)]
 pub mod samples;

@@ -75,7 +75,11 @@ pub const FANOUT_PER_USER_MAX: usize = FANOUT_MAX / 4;
 /// Maximum total fan-out of one log entry below feature level 3, which has a work budget instead. Further sends fail with
 /// `ErrorCode::Busy` and must be retried. Plain sends to one client do not count.
 pub const FANOUT_ENTRY_MAX: usize = 2 * FANOUT_MAX;
-/// Maximum number of topics in a shard.
+/// Maximum number of bindings in a shard.
+pub const BINDINGS_MAX: u64 = 1 << 20;
+/// Maximum number of bindings, words of patterns, arguments and permissions that are examined to route one message.
+pub const ROUTE_UNITS_MAX: u64 = 4 * FANOUT_MAX as u64;
+/// Maximum number of topics and exchanges in a shard.
 pub const TOPICS_MAX: u64 = 65_536;
 /// Maximum number of levels in a topic name.
 pub const TOPIC_LEVELS_MAX: usize = 128;
@@ -112,6 +116,8 @@ pub const SCHEDULED_MAX: u32 = 16_384;
 /// A due publish that exceeds a subscriber's share is tried again after as long as it is overdue, within these bounds in
 /// milliseconds. So is a declined job that its queue cannot keep from a consumer, and one that cannot be dead-lettered yet.
 pub const POSTPONE_MS: (u64, u64) = (1000, 60_000);
+/// The shortest and the longest wait before a dead letter is offered to a full queue again, in milliseconds.
+pub const DEAD_LETTER_RETRY_MS: (u64, u64) = (10, 1000);
 /// Maximum number of reply inboxes in the cluster. They do not count against the client quota.
 pub const REPLY_INBOXES_MAX: u64 = 65_536;
 /// Maximum number of reply inboxes per requester name: one per open requester or waiting HTTP request.
@@ -127,6 +133,8 @@ pub const RETAINED_MESSAGES_MAX: u32 = 100_000;
 pub const ANONYMOUS_PRODUCERS_MAX: u32 = 65_536;
 /// Maximum number of queues that can be created. Dead-letter queues that are created on demand may exceed it by 1/16.
 pub const QUEUES_MAX: u64 = 1 << 20;
+/// Maximum number of exclusive queues of one AMQP connection.
+pub const EXCLUSIVE_QUEUES_MAX: usize = 16_384;
 /// Maximum number of queue consumers in a shard. A sessionless receive counts as one while it holds leases.
 pub const CONSUMERS_MAX: u64 = 65_536;
 /// Maximum number of leased messages per queue.
@@ -501,6 +509,19 @@ pub const RESERVED_ACCESS_BYTES: u64 = 16 * 1024;
 pub const RESERVED_RESULTS: u64 = 65_536;
 /// Maximum number of accounts, or of their objects, in one page.
 pub const ACCOUNTS_PER_PAGE_MAX: usize = 256;
+
+/// Maximum encoded size of the headers of a message to an exchange, in bytes. What exceeds [`HEADERS_BYTES_MAX`] counts as payload.
+pub const ROUTED_HEADERS_BYTES_MAX: usize = 192 << 10;
+/// Maximum size of a routing key or a binding key, in bytes.
+pub const ROUTING_KEY_BYTES_MAX: usize = 255;
+/// Maximum number of arguments of a queue or a binding.
+pub const ARGUMENTS_MAX: usize = 64;
+/// Maximum [size](crate::routing::arguments::bytes) of those arguments together, in bytes.
+pub const ARGUMENT_TABLE_BYTES_MAX: usize = 4 << 10;
+/// Maximum `x-message-ttl` and `x-expires`, in milliseconds: ten years, as in RabbitMQ.
+pub const ARGUMENT_MS_MAX: u64 = 315_360_000_000;
+/// Maximum number of entries in a message's `x-death`.
+pub const DEATHS_MAX: usize = 64;
 
 const _: () = {
     assert!(CLIENT_FRAME_BYTES_MAX + 4096 < ENTRY_BYTES_MAX, "the largest send must fit an entry");

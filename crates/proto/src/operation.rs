@@ -22,6 +22,7 @@ use crate::queue::{LeaseStatus, Nack, QueueSetting, RetrySetting};
 use crate::quota::ClusterQuota;
 use crate::release::v0_3;
 use crate::retention::{Bookmark, OpenCursor, Retention, Start};
+use crate::routing::{ConnectionId, RoutingChange, RoutingError, RoutingOutcome, is_reply_queue};
 use crate::schedule::Schedule;
 use crate::session::{ASSIGNED_PREFIX, is_assigned_name};
 use crate::sharing::{Address, InboxSettings, WhenFull, is_filter};
@@ -315,6 +316,13 @@ pub enum Operation {
         /// The time in milliseconds: 1 to [`limits::PAUSE_MS_MAX`].
         duration_ms: u64,
     },
+    /// Changes exchanges, bindings, declared queues or connections. Returns [`Outcome::Routing`].
+    Routing {
+        /// The caller's open connection, or `None` for an operator, who may also bind, purge and delete an exclusive queue.
+        connection: Option<ConnectionId>,
+        /// The change.
+        change: Box<RoutingChange>,
+    },
 }
 
 /// A change to the cluster's servers.
@@ -421,6 +429,8 @@ pub enum Outcome {
         /// Number of jobs that are unknown or in another state, that have failed for their dependencies, or whose queue is full.
         skipped: u32,
     },
+    /// The result of an [`Operation::Routing`].
+    Routing(RoutingOutcome),
 }
 
 /// How a server admits an operation while sends wait under backpressure.
@@ -517,6 +527,7 @@ impl Operation {
                 checker.require(Need::ClusterAdmin)
             }
             Self::Access(change) => check_access_change(checker, change),
+            Self::Routing { connection, change } => change.authorize(*connection, checker),
         }
     }
 
@@ -539,6 +550,9 @@ impl Operation {
             | Self::Membership(MembershipChange::AddServer { server, .. }) => {
                 NameKind::Server.check(server).map_err(malformed)
             }
+            // Reply queues need no permissions, which is safe only for exclusive queues.
+            Self::CreateQueue { queue, .. } if is_reply_queue(queue) => Err(RoutingError::ReservedName.into()),
+            Self::Routing { change, .. } => change.validate(),
             Self::CreateQueue { settings, .. } | Self::UpdateQueue { settings, .. } => {
                 validate_settings(settings.len())
             }
@@ -634,6 +648,7 @@ impl Operation {
             Self::ChangeJobs(change) if matches!(change.action, JobAction::Cancel | JobAction::Delete) => {
                 Admission::Overtakes
             }
+            Self::Routing { change, .. } => change.admission(),
             _ => Admission::Waits,
         }
     }
@@ -643,7 +658,7 @@ impl Operation {
         matches!(
             self,
             Self::Register { .. } | Self::Deregister { .. } | Self::EndSession { .. } | Self::CreateQueue { .. }
-        )
+        ) || matches!(self, Self::Routing { change, .. } if matches!(**change, RoutingChange::DeclareQueue { .. }))
     }
 
     /// Whether the result is stored in the request table. The exceptions do no harm if they are repeated at any later
@@ -659,6 +674,13 @@ impl Operation {
             | Self::TakeDigest
             | Self::Resume
             | Self::Access(AccessChange::InstallAdminToken { .. }) => false,
+            Self::Routing { change, .. } => !matches!(
+                **change,
+                RoutingChange::OpenConnection { .. }
+                    | RoutingChange::CloseConnection(_)
+                    | RoutingChange::CancelConsumer(_)
+                    | RoutingChange::TouchQueue(_)
+            ),
             _ => true,
         }
     }

@@ -5,14 +5,14 @@
 //!
 //! | kind | pattern |
 //! |---|---|
-//! | `client`, `queue` | a name, or a prefix followed by `*` |
+//! | `client`, `queue`, `exchange` | a name, or a prefix followed by `*` |
 //! | `topic` | a topic filter, such as `orders.*.eu` or `orders.>` |
 //! | `mqtt` | topics, by an MQTT filter with MQTT's rules, such as `orders/#` |
 //!
 //! `${user}` in a pattern stands for the user's name. It must be a whole level of a topic, or a whole segment between
 //! the slashes of another name. The separator is escaped in the user's name, so the names of two users never overlap.
 //!
-//! `publish` and `subscribe` may follow `deny`, which overrides grants, and `fallback` or `fallback deny`, which apply only where no
+//! `publish` and `subscribe` on topics may follow `deny`, which overrides grants, and `fallback` or `fallback deny`, which apply only where no
 //! other permission does. In their patterns, `${client_id}` stands for the id of an MQTT client.
 
 mod delivery;
@@ -46,11 +46,11 @@ const CLIENT_ID: &str = "${client_id}";
 pub enum Action {
     /// Send to a client's inbox or to a queue.
     Send,
-    /// Publish to a topic.
+    /// Publish to a topic or an exchange.
     Publish,
     /// Receive, peek at and ack the messages of an inbox or a queue.
     Consume,
-    /// Subscribe to a topic, and read its retained messages.
+    /// Subscribe to a topic, and read its retained messages. For an exchange, bind from it.
     Subscribe,
     /// Create, change, purge and delete. For a client, also send under its name.
     Manage,
@@ -78,8 +78,8 @@ impl Action {
     pub fn kinds(self) -> &'static [Kind] {
         match self {
             Self::Send | Self::Consume => &[Kind::Client, Kind::Queue],
-            Self::Publish | Self::Subscribe => &[Kind::Topic],
-            Self::Manage | Self::Monitor => &[Kind::Client, Kind::Queue, Kind::Topic],
+            Self::Publish | Self::Subscribe => &[Kind::Topic, Kind::Exchange],
+            Self::Manage | Self::Monitor => &[Kind::Client, Kind::Queue, Kind::Topic, Kind::Exchange],
         }
     }
 
@@ -97,6 +97,8 @@ pub enum Kind {
     Queue,
     /// A topic.
     Topic,
+    /// An exchange.
+    Exchange,
 }
 
 impl Kind {
@@ -106,6 +108,7 @@ impl Kind {
             Self::Client => "client",
             Self::Queue => "queue",
             Self::Topic => "topic",
+            Self::Exchange => "exchange",
         }
     }
 }
@@ -217,7 +220,8 @@ impl fmt::Display for Permission {
 
 /// What to do about the lack of `permission`. `show` and `grant` name the requests that show and add permissions.
 pub fn denial_advice(permission: &str, show: &str, grant: &str) -> String {
-    if permission.starts_with("publish ") || permission.starts_with("subscribe ") {
+    let rest = permission.strip_prefix("publish ").or_else(|| permission.strip_prefix("subscribe "));
+    if rest.is_some_and(|rest| !rest.starts_with("exchange:")) {
         format!(
             "if {show} shows a matching deny, an administrator must revoke that, and can otherwise add the permission with {grant}"
         )
@@ -261,12 +265,12 @@ fn parse_rule(text: &str) -> Result<Rule, &'static str> {
     let action = (Action::ALL.into_iter().find(|known| known.name() == action))
         .ok_or("the actions are send, publish, consume, subscribe, manage and monitor")?;
     let form = Form { is_fallback, is_deny, is_mqtt: kind == "mqtt", has_client_id: pattern.contains(CLIENT_ID) };
-    if form != Form::default() && !matches!(action, Action::Publish | Action::Subscribe) {
-        return Err("only publish and subscribe can have deny, fallback, mqtt: or ${client_id}");
+    if form != Form::default() && (kind == "exchange" || !matches!(action, Action::Publish | Action::Subscribe)) {
+        return Err("only publish and subscribe can have deny, fallback, mqtt: or ${client_id}, and only on topics");
     }
     let kind = *action.kinds().iter().find(|known| form.is_mqtt || known.name() == kind).ok_or(
-        "send and consume apply to `client` and `queue`, publish and subscribe to `topic`, and manage and monitor to \
-         all three",
+        "send and consume apply to `client` and `queue`, publish and subscribe to `topic` and `exchange`, and manage and \
+         monitor to all four",
     )?;
     let prefix = pattern.strip_suffix('*').filter(|_| kind != Kind::Topic);
     let stem = prefix.unwrap_or(pattern);
@@ -289,13 +293,13 @@ fn parse_rule(text: &str) -> Result<Rule, &'static str> {
         Kind::Topic if !topic::is_filter(pattern) => {
             "in a topic pattern, * is a whole level and > the whole last level"
         }
-        Kind::Client | Kind::Queue if stem.contains('*') || stem == ">" || stem.ends_with(".>") => {
-            "the only wildcard for clients and queues is a * at the end, as in jobs.*"
+        Kind::Client | Kind::Queue | Kind::Exchange if stem.contains('*') || stem == ">" || stem.ends_with(".>") => {
+            "the only wildcard for clients, queues and exchanges is a * at the end, as in jobs.*"
         }
         Kind::Topic if !is_delimited('.') => {
             "a placeholder must be a whole level, as in devices.${user}.>, or it could match the topics of another user"
         }
-        Kind::Client | Kind::Queue if !is_delimited('/') => {
+        Kind::Client | Kind::Queue | Kind::Exchange if !is_delimited('/') => {
             "only a slash may be next to ${user}, as in ${user}/* or jobs/${user}. Other characters occur in user \
              names: ${user}.* would give john the names of john.smith"
         }
@@ -305,7 +309,7 @@ fn parse_rule(text: &str) -> Result<Rule, &'static str> {
 
 impl Permission {
     /// The release that added its words. The schema tests cannot see into the text, so this match has no wildcard.
-    fn since(&self) -> Release {
+    pub fn since(&self) -> Release {
         use Action::{Consume, Manage, Monitor, Publish, Send, Subscribe};
         match self {
             Self::Admin
@@ -321,7 +325,7 @@ impl Permission {
             | Self::SilenceDenials
             | Self::Rule(Rule {
                 action: Send | Publish | Consume | Subscribe | Manage | Monitor,
-                kind: Kind::Client | Kind::Queue | Kind::Topic,
+                kind: Kind::Client | Kind::Queue | Kind::Topic | Kind::Exchange,
                 ..
             }) => Release::V0_3,
         }
@@ -572,6 +576,8 @@ pub enum Need<'a> {
     SubscribeWithin(&'a str),
     /// `send` or `consume` on a queue.
     Jobs(&'a str),
+    /// Any permission on a queue or an exchange. A denial names `monitor`.
+    Any(Kind, &'a str),
     /// A permission on all clients.
     OnAllClients(Action),
     /// A permission on all queues.

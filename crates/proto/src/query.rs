@@ -17,6 +17,7 @@ use crate::job::statistics::TaskStats;
 use crate::overview::{Overview, OverviewQuery};
 use crate::queue::{QueueSettings, RetryPolicy};
 use crate::retention::{Bookmark, OpenCursor, Retention, Start};
+use crate::routing::{RoutingAnswer, RoutingQuery};
 use crate::schedule::ScheduleInfo;
 use crate::sharing::{Address, InboxSettings, WhenFull};
 use crate::time::Timestamp;
@@ -238,6 +239,8 @@ pub enum Query {
     },
     /// Reads the statistics of a queue's tasks.
     Tasks(Name),
+    /// Reads exchanges, bindings, declared queues or connections.
+    Routing(Box<RoutingQuery>),
 }
 
 /// The answer to a [`Query`]. Messages, if it has any, accompany it as a list of runs.
@@ -352,6 +355,8 @@ pub enum Answer {
     Dependencies(Page<Dependency>),
     /// The tasks, in name order.
     Tasks(Vec<TaskStats>),
+    /// Exchanges, bindings, declared queues or connections.
+    Routing(Box<RoutingAnswer>),
 }
 
 /// An MQTT session.

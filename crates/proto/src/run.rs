@@ -19,7 +19,7 @@ pub struct KeyHash(#[serde(with = "postcard::fixint::le")] pub u128);
 /// Consecutive messages of a run that have one destination, and the same options apart from their idempotency keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SendGroup<'a> {
-    /// One client, queue or topic.
+    /// One client, queue, topic or exchange.
     #[serde(borrow)]
     pub to: Target<'a>,
     /// Number of messages; at least 1.
@@ -87,7 +87,9 @@ impl<'a> RunBuilder<'a> {
     /// Adds a message with `content_bytes` bytes of content. Returns `false` if the run is full, or the message needs a
     /// command of its own. `options` may be `None` for the defaults, which is faster.
     pub fn try_push(&mut self, to: Target<'a>, options: Option<&SendOptions>, content_bytes: usize) -> bool {
-        let (Target::Client(name) | Target::Queue(name) | Target::Topic(name)) = to else { return false };
+        let (Target::Client(name) | Target::Queue(name) | Target::Topic(name) | Target::Exchange(name)) = to else {
+            return false;
+        };
         let key = options.and_then(|options| options.idempotency_key).map(KeyHash);
         let shared = options.map(|options| SendOptions { idempotency_key: None, ..*options });
         let shared = shared.filter(|options| *options != SendOptions::default());

@@ -130,6 +130,9 @@ pub enum Target<'a> {
     AckAndSend(Arc<AckAndSend>),
     /// A queue, for a job that is unique, waits for others or is awaited.
     Job(Arc<JobTarget>),
+    /// An exchange, which routes by the [headers](crate::routing::headers). The empty name is the default exchange.
+    /// The options may hold only a TTL, a priority, `mandatory` and an idempotency key.
+    Exchange(&'a str),
 }
 
 /// The recipients of a message. The owned form of [`Target`].
@@ -149,6 +152,8 @@ pub enum Recipients {
     AckAndSend(Arc<AckAndSend>),
     /// A queue, for a job that is unique, waits for others or is awaited.
     Job(Arc<JobTarget>),
+    /// An exchange, which routes by the [headers](crate::routing::headers). The empty name is the default exchange.
+    Exchange(String),
 }
 
 impl Recipients {
@@ -167,6 +172,7 @@ impl Recipients {
             Self::Queue(name) => Target::Queue(name),
             Self::AckAndSend(operation) => Target::AckAndSend(operation.clone()),
             Self::Job(job) => Target::Job(job.clone()),
+            Self::Exchange(name) => Target::Exchange(name),
         }
     }
 
@@ -181,6 +187,7 @@ impl Recipients {
             Self::Clients(names) => names.iter().map(|name| name.len() + 2).sum::<usize>() + 8,
             Self::Broadcast => 8,
             Self::Job(job) => job.bytes(),
+            Self::Exchange(name) => name.len() + 8,
         }
     }
 }
@@ -246,6 +253,11 @@ pub struct SendOptions {
 }
 
 impl SendOptions {
+    /// Whether a send to an exchange may have these options.
+    pub fn suits_exchange(&self) -> bool {
+        Self { ttl_ms: 0, priority: 0, mandatory: false, idempotency_key: None, ..*self } == Self::default()
+    }
+
     /// Whether the options need [`FeatureLevel::SESSIONS`](crate::FeatureLevel::SESSIONS).
     pub fn uses_sessions(&self) -> bool {
         self.last_value.is_some() || self.packet_id.is_some()

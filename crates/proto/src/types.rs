@@ -613,6 +613,15 @@ pub enum SendRejection {
         /// What is wrong.
         problem: crate::job::dependencies::BadRelation,
     },
+    /// The exchange did not exist when the send was applied.
+    #[error("the exchange does not exist; create it with `restante exchange declare`")]
+    NoSuchExchange,
+    /// Only other exchanges may pass messages to the exchange.
+    #[error("the exchange is internal; publish to an exchange that is bound to it")]
+    InternalExchange,
+    /// The queue has reached its declared length limit, and rejects publishes. Only the producer of a connection gets this.
+    #[error("the queue has reached its x-max-length or x-max-length-bytes; consume its messages")]
+    LengthLimit,
 }
 
 /// A payload that exceeds a server's limit.
@@ -1029,6 +1038,9 @@ pub enum ErrorCode {
     /// The release of an application is unknown, or belongs to another user.
     #[error("the release does not exist; list them with `restante release list`")]
     NoSuchRelease,
+    /// The request breaks a rule of exchanges, bindings, declared queues or connections.
+    #[error("{0}")]
+    Routing(Box<crate::routing::RoutingError>),
 }
 
 /// The kinds of object that access control consists of.

@@ -10,6 +10,8 @@ use restante_proto::consumer::{Attach, ConsumerSource};
 use restante_proto::history::Subject;
 use restante_proto::permission::{Action, Authorizer, Kind, Need, check_subscription, not_for_clients, on_address};
 use restante_proto::query::Query;
+use restante_proto::routing::headers::Envelope;
+use restante_proto::routing::{check_publish, is_reply_queue};
 use restante_proto::session::{SessionChange, Source, is_assigned_name, is_private_name, plain_filters};
 use restante_proto::sharing::{Delivered, Recipients, Target, WhenFull};
 use restante_proto::{ErrorCode, Name, ProducerId, Sequence};
@@ -98,6 +100,11 @@ fn check_command(checker: &mut Checker<'_>, command: &Command<'_>, content: &[u8
         Command::SendBatch { producer, groups, sizes, .. } => {
             checker.require(Need::Producer(*producer))?;
             groups.iter().try_for_each(|group| check_send(checker, &group.to, &[]))?;
+            if groups.iter().any(|group| group.to == Target::Exchange("")) {
+                // The routing keys of each message name its queues.
+                let sends = command.single_sends(content);
+                return sends.iter().try_for_each(|send| check_send(checker, &send.to, send.content));
+            }
             checker.check_reply_addresses(sizes.iter().copied(), content)
         }
         Command::Receive { queue, .. } => checker.require(Need::On(Action::Consume, Kind::Queue, queue)),
@@ -131,7 +138,11 @@ fn check_attach(checker: &mut Checker<'_>, attach: &Attach<'_>, content: &[u8]) 
     let name = attach.name;
     match &attach.source {
         ConsumerSource::Inbox { .. } => checker.require(Need::On(Action::Consume, Kind::Client, name)),
-        ConsumerSource::Queue { .. } => checker.require(Need::On(Action::Consume, Kind::Queue, name)),
+        // The state machine keeps a reply queue to its connection.
+        ConsumerSource::Bound { .. } if is_reply_queue(name) => Ok(()),
+        ConsumerSource::Queue { .. } | ConsumerSource::Bound { .. } => {
+            checker.require(Need::On(Action::Consume, Kind::Queue, name))
+        }
         ConsumerSource::Cursor { .. } => checker.require(Need::On(Action::Subscribe, Kind::Topic, name)),
         ConsumerSource::Session { expiry_ms, will, .. } => {
             // A session that is new or private, and ends with its connection, gives access to nothing that others own.
@@ -189,6 +200,10 @@ fn check_send(checker: &mut Checker<'_>, to: &Target<'_>, content: &[u8]) -> Res
             names.iter().try_for_each(|name| checker.require(Need::On(Action::Send, Kind::Client, name)))?
         }
         Target::Broadcast => checker.require(Need::OnAllClients(Action::Send))?,
+        // The random name of a reply queue is the right to send to it.
+        Target::Queue(queue) if is_reply_queue(queue) => {}
+        Target::Exchange("") => Envelope::of(content).keys().try_for_each(|key| check_publish(checker, "", key))?,
+        Target::Exchange(exchange) => checker.require(Need::On(Action::Publish, Kind::Exchange, exchange))?,
         Target::Queue(queue) => checker.require(Need::On(Action::Send, Kind::Queue, queue))?,
         Target::Job(job) => {
             checker.require(Need::On(Action::Send, Kind::Queue, &job.queue))?;
@@ -227,6 +242,7 @@ fn check_query(checker: &mut Checker<'_>, query: &Query) -> Result<(), ErrorCode
         | Query::Releases { .. }
         | Query::JobQueues(_)
         | Query::Overview(_) => return Ok(()),
+        Query::Routing(query) => return query.authorize(checker),
         Query::Job { queue, .. } => Need::Jobs(queue),
         Query::JobDetails(job) | Query::Dependencies { job, .. } => Need::Jobs(&job.queue),
         Query::Jobs(search) => Need::On(Action::Consume, Kind::Queue, &search.queue),

@@ -3,6 +3,7 @@
 use restante_proto::command::Command;
 use restante_proto::job::search::JobAction;
 use restante_proto::operation::{MembershipChange, Operation};
+use restante_proto::routing::{RoutingChange, is_reply_queue};
 use restante_proto::{ErrorCode, Name, RequestId};
 
 use crate::api::access::Request;
@@ -113,6 +114,14 @@ pub(super) fn describe_administration(command: &Command<'_>) -> Option<String> {
         }
         Operation::DeleteQueue { queue } => format!("delete queue {queue}"),
         Operation::DeleteTopic { topic } => format!("delete topic {topic}"),
+        Operation::Routing { connection, change } => match &**change {
+            RoutingChange::PurgeQueue(name) => format!("purge queue {name}"),
+            RoutingChange::DeleteQueue { name, .. } if !is_reply_queue(name) => format!("delete queue {name}"),
+            RoutingChange::DeleteExchange { name, .. } => format!("delete exchange {name}"),
+            RoutingChange::OverrideArguments { name, .. } => format!("override the arguments of queue {name}"),
+            RoutingChange::CloseConnection(id) if *connection != Some(*id) => format!("close AMQP connection {id}"),
+            _ => return None,
+        },
         Operation::UpdateQuotas(changes) => {
             let values = changes.iter().map(|change| format!(" {}={}", change.flag(), change.flag_value()));
             format!("set the quotas:{}", values.collect::<String>())

@@ -10,9 +10,10 @@ use restante_proto::command::{REPLY_TO, RESPONSE_TOPIC};
 use restante_proto::internal::{ANONYMOUS, is_reply_name, requester_of};
 use restante_proto::mqtt_topic::{address_of, is_reserved};
 use restante_proto::permission::{Action, Authorizer, Grants, Kind, Need, Permission};
+use restante_proto::routing::{headers, is_reply_queue};
 use restante_proto::session::{is_assigned_name, is_private_to};
 use restante_proto::sharing::Address;
-use restante_proto::{ErrorCode, Id, Name, NamespaceId, frame};
+use restante_proto::{ErrorCode, Id, Name, NamespaceId};
 use restante_state::StateMachine;
 
 use crate::api::access::{Request, check_request};
@@ -53,6 +54,12 @@ impl Authorizer for Checker<'_> {
             Need::On(action, kind, name) => grants.require(action, kind, name),
             Need::Jobs(queue) if grants.allows(Action::Consume, Kind::Queue, queue) => Ok(()),
             Need::Jobs(queue) => grants.require(Action::Send, Kind::Queue, queue),
+            Need::Any(kind, name)
+                if [Action::Send, Action::Publish].iter().any(|it| grants.allows(*it, kind, name)) =>
+            {
+                Ok(())
+            }
+            Need::Any(kind, name) => grants.require(Action::Monitor, kind, name),
             Need::SubscribeWithin(filter) if grants.may_subscribe_within(filter) => Ok(()),
             Need::SubscribeWithin(filter) => grants.require(Action::Subscribe, Kind::Topic, filter),
             Need::OnAllClients(action) | Need::OnAllQueues(action) => {
@@ -83,7 +90,9 @@ impl Authorizer for Checker<'_> {
                 let principal = self.caller.author().principal();
                 let name =
                     |state: &StateMachine| state.queue_consumer(id).filter(|it| it.principal == principal)?.queue_name;
-                self.require_on_id(id, name, |name| grants.require(Action::Consume, Kind::Queue, name))
+                self.require_on_id(id, name, |name| {
+                    if is_reply_queue(name) { Ok(()) } else { grants.require(Action::Consume, Kind::Queue, name) }
+                })
             }
             Need::Cursor { topic, .. } if grants.allows(Action::Manage, Kind::Topic, topic) => Ok(()),
             Need::Cursor { topic, name } => {
@@ -144,7 +153,7 @@ impl<'a> Checker<'a> {
         for size in sizes {
             // Most messages have no headers, which is encoded as one zero byte.
             if contents.get(start).is_some_and(|count| *count != 0) {
-                headers(&contents[start..]).try_for_each(|(name, value)| self.check_header(name, value))?;
+                headers::pairs(&contents[start..]).try_for_each(|(name, value)| self.check_header(name, value))?;
             }
             start += size as usize;
         }
@@ -259,14 +268,4 @@ impl<'a> Checker<'a> {
 /// has opened its session.
 fn unless_assigned(name: &str, check: impl FnOnce() -> Result<(), ErrorCode>) -> Result<(), ErrorCode> {
     if is_assigned_name(name) { Ok(()) } else { check() }
-}
-
-/// The names and values of the headers at the front of `content`.
-fn headers(content: &[u8]) -> impl Iterator<Item = (&str, &str)> {
-    let (count, mut rest) = frame::take::<u32>(content).unwrap_or_default();
-    (0..count).map_while(move |_| {
-        let header;
-        (header, rest) = frame::take::<(&str, &str)>(rest).ok()?;
-        Some(header)
-    })
 }

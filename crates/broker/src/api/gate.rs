@@ -128,7 +128,7 @@ fn may_succeed_later(command: &Command<'_>, code: &ErrorCode) -> bool {
 
 impl Session {
     /// Validates a command, and rejects one above the cluster's feature level, which would halt the state machine.
-    fn validate(&self, command: &Command<'_>, content: &[u8]) -> Result<(), ErrorCode> {
+    pub(super) fn validate(&self, command: &Command<'_>, content: &[u8]) -> Result<(), ErrorCode> {
         validate_command(command, content, self.node.replica.settings.max_payload)?;
         // The state machine would skip a malformed command without an answer. A plain send has nothing more to check.
         if !matches!(command, Command::Send { .. }) {
@@ -192,7 +192,7 @@ impl Session {
         tokio::select! {
             biased;
             Ok(()) = self.with_deadline(current) => return Ok(()),
-            _ = self.with_deadline(stopped) => {}
+            _ = self.with_deadline(stopped), if self.has_deadline => {}
         }
         Err(RequestError::Unavailable(registry.lock().unavailable.clone().unwrap_or(ErrorCode::NoLeader)))
     }
@@ -410,6 +410,7 @@ impl Session {
                 denial @ (ErrorCode::PermissionDenied { .. }
                 | ErrorCode::PayloadTooLarge(_)
                 | ErrorCode::InvalidSetting(_)
+                | ErrorCode::Routing(_)
                 | ErrorCode::FeatureLevel { .. }),
             ) => Ok(Some(denial)),
             Err(code)
@@ -512,7 +513,11 @@ impl Session {
     }
 
     /// Batches checked commands in order, as the namespace's rate, the session's window and capacity allow.
-    async fn admit_checked(&self, id: SessionId, mut rest: &[EncodedCommand<'_>]) -> Result<(), SubmitError> {
+    pub(super) async fn admit_checked(
+        &self,
+        id: SessionId,
+        mut rest: &[EncodedCommand<'_>],
+    ) -> Result<(), SubmitError> {
         while !rest.is_empty() {
             let count = self.node.registry.count_within_window(id, rest);
             if count == 0 {
@@ -777,6 +782,7 @@ mod tests {
                 max_bytes: 1,
                 lease_ms: None,
                 label: Default::default(),
+                connection: None,
             },
             Operation::Membership(MembershipChange::RemoveServer {
                 server: "b".parse().expect("a name"),

@@ -61,7 +61,7 @@ impl QueryResult {
 type Answered = Result<(Answer, Vec<PendingRun>), RequestError>;
 
 /// Answers a query, with a rejection in the inner result and a failure to read the checkpoint in the outer one.
-fn answer_from(
+pub(super) fn answer_from(
     state: &StateMachine,
     grants: &Grants,
     query: &Query,
@@ -188,11 +188,12 @@ impl Session {
             *user = grants.actor().subject.as_ref().filter(|_| !grants.is_admin()).map(|subject| subject.name.clone());
         }
         self.read_barrier(Request::Query(&query)).await?;
-        // Below this level the state records no attempts and no tasks, so these answers would be incomplete.
+        // Below this level the state records no attempts, tasks or exchanges, so these answers would be incomplete.
         if let Query::Jobs(_)
         | Query::JobDetails(_)
         | Query::JobQueues(_)
         | Query::Dependencies { .. }
+        | Query::Routing(_)
         | Query::Tasks(_) = query
         {
             self.node.replica.check_feature_level(FeatureLevel::V0_3).map_err(RequestError::Rejected)?;

@@ -26,8 +26,10 @@ pub(crate) fn validate_command(command: &Command<'_>, content: &[u8], max_payloa
             let list_bytes = if job.depends_on().is_empty() { 0 } else { job.bytes() };
             check_payload((content.len() + list_bytes).saturating_sub(limits::HEADERS_BYTES_MAX), max_payload)
         }
-        Command::SendWithOptions { to, .. } => {
-            validate_target(to).and_then(|()| validate_content(content, max_payload))
+        Command::SendWithOptions { to, .. } => validate_send(to, content, max_payload),
+        Command::SendBatch { sizes, .. } if sizes.iter().any(|size| *size as usize > limits::HEADERS_BYTES_MAX) => {
+            // The limit on the headers of such a message depends on its destination.
+            command.single_sends(content).iter().try_for_each(|send| validate_send(&send.to, send.content, max_payload))
         }
         Command::SendBatch { groups, sizes, .. } => {
             groups.iter().try_for_each(|group| validate_target(&group.to))?;
@@ -49,9 +51,18 @@ pub(crate) fn validate_command(command: &Command<'_>, content: &[u8], max_payloa
     }
 }
 
+fn validate_send(to: &Target<'_>, content: &[u8], max_payload: usize) -> Result<(), ErrorCode> {
+    validate_target(to)?;
+    let Target::Exchange(_) = to else { return validate_content(content, max_payload) };
+    // Larger headers count as payload, so that no content is larger than any other destination allows.
+    let header_bytes = measure_headers(content, limits::ROUTED_HEADERS_BYTES_MAX)?.min(limits::HEADERS_BYTES_MAX);
+    check_payload(content.len() - header_bytes, max_payload)
+}
+
 fn validate_target(to: &Target<'_>) -> Result<(), ErrorCode> {
     match to {
-        Target::Client(name) | Target::Queue(name) => validate_name(name),
+        Target::Exchange("") => Ok(()),
+        Target::Client(name) | Target::Queue(name) | Target::Exchange(name) => validate_name(name),
         Target::Topic(name) if name.len() <= limits::NAME_BYTES_MAX => validate_name(name),
         Target::Topic(name) => NameKind::Topic.check(name).map_err(|error| ErrorCode::Malformed(error.to_string())),
         Target::Clients(names) => names.iter().copied().try_for_each(validate_name),
@@ -84,12 +95,18 @@ fn validate_content(content: &[u8], max_payload: usize) -> Result<(), ErrorCode>
     if let [0, payload @ ..] = content {
         return check_payload(payload.len(), max_payload);
     }
-    // Limit how much is decoded: small encoded headers can expand greatly in memory.
-    let front = &content[..content.len().min(limits::HEADERS_BYTES_MAX)];
-    let (_, rest) = frame::take::<command::Headers>(front).map_err(|e| {
+    check_payload(content.len() - measure_headers(content, limits::HEADERS_BYTES_MAX)?, max_payload)
+}
+
+/// The encoded size of the headers of `content`, which must be well formed and have at most `max_bytes`.
+fn measure_headers(content: &[u8], max_bytes: usize) -> Result<usize, ErrorCode> {
+    let front = &content[..content.len().min(max_bytes)];
+    let rest = frame::take::<u32>(front).and_then(|(count, rest)| {
+        (0..count).try_fold(rest, |rest, _| frame::take::<(&str, &str)>(rest).map(|(_, rest)| rest))
+    });
+    rest.map(|rest| front.len() - rest.len()).map_err(|e| {
         ErrorCode::Malformed(format!("the headers are malformed ({e}) or larger than {} bytes", front.len()))
-    })?;
-    check_payload(content.len() - (front.len() - rest.len()), max_payload)
+    })
 }
 
 fn check_payload(bytes: usize, limit: usize) -> Result<(), ErrorCode> {

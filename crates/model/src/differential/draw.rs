@@ -246,7 +246,9 @@ impl Draw<'_> {
             return self.acl_permission();
         }
         let action = self.dice.pick(&Action::ALL);
-        let kind = self.dice.pick(action.kinds());
+        // Only histories with routing draw permissions on exchanges.
+        let is_drawn = |kind: &Kind| *kind != Kind::Exchange;
+        let kind = self.dice.pick(&Vec::from_iter(action.kinds().iter().copied().filter(is_drawn)));
         let pattern = self.dice.pick(match kind {
             Kind::Topic => &["a", "a.>", "a.*", "*", ">", "*.${user}", "${user}.>", "b.b%2Eb"],
             _ => &["*", "a*", "alice", "${user}", "${user}/*", "jobs", "jobs.dlq", "alice.inbox.dlq"],

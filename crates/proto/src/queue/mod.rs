@@ -11,6 +11,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 pub use self::settings::{QueueSetting, QueueSettings};
 use crate::limits;
+use crate::routing::Rerouted;
 use crate::sharing::Address;
 use crate::time::Timestamp;
 use crate::types::{ErrorCode, MessageId, Name, Tag};
@@ -392,6 +393,9 @@ pub struct History {
     /// Whether consumers have repeatedly died, or let the lease expire, while they worked on the message. A queue leases such a
     /// **suspect** only with other suspects, and a process with several consumers should run nothing else beside them.
     pub is_suspect: bool,
+    /// Set once the message has been dead-lettered to an exchange.
+    #[serde(default, with = "crate::release::v0_3")]
+    pub rerouted: Option<Box<Rerouted>>,
 }
 
 impl History {
@@ -399,6 +403,7 @@ impl History {
     pub fn bytes(&self) -> usize {
         let dead_letter = self.dead_letter.as_ref();
         48 + self.last_error.as_ref().map_or(0, String::len)
+            + self.rerouted.as_deref().map_or(0, Rerouted::bytes)
             + dead_letter.map_or(0, |dead| limits::NAME_BYTES_MAX + dead.error.as_ref().map_or(0, String::len))
     }
 }

@@ -49,13 +49,16 @@ impl Release {
             ("Settlement", "Renew") | ("Purpose", "Relay") => Self::V0_3,
             ("Operation", "TakeDigest" | "Resume") | ("Outcome", "DigestTaken") => Self::V0_3,
             ("CopyKind", "Replayed") => Self::V0_3,
-            ("Sweep", "EndedFilters") | ("Timer", "Listed") => Self::V0_3,
+            ("Sweep", "EndedFilters" | "DeletedLetters") | ("Timer", "Listed") => Self::V0_3,
             ("Target", "Job") | ("SendRejection", "Relation") | ("JobState", "waiting") => Self::V0_3,
             ("SendOutcome", "Merged" | "Replaced" | "Waiting") => Self::V0_3,
             ("QueueSetting", "GroupConcurrencyLimit" | "PrivateJobs") => Self::V0_3,
             ("Operation", "ChangeJobs" | "PauseQueue") | ("Outcome", "Changed") => Self::V0_3,
             ("Query" | "Answer", "Jobs" | "JobDetails" | "JobQueues" | "Dependencies" | "Tasks") => Self::V0_3,
             ("AccessChange", "ImportUser" | "ImportPassword") | ("AccessQuery", "HasPasswordHash") => Self::V0_3,
+            ("Operation" | "Outcome" | "Query" | "Answer" | "ErrorCode", "Routing") => Self::V0_3,
+            ("Target", "Exchange") | ("ConsumerSource", "Bound") | ("SendFailure", "Blocked") => Self::V0_3,
+            ("SendRejection", "NoSuchExchange" | "InternalExchange" | "LengthLimit") => Self::V0_3,
             _ => Self::V0_2,
         }
     }

@@ -159,7 +159,14 @@ mod replies {
     fn history(origin: &str, error: &str, count: u32) -> Box<History> {
         let (origin, error, at) = (Address::Queue(name(origin)), Some(error.to_owned()), Timestamp::MAX);
         let dead_letter = Some(DeadLetter { origin, attempts: count - 2, error: error.clone(), at });
-        Box::new(History { deliveries: count, attempts: count - 1, last_error: error, dead_letter, is_suspect: true })
+        Box::new(History {
+            deliveries: count,
+            attempts: count - 1,
+            last_error: error,
+            dead_letter,
+            is_suspect: true,
+            rerouted: None,
+        })
     }
 
     fn status() -> Status {
@@ -509,7 +516,7 @@ mod replies {
 
 mod send_failures {
     use super::*;
-    variants!(SendFailure: Gap, ProducerClosed, ContentMismatch, AlreadyConfirmed, TooManyInFlight, Unavailable);
+    variants!(SendFailure: Gap, ProducerClosed, ContentMismatch, AlreadyConfirmed, TooManyInFlight, Unavailable, Blocked);
 
     #[test]
     fn send_failures() {
@@ -521,6 +528,7 @@ mod send_failures {
             SendFailure::AlreadyConfirmed,
             SendFailure::TooManyInFlight { max_in_flight: 4096 },
             SendFailure::Unavailable(ErrorCode::DiskFull),
+            SendFailure::Blocked(SendRejection::QueueFull),
         ] {
             golden.value(variant(&value), &value);
         }
@@ -536,7 +544,8 @@ mod outcomes {
         use super::*;
         variants!(SendRejection: NoSuchClient, InboxFull, Recipients, NoSubscribers, TooManyInboxes, NoCapacityForReceipt,
             TooManyScheduled, NoSuchQueue, QueueFull, SubscriberFull, KeyReused, TooManyKeys, DeliveryEnded,
-            PermissionDenied, StorageQuota, TooManyLastValues, ShareExceeded, PayloadTooLarge, Relation);
+            PermissionDenied, StorageQuota, TooManyLastValues, ShareExceeded, PayloadTooLarge, Relation,
+            NoSuchExchange, InternalExchange, LengthLimit);
         pub const ALL: &[&str] = VARIANTS;
         pub fn name(value: SendRejection) -> &'static str {
             variant(&value)
@@ -578,6 +587,9 @@ mod outcomes {
             ShareExceeded { resource: Some(Resource::Topics), scope: LimitScope::User, limit: 300 }.into(),
             SendRejection::PayloadTooLarge(restante_proto::PayloadTooLarge { limit: 300 }),
             SendRejection::Relation { job: ID, problem: restante_proto::job::dependencies::BadRelation::Cycle },
+            SendRejection::NoSuchExchange,
+            SendRejection::InternalExchange,
+            SendRejection::LengthLimit,
         ] {
             all.push(rejections::name(error_code));
             let value = SendOutcome::Rejected(error_code);
@@ -603,7 +615,7 @@ mod error_codes {
         NoSuchCursor, CursorTaken, CursorMoved, TooManyCursors, Unauthenticated, PermissionDenied, PermissionsChanged,
         NotOwner, NotFound, AlreadyExists, InUse, TooMany, QuotaExceeded, TlsRequired, ShareExceeded, Unrecognized,
         PayloadTooLarge, NoSuchSession, NoLastValue, WrongJobState, NoSuchSchedule, NotSent, NoSuchKey,
-        StaleAttach, Tiered, ObjectStoreUnavailable, ObjectUnreadable, NoSuchRelease,
+        StaleAttach, Tiered, ObjectStoreUnavailable, ObjectUnreadable, NoSuchRelease, Routing,
     );
 
     #[test]
@@ -690,6 +702,7 @@ mod error_codes {
             ErrorCode::ObjectStoreUnavailable { reason: "timeout".into() },
             ErrorCode::ObjectUnreadable { reason: "missing".into() },
             ErrorCode::NoSuchRelease,
+            restante_proto::routing::RoutingError::InUse.into(),
         ] {
             golden.value(variant(&value), &value);
         }

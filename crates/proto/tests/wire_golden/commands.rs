@@ -202,7 +202,15 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ),
         (
             "",
-            Command::Receive { request_id, queue, max_messages: 2, max_bytes: 300, lease_ms, label: queues::label() },
+            Command::Receive {
+                request_id,
+                queue,
+                max_messages: 2,
+                max_bytes: 300,
+                lease_ms,
+                label: queues::label(),
+                connection: None,
+            },
             b"",
         ),
         ("", Command::Settle { request_id, consumer: ID, started: Tag(300), settlements, prefetch: None }, b""),

@@ -23,6 +23,7 @@ mod golden;
 mod jobs;
 mod peer;
 mod queues;
+mod routing;
 mod schema;
 
 use std::fmt::Debug;

@@ -18,6 +18,7 @@ use restante_proto::query::{
 use restante_proto::queue::{LeaseStatus, Nack, QueueSetting, QueueSettings, RateLimit, RetryPolicy, RetrySetting};
 use restante_proto::quota::ClusterQuota;
 use restante_proto::retention::{Bookmark, OpenCursor, Retention, Start};
+use restante_proto::routing::{RoutingAnswer, RoutingChange, RoutingOutcome, RoutingQuery};
 use restante_proto::schedule::{MissedPolicy, OverlapPolicy, Schedule, ScheduleInfo, ScheduleStatus, Timing};
 use restante_proto::sharing::{Address, InboxSettings, Overflow, WhenFull};
 use restante_proto::usage::{AccountUser, ObjectKey, Resource, ResourceUsage, Usage, UsageAnswer, UsageQuery};
@@ -82,7 +83,7 @@ goldens!(operations, "operations.hex", Operation:
     UpdateInboxRetry, NackInbox, SetRetention, MoveCursor, CommitCursor, DeleteCursor, CancelScheduled,
     UpdateQuotas, Access, Register, Deregister, AssignServer, SetInbox, OpenProducer, CloseProducer, CreateTopic,
     DeleteTopic, ReadClock, TakeDigest, Membership, DeleteObjects, EndSession, DeleteLastValues, CancelJob, RunNow, PutSchedule,
-    PauseSchedule, RunSchedule, DeleteSchedule, Resume, AnnounceRelease, ChangeRelease, ChangeJobs, PauseQueue;
+    PauseSchedule, RunSchedule, DeleteSchedule, Resume, AnnounceRelease, ChangeRelease, ChangeJobs, PauseQueue, Routing;
     operation_examples());
 
 fn operation_examples() -> Vec<Operation> {
@@ -170,11 +171,13 @@ fn operation_examples() -> Vec<Operation> {
         change(ReleaseChange::Finish { is_complete: true }),
         change(ReleaseChange::Activate),
         change(ReleaseChange::Delete),
+        Operation::Routing { connection: Some(ID), change: Box::new(RoutingChange::TouchQueue(queue())) },
     ]
 }
 
 goldens!(outcomes, "operation-outcomes.hex", Outcome: Done, Created, Removed, Redriven, Nacked, Cursor, Registered,
-    ProducerOpened, Clock, TokenCreated, Readied, Sent, DigestTaken, Announced, Superseded, Changed; [
+    ProducerOpened, Clock, TokenCreated, Readied, Sent, DigestTaken, Announced, Superseded, Changed, Routing; [
+    Outcome::Routing(RoutingOutcome::Opened(ID)),
     Outcome::Changed { changed: 300, skipped: 1 },
     Outcome::Announced(Announced { id: ID, superseded: true, pending: false }),
     Outcome::Superseded,
@@ -253,7 +256,7 @@ goldens!(queries, "queries.hex", Query:
     Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access,
     Overview, History, Quotas, Clients, Topics, Subscribers, Backlog, Retained, Presence, Usage, NamespaceStatus,
     Sessions, LastValues, LastValue, Job, LastWithKey, Schedules, Schedule, Releases, Jobs, JobDetails, JobQueues,
-    Dependencies, Tasks; [
+    Dependencies, Tasks, Routing; [
     Query::Queues { after: Some(name("jobs")), limit: 300 },
     Query::Queue(name("jobs")),
     Query::Consumers { queue: name("jobs"), after: Some(ID), limit: 300 },
@@ -301,14 +304,15 @@ goldens!(queries, "queries.hex", Query:
     Query::JobQueues(ID),
     Query::Dependencies { job: jobs::job(), from: 2, limit: 300, with_results: true },
     Query::Tasks(name("jobs")),
+    Query::Routing(Box::new(RoutingQuery::Queue(name("jobs")))),
 ]);
 
 goldens!(answers, "answers.hex", Answer:
     Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access,
     Overview, History, Quotas, Clients, Topics, Subscribers, Backlog, Retained, Presence, Usage, NamespaceStatus,
     Sessions, LastValues, LastValue, Job, LastWithKey, Schedules, Schedule, Releases, Jobs, JobDetails, JobQueues,
-    Dependencies, Tasks;
-    [answer_examples(), jobs::answers()].concat());
+    Dependencies, Tasks, Routing;
+    [answer_examples(), jobs::answers(), vec![Answer::Routing(Box::new(RoutingAnswer::IsBound(true)))]].concat());
 
 fn client() -> ClientInfo {
     ClientInfo {

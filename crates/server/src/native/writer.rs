@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use restante_broker::raft::link::FrameWriter;
 use restante_broker::{Pipeline, SessionEvent};
+use restante_proto::access::AccessAnswer;
 use restante_proto::client::{REPLY_KIND, Reply};
 use restante_proto::job::JobState;
 use restante_proto::query::Answer;
@@ -46,6 +47,7 @@ pub(crate) async fn write_events(pipeline: &Pipeline, mut writer: FrameWriter, c
             }
             if writer.reader < Release::V0_3 {
                 show_waiting_as_delayed(&mut event.reply);
+                hide_new_permissions(&mut event.reply);
             }
             let SessionEvent { mut reply, mut contents } = event;
             if let Some(rejection) = mismatch::replace_reply(&reply, client) {
@@ -79,6 +81,19 @@ fn show_waiting_as_delayed(reply: &mut Reply) {
         && job.state == JobState::Waiting
     {
         job.state = JobState::Delayed;
+    }
+}
+
+/// Lets a client of release 0.2 read the built-in roles, which have gained permissions that it cannot parse.
+fn hide_new_permissions(reply: &mut Reply) {
+    let Reply::Answer { answer, .. } = reply else { return };
+    let roles = match &mut **answer {
+        Answer::Access(AccessAnswer::Role(role)) => std::slice::from_mut(role),
+        Answer::Access(AccessAnswer::Roles(page)) => &mut page.items[..],
+        _ => return,
+    };
+    for role in roles.iter_mut().filter(|role| role.built_in) {
+        role.permissions.retain(|permission| permission.since() == Release::V0_2);
     }
 }
 

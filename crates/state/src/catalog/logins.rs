@@ -7,9 +7,9 @@ use restante_proto::auth::{
     Actor, AuthFailure, DEFAULT_NAMESPACE, Login, Proof, Subject, TokenHash, UserKind, split_login_name,
 };
 use restante_proto::permission::{Grants, Permission};
-use restante_proto::{Id, Name, NamespaceId, Timestamp};
+use restante_proto::{Id, Name, NamespaceId, Release, Timestamp};
 
-use super::access::{Access, Namespace, Token, TokenUse, User};
+use super::access::{Access, BUILT_IN_ROLES, Namespace, Token, TokenUse, User};
 
 fn check_expiry(expires_at: Option<Timestamp>, now: Timestamp) -> Result<(), AuthFailure> {
     expires_at.filter(|at| *at <= now).map_or(Ok(()), |at| Err(AuthFailure::Expired(at)))
@@ -145,8 +145,12 @@ impl Access {
     pub(crate) fn permission_count(&self, actor: &Actor) -> u64 {
         let Some(subject) = &actor.subject else { return 0 };
         let home = self.namespaces.get(&subject.namespace).into_iter();
-        let roles = home.flat_map(|home| home.roles_of(subject).iter().filter_map(|role| home.role(role)));
-        roles.map(|permissions| permissions.len() as u64).sum()
+        // The count decides how much work an entry does, so a built-in role must count what it did in 0.2.
+        let count = |home: &Namespace, role: &Name| match BUILT_IN_ROLES.get(role) {
+            Some(permissions) => permissions.iter().filter(|it| it.since() == Release::V0_2).count(),
+            None => home.role(role).map_or(0, Vec::len),
+        };
+        home.flat_map(|home| home.roles_of(subject).iter().map(move |role| count(home, role) as u64)).sum()
     }
 
     /// Whether the MQTT sessions of `actor` can have different permissions.

@@ -1,0 +1,110 @@
+//! How an AMQP message is stored: as an ordinary content, with one text header for each property and for each entry of its header table.
+//!
+//! Other protocols thus see text, and their messages reach an AMQP consumer with string headers. Numbers and booleans are plain text,
+//! void is empty, and nested and binary values are base64. [`TYPES`] says which is which.
+//!
+//! The readers take a content or only its [`head`]. They never fail: they stop at the first malformed header.
+
+use std::borrow::Cow;
+
+use super::arguments::{Arguments, Value};
+use crate::command::CORRELATION_ID;
+use crate::frame;
+
+/// Starts the headers of the route, and of all properties but [`CONTENT_TYPE`] and [`CORRELATION_ID`].
+pub const PREFIX: &str = "amqp-";
+/// The exchange to which the message was published. Absent for the default exchange.
+pub const EXCHANGE: &str = "amqp-exchange";
+/// The routing key. Without it, the key is empty for a send to an exchange, and else the name of the queue.
+pub const ROUTING_KEY: &str = "amqp-routing-key";
+/// A further routing key, from `CC` or `BCC`. It may be repeated.
+pub const COPY_KEY: &str = "amqp-copy-key";
+/// The priority, from 0 to 255.
+pub const PRIORITY: &str = "amqp-priority";
+/// One AMQP type letter for each entry of the header table, in order. An entry without one is a string.
+pub const TYPES: &str = "amqp-types";
+/// Precedes the name of a table entry that would otherwise be taken for a property.
+pub const ESCAPE: &str = "amqp-header-";
+/// The media type of the payload.
+pub const CONTENT_TYPE: &str = "content-type";
+
+fn is_reserved(name: &str) -> bool {
+    name.starts_with(PREFIX) || name == CONTENT_TYPE || name == CORRELATION_ID
+}
+
+/// The name of the header that holds the table entry `entry`.
+pub fn header_name(entry: &str) -> Cow<'_, str> {
+    if is_reserved(entry) { Cow::Owned(format!("{ESCAPE}{entry}")) } else { Cow::Borrowed(entry) }
+}
+
+/// The name of the table entry that `header` holds, or `None` if it holds a property or the route.
+pub fn entry_name(header: &str) -> Option<&str> {
+    if is_reserved(header) { header.strip_prefix(ESCAPE) } else { Some(header) }
+}
+
+/// The names and values of the headers, in order.
+pub fn pairs(content: &[u8]) -> impl Iterator<Item = (&str, &str)> {
+    let (count, mut rest) = frame::take::<u32>(content).unwrap_or_default();
+    (0..count).map_while(move |_| {
+        let header;
+        (header, rest) = frame::take::<(&str, &str)>(rest).ok()?;
+        Some(header)
+    })
+}
+
+/// The encoded headers at the front of `content`.
+pub fn head(content: &[u8]) -> &[u8] {
+    let (count, mut rest) = frame::take::<u32>(content).unwrap_or((0, content));
+    for _ in 0..count {
+        let Ok((_, after)) = frame::take::<(&[u8], &[u8])>(rest) else { break };
+        rest = after;
+    }
+    &content[..content.len() - rest.len()]
+}
+
+/// The header table, which a headers exchange matches. Of several entries with one name, it has the first.
+pub fn table(content: &[u8]) -> Arguments {
+    let mut letters = pairs(content).find(|(name, _)| *name == TYPES).unwrap_or_default().1.chars();
+    let mut table = Arguments::new();
+    for (name, text) in pairs(content).filter_map(|(name, text)| Some((entry_name(name)?, text))) {
+        let letter = letters.next().unwrap_or('S');
+        table.entry(name.to_owned()).or_insert_with(|| Value::of_text(letter, text));
+    }
+    table
+}
+
+/// The headers by which a message is routed and ordered.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Envelope<'a> {
+    /// The first [`EXCHANGE`].
+    pub exchange: Option<&'a str>,
+    /// The first [`ROUTING_KEY`].
+    pub routing_key: Option<&'a str>,
+    /// Every [`COPY_KEY`], in order.
+    pub copy_keys: Vec<&'a str>,
+    /// The first [`PRIORITY`], or 0 if that is missing or invalid.
+    pub priority: u8,
+}
+
+impl<'a> Envelope<'a> {
+    /// Reads the headers. Any protocol can set them, so names and keys are cut to the 255 bytes that AMQP can carry.
+    pub fn of(content: &'a [u8]) -> Self {
+        let short = |text: &'a str| &text[..text.floor_char_boundary(crate::limits::ROUTING_KEY_BYTES_MAX)];
+        let (mut envelope, mut priority) = (Self::default(), None);
+        for (name, text) in pairs(content) {
+            match name {
+                EXCHANGE => envelope.exchange = envelope.exchange.or(Some(short(text))),
+                ROUTING_KEY => envelope.routing_key = envelope.routing_key.or(Some(short(text))),
+                COPY_KEY => envelope.copy_keys.push(short(text)),
+                PRIORITY => priority = priority.or(Some(text)),
+                _ => {}
+            }
+        }
+        Self { priority: priority.and_then(|text| text.parse().ok()).unwrap_or(0), ..envelope }
+    }
+
+    /// All routing keys of a send to an exchange.
+    pub fn keys(&self) -> impl Iterator<Item = &'a str> {
+        [self.routing_key.unwrap_or_default()].into_iter().chain(self.copy_keys.iter().copied())
+    }
+}

@@ -1,0 +1,151 @@
+//! Goldens of exchanges, bindings, declared queues and connections.
+
+use restante_proto::consumer::ConsumerSource;
+use restante_proto::queue::History;
+use restante_proto::routing::{
+    Arguments, Binding, BindingInfo, BindingTarget, ConnectionInfo, ConnectionLabel, Death, DeathReason,
+    DeclaredQueueInfo, ExchangeDeclaration, ExchangeInfo, ExchangeKind, QueueDeclaration, Rerouted, RoutingAnswer,
+    RoutingChange, RoutingError, RoutingOutcome, RoutingQuery, Value,
+};
+use restante_proto::sharing::Target;
+use restante_proto::{Timestamp, frame};
+
+use crate::{Golden, ID, name, queues};
+
+fn arguments() -> Arguments {
+    let values = [('V', ""), ('t', "true"), ('l', "-300"), ('S', "eu"), ('d', "0.5")];
+    values.map(|(letter, text)| (letter.to_string(), Value::of_text(letter, text))).into()
+}
+
+fn binding() -> Binding {
+    Binding {
+        source: name("orders"),
+        target: BindingTarget::Queue(name("jobs")),
+        key: "#".into(),
+        arguments: arguments(),
+    }
+}
+
+fn exchange() -> ExchangeDeclaration {
+    ExchangeDeclaration {
+        internal: true,
+        alternate: Some("rest".into()),
+        ..ExchangeDeclaration::new(ExchangeKind::Topic)
+    }
+}
+
+fn queue() -> QueueDeclaration {
+    QueueDeclaration { durable: true, auto_delete: false, exclusive: true, arguments: arguments() }
+}
+
+fn label() -> ConnectionLabel {
+    ConnectionLabel { name: "mailer".into(), product: "pika".into(), peer: "127.0.0.1:1".into() }
+}
+
+#[test]
+fn changes() {
+    let mut golden = Golden::open("routing-changes.hex");
+    let changes = [
+        RoutingChange::OpenConnection { server: name("a"), label: label() },
+        RoutingChange::CloseConnection(ID),
+        RoutingChange::CancelConsumer(ID),
+        RoutingChange::DeclareExchange { name: name("orders"), declaration: exchange() },
+        RoutingChange::DeleteExchange { name: name("orders"), if_unused: true },
+        RoutingChange::Bind(binding()),
+        RoutingChange::Unbind(binding()),
+        RoutingChange::DeclareQueue { name: name("jobs"), declaration: queue() },
+        RoutingChange::TouchQueue(name("jobs")),
+        RoutingChange::OverrideArguments { name: name("jobs"), overrides: arguments() },
+        RoutingChange::PurgeQueue(name("jobs")),
+        RoutingChange::DeleteQueue { name: name("jobs"), if_unused: true, if_empty: false },
+    ];
+    golden.value("changes", &changes);
+    let counts = RoutingOutcome::Queue { existed: true, messages: 300, consumers: 2 };
+    golden.value("outcomes", &[RoutingOutcome::Opened(ID), counts, RoutingOutcome::Done { existed: true }]);
+    let errors = [
+        RoutingError::NoSuchExchange(name("orders")),
+        RoutingError::Inequivalent { argument: "a".into(), received: "b".into(), current: "c".into() },
+        RoutingError::InvalidArgument { argument: "a".into(), reason: "b".into() },
+        RoutingError::ReservedName,
+        RoutingError::Locked { server: Some(name("a")) },
+        RoutingError::ExclusiveUse,
+        RoutingError::InUse,
+        RoutingError::NotEmpty,
+        RoutingError::ConnectionEnded,
+        RoutingError::TooMany { objects: "bindings".into(), limit: 300 },
+    ];
+    golden.value("errors", &errors);
+    golden.value("kinds", &ExchangeKind::ALL);
+    golden.check("target", &frame::encode(&Target::Exchange("orders")));
+    golden.value(
+        "source",
+        &ConsumerSource::Bound { connection: ID, is_exclusive: true, priority: -300, label: queues::label() },
+    );
+    golden.finish();
+}
+
+#[test]
+fn reads() {
+    use DeathReason::{DeliveryLimit, Expired, MaxLength, Rejected};
+    let mut golden = Golden::open("routing-reads.hex");
+    let (limit, target, user) = (300, Some(BindingTarget::Exchange(name("rest"))), || Some(name("bob")));
+    let queries = [
+        RoutingQuery::Exchange(name("orders")),
+        RoutingQuery::Exchanges { after: Some(name("orders")), limit },
+        RoutingQuery::IsBound(binding()),
+        RoutingQuery::Bindings { source: Some(name("orders")), target, after: Some(binding()), limit },
+        RoutingQuery::Queue(name("jobs")),
+        RoutingQuery::Connections { after: Some(ID), limit },
+    ];
+    golden.value("queries", &queries);
+    let listed = ExchangeInfo {
+        name: name("orders"),
+        declaration: exchange(),
+        owner: user(),
+        bindings: 1,
+        published: 3,
+        unroutable: 2,
+    };
+    let declared = DeclaredQueueInfo {
+        declaration: Some(queue()),
+        overrides: arguments(),
+        exclusive_to: Some((ID, name("a"))),
+        is_expiring: true,
+        messages: 2,
+        consumers: 3,
+        waiting_dead_letters: 4,
+    };
+    let connection = ConnectionInfo {
+        id: ID,
+        server: name("a"),
+        user: user(),
+        label: label(),
+        opened_at: Timestamp(1),
+        consumers: 2,
+        unacked: 3,
+    };
+    let answers = [
+        RoutingAnswer::Exchange(Some(listed.clone())),
+        RoutingAnswer::Exchanges(vec![listed], true),
+        RoutingAnswer::IsBound(true),
+        RoutingAnswer::Bindings(vec![BindingInfo { binding: binding(), owner: user(), is_suspended: true }], false),
+        RoutingAnswer::Queue(Some(declared)),
+        RoutingAnswer::Connections(vec![connection], true),
+    ];
+    golden.value("answers", &answers);
+    let death = |reason| Death {
+        queue: name("jobs"),
+        reason,
+        count: 300,
+        at: Timestamp(5),
+        exchange: "orders".into(),
+        routing_key: "eu".into(),
+        had_copies: true,
+        is_first: false,
+    };
+    let deaths = [Rejected, Expired, MaxLength, DeliveryLimit].map(death).to_vec();
+    let route = Rerouted { exchange: "dead".into(), routing_key: "late".into(), has_copies: true, deaths };
+    let history = History { rerouted: Some(Box::new(route)), ..History::default() };
+    golden.frame("history", restante_proto::client::REPLY_KIND, &history, &[]);
+    golden.finish();
+}
