@@ -90,6 +90,7 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let kind = match &error {
             Error::Send(error) => return error.clone().into(),
+            Error::Rejected(restante_proto::ErrorCode::Routing(code)) => return Self::of("rejected", code, &error),
             Error::Rejected(code) => return Self::of("rejected", code, &error),
             Error::LeaseEnded(status) => return Self::of("lease_ended", status, &error),
             Error::Fenced { .. } | Error::RegistrationEnded { .. } | Error::Unauthenticated { .. } => "rejected",

@@ -73,7 +73,7 @@ pub use restante_proto::sharing::{
 };
 pub use restante_proto::{
     ConsumerId, ErrorCode, Id, InboxQuota, MessageId, Name, Offset, Quotas, RegistrationId, SendRejection, Sequence,
-    ServerAddress, Tag, Timestamp, cluster, history, overview, usage,
+    ServerAddress, Tag, Timestamp, cluster, history, overview, routing, usage,
 };
 pub use restante_runtime::WatchReceiver;
 #[cfg(feature = "tls")]
@@ -85,8 +85,8 @@ pub use self::api::{
     BulkAction, CORRELATION_ID, Changed, Client, Consumer, Cursor, DEADLINE_MS, InboxPage, Interrupted, Job,
     JobContext, JobCounts, JobHandle, NackFuture, NewToken, Outgoing, Presence, PresenceChange, Producer,
     PublishAckFuture, Queue, QueueConsumer, QueueOptions, QueuePage, QueuedMessage, REPLY_TO, ReceiptFuture, Redriven,
-    ReleaseHandle, RequestError, Requester, RetentionOptions, RetryOptions, ScheduleHandle, ScheduledMessage, Slot,
-    Topic, TopicEvent, TopicReader, Totals, TrackedSend, Verdict, Worker, default_max_wait,
+    ReleaseHandle, RequestError, Requester, RetentionOptions, RetryOptions, Routing, ScheduleHandle, ScheduledMessage,
+    Slot, Topic, TopicEvent, TopicReader, Totals, TrackedSend, Verdict, Worker, default_max_wait,
 };
 pub use self::credentials::Credentials;
 pub use self::error::{AbortReason, Error, ReceiptError, SendError};

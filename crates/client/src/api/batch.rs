@@ -69,9 +69,9 @@ impl Producer {
         let mut groups = Vec::new();
         for group in messages.chunk_by(Message::has_same_relations) {
             let to = with_relations(&to, &group[0])?;
-            if let Recipients::Job(target) = &*to {
+            if let Recipients::Job(_) | Recipients::Exchange(_) = &*to {
                 let options: Vec<_> = group.iter().map(Message::options).collect();
-                self.client.check_target(target, &options).await?;
+                self.client.check_target(&to, &options).await?;
             }
             groups.push((to, group));
         }

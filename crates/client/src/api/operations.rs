@@ -9,16 +9,20 @@ use crate::session::Response;
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::permission::not_for_clients;
 use restante_proto::query::{Answer, Query};
+use restante_proto::routing::RoutingChange;
 
 impl Client {
     /// Applies an operation. It is retried across failovers under one request id, so it takes effect at most once.
     ///
     /// # Errors
     /// [`Error::Rejected`], or a timeout, after which the operation may or may not have been applied.
-    /// [`Operation::AssignServer`] is always rejected, because only HTTP clients can be reassigned.
+    /// [`Operation::AssignServer`] is always rejected, because only HTTP clients can be reassigned, and so is
+    /// [`RoutingChange::OpenConnection`].
     pub async fn operate(&self, operation: Operation) -> Result<Outcome, Error> {
         // A server would close the connection, and the retries would interrupt every other call.
-        if matches!(operation, Operation::AssignServer { .. }) {
+        if matches!(operation, Operation::AssignServer { .. })
+            || matches!(&operation, Operation::Routing { change, .. } if matches!(**change, RoutingChange::OpenConnection { .. }))
+        {
             return Err(not_for_clients().into());
         }
         match self.request(|session, now, token| session.operate(now, operation, token)).await? {

@@ -265,8 +265,8 @@ impl Producer {
             return Err(Error::InvalidOptions("a message with an idempotency key cannot have a delivery receipt"));
         }
         let to = &*with_relations(to, message)?;
-        if let Recipients::Job(target) = to {
-            self.client.check_target(target, &[SendOptions { receipt, ..message.options() }]).await?;
+        if let Recipients::Job(_) | Recipients::Exchange(_) = to {
+            self.client.check_target(to, &[SendOptions { receipt, ..message.options() }]).await?;
         }
         let mut waiter = SendWaiter::new(self.shared());
         let enqueued = poll_fn(|context| {
@@ -317,6 +317,7 @@ pub(super) fn check_recipients(to: &Recipients) -> Result<(), Error> {
     match to {
         Recipients::Clients(clients) if !to.is_valid() => Err(Error::InvalidRecipients { count: clients.len() }),
         Recipients::Topic(topic) => Ok(NameKind::Topic.check(topic)?),
+        Recipients::Exchange(exchange) if !exchange.is_empty() => Ok(Name::check(exchange)?),
         Recipients::AckAndSend(_) => Err(Error::InvalidOptions("use `ack_and_send` to ack and send atomically")),
         _ => Ok(()),
     }

@@ -98,10 +98,15 @@ pub(super) fn with_relations<'a>(to: &'a Recipients, message: &Message) -> Resul
 }
 
 impl Client {
-    /// Checks that the cluster can process sends to `target` with each of these options. This must precede their sequence numbers,
+    /// Checks that the cluster can process sends to a job or an exchange with each of these options. This must precede their sequence numbers,
     /// because a send that the cluster cannot process holds up the later ones of its producer.
-    pub(super) async fn check_target(&self, target: &JobTarget, options: &[SendOptions]) -> Result<(), Error> {
-        options.iter().try_for_each(|options| target.check(options)).map_err(Error::InvalidOptions)?;
+    pub(super) async fn check_target(&self, to: &Recipients, options: &[SendOptions]) -> Result<(), Error> {
+        let check = |options: &SendOptions| match to {
+            Recipients::Job(target) => target.check(options),
+            _ if options.suits_exchange() => Ok(()),
+            _ => Err("a message to an exchange cannot have a delay, a deadline or a delivery receipt"),
+        };
+        options.iter().try_for_each(check).map_err(Error::InvalidOptions)?;
         // This query has the same feature level, and needs no permission. It is boxed to keep the future of every send small.
         let ask = || Box::pin(async { self.query(Query::JobQueues(Id(0))).await.map(drop) });
         self.handle.0.supports_relations.get_or_try_init(ask).await.copied()

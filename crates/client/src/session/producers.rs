@@ -433,6 +433,7 @@ impl Session {
         }
         match reason {
             SendFailure::ProducerClosed => {}
+            SendFailure::Blocked(_) => return Err("a failure that only the producer of an AMQP connection can have"),
             SendFailure::Gap { expected } => {
                 if producer.follows_quota_error(sequence.0)
                     || producer.held

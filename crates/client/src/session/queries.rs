@@ -91,5 +91,6 @@ fn answers(answer: &Answer, query: &Query) -> bool {
         Query::JobQueues(_) => matches!(answer, Answer::JobQueues(_)),
         Query::Dependencies { .. } => matches!(answer, Answer::Dependencies(_)),
         Query::Tasks(_) => matches!(answer, Answer::Tasks(_)),
+        Query::Routing(_) => matches!(answer, Answer::Routing(_)),
     }
 }
