@@ -406,7 +406,7 @@ test("a restricted user sees only what it may, until it is disabled", async () =
   await ann.logIn({ User: "ann", Password: PASSWORD });
   await ann.see("consume queue:audit");
   const links = await ann.page.getByRole("navigation", { name: "Main" }).getByRole("link").allTextContents();
-  assert.deepEqual(links, ["Overview", "Queues", "Jobs", "Schedules", "Topics", "Clients", "MQTT", "Usage", "Quotas", "API reference"]);
+  assert.deepEqual(links, ["Overview", "Queues", "Jobs", "Schedules", "Topics", "Clients", "AMQP", "MQTT", "Usage", "Quotas", "API reference"]);
   await ann.go("quotas", "Quotas");
   await ann.row("default").waitFor();
   await ann.go("queues", "Queues");
@@ -486,6 +486,8 @@ test("no page is wider than a phone, whatever the names are", async () => {
   await api("PUT", `queues/${hostile}`);
   const { outcomes } = await send({ queue: HOSTILE }, [HOSTILE], { key: HOSTILE, headers: { task: HOSTILE } });
   await api("PUT", `schedules/${hostile}`, { cron: "0 0 29 2 *", to: { queue: HOSTILE }, payload: HOSTILE });
+  await api("PUT", `exchanges/${hostile}`, { type: "direct" });
+  await api("POST", "bindings", { source: HOSTILE, target: HOSTILE, key: HOSTILE });
   const tabs = (kind, name, title, ids) => ids.map((id) => [`${kind}/${name}/${id}`, title]);
   const routes = [
     ["", "Overview"],
@@ -496,6 +498,9 @@ test("no page is wider than a phone, whatever the names are", async () => {
     [`schedules/${hostile}`, HOSTILE],
     ["topics", "Topics"],
     ["clients", "Clients"],
+    ["exchanges", "AMQP"],
+    [`exchanges/${hostile}`, HOSTILE],
+    ["connections", "AMQP"],
     ["mqtt", "MQTT"],
     ["mqtt/retained", "MQTT"],
     ["servers", "Servers"],

@@ -86,7 +86,8 @@ impl Server {
 
 /// A user, and a client, two queues and a retained topic with messages. The user has a producer for the client, a lease
 /// on the first queue and an open cursor. For administration there are a second user with a token, a role and a namespace.
-/// An MQTT device has a session, and has set the topic's last value. The administrator has a schedule for the first queue.
+/// An MQTT device has a session, and has set the topic's last value. The administrator has a schedule for the first queue,
+/// and an exchange that is bound to the second.
 #[derive(Debug, Default)]
 pub struct Fixture {
     /// Ends every name, so that fixtures do not meet and no name is part of another.
@@ -108,6 +109,8 @@ pub struct Fixture {
     pub job: u64,
     /// The id of a release that the fixture's user has announced.
     pub release: u64,
+    /// The id of the exchange's binding.
+    binding: String,
     pub cursor_epoch: u64,
 }
 
@@ -156,6 +159,9 @@ impl Fixture {
         it.job = number(sent["outcomes"][4].take(), "message_id");
         let schedule = json!({ "every_ms": 300_000_000_000_u64, "to": { "queue": "{queue}" }, "payload": SECRET });
         admin(&it, "PUT", "/v1/schedules/{schedule}", schedule);
+        admin(&it, "PUT", "/v1/exchanges/{exchange}", json!({ "type": "fanout" }));
+        admin(&it, "POST", "/v1/bindings", json!({ "source": "{exchange}", "target": "{target}" }));
+        it.binding = text(&admin(&it, "GET", "/v1/bindings?source={exchange}", Value::Null)["bindings"][0]["id"]);
         it.release =
             number(user(&it, "POST", "/v1/releases", json!({ "release": "{name}", "queues": ["{queue}"] })), "id");
         user(&it, "PUT", "/v1/queues/{queue}/subscriptions/{topic}", Value::Null);
@@ -180,6 +186,7 @@ impl Fixture {
             ("{filter}", "topic"),
             ("{cursor}", "cursor"),
             ("{schedule}", "schedule"),
+            ("{exchange}", "exchange"),
             ("{me}", "me"),
             ("{user}", "user"),
             ("{role}", "role"),
@@ -197,6 +204,8 @@ impl Fixture {
             ("{before_release}", self.release.saturating_sub(1).to_string()),
             ("{cursor_epoch}", self.cursor_epoch.to_string()),
             ("{server}", "nowhere".to_owned()),
+            ("{binding}", self.binding.clone()),
+            ("{connection}", "1".to_owned()),
             ("{sequence}", "1".to_owned()),
             // The first message of the queue is leased, and the inbox has only one.
             ("{offset}", if template.contains("/queues/") { "2" } else { "1" }.to_owned()),
@@ -210,7 +219,7 @@ impl Fixture {
         let direct =
             ["client:{name}", "client:{device}", "queue:{queue}", "queue:{target}", "client:{new}", "queue:{new}"];
         let direct = direct.into_iter().flat_map(|on| ["send", "consume", "manage"].map(|action| (action, on)));
-        let topics = ["topic:{topic}", "topic:{new}"].into_iter();
+        let topics = ["topic:{topic}", "topic:{new}", "exchange:{exchange}", "exchange:{new}"].into_iter();
         let topics = topics.flat_map(|on| ["publish", "subscribe", "manage"].map(|action| (action, on)));
         let all = direct.chain(topics).chain([("monitor", "cluster")]).map(|(action, on)| (action, self.fill(on)));
         let includes = |action: &str, on: &str| {
@@ -241,6 +250,7 @@ impl Fixture {
             "/v1/queues/{queue}/jobs/{job}",
             "/v1/schedules/{schedule}",
             "/v1/releases?limit=1&after={before_release}",
+            "/v1/exchanges/{exchange}",
             "/v1/topics/{topic}",
             "/v1/topics/{topic}/cursors",
             "/v1/mqtt/retained/{topic}",

@@ -189,6 +189,31 @@ fn jobs_and_schedules() -> Vec<Case> {
 }
 
 #[rustfmt::skip]
+fn routing() -> Vec<Case> {
+    let (manage, monitor) = (|| needs("manage exchange:{exchange}"), || needs("monitor exchange:{exchange}"));
+    let bind = || needs("subscribe exchange:{exchange}, send queue:{target}").unless("consume queue:{target}");
+    let dead_letters = || json!({ "arguments": { "x-dead-letter-exchange": "{exchange}" } });
+    vec![
+        ("GET /v1/exchanges", NONE, monitor().lists("{exchange}")),
+        ("GET /v1/exchanges/{exchange}", NONE, monitor().unless("publish exchange:{exchange}")),
+        ("PUT /v1/exchanges/{exchange}", json!({ "type": "fanout" }), manage()),
+        ("PUT /v1/exchanges/{new}", json!({ "type": "direct", "alternate": "{exchange}" }), needs("manage exchange:{new}, subscribe exchange:{new}, publish exchange:{exchange}")),
+        ("DELETE /v1/exchanges/{exchange}", NONE, manage()),
+        ("POST /v1/exchanges/{exchange}/messages", json!(1), needs("publish exchange:{exchange}")),
+        ("GET /v1/bindings", NONE, needs("monitor exchange:{exchange}, monitor queue:{target}").lists("{target}")),
+        ("POST /v1/bindings", json!({ "source": "{exchange}", "target": "{target}", "key": "new" }), bind()),
+        ("POST /v1/bindings", json!({ "source": "{exchange}", "target": "amq.topic", "target_type": "exchange" }), needs("subscribe exchange:{exchange}, publish exchange:amq.topic")),
+        ("DELETE /v1/bindings/{binding}", NONE, bind()),
+        ("GET /v1/queues/{queue}/declaration", NONE, needs("monitor queue:{queue}").unless("send queue:{queue}")),
+        ("PUT /v1/queues/{queue}/declaration", NONE, needs("manage queue:{queue}")),
+        ("PUT /v1/queues/{new}/declaration", dead_letters(), needs("manage queue:{new}, consume queue:{new}, publish exchange:{exchange}")),
+        ("PUT /v1/queues/{queue}/overrides", dead_letters(), needs("manage queue:{queue}, consume queue:{queue}, publish exchange:{exchange}").may_fail()),
+        ("GET /v1/amqp/connections", NONE, needs("")),
+        ("DELETE /v1/amqp/connections/{connection}", NONE, needs("admin")),
+    ]
+}
+
+#[rustfmt::skip]
 fn administration() -> Vec<Case> {
     let (admin, cluster_admin, monitor) = (|| needs("admin"), || needs(CLUSTER_ADMIN), || needs("monitor cluster"));
     vec![
@@ -416,6 +441,11 @@ fn routes_for_jobs_and_schedules() {
 }
 
 #[test]
+fn routes_for_routing() {
+    check_all(routing());
+}
+
+#[test]
 fn routes_for_administration() {
     check_all(administration());
 }
@@ -427,7 +457,8 @@ fn event_streams_and_websockets() {
 
 #[test]
 fn every_route_has_a_case() {
-    let cases = [clients(), sends(), queues_and_topics(), jobs_and_schedules(), administration(), streams()].concat();
+    let cases = [clients(), sends(), queues_and_topics(), jobs_and_schedules(), routing(), administration(), streams()]
+        .concat();
     let covered: BTreeSet<_> =
         cases.iter().filter_map(|(line, ..)| Some(line.split('?').next()?.replace("{device}", "{name}"))).collect();
     let document = Server::start().admin("GET", "/v1/openapi.json", NONE);

@@ -20,6 +20,7 @@ use restante_proto::query::Query;
 use restante_proto::queue::{Nack, QueueSetting, RetrySetting, Settlement};
 use restante_proto::quota::ClusterQuota;
 use restante_proto::retention::{OpenCursor, Start};
+use restante_proto::routing::{ConnectionLabel, RoutingChange, RoutingQuery, headers};
 use restante_proto::schedule::{Schedule, ScheduleStep, Timing};
 use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source};
 use restante_proto::sharing::{
@@ -54,6 +55,7 @@ struct Names {
     topic: Name,
     cursor: Name,
     schedule: Name,
+    exchange: Name,
     user: Name,
     role: Name,
     namespace: Name,
@@ -76,6 +78,7 @@ impl Names {
             topic: name("{topic}"),
             cursor: name("{cursor}"),
             schedule: name("{schedule}"),
+            exchange: name("{exchange}"),
             user: name("{user}"),
             role: name("{role}"),
             namespace: name("{namespace}"),
@@ -120,12 +123,16 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         (send(Target::Clients(vec![name])), "manage client:{name}, send client:{name}"),
         (send(Target::Queue(queue)), "manage client:{name}, send queue:{queue}"),
         (send(Target::Topic(topic)), "manage client:{name}, publish topic:{topic}"),
+        (send(Target::Exchange(&names.exchange)), "manage client:{name}, publish exchange:{exchange}"),
         (send(Target::Broadcast), "send client:*, manage client:{name}"),
         (ack_and_send(Delivered::Lease { consumer, tag: Tag(1) }), "manage client:{name}, consume queue:{queue}, send queue:{target}"),
         (ack_and_send(Delivered::Inbox { client: names.client.clone(), registration, epoch, offset: Offset(1) }), "manage client:{name}, consume client:{name}, send queue:{target}"),
         (ack_and_send(Delivered::Cursor { cursor: names.open_cursor(fixture), offset: Offset(1) }), "manage client:{name}, subscribe topic:{topic}, send queue:{target}"),
     ];
     let with_reply_to = encode_content(&vec![(REPLY_TO.to_owned(), "elsewhere".to_owned())], b"").to_vec();
+    let keys = encode_content(&vec![(headers::ROUTING_KEY.into(), queue.into()), (headers::COPY_KEY.into(), names.target.to_string())], b"").to_vec();
+    let by_keys = Command::plain_run(producer, sequence, confirmed, Target::Exchange(""), vec![keys.len() as u32]);
+    let by_keys = (Input::Command(by_keys, keys), needs("manage client:{name}, send queue:{queue}, send queue:{target}"));
     let wait = Some(Wait { depends_on: vec![names.job(fixture)], ..Wait::default() });
     let dependent = send(Target::Job(Arc::new(JobTarget { wait, ..JobTarget::new(names.target.clone()) })));
     let dependent = (Input::Command(dependent, vec![0]), needs("manage client:{name}, send queue:{target}, send queue:{queue}").unless("consume queue:{queue}"));
@@ -172,7 +179,7 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         Command::DeclareFeatureLevel { supported: FeatureLevel::INITIAL },
         Command::DeclareZone { zone: None },
         Command::RaiseFeatureLevel { level: FeatureLevel::INITIAL },
-        Command::Receive { request_id, queue, max_messages: 1, max_bytes: 1, lease_ms: None, label: ConsumerLabel::default() },
+        Command::Receive { request_id, queue, max_messages: 1, max_bytes: 1, lease_ms: None, label: ConsumerLabel::default(), connection: None },
         Command::TierMessages { log: Id(1), object: restante_proto::retention::TieredObject { first: Offset(1), last: Offset(1), nonce: 0 } },
         Command::AdvanceSchedule(ScheduleStep { schedule: Id(1), revision: 0, missed: None, occurrences: Vec::new(), next: None }),
         Command::ActAs(Actor::default()),
@@ -180,7 +187,7 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
     ];
     let sends = sends.map(|(command, permissions)| (Input::Command(command, vec![0]), needs(permissions).owned()));
     let others = others.into_iter().chain(servers_only.map(|command| (command, internal())));
-    sends.into_iter().chain([reply_to, dependent]).chain(others.map(|(command, rule)| (Input::Command(command, Vec::new()), rule))).collect()
+    sends.into_iter().chain([reply_to, dependent, by_keys]).chain(others.map(|(command, rule)| (Input::Command(command, Vec::new()), rule))).collect()
 }
 
 #[rustfmt::skip]
@@ -200,6 +207,8 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
         (Operation::UpdateQueue { queue: queue(), settings: vec![QueueSetting::Paused(true)] }, manage()),
         (Operation::UpdateQueue { queue: queue(), settings: vec![QueueSetting::Retry(to_target())] }, move_to_target()),
         (Operation::DeleteQueue { queue: queue() }, manage()),
+        (Operation::Routing { connection: None, change: Box::new(RoutingChange::PurgeQueue(queue())) }, manage()),
+        (Operation::Routing { connection: None, change: Box::new(RoutingChange::OpenConnection { server: names.nowhere.clone(), label: ConnectionLabel::default() }) }, internal()),
         (Operation::Purge(Address::Queue(queue())), manage()),
         (Operation::Purge(Address::Inbox(client())), needs("manage client:{name}")),
         (Operation::Purge(Address::Topic(topic())), manage_topic()),
@@ -319,6 +328,7 @@ fn requests<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         (Query::Schedules { after: None, limit }, monitor_queue().lists("{schedule}")),
         (Query::Schedule(names.schedule.clone()), monitor_queue().checked_late()),
         (Query::Schedule(names.schedule.clone()), needs("manage queue:{queue}").lists(SECRET)),
+        (Query::Routing(Box::new(RoutingQuery::Exchanges { after: None, limit })), needs("monitor exchange:{exchange}").lists("{exchange}")),
         (Query::Totals, monitor()),
         (Query::Quotas, monitor()),
         (Query::NamespaceStatus, needs("")),

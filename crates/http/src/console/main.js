@@ -10,6 +10,7 @@ import { href, route } from "./lib/router.js";
 import { identity, isAdmin, logOut, session, watchIdentity } from "./lib/session.js";
 import { Access } from "./pages/access.js";
 import { Account, Login } from "./pages/account.js";
+import { Connections, Exchange, Exchanges } from "./pages/amqp.js";
 import { Client, Clients } from "./pages/clients.js";
 import { Job, Jobs } from "./pages/jobs.js";
 import { Mqtt } from "./pages/mqtt.js";
@@ -26,7 +27,7 @@ import { Overlays, closeDialog, perform } from "./ui/dialog.js";
 
 const NAMESPACES_INTERVAL_MS = 30_000;
 
-/** `#/ID` shows a section's `Page`, and `#/ID/NAME/TAB` its `Detail`. Those with an `icon` are in the navigation. */
+/** `#/ID` shows a section's `Page`, and `#/ID/NAME/TAB` its `Detail`. Those with an `icon` are in the navigation, and others may be `under` one. */
 const SECTIONS = [
   { id: "", title: "Overview", icon: "layout-dashboard", Page: Overview },
   { id: "queues", title: "Queues", icon: "layers", Page: Queues, Detail: Queue },
@@ -34,6 +35,8 @@ const SECTIONS = [
   { id: "schedules", title: "Schedules", icon: "clock", Page: Schedules, Detail: Schedule },
   { id: "topics", title: "Topics", icon: "radio-tower", Page: Topics, Detail: Topic },
   { id: "clients", title: "Clients", icon: "users", Page: Clients, Detail: Client },
+  { id: "exchanges", title: "AMQP", icon: "split", Page: Exchanges, Detail: Exchange },
+  { id: "connections", under: "exchanges", Page: Connections },
   { id: "mqtt", title: "MQTT", icon: "send", Page: Mqtt },
   { id: "servers", title: "Servers", icon: "server", Page: Servers, isShown: () => identity().monitors_cluster },
   { id: "access", title: "Access", icon: "key-round", Page: Access, isShown: isAdmin },
@@ -141,7 +144,7 @@ function Console() {
 
   return html`
     <button type="button" class="skip button" onClick=${() => main.current.focus()}>Skip to content</button>
-    <${Sidebar} current=${id} cluster=${cluster} />
+    <${Sidebar} current=${section?.under ?? id} cluster=${cluster} />
     <main ref=${main} class="page" tabindex="-1">
       <${OutdatedBanner} />
       <${Boundary} key=${key}><${Page} name=${name} tab=${tab} cluster=${cluster} /><//>

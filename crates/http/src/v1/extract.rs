@@ -11,7 +11,7 @@ use restante_proto::{Id, MessageId, Name, NameKind, Offset, ProducerId, Sequence
 use serde::de::DeserializeOwned;
 
 use super::headers::Trace;
-use super::model::Lease;
+use super::model::{Binding, Lease};
 use super::problem::Problem;
 use super::query::{INTEGER_MAX, Query};
 use super::strict::parse_object;
@@ -117,6 +117,9 @@ macro_rules! path_extractor {
 
 path_extractor!(ClientPath(Name), "name", parse_name);
 path_extractor!(QueuePath(Name), "queue", parse_name);
+path_extractor!(ExchangePath(Name), "exchange", parse_name);
+path_extractor!(BindingPath(restante_proto::routing::Binding), "binding", Binding::parse_id);
+path_extractor!(ConnectionPath(Id), "connection", |text| parse_integer(text, "connection id").map(Id));
 path_extractor!(CursorPath(Name), "cursor", parse_name);
 path_extractor!(LeasePath(Lease), "lease", str::parse::<Lease>);
 path_extractor!(TopicPath(Name), "topic", |text| Name::topic(text).map_err(invalid_name));

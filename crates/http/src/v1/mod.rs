@@ -25,8 +25,9 @@ pub mod json {
     pub use super::model::cluster::Cluster;
     pub use super::model::usage::{Account, DeletedObjects, NamespaceStatus, StoredObject};
     pub use super::model::{
-        Change, ChangedJobs, Client, Clients, CreateTopicResponse, Cursor, Cursors, DelayedMessage, DeliveryOutcome,
-        Dependencies, Dependency, Job, JobCounts, Jobs, Message, PublishAck, QueueConsumers, QueuedMessage, Queues,
-        Readied, Redriven, Releases, Removed, Schedule, ScheduleRun, Schedules, SubscriptionPage, Tasks, Topic, Topics,
+        AmqpConnection, AmqpConnections, AmqpQueue, Binding, Bindings, Change, ChangedJobs, Client, Clients,
+        CreateTopicResponse, Cursor, Cursors, DelayedMessage, DeliveryOutcome, Dependencies, Dependency, Exchange,
+        Exchanges, Job, JobCounts, Jobs, Message, PublishAck, QueueConsumers, QueuedMessage, Queues, Readied, Redriven,
+        Releases, Removed, Schedule, ScheduleRun, Schedules, SubscriptionPage, Tasks, Topic, Topics,
     };
 }

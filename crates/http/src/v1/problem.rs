@@ -10,6 +10,7 @@ use restante_proto::job::dependencies::BadRelation;
 use restante_proto::mqtt_topic::reserved_denial;
 use restante_proto::permission::denial_advice;
 use restante_proto::queue::LeaseStatus;
+use restante_proto::routing::RoutingError;
 use restante_proto::sharing::Recipients;
 use restante_proto::usage::{LimitScope, Resource, ShareExceeded};
 use restante_proto::{BadName, ErrorCode, Name, NameKind, SendRejection, limits};
@@ -214,6 +215,9 @@ impl Problem {
     /// Converts a failed send, naming the recipients in `to` that caused it.
     pub fn of_send(failure: RequestError, to: &Recipients) -> Self {
         let mut problem = Self::from(failure.clone());
+        if let (RequestError::Send(SendRejection::NoSubscribers), Recipients::Exchange(_)) = (&failure, to) {
+            problem.detail = "the message matches no queue; add a binding, or publish without `mandatory`".into();
+        }
         if let (RequestError::Send(SendRejection::Recipients(unreached)), Recipients::Clients(names)) = (&failure, to) {
             let unreachable = |(index, name): (usize, &Name)| {
                 let is_in = |set: u64| set >> index & 1 == 1;
@@ -262,6 +266,14 @@ impl From<ErrorCode> for Problem {
                 return Self { retry_after: auth::retry_after(&error_code), ..Self::new(status, code, detail) };
             }
             ErrorCode::ShareExceeded(share) => return Self::share_exceeded(StatusCode::TOO_MANY_REQUESTS, *share),
+            ErrorCode::Routing(error) => {
+                let status = match **error {
+                    RoutingError::NoSuchExchange(_) => StatusCode::NOT_FOUND,
+                    RoutingError::TooMany { .. } => StatusCode::TOO_MANY_REQUESTS,
+                    _ => StatusCode::CONFLICT,
+                };
+                return Self::new(status, &code_of(error), error);
+            }
             ErrorCode::NotSent(rejection) => return (*rejection).into(),
             ErrorCode::PayloadTooLarge(error) => return Self::too_large(error).at("payload"),
             ErrorCode::InvalidSetting(_) | ErrorCode::TlsRequired => StatusCode::BAD_REQUEST,
@@ -357,7 +369,9 @@ impl From<ErrorCode> for Problem {
 impl From<SendRejection> for Problem {
     fn from(error_code: SendRejection) -> Self {
         let status = match error_code {
-            SendRejection::NoSuchClient | SendRejection::NoSuchQueue => StatusCode::NOT_FOUND,
+            SendRejection::NoSuchClient | SendRejection::NoSuchQueue | SendRejection::NoSuchExchange => {
+                StatusCode::NOT_FOUND
+            }
             SendRejection::PermissionDenied => StatusCode::FORBIDDEN,
             SendRejection::ShareExceeded(share) => {
                 return Self::share_exceeded(StatusCode::CONFLICT, share).outcome(Outcome::Rejected);
@@ -378,6 +392,7 @@ impl From<SendRejection> for Problem {
             _ => StatusCode::CONFLICT,
         };
         let detail = match error_code {
+            SendRejection::NoSuchExchange => "the exchange does not exist; create it with PUT /v1/exchanges/{exchange}".to_owned(),
             SendRejection::NoSuchQueue => NO_SUCH_QUEUE.to_owned(),
             SendRejection::PermissionDenied => {
                 "the user lacks a permission for this send; check with GET /v1/auth/check".to_owned()

@@ -8,8 +8,8 @@ use utoipa::openapi::{RefOr, Schema};
 
 use super::{
     access, admin, clients, cursors, delayed, deliveries, events, frames, inbox, inbox_socket, job_search, jobs,
-    leases, messages, mqtt, overview, presence, queue_socket, queues, releases, replay, requests, retention, schedules,
-    topics, usage,
+    leases, messages, mqtt, overview, presence, queue_socket, queues, releases, replay, requests, retention, routing,
+    schedules, topics, usage,
 };
 use crate::v1::model;
 
@@ -105,6 +105,9 @@ use crate::v1::model;
         cursors::open,
         cursors::read,
         cursors::commit,
+        routing::exchanges, routing::declare_exchange, routing::exchange, routing::delete_exchange, routing::publish,
+        routing::bindings, routing::bind, routing::unbind, routing::queue, routing::declare_queue,
+        routing::override_arguments, routing::connections, routing::close_connection,
         mqtt::sessions, mqtt::end_session, mqtt::list_retained, mqtt::get_retained, mqtt::delete_retained,
         clients::list,
         clients::register,
@@ -137,6 +140,7 @@ use crate::v1::model;
         (name = "releases", description = "The releases of applications, which declare queue settings and schedules."),
         (name = "topics", description = "Topics and subscriptions."),
         (name = "replay", description = "Retained topics and their cursors."),
+        (name = "amqp", description = "The exchanges, bindings, declared queues and connections of AMQP clients."),
         (name = "mqtt", description = "The sessions and retained messages of MQTT clients."),
         (name = "clients", description = "Registration and presence."),
         (name = "usage", description = "What a namespace and its users store."),
@@ -187,9 +191,10 @@ fn remove_null_body(operation: &mut Operation) {
 }
 
 /// Values for path parameters, which fit the examples of the request bodies. The API browser fills them in.
-const PATH_EXAMPLES: [(&str, &str); 9] = [
+const PATH_EXAMPLES: [(&str, &str); 10] = [
     ("name", "alice"),
     ("queue", "jobs"),
+    ("exchange", "orders"),
     ("topic", "orders.new"),
     ("filter", "orders.*"),
     ("cursor", "billing"),
@@ -277,7 +282,7 @@ mod tests {
             assert_eq!(routed, documented, "{path}");
             operations += documented.len();
         }
-        assert_eq!(operations, 160, "the number of documented operations changed");
+        assert_eq!(operations, 173, "the number of documented operations changed");
     }
 
     #[test]

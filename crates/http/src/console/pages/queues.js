@@ -22,6 +22,7 @@ import { History } from "../parts/history.js";
 import { RunNow, jobHref, runRetries } from "../parts/jobs.js";
 import { Listing, useRow } from "../parts/listing.js";
 import { MESSAGES_PER_PAGE, MessageBrowser, Delayed } from "../parts/messages.js";
+import { Bindings, Declaration, deadLetterFigure } from "../parts/routing.js";
 import { QueueJobs } from "../parts/search.js";
 import { compose } from "../parts/send.js";
 import { Subscriptions } from "../parts/subscriptions.js";
@@ -269,6 +270,8 @@ export function Queue({ name, tab }) {
   const url = path`queues/${name}`;
   const resource = useResource(url);
   const row = useRow("queues", name);
+  // This fails until all servers are upgraded, and the page then shows nothing of AMQP.
+  const { data: declaration } = useResource(resource.data?.id ? `${url}/declaration` : null);
   const [maySend, mayConsume, mayManage] = [
     useMay("send", "queue", name),
     useMay("consume", "queue", name),
@@ -306,7 +309,8 @@ export function Queue({ name, tab }) {
           .filter(Boolean)
           .join(", "),
       },
-      !holdsDeadLetters && {
+      declaration?.declared && deadLetterFigure(declaration),
+      !declaration?.declared && !holdsDeadLetters && {
         label: "Dead letters",
         value: row ? html`<${DeadLetters} of=${row} />` : NONE,
         note: `in ${queue.dead_letter_queue}`,
@@ -371,10 +375,17 @@ export function Queue({ name, tab }) {
           title: "Subscriptions",
           content: html`<${Subscriptions} kind="queue" name=${name} mayChange=${mayManage} />`,
         },
+        declaration && {
+          id: "bindings",
+          title: "Bindings",
+          content: html`<${Bindings} scope=${{ target: name, target_type: "queue" }} />`,
+        },
         {
           id: "settings",
           title: "Settings",
-          content: html`<${QueueSettings} queue=${queue} mayManage=${mayManage} />`,
+          content: html`
+            ${declaration?.declared && html`<${Declaration} name=${name} declaration=${declaration} mayManage=${mayManage} />`}
+            <${QueueSettings} queue=${queue} mayManage=${mayManage} />`,
         },
       ],
     };

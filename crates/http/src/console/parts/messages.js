@@ -12,6 +12,7 @@ import { Destination, Link } from "./detail.js";
 export const MESSAGES_PER_PAGE = 25;
 const PREVIEW_CHARACTERS = 200;
 const GIST_CHARACTERS = 100;
+const DEATH_REASONS = { rejected: "Rejected", expired: "Expired", maxlen: "Over the length limit", delivery_limit: "Out of attempts" };
 /** Limits that keep a large payload from freezing the page. The download is always complete. */
 const HIGHLIGHTED_TOKENS_MAX = 20_000;
 const DUMPED_BYTES_MAX = 16_384;
@@ -100,6 +101,10 @@ export function Details({ message, actions }) {
         <${Failure} error=${dead.error ?? "No reason was given."}>
           <br />Dead-lettered from <${Destination} to=${dead.origin} /> after ${plural(dead.attempts, "attempt")}, at ${dateTime(dead.at)}.
         <//>`}
+      ${message.deaths?.map(({ queue, reason, count, at }) => html`
+        <${Notice} tone="warning" title="${DEATH_REASONS[reason]}.">
+          Dead-lettered from <${Destination} to=${{ queue }} /> ${plural(count, "time")} since ${dateTime(at)}.
+        <//>`)}
       ${!dead && message.last_error && html`<${Failure} error=${message.last_error}><br />The last delivery failed.<//>`}
       <${Payload} message=${message} />
       <div class="properties">
@@ -117,11 +122,12 @@ export function preview({ payload, payload_base64, receipt }) {
   return payload ? payload.slice(0, PREVIEW_CHARACTERS) : html`<em>Empty</em>`;
 }
 
-function status({ state, dead_letter, deliver_at, suspended }) {
+function status({ state, dead_letter, deaths, deliver_at, suspended }) {
   if (suspended) return html`<${Badge} tone="warning">Suspended<//>`;
   if (deliver_at) return html`<${Badge}>Due ${relative(deliver_at)}<//>`;
   if (state && state !== "ready")
     return html`<${Badge} tone=${state === "in_flight" ? "info" : "warning"}>${label(state)}<//>`;
+  if (deaths?.length && !dead_letter) return html`<${Badge} tone="warning">${DEATH_REASONS[deaths[0].reason]}<//>`;
   return dead_letter && html`<${Badge} tone="warning">${gist(dead_letter.error ?? "Dead letter")}<//>`;
 }
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::payload::Shown;
-use super::{DeadLetter, DeliveryReceipt, instant};
+use super::{DeadLetter, Death, DeliveryReceipt, instant};
 
 /// A request to register a client.
 #[derive(Debug, Deserialize)]
@@ -153,6 +153,9 @@ pub struct Message {
     /// Set while the message is in a dead-letter queue.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letter: Option<DeadLetter>,
+    /// Where and why it was dead-lettered to an exchange, most recent first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deaths: Option<Vec<Death>>,
     /// Milliseconds left until it expires, if it has a TTL or is a request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
@@ -197,6 +200,7 @@ impl Message {
             last_error: history.and_then(|history| history.last_error.clone()),
             suspect: history.is_some_and(|history| history.is_suspect),
             dead_letter: history.and_then(|history| history.dead_letter.as_ref()).map(DeadLetter::from),
+            deaths: history.and_then(|it| Some(it.rerouted.as_ref()?.deaths.iter().map(Death::from).collect())),
             ttl_ms: delivery.ttl_ms,
             topic: delivery.topic.as_ref().map(Name::to_string),
             receipt: delivery.receipt.map(DeliveryReceipt::from),

@@ -24,7 +24,7 @@ use crate::v1::problem::Problem;
 use crate::v1::query::{INTEGER_MAX, Query};
 
 /// The fields of a received message that describe its delivery. A send ignores them, so that a message can be forwarded.
-const DELIVERY_FIELDS: [&str; 17] = [
+const DELIVERY_FIELDS: [&str; 18] = [
     "offset",
     "message_id",
     "timestamp",
@@ -36,6 +36,7 @@ const DELIVERY_FIELDS: [&str; 17] = [
     "last_error",
     "suspect",
     "dead_letter",
+    "deaths",
     "topic",
     "tag",
     "lease",

@@ -181,6 +181,8 @@ fn addresses(to: Recipients) -> BTreeSet<Address> {
         Recipients::Queue(name) => [Address::Queue(name)].into(),
         Recipients::Job(job) => [Address::Queue(job.queue.clone())].into(),
         Recipients::Topic(name) => [Address::Topic(name)].into(),
+        // The `to` of a message cannot name an exchange.
+        Recipients::Exchange(_) => BTreeSet::new(),
         Recipients::Broadcast => [Address::Broadcast].into(),
         Recipients::AckAndSend(operation) => operation.results.iter().map(|result| result.to.clone()).collect(),
     }

@@ -160,7 +160,7 @@ pub(super) struct IdempotencyParams {
 #[derive(utoipa::ToSchema)]
 #[schema(value_type = Value)]
 #[allow(dead_code, reason = "only describes the schema")]
-struct RawPayload(Vec<u8>);
+pub(super) struct RawPayload(Vec<u8>);
 
 /// Sends or publishes a message.
 ///

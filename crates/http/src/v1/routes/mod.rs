@@ -28,6 +28,7 @@ mod releases;
 mod replay;
 mod requests;
 mod retention;
+mod routing;
 mod schedules;
 mod socket;
 mod topics;
@@ -88,6 +89,18 @@ pub(crate) fn routes() -> Router {
         .route("/v1/messages/batch", post(messages::send_batch))
         .route("/v1/requests", post(requests::request))
         .route("/v1/delayed", get(delayed::list).delete(delayed::cancel))
+        .route("/v1/exchanges", get(routing::exchanges))
+        .route(
+            "/v1/exchanges/{exchange}",
+            put(routing::declare_exchange).get(routing::exchange).delete(routing::delete_exchange),
+        )
+        .route("/v1/exchanges/{exchange}/messages", post(routing::publish))
+        .route("/v1/bindings", get(routing::bindings).post(routing::bind))
+        .route("/v1/bindings/{binding}", delete(routing::unbind))
+        .route("/v1/queues/{queue}/declaration", get(routing::queue).put(routing::declare_queue))
+        .route("/v1/queues/{queue}/overrides", put(routing::override_arguments))
+        .route("/v1/amqp/connections", get(routing::connections))
+        .route("/v1/amqp/connections/{connection}", delete(routing::close_connection))
         .route("/v1/mqtt/sessions", get(mqtt::sessions))
         .route("/v1/mqtt/sessions/{name}", delete(mqtt::end_session))
         .route("/v1/mqtt/retained", get(mqtt::list_retained).delete(mqtt::delete_retained))

@@ -1,0 +1,360 @@
+//! Exchanges, bindings, declared queues and AMQP connections.
+
+use std::collections::BTreeMap;
+
+use axum::http::StatusCode;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use restante_proto::frame;
+use restante_proto::routing::{
+    self, Arguments, BindingInfo, BindingTarget, ConnectionInfo, DeclaredQueueInfo, ExchangeDeclaration, ExchangeInfo,
+    ExchangeKind, QueueDeclaration, Value,
+};
+use serde::{Deserialize, Serialize};
+
+use super::name;
+use crate::v1::problem::Problem;
+
+fn show_arguments(arguments: Arguments) -> BTreeMap<String, serde_json::Value> {
+    let show = |value| match value {
+        Value::Void => serde_json::Value::Null,
+        Value::Bool(value) => value.into(),
+        Value::Integer(value) => value.into(),
+        Value::Text(text) | Value::Other(_, text) => text.into(),
+    };
+    arguments.into_iter().map(|(name, value)| (name, show(value))).collect()
+}
+
+fn parse_arguments(arguments: BTreeMap<String, serde_json::Value>) -> Result<Arguments, Problem> {
+    let parse = |(name, value): (String, serde_json::Value)| {
+        let value = match value {
+            serde_json::Value::Null => Value::Void,
+            serde_json::Value::Bool(value) => Value::Bool(value),
+            serde_json::Value::String(text) => Value::Text(text),
+            other => Value::Integer(other.as_i64().ok_or_else(|| {
+                let detail = format!("the argument {name} must be a string, an integer, a boolean or null");
+                Problem::conflict("invalid_argument", detail).at("arguments")
+            })?),
+        };
+        Ok((name, value))
+    };
+    arguments.into_iter().map(parse).collect()
+}
+
+/// The properties of an exchange.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"type": "topic"}))))]
+#[serde(deny_unknown_fields)]
+pub struct ExchangeRequest {
+    /// How it routes.
+    pub r#type: ExchangeKind,
+    /// The flag that AMQP clients must declare. Defaults to true. The exchange is durable either way.
+    pub durable: Option<bool>,
+    /// Whether it is deleted with its last binding.
+    pub auto_delete: Option<bool>,
+    /// Whether only other exchanges may pass messages to it.
+    pub internal: Option<bool>,
+    /// The exchange that routes the messages which match no binding.
+    pub alternate: Option<String>,
+}
+
+impl From<ExchangeRequest> for ExchangeDeclaration {
+    fn from(request: ExchangeRequest) -> Self {
+        Self {
+            kind: request.r#type,
+            durable: request.durable.unwrap_or(true),
+            auto_delete: request.auto_delete.unwrap_or_default(),
+            internal: request.internal.unwrap_or_default(),
+            alternate: request.alternate,
+        }
+    }
+}
+
+/// An exchange, which routes messages to queues.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Exchange {
+    /// Its name.
+    pub name: String,
+    /// How it routes.
+    pub r#type: ExchangeKind,
+    /// The flag that AMQP clients must declare. The exchange is durable either way.
+    pub durable: bool,
+    /// Whether it is deleted with its last binding.
+    pub auto_delete: bool,
+    /// Whether only other exchanges may pass messages to it.
+    pub internal: bool,
+    /// The exchange that routes the messages which match no binding.
+    pub alternate: Option<String>,
+    /// The user who has declared it.
+    pub owner: Option<String>,
+    /// Number of bindings of which it is the source.
+    pub bindings: u64,
+    /// Number of messages that were published or dead-lettered to it.
+    pub published: u64,
+    /// Number of those that matched no queue.
+    pub unroutable: u64,
+}
+
+impl From<ExchangeInfo> for Exchange {
+    fn from(ExchangeInfo { name, declaration, owner, bindings, published, unroutable }: ExchangeInfo) -> Self {
+        let ExchangeDeclaration { kind, durable, auto_delete, internal, alternate } = declaration;
+        let (name, owner) = (name.to_string(), owner.map(|it| it.to_string()));
+        Self { name, r#type: kind, durable, auto_delete, internal, alternate, owner, bindings, published, unroutable }
+    }
+}
+
+/// A page of exchanges.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Exchanges {
+    /// The exchanges, in name order.
+    pub exchanges: Vec<Exchange>,
+    /// Whether more follow.
+    pub more: bool,
+}
+
+/// A binding to add.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"source": "orders", "target": "jobs", "key": "eu.#"}))))]
+#[serde(deny_unknown_fields)]
+pub struct BindingRequest {
+    /// The exchange that passes messages on.
+    #[cfg_attr(test, schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255))]
+    pub source: String,
+    /// The queue or the exchange that receives them.
+    #[cfg_attr(test, schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255))]
+    pub target: String,
+    /// What `target` names. Defaults to `queue`.
+    #[cfg_attr(test, schema(pattern = "^(queue|exchange)$"))]
+    pub target_type: Option<String>,
+    /// The routing key or pattern, of at most 255 bytes. Empty by default.
+    pub key: Option<String>,
+    /// For a headers exchange: the headers to match, and `x-match`. Values are strings, integers, booleans or null.
+    #[serde(default)]
+    pub arguments: BTreeMap<String, serde_json::Value>,
+}
+
+impl BindingRequest {
+    pub(in crate::v1) fn binding(self) -> Result<routing::Binding, Problem> {
+        let (source, target) = (name("source", &self.source)?, name("target", &self.target)?);
+        let target = match self.target_type.as_deref() {
+            None | Some("queue") => BindingTarget::Queue(target),
+            Some("exchange") => BindingTarget::Exchange(target),
+            Some(_) => return Err(Problem::invalid_field("target_type", "must be `queue` or `exchange`")),
+        };
+        Ok(routing::Binding {
+            source,
+            target,
+            key: self.key.unwrap_or_default(),
+            arguments: parse_arguments(self.arguments)?,
+        })
+    }
+}
+
+/// A rule by which an exchange passes messages on.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Binding {
+    /// Identifies it in a URL.
+    pub id: String,
+    /// The exchange that passes messages on.
+    pub source: String,
+    /// The queue or the exchange that receives them.
+    pub target: String,
+    /// `queue` or `exchange`.
+    pub target_type: String,
+    /// The routing key or pattern.
+    pub key: String,
+    /// The headers to match, and `x-match`.
+    pub arguments: BTreeMap<String, serde_json::Value>,
+    /// The user who has added it.
+    pub owner: Option<String>,
+    /// Whether it matches nothing, because its owner has lost a permission.
+    pub suspended: bool,
+}
+
+impl Binding {
+    /// All fields together identify a binding, so its id is their encoding.
+    pub(in crate::v1) fn parse_id(id: &str) -> Result<routing::Binding, Problem> {
+        match frame::take(&URL_SAFE_NO_PAD.decode(id).unwrap_or_default()) {
+            Ok((binding, [])) => Ok(binding),
+            _ => Err(Problem::new(
+                StatusCode::NOT_FOUND,
+                "invalid",
+                "invalid binding id; GET /v1/bindings lists the ids",
+            )),
+        }
+    }
+}
+
+impl From<BindingInfo> for Binding {
+    fn from(BindingInfo { binding, owner, is_suspended }: BindingInfo) -> Self {
+        Self {
+            id: URL_SAFE_NO_PAD.encode(frame::encode(&binding)),
+            source: binding.source.to_string(),
+            target: binding.target.name().to_string(),
+            target_type: binding.target.kind().name().to_owned(),
+            key: binding.key,
+            arguments: show_arguments(binding.arguments),
+            owner: owner.map(|it| it.to_string()),
+            suspended: is_suspended,
+        }
+    }
+}
+
+/// A page of bindings.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Bindings {
+    /// The bindings, by source and then by target.
+    pub bindings: Vec<Binding>,
+    /// Whether more follow.
+    pub more: bool,
+}
+
+/// The properties that AMQP clients declare for a queue.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"arguments": {"x-dead-letter-exchange": "failed"}}))))]
+#[serde(deny_unknown_fields)]
+pub struct AmqpQueueRequest {
+    /// The flag that AMQP clients must declare. Defaults to true. The queue is durable either way.
+    pub durable: Option<bool>,
+    /// Whether it is deleted when its last consumer leaves.
+    pub auto_delete: Option<bool>,
+    /// Arguments such as `x-message-ttl`. Values are strings, integers, booleans or null.
+    #[serde(default)]
+    pub arguments: BTreeMap<String, serde_json::Value>,
+}
+
+impl AmqpQueueRequest {
+    pub(in crate::v1) fn declaration(self) -> Result<QueueDeclaration, Problem> {
+        let (durable, auto_delete) = (self.durable.unwrap_or(true), self.auto_delete.unwrap_or_default());
+        Ok(QueueDeclaration { durable, auto_delete, exclusive: false, arguments: parse_arguments(self.arguments)? })
+    }
+}
+
+/// The arguments that override those of a declared queue.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"arguments": {"x-max-length": 100000}}))))]
+#[serde(deny_unknown_fields)]
+pub struct OverridesRequest {
+    /// All overrides. Null turns a declared argument off.
+    pub arguments: BTreeMap<String, serde_json::Value>,
+}
+
+impl OverridesRequest {
+    pub(in crate::v1) fn overrides(self) -> Result<Arguments, Problem> {
+        parse_arguments(self.arguments)
+    }
+}
+
+/// A queue as AMQP clients see it.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct AmqpQueue {
+    /// Whether it was created by a declaration. Otherwise it has its own retry policy and dead-letter queue.
+    pub declared: bool,
+    /// The flag that AMQP clients must declare. The queue is durable either way.
+    pub durable: bool,
+    /// Whether it is deleted when its last consumer leaves.
+    pub auto_delete: bool,
+    /// The id of the only connection that may use it.
+    pub exclusive_to: Option<u64>,
+    /// The declared arguments.
+    pub arguments: BTreeMap<String, serde_json::Value>,
+    /// The arguments that an operator has set in their place.
+    pub overrides: BTreeMap<String, serde_json::Value>,
+    /// Number of its dead letters that are yet to be routed.
+    pub waiting_dead_letters: u64,
+}
+
+impl From<DeclaredQueueInfo> for AmqpQueue {
+    fn from(info: DeclaredQueueInfo) -> Self {
+        let (declared, declaration) = (info.declaration.is_some(), info.declaration.unwrap_or_default());
+        Self {
+            declared,
+            durable: declaration.durable || !declared,
+            auto_delete: declaration.auto_delete,
+            exclusive_to: info.exclusive_to.map(|(connection, _)| connection.0),
+            arguments: show_arguments(declaration.arguments),
+            overrides: show_arguments(info.overrides),
+            waiting_dead_letters: info.waiting_dead_letters,
+        }
+    }
+}
+
+/// The connection of an AMQP client.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct AmqpConnection {
+    /// Its id.
+    pub id: u64,
+    /// The name that its application has given it, or empty.
+    pub name: String,
+    /// The client's library and its version.
+    pub product: String,
+    /// The client's network address.
+    pub peer: String,
+    /// The server that holds it.
+    pub server: String,
+    /// Its user.
+    pub user: Option<String>,
+    /// When it was opened, in RFC 3339.
+    #[cfg_attr(test, schema(format = DateTime))]
+    pub opened_at: String,
+    /// Number of its consumers.
+    pub consumers: u32,
+    /// Number of messages that it holds.
+    pub unacked: u64,
+}
+
+impl From<ConnectionInfo> for AmqpConnection {
+    fn from(ConnectionInfo { id, server, user, label, opened_at, consumers, unacked }: ConnectionInfo) -> Self {
+        let routing::ConnectionLabel { name, product, peer } = label;
+        let (server, user, opened_at) = (server.to_string(), user.map(|it| it.to_string()), opened_at.to_string());
+        Self { id: id.0, name, product, peer, server, user, opened_at, consumers, unacked }
+    }
+}
+
+/// A page of AMQP connections.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct AmqpConnections {
+    /// The connections, oldest first.
+    pub connections: Vec<AmqpConnection>,
+    /// Whether more follow.
+    pub more: bool,
+}
+
+/// How often a message was dead-lettered to an exchange from one queue, for one reason. AMQP has this in `x-death`.
+#[derive(Debug, Clone, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Death {
+    /// The queue.
+    pub queue: String,
+    /// `rejected`, `expired`, `maxlen` or `delivery_limit`.
+    pub reason: String,
+    /// How often.
+    pub count: u64,
+    /// When it first happened, in RFC 3339.
+    #[cfg_attr(test, schema(format = DateTime))]
+    pub at: String,
+    /// The exchange through which the message had arrived then. Empty for the default exchange.
+    pub exchange: String,
+    /// Its routing key then.
+    pub routing_key: String,
+}
+
+impl From<&routing::Death> for Death {
+    fn from(death: &routing::Death) -> Self {
+        Self {
+            queue: death.queue.to_string(),
+            reason: death.reason.name().to_owned(),
+            count: death.count,
+            at: death.at.to_string(),
+            exchange: death.exchange.clone(),
+            routing_key: death.routing_key.clone(),
+        }
+    }
+}
