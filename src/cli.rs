@@ -10,10 +10,10 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::commands::serve::reload::{Configuration, Reloader, Values};
 use crate::commands::{
-    auth, backup, bench, cert, chat, clients, cluster, config, consume, context, cursor, delayed, demo, deregister,
-    export, generate, health, inbox, init, job, login, mqtt, namespace, object_store, queue, quota, register, release,
-    replay, request, restore, resume, role, schedule, send, serve, server, status, token, top, topic, usage, user,
-    work,
+    amqp, auth, backup, bench, binding, cert, chat, clients, cluster, config, consume, context, cursor, delayed, demo,
+    deregister, exchange, export, generate, health, inbox, init, job, login, mqtt, namespace, object_store, queue,
+    quota, register, release, replay, request, restore, resume, role, schedule, send, serve, server, status, token,
+    top, topic, usage, user, work,
 };
 use crate::common::failure::{Exit, Failure};
 use crate::common::{connection, logging, output};
@@ -65,6 +65,9 @@ pub enum Command {
     #[command(alias = "scheduled")]
     Delayed(delayed::Delayed),
     Mqtt(mqtt::Mqtt),
+    Exchange(exchange::Exchange),
+    Binding(binding::Binding),
+    Amqp(amqp::Amqp),
     Inbox(inbox::Inbox),
     Replay(replay::Replay),
     Chat(chat::Chat),
@@ -224,6 +227,9 @@ async fn run(arguments: &Arguments, reloader: Reloader) -> Result<(), Failure> {
         Command::Topic(topic) => topic.run(&connection()?).await,
         Command::Cursor(cursor) => cursor.run(&connection()?).await,
         Command::Mqtt(mqtt) => mqtt.run(&connection()?).await,
+        Command::Exchange(exchange) => exchange.run(&connection()?).await,
+        Command::Binding(binding) => binding.run(&connection()?).await,
+        Command::Amqp(amqp) => amqp.run(&connection()?).await,
         Command::Delayed(delayed) => delayed.run(&connection()?).await,
         Command::Quota(quota) => quota.run(&connection()?).await,
         Command::Usage(usage) => usage.run(&connection()?).await,

@@ -39,7 +39,7 @@ Exit codes:
 /// The headings of the list of commands, in order, and the commands below each.
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Jobs", &["queue", "send", "work", "job", "schedule", "release", "delayed"]),
-    ("Topics", &["publish", "topic", "replay", "cursor", "mqtt"]),
+    ("Topics and routing", &["publish", "topic", "replay", "cursor", "mqtt", "exchange", "binding", "amqp"]),
     ("Inboxes", &["register", "deregister", "clients", "consume", "peek", "inbox", "request", "reply", "chat"]),
     ("Running servers", &["serve", "cluster", "init", "cert", "config", "health"]),
     (

@@ -261,6 +261,10 @@ impl<'a> MessageView<'a> {
             let cause = error.as_ref().map_or(String::new(), |error| format!(": {}", printable(error)));
             text.push_str(&format!("\n        dead-lettered from {origin} at {at} after {attempts}{cause}"));
         }
+        for death in history.rerouted.iter().flat_map(|route| &route.deaths) {
+            let (queue, reason, times) = (&death.queue, death.reason.name(), counted(death.count, "time"));
+            text.push_str(&format!("\n        dead-lettered from queue {queue} {times} since {}: {reason}", death.at));
+        }
         if let Some(error) = &history.last_error {
             // A decline or a death can leave an error without counting an attempt.
             let when =

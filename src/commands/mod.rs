@@ -1,8 +1,11 @@
 //! The subcommands. Each module defines its flags, help text and output.
 
+pub mod amqp;
+mod amqp_import;
 pub mod auth;
 pub mod backup;
 pub mod bench;
+pub mod binding;
 pub mod cert;
 pub mod chat;
 pub mod clients;
@@ -15,6 +18,7 @@ pub mod delayed;
 pub mod demo;
 pub mod deregister;
 mod disable_auth;
+pub mod exchange;
 pub mod export;
 pub mod generate;
 pub mod health;

@@ -22,11 +22,11 @@ use crate::common::values::strs;
 A permission is `ACTION KIND:PATTERN`, `monitor cluster` or `admin`:
   send        client, queue          send to an inbox or a queue
   consume     client, queue          receive, peek and ack
-  publish     topic
-  subscribe   topic                  subscribe, and read a retained topic
-  manage      client, queue, topic   create, change, purge and delete; for a client, also send under its name
-  monitor     client, queue, topic   see in listings; included in consume, subscribe and manage
-A client or queue pattern is a name, or a prefix followed by *. A topic pattern is a filter with * and >.
+  publish     topic, exchange
+  subscribe   topic, exchange        subscribe, and read a retained topic; bind from an exchange
+  manage      all four               create, change, purge and delete; for a client, also send under its name
+  monitor     all four               see in listings; included in consume, subscribe and manage
+A topic pattern is a filter with * and >. Any other is a name, or a prefix followed by *.
 ${user} stands for the user's name. It must be a whole level of a topic, or be delimited by / in other names.
 For publish and subscribe, mqtt:FILTER names topics as MQTT does, and ${client_id} stands for an MQTT client's id.
 Before those two, `deny` overrides the grants of all roles, and `fallback` applies where no other permission does.

@@ -109,7 +109,7 @@ pub struct Publish {
 }
 
 /// The headers and options that a single message and the messages of a schedule have in common.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct ContentArgs {
     /// The name of the job's task. Python and TypeScript workers expect its arguments as a JSON object
     #[arg(long, value_name = "TASK")]
@@ -151,7 +151,7 @@ impl ContentArgs {
 }
 
 /// What to send and how, whatever the destination.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct MessageArgs {
     /// Client name of the sender
     #[arg(long, value_name = "NAME", default_value = ANONYMOUS)]
@@ -183,6 +183,14 @@ pub struct MessageArgs {
     deliver_at: Option<Timestamp>,
     #[command(flatten)]
     output: Output,
+}
+
+impl MessageArgs {
+    /// Adds the headers by which an exchange routes the message.
+    pub fn routed(mut self, exchange: &str, routing_key: &str) -> Self {
+        self.content.headers.extend_from_slice(Message::default().route(exchange, routing_key).headers());
+        self
+    }
 }
 
 /// The confirmation that `send` waits for.
@@ -413,6 +421,7 @@ impl Sender<'_> {
             Recipients::Queue(name) => format!("queue {name}"),
             Recipients::Job(job) => format!("queue {}", job.queue),
             Recipients::Topic(name) => format!("topic {name}"),
+            Recipients::Exchange(name) => format!("exchange {name}"),
             Recipients::Broadcast | Recipients::AckAndSend(_) => "all clients".to_owned(),
         }
     }
@@ -429,6 +438,7 @@ impl Sender<'_> {
     fn reached_text(&self, count: u32) -> String {
         match (&self.to, count) {
             (Recipients::Topic(_), _) => counted(count.into(), "subscriber"),
+            (Recipients::Exchange(_), _) => counted(count.into(), "queue"),
             (_, 1) => "1 inbox".to_owned(),
             _ => format!("{} inboxes", grouped(count.into())),
         }
@@ -631,6 +641,10 @@ impl Sender<'_> {
 
     /// Converts a send error. For a multi-recipient send, names the recipients that caused the rejection.
     fn rejection_failure(&self, error: SendError) -> Failure {
+        if let (SendError::Rejected(SendRejection::NoSubscribers), Recipients::Exchange(name)) = (&error, &self.to) {
+            return Failure::new(Exit::Rejected, format!("not sent: the message matches no queue of exchange {name}"))
+                .hint("Compare its routing key with `restante binding list`, or publish without --mandatory.");
+        }
         let (SendError::Rejected(SendRejection::Recipients(unreached)), Recipients::Clients(to)) = (&error, &self.to)
         else {
             return self.add_context(error.into());

@@ -131,6 +131,7 @@ fn is_not_found(error_code: &client::ErrorCode) -> bool {
     use client::ErrorCode::{NoSuchCursor, NoSuchDeadLetterQueue, NoSuchQueue, NoSuchTopic, NotFound, NotRegistered};
     match error_code {
         NotFound { kind, .. } => *kind != AccessKind::Namespace,
+        client::ErrorCode::Routing(error) => matches!(**error, client::routing::RoutingError::NoSuchExchange(_)),
         client::ErrorCode::NoSuchRelease | client::ErrorCode::NoSuchSchedule { .. } => true,
         other => {
             matches!(other, NotRegistered | NoSuchQueue | NoSuchDeadLetterQueue { .. } | NoSuchTopic | NoSuchCursor)

@@ -9,6 +9,7 @@ use std::time::Duration;
 use restante_proto::limits;
 use restante_proto::mqtt_topic::respell;
 use restante_proto::retention::Start;
+use restante_proto::routing::Value;
 use restante_proto::topic::Spelling;
 use restante_proto::{BadName, Name, NameKind, Offset, ServerAddress, Timestamp};
 use restante_runtime as runtime;
@@ -183,6 +184,26 @@ pub fn header(text: &str) -> Result<(String, String), String> {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         _ => Err("expected NAME=VALUE, e.g. --header kind=greeting".to_owned()),
     }
+}
+
+/// Parses a `NAME=VALUE` argument of a queue or a binding. A value that is not a JSON integer, boolean, string or null is text.
+pub fn argument(text: &str) -> Result<(String, Value), String> {
+    let (name, text) = header(text)?;
+    let value = match serde_json::from_str(&text) {
+        Ok(serde_json::Value::Null) => Value::Void,
+        Ok(serde_json::Value::Bool(value)) => Value::Bool(value),
+        Ok(serde_json::Value::String(quoted)) => Value::Text(quoted),
+        Ok(other) if let Some(integer) = other.as_i64() => Value::Integer(integer),
+        _ => Value::Text(text),
+    };
+    Ok((name, value))
+}
+
+/// Validates a routing key or a binding key.
+pub fn routing_key(text: &str) -> Result<String, &'static str> {
+    (text.len() <= restante_proto::limits::ROUTING_KEY_BYTES_MAX)
+        .then(|| text.to_owned())
+        .ok_or("expected at most 255 bytes")
 }
 
 /// Parses a topic, or a filter with wildcards.

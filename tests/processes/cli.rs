@@ -8,7 +8,10 @@ use std::process::{Child, Stdio};
 
 use crate::support::{Ran, free_ports, is_alive, restante, run, run_briefly, signal, wait_for};
 
-const COMMANDS: [&str; 29] = [
+const COMMANDS: [&str; 32] = [
+    "exchange",
+    "binding",
+    "amqp",
     "serve",
     "health",
     "cluster",

@@ -4,6 +4,7 @@
 //! `cargo test --profile checked --test processes corruption`.
 #![expect(clippy::disallowed_methods, reason = "these tests observe real processes in real time")]
 
+mod amqp;
 mod authentication;
 mod backup;
 mod bench;
@@ -20,6 +21,7 @@ mod cli_json;
 mod cli_long_running;
 mod cli_operations;
 mod cli_queues;
+mod cli_routing;
 mod cli_workers;
 mod client_job_search;
 mod client_jobs;

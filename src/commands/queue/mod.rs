@@ -1,5 +1,6 @@
 //! `restante queue`: manages work queues, and sends to them.
 
+mod declared;
 mod settings;
 mod view;
 
@@ -84,7 +85,9 @@ enum Command {
         #[command(flatten)]
         confirm: Confirm,
     },
-    /// Show a queue's settings, messages, rates and totals
+    Declare(declared::Declare),
+    Override(declared::Override),
+    /// Show a queue's settings, messages, rates, totals and bindings
     Show(Target),
     /// Change a queue's settings, also for the messages that it holds. Omitted settings keep their values
     Set {
@@ -226,7 +229,14 @@ impl Command {
                 output.print(&json::Queues { queues, more: false }, |all| view::list(&all.queues))
             }
             Self::Create { target, settings, confirm } => target.declare(client, settings, *confirm).await,
-            Self::Show(target) => target.output.print(&target.info(client).await?, view::show),
+            Self::Declare(declare) => declare.execute(client).await,
+            Self::Override(change) => change.execute(client).await,
+            Self::Show(target) if target.output.json => output::print_json(&target.info(client).await?),
+            Self::Show(target) => {
+                let info = target.info(client).await?;
+                let routing = declared::read(client, &target.queue).await.context(target.cannot("read"))?;
+                target.output.print(&info, |info| routing.show(info))
+            }
             Self::Set { target, settings, confirm } => {
                 let effect = async {
                     let queue = target.of(client).info().await.context(target.cannot("change"))?;

@@ -14,8 +14,11 @@ use crate::common::output::{Output, counted, exact_duration, grouped, human_size
 use crate::common::table::{Align, render};
 use crate::common::{settings, stats};
 
-pub fn show(queue: &QueueInfo) -> String {
-    let lines = [setting_lines(queue), stats::lines(&queue.stats), job_lines(queue)].concat();
+/// `declared` has the lines of a declared queue. They take the place of its retry policy, because it has no dead-letter queue.
+pub fn show(queue: &QueueInfo, declared: Vec<(&'static str, String)>) -> String {
+    let mut settings = setting_lines(queue);
+    settings.retain(|(name, _)| declared.is_empty() || *name != "retries");
+    let lines = [declared, settings, stats::lines(&queue.stats), job_lines(queue)].concat();
     stats::describe(&format!("queue {}", title(queue)), &lines)
 }
 

@@ -1,0 +1,124 @@
+//! The declarations, overrides and bindings of queues that AMQP clients use.
+
+use clap::Args;
+use restante_client::routing::{BindingTarget, DeclaredQueueInfo, QueueDeclaration, Value};
+use restante_client::{Client, Error, ErrorCode, QueueInfo};
+use restante_http::json;
+use restante_proto::Name;
+
+use super::{Target, view};
+use crate::commands::binding::{self, arguments_text};
+use crate::common::confirm::{Confirm, Loss};
+use crate::common::failure::{Context as _, Failure};
+use crate::common::output::{counted, joined};
+use crate::common::{stats, values};
+
+/// The arguments that can remove messages which a queue already holds.
+const LIMITS: [&str; 5] = ["x-message-ttl", "x-expires", "x-max-length", "x-max-length-bytes", "x-overflow"];
+
+/// Create a queue as an AMQP client does. Fails if one of that name has other properties
+///
+/// Unlike a queue from `restante queue create`, it retries without a limit or a backoff, and discards its dead letters unless
+/// it has the argument x-dead-letter-exchange.
+#[derive(Debug, Args)]
+pub struct Declare {
+    #[command(flatten)]
+    target: Target,
+    /// Match clients that declare it as not durable. It is stored either way
+    #[arg(long)]
+    transient: bool,
+    /// Delete it when its last consumer leaves
+    #[arg(long)]
+    auto_delete: bool,
+    /// An argument, such as x-message-ttl=60000 or x-dead-letter-exchange=failed; can be repeated
+    #[arg(long = "argument", value_name = "NAME=VALUE", value_parser = values::argument)]
+    arguments: Vec<(String, Value)>,
+}
+
+/// Override arguments of a declared queue, without changing what its clients declare. Other overrides stay
+#[derive(Debug, Args)]
+pub struct Override {
+    #[command(flatten)]
+    target: Target,
+    /// An argument, such as x-max-length=100000; can be repeated. The value null turns a declared argument off
+    #[arg(long = "argument", value_name = "NAME=VALUE", value_parser = values::argument, required_unless_present = "reset")]
+    arguments: Vec<(String, Value)>,
+    /// Return this argument to its declared value; can be repeated
+    #[arg(long, value_name = "NAME")]
+    reset: Vec<String>,
+    #[command(flatten)]
+    confirm: Confirm,
+}
+
+impl Declare {
+    pub async fn execute(&self, client: &Client) -> Result<(), Failure> {
+        let (target, arguments) = (&self.target, self.arguments.iter().cloned().collect());
+        let declaration =
+            QueueDeclaration { durable: !self.transient, auto_delete: self.auto_delete, exclusive: false, arguments };
+        let is_new = client.routing().declare_queue(&target.queue, declaration).await;
+        target.print_action(if is_new.context(target.cannot("declare"))? { "created" } else { "kept" })
+    }
+}
+
+impl Override {
+    pub async fn execute(&self, client: &Client) -> Result<(), Failure> {
+        let (target, routing) = (&self.target, client.routing());
+        let found = routing.queue(&target.queue).await.and_then(|it| it.ok_or(Error::Rejected(ErrorCode::NoSuchQueue)));
+        let mut queue: DeclaredQueueInfo = found.context(target.cannot("change"))?;
+        let mut changed = self.arguments.iter().map(|(name, _)| name).chain(&self.reset);
+        let loss = Loss::up_to(if changed.any(|name| LIMITS.contains(&name.as_str())) { queue.messages } else { 0 });
+        self.confirm.dropping(format!("changing queue {}", target.queue), async { Ok(loss) }).await?;
+        queue.overrides.retain(|name, _| !self.reset.contains(name));
+        queue.overrides.extend(self.arguments.iter().cloned());
+        routing.override_arguments(&target.queue, queue.overrides.clone()).await.context(target.cannot("change"))?;
+        target
+            .output
+            .print(&json::AmqpQueue::from(queue), |it| stats::describe(&format!("queue {}", target.queue), &lines(it)))
+    }
+}
+
+/// What `queue show` adds for AMQP.
+#[derive(Default)]
+pub struct Routing {
+    declared: Option<json::AmqpQueue>,
+    bindings: Vec<json::Binding>,
+}
+
+/// A cluster that is not fully upgraded has neither declarations nor bindings.
+pub async fn read(client: &Client, queue: &Name) -> Result<Routing, Error> {
+    let declared = match client.routing().queue(queue).await {
+        Ok(Some(found)) => Some(json::AmqpQueue::from(found)).filter(|it| it.declared),
+        Err(error) if !error.needs_upgrade() => return Err(error),
+        Ok(None) | Err(_) => return Ok(Routing::default()),
+    };
+    Ok(Routing { declared, bindings: binding::read(client, None, Some(BindingTarget::Queue(queue.clone()))).await? })
+}
+
+impl Routing {
+    pub fn show(&self, queue: &QueueInfo) -> String {
+        let text = view::show(queue, self.declared.as_ref().map(lines).unwrap_or_default());
+        if self.bindings.is_empty() {
+            text
+        } else {
+            format!("{}\n\n{}", text.trim_end(), binding::table(&self.bindings))
+        }
+    }
+}
+
+fn lines(queue: &json::AmqpQueue) -> Vec<(&'static str, String)> {
+    let flags = [
+        Some(if queue.durable { "durable" } else { "transient" }.to_owned()),
+        queue.auto_delete.then(|| "auto-delete".to_owned()),
+        queue.exclusive_to.map(|id| format!("exclusive to connection {id}")),
+    ];
+    let waiting = queue.waiting_dead_letters;
+    let lines = [
+        Some(("declared", joined(&Vec::from_iter(flags.into_iter().flatten())))),
+        Some(("arguments", arguments_text(&queue.arguments))),
+        (!queue.overrides.is_empty()).then(|| ("overrides", arguments_text(&queue.overrides))),
+        (waiting > 0).then(|| {
+            ("unrouted", format!("{}; a target may be full, or a permission missing", counted(waiting, "dead letter")))
+        }),
+    ];
+    lines.into_iter().flatten().collect()
+}
