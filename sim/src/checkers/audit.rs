@@ -47,7 +47,7 @@ pub(crate) struct Moment {
 }
 
 impl Moment {
-    fn new(history: &History, order: usize, at: Duration, applied: usize) -> Self {
+    pub(super) fn new(history: &History, order: usize, at: Duration, applied: usize) -> Self {
         let everywhere = history.applied_everywhere.partition_point(|since| *since < at).min(applied);
         let known = history.ledger.partition_point(|entry| entry.at <= at).max(applied);
         Self { order, at, everywhere, applied, known }
@@ -89,7 +89,10 @@ impl<'a> Record<'a> {
     }
 
     pub(super) fn is_http(&self) -> bool {
-        !matches!(self.protocol(), Protocol::Library | Protocol::Native | Protocol::Mqtt3 | Protocol::Mqtt5)
+        !matches!(
+            self.protocol(),
+            Protocol::Library | Protocol::Native | Protocol::Mqtt3 | Protocol::Mqtt5 | Protocol::Amqp
+        )
     }
 
     /// Whether its client receives from queues by polling.
@@ -332,9 +335,9 @@ impl<'a> Audit<'a> {
         self.records.values()
     }
 
-    /// The calls of all protocols but MQTT, which has checkers of its own.
+    /// The calls of all protocols but MQTT and AMQP, which have checkers of their own.
     pub(super) fn judged(&self) -> impl Iterator<Item = &Record<'a>> + Clone {
-        self.calls().filter(|record| record.connect.session.is_none())
+        self.calls().filter(|record| record.connect.session.is_none() && record.protocol() != Protocol::Amqp)
     }
 
     pub(crate) fn call(&self, id: CallId) -> &Record<'a> {

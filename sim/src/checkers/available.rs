@@ -77,7 +77,8 @@ fn overrun(audit: &Audit<'_>, Wait { client, what, during, subjects }: Wait) -> 
 
 /// The wait of each call, from the first of the unanswered calls that it continues.
 fn calls(audit: &Audit<'_>) -> Vec<Wait> {
-    let mut records: Vec<_> = audit.calls().collect();
+    // An AMQP connect tries only one server.
+    let mut records: Vec<_> = audit.calls().filter(|record| record.protocol() != Protocol::Amqp).collect();
     records.sort_by_key(|record| record.end);
     let (mut waits, mut unanswered) = (Vec::new(), BTreeMap::<_, Range<Duration>>::new());
     let mut last_answered = BTreeMap::<_, &Record<'_>>::new();

@@ -12,6 +12,7 @@ use restante_proto::command::Command;
 use restante_proto::internal::is_reply_name;
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::queue::{Nack, Settlement};
+use restante_proto::routing::RoutingChange;
 use restante_proto::{Epoch, Id, Offset, Tag};
 
 use super::audit::{Audit, Checked, Record, ensure};
@@ -206,6 +207,10 @@ impl<'b, 'a> Suspect<'b, 'a> {
             // A status with digests makes the servers take them at one entry.
             Operation::TakeDigest if *logged.actor == Default::default() => {
                 audit.calls().any(|it| *it.action == Action::Status && it.start.applied < logged.state)
+            }
+            // A server closes the connections that it no longer holds. `amqp` demands a cause for each end.
+            Operation::Routing { change, .. } => {
+                matches!(**change, RoutingChange::CloseConnection(_)) && logged.actor.subject.is_none()
             }
             Operation::Register { name, .. } | Operation::Deregister { name, .. } => is_reply_name(name),
             Operation::OpenProducer { name } => {

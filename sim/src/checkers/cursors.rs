@@ -166,6 +166,7 @@ fn lease_a_message(state: &mut StateMachine, producer: ProducerId) {
             queue: LATE,
             max_messages: 1,
             max_bytes: 1,
+            connection: None,
             lease_ms: None,
             label: Default::default(),
         },

@@ -277,7 +277,7 @@ impl Case<'_, '_> {
         let level = self.audit.state(self.record.start.everywhere).feature_level;
         match self.record.action {
             Action::Operate(operation) => operation.clone().command(0).feature_level() > level,
-            Action::Send { to: Recipients::Job(_), .. } => level < FeatureLevel::V0_3,
+            Action::Send { to: Recipients::Job(_) | Recipients::Exchange(_), .. } => level < FeatureLevel::V0_3,
             Action::Query { query, .. } => Release::of(query).feature_level() > level,
             _ => false,
         }

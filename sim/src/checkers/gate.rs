@@ -16,8 +16,8 @@ use super::audit::{Audit, Checked, ensure};
 use super::authorized::utc;
 use super::logins::log_in_with;
 use crate::guarantee::{Guarantee, Subject, Violation};
-use crate::history::{Decided, brief};
-use crate::plan::Feature;
+use crate::history::{Connect, Decided, brief};
+use crate::plan::{Feature, Protocol};
 
 /// For each server and namespace: the messages that its rate quota has left, and when that was by the server's clock.
 type Buckets<'a> = BTreeMap<(&'a str, NamespaceId), (f64, u64)>;
@@ -109,6 +109,11 @@ impl<'a> Case<'_, 'a> {
     ) -> Result<(), String> {
         let Self { audit, decided, state } = self;
         let Some(connect) = decided.connection.map(|id| audit.call(id).connect) else { return Ok(()) };
+        // An AMQP client logs in once before it names its virtual host.
+        let is_login = |it: &&Decided| matches!(it.decision.ruling, Ruling::Login { .. });
+        let first = || audit.decisions(decided.connection?, Duration::ZERO, decided.at).find(is_login);
+        let is_early = connect.protocol == Protocol::Amqp && first().is_some_and(|it| std::ptr::eq(it, decided));
+        let connect = &Connect { namespace: connect.namespace.clone().filter(|_| !is_early), ..connect.clone() };
         let log_in = |state| log_in_with(connect, token.map(|it| it.0), state, decided.decision.now);
         let is_in_place = token.is_none_or(|(hash, place)| {
             state.tokens.get(&hash.id()).is_none_or(|it| match it.kind {

@@ -12,6 +12,7 @@ use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, Attached, ConsumerSource};
 use restante_proto::job::search::JobChange;
 use restante_proto::operation::{Operation, Outcome};
+use restante_proto::routing::{ConnectionId, RoutingChange, RoutingOutcome};
 use restante_proto::{Epoch, ErrorCode, Id, Name, Offset, ProducerId, RequestId, Tag};
 
 use crate::guarantee::{Guarantee, Subject, Violation};
@@ -93,6 +94,17 @@ impl<'a> Logged<'a> {
         }
     }
 
+    pub fn routing_change(&self) -> Option<&RoutingChange> {
+        if let Operation::Routing { change, .. } = self.operation()? { Some(change) } else { None }
+    }
+
+    pub fn opened_connection(&self) -> Option<ConnectionId> {
+        match self.result()? {
+            Ok(Response::Operated(Outcome::Routing(RoutingOutcome::Opened(id)))) => Some(*id),
+            _ => None,
+        }
+    }
+
     /// Whether it detaches this consumer, or closes its cursor.
     pub fn closes(&self, id: Id, of: Epoch) -> bool {
         matches!(self.command, Command::Detach { consumer, epoch, .. } if (consumer, epoch) == (id, of))
@@ -121,8 +133,10 @@ pub(super) struct Grant<'a> {
 /// What the ledger holds.
 #[derive(Default)]
 pub(super) struct Log<'a> {
-    /// All commands but those of MQTT connections, in order.
+    /// All commands but those of MQTT and AMQP connections, in order.
     pub commands: Vec<Logged<'a>>,
+    /// The commands of AMQP connections in order, by the names that their clients have given them.
+    pub amqp: BTreeMap<String, Vec<Logged<'a>>>,
     /// All events in order, each with the first state that reflects it.
     pub events: Vec<(usize, &'a Event)>,
     /// The states in which users, roles, tokens or namespaces changed.
@@ -142,7 +156,7 @@ impl<'a> Log<'a> {
             let Observation::Called(call) = &entry.observation else { return None };
             if let Action::Forge(payload) = &call.action { Some(payload) } else { None }
         }));
-        let (mut log, mut sessions) = (Self::default(), Sessions::default());
+        let (mut log, mut sessions, mut connections) = (Self::default(), Sessions::default(), Connections::default());
         for (state, entry) in (1..).zip(&history.ledger) {
             for step in &entry.steps {
                 log.events.extend(step.events.iter().map(|event| (state, event)));
@@ -161,7 +175,9 @@ impl<'a> Log<'a> {
                 if !matches!(logged.command, Command::AdvanceSchedule(_)) {
                     log.longest_run = log.longest_run.max(logged.command.id_count().into());
                 }
-                if is_forged || !sessions.claim(&logged) {
+                if !is_forged && let Some(name) = connections.claim(&logged) {
+                    log.amqp.entry(name).or_default().push(logged);
+                } else if is_forged || !sessions.claim(&logged) {
                     log.commands.push(logged);
                 }
             }
@@ -236,5 +252,33 @@ impl Sessions {
             self.producers.extend(attached.session.as_ref().map(|session| session.producer));
         }
         is_claimed
+    }
+}
+
+/// The name and the user of each AMQP connection, by its id and by those of its consumers.
+#[derive(Default)]
+struct Connections<'a>(BTreeMap<Id, (String, &'a Actor)>);
+
+impl<'a> Connections<'a> {
+    /// The name of the connection to which the next command of the log belongs, if any.
+    fn claim(&mut self, logged: &Logged<'a>) -> Option<String> {
+        let owner = match logged.command {
+            _ if let Some(RoutingChange::OpenConnection { label, .. }) = logged.routing_change() => {
+                (label.name.clone(), logged.actor)
+            }
+            Command::Operate { operation: Operation::Routing { connection: Some(id), .. }, .. }
+            | Command::Attach(Attach { source: ConsumerSource::Bound { connection: id, .. }, .. })
+            | Command::Receive { connection: Some(id), .. }
+            | Command::Send { producer: id, .. }
+            | Command::SendBatch { producer: id, .. }
+            | Command::SendWithOptions { producer: id, .. }
+            | Command::DenySends { producer: id, .. }
+            | Command::Settle { consumer: id, .. }
+            | Command::Detach { consumer: id, .. } => self.0.get(&id).filter(|it| it.1 == logged.actor)?.clone(),
+            _ => return None,
+        };
+        let created = logged.opened_connection().or(logged.attached().map(|it| it.link.consumer));
+        self.0.extend(created.map(|id| (id, owner.clone())));
+        Some(owner.0)
     }
 }

@@ -8,6 +8,7 @@
 //! gate, the protocol adapters and the client library. They check both directions. All that a client saw must be what
 //! the model says, and all that is in the log must have a cause in a call or a fault.
 
+mod amqp;
 pub(crate) mod audit;
 mod authorized;
 mod available;
@@ -61,7 +62,8 @@ use crate::plan::Plan;
 /// Returns the violations in the history of a run of `plan`, earliest first. It leaves out those of the liveness bound.
 pub fn check(history: &History, plan: &Plan) -> Vec<Violation> {
     let audit = &Audit::new(history, plan);
-    let mut violations = [sends::check, causes::check, deliveries::check_waits].map(|check| check(audit)).concat();
+    let mut violations =
+        [sends::check, causes::check, deliveries::check_waits, amqp::check].map(|check| check(audit)).concat();
     for check in
         [authorized::check_success, authorized::check_quotas, results::check, deliveries::check, tenants::check]
     {

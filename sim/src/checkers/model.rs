@@ -39,12 +39,13 @@ pub(super) struct ModelChecker {
 }
 
 impl ModelChecker {
-    /// A restored cluster must act at once if its backup has connected sessions or queue consumers.
+    /// A restored cluster must act at once if its backup has connected sessions, queue consumers or exclusive queues.
     pub fn check_restored_timer(&self, restored: &crate::scenario::Restored) -> Result<(), String> {
         let entry = self.journal.read(|it| it.ledger.iter().rfind(|entry| entry.index <= restored.applied).cloned());
         let Some(state) = entry.as_ref().map(|entry| &entry.state) else { return Ok(()) };
-        let is_due =
-            state.sessions.values().any(|it| it.is_connected) || state.consumers.values().any(|it| !it.has_ended());
+        let is_due = state.sessions.values().any(|it| it.is_connected)
+            || state.consumers.values().any(|it| !it.has_ended())
+            || state.destinations.values().any(|it| it.queue.exclusive_to().is_some());
         match is_due == restored.is_due || (restored.is_due && state.may_have_unfinished_work()) {
             true => Ok(()),
             false => Err(format!("the first timer after a restore is wrong: due at once should be {is_due}")),
@@ -57,7 +58,7 @@ impl ModelChecker {
 
     /// Whether a lease or a grace period runs after the last entry.
     pub fn has_leases(&self) -> bool {
-        self.model.as_ref().is_some_and(super::outages::has_leases)
+        self.model.as_ref().is_some_and(Model::has_leases)
     }
 
     /// Checks one event from a host.

@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-use restante_model::{Life, Model};
 use restante_proto::limits::LEASE_TICK_MS;
 
 use super::audit::{Audit, Checked, ensure};
@@ -16,11 +15,6 @@ use crate::plan::{DiskFault, Fault};
 /// much again until one is overdue, and a heartbeat.
 const UNNOTICED_MS_MAX: u64 = 2 * LEASE_TICK_MS + 500;
 
-/// Whether a lease or a grace period is running.
-pub(super) fn has_leases(state: &Model) -> bool {
-    state.consumers.values().any(|it| !it.leases.is_empty() || matches!(it.life, Life::Lost { .. }))
-}
-
 pub(super) fn check(audit: &Audit<'_>) -> Checked {
     let stamped = Vec::from_iter(audit.history.ledger.iter().filter(|it| it.follows_outage.is_some()).map(|it| &**it));
     (1..stamped.len()).try_for_each(|next| {
@@ -31,7 +25,7 @@ pub(super) fn check(audit: &Audit<'_>) -> Checked {
                 violation(entry, "leases were extended without an outage")
             })?;
         } else {
-            ensure(!is_first_of_term || !has_leases(&last.state), || {
+            ensure(!is_first_of_term || !last.state.has_leases(), || {
                 violation(entry, "leases were not extended after an election")
             })?;
         }
@@ -65,7 +59,7 @@ fn check_stall(audit: &Audit<'_>, last: &Applied, later: &[&Applied]) -> Checked
     let unnoticed_ms = UNNOTICED_MS_MAX + audit.plan.slow_commit_time().as_millis() as u64;
     let mut previous = last;
     for entry in later[..1].iter().chain(later[1..].iter().take_while(|it| quiet_ms(it) < outage_ms)) {
-        let is_overdue = quiet_ms(entry) > unnoticed_ms && has_leases(&last.state) && has_leases(&previous.state);
+        let is_overdue = quiet_ms(entry) > unnoticed_ms && last.state.has_leases() && previous.state.has_leases();
         // The quiet time began when `last` was stamped, which on slow disks is long before its commit.
         let quiet_since = last.at.min(entry.at.saturating_sub(Duration::from_millis(quiet_ms(entry))));
         ensure(

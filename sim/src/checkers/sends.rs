@@ -50,9 +50,9 @@ pub(super) struct Sent<'a> {
     producer: ProducerId,
     pub to: Target<'a>,
     pub options: SendOptions,
-    content: Bytes,
+    pub content: Bytes,
     pub ack: SendAck,
-    is_duplicate: bool,
+    pub is_duplicate: bool,
 }
 
 impl<'a> Sent<'a> {

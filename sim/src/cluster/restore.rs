@@ -13,6 +13,7 @@ use restante_proto::client::{ClientInfo, Delivery};
 use restante_proto::command::Command;
 use restante_proto::peer::{BootstrapMember, BootstrapRecord};
 use restante_proto::query::{Query, QueueInfo, Stats};
+use restante_proto::routing::RoutingQuery;
 use restante_proto::{ClusterId, Id, NamespaceId, Offset, ServerAddress, Time};
 use restante_runtime as runtime;
 use restante_runtime::{Disk, File, OpenMode};
@@ -201,8 +202,9 @@ fn compare(before: &StateMachine, after: &StateMachine) -> Result<(), String> {
         expect_equal("next timer", &before.next_due(), &after.next_due())?;
     }
     expect_equal("quotas", before.quotas(), after.quotas())?;
-    let totals = |state: &StateMachine| restante_state::Totals { unflushed_bytes: 0, ..state.totals() };
+    let totals = |state: &StateMachine| restante_state::Totals { unflushed_bytes: 0, connections: 0, ..state.totals() };
     expect_equal("state totals", &totals(before), &totals(after))?;
+    expect_equal("AMQP connections that should remain", &0, &after.totals().connections)?;
     if after.applied() < before.applied() + ID_GAP {
         return Err(format!(
             "message ids may be reused: the restored cluster continues at entry {}, too close to {}",
@@ -234,6 +236,11 @@ fn compare_namespace(namespace: NamespaceId, before: &StateMachine, after: &Stat
     expect_equal("counters and idempotency keys", &totals(before), &totals(after))?;
     let schedules = |state| listings::answer(state, namespace, &Query::Schedules { after: None, limit: u32::MAX }).0;
     expect_equal("schedules", &schedules(before), &schedules(after))?;
+    let bindings = RoutingQuery::Bindings { source: None, target: None, after: None, limit: u32::MAX };
+    for query in [RoutingQuery::Exchanges { after: None, limit: u32::MAX }, bindings] {
+        let listing = |state| listings::answer(state, namespace, &Query::Routing(query.clone().into())).0;
+        expect_equal("exchanges and bindings", &listing(before), &listing(after))?;
+    }
     let scheduled = |state| {
         let all = listings::scheduled(state, namespace).into_iter();
         Vec::from_iter(all.map(|(item, run)| (item, run.deliveries)))

@@ -99,6 +99,7 @@ pub(super) fn has_occurred(feature: Feature, history: &History, succeeded: &[&Ca
             .flat_map(|it| &it.steps)
             .flat_map(|it| &it.events)
             .any(|it| matches!(it, Event::Responded { result: Err(ErrorCode::ShareExceeded(_)), .. })),
+        Feature::Amqp => seen(|it| matches!(it, Observation::Amqp(_, event) if event.message().is_some())),
         Feature::SlowConsumers => has_slow_consumer(history),
         Feature::Churn => seen(
             |it| matches!(it, Observation::Called(call) if matches!(call.action, Action::Close(_, Closing::Abrupt))),

@@ -67,6 +67,7 @@ operations! {
     Action::Send { to: Recipients::Job(_), .. } => "send a unique or dependent job";
     Action::Send { to: Recipients::Topic(_), .. } => "publish";
     Action::Send { to: Recipients::Broadcast, .. } => "broadcast";
+    Action::Send { to: Recipients::Exchange(_), .. } => "send to an exchange";
     Action::Request { .. } => "request";
 
     Consume(Source::Inbox { .. }) => "consume an inbox";
@@ -130,6 +131,7 @@ operations! {
     Operate(Op::UpdateQuotas(_)) => "update quotas";
     Operate(Op::ReadClock) => "read clock", FOR_ANYONE, INFALLIBLE;
     Operate(Op::TakeDigest) => "take digest";
+    Operate(Op::Routing { .. }) => "change routing";
     Operate(Op::Resume) => "resume";
     Operate(Op::Membership(_)) => "membership", FOR_OPERATOR;
 
@@ -183,6 +185,7 @@ operations! {
     Query { query: Q::Usage(UsageQuery::Accounts { .. }), .. } => "query accounts", FILTERED, INFALLIBLE;
     Query { query: Q::Usage(UsageQuery::Objects { .. }), .. } => "query objects", FILTERED, INFALLIBLE;
     Query { query: Q::NamespaceStatus, .. } => "query namespace status", FOR_ANYONE, INFALLIBLE;
+    Query { query: Q::Routing(_), .. } => "query routing";
     Query { query: Q::Totals, .. } => "query totals", INFALLIBLE;
     Query { query: Q::Quotas, .. } => "query quotas", INFALLIBLE;
 

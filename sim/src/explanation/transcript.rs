@@ -135,9 +135,10 @@ impl Transcript {
                 self.refer_to(&mut line, *call);
                 line.tags.extend(self.calls.get(call).into_iter().flat_map(|call| self.lines[*call].tags.clone()));
             }
-            Observation::Receiving(consumer) | Observation::Received(consumer, _) | Observation::Mqtt(consumer, _) => {
-                self.refer_to(&mut line, *consumer)
-            }
+            Observation::Receiving(consumer)
+            | Observation::Received(consumer, _)
+            | Observation::Mqtt(consumer, _)
+            | Observation::Amqp(consumer, _) => self.refer_to(&mut line, *consumer),
             _ => {}
         }
         line.tags.extend(labels(observation).into_iter().map(Tag::Message));
@@ -278,6 +279,7 @@ fn labels(observation: &Observation) -> Vec<Label> {
             Packet::Publish(publish) => vec![&publish.payload],
             _ => Vec::new(),
         },
+        Observation::Amqp(_, event) => event.message().map(|message| &message.body).into_iter().collect(),
         Observation::Receipt(label, _) => return vec![*label],
         _ => Vec::new(),
     };

@@ -3,6 +3,7 @@
 //! A client appends an entry as soon as it knows something. All clients share one journal, so entries are in real-time
 //! order and survive client crashes.
 
+pub mod amqp;
 mod backup;
 mod brief;
 mod call;
@@ -63,6 +64,8 @@ pub enum Observation {
     Receipt(Label, DeliveryOutcome),
     /// Something happened on the socket of this MQTT connection.
     Mqtt(CallId, Wire),
+    /// Something happened on the socket of this AMQP connection.
+    Amqp(CallId, Box<amqp::Event>),
     /// The operator received an admin task.
     AdminRequested {
         /// Description of the task.

@@ -83,10 +83,12 @@ pub enum Feature {
     Churn,
     /// After the faults, a tenant that takes all it can under small limits, beside one whose service must go on.
     GreedyTenant,
+    /// An AMQP application beside each client, and exchanges, bindings and declared queues.
+    Amqp,
 }
 
 /// How a client talks to the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display, EnumString, VariantArray)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display, EnumString)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Protocol {
     /// The Rust client library.
@@ -106,4 +108,20 @@ pub enum Protocol {
     Mqtt3,
     /// MQTT 5, over TCP or a WebSocket.
     Mqtt5,
+    /// AMQP 0-9-1. It has a workload of its own, which [`Feature::Amqp`] switches on.
+    Amqp,
+}
+
+/// The protocols that a plan can list.
+impl VariantArray for Protocol {
+    const VARIANTS: &[Self] = &[
+        Self::Library,
+        Self::Native,
+        Self::Http,
+        Self::EventStream,
+        Self::WebSocket,
+        Self::LegacyHttp,
+        Self::Mqtt3,
+        Self::Mqtt5,
+    ];
 }

@@ -117,8 +117,12 @@ fn variants<T: VariantArray + FromStr + ToString + Copy + Ord>(text: &str) -> Re
         return Ok(T::VARIANTS.iter().copied().collect());
     }
     let known = || T::VARIANTS.iter().map(T::to_string).collect::<Vec<_>>().join(" ");
-    let parse =
-        |word: &str| word.parse().map_err(|_| format!("unknown `{word}`: expected `all` or some of `{}`", known()));
+    let parse = |word: &str| {
+        word.parse()
+            .ok()
+            .filter(|it| T::VARIANTS.contains(it))
+            .ok_or_else(|| format!("unknown `{word}`: expected `all` or some of `{}`", known()))
+    };
     text.split_whitespace().map(parse).collect()
 }
 

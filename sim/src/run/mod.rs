@@ -273,10 +273,19 @@ impl Runner<'_> {
         let view = self.view(servers);
         self.scenario.check_released(&view)?;
         self.check_store_is_current()?;
+        self.check_connections_ended()?;
         let members = self.hosts.running().filter(|host| !host.should_leave && !host.has_retired());
         self.oracle.check_released(&members.map(|host| host.name.as_str()).collect::<Vec<_>>())?;
         let mut drives = self.hosts.running().filter_map(|host| Some((&host.name, host.drive.as_ref()?)));
         drives.try_for_each(|(name, drive)| self.scenario.check_space(&view, name, drive))
+    }
+
+    /// An AMQP connection may remain only while its socket is half open, because TCP keepalive is not simulated.
+    fn check_connections_ended(&self) -> Result<(), String> {
+        let (last, sockets) = (self.journal.last_applied(), self.context.socket_records.borrow());
+        let mut labels = last.iter().flat_map(|it| it.state.connections.values()).map(|it| &it.label);
+        let stale = labels.find(|label| sockets.get(&label.peer).is_none_or(|it| it.closed < Duration::MAX));
+        stale.map_or(Ok(()), |label| Err(format!("an AMQP connection outlives its socket: {}", label.name)))
     }
 
     /// Passes the events of the last step to the oracle, and to the faults and disk copies that wait for them.

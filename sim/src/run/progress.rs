@@ -59,6 +59,7 @@ impl Progress {
                 self.finished.insert(process.client.clone(), *stage);
                 self.clients_advanced = *at;
             }
+            Observation::Amqp(..) => self.clients_advanced = *at,
             Observation::Died => {
                 self.open.retain(|_, (owner, _)| owner != process);
                 self.waiting.retain(|_, owner| owner != process);

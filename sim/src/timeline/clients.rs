@@ -45,7 +45,7 @@ fn kind_of(observation: &Observation, results: &mut BTreeMap<CallId, Kind>) -> K
         }
         Observation::Returned(call, Ok(_)) => results.remove(call).unwrap_or(Kind::Returned),
         Observation::Returned(_, Err(_)) => Kind::Rejected,
-        Observation::Receiving(_) | Observation::Mqtt(..) => Kind::Detail,
+        Observation::Receiving(_) | Observation::Mqtt(..) | Observation::Amqp(..) => Kind::Detail,
         Observation::Received(_, Received::Ended(_)) => Kind::Attached,
         Observation::Received(..) | Observation::Receipt(..) => Kind::Delivered,
         Observation::Died => Kind::Down,

@@ -3,6 +3,7 @@
 //! A transport translates an [`Action`] into its protocol, and the response into an [`Outcome`]. It expects nothing
 //! about the state of the cluster: the checkers compare what it reports with the reference model.
 
+pub(crate) mod amqp;
 mod discovery;
 pub(crate) mod http;
 mod library;
@@ -63,6 +64,7 @@ pub(crate) fn restrict(protocol: Protocol, action: Action) -> Option<Action> {
             http::restrict(protocol, action)
         }
         Protocol::Mqtt3 | Protocol::Mqtt5 => mqtt::restrict(protocol, action),
+        Protocol::Amqp => None,
     }
 }
 
@@ -84,6 +86,7 @@ impl Connector {
                 http::connect(ctx, id, connect).await
             }
             Protocol::Mqtt3 | Protocol::Mqtt5 => mqtt::connect(ctx, id, connect, self.sessions.clone()).await,
+            Protocol::Amqp => unreachable!("AMQP has no actions"),
         }
     }
 }

@@ -84,7 +84,8 @@ fn failure_of(outcome: &Outcome) -> Option<&Failure> {
 }
 
 impl Task {
-    fn begin(&self, connection: Option<CallId>, action: Action) -> CallId {
+    /// Journals the start of a call.
+    pub fn begin(&self, connection: Option<CallId>, action: Action) -> CallId {
         let id = self.client.ctx.journal.next_call();
         let call = Call { id, connection: connection.unwrap_or(id), operation: self.operation, action };
         self.write(Observation::Called(Box::new(call)));

@@ -93,8 +93,12 @@ impl Consumer {
                 let may_take = |offset| {
                     queue.messages[offset].declined_by().is_none_or(|by| !builds.iter().any(|it| by.contains(it)))
                 };
+                // The active consumer may be one whose client is gone.
+                let is_standing_by = queue.queue.amqp.as_ref().is_some_and(|it| it.rules.single_active_consumer)
+                    && model.subscribed(queue.id).first().is_some_and(|id| !is_own(*id));
                 let ready = queue.ready();
-                queue.messages.values().any(|it| holds(it.status)) || (ready.iter().any(may_take) && will_lease())
+                queue.messages.values().any(|it| holds(it.status))
+                    || (ready.iter().any(may_take) && will_lease() && !is_standing_by)
             }),
             Some(Source::Topic { topic, cursor, .. }) => model.find(namespace, Role::Topic, topic).is_some_and(|log| {
                 let committed = cursor.as_ref().and_then(|name| log.topic.cursors.get(name)).map(|it| it.position);

@@ -7,6 +7,7 @@
 //!
 //! Calls are only journaled, for the checkers to judge. The exception is the `probes` of single servers.
 
+mod amqp;
 mod connection;
 mod consumer;
 mod draw;
@@ -38,6 +39,9 @@ pub async fn run(ctx: ClientContext) {
     task.set_up().await;
     if task.client.index == 0 && task.uses(Feature::Queries, 0.5) {
         task.spawn(Task::watch_readiness);
+    }
+    if task.plan().has(Feature::Amqp) {
+        task.start_amqp();
     }
     task.start_operations().await;
     task.finish_stages().await;

@@ -43,6 +43,10 @@ impl Task {
             if stage.is_service() && stages.current() == stage {
                 self.prove_service(stage);
             }
+            let amqp_stage = if self.plan().mix.idle_period_ms > 0 { Stage::Heal } else { Stage::Service };
+            if stage == amqp_stage && self.plan().has(Feature::Amqp) && self.client.index == 0 {
+                self.spawn(Self::prove_amqp);
+            }
             self.catch_up().await;
             if stage == Stage::Heal && self.plan().mix.idle_period_ms > 0 {
                 self.stop_schedules().await;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -41,6 +41,8 @@ pub(super) struct Client {
     pub connections: Mutex<Vec<Arc<Connection>>>,
     /// Number of running tasks from [`Task::spawn`].
     pub running: AtomicUsize,
+    /// Whether its AMQP application has yet to finish.
+    pub runs_amqp: AtomicBool,
 }
 
 /// A sequence of calls with its own RNG.
@@ -58,8 +60,8 @@ impl Task {
         let index = ctx.plan.client_names().iter().position(|name| *name == ctx.process.client).unwrap_or(0);
         let block = ctx.plan.operations + ctx.process.generation * ctx.plan.clients + index as u32;
         let (rng, swarm) = (SeededRng::from_rng(&mut ctx.rng), Swarm::new(&ctx.plan));
-        let (connector, slots, connections, running) = Default::default();
-        let client = Arc::new(Client { ctx, index, swarm, connector, slots, connections, running });
+        let (connector, slots, connections, running, runs_amqp) = Default::default();
+        let client = Arc::new(Client { ctx, index, swarm, connector, slots, connections, running, runs_amqp });
         Self { client, operation: None, rng, labels: Arc::new((u64::from(block) * LABELS).into()) }
     }
 
@@ -89,9 +91,10 @@ impl Task {
         });
     }
 
-    /// Whether all work from [`Self::spawn`] has returned.
+    /// Whether all work from [`Self::spawn`] has returned, and after all faults the AMQP application too.
     pub fn is_idle(&self) -> bool {
         self.client.running.load(Relaxed) == 0
+            && !(self.client.runs_amqp.load(Relaxed) && self.client.ctx.stages.have_reached(Stage::Heal))
     }
 
     pub fn plan(&self) -> &Plan {

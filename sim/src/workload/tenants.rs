@@ -79,7 +79,8 @@ impl Task {
             let admin = self.admin(GREEDY).await;
             let mut permissions = Vec::new();
             for action in permission::Action::ALL {
-                permissions.extend(action.kinds().iter().map(|kind| Permission::on_all(action, *kind)));
+                let kinds = self.draw(admin.namespace(), |draw| draw.kinds(action));
+                permissions.extend(kinds.into_iter().map(|kind| Permission::on_all(action, kind)));
             }
             self.change_access(&admin, AccessChange::CreateRole { role: user.clone(), permissions }).await;
             self.change_access(&admin, AccessChange::CreateUser { user: user.clone(), roles: vec![user.clone()] })

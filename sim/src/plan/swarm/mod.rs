@@ -62,7 +62,11 @@ const STEPS: &[Step] = &[
     ("outage", 0.6, situations::outage),
     ("core", 0.5, situations::core),
     ("slow disks", 0.03, situations::slow_disks),
+    ("amqp", 0.25, |plan, _| _ = plan.features.insert(Feature::Amqp)),
 ];
+
+/// The features that are drawn together. Later ones have a step of their own, so that they change no other plan.
+const JOINT_FEATURES: &[Feature] = Feature::VARIANTS.split_at(Feature::Amqp as usize).0;
 
 impl Plan {
     /// Generates the plan for `seed`.
@@ -97,8 +101,8 @@ impl Plan {
 }
 
 fn workload(plan: &mut Plan, rng: &mut SeededRng) {
-    plan.features = subset(rng, &[0.25, 0.5, 0.5, 0.75, 0.9]);
-    plan.protocols = subset(rng, &[0.1, 0.3, 0.6]);
+    plan.features = subset(rng, JOINT_FEATURES, &[0.25, 0.5, 0.5, 0.75, 0.9]);
+    plan.protocols = subset(rng, Protocol::VARIANTS, &[0.1, 0.3, 0.6]);
     plan.protocols.insert(pick(rng, Protocol::VARIANTS));
     // The library has the most operations, and is the only client that is itself under test.
     plan.protocols.extend(rng.random_bool(0.3).then_some(Protocol::Library));
@@ -113,7 +117,7 @@ fn dense_traffic(plan: &mut Plan, rng: &mut SeededRng) {
         AccessChanges, AckAndSend, Families, Groups, Jobs, LastValues, MessageGroups, QueueLimits, Queues, Retention,
         Topics, Users, Wills, Workers,
     };
-    let focus = pick(rng, Feature::VARIANTS);
+    let focus = pick(rng, JOINT_FEATURES);
     let needed: &[Feature] = match focus {
         Jobs | QueueLimits | MessageGroups | Workers => &[Queues],
         Feature::Releases => &[Queues, Feature::Schedules],
@@ -133,9 +137,9 @@ fn dense_traffic(plan: &mut Plan, rng: &mut SeededRng) {
 }
 
 /// Includes each variant with the same probability, which is one of `densities`.
-fn subset<T: VariantArray + Copy + Ord>(rng: &mut SeededRng, densities: &[f64]) -> BTreeSet<T> {
+fn subset<T: Copy + Ord>(rng: &mut SeededRng, variants: &[T], densities: &[f64]) -> BTreeSet<T> {
     let density = pick(rng, densities);
-    T::VARIANTS.iter().copied().filter(|_| rng.random_bool(density)).collect()
+    variants.iter().copied().filter(|_| rng.random_bool(density)).collect()
 }
 
 fn pick<T: Clone>(rng: &mut SeededRng, choices: &[T]) -> T {

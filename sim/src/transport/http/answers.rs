@@ -94,6 +94,7 @@ fn translate(query: &Query, json: &Value) -> Decoded<Value> {
         Query::Sessions { .. } => json!({ "Sessions": page(json, "sessions", same)? }),
         Query::LastValues { .. } => json!({ "LastValues": page(json, "entries", same)? }),
         Query::LastValue(_) => json!("LastValue"),
+        Query::Routing(_) => unreachable!("the query was restricted"),
         Query::Totals => json!({ "Totals": json }),
         Query::Quotas => json!({ "Quotas": json }),
         Query::Usage(query) => json!({ "Usage": super::usage::answer(query, json)? }),

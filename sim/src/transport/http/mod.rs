@@ -63,6 +63,7 @@ pub(super) fn restrict(protocol: Protocol, mut action: Action) -> Option<Action>
         Action::Close(_, closing @ Closing::Disconnect { .. }) => *closing = Closing::Graceful,
         Action::Close(..) => {}
         Action::Consume(Source::Inbox { prefetch, .. }) => *prefetch = (*prefetch).clamp(1, limits::PREFETCH_MAX),
+        Action::Send { to: Recipients::Exchange(_), .. } => return None,
         action if protocol == Protocol::LegacyHttp => restrict_to_legacy(action)?,
         Action::Operate(operation) => operations::restrict(operation)?,
         Action::Query { query, wait_ms } => {

@@ -126,6 +126,7 @@ impl Problem {
             code @ ("throttled" | "other_namespace") => json!({ "Unauthenticated": variant(code) }),
             "share_exceeded" => self.share_exceeded(),
             "wrong_job_state" => json!({ "WrongJobState": { "state": self.json["job_state"] } }),
+            code @ ("locked" | "exclusive_use") => json!({ "Routing": variant(code) }),
             "not_granted" => json!("InvalidSetting"),
             code => json!(variant(code)),
         }))

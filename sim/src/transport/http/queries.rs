@@ -117,6 +117,7 @@ pub(super) fn request(query: &Query, is_terse: bool) -> Option<Request> {
             .query(json!({ "branch": branch, "recursive": recursive }))
             .query(page(json!(after), limit)),
         LastValue(topic) => route!("GET /v1/mqtt/retained/{topic}", topic),
+        Routing(_) => return None,
         Totals => route!("GET /v1/totals"),
         Quotas => route!("GET /v1/quotas"),
         Usage(query) => super::usage::request(query),

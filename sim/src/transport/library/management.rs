@@ -61,7 +61,7 @@ pub(super) async fn operate(client: &Client, operation: Operation) -> Result<Kno
         },
         RunSchedule { name } => Outcome::Sent(client.schedule(&name).run_now().await?),
         AnnounceRelease(announcement) => Outcome::Announced(client.announce_release(*announcement).await?),
-        TakeDigest => client.operate(TakeDigest).await?,
+        operation @ (TakeDigest | Routing { .. }) => client.operate(operation).await?,
         Resume => client.admin().resume().await.map(|()| Outcome::Done)?,
         ReadClock => Outcome::Clock(client.elapsed_time().await?),
         DeleteMessage { queue, id: Some(log), offset } => {

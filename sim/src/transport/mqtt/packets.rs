@@ -107,7 +107,11 @@ pub(super) fn publish(to: &Recipients, message: &Message) -> Option<Publish> {
         Recipients::Client(name) => Address::Inbox(name),
         Recipients::Queue(name) => Address::Queue(name),
         Recipients::Topic(name) => Address::Topic(name),
-        Recipients::Clients(_) | Recipients::Broadcast | Recipients::AckAndSend(_) | Recipients::Job(_) => return None,
+        Recipients::Clients(_)
+        | Recipients::Broadcast
+        | Recipients::AckAndSend(_)
+        | Recipients::Job(_)
+        | Recipients::Exchange(_) => return None,
     };
     let topic = topic_of(&address).filter(|topic| address_of(topic).as_ref() == Some(&address))?;
     let mut publish = publish_of(topic, &message.headers, message.payload.clone());

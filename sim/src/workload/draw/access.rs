@@ -132,7 +132,7 @@ impl<'a> Draw<'a> {
     pub(in crate::workload) fn permissions(&mut self) -> Vec<Permission> {
         let (mut permissions, broad_share) = (self.several(0..=1, Self::permission), self.pick(&[0.4, 0.7, 0.7, 0.85]));
         for action in permission::Action::ALL {
-            for kind in action.kinds() {
+            for kind in &self.kinds(action) {
                 match self.chance(if action == permission::Action::Monitor { 0.25 } else { broad_share }) {
                     true => permissions.push(Permission::on_all(action, *kind)),
                     false => permissions.extend(self.several(0..=2, |it| Permission::Rule(it.rule(action, *kind)))),
@@ -145,6 +145,11 @@ impl<'a> Draw<'a> {
             permissions.extend(self.maybe(0.4, |_| Permission::SilenceDenials));
         }
         permissions
+    }
+
+    /// What `action` can be permitted on in this run.
+    pub(in crate::workload) fn kinds(&self, action: permission::Action) -> Vec<Kind> {
+        action.kinds().iter().copied().filter(|kind| *kind != Kind::Exchange || self.on_routing() > 0).collect()
     }
 
     fn has_acls(&self) -> bool {
@@ -173,7 +178,7 @@ impl<'a> Draw<'a> {
         }
         let acls = u32::from(self.has_acls());
         let action = self.pick(&permission::Action::ALL);
-        let kind = self.pick(action.kinds());
+        let kind = self.pick(&self.kinds(action));
         variant!(self, Permission {
             1 => Admin,
             2 => MonitorCluster,
@@ -190,6 +195,7 @@ impl<'a> Draw<'a> {
             (Kind::Topic, false) => name(self.pick(&["${user}", "jobs.${user}.>", "jobs.>", "*"])),
             (Kind::Queue, true) if self.chance(0.2) => self.dead_letter_queue(),
             (Kind::Queue, true) => self.pick(&self.swarm.queues),
+            (Kind::Exchange, true) => self.exchange(),
             (Kind::Client, true) => self.pick(&self.swarm.clients),
             (_, false) => name(self.pick(&["${user}", "${user}/*", "an*", "jobs*", "jobs.*", "$share/*", "*"])),
         };

@@ -80,7 +80,7 @@ impl Draw<'_> {
                 settlements: vec![(leasing?.1.last_tag.max(Tag(1)).into(), Settlement::Ack)],
                 prefetch: Some(PrefetchChange { revision: u64::MAX, prefetch: 0 }),
             },
-            1 => Receive { request_id, queue: "nowhere", max_messages: 1, max_bytes: 1, lease_ms: None, label: Default::default() },
+            1 => Receive { request_id, queue: "nowhere", max_messages: 1, max_bytes: 1, lease_ms: None, connection: None, label: Default::default() },
             1 => Join { server: &server, address: "nowhere:1", disk: request_id },
             1 => Tick,
             1 => TierMessages { log: restante_proto::Id(1), object: restante_proto::retention::TieredObject { first: restante_proto::Offset(1), last: restante_proto::Offset(1), nonce: 0 } },

@@ -49,6 +49,7 @@ impl Draw<'_> {
             self.on(Multicast) => Broadcast,
             8 * self.on_queues() => Queue(self.queue()),
             6 * self.on_queues() * self.on(Dependencies) => Job(self.job_target()),
+            5 * self.on_routing() => Exchange(self.published_exchange()),
             0 => AckAndSend(unreachable!()),
         });
         recipients
@@ -74,6 +75,9 @@ impl Draw<'_> {
     /// The messages of one send.
     pub(in crate::workload) fn messages(&mut self, to: &Recipients) -> Vec<Message> {
         let mut messages = self.batch(matches!(to, Recipients::Topic(_)));
+        if let Recipients::Exchange(exchange) = to {
+            messages.iter_mut().for_each(|message| self.route(exchange, message));
+        }
         if let Recipients::Job(target) = to {
             messages.iter_mut().for_each(|message| self.adapt_options(target, &mut message.options));
         }

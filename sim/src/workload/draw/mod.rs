@@ -32,6 +32,7 @@ mod operations;
 mod queries;
 mod relations;
 mod releases;
+mod routing;
 mod tasks;
 
 use std::ops::RangeInclusive;

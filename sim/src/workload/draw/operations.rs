@@ -114,6 +114,7 @@ impl Draw<'_> {
             self.on(Queries) => ReadClock,
             3 * self.on(Queries) => TakeDigest,
             3 * self.on(Queries) => Resume,
+            30 * self.on(Feature::Amqp) => Routing { connection: None, change: self.routing_change(None).into() },
             self.on(Users) => Membership(self.membership_change()),
         })
     }

@@ -84,6 +84,7 @@ impl Draw<'_> {
                 after: self.after(Self::filter),
                 limit,
             },
+            12 * self.on(Feature::Amqp) => Routing(self.routing_query(limit).into()),
             1 => Totals,
             3 * (self.on(Users) + self.on(AccessChanges) + self.on(Namespaces)) => Access(self.access_query(limit)),
             4 => Overview(self.overview(limit)),
@@ -189,6 +190,7 @@ impl Draw<'_> {
             query in [UsageQuery::Namespace, UsageQuery::Accounts { after: None, limit }] => Usage(query),
             => History { subject: Subject::Namespace, points: 1 },
             => NamespaceStatus,
+            query in self.every_routing_query(limit) => Routing(query.into()),
             => Quotas,
             => Totals,
         }

@@ -1,0 +1,181 @@
+//! A publish reaches the log unchanged, once and in its channel's order. Confirms and returns report its outcome.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use restante_model::needs;
+use restante_proto::command::encode_content;
+use restante_proto::routing::headers::ROUTING_KEY;
+use restante_proto::sharing::Target;
+use restante_proto::{SendOutcome, SendRejection};
+
+use super::{Asked, Connection, messages};
+use crate::checkers::audit::{Checked, Moment};
+use crate::checkers::authorized::is_denied;
+use crate::checkers::sends::Sent;
+use crate::guarantee::Guarantee::{Deduplicated, Durable, Honest, Ordered};
+use crate::history::Label;
+use crate::history::amqp::{ChannelId, DIRECT_REPLY, Message, Request, Response};
+
+/// What a client must be told about a publish.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    Stored,
+    Unroutable,
+    Nacked,
+    /// Its channel is closed with this code.
+    Failed(u16),
+}
+
+struct Publish<'a> {
+    asked: &'a Asked<'a>,
+    message: &'a Message,
+    is_mandatory: bool,
+    /// Its position among the connection's sends in the log, and that send.
+    sent: Option<(usize, Sent<'a>)>,
+}
+
+impl Publish<'_> {
+    /// `None` unless it is committed by then.
+    fn fate(&self, by: Moment) -> Option<Fate> {
+        use SendOutcome::{Reached, Rejected};
+
+        Some(match self.sent.as_ref().filter(|(_, sent)| sent.logged.state <= by.known)?.1.ack.outcome {
+            Reached { inboxes: 0, full: 0 } | Rejected(SendRejection::NoSuchQueue) => Fate::Unroutable,
+            Reached { full: 1.., .. } | Rejected(SendRejection::LengthLimit) => Fate::Nacked,
+            Rejected(SendRejection::InternalExchange | SendRejection::PermissionDenied) => Fate::Failed(403),
+            Rejected(SendRejection::NoSuchExchange) => Fate::Failed(404),
+            Rejected(_) => Fate::Failed(406),
+            _ => Fate::Stored,
+        })
+    }
+}
+
+impl<'a> Connection<'a> {
+    fn sends(&self) -> impl Iterator<Item = Sent<'a>> + use<'a> {
+        self.socket.commands.iter().flat_map(Sent::all_of).filter(|sent| !sent.is_duplicate)
+    }
+
+    fn publishes(&self, channel: ChannelId) -> Vec<Publish<'a>> {
+        let mut sends = BTreeMap::from_iter(self.sends().enumerate().map(|it| (Label::of_content(&it.1.content), it)));
+        Vec::from_iter(self.socket.sent.iter().filter(|it| it.channel == channel).filter_map(|asked| {
+            let Request::Publish { message, mandatory } = asked.request else { return None };
+            Some(Publish { asked, message, is_mandatory: *mandatory, sent: sends.remove(&Label::of(&message.body)) })
+        }))
+    }
+
+    pub(super) fn check_publishes(&self) -> Checked {
+        let (socket, mut labels) = (self.socket, BTreeSet::new());
+        for sent in self.sends() {
+            let (label, at) = (Label::of_content(&sent.content), sent.logged.at);
+            let is_asked = socket.sent.iter().any(|it| {
+                matches!(it.request, Request::Publish { message, .. } if Label::of(&message.body) == label && messages::is_sent_as(message, &sent))
+            });
+            socket.require_cause(is_asked, sent.logged, "a send in the log is not what an AMQP client published")?;
+            socket.require(
+                labels.insert(label),
+                Deduplicated,
+                at,
+                "a publish was stored twice",
+                self.published[&label],
+            )?;
+        }
+        socket.sent.iter().filter(|it| *it.request == Request::Open).try_for_each(|open| {
+            let publishes = self.publishes(open.channel);
+            self.check_commits(&publishes).and_then(|()| self.check_confirms(open.channel, &publishes))
+        })
+    }
+
+    fn is_denied(&self, Publish { asked, message, .. }: &Publish<'_>, by: Moment) -> bool {
+        let needs = Vec::from_iter(messages::keys(message).into_iter().flat_map(|key| {
+            needs::message(&Target::Exchange(&message.exchange), &encode_content(&vec![(ROUTING_KEY.into(), key)], &[]))
+        }));
+        is_denied(self.audit, self.socket.record.id, &needs, asked.sent, by.at)
+    }
+
+    fn check_commits(&self, publishes: &[Publish<'_>]) -> Checked {
+        let (socket, mut next) = (self.socket, 0);
+        for publish @ Publish { asked, message, sent, .. } in publishes {
+            match sent {
+                Some((position, sent)) => {
+                    let rule = "a publish was stored before an earlier one of its channel";
+                    socket.require(next <= *position, Ordered, sent.logged.at, rule, message)?;
+                    next = *position;
+                }
+                None if self.is_denied(publish, self.audit.end) => {}
+                None => next = usize::MAX,
+            }
+            if let Some(at) = socket.committed_by(asked) {
+                let is_done = !matches!(publish.fate(at), None | Some(Fate::Failed(_)));
+                socket.require(is_done, Durable, at.at, "an answer has overtaken an earlier publish", message)?;
+            }
+            let end = socket.failed_at(asked.channel).unwrap_or(socket.closed).at;
+            socket.check_wait(
+                asked.sent.at..sent.as_ref().map_or(end, |it| it.1.logged.at.min(end)),
+                "a commit",
+                message,
+            )?;
+        }
+        Ok(())
+    }
+
+    fn check_confirms(&self, channel: ChannelId, publishes: &[Publish<'_>]) -> Checked {
+        let socket = self.socket;
+        let has_confirms = socket.sent.iter().any(|it| it.channel == channel && *it.request == Request::SelectConfirms);
+        let mut unconfirmed = BTreeMap::from_iter((1..).zip(publishes).filter(|_| has_confirms));
+        let is_returned = |it: &&Publish<'_>| it.is_mandatory && it.fate(self.audit.end) == Some(Fate::Unroutable);
+        let mut unreturned = publishes.iter().filter(is_returned).peekable();
+        for &(at, _, response) in socket.received.iter().filter(|it| it.1 == channel) {
+            if let Response::Return(seen) = response {
+                let is_due =
+                    unreturned.next().is_some_and(|it| it.fate(at).is_some() && messages::is_same(it.message, seen));
+                socket.require(is_due, Honest, at.at, "a return is not the next unroutable publish", seen)?;
+            }
+            let &Response::Confirm { tag, multiple, is_nack } = response else { continue };
+            socket.require(unconfirmed.contains_key(&tag), Honest, at.at, "a confirm has no publish", response)?;
+            for (_, publish) in unconfirmed.extract_if(..=tag, |it, _| multiple || *it == tag) {
+                let Publish { asked, message, .. } = publish;
+                let is_right = match publish.fate(at) {
+                    None => {
+                        return Err(socket.violation(Durable, at.at, "a confirmed publish is not in the log", message));
+                    }
+                    Some(Fate::Failed(_)) => false,
+                    Some(fate) => is_nack == (fate == Fate::Nacked),
+                };
+                socket.require(is_right, Honest, at.at, "a confirm is not the model's outcome", message)?;
+                let is_in_order = unreturned.peek().is_none_or(|it| it.asked.sent > asked.sent);
+                socket.require(is_in_order, Honest, at.at, "a confirm has overtaken a return", message)?;
+                socket.check_wait(asked.sent.at..at.at, "a confirm", message)?;
+            }
+        }
+        let end = socket.failed_at(channel).unwrap_or(socket.closed).at;
+        unconfirmed.into_values().chain(unreturned).try_for_each(|Publish { asked, message, .. }| {
+            socket.require(
+                socket.committed_by(asked).is_none(),
+                Honest,
+                end,
+                "a confirm or a return is missing",
+                message,
+            )?;
+            socket.check_wait(asked.sent.at..end, "a confirm or a return", message)
+        })
+    }
+
+    /// The codes with which its publishes may have closed a channel by a moment.
+    pub(super) fn publish_failures(&self, channel: ChannelId, at: Moment) -> BTreeSet<u16> {
+        let (mut codes, cancel) = (BTreeSet::new(), Response::Cancelled(DIRECT_REPLY.to_owned()));
+        let has_lost_replies = self.socket.received.iter().any(|it| (it.1, it.2) == (channel, &cancel));
+        for publish @ Publish { asked, message, .. } in
+            self.publishes(channel).iter().filter(|it| it.asked.sent.at <= at.at)
+        {
+            if let Some(Fate::Failed(code)) = publish.fate(at) {
+                codes.insert(code);
+            } else if publish.sent.is_none() {
+                let is_too_large = message.body.len() as u64 > self.audit.plan.mix.max_payload;
+                codes.extend(self.is_denied(publish, at).then_some(403));
+                codes.extend(self.lacks_exchange(&message.exchange, asked.sent, at).then_some(404));
+                codes.extend((is_too_large || has_lost_replies).then_some(406));
+            }
+        }
+        codes
+    }
+}
