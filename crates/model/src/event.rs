@@ -152,6 +152,7 @@ reasons! {
         Replayed: "it is the last value of its topic",
         Receipt: "it is a receipt for a closed producer",
         Released: "its wait for other jobs ended",
+        Rerouted: "it was dead-lettered through an exchange",
     }
 }
 
@@ -292,6 +293,8 @@ pub enum Event {
     Cursor { place: Place, name: Name, cursor: Option<Cursor> },
     /// The long polls on a queue or a retained topic must look again.
     Woken { place: Place },
+    /// An AMQP connection has ended.
+    ConnectionEnded { connection: Id, server: Name },
     /// A producer was closed.
     ProducerClosed { owner: Owner, producer: ProducerId, sender: Place },
     /// A delivery receipt was issued to an open producer, or is resent.

@@ -3,6 +3,7 @@
 use restante_proto::auth::{Actor, UserKind};
 use restante_proto::limits::{self, OBJECT_COST_BYTES};
 use restante_proto::permission::Permission;
+use restante_proto::routing::{self, Value};
 use restante_proto::schedule::Schedule;
 use restante_proto::session::Source;
 use restante_proto::usage::{LimitScope, ObjectKey, Resource, StoredObject};
@@ -54,6 +55,12 @@ pub(crate) fn permission_bytes<'a>(permissions: impl IntoIterator<Item = &'a Per
 
 pub(crate) fn schedule_bytes(schedule: &Schedule) -> u64 {
     OBJECT_COST_BYTES + (schedule.content_bytes() + schedule.to.name().map_or(0, |name| name.len())) as u64
+}
+
+pub(crate) fn binding_cost(binding: &routing::Binding) -> u64 {
+    let size = |value: &Value| if let Value::Text(text) | Value::Other(_, text) = value { text.len() } else { 0 };
+    let arguments: usize = binding.arguments.iter().map(|(name, value)| 64 + name.len() + size(value)).sum();
+    OBJECT_COST_BYTES + (binding.key.len() + arguments) as u64
 }
 
 pub(crate) fn three_quarters(available: u64) -> u64 {
@@ -121,9 +128,12 @@ impl Model {
 
     pub(crate) fn destination_bytes(&self, id: Id) -> u64 {
         let of = &self.destinations[&id];
-        let errors: u64 = of.messages.values().map(|stored| stored.error_bytes()).sum();
-        let attempts = of.messages.values().filter(|_| of.role == Role::Queue).flat_map(|stored| &stored.attempts);
+        let copies = || of.messages.values().chain(self.letters_of(id).map(|(_, letter)| &letter.stored));
+        let routes = copies().flat_map(|stored| &stored.history.rerouted).filter(|_| of.role == Role::Queue);
+        let errors: u64 = copies().map(|stored| stored.error_bytes()).chain(routes.map(|it| it.bytes() as u64)).sum();
+        let attempts = copies().filter(|_| of.role == Role::Queue).flat_map(|stored| &stored.attempts);
         let jobs = attempts.map(|it| it.bytes()).chain(self.nodes_in(id).map(Node::cost)).sum::<u64>()
+            + of.queue.amqp.as_ref().map_or(0, |it| it.argument_bytes())
             + of.queue.detail_bytes();
         let tiered: u64 = of.tiered().map(|(_, stored)| stored.message.cost()).sum();
         let messages = self.used(id).bytes - tiered + tiered / limits::TIERED_COST_DIVISOR;
@@ -157,7 +167,7 @@ impl Model {
     pub fn holdings(&self, kind: Resource) -> Vec<Holding> {
         let key = |id: &Id| ObjectKey(self.id_base.strip(*id).0, None);
         let name = |id: &Id| &self.destinations[id].name;
-        let mut all = Vec::new();
+        let mut all = self.routing_holdings(kind);
         match kind {
             Resource::Sessions => all.extend(self.sessions.iter().map(|(id, it)| {
                 let shared = it.subscriptions.keys().filter(|source| !matches!(source, Source::Topics(_))).count();
@@ -198,6 +208,22 @@ impl Model {
             _ => self.destinations.values().for_each(|it| self.holdings_in_destination(it, kind, &mut all)),
         }
         all
+    }
+
+    /// An exchange counts as a topic, and a binding as a subscription of its target.
+    fn routing_holdings(&self, kind: Resource) -> Vec<Holding> {
+        match kind {
+            Resource::Topics => Vec::from_iter(
+                self.exchanges.iter().map(|(id, it)| Holding::named(&it.owner, id.0, &it.name, OBJECT_COST_BYTES)),
+            ),
+            Resource::Subscriptions => Vec::from_iter(self.bindings.iter().map(|(id, it)| {
+                let routing::Binding { source, target, .. } = &it.binding;
+                let key = ObjectKey(2 * id.0, Some(source.clone()));
+                Holding::new(&it.owner, key, target.name(), binding_cost(&it.binding))
+                    .with(source, self.is_binding_suspended(it))
+            })),
+            _ => Vec::new(),
+        }
     }
 
     fn holdings_in_namespace(&self, id: NamespaceId, namespace: &Namespace, kind: Resource, all: &mut Vec<Holding>) {

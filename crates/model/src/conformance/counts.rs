@@ -71,6 +71,7 @@ fn copies(model: &Model) -> impl Iterator<Item = &Arc<Message>> {
         .pending()
         .map(|(.., stored)| stored)
         .chain(model.remains.values())
+        .chain(model.dead_letters.values().map(|it| &it.stored))
         .filter(|stored| !stored.is_tiered)
         .chain(model.scheduled.values().map(|it| &it.stored))
         .map(|it| &it.message)

@@ -79,10 +79,11 @@ impl Model {
         }
     }
 
-    /// The capacity that is reserved for delayed messages and delivery receipts.
+    /// The capacity that is reserved for delayed messages, waiting dead letters and delivery receipts.
     fn reserved(&self, id: Id) -> Load {
         let receipts = Load::receipts(self.destinations[&id].inbox.receipt_slots);
-        self.scheduled_for(id).fold(receipts, |sum, delayed| sum + Load::of(&delayed.stored.message))
+        let waiting = self.scheduled_for(id).map(|it| &it.stored).chain(self.letters_of(id).map(|(_, it)| &it.stored));
+        waiting.fold(receipts, |sum, stored| sum + Load::of(&stored.message))
     }
 
     pub(crate) fn used(&self, id: Id) -> Load {
@@ -115,8 +116,14 @@ impl Model {
         })
     }
 
-    /// The dead letters beyond the limits of their own queue count too.
+    /// Here the headers of the new messages count against a length limit too.
     pub(super) fn is_full(&self, id: Id, more: Load) -> bool {
+        let content_bytes = more.bytes.saturating_sub(more.messages * limits::MESSAGE_OVERHEAD_BYTES);
+        self.is_at_quota(id, more) || self.refuses(id, more.messages, content_bytes)
+    }
+
+    /// The dead letters beyond the limits of their own queue count too.
+    pub(super) fn is_at_quota(&self, id: Id, more: Load) -> bool {
         let excess = self.dead_letters_of(id).map_or(Load::default(), |(used, holder)| {
             let limit = self.limit(holder.id);
             Load {

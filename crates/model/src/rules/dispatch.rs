@@ -1,11 +1,16 @@
 //! Which consumer gets which of a queue's ready messages, within the queue's limits.
 
+use std::cmp::Reverse;
+
 use restante_proto::query::QueueLimit;
 use restante_proto::queue::RateLimit;
 use restante_proto::{ConsumerId, Id, Offset, Time, limits};
 
 use crate::state::later;
 use crate::{Bucket, Destination, Event, Model};
+
+/// A declared queue deals up to this many ready messages one at a time.
+const DEALT_SINGLY_MAX: usize = 32;
 
 impl Model {
     /// How many more leases the limits of a queue allow now, and which of them allows the fewest.
@@ -31,9 +36,12 @@ impl Model {
 
     /// As many of some `ready` messages as the queue may lease now.
     pub(super) fn within_limits(&self, of: &Destination, ready: Vec<Offset>) -> Vec<Offset> {
+        ready.into_iter().take(self.leases_allowed(of) as usize).collect()
+    }
+
+    pub(super) fn leases_allowed(&self, of: &Destination) -> u64 {
         let is_paused = self.is_paused(of) || self.paused_at.is_some() || of.queue.is_collecting_slots();
-        let allowed = if is_paused || of.purge.is_some() { 0 } else { self.allowance(of).0 };
-        ready.into_iter().take(allowed as usize).collect()
+        if is_paused || of.purge.is_some() { 0 } else { self.allowance(of).0 }
     }
 
     /// Shares the ready messages equally among the consumers that have credit, in turn.
@@ -50,8 +58,12 @@ impl Model {
         let mut ready = self.within_limits(of, [suspects, of.ordinary()].concat()).into_iter();
         'rounds: loop {
             let others = self.in_turn(queue).into_iter().filter(|id| Some(*id) != draining);
-            let takers = Vec::from_iter(others.take(ready.len()));
+            let mut takers = Vec::from_iter(others.take(ready.len()));
+            let highest = takers.iter().map(|id| self.consumer_priority(id)).max();
+            takers.retain(|id| Some(self.consumer_priority(id)) == highest);
             let Some(share) = ready.len().checked_div(takers.len()) else { break };
+            let deals_singly = self.destinations[&queue].queue.amqp.is_some() && ready.len() <= DEALT_SINGLY_MAX;
+            let share = if deals_singly && takers.len() > 1 { 1 } else { share };
             for id in takers {
                 for offset in ready.by_ref().take(share.min(self.consumers[&id].credit())) {
                     if self.withholds(queue, offset) {
@@ -64,16 +76,24 @@ impl Model {
         }
         self.dispatch_declined(queue, 0, draining);
         self.isolate_suspects(queue);
+        self.drop_heads(queue);
         if !self.leasable(&self.destinations[&queue]).is_empty() {
             self.emit(Event::Woken { place: self.place(queue) });
         }
         self.destinations[&queue].queue.review_at = self.next_review(&self.destinations[&queue]);
     }
 
-    /// The consumers that have credit, starting after the one whose turn was last.
+    fn consumer_priority(&self, id: &ConsumerId) -> i32 {
+        self.consumers[id].bound.unwrap_or_default().priority
+    }
+
+    /// The active consumers that have credit, by priority, and then starting after the one whose turn was last.
     pub(super) fn in_turn(&self, queue: Id) -> Vec<ConsumerId> {
         let mut ids = self.consumers.keys_where(|consumer| consumer.queue.id == queue && consumer.credit() > 0);
-        ids.sort_by_key(|id| Some(*id) <= self.destinations[&queue].queue.last_served);
+        ids.retain(|id| !self.serves_one(queue) || self.subscribed(queue).first() == Some(id));
+        ids.sort_by_key(|id| {
+            (Reverse(self.consumer_priority(id)), Some(*id) <= self.destinations[&queue].queue.last_served)
+        });
         ids
     }
 
@@ -88,7 +108,10 @@ impl Model {
         });
         let expiry = queue.records.values().next().map(|it| later(it.since, queue.settings.result_ttl_ms.unwrap_or(0)));
         let end_of_pause = Some(queue.paused_until).filter(|until| *until > self.now.elapsed);
-        [token, end_of_pause, self.suspects_review(of), self.declined_review(of), expiry].into_iter().flatten().min()
+        [token, end_of_pause, self.next_rerouting(of), self.suspects_review(of), self.declined_review(of), expiry]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Takes units from the bucket of a queue that has a rate limit, to lease the message at `leased` or for another reason.

@@ -11,7 +11,7 @@ use restante_proto::{Id, frame};
 use crate::rules::leases::ConsumerOptions;
 use crate::rules::producers::Numbering;
 use crate::rules::validation::is_well_formed;
-use crate::{Applied, Attachment, BatchOutcome, Cause, Model, Response, Role, Step, WorkReports};
+use crate::{Applied, Attachment, BatchOutcome, Bound, Cause, Model, Response, Role, Step, WorkReports};
 
 impl Model {
     /// Applies the log entry at `index`, for a state machine that neither stops nor resumes any work.
@@ -42,6 +42,7 @@ impl Model {
         if header.follows_outage {
             self.extend_after_outage(previous);
         }
+        self.restart_expiry(header.follows_outage);
         self.start_work(batches.iter().map(|batch| u64::from(batch.header.commands)).sum());
         self.resume_work();
         self.fire_timers();
@@ -57,8 +58,13 @@ impl Model {
         (self.entry.work.step, self.entry.work.namespace) = (u32::MAX, None);
         self.expire_sessions();
         self.end_deleted();
+        if self.entry.has_ended_connection {
+            self.expire_leases();
+        }
+        self.delete_unused_queues();
         self.update_dependents();
         self.review();
+        self.remove_orphans();
         self.close_empty_accounts();
         steps.push(self.step(Cause::EndOfEntry));
         steps.retain(|step| !step.events.is_empty() || !matches!(step.cause, Cause::Timers | Cause::EndOfEntry));
@@ -156,15 +162,10 @@ impl Model {
             Command::Detach { request_id, consumer, epoch, delivered } => self.respond(call, request_id, |model| {
                 model.detach(call, consumer, epoch, delivered).map(|()| Response::Detached)
             }),
-            Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms, label } => {
+            Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms, label, connection } => {
                 let attachment = Attachment::polling(call, queue, request_id, max_messages);
-                let options = ConsumerOptions {
-                    lease_ms,
-                    reports_starts: false,
-                    shares_process: false,
-                    label,
-                    confirms_stops: false,
-                };
+                let bound = connection.map(|connection| Bound { connection, ..Bound::default() });
+                let options = ConsumerOptions { lease_ms, label, bound, ..ConsumerOptions::default() };
                 self.respond(call, request_id, |model| model.receive(call, queue, attachment, max_bytes, options));
             }
             Command::Settle { request_id, consumer, started, settlements, prefetch } => {
@@ -198,6 +199,7 @@ impl Model {
         if !self.entry.to_review.is_empty() && self.paused_at.is_none() {
             // A message can arrive after its deadline, and must not be leased then.
             self.expire_messages();
+            self.reroute_due();
         }
         for id in std::mem::take(&mut self.entry.to_review) {
             let Some(role) = self.destinations.get(&id).map(|it| it.role) else { continue };

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use restante_proto::operation::Outcome;
 use restante_proto::query::Counters;
+use restante_proto::routing::BindingTarget;
+use restante_proto::routing::DeathReason;
 use restante_proto::{Id, Name, Offset};
 
 use crate::rules::dependencies::WHOLE_QUEUE;
@@ -58,6 +60,8 @@ impl Model {
 
     /// Deletes a destination with its subscriptions and its pending and delayed messages.
     pub(super) fn delete(&mut self, id: Id) {
+        self.reroute(id);
+        self.discard_letters(id);
         let deleted = self.destinations[&id].clone();
         self.emit(Event::Deleted { place: deleted.place() });
         for (offset, stored) in deleted.messages.iter() {
@@ -67,6 +71,13 @@ impl Model {
             self.remove(id, *offset, Removal::Deleted);
         }
         self.destinations.take(&id);
+        if deleted.role == Role::Queue {
+            self.orphan_bindings_to(
+                deleted.namespace,
+                &BindingTarget::Queue(deleted.name.clone()),
+                self.id_base.strip(id),
+            );
+        }
         if self.nodes_in(id).count() > 0 {
             self.mark(self.job_key(id, WHOLE_QUEUE));
         }
@@ -119,6 +130,7 @@ impl Model {
             destination.queue.newest = destination.queue.newest.max(stored.message.id);
             destination.queue.add_job(stored.message.id);
         }
+        destination.classify(&mut stored);
         destination.end.0 += 1;
         let (place, offset) = (destination.place(), destination.end);
         destination.messages.put(offset, stored.clone());
@@ -166,6 +178,9 @@ impl Model {
             self.lose_dead_letter(&stored);
         }
         self.emit(Event::Removed { place: self.place(id), offset, stored: stored.clone(), cause });
+        if cause == Removal::Expired && !self.awaits_purge(id, offset) {
+            self.add_dead_letter(id, stored.clone(), DeathReason::Expired);
+        }
         stored
     }
 

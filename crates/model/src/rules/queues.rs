@@ -65,7 +65,7 @@ pub(super) fn last_of_each(settings: &[QueueSetting]) -> Vec<QueueSetting> {
 }
 
 impl Model {
-    fn initial_settings(&self) -> QueueSettings {
+    pub(super) fn initial_settings(&self) -> QueueSettings {
         QueueSettings { private_jobs: !self.follows_previous_release(), ..QueueSettings::default() }
     }
 
@@ -150,7 +150,7 @@ impl Model {
         }
     }
 
-    fn changed_settings(
+    pub(super) fn changed_settings(
         &self,
         namespace: NamespaceId,
         name: &Name,
@@ -173,7 +173,7 @@ impl Model {
     }
 
     pub(super) fn delete_queue(&mut self, id: Id) -> Outcome {
-        let messages = self.used(id).messages;
+        let messages = self.used(id).messages - self.waiting_dead_letters(id);
         for consumer in self.consumers_of(id) {
             self.end_consumer(consumer, Ending::QueueDeleted);
         }

@@ -2,6 +2,7 @@
 
 use restante_proto::operation::Outcome;
 use restante_proto::queue::{DeadLetter, History, LeaseStatus, Nack, RetryPolicy, RetrySetting};
+use restante_proto::routing::DeathReason;
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, RegistrationId, limits};
 
 use crate::rules::capacity::Load;
@@ -62,6 +63,10 @@ impl Model {
             }
             Nack::DeadLetter { reason } => {
                 self.fail_attempt(id, offset, Some(reason));
+                if self.destinations[&id].routes_dead_letters() {
+                    self.fail_by_routing(id, offset, DeathReason::Rejected);
+                    return LeaseStatus::DeadLettered;
+                }
                 self.retry_or_dead_letter(id, offset, true, None)
             }
         }
@@ -231,6 +236,7 @@ impl Model {
     pub(super) fn can_dead_letter(&self, id: Id, stored: &Stored) -> bool {
         let origin = &self.destinations[&id];
         match self.queue(origin.namespace, &self.dead_letter_queue(origin)) {
+            _ if origin.routes_dead_letters() => true,
             Ok(target) => self.admits_move(id, target.id, stored.message.cost()),
             Err(_) => self
                 .budget(origin.namespace, None)
@@ -240,6 +246,9 @@ impl Model {
 
     /// The dead-letter queue is created if it is missing, and takes the message even if it is full.
     pub(super) fn dead_letter(&mut self, id: Id, offset: Offset) {
+        if self.destinations[&id].routes_dead_letters() {
+            return self.fail_by_routing(id, offset, DeathReason::DeliveryLimit);
+        }
         let (Place { namespace, address: origin, .. }, name) =
             (self.place(id), self.dead_letter_queue(&self.destinations[&id]));
         let target = self.queue(namespace, &name).map(|queue| queue.id).unwrap_or_else(|_| {
@@ -327,7 +336,9 @@ impl Model {
         };
         let (job, stored) = (self.job_key(target, stored.message.id), self.remove(id, offset, Removal::Redriven));
         self.move_to(target, stored, None);
-        self.revive(job);
+        if !self.destinations[&target].routes_dead_letters() {
+            self.revive(job);
+        }
         true
     }
 }

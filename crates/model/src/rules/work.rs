@@ -34,7 +34,10 @@ const COUNTED: [Work; 11] = {
 impl Model {
     /// Whether a command or a limit has left work that the next entry must continue. Overdue timers do not count.
     pub fn has_unfinished_work(&self) -> bool {
-        !self.unfinished.is_empty() || self.is_ending_accounts || !self.marks.is_empty()
+        !self.unfinished.is_empty()
+            || self.is_ending_accounts
+            || !self.marks.is_empty()
+            || self.bindings.values().any(|it| it.is_orphan())
     }
 
     /// Whether the last entry has stopped or resumed any work, including work on data that the model does not have.
@@ -114,7 +117,10 @@ impl Model {
             .values()
             .map(|it| it.messages.count() + it.inbox.retained.count() + it.queue.results().count() as u64);
         self.entry.work.stored = held.sum::<u64>() + self.scheduled.count() + self.keys.count() + self.remains.count();
-        self.entry.work.stored += self.nodes.values().map(|node| node.rows()).sum::<u64>();
+        self.entry.work.stored += self.nodes.values().map(|node| node.rows()).sum::<u64>()
+            + self.bindings.count()
+            + self.exchanges.count()
+            + self.dead_letters.count();
         self.entry.work.commands = commands;
     }
 
@@ -163,6 +169,7 @@ impl Model {
             match (work, self.unfinished.take(&(work, log))) {
                 (_, None) => self.require(work == Work::Cleanup, "only unfinished work is resumed"),
                 (Work::Review, _) => _ = self.entry.to_review.insert(id),
+                (Work::DeletedLetters, _) => self.discard_letters(id),
                 (Work::Release, _) => self.release_remains(id),
                 (_, Some(Rest::Cancellation(rest))) => _ = self.drop_scheduled(rest),
                 (_, Some(Rest::After(roles, after))) => self.apply_quotas(roles, after),

@@ -13,7 +13,7 @@ use restante_proto::retention::Retention;
 use restante_proto::sharing::{Address, InboxSettings, WhenFull};
 use restante_proto::{ConsumerId, Epoch, Id, MessageId, Name, NamespaceId, Offset, Time};
 
-use crate::{Attachment, Bucket, JobRecord, Kept, Owner, Place, Regrouping, Stored, Table};
+use crate::{Attachment, Bucket, Declared, JobRecord, Kept, Owner, Place, Regrouping, Stored, Table};
 
 /// The kinds of destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -157,11 +157,26 @@ pub struct Queue {
     pub regrouping: Option<(Regrouping, Offset)>,
     /// The last job of each unique key until it ends, and when the first of the debounced jobs that it stands for was sent.
     pub unique: Table<u128, (MessageId, Time)>,
+    /// The running number of its next dead letter for an exchange.
+    pub next_letter: u64,
+    /// Since when its first dead letter could not be routed, and when that is tried again.
+    pub letter_blocked: Option<(Time, Time)>,
     /// The statistics of its tasks.
     pub tasks: Table<Option<Name>, TaskStats>,
+    /// Its declaration, if an AMQP client has made one.
+    pub amqp: Option<Declared>,
 }
 
 impl Queue {
+    /// The connection to which it is exclusive.
+    pub fn exclusive_to(&self) -> Option<Id> {
+        self.amqp.as_ref()?.exclusive_to
+    }
+
+    pub(crate) fn check_at(&self) -> Option<Time> {
+        self.amqp.as_ref()?.check_at
+    }
+
     /// Whether `id` is within [`Self::job_ids`].
     pub(crate) fn spans(&self, id: MessageId) -> bool {
         self.job_ids.as_ref().is_some_and(|ids| ids.contains(&id))
@@ -315,7 +330,9 @@ impl Destination {
             if is_first_of_key && stored.is_eligible() && !stored.history.is_suspect && stored.declined_by().is_none() {
                 let round: &mut u64 = rounds.entry((message.priority, group)).or_default();
                 let has_had_turn = group <= self.queue.last_group.get(&message.priority).unwrap_or(&0);
-                others.push((Reverse(message.priority), *round, has_had_turn, group, *offset));
+                // Groups take no turns in a queue with AMQP priorities.
+                let turn = stored.rank.is_none().then_some((*round, has_had_turn, group));
+                others.push((Reverse((message.priority, stored.rank)), turn, *offset));
                 *round += 1;
             }
         }

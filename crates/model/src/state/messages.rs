@@ -9,6 +9,7 @@ use restante_proto::client::Delivery;
 use restante_proto::command::{message_group, message_key, task_and_payload};
 use restante_proto::job::search::Attempt;
 use restante_proto::queue::History;
+use restante_proto::routing::DeathReason;
 use restante_proto::sharing::{Address, DeliveryOutcome, DeliveryReceipt, LastValue};
 use restante_proto::{
     ConsumerId, Id, MessageId, Name, NamespaceId, Offset, ProducerId, RegistrationId, Sequence, Stamp, Tag, Time,
@@ -134,6 +135,19 @@ pub struct Stored {
     pub lacks_dependencies: bool,
     /// Its part in the concurrency limit of its group.
     pub slot: Slot,
+    /// Its AMQP priority, if its queue has those.
+    pub rank: Option<u8>,
+    /// The size of its payload, if its queue had a length limit in bytes when it arrived.
+    pub length_bytes: u64,
+}
+
+/// A dead letter that has left a declared queue, and is yet to be routed.
+#[derive(Debug, Clone)]
+pub struct WaitingLetter {
+    /// The copy, still with the route by which it had arrived.
+    pub stored: Stored,
+    /// Why it has left.
+    pub reason: DeathReason,
 }
 
 /// A job's part in the concurrency limit of its group.
@@ -194,6 +208,8 @@ impl Stored {
             failed_in: 0,
             lacks_dependencies: false,
             slot: Slot::Unused,
+            rank: None,
+            length_bytes: 0,
         }
     }
 

@@ -21,6 +21,7 @@ use restante_proto::small_map::SmallMap;
 use restante_proto::{ErrorCode, Id, MessageId, Name, NamespaceId, Offset, RegistrationId, RequestId, Time, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use super::declared::Declared;
 use super::inbox::Inbox;
 use super::limiter::{Refunds, TokenBucket};
 use super::meter::{Meter, Observed};
@@ -200,6 +201,10 @@ impl Destination {
         self.details().queue.as_deref()
     }
 
+    pub fn declared(&self) -> Option<&Declared> {
+        self.queue()?.amqp.as_deref()
+    }
+
     /// Number of messages in a queue that can be leased.
     pub fn ready(&self) -> u64 {
         let Some(queue) = self.queue() else { return 0 };
@@ -367,7 +372,7 @@ pub(crate) struct Queue {
     pub suspects_since: Time,
     /// Whether a suspect was isolated since the last other message was leased.
     pub has_served_suspect: bool,
-    /// No higher offset has a group, is a suspect or was declined.
+    /// No higher offset has a group, a rank or a measured payload, is a suspect or was declined.
     pub last_with_lane: u64,
     /// The highest id that has entered its log.
     pub newest: MessageId,
@@ -404,6 +409,8 @@ pub(crate) struct Queue {
     pub claims: Vec<(QueueSetting, Id)>,
     #[serde(default, with = "restante_proto::release::v0_3")]
     pub jobs: QueueJobs,
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub amqp: Option<Box<Declared>>,
     /// The offsets that are leased, and their number. Both are derived from the consumers.
     #[serde(skip)]
     pub leased: RangeSet<u64>,
@@ -451,10 +458,20 @@ pub(crate) struct DeclinedLane {
 }
 
 impl Queue {
+    /// Whether it orders its messages by their AMQP priorities, instead of giving groups turns.
+    pub fn has_ranks(&self) -> bool {
+        self.amqp.as_ref().is_some_and(|declared| declared.rules.max_priority.is_some())
+    }
+
     fn bytes_besides_messages(&self) -> u64 {
-        [self.error_bytes, self.jobs.relation_bytes, self.jobs.detail_bytes]
-            .into_iter()
-            .fold(self.results.bytes, u64::saturating_add)
+        [
+            self.amqp.as_ref().map_or(0, |it| it.argument_bytes),
+            self.error_bytes,
+            self.jobs.relation_bytes,
+            self.jobs.detail_bytes,
+        ]
+        .into_iter()
+        .fold(self.results.bytes, u64::saturating_add)
     }
 
     /// The milliseconds that are left of a pause for a time.

@@ -39,14 +39,18 @@ impl Catalog {
         taken.consumer.life = life;
     }
 
+    /// Whether a pause or unfinished work keeps a queue from leasing.
+    pub(super) fn is_halted(&self, destination: &Destination, queue: &Queue) -> bool {
+        let is_paused = queue.settings.paused || queue.jobs.paused_until > self.time || self.paused_at.is_some();
+        is_paused
+            || destination.details().purge.is_some()
+            || matches!(queue.jobs.regrouping, Some(Regrouping::Block(..)))
+    }
+
     /// Number of messages that a queue may lease now.
     pub(crate) fn leasable(&self, key: u32) -> io::Result<u64> {
         let (destination, queue) = (self.destinations.get(key), self.queue(key)?);
-        let is_paused = queue.settings.paused || queue.jobs.paused_until > self.time || self.paused_at.is_some();
-        if is_paused
-            || destination.details().purge.is_some()
-            || matches!(queue.jobs.regrouping, Some(Regrouping::Block(..)))
-        {
+        if self.is_halted(destination, queue) {
             return Ok(0);
         }
         Ok(destination.ready().min(self.allowance(queue).0))

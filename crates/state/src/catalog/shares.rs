@@ -215,6 +215,9 @@ impl Catalog {
     /// that must fit the reserves of its owner.
     pub(crate) fn admits_dead_letter(&mut self, key: u32, bytes: u64) -> bool {
         let origin = self.destinations.get(key);
+        if origin.routes_dead_letters() {
+            return true;
+        }
         let (namespace, owner) = (origin.namespace, origin.account);
         match self.destinations.queue_key(namespace, &self.dead_letter_queue(origin)) {
             Some(target) => self.admits_move(key, target, bytes),

@@ -2,11 +2,13 @@
 
 use restante_proto::access::NamespaceInfo;
 use restante_proto::history::{Sample, Subject};
+use restante_proto::routing::headers;
 use restante_proto::sharing::{InboxSettings, Overflow};
 use restante_proto::{ErrorCode, Id, NamespaceId};
 
 use super::activity::{Event, SampleKey, sum, unchanged};
 use super::destination::{Destination, Role, counted_bytes};
+use super::lengths::Admission;
 use super::objects::Catalog;
 
 /// The limits of one log.
@@ -120,17 +122,39 @@ impl Catalog {
 
     /// Whether a log cannot take the message and `extra_slots` slots, even by dropping older ones.
     pub(crate) fn is_full(&self, key: u32, bytes: u64, extra_slots: u64) -> bool {
+        self.is_at_quota(key, bytes, extra_slots) || self.refuses_by_length(key, (1 + extra_slots, bytes))
+    }
+
+    /// What the queue at `key` does with a message from an exchange or an AMQP connection.
+    pub(crate) fn admission(&self, key: u32, content: &[u8]) -> Admission {
+        let is_measured = self.destinations.get(key).declared().is_some_and(|it| it.rules.max_length_bytes.is_some());
+        let payload_bytes = if is_measured { content.len().saturating_sub(headers::head(content).len()) } else { 0 };
+        self.admission_by_length(key, payload_bytes as u64, self.is_at_quota(key, content.len() as u64, 0))
+    }
+
+    /// Whether the quota of the queue at `key` keeps a dead letter waiting. One that `returns` there may use reserved capacity.
+    /// Otherwise the dead letters of two queues in a retry loop could wait for each other.
+    pub(crate) fn is_full_for_letter(&self, key: u32, bytes: u64, returns: bool) -> bool {
+        let inbox = &self.destinations.get(key).inbox;
+        self.is_at_quota(key, bytes, 0)
+            && (!returns || self.limits(key).are_exceeded(inbox.backlog(), inbox.backlog_bytes(), bytes))
+    }
+
+    /// Like [`Self::is_full`], without the length limits of a declared queue.
+    fn is_at_quota(&self, key: u32, bytes: u64, extra_slots: u64) -> bool {
         self.is_full_itself(key, bytes, extra_slots) || self.is_full_of_dead_letters(key, bytes, extra_slots)
     }
 
-    /// Like [`Self::is_full`], without its dead letters. A redrive must not be refused because of what it removes.
+    /// Like [`Self::is_at_quota`], without its dead letters. A redrive must not be refused because of what it removes.
     pub(crate) fn is_full_itself(&self, key: u32, bytes: u64, extra_slots: u64) -> bool {
         self.lacks_capacity(key, bytes, extra_slots) && !self.can_free_capacity(key, bytes, extra_slots)
     }
 
     /// Whether a log takes the message and `extra_slots` slots without dropping anything.
     pub(crate) fn has_capacity(&self, key: u32, bytes: u64, extra_slots: u64) -> bool {
-        !self.lacks_capacity(key, bytes, extra_slots) && !self.is_full_of_dead_letters(key, bytes, extra_slots)
+        !self.lacks_capacity(key, bytes, extra_slots)
+            && !self.is_full_of_dead_letters(key, bytes, extra_slots)
+            && !self.destinations.get(key).may_refuse((1 + extra_slots, bytes))
     }
 
     /// Whether a queue is full if the dead letters that exceed their own limits count against it. It drops no message for them.

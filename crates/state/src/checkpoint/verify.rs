@@ -16,6 +16,7 @@ use crate::index::annotations::{Annotation, ChainEnd, LateJob, Slot};
 use crate::index::delays::Due;
 use crate::index::jobs::{DeadJob, HeldSlots, SlotWaiter};
 use crate::index::keys::KeyedSend;
+use crate::index::letters::{Head, WaitingLetter};
 use crate::index::log::{CopyKind, LogId, SpanRow};
 use crate::index::ranks::{RANK_LEVELS, RankNode};
 use crate::index::ready::ReadyRange;
@@ -34,7 +35,7 @@ use crate::index::timers::{Timer, TimerKind};
 /// A relation between records.
 #[derive(Clone, Copy)]
 enum Relation {
-    /// A run counts its pending copies, which are spans, delay timers and wills.
+    /// A run counts its pending copies, which are spans, delay timers, waiting dead letters and wills.
     PendingCopies,
     /// A run counts its retained copies.
     RetainedCopies,
@@ -64,7 +65,7 @@ enum Relation {
     Tiered,
     /// A timer that names a namespace is listed under it.
     Listed,
-    /// A run counts its rows of summaries.
+    /// A run counts its rows of summaries and headers.
     Summaries,
     /// A queue counts the bytes of its nodes, and its tasks. A node has the size of its result.
     Nodes,
@@ -74,9 +75,11 @@ enum Relation {
     DeadJobs,
     /// A group counts its slots, and lists the jobs that wait for one.
     Slots,
+    /// A queue counts its waiting dead letters.
+    Letters,
 }
 
-const MISMATCHES: [&str; 20] = [
+const MISMATCHES: [&str; 21] = [
     "the runs do not match the spans and timers that refer to them",
     "the runs do not match the retained messages",
     "the runs do not match the stored contents",
@@ -97,6 +100,7 @@ const MISMATCHES: [&str; 20] = [
     "the dependencies do not match their dependents",
     "the dead letters do not match the lists of their tasks",
     "the slots of groups do not match the annotations",
+    "the queues do not match their waiting dead letters",
 ];
 
 #[derive(Default)]
@@ -134,6 +138,7 @@ impl Verifier {
                 self.add(Relation::PendingCopies, first, run.pending.into());
                 self.add(Relation::RetainedCopies, first, run.retained.into());
                 self.add(Relation::Summaries, first, run.summary_rows());
+                self.add(Relation::Summaries, !first, run.has_head().into());
                 self.add(Relation::Contents, first, run.sizes.total());
                 self.found.counts.messages += run.live_messages();
                 self.found.counts.content_bytes += run.sizes.total();
@@ -275,6 +280,12 @@ impl Verifier {
                 self.add(Relation::Dependents, !second, third);
                 (Relation::Dependents, second, 1)
             }
+            Kind::Head => decode::<Head>(&mut found.heads, key, value).map(|_| (Relation::Summaries, !log, 1))?,
+            Kind::WaitingLetter => {
+                let letter: WaitingLetter = decode(&mut found.letters, key, value)?;
+                self.subtract(Relation::PendingCopies, letter.span.run.0, 1);
+                (Relation::Letters, log, live)
+            }
             Kind::Mark => return decode::<Mark>(&mut found.marks, key, value).map(drop),
             Kind::UniqueJob => return decode::<UniqueJob>(&mut found.unique, key, value).map(drop),
             Kind::DeadJob => {
@@ -338,6 +349,7 @@ impl Verifier {
             let (inbox, log) = (&client.inbox, client.inbox.log.id().0);
             self.add(Relation::LogLength, log, inbox.backlog());
             self.add(Relation::LogLength, !log, inbox.usage.replayed);
+            self.add(Relation::Letters, log, client.declared().map_or(0, |it| it.waiting_dead_letters));
             self.add(Relation::Tiered, log, client.tier().messages);
             self.add(Relation::RetainedMessages, log, inbox.retained.messages);
             self.add(Relation::Annotations, log, client.details().annotated.count);

@@ -25,6 +25,8 @@ pub(crate) enum Task {
     Fanout,
     /// The same for the occurrences of schedules, which the sends of their namespace must not crowd out.
     Occur,
+    /// The same for dead letters.
+    Reroute,
     /// Replays last values, and examines a session's subscriptions.
     Subscribe,
     /// Delivers due messages.
@@ -62,7 +64,7 @@ pub(crate) enum Task {
 
 impl Task {
     fn fans_out(self) -> bool {
-        matches!(self, Self::Fanout | Self::Occur | Self::Subscribe)
+        matches!(self, Self::Fanout | Self::Occur | Self::Reroute | Self::Subscribe)
     }
 
     /// The rows that 0.2 allows, in place of a share of the budget.
@@ -74,7 +76,7 @@ impl Task {
             Self::Deliver | Self::Expire | Self::Evict | Self::EndBackoffs | Self::Drop => 16_384,
             Self::ExpireKeys => 20_000,
             Self::Release => PREFETCH_MAX.into(),
-            Self::Fanout | Self::Occur | Self::Subscribe => u32::MAX.into(),
+            Self::Fanout | Self::Occur | Self::Reroute | Self::Subscribe => u32::MAX.into(),
         }
     }
 

@@ -204,4 +204,10 @@ pub enum Work {
     Regrouping,
     /// Changes the jobs of a bulk action: their position in its list.
     JobChange,
+    /// Routes the dead letters of a declared queue: their running number.
+    Rerouting,
+    /// Drops the messages beyond a declared queue's length limits: offset.
+    Length,
+    /// Discards the dead letters that a deleted queue could not route: their running number.
+    DeletedLetters,
 }

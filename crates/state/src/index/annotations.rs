@@ -55,6 +55,12 @@ pub(crate) struct Annotation {
     pub lacks_dependencies: bool,
     #[serde(default, with = "restante_proto::release::v0_3")]
     pub slot: Slot,
+    /// Its AMQP priority, if its queue has those.
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub rank: u8,
+    /// The size of its payload, if its queue had a length limit in bytes when it arrived.
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub length_bytes: u32,
 }
 
 /// Ties a dead letter to the job that it was in a queue.
@@ -118,12 +124,13 @@ impl Annotation {
         self.link.is_some_and(|link| link.previous != 0) || self.slot.is_awaited()
     }
 
-    /// The size of its attempts, and of its errors beyond what the fixed overhead of a message covers, in bytes.
+    /// The size of its attempts and deaths, and of its errors beyond what the fixed overhead of a message covers, in bytes.
     pub fn error_bytes(&self) -> u64 {
         let attempts = self.failures.iter().map(Attempt::bytes).sum();
         let Some(history) = &self.history else { return attempts };
         let errors = history.last_error.iter().chain(history.dead_letter.iter().flat_map(|dead| &dead.error));
-        errors.map(|error| error.len().saturating_sub(SHORT_ERROR_BYTES) as u64).sum::<u64>() + attempts
+        let deaths = history.rerouted.as_ref().map_or(0, |route| route.bytes() as u64);
+        errors.map(|error| error.len().saturating_sub(SHORT_ERROR_BYTES) as u64).sum::<u64>() + attempts + deaths
     }
 
     pub fn labels(&self) -> Labels {

@@ -7,6 +7,7 @@ use restante_proto::records::Change;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::letters::{Head, WaitingLetter};
 use super::log::LogId;
 use super::records::Kind;
 use super::relations::{Dependent, DependsOn, JobKey, KeptResult, Mark, Node, UniqueJob};
@@ -51,7 +52,7 @@ macro_rules! rows {
 }
 
 rows!(Node true, KeptResult false, DependsOn false, Dependent true, Mark true, UniqueJob false);
-rows!(DeadJob true, TaskStats true, HeldSlots false, SlotWaiter true);
+rows!(DeadJob true, TaskStats true, HeldSlots false, SlotWaiter true, WaitingLetter false, Head false);
 
 macro_rules! tables {
     ($($table:ident: $type:ty,)*) => {
@@ -115,6 +116,8 @@ tables! {
     tasks: Table<2, TaskStats>,
     slots: Table<2, HeldSlots>,
     slot_waiters: Table<4, SlotWaiter>,
+    letters: Table<2, WaitingLetter>,
+    heads: Table<1, Head>,
 }
 
 impl JobTables {

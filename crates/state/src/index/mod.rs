@@ -10,6 +10,7 @@ mod held;
 pub(crate) mod inline;
 pub(crate) mod jobs;
 pub(crate) mod keys;
+pub(crate) mod letters;
 pub(crate) mod log;
 pub(crate) mod ranks;
 pub(crate) mod ready;

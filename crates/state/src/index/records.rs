@@ -26,6 +26,7 @@ const SHARD: ShardId = Scope::DEFAULT.shard;
 pub(crate) enum Kind {
     Meta = 1,
     Progress = 2,
+    Connection = 3,
     Disk = 4,
     Registration = 5,
     Inbox = 6,
@@ -37,6 +38,8 @@ pub(crate) enum Kind {
     Topic = 12,
     Subscriber = 13,
     Subscription = 14,
+    /// An exchange or a binding.
+    Routing = 15,
     Release = 16,
     Settings = 17,
     Consumer = 18,
@@ -80,6 +83,8 @@ pub(crate) enum Kind {
     HeldSlots = 55,
     SlotWaiter = 56,
     KeptResult = 57,
+    WaitingLetter = 58,
+    Head = 59,
     Contents = CONTENT_KIND,
 }
 
@@ -87,15 +92,19 @@ impl Kind {
     /// The release that added the kind.
     pub fn since(self) -> Release {
         match self {
-            Self::Release | Self::Globals | Self::Will | Self::WillMark | Self::EndedFilters => Release::V0_3,
-            _ if (Self::Summaries..=Self::KeptResult).contains(&self) => Release::V0_3,
+            Self::Routing | Self::Release | Self::Globals | Self::Will | Self::WillMark | Self::EndedFilters => {
+                Release::V0_3
+            }
+            Self::Connection => Release::V0_3,
+            _ if (Self::Summaries..=Self::Head).contains(&self) => Release::V0_3,
             _ => Release::V0_2,
         }
     }
 
-    pub const ALL: [Self; 56] = [
+    pub const ALL: [Self; 60] = [
         Self::Meta,
         Self::Progress,
+        Self::Connection,
         Self::Disk,
         Self::Registration,
         Self::Inbox,
@@ -107,6 +116,7 @@ impl Kind {
         Self::Topic,
         Self::Subscriber,
         Self::Subscription,
+        Self::Routing,
         Self::Release,
         Self::Settings,
         Self::Consumer,
@@ -149,6 +159,8 @@ impl Kind {
         Self::HeldSlots,
         Self::SlotWaiter,
         Self::KeptResult,
+        Self::WaitingLetter,
+        Self::Head,
         Self::Contents,
     ];
 }
@@ -239,9 +251,16 @@ pub(crate) fn split_key(key: &[u8]) -> Result<(Kind, &[u8]), BadRecord> {
         Kind::Meta | Kind::Access | Kind::Globals | Kind::Messages => 0,
         Kind::Release | Kind::Namespace | Kind::Token | Kind::Session | Kind::Schedule | Kind::EndedFilters => 8,
         Kind::Server => ids.len(),
-        Kind::Progress | Kind::Registration | Kind::Inbox | Kind::Producer | Kind::Retired => 8,
+        Kind::Head => 8,
+        Kind::Routing
+        | Kind::Progress
+        | Kind::Connection
+        | Kind::Registration
+        | Kind::Inbox
+        | Kind::Producer
+        | Kind::Retired => 8,
         Kind::Topic | Kind::Settings | Kind::Will | Kind::Consumer | Kind::Run | Kind::Contents => 8,
-        Kind::Annotation | Kind::Due | Kind::Request | Kind::EndOrder | Kind::Tiered => 16,
+        Kind::Annotation | Kind::Due | Kind::Request | Kind::EndOrder | Kind::Tiered | Kind::WaitingLetter => 16,
         Kind::Chain | Kind::Ready | Kind::Rank | Kind::Late | Kind::Ended => 24,
         Kind::Account | Kind::Disk | Kind::Subscriber | Kind::Span | Kind::Retained => 16,
         Kind::Summaries | Kind::Node | Kind::KeptResult | Kind::Mark | Kind::TaskStats | Kind::HeldSlots => 16,

@@ -8,7 +8,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use restante_proto::limits::{CONTENT_BYTES_MAX, RUN_MESSAGES_MAX};
+use restante_proto::limits::{CONTENT_BYTES_MAX, RUN_BYTES_MAX, RUN_MESSAGES_MAX};
 use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt};
 use restante_proto::topic::excess_bytes;
 use restante_proto::{Id, MessageId, Name, ProducerId, Sequence, Time, Timestamp};
@@ -180,6 +180,11 @@ impl Run {
     /// Number of its rows of summaries.
     pub fn summary_rows(&self) -> u64 {
         if self.has_summaries { self.sizes.len().div_ceil(SUMMARIES_PER_ROW) as u64 } else { 0 }
+    }
+
+    /// Whether it is one job that is so large that its headers are also stored apart.
+    pub fn has_head(&self) -> bool {
+        self.origin.is_some() && self.sizes.len() == 1 && self.sizes.total() > RUN_BYTES_MAX as u64
     }
 
     pub fn topic(&self) -> Option<&Name> {

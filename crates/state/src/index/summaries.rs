@@ -1,6 +1,6 @@
 //! What `apply` knows of the contents of jobs.
 //!
-//! It never reads the contents of a run, which can be large. So a send stores the task and the start of the arguments of its jobs
+//! The contents of a run are too large to read for every ack. So a send stores the task and the start of the arguments of its jobs
 //! in summary rows, if any of them has a task or the queue keeps results. An inline message is small, and is read directly.
 
 use bytes::Bytes;

@@ -8,12 +8,14 @@ use bytes::Bytes;
 use restante_proto::MessageId;
 use restante_proto::query::Counters;
 use restante_proto::records::Change;
+use restante_proto::routing::headers;
 use serde::{Deserialize, Serialize};
 
 use super::annotations::{Annotation, ChainEnd, LateJob};
 use super::delays::Due;
 use super::jobs::{JobTables, JobsRecord};
 use super::keys::{Keys, KeysRecord};
+use super::letters::Head;
 use super::log::{Located, Log, Span, Spans};
 use super::ranks::Ranks;
 use super::ready::ReadyRange;
@@ -182,6 +184,11 @@ impl Index {
         self.counts.content_bytes += contents.len() as u64;
         self.counts.tracked += u64::from(run.wants_receipt());
         self.summarize(id, &mut run, contents);
+        if run.has_head() {
+            let head = Bytes::copy_from_slice(headers::head(contents));
+            self.changed_text_bytes += head.len() as u64;
+            self.jobs.heads.insert([id.0], Head(head));
+        }
         self.runs.insert(id, run, entry, contents);
     }
 
@@ -196,7 +203,7 @@ impl Index {
         }
     }
 
-    /// Returns a function that reads all contents of the run `id`. They can be large, so `apply` never does.
+    /// Returns a function that reads all contents of the run `id`. `apply` calls it only for headers, within its budget.
     pub fn contents_reader(&self, id: MessageId, run: &Run) -> impl FnOnce() -> io::Result<Bytes> + use<> {
         let bytes = run.sizes.total() as usize;
         let (cached, store) = (self.runs.contents(id, 0..bytes), self.store.clone());
@@ -216,6 +223,7 @@ impl Index {
         if run.live_messages() == 0 {
             let bytes = run.sizes.total();
             (0..run.summary_rows()).try_for_each(|row| self.jobs.summaries.remove([id.0, row]).map(drop))?;
+            run.has_head().then(|| self.jobs.heads.remove([id.0])).transpose()?;
             self.runs.remove(id)?;
             self.counts.content_bytes = self.counts.content_bytes.saturating_sub(bytes);
         }

@@ -104,6 +104,7 @@ impl TimerKey {
             Sweep::RetryNow { .. } => 5,
             Sweep::DeletedResults { .. } => 6,
             Sweep::EndedFilters => 7,
+            Sweep::DeletedLetters { .. } => 8,
         };
         Self::trim(log, u64::MAX / 2 + kind)
     }
@@ -185,6 +186,8 @@ pub(crate) enum Sweep {
     DeletedResults { rows: Range<u64> },
     /// The filters that a client's ended sessions have left.
     EndedFilters,
+    /// The waiting dead letters with these numbers, whose queue was deleted.
+    DeletedLetters { numbers: Range<u64> },
 }
 
 impl Timer {

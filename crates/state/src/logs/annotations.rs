@@ -79,7 +79,11 @@ impl Logs<'_> {
             self.index.link_mut(log, previous)?.next = offset;
         }
         let link = Some(KeyLink { hash, previous, next: 0, priority });
-        self.insert_annotation(key, offset, Annotation { link, ..Annotation::default() });
+        if offset <= self.catalog.destinations.get(key).details().annotated.last {
+            self.annotate(key, offset)?.link = link;
+        } else {
+            self.insert_annotation(key, offset, Annotation { link, ..Annotation::default() });
+        }
         Ok(previous)
     }
 

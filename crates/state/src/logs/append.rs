@@ -2,11 +2,13 @@
 
 use std::io;
 
+use restante_proto::routing::headers::Envelope;
 use restante_proto::{Id, Offset};
 use rustc_hash::FxHashSet;
 
 use super::work::Logs;
 use crate::catalog::destination::{Destination, Role};
+use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
 use crate::entry::work::COPY_UNITS;
@@ -100,6 +102,7 @@ impl Logs<'_> {
 
     /// Gives messages that were just appended to a queue their first state. `labels` is empty or has one item for each.
     fn enqueue(&mut self, key: u32, new: &Located, priority: u8, labels: &[Labels]) -> io::Result<()> {
+        self.classify(key, new)?;
         if labels.is_empty() {
             self.make_ready(key, priority, new.offsets())?;
         }
@@ -107,7 +110,8 @@ impl Logs<'_> {
             let previous = hash.map_or(Ok(0), |hash| self.link(key, offset, hash, priority))?;
             if group != 0 {
                 self.annotate(key, offset)?.group = group;
-                self.catalog.queue_mut(key)?.last_with_lane = offset;
+                let queue = self.catalog.queue_mut(key)?;
+                queue.last_with_lane = queue.last_with_lane.max(offset);
             }
             if previous == 0 {
                 self.make_ready(key, priority, offset..offset + 1)?;
@@ -119,6 +123,24 @@ impl Logs<'_> {
         // A blocked message can also exceed the queue's limits.
         self.review_later(key);
         self.index_jobs(key, new)
+    }
+
+    /// Records the ranks and the payload sizes of messages that were just appended, if their queue's rules need those.
+    fn classify(&mut self, key: u32, new: &Located) -> io::Result<()> {
+        let Some(declared) = self.catalog.destinations.get(key).declared() else { return Ok(()) };
+        let (highest, is_measured) =
+            (declared.rules.max_priority.unwrap_or(0), declared.rules.max_length_bytes.is_some());
+        for offset in new.offsets().take_while(|_| highest > 0 || is_measured) {
+            let (head, bytes) = self.read_head(&self.message_at(key, offset)?, self.turn(Task::Deliver, key))?;
+            let class = (Envelope::of(&head).priority.min(highest), if is_measured { bytes } else { 0 });
+            self.work.sending += COPY_UNITS;
+            if class != (0, 0) {
+                let annotation = self.annotate(key, offset)?;
+                (annotation.rank, annotation.length_bytes) = class;
+                self.catalog.queue_mut(key)?.last_with_lane = offset;
+            }
+        }
+        Ok(())
     }
 
     /// Makes messages that were just appended to a queue findable by their ids.

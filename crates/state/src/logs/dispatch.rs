@@ -7,6 +7,7 @@
 
 use std::io;
 
+use restante_proto::routing::arguments::LengthOverflow;
 use restante_proto::{Id, Time};
 
 use super::work::Logs;
@@ -17,8 +18,11 @@ use crate::entry::work::Work;
 use crate::index::log::LogId;
 use crate::index::timers::{Timer, TimerKey, TimerKind};
 
+/// A declared queue deals up to this many ready messages one at a time, as RabbitMQ does. More go in runs, which cost less.
+const ALTERNATED_MAX: u64 = 32;
+
 impl Logs<'_> {
-    /// Shares a queue's ready messages equally among its consumers that have credit, in turn.
+    /// Shares a queue's ready messages equally among its consumers that have credit and the highest priority, in turn.
     pub(super) fn dispatch(&mut self, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
         self.isolate_suspects(key, emit)?;
         let (holds_back, draining) = self.hold_back_suspects(key)?;
@@ -30,12 +34,15 @@ impl Logs<'_> {
             let (destination, queue) = (self.catalog.destinations.get(key), self.catalog.queue(key)?);
             let suspects = if holds_back { 0 } else { queue.suspects };
             let available = self.catalog.leasable(key)?.min(self.catalog.ordinary(key)?.saturating_add(suspects));
-            let in_turn = self.catalog.consumers.in_turn(destination.log_id(), queue.last_served);
-            let takers: Vec<Id> = in_turn.filter(|id| Some(*id) != draining).take(available as usize).collect();
+            let (in_turn, mut highest) = (self.catalog.takers(key).filter(|(_, id)| Some(*id) != draining), None);
+            let equals =
+                in_turn.map_while(|(priority, id)| (*highest.get_or_insert(priority) == priority).then_some(id));
+            let takers: Vec<Id> = equals.take(available as usize).collect();
             if takers.is_empty() {
                 break;
             }
-            let share = available / takers.len() as u64;
+            let alternates = destination.declared().is_some() && takers.len() > 1 && available <= ALTERNATED_MAX;
+            let share = if alternates { 1 } else { available / takers.len() as u64 };
             for id in takers {
                 let mut taken = self.take_consumer(id)?;
                 let mut wanted = share.min(taken.consumer.credit());
@@ -56,11 +63,32 @@ impl Logs<'_> {
         self.dispatch_declined(key, 0, draining, emit)?;
         // The other messages may have had their turn without keeping every consumer busy.
         self.isolate_suspects(key, emit)?;
+        self.drop_heads(key, emit)?;
         if self.catalog.leasable(key)? > 0 {
             emit(Effect::Changed { id: self.catalog.destinations.get(key).id });
         }
         let review_at = self.next_review(key)?;
         self.set_queue_timer(key, review_at)
+    }
+
+    /// Drops the messages that would be leased next, while a declared queue exceeds its length limits. A purge goes first.
+    fn drop_heads(&mut self, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
+        while let queue = self.catalog.destinations.get(key)
+            && queue.declared().is_some_and(|declared| declared.rules.overflow == LengthOverflow::DropHead)
+            && queue.details().purge.is_none()
+            && queue.is_too_long((0, 0), 0)
+        {
+            let (turn, has_suspects) = (self.turn(Task::Remove, key), self.catalog.queue(key)?.suspects > 0);
+            let (_, next) = if has_suspects { self.first_ready(key, true)? } else { self.first_for_poller(key)? };
+            if !self.may_remove(turn) {
+                self.report_stop_in(Work::Length, key, next.start);
+                return self.review_in_next_entry(key);
+            }
+            self.spend_removal(turn, 1);
+            self.drop_for_length(key, next.start)?;
+            self.issue_due_receipts(emit);
+        }
+        Ok(())
     }
 
     /// The next time at which the queue at `key` has work without a command.
@@ -76,6 +104,7 @@ impl Logs<'_> {
         Ok([
             next_token,
             end_of_pause,
+            self.letters_due(key),
             self.suspects_review(key)?,
             self.declined_review(key)?,
             self.results_expiry(key)?,

@@ -98,6 +98,7 @@ impl Logs<'_> {
     /// Notes that a dead letter is back in the queue at `key`.
     pub(super) fn revive_node(&mut self, key: u32, id: u64) -> io::Result<()> {
         if let Some((job, Node { ended: Some(JobState::DeadLettered), .. })) = self.nodes_among(key, id..id + 1)?.pop()
+            && !self.catalog.destinations.get(key).routes_dead_letters()
         {
             self.change_node(job, |node| (node.ended, node.is_dead_letter) = (None, false))?;
             self.index.jobs.mark(job)?;

@@ -64,6 +64,9 @@ impl Logs<'_> {
                 }
                 self.declined_lane(key, priority, builds)?
             }
+            // Ranks take no turns, so the lowest lane is always served first, and the plain one last.
+            Some(&Annotation { rank: rank @ 1.., .. }) => Lane::Group(priority, GROUP_MAX - u64::from(rank)),
+            _ if self.catalog.queue(key)?.has_ranks() => Lane::Plain(priority),
             Some(&Annotation { group: group @ 1.., .. }) => Lane::Group(priority, group),
             _ => Lane::Plain(priority),
         };
@@ -94,6 +97,20 @@ impl Logs<'_> {
         Ok(())
     }
 
+    /// Counts messages into or out of the bytes that a declared queue has ready.
+    #[inline]
+    fn count_ready_bytes(&mut self, key: u32, offsets: Range<u64>, sign: i64) -> io::Result<()> {
+        let queue = self.catalog.queue(key)?;
+        let last = if queue.amqp.is_some() { queue.last_with_lane } else { 0 };
+        for offset in offsets.take_while(|offset| *offset <= last) {
+            let annotation = self.catalog.destinations.get(key).annotation(self.index, offset)?;
+            let change = sign * annotation.map_or(0, |it| i64::from(it.length_bytes));
+            let sum = &mut self.rule_state(key)?.ready_bytes;
+            *sum = sum.saturating_add_signed(change);
+        }
+        Ok(())
+    }
+
     /// The first offset in a lane of declined messages.
     pub(super) fn first_declined(&mut self, key: u32, number: u32) -> io::Result<Option<u64>> {
         let (log, lane) = (self.catalog.destinations.get(key).log_id().0, Lane::Declined(number).number());
@@ -109,6 +126,7 @@ impl Logs<'_> {
             }
             let (lane, part) = self.lane_of(key, priority, offsets.clone())?;
             offsets.start = part.end;
+            self.count_ready_bytes(key, part.clone(), 1)?;
             if let Lane::Group(..) | Lane::Declined(_) = lane {
                 let log = self.catalog.destinations.get(key).log_id();
                 self.index.ready.insert([log.0, lane.number(), part.start], ReadyRange(part.start));
@@ -134,6 +152,7 @@ impl Logs<'_> {
 
     /// Takes ready messages out of their lane. One without a tail gives up one at a time.
     pub(super) fn take_ready(&mut self, key: u32, lane: Lane, offsets: Range<u64>) -> io::Result<()> {
+        self.count_ready_bytes(key, offsets.clone(), -1)?;
         if let Lane::Group(..) | Lane::Declined(_) = lane {
             let row = [self.catalog.destinations.get(key).log_id().0, lane.number(), offsets.start];
             self.index.ready.remove(row)?.ok_or_else(|| inconsistent("a ready message is missing from its lane"))?;
@@ -192,6 +211,7 @@ impl Logs<'_> {
     /// Records that a lane has had its turn.
     pub(super) fn end_turn(&mut self, key: u32, lane: Lane) -> io::Result<()> {
         match lane {
+            Lane::Group(..) if self.catalog.queue(key)?.has_ranks() => {}
             Lane::Plain(priority) => self.groups_mut(key, priority)?.last_served = 0,
             Lane::Group(priority, group) => self.groups_mut(key, priority)?.last_served = group,
             Lane::Suspects | Lane::Declined(_) => {}

@@ -10,6 +10,7 @@
 use std::io;
 
 use restante_proto::Offset;
+use restante_proto::routing::DeathReason;
 
 use super::timers::DueTimers;
 use super::work::Logs;
@@ -118,6 +119,9 @@ impl Logs<'_> {
         let Some(removed) = self.index.remove_first(log, from, to)? else { return Ok(None) };
         if let (Role::Queue, Some(reason)) = (self.catalog.destinations.get(key).role, reason) {
             self.end_jobs(key, &removed, reason)?;
+            if reason == ReleaseReason::Expired {
+                self.hold_letters(key, &removed, DeathReason::Expired)?;
+            }
         }
         self.remove_annotations(key, &removed)?;
         let bytes = self.release_removed(key, &removed, reason)?;

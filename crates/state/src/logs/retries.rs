@@ -10,6 +10,7 @@ use restante_proto::limits::{
     DECLINE_POSTPONE_MS, DECLINING_BUILDS_MAX, ERROR_BYTES_MAX, POSTPONE_MS, SHORT_ERROR_BYTES,
 };
 use restante_proto::queue::{DeadLetter, History, LeaseStatus, Nack, QueueSettings, RetryPolicy};
+use restante_proto::routing::DeathReason;
 use restante_proto::{Offset, Time};
 
 use super::append::Arrival;
@@ -56,6 +57,12 @@ impl Logs<'_> {
             Nack::Retry { delay_ms, error } => {
                 let attempts = self.count_failure(key, offset, error.as_deref(), true)?;
                 (attempts, *delay_ms, self.is_exhausted(key, offset, attempts)?)
+            }
+            Nack::DeadLetter { reason } if self.catalog.destinations.get(key).routes_dead_letters() => {
+                self.count_failure(key, offset, Some(reason), true)?;
+                return self
+                    .fail_by_routing(key, &found, DeathReason::Rejected, emit)
+                    .map(|()| LeaseStatus::DeadLettered);
             }
             Nack::DeadLetter { reason } => (self.count_failure(key, offset, Some(reason), true)?, None, true),
         };
@@ -272,6 +279,9 @@ impl Logs<'_> {
     /// Moves a message to the dead-letter queue, which takes it even if it is at its own limits.
     pub(super) fn dead_letter(&mut self, key: u32, found: Located, emit: EffectSink<'_>) -> io::Result<()> {
         let destination = self.catalog.destinations.get(key);
+        if destination.routes_dead_letters() {
+            return self.fail_by_routing(key, &found, DeathReason::DeliveryLimit, emit);
+        }
         let (namespace, origin, name) =
             (destination.namespace, destination.address(), self.catalog.dead_letter_queue(destination));
         let account = (namespace, destination.account);

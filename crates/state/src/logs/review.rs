@@ -28,6 +28,7 @@ impl Logs<'_> {
         }
         // A message can arrive after its deadline, and must not be leased then.
         self.expire(emit)?;
+        self.route_due_letters(emit)?;
         for log in std::mem::take(&mut self.to_review) {
             let Some(key) = self.catalog.owner_of(log) else { continue };
             self.enforce_limits(key, emit)?;
@@ -89,7 +90,10 @@ impl Logs<'_> {
     /// Removes the first messages of `found`, which are the oldest that are not leased, and returns them.
     fn trim(&mut self, key: u32, found: Located, reason: ReleaseReason) -> io::Result<Located> {
         let found = self.unready(key, found)?;
-        self.spend_removal(self.turn(Task::Remove, key), self.removal_work(key, &found));
+        let makes_letters =
+            reason == ReleaseReason::Expired && self.catalog.destinations.get(key).dead_letter_exchange().is_some();
+        let rows = if makes_letters { found.count() } else { self.removal_work(key, &found) };
+        self.spend_removal(self.turn(Task::Remove, key), rows);
         self.remove_first(key, found.first, found.last(), Some(reason))?;
         if let Some(topic) = &mut self.catalog.destination_mut(key).details_mut().topic {
             topic.trimmed = topic.trimmed.max(found.last());

@@ -33,6 +33,7 @@ pub(super) fn work_of(sweep: &Sweep) -> Work {
         Sweep::RetentionTime { .. } => Work::RetentionTime,
         Sweep::Retries { .. } => Work::RetryPolicy,
         Sweep::RetryNow { .. } => Work::RetryNow,
+        Sweep::DeletedLetters { .. } => Work::DeletedLetters,
         Sweep::DeletedKeys { .. } | Sweep::DeletedResults { .. } | Sweep::EndedFilters => Work::Cleanup,
     }
 }
@@ -116,6 +117,7 @@ impl Logs<'_> {
             (Sweep::DeletedKeys { from }, _) => self.sweep_deleted_keys(log, from)?,
             (Sweep::DeletedResults { rows }, _) => self.sweep_deleted_results(log, rows)?,
             (Sweep::EndedFilters, _) => self.sweep_ended_filters(log),
+            (Sweep::DeletedLetters { numbers }, _) => self.sweep_deleted_letters(log, numbers)?,
             (_, None) => None,
             (Sweep::RetryNow { offsets }, Some(key)) => self.sweep_retry_now(key, offsets, emit)?,
             (Sweep::InboxSize, Some(key)) => (!self.shrink_inbox(key, emit)?).then_some(Sweep::InboxSize),
@@ -130,6 +132,7 @@ impl Logs<'_> {
                 // These have reported the inbox at which they stopped.
                 Sweep::Quotas { .. } | Sweep::InboxSize => None,
                 Sweep::RetentionTime { from } | Sweep::Retries { from } => Some((0, *from, 0)),
+                Sweep::DeletedLetters { numbers } => Some((0, numbers.start, 0)),
                 Sweep::RetryNow { offsets } => Some((0, offsets.start, offsets.end)),
                 Sweep::DeletedKeys { .. } | Sweep::DeletedResults { .. } | Sweep::EndedFilters => Some((0, 0, 0)),
             };
@@ -253,6 +256,24 @@ impl Logs<'_> {
                 return Ok(Some(Sweep::DeletedResults { rows: order..rows.end }));
             }
             self.remove_results(log, order)?;
+        }
+        Ok(None)
+    }
+
+    /// Routes the dead letters of a queue that is being deleted, and discards those that would have to wait.
+    pub(crate) fn finish_letters(&mut self, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
+        self.route_letters(key, 0, emit)?;
+        let queue = self.catalog.destinations.get(key);
+        let Some(numbers) = queue.declared().map(|declared| declared.letters()) else { return Ok(()) };
+        self.sweep(queue.log_id(), Sweep::DeletedLetters { numbers }, emit)
+    }
+
+    fn sweep_deleted_letters(&mut self, log: LogId, numbers: Range<u64>) -> io::Result<Option<Sweep>> {
+        for number in numbers.clone() {
+            if !self.take_sweep_budget() {
+                return Ok(Some(Sweep::DeletedLetters { numbers: number..numbers.end }));
+            }
+            self.release_letter(log, number)?;
         }
         Ok(None)
     }

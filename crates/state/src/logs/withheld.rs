@@ -20,7 +20,7 @@ impl Logs<'_> {
         self.review_in_next_entry(key).map(|()| true)
     }
 
-    fn exceeds_max_age(&mut self, key: u32) -> io::Result<bool> {
+    pub(super) fn exceeds_max_age(&mut self, key: u32) -> io::Result<bool> {
         let Some(age_ms) = self.catalog.queue(key)?.settings.ttl_ms else { return Ok(false) };
         let Some(oldest) = self.oldest_unleased(key)? else { return Ok(false) };
         let entered_at = self.catalog.destinations.get(key).entered_at(self.index, &oldest)?;

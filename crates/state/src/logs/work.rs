@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 
+use bytes::Bytes;
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::job::JobState;
 use restante_proto::{Id, MessageId, Name, NamespaceId, Offset, Time};
@@ -47,6 +48,8 @@ pub(crate) struct EntryWork {
     pub deleted_objects: u64,
     /// Whether a sweep has asked for more than the budget.
     pub has_stopped_sweep: bool,
+    /// Whether a connection has ended, so that its leases are due.
+    pub has_ended_connection: bool,
     /// Calls of `Logs::spare_id`.
     spare_ids: u16,
     /// The bytes that direct sends in this namespace can add before any storage limit needs a check. Whatever else may
@@ -76,6 +79,8 @@ pub(crate) struct Logs<'a> {
     /// The jobs with a node that the entry has acked.
     pub(super) acked_nodes: BTreeSet<JobKey>,
     pub(super) ending_lease: EndingLease,
+    /// The run whose headers the entry has read last, and what it has read.
+    pub(super) last_read: Option<(MessageId, Bytes)>,
 }
 
 /// The lease whose jobs are being settled.
@@ -112,6 +117,7 @@ impl<'a> Logs<'a> {
             open_row,
             acked_nodes,
             ending_lease,
+            last_read: None,
         }
     }
 
@@ -159,6 +165,11 @@ impl<'a> Logs<'a> {
     /// Reports that work on the log at `key` is left from the offset or message `next` on.
     pub(crate) fn report_stop_in(&mut self, work: Work, key: u32, next: u64) {
         self.report_stop(work, self.catalog.destinations.get(key).log_id().0, (0, next, 0));
+    }
+
+    /// Whether the timers at the start of the entry have left some of `work`.
+    pub(super) fn has_stopped_timers(&self, work: Work) -> bool {
+        self.reports.iter().any(|effect| matches!(effect, Effect::Stopped(it) if it.step == 0 && it.work == work))
     }
 
     pub(super) fn report_resumed(&mut self, work: Work, log: u64, position: Position) {

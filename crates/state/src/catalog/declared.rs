@@ -1,0 +1,56 @@
+//! What a queue has in addition if an AMQP client has declared it.
+
+use std::ops::Range;
+
+use restante_proto::routing::{Arguments, QueueDeclaration, QueueRules};
+use restante_proto::{Id, Time};
+use serde::{Deserialize, Serialize};
+
+use crate::entry::actor::Principal;
+
+/// The declaration of a queue, and the state of its rules.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Declared {
+    pub declaration: QueueDeclaration,
+    /// The arguments that an operator has set.
+    pub overrides: Arguments,
+    /// What follows from those two.
+    pub rules: QueueRules,
+    /// With whose permissions its dead letters are routed: its creator's, or the namespace's for an administrator's override.
+    pub owner: Principal,
+    /// The connection with which it ends, without the cluster's id base.
+    pub exclusive_to: Option<Id>,
+    /// When it is deleted, unless it is used before or must wait. Change it through `Catalog::change_declared`.
+    pub check_at: Option<Time>,
+    /// When it lost the connection or the last consumer with which it ends. Clients no longer find it.
+    pub abandoned_at: Option<Time>,
+    /// What its arguments and overrides count against storage quotas.
+    pub argument_bytes: u64,
+    /// Number of its dead letters that are yet to be routed.
+    pub waiting_dead_letters: u64,
+    /// The running number of the first of those.
+    pub first_letter: u64,
+    pub blocked: Option<Blocked>,
+    /// What its ready messages count against its length limit in bytes.
+    pub ready_bytes: u64,
+}
+
+/// Since when a queue's first dead letter could not be routed, and when it is tried again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Blocked {
+    pub since: Time,
+    pub until: Time,
+}
+
+impl Declared {
+    /// The running numbers of its waiting dead letters.
+    pub fn letters(&self) -> Range<u64> {
+        self.first_letter..self.first_letter.saturating_add(self.waiting_dead_letters)
+    }
+}
+
+impl Declared {
+    pub fn abandon(&mut self, now: Time) {
+        (self.exclusive_to, self.abandoned_at, self.check_at) = (None, Some(now), Some(now));
+    }
+}
