@@ -164,7 +164,7 @@ pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, claims: &Claims) -
             }
             route
         }
-        Target::AckAndSend(_) | Target::Job(_) => Route::default(),
+        Target::AckAndSend(_) | Target::Job(_) | Target::Exchange(_) => Route::default(),
     };
     if !logs.budget.is_shared() && logs.work.fanout > 0 && logs.work.fanout + route.recipients.len() > FANOUT_ENTRY_MAX
     {
@@ -208,7 +208,7 @@ pub(super) fn store(
         logs.catalog.count_published(send.context.namespace(), topic, send.sizes.len() as u64);
     }
     let labels = match send.to {
-        Target::Queue(_) | Target::Topic(_) => labels_of(send.sizes, send.contents),
+        Target::Queue(_) | Target::Topic(_) | Target::Exchange(_) => labels_of(send.sizes, send.contents),
         _ => Vec::new(),
     };
     if let Some(due) = due(logs, send.options) {

@@ -5,7 +5,9 @@ use restante_proto::operation::{Admission, Operation, Outcome};
 use restante_proto::sharing::Address;
 use restante_proto::{ErrorCode, RequestId};
 
-use super::{accounts, clients, inboxes, jobs, producers, queues, releases, remembered, schedules, servers, topics};
+use super::{
+    accounts, clients, inboxes, jobs, producers, queues, releases, remembered, routing, schedules, servers, topics,
+};
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::logs::Logs;
 
@@ -101,7 +103,9 @@ fn apply_operation(
         Operation::SetInbox { client, settings } => clients::set_inbox(logs, namespace, &client, settings, emit),
         Operation::OpenProducer { name } => Ok(producers::open_producer(logs, context, request_id, &name)?),
         Operation::CloseProducer { producer } => {
-            if let Some(key) = logs.catalog.producers.own_key(producer, context.principal()) {
+            if let Some(key) = logs.catalog.producers.own_key(producer, context.principal())
+                && !logs.catalog.is_connection_producer(key)
+            {
                 logs.close_producer(key, emit);
             }
             Ok(Outcome::Done)
@@ -132,6 +136,9 @@ fn apply_operation(
             Ok(Outcome::Announced(releases::announce(logs, context, *announcement)?))
         }
         Operation::ChangeRelease { release, change } => releases::change(logs, context, release, *change, emit),
+        Operation::Routing { connection, change } => {
+            routing::change(logs, context, request_id, connection, *change, emit).map(Outcome::Routing)
+        }
         Operation::ReadClock => Ok(Outcome::Clock(logs.catalog.time)),
         Operation::TakeDigest => Ok(Outcome::DigestTaken { index: logs.catalog.applied }),
         Operation::Resume => {

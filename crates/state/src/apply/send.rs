@@ -16,7 +16,7 @@ use restante_proto::{ErrorCode, Id, Offset, ProducerId, SendAck, SendOutcome, Se
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
 
 use super::fanout::{self, Claims, NotSent, Outgoing};
-use super::{ack_and_send, budget, relations};
+use super::{ack_and_send, budget, exchange_sends, relations};
 use crate::catalog::destination::counted_bytes;
 use crate::catalog::producers::{Producer, SequenceCheck, combine_digests};
 use crate::entry::budget::Task;
@@ -84,6 +84,7 @@ impl<'a> Messages<'a> {
             Target::Client(name) => xxh3_64_with_seed(name.as_bytes(), 1),
             Target::Queue(name) => xxh3_64_with_seed(name.as_bytes(), 2),
             Target::Topic(name) => xxh3_64_with_seed(name.as_bytes(), 3),
+            Target::Exchange(name) => xxh3_64_with_seed(name.as_bytes(), 7),
             to => xxh3_64_with_seed(&frame::encode(to), 4),
         };
         let shared = to ^ self.options.map_or(0, |options| xxh3_64_with_seed(&frame::encode(options), 5));
@@ -381,8 +382,16 @@ impl<'a> Sending<'a> {
         Inline::new(run.clone(), messages.contents)
     }
 
-    /// How many of `messages` are sent at once. Several must be publishes without options that are new and have the same route.
+    /// How many of `messages` are sent at once. Several must be publishes that are new and have the same route.
     fn run_length(&self, logs: &mut Logs<'_>, messages: Messages<'a>) -> usize {
+        if let Target::Exchange(exchange) = messages.to
+            && messages.len() > 1
+            && messages.keys.is_empty()
+            && messages.options.is_none_or(|options| options.ttl_ms == 0)
+            && self.are_next(logs, messages.len())
+        {
+            return exchange_sends::run_length(logs, &self.outgoing(messages, 0), exchange);
+        }
         let is_plain_publish =
             matches!(messages.to, Target::Topic(_)) && messages.options.is_none() && messages.keys.is_empty();
         if !is_plain_publish || messages.len() == 1 || !self.are_next(logs, messages.len()) || !messages.have_one_qos()
@@ -441,7 +450,8 @@ impl<'a> Sending<'a> {
             Target::Job(job) => !job.depends_on().is_empty(),
             _ => true,
         };
-        let result = if messages.are_direct() && messages.keys.is_empty() {
+        let result = if messages.are_direct() && messages.keys.is_empty() && self.refusing_queue(logs, &send).is_none()
+        {
             match self.make_room(logs, messages, emit) {
                 Ok(recipient) => return self.append(logs, recipient, messages, digests.into_iter()),
                 Err(failure) => Err(failure),
@@ -459,6 +469,11 @@ impl<'a> Sending<'a> {
         };
         let (count, result) = match result {
             Ok(ack) => (digests.len(), Ok(ack)),
+            Err(NotSent::Rejected(
+                quota @ (SendRejection::QueueFull
+                | SendRejection::StorageQuota { .. }
+                | SendRejection::ShareExceeded(_)),
+            )) if logs.catalog.is_connection_producer(self.producer_key) => (1, Err(SendFailure::Blocked(quota))),
             Err(NotSent::Rejected(rejection)) => (1, Ok(rejection.into())),
             Err(NotSent::Busy) => (1, Err(SendFailure::Unavailable(ErrorCode::Busy))),
             Err(NotSent::Read(error)) => return Err(error),
@@ -471,6 +486,16 @@ impl<'a> Sending<'a> {
         emit(self.sent(count as u32, result, duplicate));
         logs.issue_due_receipts(emit);
         Ok(())
+    }
+
+    /// The queue of a connection's direct message, if its length limit may refuse that.
+    fn refusing_queue(&self, logs: &Logs<'_>, send: &Outgoing<'_>) -> Option<u32> {
+        let Target::Queue(name) = send.to else { return None };
+        if !logs.catalog.is_connection_producer(self.producer_key) || !send.options.suits_exchange() {
+            return None;
+        }
+        let key = logs.catalog.destinations.queue_key(self.context.namespace(), name)?;
+        logs.catalog.refuses_by_length(key, (1, send.bytes())).then_some(key)
     }
 
     /// Admits one direct message that is near a limit, and drops older ones for it if that is the recipient's policy.
@@ -512,6 +537,13 @@ impl<'a> Sending<'a> {
         let outcome = match &send.to {
             Target::AckAndSend(operation) => ack_and_send::ack_and_send(logs, send, operation, emit)?,
             Target::Job(job) => relations::send_job(logs, send, job, emit)?,
+            Target::Exchange(exchange) => exchange_sends::publish(logs, send, exchange, emit)?,
+            _ if let Some(key) = self.refusing_queue(logs, send) => {
+                if exchange_sends::copy_to(logs, send, &[key], emit)? > 0 {
+                    return Err(SendRejection::LengthLimit.into());
+                }
+                SendOutcome::Accepted(Offset(logs.catalog.destinations.get(key).inbox.end()))
+            }
             _ => {
                 let mut routed = [(send.clone(), fanout::route(logs, send, &Claims::default())?)];
                 budget::admit(logs, send, &mut routed, 0)?;

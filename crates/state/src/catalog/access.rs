@@ -12,6 +12,7 @@ use restante_proto::permission::{Action, Permission};
 use restante_proto::{AccessKind, ErrorCode, Id, Name, NamespaceId, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use super::exchanges::Traffic;
 use super::tombstones::Tombstones;
 
 /// The roles that every namespace has.
@@ -53,6 +54,9 @@ pub(crate) struct NamespaceRecord {
     pub name: Name,
     pub quotas: NamespaceQuotas,
     pub deleted_users: Tombstones,
+    /// The counters of its built-in exchanges, by their position in `BUILT_IN_EXCHANGES`.
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub traffic: BTreeMap<u8, Traffic>,
 }
 
 #[derive(Debug)]
@@ -146,7 +150,7 @@ impl Default for Access {
         let (name, quotas) = (constant(DEFAULT_NAMESPACE), NamespaceQuotas::default());
         access.insert_namespace(
             NamespaceId::DEFAULT,
-            NamespaceRecord { name, quotas, deleted_users: Tombstones::default() },
+            NamespaceRecord { name, quotas, deleted_users: Tombstones::default(), traffic: BTreeMap::new() },
         );
         access
     }

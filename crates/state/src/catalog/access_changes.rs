@@ -324,7 +324,10 @@ impl Catalog {
             .ok_or(ErrorCode::TooMany { kind, limit: u32::MAX.into() })?;
         self.access.summary.last_namespace = id;
         let deleted_users = Tombstones::with_floor(self.access.summary.deleted_namespaces.deleted_at(&name));
-        self.access.insert_namespace(NamespaceId(id), NamespaceRecord { name, quotas, deleted_users });
+        self.access.insert_namespace(
+            NamespaceId(id),
+            NamespaceRecord { name, quotas, deleted_users, traffic: Default::default() },
+        );
         Ok(AccessKey::Namespace(NamespaceId(id)))
     }
 

@@ -169,6 +169,7 @@ impl Reader<'_> {
             | Query::Dependencies { .. }
             | Query::LastValues { .. }
             | Query::Scheduled { .. }
+            | Query::Routing(_)
             | Query::Usage(_)
             | Query::History { .. }
             | Query::NamespaceStatus
@@ -205,7 +206,7 @@ impl Reader<'_> {
             ..Stats::default()
         };
         if let Some(queue) = destination.queue() {
-            let consumers = self.catalog.consumers.of_queue(destination.log_id(), Id(0));
+            let consumers = self.catalog.consumers.subscribed(destination.log_id());
             let consumers = consumers.filter_map(|id| self.catalog.consumers.get(id)?.server()).count() as u32;
             let (ready, in_flight, blocked) = (destination.ready(), queue.in_flight, queue.blocked);
             return Ok(Stats { ready, in_flight, blocked, consumers, ..common });
@@ -272,7 +273,7 @@ impl Reader<'_> {
             prefetch: consumer.attachment.prefetch,
             in_flight: consumer.held,
             delivered: consumer.last_tag,
-            stalled_ms: if consumer.held > 0 { now.0.saturating_sub(consumer.progress_at.0) } else { 0 },
+            stalled_ms: consumer.stalled_ms(now),
         })
     }
 

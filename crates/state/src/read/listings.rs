@@ -14,7 +14,7 @@ use super::answers::{capped_names, schedule_info};
 use super::pages::{MessagePage, capped, is_visible};
 use super::scan::{PartialPage, Scan, ScanStep, ScanStop};
 use super::views::PendingRun;
-use super::{access, jobs, overview, search, sessions, subscriptions, usage};
+use super::{access, jobs, overview, routing, search, sessions, subscriptions, usage};
 use crate::catalog::destination::{Destination, Role};
 use crate::catalog::schedules::StoredSchedule;
 use crate::entry::actor::Principal;
@@ -51,6 +51,7 @@ impl<'a> Scan<'a, (Answer, Vec<PendingRun>)> {
             Query::Dependencies { job, from, limit, with_results } => {
                 jobs::dependencies(grants, job, (*from, *limit, *with_results), max_bytes).map(Answer::Dependencies)
             }
+            Query::Routing(query) => routing::answer(grants, query, max_bytes).map(Box::new).map(Answer::Routing),
             Query::Usage(query) => usage::answer(grants, query).map(Answer::Usage),
             Query::Access(AccessQuery::Tokens { user, after, limit }) => {
                 access::tokens(grants, user.as_ref(), after, *limit).map(AccessAnswer::Tokens).map(Answer::Access)

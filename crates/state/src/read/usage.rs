@@ -153,6 +153,13 @@ impl Reader<'_> {
                 catalog.destinations.get(catalog.producers.find(catalog.id_base.apply(Id(id)))?.owner).log_id()
             }
             Resource::Consumers => catalog.consumers.get(Id(id))?.queue,
+            Resource::Subscriptions
+                if let Some(it) = catalog.exchanges.binding(Id(split_subscription_key(key).0.0)) =>
+            {
+                let (name, is_suspended) = (it.binding.target.name().clone(), catalog.is_binding_suspended(it));
+                step.spend(self.owner_units(it.owner, &name));
+                return Some(StoredObject { key: key.clone(), name, detail, bytes, is_suspended });
+            }
             Resource::Subscriptions => split_subscription_key(key).0,
             _ => LogId(id),
         };

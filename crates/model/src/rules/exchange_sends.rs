@@ -1,0 +1,62 @@
+//! Sends to exchanges, and the sends of connections that a length limit refuses.
+
+use std::collections::BTreeSet;
+
+use restante_proto::sharing::{SendOptions, Target};
+use restante_proto::{Id, SendOutcome, SendRejection};
+
+use crate::rules::lengths::Admission;
+use crate::rules::sends::Route;
+use crate::state::ensure;
+use crate::{Message, Model};
+
+impl Model {
+    /// Sends a producer's message to anything but a job or an ack-and-send.
+    pub(super) fn send(
+        &mut self,
+        message: Message,
+        to: &Target<'_>,
+        options: SendOptions,
+    ) -> Result<SendOutcome, SendRejection> {
+        let namespace = self.producers[&message.producer].owner.namespace;
+        if let Target::Exchange(exchange) = to {
+            let queues = self.match_publish(namespace, exchange, &message.content)?;
+            let is_returned = options.mandatory && queues.is_empty();
+            let full = if is_returned { 0 } else { self.copy_to(message, to, options, &queues)? };
+            self.count_routed(namespace, exchange, queues.is_empty());
+            ensure(!is_returned, SendRejection::NoSubscribers)?;
+            return Ok(SendOutcome::Reached { inboxes: queues.len() as u32 - full, full });
+        }
+        if let Target::Queue(name) = to
+            && self.connections.contains_key(&message.producer)
+            && options.suits_exchange()
+            && let Ok(id) = self.queue(namespace, name).map(|it| it.id)
+        {
+            ensure(self.copy_to(message, to, options, &[id].into())? == 0, SendRejection::LengthLimit)?;
+            return Ok(SendOutcome::Accepted(self.destinations[&id].end));
+        }
+        self.send_as(self.sender_of(message.producer), message, to, options)
+    }
+
+    /// A quota rejects all copies, but a length limit refuses only that of its queue. Returns the number of refusals.
+    fn copy_to(
+        &mut self,
+        message: Message,
+        to: &Target<'_>,
+        options: SendOptions,
+        queues: &BTreeSet<Id>,
+    ) -> Result<u32, SendRejection> {
+        let [full, accepting, dead_lettering] =
+            [Admission::Full, Admission::Accept, Admission::DeadLetter].map(|answer| {
+                BTreeSet::from_iter(queues.iter().copied().filter(|id| self.admission(*id, &message) == answer))
+            });
+        ensure(full.is_empty(), SendRejection::QueueFull)?;
+        let (caller, sender) = self.sender_of(message.producer);
+        let route = Route { recipients: &accepting | &dead_lettering, ..Route::default() };
+        let mut routed = [(self.address((caller.clone(), sender), message, to.clone(), options), route)];
+        self.admit(&caller, options.idempotency_key.map(|_| sender), &mut routed, 0)?;
+        self.store(&routed[0].0, &routed[0].1);
+        dead_lettering.into_iter().for_each(|id| self.refuse_last(id));
+        Ok((queues.len() - accepting.len()) as u32)
+    }
+}

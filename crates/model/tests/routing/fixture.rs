@@ -1,0 +1,221 @@
+//! A log whose entries are applied to a state machine and to the model, and compared.
+
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use restante_model::conformance::follow;
+use restante_model::{Destination, Event, Model, Response, Role};
+use restante_proto::auth::Actor;
+use restante_proto::batch::{Batch, BatchHeader, encode_entry_with};
+use restante_proto::client::SendFailure;
+use restante_proto::command::{Command, decode_content, encode_content};
+use restante_proto::operation::{Operation, Outcome};
+use restante_proto::permission::Grants;
+use restante_proto::query::{Answer, Query};
+use restante_proto::routing::{
+    Arguments, Binding, BindingTarget, ConnectionId, ConnectionLabel, ExchangeDeclaration, ExchangeKind,
+    QueueDeclaration, RoutingAnswer, RoutingChange, RoutingOutcome, RoutingQuery, Value, headers,
+};
+use restante_proto::sharing::{SendOptions, Target};
+use restante_proto::{
+    ErrorCode, FeatureLevel, IdBase, Name, Origin, ProducerId, RequestId, Scope, SendOutcome, Sequence, Time,
+};
+use restante_state::{MemoryStore, StateMachine, WorkLimits};
+
+pub fn name(text: &str) -> Name {
+    Name::new(text).unwrap()
+}
+
+pub fn text(text: &str) -> Value {
+    Value::Text(text.to_owned())
+}
+
+pub fn arguments(pairs: &[(&str, Value)]) -> Arguments {
+    pairs.iter().map(|(name, value)| (name.to_string(), value.clone())).collect()
+}
+
+pub fn binding(exchange: &str, queue: &str, key: &str) -> Binding {
+    Binding {
+        source: name(exchange),
+        target: BindingTarget::Queue(name(queue)),
+        key: key.to_owned(),
+        arguments: Arguments::new(),
+    }
+}
+
+/// Time stands still, except in [`Self::wait`] and [`Self::outage`].
+pub struct Log {
+    pub state: StateMachine,
+    pub model: Model,
+    /// On whose behalf the next commands are applied.
+    pub actor: Actor,
+    pub origin: Origin,
+    store: Arc<MemoryStore>,
+}
+
+impl Log {
+    /// A cluster of the server `a`.
+    pub fn new() -> Self {
+        let (store, origin) = (Arc::new(MemoryStore::default()), Origin { replica_id: 1, boot: 1 });
+        let state = StateMachine::load(store.clone()).unwrap();
+        let mut log = Self { state, model: Model::new(IdBase(0)), actor: Actor::default(), origin, store };
+        let members = [(1, name("a"), "a:1".to_owned())];
+        log.model.bootstrap(members.clone(), None);
+        log.state.bootstrap(members.into_iter(), None);
+        log.apply(&Command::DeclareFeatureLevel { supported: FeatureLevel::V0_3 }, &[]);
+        log.apply(&Command::RaiseFeatureLevel { level: FeatureLevel::V0_3 }, &[]);
+        log
+    }
+
+    pub fn with_budget(rows: u64) -> Self {
+        let mut log = Self::new();
+        log.state.set_work_limits(WorkLimits::capped_at(rows));
+        log.model.work_limit = Some(rows);
+        log
+    }
+
+    fn append(&mut self, after_ms: u64, follows_outage: bool, batches: &[Batch]) -> Vec<Event> {
+        let (index, mut effects) = (self.model.applied + 1, Vec::new());
+        let entry = encode_entry_with(self.model.now.plus_ms(after_ms), follows_outage, batches);
+        self.state.apply_entry(index, &entry, &mut |effect| effects.push(format!("{effect:?}"))).unwrap();
+        let steps = follow(&mut self.model, index, &entry, &effects).unwrap_or_else(|mismatch| panic!("{mismatch}"));
+        steps.into_iter().flat_map(|step| step.events).collect()
+    }
+
+    /// Applies one command as an entry.
+    pub fn apply(&mut self, command: &Command<'_>, content: &[u8]) -> Vec<Event> {
+        let (origin, mut frames) = (self.origin, BytesMut::new());
+        Command::ActAs(self.actor.clone()).put(&mut frames, &[]);
+        command.put(&mut frames, content);
+        let (sequence, formed_at) = (self.state.last_sequence(origin) + 1, Some(self.model.now.elapsed));
+        let (bytes, commands) = (frames.len() as u32, command.id_count());
+        let header = BatchHeader { scope: Scope::DEFAULT, origin, sequence, bytes, commands, formed_at };
+        self.append(0, false, &[Batch { header, frames: frames.freeze() }])
+    }
+
+    /// Moves the time on with one entry, and finishes the work that is then due.
+    pub fn wait(&mut self, millis: u64) {
+        self.append(millis, false, &[]);
+        let mut entries = 0..1000;
+        while self.state.next_due().is_some_and(|due| due <= self.model.now.elapsed) {
+            entries.next().expect("due work must end");
+            self.apply(&Command::Tick, &[]);
+        }
+    }
+
+    /// Like [`Self::wait`], for a time without a quorum.
+    pub fn outage(&mut self, millis: u64) {
+        self.append(millis, true, &[]);
+        self.wait(0);
+    }
+
+    /// Verifies a checkpoint, and starts from it.
+    pub fn restart(&mut self) {
+        let (before, limits) = ((self.state.digest(), self.state.next_due()), self.state.work_limits());
+        self.store.apply(&self.state.take_changes().unwrap());
+        StateMachine::verify(self.store.records().into_iter()).unwrap();
+        self.state = StateMachine::load(self.store.clone()).unwrap();
+        self.state.set_work_limits(limits);
+        assert_eq!((self.state.digest(), self.state.next_due()), before);
+    }
+
+    pub fn request_id(&self) -> RequestId {
+        self.model.applied.into()
+    }
+
+    pub fn request(&mut self, command: &Command<'_>) -> Result<Response, ErrorCode> {
+        let mut events = self.apply(command, &[]).into_iter();
+        events.find_map(|event| if let Event::Responded { result, .. } = event { Some(result) } else { None }).unwrap()
+    }
+
+    pub fn operate(&mut self, operation: Operation) -> Result<Outcome, ErrorCode> {
+        match self.request(&operation.command(self.request_id()))? {
+            Response::Operated(outcome) => Ok(outcome),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub fn change(
+        &mut self,
+        connection: Option<ConnectionId>,
+        change: RoutingChange,
+    ) -> Result<RoutingOutcome, ErrorCode> {
+        match self.operate(Operation::Routing { connection, change: Box::new(change) })? {
+            Outcome::Routing(outcome) => Ok(outcome),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub fn connect(&mut self) -> ConnectionId {
+        match self.change(None, RoutingChange::OpenConnection { server: name("a"), label: ConnectionLabel::default() })
+        {
+            Ok(RoutingOutcome::Opened(id)) => id,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub fn declare_queue(&mut self, queue: &str, pairs: &[(&str, Value)]) {
+        let declaration =
+            QueueDeclaration { durable: true, arguments: arguments(pairs), ..QueueDeclaration::default() };
+        self.change(None, RoutingChange::DeclareQueue { name: name(queue), declaration }).unwrap();
+    }
+
+    pub fn declare_exchange(&mut self, exchange: &str, kind: ExchangeKind) {
+        let declaration = ExchangeDeclaration::new(kind);
+        self.change(None, RoutingChange::DeclareExchange { name: name(exchange), declaration }).unwrap();
+    }
+
+    pub fn bind(&mut self, exchange: &str, queue: &str, key: &str) {
+        self.change(None, RoutingChange::Bind(binding(exchange, queue, key))).unwrap();
+    }
+
+    pub fn bind_exchange(&mut self, source: &str, target: &str, key: &str) {
+        let binding = Binding { target: BindingTarget::Exchange(name(target)), ..binding(source, target, key) };
+        self.change(None, RoutingChange::Bind(binding)).unwrap();
+    }
+
+    pub fn send(
+        &mut self,
+        producer: ProducerId,
+        to: Target<'_>,
+        options: SendOptions,
+        headers: &[(&str, &str)],
+        payload: &str,
+    ) -> Result<SendOutcome, SendFailure> {
+        let confirmed = self.model.producers.get(&producer).map_or(Sequence(0), |it| it.last);
+        let headers = headers.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+        let send = Command::SendWithOptions { producer, sequence: Sequence(confirmed.0 + 1), confirmed, to, options };
+        let mut events = self.apply(&send, &encode_content(&headers, payload.as_bytes())).into_iter();
+        events.find_map(|event| if let Event::Sent { result, .. } = event { Some(result) } else { None }).unwrap()
+    }
+
+    pub fn publish(
+        &mut self,
+        producer: ProducerId,
+        exchange: &str,
+        key: &str,
+        payload: &str,
+    ) -> Result<SendOutcome, SendFailure> {
+        let route = [(headers::EXCHANGE, exchange), (headers::ROUTING_KEY, key)];
+        self.send(producer, Target::Exchange(exchange), SendOptions::default(), &route, payload)
+    }
+
+    /// Asks both, as an administrator.
+    pub fn query(&self, query: RoutingQuery) -> RoutingAnswer {
+        let (grants, query) = (Grants::unrestricted(self.actor.namespace), Query::Routing(Box::new(query)));
+        let (answer, _) = self.state.answer(&grants, &query, Time(0), usize::MAX).unwrap();
+        assert_eq!(answer, self.model.answer(grants.actor(), &query).unwrap());
+        let Answer::Routing(answer) = answer else { panic!("{answer:?}") };
+        *answer
+    }
+
+    pub fn queue(&self, queue: &str) -> &Destination {
+        self.model.find(self.actor.namespace, Role::Queue, queue).unwrap()
+    }
+
+    /// The payloads of a queue's pending messages, by offset.
+    pub fn payloads(&self, queue: &str) -> Vec<String> {
+        let payloads = self.queue(queue).messages.values().map(|it| decode_content(&it.message.content).unwrap().1);
+        payloads.map(|payload| String::from_utf8_lossy(&payload).into_owned()).collect()
+    }
+}

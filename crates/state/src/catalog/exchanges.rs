@@ -1,0 +1,255 @@
+//! The table of exchanges and bindings.
+//!
+//! A binding refers to its source and its target by id. When one of them is deleted, the binding becomes an **orphan**: it
+//! matches nothing and is not listed, and is removed within the budget of this entry or a later one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use restante_proto::limits::OBJECT_COST_BYTES;
+use restante_proto::routing::{BUILT_IN_EXCHANGES, Binding, ExchangeDeclaration, ExchangeKind, Value};
+use restante_proto::{Id, Name, NamespaceId};
+use rustc_hash::FxHashMap;
+use serde::{Deserialize, Serialize};
+
+use super::binding_keys::BindingKeys;
+use crate::entry::actor::Principal;
+
+/// What an argument of a binding counts besides its texts, in bytes.
+const ARGUMENT_COST_BYTES: usize = 64;
+
+/// The messages that were published or dead-lettered to an exchange.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Traffic {
+    pub published: u64,
+    pub unroutable: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct StoredExchange {
+    pub namespace: NamespaceId,
+    pub owner: Principal,
+    pub name: Name,
+    pub declaration: ExchangeDeclaration,
+    pub traffic: Traffic,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct StoredBinding {
+    pub namespace: NamespaceId,
+    pub owner: Principal,
+    pub binding: Arc<Binding>,
+    pub source: Id,
+    /// The id of an exchange, or of a queue's log.
+    pub target: Id,
+}
+
+impl StoredBinding {
+    fn lists(&self) -> [BindingList; 3] {
+        [BindingList::All(self.namespace), BindingList::From(self.source), BindingList::To(self.target)]
+    }
+}
+
+/// What a binding counts against storage quotas, in bytes.
+pub(crate) fn binding_bytes(binding: &Binding) -> u64 {
+    let arguments = binding.arguments.iter().map(|(name, value)| match value {
+        Value::Text(text) | Value::Other(_, text) => ARGUMENT_COST_BYTES + name.len() + text.len(),
+        _ => ARGUMENT_COST_BYTES + name.len(),
+    });
+    OBJECT_COST_BYTES + (binding.key.len() + arguments.sum::<usize>()) as u64
+}
+
+/// The value of a checkpoint record. Its id is that of the command which has created it, without the cluster's id base.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum RoutingObject {
+    Exchange(StoredExchange),
+    Binding(StoredBinding),
+}
+
+/// A declared or built-in exchange.
+#[derive(Clone, Copy)]
+pub(crate) struct Exchange<'a> {
+    pub id: Id,
+    pub kind: ExchangeKind,
+    /// `None` if it is built in.
+    pub stored: Option<&'a StoredExchange>,
+}
+
+impl Exchange<'_> {
+    pub fn declaration(&self) -> ExchangeDeclaration {
+        self.stored.map_or(ExchangeDeclaration::new(self.kind), |stored| stored.declaration.clone())
+    }
+}
+
+/// The position of an exchange in [`BUILT_IN_EXCHANGES`].
+pub(crate) fn built_in_index(name: &str) -> Option<usize> {
+    BUILT_IN_EXCHANGES.iter().position(|(built_in, _)| *built_in == name)
+}
+
+/// A set of bindings that can be read in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum BindingList {
+    All(NamespaceId),
+    From(Id),
+    To(Id),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Exchanges {
+    objects: BTreeMap<Id, RoutingObject>,
+    names: FxHashMap<NamespaceId, BTreeMap<Name, Id>>,
+    /// No list is empty.
+    lists: FxHashMap<BindingList, BTreeMap<Arc<Binding>, Id>>,
+    keys: FxHashMap<Id, BindingKeys>,
+    bindings_by_owner: FxHashMap<Principal, u64>,
+    bindings: u64,
+    /// The deleted exchanges and queues that still have orphans.
+    deleted: BTreeSet<Id>,
+    /// Unroutable messages since this instance was created or loaded. A metric; not replicated.
+    pub unroutable: u64,
+}
+
+impl Exchanges {
+    pub fn objects(&self) -> &BTreeMap<Id, RoutingObject> {
+        &self.objects
+    }
+
+    pub fn exchange_count(&self) -> u64 {
+        self.objects.len() as u64 - self.bindings
+    }
+
+    pub fn binding_count(&self) -> u64 {
+        self.bindings
+    }
+
+    pub fn count(&self, list: BindingList) -> u64 {
+        self.lists.get(&list).map_or(0, |list| list.len() as u64)
+    }
+
+    pub fn count_owned_by(&self, owner: Principal) -> u64 {
+        self.bindings_by_owner.get(&owner).copied().unwrap_or(0)
+    }
+
+    pub fn exchange(&self, id: Id) -> Option<&StoredExchange> {
+        if let RoutingObject::Exchange(stored) = self.objects.get(&id)? { Some(stored) } else { None }
+    }
+
+    pub fn binding(&self, id: Id) -> Option<&StoredBinding> {
+        if let RoutingObject::Binding(stored) = self.objects.get(&id)? { Some(stored) } else { None }
+    }
+
+    pub fn keys(&self, exchange: Id) -> Option<&BindingKeys> {
+        self.keys.get(&exchange)
+    }
+
+    pub fn find(&self, namespace: NamespaceId, name: &str) -> Option<Exchange<'_>> {
+        if let Some(index) = built_in_index(name) {
+            // No log gets long enough to give these ids to a command.
+            let id = Id(!(u64::from(namespace.0) << 8 | index as u64));
+            return Some(Exchange { id, kind: BUILT_IN_EXCHANGES[index].1, stored: None });
+        }
+        let id = *self.names.get(&namespace)?.get(name)?;
+        self.exchange(id).map(|stored| Exchange { id, kind: stored.declaration.kind, stored: Some(stored) })
+    }
+
+    /// The id and the counters of a declared exchange.
+    pub fn traffic_mut(&mut self, namespace: NamespaceId, name: &str) -> Option<(Id, &mut Traffic)> {
+        let id = *self.names.get(&namespace)?.get(name)?;
+        if let RoutingObject::Exchange(it) = self.objects.get_mut(&id)? { Some((id, &mut it.traffic)) } else { None }
+    }
+
+    /// Finds a binding, which may be an orphan.
+    pub fn find_binding(&self, namespace: NamespaceId, binding: &Binding) -> Option<(Id, &StoredBinding)> {
+        let id = *self.lists.get(&BindingList::All(namespace))?.get(binding)?;
+        Some((id, self.binding(id)?))
+    }
+
+    /// The first name of a declared or built-in exchange that follows `after`.
+    pub fn name_after(&self, namespace: NamespaceId, after: &str) -> Option<Name> {
+        let later = (Bound::Excluded(after), Bound::Unbounded);
+        let declared = self.names.get(&namespace).and_then(|names| names.range::<str, _>(later).next());
+        let built_in = BUILT_IN_EXCHANGES.iter().find(|(name, _)| *name > after);
+        let built_in = built_in.and_then(|(name, _)| Name::new(name).ok());
+        declared.map(|(name, _)| name.clone()).into_iter().chain(built_in).min()
+    }
+
+    /// The id of the first binding in a list that follows `after`.
+    pub fn binding_after(&self, list: BindingList, after: Option<&Binding>) -> Option<Id> {
+        let later = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        self.lists.get(&list)?.range::<Binding, _>(later).next().map(|(_, id)| *id)
+    }
+
+    pub fn is_orphan(&self, stored: &StoredBinding) -> bool {
+        self.deleted.contains(&stored.source) || self.deleted.contains(&stored.target)
+    }
+
+    /// The orphan to remove next.
+    pub fn next_orphan(&self) -> Option<Id> {
+        self.deleted.first().and_then(|id| self.first_binding_of(*id))
+    }
+
+    fn first_binding_of(&self, id: Id) -> Option<Id> {
+        self.binding_after(BindingList::From(id), None).or_else(|| self.binding_after(BindingList::To(id), None))
+    }
+
+    /// Makes orphans of the bindings from and to a deleted exchange or queue.
+    pub fn orphan_bindings(&mut self, id: Id) {
+        if self.first_binding_of(id).is_some() {
+            self.deleted.insert(id);
+        }
+    }
+
+    /// Adds an object that does not exist yet.
+    pub fn insert(&mut self, id: Id, object: RoutingObject) {
+        match &object {
+            RoutingObject::Exchange(it) => _ = self.names.entry(it.namespace).or_default().insert(it.name.clone(), id),
+            RoutingObject::Binding(it) => {
+                for list in it.lists() {
+                    self.lists.entry(list).or_default().insert(it.binding.clone(), id);
+                }
+                self.keys.entry(it.source).or_default().insert(&it.binding.key, id);
+                *self.bindings_by_owner.entry(it.owner).or_default() += 1;
+                self.bindings += 1;
+            }
+        }
+        self.objects.insert(id, object);
+    }
+
+    pub fn remove(&mut self, id: Id) {
+        match self.objects.remove(&id) {
+            None => {}
+            Some(RoutingObject::Exchange(it)) => {
+                shrink(&mut self.names, it.namespace, |names| _ = names.remove(&it.name));
+                self.orphan_bindings(id);
+            }
+            Some(RoutingObject::Binding(it)) => {
+                for list in it.lists() {
+                    shrink(&mut self.lists, list, |list| _ = list.remove(&it.binding));
+                }
+                shrink(&mut self.keys, it.source, |keys| keys.remove(&it.binding.key, id));
+                shrink(&mut self.bindings_by_owner, it.owner, |count| *count -= 1);
+                self.bindings -= 1;
+                for end in [it.source, it.target] {
+                    if self.first_binding_of(end).is_none() {
+                        self.deleted.remove(&end);
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Changes a value, and removes it if that leaves it empty.
+fn shrink<K: Eq + std::hash::Hash, V: Default + PartialEq>(
+    map: &mut FxHashMap<K, V>,
+    key: K,
+    change: impl FnOnce(&mut V),
+) {
+    if let Some(value) = map.get_mut(&key) {
+        change(value);
+        if *value == V::default() {
+            map.remove(&key);
+        }
+    }
+}
