@@ -184,7 +184,8 @@ fn production_code_does_not_reference_the_simulator() {
 
 /// The files of a crate's modules, without `lib.rs` and files of tests.
 fn module_sources(directory: &str) -> Vec<Source> {
-    let is_product = |source: &Source| !source.module().is_empty() && !source.module().contains(&"tests");
+    let is_tests = |name: &&str| *name == "tests" || name.ends_with("_tests");
+    let is_product = |source: &Source| !source.module().is_empty() && !source.module().iter().any(is_tests);
     sources(directory).into_iter().filter(is_product).collect()
 }
 

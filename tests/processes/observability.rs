@@ -57,7 +57,7 @@ fn metrics_documentation_matches_endpoint() {
     let store = tempfile::tempdir().expect("a directory");
     let cluster = ready_cluster(3, &["--zone", "west", "--object-store", &store.path().display().to_string()]);
     let leader = cluster.wait_for_leader();
-    // The series of queues, tasks, topics, cursors and storage quotas appear only once there is one.
+    // The series of queues, tasks, topics, cursors, exchanges and storage quotas appear only once there is one.
     let quota = Some(r#"{"storage_bytes": 1000000}"#);
     assert_eq!(ask(&cluster.address(leader), "PATCH", "/v1/namespaces/default/quotas", quota).status, 204);
     ask(&cluster.address(leader), "PUT", "/v1/queues/jobs", Some("{}")).expect_status(201);
@@ -66,6 +66,7 @@ fn metrics_documentation_matches_endpoint() {
     let api = super::http_api::Api(cluster.address(leader));
     api.post("/messages", json!({ "to": { "queue": "jobs" }, "payload": "{}", "headers": { "task": "mail" } }), 201);
     api.bodiless("POST", &super::http_queues::lease(&super::http_queues::receive(&api), "ack"), 200);
+    assert_eq!(ask(&cluster.address(leader), "PUT", "/v1/exchanges/events", Some(r#"{"type": "topic"}"#)).status, 204);
     // A server declares its zone shortly after its start.
     let declared = wait_for("a zone", || {
         Some(families(&metrics_page(&cluster.address(leader)))).filter(|it| it.contains_key("restante_zone_voters"))

@@ -7,6 +7,9 @@ use restante_proto::run::RunBuilder;
 use restante_proto::sharing::{Recipients, SendOptions, Target};
 use restante_proto::{Name, ProducerId, Sequence, limits};
 
+/// Memory that a waiting message takes besides its content, in bytes.
+const MESSAGE_OVERHEAD_BYTES: usize = 256;
+
 /// The name to send under for a sender that has not registered.
 pub fn anonymous() -> Name {
     Name::new(ANONYMOUS).expect("the constant is a valid name")
@@ -27,6 +30,11 @@ impl OutgoingMessage {
     /// A message to one client with default options.
     pub fn plain(to: &Name, content: &Bytes) -> Self {
         Self { to: Recipients::Client(to.clone()), options: SendOptions::default(), content: content.clone() }
+    }
+
+    /// The memory that it takes while it waits for its outcome, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        self.content.len() + MESSAGE_OVERHEAD_BYTES
     }
 
     /// Builds the command that sends this message.
@@ -53,6 +61,8 @@ pub(crate) fn describe(to: &Target<'_>) -> String {
         Target::Topic(name) => format!("topic {name}"),
         Target::Broadcast => "all clients".to_owned(),
         Target::Queue(name) => format!("queue {name}"),
+        Target::Exchange("") => "the default exchange".to_owned(),
+        Target::Exchange(name) => format!("exchange {name}"),
         Target::Job(job) => format!("queue {}", job.queue),
         Target::AckAndSend(operation) => match &operation.results[..] {
             [result] => describe(&result.to.target()),
@@ -62,7 +72,7 @@ pub(crate) fn describe(to: &Target<'_>) -> String {
 }
 
 /// Returns as many of the first `messages` as one command can carry, and that command. Returns `None` if there are none.
-pub fn leading_run<'a>(
+pub(crate) fn leading_run<'a>(
     messages: &'a [OutgoingMessage],
     (producer, sequence, confirmed): (ProducerId, Sequence, Sequence),
 ) -> Option<(&'a [OutgoingMessage], Command<'a>)> {

@@ -1,16 +1,18 @@
 //! Serves one connection: moves bytes and events between the socket, the pipeline and the [`Session`].
 
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use mqtt_proto::Protocol;
 use mqtt_proto::v5::{self, DisconnectReasonCode as Code};
+use restante_broker::buffered::{Input, Output};
 use restante_broker::metrics::limits::Limit;
 use restante_broker::metrics::mqtt::Incident;
-use restante_broker::{Broker, Caller, FinishRequest, Overtake, Pipeline, PoolPermit, Presented, SubmitError};
-use restante_proto::limits;
+use restante_broker::{
+    Broker, Caller, FinishRequest, InputPermit, OutputPermits, Pipeline, Presented, SubmitError, Submitter, finish,
+};
 use restante_proto::permission::Grants;
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Connection, Instant, Probe, TlsInfo};
@@ -19,7 +21,6 @@ use crate::codec::Encoder;
 use crate::failure::Failure;
 use crate::handshake::{self, Accepted, Refused};
 use crate::session::{Ending, Session};
-use crate::socket::{Input, Output};
 use crate::statistics;
 
 /// How long a client may read nothing while there is output for it, or its Keep Alive if that is longer.
@@ -150,21 +151,16 @@ struct Driver<'a> {
     session: &'a mut Session,
     keep_alive: Option<Duration>,
     peer: &'a str,
-    /// Commands that wait under backpressure, and the acks that could not overtake them.
-    submitting: Option<BoxFuture<'a, Result<(), SubmitError>>>,
-    queued: Vec<Bytes>,
+    submitter: Submitter<'a>,
     /// The publishes that are offered to the relay, and whether it took some of the previous offer.
     relaying: Option<BoxFuture<'a, usize>>,
     has_relayed: bool,
-    /// Memory for a packet that exceeds the connection's share, with its size. It is held until the packet is answered.
-    permit: Option<(PoolPermit, usize)>,
-    reserving: Option<BoxFuture<'a, (PoolPermit, usize)>>,
+    input_permit: InputPermit<'a>,
+    output_permits: OutputPermits,
     /// The wait for the permissions that a SUBSCRIBE needs, and its result. They are current for the input so far, so nothing
     /// is read meanwhile.
     catching_up: Option<BoxFuture<'a, Arc<Grants>>>,
     grants: Option<Arc<Grants>>,
-    /// Memory for the large messages that have not been written yet.
-    delivery_permits: Vec<PoolPermit>,
     /// The takeovers that wait until the client's input is applied.
     finish_requests: Vec<FinishRequest>,
     /// The end of their [`TAKEOVER_GRACE`], and whether that has passed while the input is not held back.
@@ -196,15 +192,13 @@ impl<'a> Driver<'a> {
             session,
             keep_alive,
             peer,
-            submitting: None,
-            queued: Vec::new(),
+            submitter: Submitter::new(pipeline),
             relaying: None,
             has_relayed: false,
-            permit: None,
-            reserving: None,
+            input_permit: InputPermit::new(caller.broker()),
+            output_permits: OutputPermits::default(),
             catching_up: None,
             grants: None,
-            delivery_permits: Vec::new(),
             finish_requests: Vec::new(),
             finish_by: None,
             is_overdue: false,
@@ -228,7 +222,7 @@ impl<'a> Driver<'a> {
             let is_interrupted = self.session.advance(now);
             self.session.send_statistics(now, || statistics::read(self.caller));
             self.relay();
-            self.submit();
+            self.submitter.submit(self.session.take_acks(), || self.session.take_commands());
             self.report();
             if self.is_output_broken {
                 self.session.output().clear();
@@ -255,14 +249,14 @@ impl<'a> Driver<'a> {
             let is_finished = !self.finish_requests.is_empty() && reads && self.is_input_finished();
             tokio::select! {
                 biased;
-                submitted = finish(&mut self.submitting) => if let Err(SubmitError::Rejected(code)) = submitted {
+                submitted = self.submitter.submitted() => if let Err(SubmitError::Rejected(code)) = submitted {
                     self.session.end(Ending::Failed(code.into()));
                 },
                 count = finish(&mut self.relaying) => {
                     self.has_relayed = count > 0;
                     self.session.on_offer_ended(count);
                 }
-                permit = finish(&mut self.reserving) => self.permit = Some(permit),
+                () = self.input_permit.granted() => {}
                 grants = finish(&mut self.catching_up) => self.grants = Some(grants),
                 written = output.write(self.session.output()), if writes => {
                     (self.last_written, self.is_output_broken) = (runtime::now(), written.is_err());
@@ -292,10 +286,10 @@ impl<'a> Driver<'a> {
     fn is_idle(&self) -> bool {
         self.shrink_at.is_none()
             && self.session.ending().is_none()
-            && self.submitting.is_none()
+            && !self.submitter.is_busy()
             && self.relaying.is_none()
-            && self.permit.is_none()
-            && self.delivery_permits.is_empty()
+            && !self.input_permit.is_held()
+            && self.output_permits.is_empty()
             && self.finish_requests.is_empty()
             && !self.is_output_broken
     }
@@ -303,15 +297,8 @@ impl<'a> Driver<'a> {
     /// Passes the pipeline's events to the session. Returns whether it may have more without being woken.
     fn take_events(&mut self, now: Instant) -> bool {
         let pulls = self.session.wants_deliveries();
-        if pulls && !self.delivery_permits.is_empty() {
-            // The rest of the output would keep the whole buffer allocated.
-            let output = self.session.output();
-            (*output, self.delivery_permits) = (output[..].into(), Vec::new());
-        }
-        let mut batch = if pulls { self.pipeline.take_events() } else { self.pipeline.take_replies() };
-        self.delivery_permits.append(&mut batch.permits);
+        let (mut batch, may_have_more) = self.output_permits.take_events(self.pipeline, pulls, self.session.output());
         self.finish_requests.append(&mut batch.finish_requests);
-        let may_have_more = !pulls || !batch.events.is_empty();
         let (mut events, mut taken) = (std::mem::take(&mut batch.events).into_iter(), 0);
         for (position, relayed) in batch.relayed.drain(..) {
             events.by_ref().take(position - taken).for_each(|event| self.session.on_event(event, now));
@@ -327,7 +314,7 @@ impl<'a> Driver<'a> {
     /// Reading goes on while publishes wait, up to the connection's share of memory, so that the acks and pings behind
     /// them are seen. Beyond that TCP holds the client back, because not all clients honour a Receive Maximum.
     fn take_input(&mut self, input: &mut Input) -> bool {
-        let share = self.pipeline.read_ahead_bytes().max(limits::FRAME_SMALL_BYTES);
+        let share = self.pipeline.input_share();
         if self.session.on_input(&mut input.bytes, share, self.grants.take().as_deref()) {
             match self.caller.grants() {
                 // An administrator can gain no permission.
@@ -336,23 +323,10 @@ impl<'a> Driver<'a> {
             }
         }
         let large = self.session.packet_bytes(&input.bytes).filter(|bytes| *bytes > share);
-        match (large, &self.permit) {
-            // The packet now waits for the cluster, which is no fault of the client.
-            (_, Some((permit, _))) if !self.session.wants_input(share) => permit.pin(),
-            (None, Some(_)) => {
-                (self.permit, self.reserving) = (None, None);
-                input.shrink();
-            }
-            (None, None) => self.reserving = None,
-            (Some(bytes), Some((permit, reserved))) if bytes <= *reserved => permit.unpin(),
-            (Some(bytes), _) => {
-                let broker = self.caller.broker();
-                self.permit = None;
-                self.reserving
-                    .get_or_insert_with(|| Box::pin(async move { (broker.reserve_frame(bytes).await, bytes) }));
-            }
+        if self.input_permit.update(large, !self.session.wants_input(share)) {
+            input.shrink();
         }
-        self.session.wants_input(share) && self.reserving.is_none() && self.catching_up.is_none()
+        self.session.wants_input(share) && !self.input_permit.is_waiting() && self.catching_up.is_none()
     }
 
     /// Starts to relay the publishes that may need no log entry.
@@ -364,19 +338,6 @@ impl<'a> Driver<'a> {
             self.relaying = Some(Box::pin(async move { pipeline.relay(producer, &messages).await }));
         } else {
             self.session.on_offer_ended(0);
-        }
-    }
-
-    /// Starts to submit the session's commands, unless earlier ones still wait.
-    fn submit(&mut self) {
-        let (pipeline, acks) = (self.pipeline, self.session.take_acks());
-        if self.submitting.is_some() {
-            return self.queued.extend(acks.into_iter().filter(|ack| pipeline.overtake(ack) != Overtake::Submitted));
-        }
-        let mut commands = std::mem::take(&mut self.queued);
-        commands.extend(acks.into_iter().chain(self.session.take_commands()));
-        if !commands.is_empty() {
-            self.submitting = Some(Box::pin(async move { pipeline.submit(&commands).await }));
         }
     }
 
@@ -447,7 +408,7 @@ impl<'a> Driver<'a> {
 
     /// Whether a takeover needs nothing more for the packets so far. The broker makes it wait for what is submitted.
     fn is_input_finished(&self) -> bool {
-        self.submitting.is_none()
+        !self.submitter.is_busy()
             && (!self.session.has_unanswered_publishes()
                 || self.skips_deferred()
                 || (self.is_overdue && !self.session.has_unsubmitted_publishes()))
@@ -464,24 +425,10 @@ impl<'a> Driver<'a> {
     /// Submits the last commands. If that fails, dropping the pipeline disconnects the session and publishes its will.
     async fn close(&mut self) {
         let last = self.session.close(self.pipeline.state_time(), self.pipeline.failed_at(self.last_read));
-        let commands: Vec<_> = self.queued.drain(..).chain(last).collect();
         self.report();
-        let submitted = async {
-            if let Some(earlier) = self.submitting.take() {
-                earlier.await?;
-            }
-            self.pipeline.submit(&commands).await
-        };
+        let submitted = self.submitter.close(last);
         let _ = runtime::timeout(DRAIN_TIMEOUT + self.caller.broker().request_allowance(), submitted).await;
     }
-}
-
-/// Completes the future in `slot` and empties that. Never completes if there is none. Cancel-safe.
-async fn finish<T>(slot: &mut Option<Pin<Box<dyn Future<Output = T> + Send + '_>>>) -> T {
-    let Some(future) = slot else { return std::future::pending().await };
-    let output = future.await;
-    *slot = None;
-    output
 }
 
 /// Waits for current permissions, however long an election takes. A server that cannot serve closes its connections by itself.

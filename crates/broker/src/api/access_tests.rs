@@ -359,6 +359,18 @@ async fn caller_is_revoked_when_its_token_expires_or_its_user_is_disabled() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn renewed_caller_outlasts_its_first_token() {
+    let server = start().await;
+    user(&server.caller, "bob", &[]).await;
+    let (token, admin) = (new_token(), session(&server.caller));
+    admin.create_token(new_request_id(), &name("bob"), &token, String::new(), None).await.unwrap();
+    let bob = log_in(&server.caller, "bob", Some(Timestamp(runtime::unix_millis() + 200))).await;
+    assert_eq!(bob.renew(Credentials::Token(admin_token())).await, Err(ErrorCode::PermissionsChanged));
+    bob.renew(Credentials::Token(token)).await.unwrap();
+    assert!(runtime::timeout(Duration::from_secs(1), bob.revoked()).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
 async fn indirect_routes_to_messages_need_the_permissions_of_direct_ones() {
     let server = start().await;
     let admin = &server.caller;

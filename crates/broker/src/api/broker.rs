@@ -19,6 +19,7 @@ use crate::config::settings::Settings;
 use crate::lifecycle::node::Node;
 use crate::lifecycle::process::Process;
 use crate::metrics::Metrics;
+use crate::metrics::amqp::Closed;
 use crate::metrics::mqtt::Incident;
 use crate::monitoring::health::{readiness, serving};
 use crate::monitoring::usage::Usage;
@@ -44,7 +45,7 @@ pub struct Broker(pub(super) Arc<Shared>, pub(super) Holder, pub(super) Option<A
 pub(crate) struct Shared {
     pub process: Process,
     pub authenticator: Authenticator,
-    pub mqtt_incidents: IncidentLog,
+    pub incidents: IncidentLog,
     pub allow_lists: Mutex<Arc<AllowLists>>,
     pub started: Instant,
     pub started_unix_ms: u64,
@@ -98,7 +99,7 @@ impl Broker {
             unauthenticated_slots: FairPool::new(process.settings.unauthenticated_connections()),
             unauthenticated_peer_slots: FairPool::new(UNAUTHENTICATED_PEERS_MAX),
             authenticator: Authenticator::new(&process.settings, process.metrics.clone()),
-            mqtt_incidents: IncidentLog::default(),
+            incidents: IncidentLog::default(),
             allow_lists: Mutex::new(Arc::new(process.settings.allow_lists.clone())),
             process,
             started: runtime::now(),
@@ -143,7 +144,13 @@ impl Broker {
 
     /// Counts an incident of the MQTT client with the id `client` at the address `remote`, and logs it at a limited rate.
     pub fn report_mqtt(&self, incident: Incident, client: &str, remote: &str, reason: &str) {
-        self.0.mqtt_incidents.record(&self.metrics().mqtt, incident, client, remote, reason);
+        self.0.incidents.record(&self.metrics().mqtt, incident, client, remote, reason);
+    }
+
+    /// Counts a close of a connection or channel of the AMQP client at `remote` with a reply `code`, and logs it at a limited rate.
+    pub fn report_amqp(&self, closed: Closed, code: u16, remote: &str, reason: &str) {
+        self.metrics().amqp.count_close(closed, code);
+        self.0.incidents.record_amqp(closed, code, remote, reason);
     }
 
     /// The current resource usage.

@@ -74,6 +74,8 @@ struct Current {
     revision: u64,
     index: u64,
     revoked: Option<Box<ErrorCode>>,
+    /// The login that has replaced the first one by [`Caller::renew`].
+    renewed: Option<Box<Login>>,
 }
 
 impl Standing {
@@ -159,7 +161,7 @@ impl Broker {
                 let grants = Arc::new(Grants::unrestricted(NamespaceId::DEFAULT));
                 let standing = Standing { grants, quotas: NamespaceQuotas::default() };
                 let who = Who { user: None, namespace: None, remote: presented.remote.clone() };
-                (Current { standing, node: Weak::new(), revision: 0, index: 0, revoked: None }, who)
+                (Current { standing, node: Weak::new(), revision: 0, index: 0, revoked: None, renewed: None }, who)
             }
             None => return Err(RequestError::Unavailable(ErrorCode::NoLeader)),
         };
@@ -189,7 +191,7 @@ fn enter(
     };
     let who = Who::new(&state, standing.grants.actor(), remote);
     let (revision, index) = (state.access_revision(), state.applied());
-    Ok((Current { standing, node: Arc::downgrade(node), revision, index, revoked: None }, who))
+    Ok((Current { standing, node: Arc::downgrade(node), revision, index, revoked: None, renewed: None }, who))
 }
 
 impl Caller {
@@ -226,6 +228,42 @@ impl Caller {
         catch_up(&node).await.map(|()| self.grants())
     }
 
+    /// Replaces the login with a new one of the same user, so that a connection outlasts its first token.
+    ///
+    /// # Errors
+    /// The credentials are invalid, belong to another user, or lack one of the caller's permissions.
+    pub async fn renew(&self, mut credentials: Credentials) -> Result<(), ErrorCode> {
+        let Some(name) = &self.0.who.user else { return Ok(()) };
+        // The client's own spelling may lack the user's namespace.
+        if let Credentials::Password { user, .. } = &mut credentials {
+            user.clone_from(name);
+        }
+        let node = self.broker().0.process.node().ok_or(ErrorCode::NoLeader)?;
+        let presented = Presented { credentials: Some(credentials), ..Presented::nothing(&self.0.who.remote) };
+        let login = Box::pin(self.broker().0.authenticator.login(Some(&*node), &presented)).await.map_err(|error| {
+            if let RequestError::Rejected(code) | RequestError::Unavailable(code) = error {
+                code
+            } else {
+                ErrorCode::Busy
+            }
+        })?;
+        let (before, now) = (self.standing(Some(&node))?, node.replica.clock.utc());
+        let after =
+            Standing::read(&node.replica.store.state_machine.lock(), Some(&login), self.0.author.namespace(), now);
+        let grants = after.map_err(ErrorCode::Unauthenticated)?.grants;
+        if Author::new(grants.actor()).principal() != self.0.author.principal() || !grants.includes_all(&before.grants)
+        {
+            return Err(ErrorCode::PermissionsChanged);
+        }
+        if login.subject.is_external() {
+            Box::pin(renew_claims(&node, grants.actor())).await;
+        }
+        let mut current = self.0.current.lock();
+        // No state has this revision, so the next check reads the new login's standing.
+        (current.renewed, current.revision) = (Some(Box::new(login)), u64::MAX);
+        Ok(())
+    }
+
     /// Resolves within a second after this server learns that the login has ended ([`ErrorCode::Unauthenticated`]) or
     /// has lost a permission ([`ErrorCode::PermissionsChanged`]). Every long-lived connection and long poll must end
     /// then. Cancel-safe.
@@ -238,7 +276,8 @@ impl Caller {
             if let Err(reason) = self.standing(node.as_ref()) {
                 break reason;
             }
-            let expiry = self.login().and_then(|login| login.expires_at).zip(node);
+            let expires_at = self.0.current.lock().renewed.as_deref().or(self.login()).and_then(|it| it.expires_at);
+            let expiry = expires_at.zip(node);
             match expiry.map(|(at, node)| Duration::from_millis(at.0.saturating_sub(node.replica.clock.utc().0))) {
                 Some(left) => drop(runtime::timeout(left.min(EXPIRY_POLL_INTERVAL), changed).await),
                 None => changed.await,
@@ -312,12 +351,12 @@ impl Caller {
             return Err(ErrorCode::NoLeader);
         }
         let Some(node) = node else { return Ok(current.standing.clone()) };
-        let is_expired =
-            self.login().and_then(|login| login.expires_at).is_some_and(|at| at <= node.replica.clock.utc());
+        let login = current.renewed.as_deref().or(self.login());
+        let is_expired = login.and_then(|login| login.expires_at).is_some_and(|at| at <= node.replica.clock.utc());
         if !is_same_node || is_expired || node.registry.access_revision() != current.revision {
             let now = node.replica.clock.utc();
             let state = node.replica.store.state_machine.lock();
-            let standing = Standing::read(&state, self.login(), self.0.author.namespace(), now);
+            let standing = Standing::read(&state, login, self.0.author.namespace(), now);
             let standing = standing.map(|it| it.in_session(self.0.session.get()));
             (current.node, current.revision) = (Arc::downgrade(node), state.access_revision());
             let since = std::mem::replace(&mut current.index, state.applied());

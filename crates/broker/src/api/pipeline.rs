@@ -30,8 +30,8 @@ use crate::task::AbortOnDrop;
 /// When its caller is [revoked](Caller::revoked), the pipeline stops delivering and closes with a [`Reply::Rejected`].
 pub struct Pipeline {
     /// Admits the pipeline's commands. Its deadline is never used.
-    session: Session,
-    id: SessionId,
+    pub(super) session: Session,
+    pub(super) id: SessionId,
     wake: Arc<Notify>,
     /// When the connection last received input.
     received: Mutex<ReadMark>,
@@ -135,7 +135,7 @@ impl Pipeline {
         let node = &self.session.node;
         let (last_batch, write_allowance) =
             node.registry.lock().session(self.id).map_or((0, 0), |it| (it.pending.last_batch(), it.pace.allowance()));
-        let mut session = Session::new(self.session.caller.clone(), node.clone());
+        let mut session = self.session.with_new_deadline();
         session.position = Some(Position { received: *self.received.lock(), last_batch, write_allowance });
         session
     }
@@ -206,6 +206,11 @@ impl Pipeline {
         let node = &self.session.node;
         let share = node.replica.settings.batch_limits.read_ahead_bytes / node.registry.sessions().max(1);
         share.min(limits::READ_AHEAD_BYTES_MAX)
+    }
+
+    /// How many bytes of unanswered input the connection may hold without an [`InputPermit`](crate::InputPermit).
+    pub fn input_share(&self) -> usize {
+        self.read_ahead_bytes().max(limits::FRAME_SMALL_BYTES)
     }
 
     /// Records that the client has closed or reset the connection. Its process has probably died, so its queue

@@ -8,6 +8,7 @@ use restante_proto::client::Delivery;
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attached, ConsumerLabel, Link};
 use restante_proto::queue::{LeaseStatus, Settlement, Tags, check_lease};
+use restante_proto::routing::ConnectionId;
 use restante_proto::sharing::Address;
 use restante_proto::{ConsumerId, ErrorCode, Id, Name, Tag, limits};
 use restante_runtime as runtime;
@@ -26,6 +27,9 @@ use crate::registry::author::Author;
 use crate::registry::outbox::Permit;
 use crate::request_error::RequestError;
 use crate::trace;
+
+/// How often a receive that cannot wait asks a queue that seems to have a message.
+const BOUND_RECEIVE_ATTEMPTS_MAX: usize = 3;
 
 /// Parameters of [`Session::receive`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -134,11 +138,28 @@ impl Session {
         while let Some(claim) = self.wait_for_ready(queue, wanted, deadline).await? {
             // The task outlives a request that is cancelled, and then releases the leases by dropping its result.
             let (session, name, options) = (self.renew()?, queue.clone(), options.clone());
-            let leasing = runtime::spawn(async move { session.lease(&name, claim, options).await });
+            let leasing = runtime::spawn(async move { session.lease(&name, claim, options, None).await });
             let leases = leasing.await.map_err(|_| RequestError::Unknown)??;
             let received = self.with_new_deadline().load_leases(leases).await?;
             if received.is_some() || self.must_answer(deadline) {
                 return Ok(received);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Leases one message to an authorized `connection`, if any is ready.
+    pub(super) async fn receive_bound(
+        &self,
+        queue: &Name,
+        connection: ConnectionId,
+    ) -> Result<Option<Received>, RequestError> {
+        // Another consumer may take the message first, or it may have expired.
+        for _ in 0..BOUND_RECEIVE_ATTEMPTS_MAX {
+            let Some(claim) = self.wait_for_ready(queue, 1, runtime::now()).await? else { break };
+            let leases = self.lease(queue, claim, ReceiveOptions::default(), Some(connection)).await?;
+            if let Some(received) = self.load_leases(leases).await? {
+                return Ok(Some(received));
             }
         }
         Ok(None)
@@ -174,17 +195,25 @@ impl Session {
         }
     }
 
-    async fn lease(&self, queue: &Name, claim: Claim, options: ReceiveOptions) -> Result<Unclaimed, RequestError> {
+    async fn lease(
+        &self,
+        queue: &Name,
+        claim: Claim,
+        options: ReceiveOptions,
+        connection: Option<ConnectionId>,
+    ) -> Result<Unclaimed, RequestError> {
         let ReceiveOptions { lease_ms, label, .. } = options;
         let (request_id, max_messages) = (new_request_id(), claim.messages as u32);
         let max_bytes = self.response_limits().1 as u32;
-        let command = Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms, label };
+        let command = Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms, label, connection };
         let Response::Attached(Attached { link: Link { consumer, .. }, lease_ms, .. }) = self.propose(&command).await?
         else {
             return Err(RequestError::Unknown);
         };
-        // A consumer that was given no message has ended, and has no duration.
-        let tags = Vec::from_iter((lease_ms > 0).then_some(Tags { first: Tag(1), last: Tag(claim.messages) }));
+        // A consumer that was given no message has ended, and has no duration. Neither has a bound one.
+        let tags = Vec::from_iter(
+            (lease_ms > 0 || connection.is_some()).then_some(Tags { first: Tag(1), last: Tag(claim.messages) }),
+        );
         Ok(Unclaimed { registry: self.node.registry.clone(), author: self.author().clone(), consumer, lease_ms, tags })
     }
 

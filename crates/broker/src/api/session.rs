@@ -37,6 +37,8 @@ pub struct Session {
     /// Where its request stands among those of its pipeline, if it has one. Its reply then goes into an outbox.
     pub(super) position: Option<Position>,
     deadline: Instant,
+    /// `false` in a [`BoundConnection`](crate::BoundConnection), whose requests wait for as long as it lasts.
+    pub(super) has_deadline: bool,
 }
 
 /// The state of a pipeline when it received a read: the earlier writes that the read must see, and the connection's speed.
@@ -69,7 +71,14 @@ impl Caller {
 
 impl Session {
     pub(super) fn new(caller: Caller, node: Arc<Node>) -> Self {
-        Self { caller, node, guard: None, position: None, deadline: runtime::now() + REQUEST_TIMEOUT }
+        Self {
+            caller,
+            node,
+            guard: None,
+            position: None,
+            deadline: runtime::now() + REQUEST_TIMEOUT,
+            has_deadline: true,
+        }
     }
 
     /// Opens a session with a fresh deadline, for a later step of the same request.
@@ -79,7 +88,12 @@ impl Session {
 
     /// Like [`Self::renew`], for a step after a long poll. It keeps this session's node and position, and cannot fail.
     pub(crate) fn with_new_deadline(&self) -> Self {
-        Self { guard: self.guard.clone(), position: self.position, ..Self::new(self.caller.clone(), self.node.clone()) }
+        Self {
+            guard: self.guard.clone(),
+            position: self.position,
+            has_deadline: self.has_deadline,
+            ..Self::new(self.caller.clone(), self.node.clone())
+        }
     }
 
     /// Whether a long poll must be answered now, because `deadline` has passed or the server is not serving clients.
@@ -116,11 +130,14 @@ impl Session {
     }
 
     pub(crate) fn is_expired(&self) -> bool {
-        runtime::now() >= self.deadline + self.node.replica.verdict().request_allowance()
+        self.has_deadline && runtime::now() >= self.deadline + self.node.replica.verdict().request_allowance()
     }
 
     /// Waits for `future` until the deadline, or until this server redirects its clients for lack of a leader.
     pub(crate) async fn with_deadline<F: Future>(&self, future: F) -> Result<F::Output, GaveUp> {
+        if !self.has_deadline {
+            return Ok(future.await);
+        }
         let registry = &self.node.registry;
         let leader_lost = async {
             loop {

@@ -12,6 +12,7 @@ use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, ConsumerSource};
 use restante_proto::operation::Operation;
 use restante_proto::queue::{Settlement, Tags};
+use restante_proto::routing::{QueueDeclaration, RoutingChange};
 use restante_proto::session::{SessionChange, Source};
 use restante_proto::sharing::{Address, LastValue, Target};
 use restante_proto::{ProducerId, RegistrationId, limits};
@@ -100,6 +101,15 @@ fn result_growth(settlements: &[(Tags, Settlement)]) -> u64 {
 
 /// Whether an operation that frees nothing is [`NetEffect::Neutral`].
 fn is_neutral(operation: &Operation) -> bool {
+    if let Operation::Routing { change, .. } = operation {
+        return matches!(
+            **change,
+            RoutingChange::OpenConnection { .. }
+                | RoutingChange::TouchQueue(_)
+                | RoutingChange::OverrideArguments { .. }
+                | RoutingChange::DeclareQueue { declaration: QueueDeclaration { exclusive: true, .. }, .. }
+        );
+    }
     matches!(
         operation,
         Operation::OpenProducer { .. }

@@ -1,5 +1,5 @@
-//! Logs the rejections and forced closes of MQTT clients. MQTT 3 gives a client no reason, and many applications ignore those of
-//! MQTT 5, so the log is often the only place to find it.
+//! Logs the rejections and forced closes of MQTT and AMQP clients. MQTT 3 gives a client no reason, and many applications ignore
+//! those that they get, so the log is often the only place to find it.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use restante_runtime as runtime;
 
 use super::recent::key_of;
 use super::throttle::{Buckets, Rate, Source};
+use crate::metrics::amqp::Closed;
 use crate::metrics::mqtt::{Incident, MqttMetrics};
 
 /// Lines for one kind of incident and one client id at one address.
@@ -28,11 +29,23 @@ impl Default for IncidentLog {
 }
 
 impl IncidentLog {
+    /// Whether the rates allow a line. `key` tells apart the lines from one address.
+    fn admits(&self, kind: &str, remote: &str, key: &[u8]) -> bool {
+        let (own, now) = (key_of(&[kind.as_bytes(), &Source::of(remote).0, key]), runtime::now());
+        self.clients.lock().take(&own, now) && self.kinds.lock().take(&key_of(&[kind.as_bytes()]), now)
+    }
+
+    pub fn record_amqp(&self, closed: Closed, code: u16, remote: &str, reason: &str) {
+        let kind = closed.name();
+        if self.admits(kind, remote, &code.to_be_bytes()) {
+            tracing::info!(event = %format_args!("amqp_{kind}_closed"), code, remote, reason, "closed an AMQP {kind}");
+        }
+    }
+
     pub fn record(&self, metrics: &MqttMetrics, incident: Incident, client: &str, remote: &str, reason: &str) {
         metrics.incidents[incident as usize].inc();
-        let (event, now) = (incident.name(), runtime::now());
-        let own = key_of(&[event.as_bytes(), &Source::of(remote).0, client.as_bytes()]);
-        if self.clients.lock().take(&own, now) && self.kinds.lock().take(&key_of(&[event.as_bytes()]), now) {
+        let event = incident.name();
+        if self.admits(event, remote, client.as_bytes()) {
             tracing::info!(event = %format_args!("mqtt_{event}"), client, remote, reason, "{}", incident.message());
         } else {
             metrics.log_lines_dropped.inc();

@@ -21,6 +21,8 @@ use crate::replica::Replica;
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a proposed reassignment stays valid, in milliseconds of elapsed time.
 const PROPOSAL_TTL_MS: u64 = 2000;
+/// Number of checks for which a drained server may close its AMQP connections itself, and so commit their last commands.
+const DRAIN_CHECKS: u32 = 10;
 /// Timeout for the connection probe in [`is_down`].
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -29,6 +31,8 @@ pub(crate) async fn reassign_clients(replica: Arc<Replica>, registry: Arc<Sessio
     let mut logged: BTreeSet<Name> = BTreeSet::new();
     // The batch of the last proposal for each server.
     let mut proposed: BTreeMap<Name, u64> = BTreeMap::new();
+    // The number of checks for which each drained server has had AMQP connections.
+    let mut closing: BTreeMap<Name, u32> = BTreeMap::new();
     loop {
         runtime::sleep(CHECK_INTERVAL).await;
         let Some(up) = servers_without(&replica, |peer| peer.is_down || peer.is_out_of_service) else { continue };
@@ -40,11 +44,17 @@ pub(crate) async fn reassign_clients(replica: Arc<Replica>, registry: Arc<Sessio
             let is_assigned = |name: &Name| assigned.binary_search(name).is_ok();
             logged.retain(|name| !serving.contains(name) && (is_assigned(name) || state.server(name).is_some()));
             proposed.retain(|name, _| is_assigned(name));
+            let is_closing = |name: &&Name| !state.connections_at(name, None, 1).is_empty();
+            let count = |name: &Name| (name.clone(), closing.get(name).map_or(0, |checks| checks.saturating_add(1)));
+            closing = up.difference(&serving).filter(is_closing).map(count).collect();
             (assigned, serving)
         };
         // Drained servers serve when no other server can.
         let serving = if serving.is_empty() { &up } else { &serving };
         for server in assigned.iter().filter(|server| !serving.contains(*server)) {
+            if closing.get(server).is_some_and(|checks| *checks < DRAIN_CHECKS) {
+                continue;
+            }
             let (probe, cause) = match up.contains(server) {
                 true => (Probe::ClientsReassignedFromDrainedServer, "it is drained"),
                 false => (Probe::ClientsReassignedFromDownServer, "it is down or out of service"),

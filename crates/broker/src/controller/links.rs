@@ -42,6 +42,7 @@ impl Peer<'_> {
             impairments,
             is_down: self.is_down,
             is_out_of_service: self.is_out_of_service,
+            serves: self.status.is_some_and(|status| status.condition.serves),
             standing: Standing::Steady,
         }
     }

@@ -143,6 +143,8 @@ pub(crate) struct PeerVerdict {
     pub is_down: bool,
     /// Whether it has served no clients for so long that they should be assigned to others.
     pub is_out_of_service: bool,
+    /// Whether its last status says that it serves clients.
+    pub serves: bool,
     pub standing: Standing,
 }
 

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use futures::StreamExt;
+use restante_proto::Tag;
 use restante_proto::consumer::Link;
+use restante_proto::queue::LeaseStatus;
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 use restante_state::PendingRun;
@@ -117,9 +119,11 @@ impl Fetcher {
             Ok(Some(runs))
         });
         let mut registry = self.registry.lock();
+        let principal = registry.session(session).filter(|_| link.is_queue()).map(|it| it.author.principal());
+        let is_returned = principal.is_some_and(|it| state.lease_status(it, key, Tag(start)) == LeaseStatus::Released);
         let Some(consumer) = registry.consumer_on(link, session) else { return Ok(()) };
-        // Nor must a lease be delivered after the notice of its expiry.
-        let deliverable = deliverable.map(|runs| runs.filter(|_| !consumer.has_lost_lease));
+        // Nor must a lease be delivered after the notice of its expiry, or after its consumer has returned it unseen.
+        let deliverable = deliverable.map(|runs| runs.filter(|_| !consumer.has_lost_lease && !is_returned));
         let Ok(Some(runs)) = deliverable else {
             consumer.next = start;
             return deliverable.map(drop);

@@ -302,6 +302,7 @@ impl Node {
 
     async fn shut_down(&self) {
         self.registry.set_unavailable(Some(ErrorCode::Stopping));
+        self.registry.lock().end_bound_sessions(&ErrorCode::Stopping);
         self.replica.stop_raft().await;
     }
 
@@ -315,6 +316,7 @@ impl Node {
             }
         };
         let _ = runtime::timeout(DISCONNECT_TIMEOUT, disconnect).await;
+        self.registry.lock().end_bound_sessions(&ErrorCode::Stopping);
         self.replica.stop_raft().await;
     }
 }

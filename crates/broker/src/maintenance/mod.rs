@@ -7,5 +7,6 @@ mod ignored_flags;
 pub(crate) mod reply_inboxes;
 pub(crate) mod schedules;
 pub(crate) mod scrub;
+mod stale_connections;
 pub(crate) mod stale_consumers;
 pub(crate) mod ticker;

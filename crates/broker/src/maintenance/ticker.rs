@@ -15,6 +15,7 @@ use crate::cluster::features::FeatureLevelDriver;
 use crate::maintenance::checkpoints::{CheckpointSchedule, LogTruncation, excess_unflushed_bytes};
 use crate::maintenance::divergence::compare_effect_hashes;
 use crate::maintenance::ignored_flags::IgnoredFlags;
+use crate::maintenance::stale_connections::StaleConnectionReaper;
 use crate::maintenance::stale_consumers::StaleConsumerReaper;
 use crate::pool::FairPool;
 use crate::raft::LogId;
@@ -31,6 +32,7 @@ const UTC_CORRECTION_MIN_MS: u64 = 500;
 pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<SessionRegistry>, backups: FairPool) {
     let interval = (replica.settings.heartbeat / 2).max(Duration::from_millis(5));
     let mut stale_consumers = StaleConsumerReaper::new();
+    let mut stale_connections = StaleConnectionReaper::default();
     let mut members = MembershipWatcher::default();
     let mut announcer = AddressAnnouncer::new();
     let mut feature_level = FeatureLevelDriver::default();
@@ -44,6 +46,7 @@ pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<Session
         confirm_connections(&replica, &registry, &mut last_confirmation);
         report_sizes(&replica, &registry, &backups);
         stale_consumers.tick(&replica, &registry);
+        stale_connections.tick(&replica, &registry);
         members.tick(&replica, &registry);
         announcer.tick(&replica, &registry);
         feature_level.tick(&replica, &registry);

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::Metrics;
 use super::limits::Limit;
 use restante_proto::client::SendFailure;
+use restante_proto::routing::RoutingError;
 use restante_proto::{ErrorCode, ExceededQuota, Origin, SendAck, SendOutcome, SendRejection};
 use restante_state::{Effect, Response, StateMachine};
 
@@ -40,7 +41,9 @@ impl Counters {
     pub fn effect(&self, metrics: &Metrics, effect: &Effect) {
         if let Effect::Sent {
             principal,
-            result: Ok(SendAck { outcome: SendOutcome::Rejected(SendRejection::ShareExceeded(exceeded)), .. }),
+            result:
+                Ok(SendAck { outcome: SendOutcome::Rejected(SendRejection::ShareExceeded(exceeded)), .. })
+                | Err(SendFailure::Blocked(SendRejection::ShareExceeded(exceeded))),
             ..
         } = effect
         {
@@ -74,7 +77,7 @@ impl Counters {
             ) => {
                 add(&self.accepted, count.into());
             }
-            Ok(SendOutcome::Rejected(reason)) => {
+            Ok(SendOutcome::Rejected(reason)) | Err(SendFailure::Blocked(reason)) => {
                 add(&self.rejected, count.into());
                 match reason {
                     SendRejection::InboxFull | SendRejection::NoCapacityForReceipt => metrics.hit(Limit::Inbox),
@@ -87,7 +90,10 @@ impl Counters {
                     SendRejection::TooManyLastValues { .. } => metrics.hit(Limit::Topics),
                     SendRejection::StorageQuota { .. } => metrics.hit(Limit::NamespaceStorage),
                     SendRejection::ShareExceeded(_) => metrics.hit(Limit::Share),
+                    SendRejection::LengthLimit => metrics.hit(Limit::QueueLength),
                     SendRejection::NoSuchClient
+                    | SendRejection::NoSuchExchange
+                    | SendRejection::InternalExchange
                     | SendRejection::PermissionDenied
                     | SendRejection::PayloadTooLarge(_)
                     | SendRejection::NoSuchQueue
@@ -149,6 +155,7 @@ fn limit_of(reason: &ErrorCode) -> Option<Limit> {
         ErrorCode::QuotaExceeded(ExceededQuota::StorageBytes(_)) => Limit::NamespaceStorage,
         ErrorCode::ShareExceeded(_) => Limit::Share,
         ErrorCode::TooMany { .. } => Limit::AccessObjects,
+        ErrorCode::Routing(error) if matches!(**error, RoutingError::TooMany { .. }) => Limit::RoutingObjects,
         ErrorCode::DiskFull => Limit::Disk,
         ErrorCode::TopicFull { .. } => Limit::Fanout,
         _ => return None,

@@ -89,11 +89,15 @@ pub enum Limit {
     AccessObjects,
     /// The cluster's storage quota, or a namespace's or user's share of a limit. A hit rejects a send or a new object.
     Share,
+    /// Exchanges, bindings or AMQP connections in the cluster. A hit rejects a new one.
+    RoutingObjects,
+    /// The length limit of a declared queue that rejects publishes. A hit rejects a send.
+    QueueLength,
 }
 
 impl Limit {
     /// Every limit, in declaration order.
-    pub const ALL: [Self; 35] = [
+    pub const ALL: [Self; 37] = [
         Self::Connections,
         Self::Unauthenticated,
         Self::Pending,
@@ -129,6 +133,8 @@ impl Limit {
         Self::NamespaceRate,
         Self::AccessObjects,
         Self::Share,
+        Self::RoutingObjects,
+        Self::QueueLength,
     ];
 
     /// What to do about a limit of one server that turns clients away. `None` for the other limits.
@@ -188,6 +194,8 @@ impl Limit {
             Self::NamespaceRate => "namespace_rate",
             Self::AccessObjects => "access_objects",
             Self::Share => "share",
+            Self::RoutingObjects => "routing_objects",
+            Self::QueueLength => "queue_length",
         }
     }
 }

@@ -4,6 +4,7 @@
 //! plain additions by the apply task; everything else is updated per batch, frame or connection. Callers pass in the
 //! time: nothing here reads a clock or a random number generator.
 
+pub mod amqp;
 pub mod counters;
 pub mod event_log;
 pub mod history;
@@ -22,6 +23,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
+use self::amqp::AmqpMetrics;
 use self::event_log::EventLog;
 use self::history::HistoryStore;
 use self::limits::{Limit, Limits};
@@ -64,6 +66,8 @@ pub struct Metrics {
     pub logins: Logins,
     /// The connections and packets of MQTT clients.
     pub mqtt: MqttMetrics,
+    /// The connections and messages of AMQP clients.
+    pub amqp: AmqpMetrics,
     /// Bytes sent and received.
     pub traffic: Arc<Traffic>,
     /// Recent notable events.
@@ -94,6 +98,7 @@ impl Default for Metrics {
             limits: Limits::default(),
             logins: Logins::default(),
             mqtt: MqttMetrics::default(),
+            amqp: AmqpMetrics::default(),
             traffic: Arc::default(),
             events: EventLog::default(),
             sampler: Sampler::default(),

@@ -46,6 +46,7 @@ pub(crate) async fn render_page(
     put_membership(&mut page, status, member.is_some_and(|(replica, registry)| serving(replica, registry).is_ok()));
     put_network(&mut page, metrics, status, usage);
     put_mqtt(&mut page, &metrics.mqtt);
+    metrics.amqp.put(&mut page);
     page.text()
 }
 

@@ -14,6 +14,7 @@ use restante_proto::{Id, Name};
 use restante_state::{Scan, ScheduleStop, StateMachine, Summary};
 
 use crate::metrics::page::{Labels, MetricsPage, each, each_by};
+use crate::monitoring::exchanges::put_exchanges;
 use crate::monitoring::scan::{ScanError, Scanner, Smallest};
 use crate::monitoring::schedules::is_reported;
 use crate::monitoring::tasks::TaskSeries;
@@ -121,12 +122,13 @@ pub(crate) async fn put_resources(
     let (mut queues, mut topics, mut cursors) = (Selection::new(), Selection::new(), Selection::new());
     let (mut dead_letters, mut stalled_ms, mut lag) = (0_u64, 0, 0);
     let (mut suspects, mut result_bytes, mut limited) = (0_u64, 0_u64, LIMITS.map(|_| 0));
-    let (mut declined_by_all, mut dead_letter_percent) = (0_u64, 0);
+    let (mut declined_by_all, mut dead_letter_percent, mut waiting_dead_letters) = (0_u64, 0, 0_u64);
     let (mut schedules, mut blocked, mut stopped, mut tasks) = (0, 0_u64, 0_u64, 0_usize);
     for (scope, (_, grants)) in scopes.iter().enumerate() {
         let add_queue = |queue: Summary<'_>| {
             queues.add(scope, &queue, None, Importance::new(queue.depth, queue.rates.acked_per_minute, queue.received));
             dead_letters = dead_letters.saturating_add(if queue.is_dead_letter_queue { queue.depth } else { 0 });
+            waiting_dead_letters = waiting_dead_letters.saturating_add(queue.waiting_dead_letters);
             tasks = tasks.saturating_add(queue.tasks as usize);
             stalled_ms = stalled_ms.max(queue.stalled_ms);
             suspects = suspects.saturating_add(queue.suspects);
@@ -157,10 +159,13 @@ pub(crate) async fn put_resources(
         scanner.run(count_stops).await?;
         schedules += replica.store.state_machine.lock().schedule_count(grants.namespace());
     }
+    let omitted_exchanges = put_exchanges(page, scanner, &scopes).await?;
     let totals = [("queue", queues.total), ("topic", topics.total), ("cursor", cursors.total)];
     let omitted = totals.map(|(kind, total)| (kind, total.saturating_sub(METRIC_LABELS_MAX)));
     page.gauge("topics", "Topics.", None, topics.total as u64);
     page.gauge("dead_letter_messages", "Messages in all dead-letter queues.", None, dead_letters);
+    let help = "Dead letters of all declared queues that are yet to be routed.";
+    page.gauge("waiting_dead_letters", help, None, waiting_dead_letters);
     let help = "Longest time for which a consumer of any queue has held leases without acking or nacking one.";
     page.float_gauges("max_stalled", help, Some(Unit::Seconds), [(Vec::new(), seconds(stalled_ms))]);
     page.gauge("max_cursor_lag_messages", "Largest lag of any cursor.", None, lag);
@@ -178,9 +183,10 @@ pub(crate) async fn put_resources(
 
     let queues = queues.chosen(&scopes, "queue");
     let omitted_tasks = tasks.saturating_sub(describe_tasks(scanner, &queues, &scopes).await.put(page));
-    let omitted = omitted.into_iter().chain([("task", omitted_tasks)]);
+    let omitted = omitted.into_iter().chain([("task", omitted_tasks), ("exchange", omitted_exchanges)]);
     let omitted = Vec::from_iter(omitted.map(|(kind, count)| (vec![("kind", kind.to_owned())], count as u64)));
-    page.gauges("series_omitted", "Queues, topics, cursors and tasks that have no series of their own.", None, omitted);
+    let help = "Queues, topics, cursors, tasks and exchanges that have no series of their own.";
+    page.gauges("series_omitted", help, None, omitted);
     let help = "Delayed jobs of a queue that wait for other jobs.";
     page.gauges("queue_waiting_jobs", help, None, each(&queues, |queue| queue.waiting));
     put_queues(page, &describe_queues(scanner, queues, &scopes, pollers).await);

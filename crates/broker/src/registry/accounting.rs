@@ -11,11 +11,12 @@ impl SessionRegistry {
         let registry = self.lock();
         let is_idle = registry.sessions.is_empty() && self.requests() == 0;
         let counts = [
-            ("routes", registry.producers.len()),
+            ("routes", registry.producers.len() + registry.connections.len()),
             ("waiters", registry.routes.len()),
             ("consumers", registry.consumers.len() + registry.streams.len()),
             ("watched", registry.watchers.watched()),
             ("stale_consumers", if is_idle { registry.stale_consumers(state) } else { 0 }),
+            ("stale_connections", if is_idle { state.connections_at(&registry.server_name, None, 1).len() } else { 0 }),
         ];
         Resources {
             clients: registry.sessions.len() + self.requests(),

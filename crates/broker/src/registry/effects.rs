@@ -3,6 +3,7 @@
 use restante_proto::ErrorCode;
 use restante_proto::client::{OutcomeRun, PresenceChange, Reply};
 use restante_proto::operation::Outcome;
+use restante_proto::routing::RoutingOutcome;
 use restante_state::{Effect, Response, StateMachine, Sweep};
 
 use crate::registry::author::RequestKey;
@@ -103,6 +104,7 @@ impl RegistryState {
                     self.on_consumer_detached(*link);
                 }
             }
+            Effect::ConnectionEnded { connection } => self.on_connection_ended(*connection),
             Effect::Changed { id } => self.watchers.wake(*id),
             // Callers learn of it through the access revision, once the whole entry is applied.
             Effect::AccessChanged => {}
@@ -142,8 +144,10 @@ impl RegistryState {
             Response::Detached => Reply::Detached { request_id },
             Response::Acked { .. } => Reply::Done { request_id },
             Response::Operated(outcome) => {
-                if let Outcome::ProducerOpened { producer, .. } = outcome {
-                    self.route_producer((principal, *producer), id);
+                match *outcome {
+                    Outcome::ProducerOpened { producer, .. } => self.route_producer((principal, producer), id),
+                    Outcome::Routing(RoutingOutcome::Opened(connection)) => self.on_connection_opened(id, connection),
+                    _ => {}
                 }
                 Reply::Operated { request_id, outcome: *outcome }
             }

@@ -14,6 +14,7 @@ pub(crate) mod accounting;
 pub(crate) mod author;
 pub(crate) mod backpressure;
 pub(crate) mod batcher;
+mod bound;
 pub(crate) mod commands;
 pub(crate) mod consumers;
 pub(crate) mod effects;
@@ -38,7 +39,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use parking_lot::{Mutex, MutexGuard};
 use restante_proto::client::Reply;
 use restante_proto::consumer::Link;
+use restante_proto::routing::ConnectionId;
 use restante_proto::{ClusterId, ErrorCode, Id, Name, Origin, ServerAddress};
+use restante_runtime::Instant;
 use rustc_hash::FxHashMap;
 use tokio::sync::Notify;
 
@@ -106,6 +109,10 @@ pub(crate) struct RegistryState {
     sessions: FxHashMap<SessionId, Box<Outbox>>,
     /// The session that receives each producer's delivery receipts.
     producers: FxHashMap<ProducerKey, SessionId>,
+    /// The session that holds each replicated connection.
+    connections: FxHashMap<ConnectionId, SessionId>,
+    /// Since when those sessions have waited for this server to find a leader.
+    outage_since: Option<Instant>,
     /// The unapplied commands that have results, in batch order.
     routes: VecDeque<Route>,
     /// Consumers attached through this server's sessions, by the id of the inbox or of the queue consumer.
@@ -149,6 +156,8 @@ impl SessionRegistry {
             next_session: 1,
             sessions: FxHashMap::default(),
             producers: FxHashMap::default(),
+            connections: FxHashMap::default(),
+            outage_since: None,
             routes: VecDeque::new(),
             consumers: FxHashMap::default(),
             may_be_paused: true,
@@ -218,10 +227,14 @@ impl SessionRegistry {
         Ok((id, wake))
     }
 
-    /// Closes a session and reports its consumers as lost, since it is unknown what they received.
+    /// Closes a session and reports its consumers as lost, since it is unknown what they received. If it holds a
+    /// replicated connection, they end with that instead.
     pub fn close_session(&self, id: SessionId) {
         let mut registry = self.lock();
         let Some(session) = registry.sessions.remove(&id) else { return };
+        if let Some(connection) = session.connection.filter(|connection| registry.holds(*connection)) {
+            registry.close_connection(session.author.namespace(), connection);
+        }
         for producer in session.producers.keys().map(|producer| (session.author.principal(), *producer)) {
             if registry.producers.get(&producer) == Some(&id) {
                 registry.producers.remove(&producer);
@@ -231,7 +244,9 @@ impl SessionRegistry {
             if let Some(consumer) = registry.consumers.get(&key).filter(|consumer| consumer.session == id) {
                 let link = consumer.link;
                 registry.consumers.remove(&key);
-                registry.report_lost([link], session.closed_by_client);
+                if session.connection.is_none() {
+                    registry.report_lost([link], session.closed_by_client);
+                }
             }
         }
         if session.closed_by_client
@@ -267,16 +282,17 @@ impl SessionRegistry {
         let registry = &mut *self.lock();
         let works = is_current && registry.unavailable.is_none();
         registry.failures.observe(restante_runtime::now(), registry.batcher.time, works, registry.next_session);
+        registry.limit_outage(restante_runtime::now());
     }
 
-    /// With `Some`, redirects all sessions and stops serving. With `None`, resumes serving.
+    /// With `Some`, redirects sessions and stops serving. With `None`, resumes serving.
     pub fn set_unavailable(&self, reason: Option<ErrorCode>) {
         let mut registry = self.lock();
         if let Some(reason) = &reason {
             if *reason == ErrorCode::NoLeader {
                 registry.batcher.abandon_requests();
             }
-            registry.redirect_sessions(reason);
+            registry.stop_serving(reason);
             registry.wake();
             self.stopped_serving.notify_waiters();
         }

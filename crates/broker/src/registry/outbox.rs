@@ -8,6 +8,7 @@ use restante_proto::access::AccessAnswer;
 use restante_proto::client::{DeliveryRun, OutcomeRun, Reply};
 use restante_proto::job::JobInfo;
 use restante_proto::query::Answer;
+use restante_proto::routing::{ConnectionId, RoutingAnswer};
 use restante_proto::small_map::SmallMap;
 use restante_proto::topic::excess_bytes;
 use restante_proto::{Id, ProducerId, Sequence, limits};
@@ -87,6 +88,12 @@ impl SessionEvent {
                     Answer::Access(AccessAnswer::Namespaces(page)) => rows(&page.items),
                     Answer::Access(AccessAnswer::Identity(identity)) => rows(&identity.permissions),
                     Answer::JobQueues(page) => rows(&page.items),
+                    Answer::Routing(answer) => match &**answer {
+                        RoutingAnswer::Exchanges(page, _) => rows(page),
+                        RoutingAnswer::Bindings(page, _) => rows(page),
+                        RoutingAnswer::Connections(page, _) => rows(page),
+                        _ => 0,
+                    },
                     other => job_answer_bytes(other).unwrap_or(0),
                 };
                 size_of::<Answer>() + listed + messages.iter().map(run_bytes).sum::<usize>()
@@ -138,6 +145,8 @@ pub(crate) struct Outbox {
     pub author: Author,
     /// The session's connection.
     pub holder: Holder,
+    /// The replicated connection that the session has opened.
+    pub connection: Option<ConnectionId>,
     /// The session's commands that are not yet applied.
     pub pending: SessionPending,
     /// Number of fetches in progress for the session's consumers.

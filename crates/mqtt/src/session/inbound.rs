@@ -1,20 +1,16 @@
 //! The messages that a client publishes, from their PUBLISH to their PUBACK or PUBREC.
 //!
-//! They are the sends of the connection's producer. A send that fails without an outcome, such as on a full disk, is sent
-//! again with all later ones, which the producer's sequence deduplicates.
-//!
 //! A publish at QoS 0 is first offered to the broker's relay, and takes a sequence only if that declines. To keep the order, a
 //! connection uses one path at a time: an offer waits for the outcomes of earlier sends, and later sends wait for its result.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use mqtt_proto::v5::{self, DisconnectReasonCode as Code};
 use mqtt_proto::{Pid, Protocol, QosPid, TopicName};
-use restante_broker::{OutgoingMessage, leading_run};
-use restante_proto::client::OutcomeRun;
+use restante_broker::{OutgoingMessage, Published, Publisher};
 use restante_proto::sharing::Recipients;
-use restante_proto::{ProducerId, SendOutcome, SendRejection, Sequence, frame};
+use restante_proto::{ProducerId, SendOutcome, SendRejection};
 use rustc_hash::FxHashMap;
 
 use crate::codec::Encoder;
@@ -25,12 +21,6 @@ use crate::message::Message;
 pub(crate) const TOPIC_ALIAS_MAX: u16 = 64;
 /// Maximum number of sends that await their publish ack, unless the cluster's quota is lower.
 const IN_FLIGHT_MAX: usize = 1024;
-/// The number of messages in flight below which failures do not reduce it.
-const WINDOW_MIN: usize = 16;
-/// Memory that a waiting message takes besides its content, in bytes.
-const MESSAGE_OVERHEAD_BYTES: usize = 256;
-/// The usual size of a send command without its content, in bytes.
-const COMMAND_BYTES: usize = 64;
 /// A larger content is logged, because only deliveries from an inbox reserve memory for each subscriber's copy.
 const RELAYED_BYTES_MAX: usize = 64 << 10;
 /// Maximum memory of the messages in one offer to the relay, in bytes.
@@ -39,32 +29,15 @@ const OFFER_BYTES_MAX: usize = 4 * RELAYED_BYTES_MAX;
 /// The publishes of one connection.
 #[derive(Debug)]
 pub(super) struct Inbound {
-    producer: ProducerId,
-    /// The last sequence that has an outcome.
-    confirmed: u64,
-    /// The messages after `confirmed`, and the packet id of each.
-    messages: VecDeque<OutgoingMessage>,
-    ids: VecDeque<QosPid>,
-    /// How many of `messages` were submitted.
-    submitted: usize,
-    /// How many of the last `messages` may still be relayed.
+    /// The messages without an outcome, each with its packet id.
+    pub publisher: Publisher<QosPid>,
+    /// How many of the last messages may still be relayed.
     relayable: usize,
-    /// How many of the first `messages` are offered to the relay.
+    /// How many of the first messages are offered to the relay.
     offered: usize,
-    bytes: usize,
-    in_flight_max: usize,
-    /// A further limit, and `confirmed` when it was set. It halves with each pause, because the sends after a failed one are
-    /// logged in vain, and grows by one with each outcome.
-    window: (usize, u64),
-    /// Whether a send has failed, so that nothing is submitted until [`Self::resume`].
-    is_paused: bool,
-    /// The highest sequence that has failed.
-    last_failed: u64,
     /// The QoS 2 packet ids that are not released, and whether each one's message is stored.
     received: FxHashMap<u16, bool>,
     aliases: BTreeMap<u16, TopicName>,
-    /// The reason for the latest denial.
-    denial: Option<String>,
     /// Whether a forbidden publish leaves the connection open. MQTT 3 then acks it like any other.
     pub silences_denials: bool,
     /// The reasons for the publishes that were rejected without ending the connection.
@@ -75,38 +48,14 @@ impl Inbound {
     /// `received` are the QoS 2 packet ids of the resumed session.
     pub fn new(producer: ProducerId, received: &[u16]) -> Self {
         Self {
-            producer,
-            confirmed: 0,
-            messages: VecDeque::new(),
-            ids: VecDeque::new(),
-            submitted: 0,
+            publisher: Publisher::new(producer, IN_FLIGHT_MAX),
             relayable: 0,
             offered: 0,
-            bytes: 0,
-            in_flight_max: IN_FLIGHT_MAX,
-            window: (usize::MAX, 0),
-            is_paused: false,
-            last_failed: 0,
             received: received.iter().map(|id| (*id, true)).collect(),
             aliases: BTreeMap::new(),
-            denial: None,
             silences_denials: false,
             rejections: Vec::new(),
         }
-    }
-
-    /// Memory that the messages without an outcome take, in bytes.
-    pub fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// Whether a send that has failed still has no outcome.
-    pub fn is_deferred(&self) -> bool {
-        self.last_failed > self.confirmed
-    }
-
-    pub fn has_unsubmitted(&self) -> bool {
-        self.submitted < self.messages.len()
     }
 
     pub fn on_publish(&mut self, publish: v5::Publish, output: &mut Encoder) -> Result<(), Failure> {
@@ -137,9 +86,7 @@ impl Inbound {
             && message.content.len() <= RELAYED_BYTES_MAX;
         // The messages that wait before a stored one share its log entry, so that they do not delay it.
         self.relayable = if is_relayable { self.relayable + 1 } else { 0 };
-        self.bytes += message.content.len() + MESSAGE_OVERHEAD_BYTES;
-        self.messages.push_back(message);
-        self.ids.push_back(qos_pid);
+        self.publisher.push(message, qos_pid);
         Ok(())
     }
 
@@ -167,20 +114,14 @@ impl Inbound {
         }
     }
 
-    /// The number of messages that may be in flight.
-    fn window(&self) -> usize {
-        let (size, since) = self.window;
-        size.saturating_add(self.confirmed.saturating_sub(since) as usize).min(self.in_flight_max)
-    }
-
     /// Takes copies of the messages that may be relayed now, if there are any.
     pub fn take_offer(&mut self) -> Option<Vec<OutgoingMessage>> {
-        if self.is_offering() || self.relayable == 0 || self.relayable < self.messages.len() {
+        if self.is_offering() || self.relayable == 0 || self.relayable < self.publisher.len() {
             return None;
         }
         let mut bytes = 0;
-        let fitting = self.messages.iter().take_while(|message| {
-            bytes += message.content.len() + MESSAGE_OVERHEAD_BYTES;
+        let fitting = self.publisher.messages().take_while(|message| {
+            bytes += message.memory_bytes();
             bytes <= OFFER_BYTES_MAX
         });
         let offer = Vec::from_iter(fitting.cloned());
@@ -198,9 +139,8 @@ impl Inbound {
         let offered = std::mem::take(&mut self.offered);
         // The messages may have been abandoned meanwhile.
         let count = relayed.min(offered);
-        self.bytes -= self.messages.drain(..count).map(|it| it.content.len() + MESSAGE_OVERHEAD_BYTES).sum::<usize>();
-        self.ids.drain(..count);
-        self.relayable = if count < offered { 0 } else { self.relayable.min(self.messages.len()) };
+        self.publisher.remove_first(count);
+        self.relayable = if count < offered { 0 } else { self.relayable.min(self.publisher.len()) };
     }
 
     /// Sends the waiting messages through the log, which orders them with the session's other commands.
@@ -210,41 +150,14 @@ impl Inbound {
 
     /// Appends the commands for the messages that may be submitted now.
     pub fn submit(&mut self, commands: &mut Vec<Bytes>) {
-        let logged = if self.is_offering() { 0 } else { self.messages.len() - self.relayable };
-        let (end, mut encoded) = (logged.min(self.window()), BytesMut::new());
-        if !self.is_paused && self.submitted < end {
-            encoded.reserve(self.messages.range(self.submitted..end).map(|it| it.content.len() + COMMAND_BYTES).sum());
-        }
-        while !self.is_paused && self.submitted < end {
-            let numbers =
-                (self.producer, Sequence(self.confirmed + 1 + self.submitted as u64), Sequence(self.confirmed));
-            let Some((run, command)) = leading_run(&self.messages.make_contiguous()[self.submitted..end], numbers)
-            else {
-                return;
-            };
-            frame::put_postcard(&mut encoded, &command);
-            run.iter().for_each(|message| encoded.extend_from_slice(&message.content));
-            commands.push(encoded.split().freeze());
-            self.submitted += run.len();
-        }
+        let logged = if self.is_offering() { 0 } else { self.publisher.len() - self.relayable };
+        self.publisher.submit_first(logged, commands);
     }
 
-    /// Handles the outcomes of the sends from `first` on.
-    pub fn on_outcomes(
-        &mut self,
-        first: Sequence,
-        outcomes: &[OutcomeRun],
-        output: &mut Encoder,
-    ) -> Result<(), Failure> {
-        for (sequence, ack) in (first.0..).zip(outcomes.iter().flat_map(|run| run.iter())) {
-            // A send that was submitted twice is answered twice.
-            if sequence == self.confirmed + 1
-                && let Some((message, id)) = self.messages.pop_front().zip(self.ids.pop_front())
-            {
-                self.bytes -= message.content.len() + MESSAGE_OVERHEAD_BYTES;
-                (self.confirmed, self.submitted) = (sequence, self.submitted.saturating_sub(1));
-                self.answer(id, ack.outcome, output)?;
-            }
+    /// Answers the publishes whose outcomes have arrived.
+    pub fn answer_outcomes(&mut self, output: &mut Encoder) -> Result<(), Failure> {
+        while let Some(Published { token, outcome, .. }) = self.publisher.next_outcome() {
+            self.answer(token, outcome, output)?;
         }
         Ok(())
     }
@@ -267,8 +180,8 @@ impl Inbound {
             self.ack(id, output);
             return Ok(());
         };
-        let reason = match (rejection, &self.denial) {
-            (SendRejection::PermissionDenied, Some(denial)) => denial.clone(),
+        let reason = match (rejection, self.publisher.denial()) {
+            (SendRejection::PermissionDenied, Some(denial)) => reason_string(denial),
             _ => reason_string(rejection),
         };
         let (ack, rec, code) = match rejection {
@@ -305,34 +218,15 @@ impl Inbound {
         Ok(())
     }
 
-    /// Records why the next sends are denied.
-    pub fn on_denied(&mut self, reason: impl std::fmt::Display) {
-        self.denial = Some(reason_string(reason));
-    }
-
-    /// Handles a send that has failed without an outcome. Returns whether that starts a pause.
-    pub fn on_failed(&mut self, sequence: Sequence, in_flight_max: Option<u32>) -> bool {
-        self.in_flight_max = in_flight_max.map_or(self.in_flight_max, |limit| limit.max(1) as usize);
-        self.last_failed = self.last_failed.max(sequence.0);
-        sequence.0 > self.confirmed && !std::mem::replace(&mut self.is_paused, true)
-    }
-
-    /// Ends a pause, so that every message without an outcome is submitted again.
-    pub fn resume(&mut self) {
-        self.window = (self.window().div_ceil(2).max(WINDOW_MIN), self.confirmed);
-        (self.is_paused, self.submitted) = (false, 0);
-    }
-
     /// Gives up the messages without an outcome. The client has no ack for them.
     pub fn abandon(&mut self) {
-        (self.messages, self.ids, self.submitted, self.bytes) = (VecDeque::new(), VecDeque::new(), 0, 0);
+        self.publisher.abandon();
         (self.relayable, self.offered) = (0, 0);
     }
 
     /// Frees the memory of a past burst.
     pub fn shrink(&mut self) {
-        self.messages.shrink_to_fit();
-        self.ids.shrink_to_fit();
+        self.publisher.shrink();
         self.received.shrink_to_fit();
     }
 }

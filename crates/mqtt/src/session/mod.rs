@@ -40,8 +40,6 @@ use self::subscriptions::Subscriptions;
 use crate::codec::{self, Encoder};
 use crate::failure::Failure;
 
-/// Delay before sends that have failed without an outcome are submitted again.
-const RESEND_DELAY: Duration = Duration::from_millis(100);
 /// No more input is read while this many commands await their replies.
 const REQUESTS_MAX: usize = 256;
 /// The type of a SUBSCRIBE, in the upper half of its first byte.
@@ -114,7 +112,6 @@ pub struct Session {
     answers: FxHashMap<RequestId, Answer>,
     /// The PUBRELs to record.
     released: Vec<u16>,
-    resend_at: Option<Instant>,
     /// Whether the next packet changes subscriptions, and so waits for the publishes that are offered to the relay.
     awaits_offer: bool,
     ending: Option<Ending>,
@@ -157,7 +154,6 @@ impl Session {
             requests: FxHashMap::default(),
             answers: FxHashMap::default(),
             released: Vec::new(),
-            resend_at: None,
             awaits_offer: false,
             ending: None,
         };
@@ -205,7 +201,7 @@ impl Session {
     pub fn wants_input(&self, budget_bytes: usize) -> bool {
         self.ending.is_none()
             && !self.awaits_offer
-            && self.inbound.bytes() <= budget_bytes
+            && self.inbound.publisher.bytes() <= budget_bytes
             && self.requests.len() < REQUESTS_MAX
             && self.output.bytes.len() < 2 * OUTPUT_BYTES_MAX + self.packet_bytes_max
     }
@@ -224,17 +220,17 @@ impl Session {
 
     /// Whether a publish from the client has no outcome yet.
     pub fn has_unanswered_publishes(&self) -> bool {
-        self.inbound.bytes() > 0
+        !self.inbound.publisher.is_empty()
     }
 
     /// Whether a publish has no outcome because the broker has put it off, for example under a quota.
     pub fn has_deferred_publishes(&self) -> bool {
-        self.inbound.is_deferred()
+        self.inbound.publisher.is_deferred()
     }
 
     /// Whether a publish from the client is in no command yet.
     pub fn has_unsubmitted_publishes(&self) -> bool {
-        self.inbound.has_unsubmitted()
+        self.inbound.publisher.has_unsubmitted()
     }
 
     /// Removes and handles the complete packets in `input`, while the session [wants them](Self::wants_input).
@@ -319,28 +315,11 @@ impl Session {
     }
 
     fn handle(&mut self, SessionEvent { reply, contents }: SessionEvent, now: Instant) -> Result<(), Failure> {
+        let Some(reply) = self.inbound.publisher.on_reply(reply, now) else {
+            return self.inbound.answer_outcomes(&mut self.output);
+        };
         match reply {
-            Reply::PublishAcks { first, outcomes, .. } => {
-                self.inbound.on_outcomes(first, &outcomes, &mut self.output)?
-            }
-            Reply::SendDenied { user, permission, .. } => {
-                self.inbound.on_denied(ErrorCode::PermissionDenied { user, permission });
-            }
-            Reply::SendFailed { reason: SendFailure::ProducerClosed, .. } => {
-                return Err(session_lost());
-            }
-            Reply::SendFailed { sequence, reason, .. } => {
-                let limit = if let SendFailure::TooManyInFlight { max_in_flight } = reason {
-                    Some(max_in_flight)
-                } else {
-                    None
-                };
-                if self.inbound.on_failed(sequence, limit) {
-                    // The next log entry has a new budget.
-                    let is_busy = reason == SendFailure::Unavailable(ErrorCode::Busy);
-                    self.resend_at = Some(now + if is_busy { RESEND_DELAY / 32 } else { RESEND_DELAY });
-                }
-            }
+            Reply::SendFailed { reason: SendFailure::ProducerClosed, .. } => return Err(session_lost()),
             Reply::Deliver { deliveries, .. } => {
                 deliveries
                     .iter()
@@ -360,7 +339,7 @@ impl Session {
             }
             Reply::ConsumerDetached(link) if !link.is_queue() => return Err(session_lost()),
             Reply::ConsumerDetached(link) => {
-                if self.outbound.consumers.get(&link.consumer).is_some_and(|shared| shared.is_subscribed()) {
+                if self.outbound.consumers.get(&link.consumer).is_some_and(|shared| shared.is_subscribed) {
                     let reason = "the queue of a subscription was deleted; reconnect";
                     return Err(Failure::new(Code::AdministrativeAction, reason));
                 }
@@ -387,17 +366,15 @@ impl Session {
     /// When [`Self::advance`] and [`Self::send_statistics`] must be called at the latest.
     pub fn deadline(&self) -> Option<Instant> {
         let replay = self.replays.deadline().filter(|_| self.answers.is_empty());
-        let renewals = self.outbound.consumers.values().filter_map(|shared| shared.renew_at).chain(replay);
+        let renewals = self.outbound.consumers.values().filter_map(|shared| shared.leases.deadline()).chain(replay);
         let while_open = renewals.chain(self.statistics.as_ref().map(|it| it.due)).filter(|_| self.ending.is_none());
-        while_open.chain(self.resend_at).min()
+        while_open.chain(self.inbound.publisher.deadline()).min()
     }
 
     /// Encodes the messages that the client can take now. Call it after packets and events, and after writing output.
     /// Returns whether it has more to do, and must be called again without such a cause.
     pub fn advance(&mut self, now: Instant) -> bool {
-        if self.resend_at.take_if(|at| *at <= now).is_some() {
-            self.inbound.resume();
-        }
+        self.inbound.publisher.advance(now);
         if self.ending.is_some() {
             return false;
         }
@@ -413,7 +390,7 @@ impl Session {
             }
         }
         let withheld = if self.wants_deliveries() { 0 } else { SHARED_PREFETCH_MAX as u64 };
-        self.outbound.consumers.iter_mut().for_each(|(_, shared)| shared.renew(self.max_lease, withheld, now));
+        self.outbound.consumers.iter_mut().for_each(|(_, it)| it.leases.renew(self.max_lease, withheld, now));
         has_more
     }
 

@@ -188,7 +188,9 @@ impl Outbound {
             let place = match lease {
                 Some((consumer, first, lease_ms)) => {
                     let tag = Tag(first.0 + index);
-                    self.consumers.get_mut(&consumer).into_iter().for_each(|it| it.on_leased(tag, lease_ms, now));
+                    if let Some(shared) = self.consumers.get_mut(&consumer) {
+                        shared.leases.on_leased(tag, lease_ms, now);
+                    }
                     Place::Lease(consumer, tag)
                 }
                 None => {
@@ -208,15 +210,14 @@ impl Outbound {
 
     /// Gives the messages of `consumer` that are neither sent nor claimed back to their queue, if the client has unsubscribed.
     pub fn return_unsent(&mut self, consumer: ConsumerId) {
-        let Some(shared) = self.consumers.get_mut(&consumer).filter(|it| !it.is_subscribed()) else { return };
+        let Some(shared) = self.consumers.get_mut(&consumer).filter(|it| !it.is_subscribed) else { return };
         let own_tag = |place: Place| match place {
             Place::Lease(id, tag) if id == consumer => Some(tag),
             _ => None,
         };
         let unclaimed = self.to_claim.iter().map(|(id, tag)| Place::Lease(*id, *tag));
         for tag in self.waiting.iter().map(|it| it.place).chain(unclaimed).filter_map(own_tag) {
-            shared.close(tag);
-            shared.settlements.insert(tag, Settlement::Return);
+            shared.leases.settle(tag, Settlement::Return);
         }
         self.to_claim.retain(|(id, _)| *id != consumer);
         self.drop_waiting(|place| own_tag(place).is_some());
@@ -229,7 +230,7 @@ impl Outbound {
 
     /// Drops the messages whose leases have ended, unless they were sent.
     pub fn on_leases_ended(&mut self, consumer: ConsumerId, tags: Tags) {
-        self.consumers.get_mut(&consumer).into_iter().for_each(|shared| shared.on_expired(tags));
+        self.consumers.get_mut(&consumer).into_iter().for_each(|shared| shared.leases.on_expired(tags));
         self.drop_waiting(
             |place| matches!(place, Place::Lease(id, tag) if id == consumer && (tags.first..=tags.last).contains(&tag)),
         );
@@ -419,7 +420,7 @@ impl Outbound {
         match place {
             Place::Inbox(offset) => self.last_sent = offset,
             Place::Lease(consumer, tag) => {
-                self.consumers.get_mut(&consumer).into_iter().for_each(|it| it.started = tag)
+                self.consumers.get_mut(&consumer).into_iter().for_each(|it| it.leases.started = tag)
             }
         }
         match (qos_pid, place) {
@@ -438,8 +439,7 @@ impl Outbound {
             Place::Inbox(offset) => self.finish_copy(offset, None),
             Place::Lease(consumer, tag) => {
                 if let Some(shared) = self.consumers.get_mut(&consumer) {
-                    shared.close(tag);
-                    shared.settlements.insert(tag, nack.map_or(Settlement::Ack, Settlement::Nack));
+                    shared.leases.settle(tag, nack.map_or(Settlement::Ack, Settlement::Nack));
                 }
             }
         }
@@ -525,7 +525,7 @@ impl Outbound {
         while self.in_flight.len() + self.waiting.len() + self.claiming < self.window.min(CLAIMS_MAX) {
             let (consumer, tag) = self.to_claim.pop_front()?;
             if let Some(shared) = self.consumers.get_mut(&consumer) {
-                shared.close(tag);
+                shared.leases.stop_renewing(tag);
                 self.claiming += 1;
                 return Some((shared.source.clone(), consumer, tag));
             }

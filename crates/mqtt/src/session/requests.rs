@@ -2,17 +2,17 @@
 
 use mqtt_proto::v5::{self, RetainHandling, SubscribeReasonCode as Subscribed, UnsubscribeReasonCode as Unsubscribed};
 use mqtt_proto::{Pid, QoS, TopicFilter};
+use restante_broker::Consumer;
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, ConsumerLabel, ConsumerSource, Transport};
 use restante_proto::permission::{Action, Grants, Kind};
-use restante_proto::queue::PrefetchChange;
 use restante_proto::session::{Copied, Replay, SessionChange, SessionSubscription, Source, plain_filters};
 use restante_proto::sharing::WhenFull;
-use restante_proto::{ConsumerId, Epoch, ErrorCode, RequestId, frame, limits};
+use restante_proto::{ConsumerId, ErrorCode, RequestId, frame, limits};
 use restante_runtime::Instant;
 
 use super::Session;
-use super::leases::{Phase, Shared};
+use super::leases::Shared;
 use super::subscriptions::Options;
 use crate::failure::{Failure, reason_string};
 use crate::topic::{filter_of, source_of};
@@ -266,7 +266,7 @@ impl Session {
     }
 
     fn consumer_of(&self, source: &Source) -> Option<ConsumerId> {
-        self.outbound.consumers.iter().find(|(_, it)| it.is_subscribed() && it.source == *source).map(|(id, _)| *id)
+        self.outbound.consumers.iter().find(|(_, it)| it.is_subscribed && it.source == *source).map(|(id, _)| *id)
     }
 
     pub(super) fn on_consuming(&mut self, request_id: RequestId, consumer: ConsumerId, lease_ms: u64) {
@@ -275,7 +275,8 @@ impl Session {
         let is_wanted = self.subscriptions.get(&source).is_some()
             && !self.is_unsubscribing(&source)
             && self.consumer_of(&source).is_none();
-        self.outbound.consumers.insert(consumer, Shared::new(source, lease_ms));
+        let leases = Consumer::renewing(consumer, lease_ms);
+        self.outbound.consumers.insert(consumer, Shared { source, is_subscribed: true, leases });
         if !is_wanted {
             self.close_consumer(consumer);
         }
@@ -290,7 +291,7 @@ impl Session {
     /// Takes no more messages from a queue. The consumer stays until those that were sent are acked (MQTT-3.10.4-3).
     fn stop_consuming(&mut self, source: &Source) {
         let Some(consumer) = self.consumer_of(source) else { return };
-        self.outbound.consumers.get_mut(&consumer).into_iter().for_each(|shared| shared.phase = Phase::Stopping);
+        self.outbound.consumers.get_mut(&consumer).into_iter().for_each(Shared::unsubscribe);
         self.outbound.return_unsent(consumer);
     }
 
@@ -302,44 +303,29 @@ impl Session {
 
     /// Closes a consumer whose settlements were taken, which returns its unacked messages to the queue.
     pub(super) fn close_consumer(&mut self, consumer: ConsumerId) {
-        let Some(Shared { started, .. }) = self.outbound.consumers.remove(&consumer) else { return };
+        let Some(Shared { leases, .. }) = self.outbound.consumers.remove(&consumer) else { return };
         let request_id = self.request_id();
-        let detach = Command::Detach { request_id, consumer, epoch: Epoch(0), delivered: Some(started.0) };
-        self.commands.push(frame::encode(&detach));
+        self.commands.push(leases.detach(request_id));
     }
 
-    /// Reports what each consumer has sent to a client that has died or hung. The consumers are then lost with the connection,
-    /// which makes those messages suspects. Closing them would count an attempt for each.
+    /// [Abandons](Consumer::abandon) the consumers of a client that has died or hung.
     pub(super) fn abandon_consumers(&mut self) {
         let settlements = self.take_settlements();
         self.commands.extend(settlements);
-        for (consumer, Shared { started, .. }) in std::mem::take(&mut self.outbound.consumers) {
+        for (_, Shared { leases, .. }) in std::mem::take(&mut self.outbound.consumers) {
             let request_id = self.request_id();
-            let report = Command::Settle { request_id, consumer, started, settlements: Vec::new(), prefetch: None };
-            self.commands.push(frame::encode(&report));
+            self.commands.push(leases.abandon(request_id));
         }
     }
 
     /// The commands that ack, nack and renew leases. Their replies are of no interest.
     pub(super) fn take_settlements(&mut self) -> Vec<bytes::Bytes> {
         let mut commands = Vec::new();
-        for (consumer, shared) in self.outbound.consumers.iter_mut() {
-            if shared.phase == Phase::Stopping {
-                shared.phase = Phase::Draining;
-            } else if shared.settlements.is_empty() {
-                continue;
+        for (_, shared) in self.outbound.consumers.iter_mut() {
+            while shared.leases.has_changes() {
+                self.last_request_id += 1;
+                commands.push(shared.leases.take_command(self.last_request_id));
             }
-            self.last_request_id += 1;
-            // Single tags are never rejected as too much work, and the prefetch bounds their number.
-            let settlements = std::mem::take(&mut shared.settlements).into_iter().map(|(tag, it)| (tag.into(), it));
-            commands.push(frame::encode(&Command::Settle {
-                request_id: self.last_request_id,
-                consumer: *consumer,
-                started: shared.started,
-                settlements: settlements.collect(),
-                // These commands may overtake each other, so each one that can free a lease carries the limit.
-                prefetch: (!shared.is_subscribed()).then_some(PrefetchChange { revision: 1, prefetch: 0 }),
-            }));
         }
         commands
     }

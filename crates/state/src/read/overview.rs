@@ -71,6 +71,8 @@ pub struct Summary<'a> {
     pub declined_by_all: u64,
     /// How much of their limits a queue's dead letters take, in percent.
     pub dead_letter_percent: u64,
+    /// Number of a declared queue's dead letters that are yet to be routed.
+    pub waiting_dead_letters: u64,
     /// What a queue's results count against its limit, in bytes.
     pub result_bytes: u64,
     /// Number of a queue's jobs that wait for other jobs.
@@ -175,6 +177,7 @@ impl<'a> Scan<'a, ()> {
                             declined: 0,
                             declined_by_all: 0,
                             dead_letter_percent: 0,
+                            waiting_dead_letters: 0,
                             result_bytes: 0,
                             waiting: 0,
                             tasks: 0,
@@ -275,6 +278,7 @@ impl Reader<'_> {
             declined: destination.queue().map_or(0, |queue| queue.declined_count()),
             declined_by_all: self.catalog.declined_by_all(destination).map(|lane| lane.ready).sum(),
             dead_letter_percent: self.catalog.dead_letter_percent(destination),
+            waiting_dead_letters: destination.declared().map_or(0, |it| it.waiting_dead_letters),
             result_bytes: destination.queue().map_or(0, |queue| queue.results.bytes),
             waiting: destination.queue().map_or(0, |queue| queue.jobs.waiting),
             tasks: destination.queue().map_or(0, |queue| queue.jobs.tasks),
@@ -288,7 +292,7 @@ impl Reader<'_> {
         let ids = has_leases.then(|| self.catalog.consumers.of_queue(queue.log_id(), Id(0))).into_iter().flatten();
         ids.filter_map(move |id| {
             let consumer = self.catalog.consumers.get(id).filter(|consumer| consumer.held > 0)?;
-            Some((now.0.saturating_sub(consumer.progress_at.0), id))
+            Some((consumer.stalled_ms(now), id))
         })
     }
 

@@ -9,13 +9,12 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
-use futures::future::{BoxFuture, Fuse, FusedFuture as _};
-use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
+use futures::{SinkExt as _, StreamExt as _};
 use hyper_tungstenite::HyperWebsocket;
 use hyper_tungstenite::tungstenite::Error;
 use hyper_tungstenite::tungstenite::protocol::Message as Frame;
 use rand::RngExt as _;
-use restante_broker::{Caller, Pipeline, PushPermit, SessionEvent, SubmitError, Transfer};
+use restante_broker::{Caller, Pipeline, PushPermit, SessionEvent, SubmitError, Submitter, Transfer};
 use restante_proto::client::{DeliveryRun, Reply};
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, ConsumerSource, Transport};
@@ -238,10 +237,11 @@ struct Connection<'a> {
     in_transit: InTransit,
 }
 
-impl<'a> Connection<'a> {
+impl Connection<'_> {
     /// Exchanges frames. Returns why the server ends the connection, or `None` if the client has ended it.
     async fn run(&mut self, stream: &mut Stream, attach: Bytes) -> Result<Option<Ending>, Error> {
-        let mut submitting = self.submit(attach);
+        let mut submitter = Submitter::new(self.pipeline);
+        submitter.submit(Vec::new(), || vec![attach]);
         let (mut ping, mut missed_pings) = (pin!(runtime::sleep(PING_INTERVAL)), 0);
         loop {
             // The batch holds the memory permits of its events until they are written.
@@ -269,10 +269,10 @@ impl<'a> Connection<'a> {
             if let Some(consumer) = self.consumer {
                 stream.get_mut().consumer.get_or_insert_with(|| (self.caller.clone(), consumer));
             }
-            let reads = self.consumer.is_some() && submitting.is_terminated() && self.unanswered.len() < UNANSWERED_MAX;
+            let reads = self.consumer.is_some() && !submitter.is_busy() && self.unanswered.len() < UNANSWERED_MAX;
             tokio::select! {
                 biased;
-                submitted = &mut submitting, if !submitting.is_terminated() => {
+                submitted = submitter.submitted() => {
                     stream.get_mut().release(usize::MAX);
                     if let Err(SubmitError::Rejected(code)) = submitted {
                         return Ok(Some(Problem::from(code).into()));
@@ -287,7 +287,7 @@ impl<'a> Connection<'a> {
                         Some(Frame::Text(text)) => {
                             stream.get_mut().mark_received();
                             match self.take_frame(text.as_str()) {
-                                Ok(command) => submitting = self.submit(command),
+                                Ok(command) => submitter.submit(Vec::new(), || vec![command]),
                                 Err(answer) => {
                                     drop(text);
                                     stream.get_mut().release(usize::MAX);
@@ -319,12 +319,6 @@ impl<'a> Connection<'a> {
                 () = tokio::task::coop::consume_budget(), if may_have_more => {}
             }
         }
-    }
-
-    /// Submits a command. Events must be taken while it waits, because it may wait for just that.
-    fn submit(&self, command: Bytes) -> Fuse<BoxFuture<'a, Result<(), SubmitError>>> {
-        let pipeline = self.pipeline;
-        async move { pipeline.submit(&[command]).await }.boxed().fuse()
     }
 
     /// Returns the command for a client's frame, or else the answer that it gets at once.

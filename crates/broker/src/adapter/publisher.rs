@@ -1,0 +1,268 @@
+//! The sends of one producer, from their acceptance by an adapter to their outcomes.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use restante_proto::client::{OutcomeRun, Reply, SendFailure};
+use restante_proto::{ErrorCode, ProducerId, SendOutcome, Sequence, frame};
+use restante_runtime::Instant;
+
+use crate::message::{OutgoingMessage, leading_run};
+
+/// Delay before sends that have failed without an outcome are submitted again.
+const RESEND_DELAY: Duration = Duration::from_millis(100);
+/// The delay grows to this multiple while a quota blocks the same send, because each attempt is written to the log.
+const BLOCKED_DELAY_FACTOR_MAX: u32 = 10;
+/// A blocked message waits one more [`RESEND_DELAY`] for each this many bytes.
+const BLOCKED_BYTES_PER_DELAY: usize = 128 << 10;
+/// The number of messages in flight below which only a quota reduces it.
+const WINDOW_MIN: usize = 16;
+/// The usual size of a send command without its content, in bytes.
+const COMMAND_BYTES: usize = 64;
+
+/// A message with its final outcome.
+#[derive(Debug)]
+pub struct Published<T> {
+    /// The message.
+    pub message: OutgoingMessage,
+    /// What was pushed with it.
+    pub token: T,
+    /// Whether and where it is stored.
+    pub outcome: SendOutcome,
+}
+
+/// Numbers messages, groups them into runs, and reports each one's outcome once and in order. `T` is what the adapter needs to
+/// answer a message, such as a packet id.
+///
+/// A send that fails without an outcome, such as on a full disk, is sent again with all later ones, which the producer's
+/// sequence deduplicates.
+#[derive(Debug)]
+pub struct Publisher<T> {
+    producer: ProducerId,
+    /// The last sequence whose outcome was taken.
+    confirmed: u64,
+    /// The messages after `confirmed`, and the token of each.
+    messages: VecDeque<OutgoingMessage>,
+    tokens: VecDeque<T>,
+    /// The outcomes of the last reply that are not taken yet, and the sequence at which the first run starts.
+    outcomes: VecDeque<OutcomeRun>,
+    first_outcome: u64,
+    /// How many of `messages` were submitted.
+    submitted: usize,
+    bytes: usize,
+    in_flight_max: usize,
+    /// A further limit, and `confirmed` when it was set. It halves with each pause, because the sends after a failed one are
+    /// logged in vain, and grows by one with each outcome.
+    window: (usize, u64),
+    /// The end of the pause after a failed send. Nothing is submitted until then.
+    resend_at: Option<Instant>,
+    /// The highest sequence that has failed.
+    last_failed: u64,
+    /// How often a quota has blocked the first of `messages`.
+    blocked_attempts: u32,
+    /// These two are boxed, so that idle connections do not pay for their size.
+    blocked: Option<Box<SendFailure>>,
+    denial: Option<Box<ErrorCode>>,
+}
+
+impl<T> Publisher<T> {
+    /// Starts at the first sequence of `producer`. At most `in_flight_max` sends await their outcomes, or fewer under a quota.
+    pub fn new(producer: ProducerId, in_flight_max: usize) -> Self {
+        Self {
+            producer,
+            confirmed: 0,
+            messages: VecDeque::new(),
+            tokens: VecDeque::new(),
+            outcomes: VecDeque::new(),
+            first_outcome: 0,
+            submitted: 0,
+            bytes: 0,
+            in_flight_max,
+            window: (usize::MAX, 0),
+            resend_at: None,
+            last_failed: 0,
+            blocked_attempts: 0,
+            blocked: None,
+            denial: None,
+        }
+    }
+
+    /// Queues a message. The adapter must stop reading while [`Self::bytes`] exceeds its connection's share.
+    pub fn push(&mut self, message: OutgoingMessage, token: T) {
+        self.bytes += message.memory_bytes();
+        self.messages.push_back(message);
+        self.tokens.push_back(token);
+    }
+
+    /// The messages without an outcome, in order.
+    pub fn messages(&self) -> impl Iterator<Item = &OutgoingMessage> {
+        self.messages.iter()
+    }
+
+    /// Number of messages without an outcome.
+    pub fn len(&self) -> usize {
+        self.messages.len()
+    }
+
+    /// Whether every message has its outcome.
+    pub fn is_empty(&self) -> bool {
+        self.messages.is_empty()
+    }
+
+    /// Memory that the messages without an outcome take, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Number of outcomes so far.
+    pub fn confirmed(&self) -> u64 {
+        self.confirmed
+    }
+
+    /// Whether a message is in no command yet.
+    pub fn has_unsubmitted(&self) -> bool {
+        self.submitted < self.messages.len()
+    }
+
+    /// Whether a send that has failed still has no outcome.
+    pub fn is_deferred(&self) -> bool {
+        self.last_failed > self.confirmed
+    }
+
+    /// The quota or the full disk that holds messages back, until all of those have their outcomes.
+    pub fn blocked(&self) -> Option<&SendFailure> {
+        self.blocked.as_deref()
+    }
+
+    /// The permission that the last denied send has lacked.
+    pub fn denial(&self) -> Option<&ErrorCode> {
+        self.denial.as_deref()
+    }
+
+    /// The number of messages that may be in flight.
+    fn window(&self) -> usize {
+        let (size, since) = self.window;
+        size.saturating_add(self.confirmed.saturating_sub(since) as usize).min(self.in_flight_max)
+    }
+
+    /// Appends the commands for the messages that may be submitted now.
+    pub fn submit(&mut self, commands: &mut Vec<Bytes>) {
+        self.submit_first(self.len(), commands);
+    }
+
+    /// Like [`Self::submit`], for only the first `count` of [`Self::messages`].
+    pub fn submit_first(&mut self, count: usize, commands: &mut Vec<Bytes>) {
+        let end = count.min(self.len()).min(self.window());
+        if self.resend_at.is_some() || self.submitted >= end {
+            return;
+        }
+        let messages = &self.messages.make_contiguous()[..end];
+        let bytes = messages[self.submitted..].iter().map(|it| it.content.len() + COMMAND_BYTES).sum();
+        let mut encoded = BytesMut::with_capacity(bytes);
+        loop {
+            let sequence = Sequence(self.confirmed + 1 + self.submitted as u64);
+            let numbers = (self.producer, sequence, Sequence(self.confirmed));
+            let Some((run, command)) = leading_run(&messages[self.submitted..], numbers) else { return };
+            frame::put_postcard(&mut encoded, &command);
+            run.iter().for_each(|message| encoded.extend_from_slice(&message.content));
+            commands.push(encoded.split().freeze());
+            self.submitted += run.len();
+        }
+    }
+
+    /// Removes the first `count` of [`Self::messages`], which take no sequence. They must never have been submitted.
+    pub fn remove_first(&mut self, count: usize) {
+        self.bytes -= self.messages.drain(..count).map(|it| it.memory_bytes()).sum::<usize>();
+        self.tokens.drain(..count);
+    }
+
+    /// Handles a reply about sends. Returns any other reply, and one that says that the producer is closed.
+    ///
+    /// Call [`Self::next_outcome`] until it returns `None` before passing the next reply.
+    pub fn on_reply(&mut self, reply: Reply, now: Instant) -> Option<Reply> {
+        match reply {
+            Reply::PublishAcks { first, outcomes, .. } => {
+                (self.first_outcome, self.outcomes) = (first.0, outcomes.into())
+            }
+            Reply::SendDenied { user, permission, .. } => {
+                self.denial = Some(Box::new(ErrorCode::PermissionDenied { user, permission }));
+            }
+            Reply::SendFailed { sequence, reason, .. } if reason != SendFailure::ProducerClosed => {
+                self.on_failed(sequence, reason, now);
+            }
+            other => return Some(other),
+        }
+        None
+    }
+
+    fn on_failed(&mut self, Sequence(sequence): Sequence, reason: SendFailure, now: Instant) {
+        if let SendFailure::TooManyInFlight { max_in_flight } = reason {
+            self.in_flight_max = max_in_flight.max(1) as usize;
+        }
+        self.last_failed = self.last_failed.max(sequence);
+        if sequence <= self.confirmed {
+            return;
+        }
+        let delay = match reason {
+            // The next log entry has a new budget.
+            SendFailure::Unavailable(ErrorCode::Busy) => RESEND_DELAY / 32,
+            SendFailure::Blocked(_) if self.resend_at.is_none() => {
+                self.blocked_attempts = (self.blocked_attempts + 1).min(BLOCKED_DELAY_FACTOR_MAX);
+                let for_size = self.messages.front().map_or(0, |it| it.content.len() / BLOCKED_BYTES_PER_DELAY);
+                RESEND_DELAY * (self.blocked_attempts + for_size as u32)
+            }
+            _ => RESEND_DELAY,
+        };
+        self.resend_at.get_or_insert(now + delay);
+        if matches!(reason, SendFailure::Blocked(_) | SendFailure::Unavailable(ErrorCode::DiskFull)) {
+            self.blocked = Some(Box::new(reason));
+        }
+    }
+
+    /// Takes the first message, if its outcome has arrived.
+    pub fn next_outcome(&mut self) -> Option<Published<T>> {
+        let outcome = loop {
+            let (run, index) = (self.outcomes.front()?, (self.confirmed + 1).checked_sub(self.first_outcome)?);
+            if index < u64::from(run.count) {
+                break run.nth(index as u32).outcome;
+            }
+            // This also skips the second answer to a send that was submitted twice.
+            self.first_outcome += u64::from(run.count);
+            self.outcomes.pop_front();
+        };
+        let (message, token) = self.messages.pop_front().zip(self.tokens.pop_front())?;
+        self.bytes -= message.memory_bytes();
+        self.confirmed += 1;
+        (self.submitted, self.blocked_attempts) = (self.submitted.saturating_sub(1), 0);
+        if !self.is_deferred() {
+            self.blocked = None;
+        }
+        Some(Published { message, token, outcome })
+    }
+
+    /// When [`Self::advance`] must be called at the latest.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.resend_at
+    }
+
+    /// Ends a pause whose time is over, so that the messages without an outcome are submitted again.
+    pub fn advance(&mut self, now: Instant) {
+        if self.resend_at.take_if(|at| *at <= now).is_some() {
+            let size = if self.blocked_attempts > 0 { 1 } else { self.window().div_ceil(2).max(WINDOW_MIN) };
+            (self.window, self.submitted) = ((size, self.confirmed), 0);
+        }
+    }
+
+    /// Gives up the messages without an outcome. Some may still be stored, so no message may be pushed afterwards.
+    pub fn abandon(&mut self) {
+        (self.messages, self.tokens, self.submitted, self.bytes) = (VecDeque::new(), VecDeque::new(), 0, 0);
+    }
+
+    /// Frees the memory of a past burst.
+    pub fn shrink(&mut self) {
+        self.messages.shrink_to_fit();
+        self.tokens.shrink_to_fit();
+        self.outcomes.shrink_to_fit();
+    }
+}
