@@ -41,7 +41,8 @@ class RabbitMQ:
             "LANG": "C.UTF-8",
             "PATH": f"{prefix}/bin:{os.environ['PATH']}",
             "RUNNING_UNDER_SYSTEMD": "true",  # Makes the script exec the server.
-            "RABBITMQ_NODENAME": "rabbit@localhost",
+            "RABBITMQ_NODENAME": f"rabbit{port}@localhost",
+            "RABBITMQ_DIST_PORT": str(port + 20000),
             "RABBITMQ_CONFIG_FILE": home / "rabbitmq.conf",
             "RABBITMQ_ENABLED_PLUGINS_FILE": home / "plugins",
             "RABBITMQ_MNESIA_BASE": home / "data",

@@ -30,8 +30,9 @@ DOCKER_CLIENT = f"""
 from types import SimpleNamespace
 ContainerInfo = DockerHostInfo = SimpleNamespace
 DockerNotAvailableError, check_docker_available = OSError, SimpleNamespace
-def DockerClient(_):
-    return SimpleNamespace(run=lambda *_, **__: SimpleNamespace(id="", host="127.0.0.1", ports={{"5672/tcp": {PORT}}}))
+class DockerClient:
+    def __init__(self, _):
+        self.run = lambda *_, **__: SimpleNamespace(id="", host="127.0.0.1", ports={{"5672/tcp": {PORT}}})
 """
 
 
