@@ -1,0 +1,301 @@
+//! The consumers of a channel, its unacked deliveries and its prefetch limits.
+//!
+//! A queue enforces the limit of each consumer. The limit of a whole channel, and `channel.flow`, are enforced here. A consumer
+//! whose message the channel cannot take is **paused**: it gives back what the client has not been sent, so that other
+//! workers can have it and this server holds nothing. Paused consumers resume in turn.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use amq_protocol::protocol::{AMQPClass, basic};
+use amq_protocol::types::ShortString;
+use bytes::Bytes;
+use restante_proto::client::DeliveryRun;
+use restante_proto::queue::{Nack, Settlement, Tags};
+use restante_proto::{ConsumerId, Name, Tag};
+
+use super::consuming::Subscription;
+use super::{Answer, Fetched, Shared};
+use crate::failure::{Code, Failure};
+use crate::message::Stored;
+
+/// The prefetch of a consumer without a limit. It leaves most of a queue's leases to other consumers.
+const UNLIMITED_PREFETCH: u32 = 16_384;
+/// The prefetch of a consumer that does not ack. It only has to cover the commit of this server's acks.
+const NO_ACK_PREFETCH: u32 = 2048;
+/// Above every tag that a consumer reaches.
+const LAST_TAG: Tag = Tag(u64::MAX / 2);
+
+#[derive(Debug)]
+struct Consumer {
+    subscription: Subscription,
+    /// The last lease that was sent to the client.
+    delivered: Tag,
+    unacked: u32,
+    /// The limit that its queue was told. It is 0 while the consumer is paused or cancelled.
+    prefetch: u32,
+    /// Whether it only remains for the acks of what was sent.
+    is_cancelled: bool,
+}
+
+impl Consumer {
+    fn pause(&mut self, shared: &mut Shared, id: ConsumerId) {
+        if std::mem::take(&mut self.prefetch) > 0 {
+            shared.consumers.set_prefetch(id, 0);
+            shared.consumers.settle(id, Tags { first: Tag(self.delivered.0 + 1), last: LAST_TAG }, Settlement::Return);
+        }
+    }
+}
+
+/// The prefetch limits of a channel. They do not apply to `basic.get`, or to consumers that do not ack.
+#[derive(Debug, Default)]
+struct Limits {
+    per_consumer: Option<u32>,
+    per_channel: Option<u32>,
+    /// Number of unacked messages of all consumers.
+    used: u32,
+}
+
+impl Limits {
+    fn is_reached(&self) -> bool {
+        self.per_channel.is_some_and(|limit| self.used >= limit)
+    }
+
+    /// The prefetch of a consumer that holds `unacked` messages. It is at least 1, so that a consumer with a message gets a turn.
+    fn prefetch(&self, no_ack: bool, unacked: u32) -> u32 {
+        let left = self.per_channel.map(|limit| limit.saturating_sub(self.used - unacked).max(1));
+        let limit = left.into_iter().chain(self.per_consumer).min();
+        if no_ack { NO_ACK_PREFETCH } else { limit.unwrap_or(UNLIMITED_PREFETCH) }
+    }
+}
+
+/// What a channel sends to its client, and what the client has not acked.
+#[derive(Debug, Default)]
+pub(super) struct Deliveries {
+    channel: u16,
+    /// Whether the client takes deliveries.
+    pub is_active: bool,
+    consumers: BTreeMap<ConsumerId, Consumer>,
+    /// The consumers that are not cancelled.
+    tags: BTreeMap<ShortString, ConsumerId>,
+    last_tag: u64,
+    /// The lease of each delivery tag.
+    unacked: BTreeMap<u64, (ConsumerId, Tag)>,
+    limits: Limits,
+    /// The paused consumers in the order of their turns, and the one that was resumed last.
+    paused: VecDeque<ConsumerId>,
+    resumed: Option<ConsumerId>,
+    /// The consumers for which the client has asked for something that may not be committed yet.
+    uncommitted: BTreeSet<ConsumerId>,
+    /// Number of consumers that were removed here, but whose end is not committed yet.
+    detaching: usize,
+}
+
+impl Deliveries {
+    pub fn new(channel: u16) -> Self {
+        Self { channel, is_active: true, ..Self::default() }
+    }
+
+    pub fn has_tag(&self, tag: &ShortString) -> bool {
+        self.tags.contains_key(tag)
+    }
+
+    pub fn consumes(&self, queue: &Name) -> bool {
+        self.consumers.values().any(|consumer| consumer.subscription.queue == *queue)
+    }
+
+    pub fn initial_prefetch(&self, no_ack: bool) -> u32 {
+        Limits { used: 0, ..self.limits }.prefetch(no_ack, 0)
+    }
+
+    pub fn add(&mut self, id: ConsumerId, subscription: Subscription) {
+        let prefetch = self.initial_prefetch(subscription.no_ack);
+        self.tags.insert(subscription.tag.clone(), id);
+        self.consumers
+            .insert(id, Consumer { subscription, delivered: Tag(0), unacked: 0, prefetch, is_cancelled: false });
+    }
+
+    /// Whether the client's acks, limits and cancellations so far are committed.
+    pub fn is_committed(&mut self, shared: &Shared) -> bool {
+        self.uncommitted.retain(|id| !shared.consumers.is_settled(*id));
+        self.uncommitted.is_empty() && self.detaching == 0
+    }
+
+    pub fn on_leased(&mut self, shared: &mut Shared, id: ConsumerId, runs: &[(Tag, DeliveryRun)], contents: &[Bytes]) {
+        let Some(consumer) = self.consumers.get_mut(&id).filter(|it| it.prefetch > 0) else { return };
+        let Subscription { no_ack, is_quorum: counts_deliveries, .. } = consumer.subscription;
+        for ((first, run), contents) in runs.iter().zip(contents) {
+            let (mut rest, history) = (&contents[..], run.first.history.as_deref());
+            let split = run.sizes().map_while(|bytes| rest.split_off(..bytes as usize));
+            for (lease, content) in (first.0..).map(Tag).zip(split) {
+                if !self.is_active || shared.ending.is_some() || (!no_ack && self.limits.is_reached()) {
+                    consumer.pause(shared, id);
+                    return self.paused.push_back(id);
+                }
+                (self.last_tag, consumer.delivered) = (self.last_tag + 1, lease);
+                let Subscription { tag, queue, .. } = &consumer.subscription;
+                let message = Stored { queue, content, history, counts_deliveries };
+                shared.output.deliver(self.channel, tag.as_str(), self.last_tag, run.first.redelivered, &message);
+                shared.delivered_bytes = shared.output.bytes.len();
+                shared.counts.deliveries += 1;
+                if no_ack {
+                    shared.consumers.settle(id, lease, Settlement::Ack);
+                } else {
+                    self.unacked.insert(self.last_tag, (id, lease));
+                    consumer.unacked += 1;
+                    self.limits.used += 1;
+                }
+            }
+        }
+    }
+
+    /// Answers a `basic.get`.
+    pub fn on_fetched(&mut self, shared: &mut Shared, queue: &Name, no_ack: bool, answer: Answer) {
+        let Answer::Message(fetched) = answer else {
+            return shared
+                .output
+                .method(self.channel, AMQPClass::Basic(basic::AMQPMethod::GetEmpty(basic::GetEmpty {})));
+        };
+        let Fetched { consumer, message: (lease, delivery, content), remaining, is_quorum } = *fetched;
+        if shared.ending.is_some() {
+            return shared.consumers.settle(consumer, lease, Settlement::Return);
+        }
+        self.last_tag += 1;
+        let message =
+            Stored { queue, content: &content, history: delivery.history.as_deref(), counts_deliveries: is_quorum };
+        let remaining = u32::try_from(remaining).unwrap_or(u32::MAX);
+        shared.output.get_ok(self.channel, self.last_tag, delivery.redelivered, remaining, &message);
+        shared.delivered_bytes = shared.output.bytes.len();
+        shared.counts.deliveries += 1;
+        if no_ack {
+            self.settle_lease(shared, (consumer, lease), &Settlement::Ack);
+        } else {
+            self.unacked.insert(self.last_tag, (consumer, lease));
+        }
+    }
+
+    /// Settles the delivery `tag`, and with `multiple` all earlier ones. The tag 0 then stands for the last.
+    pub fn settle(&mut self, shared: &mut Shared, tag: u64, multiple: bool, how: &Settlement) -> Result<(), Failure> {
+        let (last, is_all) = (self.unacked.remove(&tag), multiple && tag == 0);
+        if last.is_none() && !is_all {
+            return Err(Failure::new(Code::PreconditionFailed, format_args!("unknown delivery tag {tag}")));
+        }
+        while multiple && let Some(first) = self.unacked.first_entry().filter(|first| is_all || *first.key() < tag) {
+            let lease = first.remove();
+            self.settle_lease(shared, lease, how);
+        }
+        last.into_iter().for_each(|lease| self.settle_lease(shared, lease, how));
+        Ok(())
+    }
+
+    fn settle_lease(&mut self, shared: &mut Shared, (id, lease): (ConsumerId, Tag), how: &Settlement) {
+        shared.consumers.settle(id, lease, how.clone());
+        self.uncommitted.insert(id);
+        let Some(consumer) = self.consumers.get_mut(&id) else { return };
+        consumer.unacked -= 1;
+        self.limits.used -= 1;
+        if consumer.is_cancelled && consumer.unacked == 0 {
+            self.detach(shared, id);
+        }
+    }
+
+    /// Handles a `basic.qos`. As in RabbitMQ, a limit per consumer removes that of the channel.
+    pub fn set_limit(&mut self, shared: &mut Shared, count: u16, is_global: bool) {
+        let limit = (count > 0).then_some(count.into());
+        self.limits.per_channel = limit.filter(|_| is_global);
+        if !is_global {
+            self.limits.per_consumer = limit;
+        }
+        self.apply_limits(shared);
+    }
+
+    fn apply_limits(&mut self, shared: &mut Shared) {
+        for (id, consumer) in self.consumers.iter_mut().filter(|(_, it)| it.prefetch > 0) {
+            let prefetch = self.limits.prefetch(consumer.subscription.no_ack, consumer.unacked);
+            if self.limits.is_reached() && consumer.unacked > 0 && !self.paused.is_empty() {
+                // Its queue would answer each ack with a new message, so the paused consumers would never get a turn.
+                consumer.pause(shared, *id);
+                self.paused.push_back(*id);
+            } else if std::mem::replace(&mut consumer.prefetch, prefetch) != prefetch {
+                shared.consumers.set_prefetch(*id, prefetch);
+                self.uncommitted.insert(*id);
+            }
+        }
+    }
+
+    /// Shares the channel's limit among its consumers, and resumes a paused one. Returns whether another waits for a commit.
+    pub fn adjust_prefetch(&mut self, shared: &mut Shared) -> bool {
+        if self.limits.per_channel.is_some() {
+            self.apply_limits(shared);
+        }
+        if !self.is_active || shared.ending.is_some() {
+            return false;
+        }
+        let has_room =
+            |id| !self.limits.is_reached() || self.consumers.get(id).is_some_and(|it| it.subscription.no_ack);
+        let Some((index, &id)) = self.paused.iter().enumerate().find(|(_, id)| has_room(*id)) else { return false };
+        self.resumed.take_if(|previous| shared.consumers.is_settled(*previous));
+        // Until its pause is committed, the consumer may still be sent leases that it has given back.
+        if self.resumed.is_none()
+            && shared.consumers.is_settled(id)
+            && let Some(consumer) = self.consumers.get_mut(&id)
+        {
+            consumer.prefetch = self.limits.prefetch(consumer.subscription.no_ack, consumer.unacked);
+            shared.consumers.set_prefetch(id, consumer.prefetch);
+            self.paused.remove(index);
+            self.resumed = self.limits.per_channel.filter(|_| !consumer.subscription.no_ack).map(|_| id);
+        }
+        !self.paused.is_empty()
+    }
+
+    /// Cancels a consumer. Returns it and its queue if it must remain for its unacked messages.
+    pub fn cancel(&mut self, shared: &mut Shared, tag: &ShortString) -> Option<(ConsumerId, Name)> {
+        let id = self.tags.remove(tag)?;
+        self.paused.retain(|paused| *paused != id);
+        let consumer = self.consumers.get_mut(&id)?;
+        if consumer.unacked == 0 {
+            self.detach(shared, id);
+            return None;
+        }
+        consumer.is_cancelled = true;
+        consumer.pause(shared, id);
+        self.uncommitted.insert(id);
+        Some((id, consumer.subscription.queue.clone()))
+    }
+
+    fn detach(&mut self, shared: &mut Shared, id: ConsumerId) {
+        if let Some(consumer) = self.consumers.remove(&id) {
+            shared.consumers.detach(id, consumer.delivered);
+            self.detaching += 1;
+        }
+    }
+
+    /// Handles the end of a consumer that was detached, or whose queue was deleted. Its delivery tags stay valid.
+    pub fn on_ended(&mut self, shared: &mut Shared, id: ConsumerId) {
+        let Some(Consumer { subscription, unacked, is_cancelled, .. }) = self.consumers.remove(&id) else {
+            self.detaching -= 1;
+            return;
+        };
+        self.limits.used -= unacked;
+        self.paused.retain(|paused| *paused != id);
+        if !is_cancelled {
+            self.tags.remove(&subscription.tag);
+            if shared.terms.negotiated.notifies_cancel && shared.ending.is_none() {
+                let cancel = basic::Cancel { consumer_tag: subscription.tag, nowait: true };
+                shared.output.method(self.channel, AMQPClass::Basic(basic::AMQPMethod::Cancel(cancel)));
+            }
+        }
+    }
+
+    /// Ends all consumers, and gives back all unacked messages.
+    pub fn close(&mut self, shared: &mut Shared) {
+        for lease in std::mem::take(&mut self.unacked).into_values() {
+            if !self.consumers.contains_key(&lease.0) {
+                self.settle_lease(shared, lease, &Settlement::Nack(Nack::Release));
+            }
+        }
+        while let Some(&id) = self.consumers.keys().next() {
+            self.detach(shared, id);
+        }
+        self.paused.clear();
+    }
+}
