@@ -164,6 +164,7 @@ impl fmt::Display for Event {
             }
             Self::Cursor { place, name, cursor: None } => write!(f, "cursor {name} of {place} was deleted"),
             Self::Woken { place } => write!(f, "long polls on {place} were woken"),
+            Self::ConnectionEnded { connection, server } => write!(f, "connection {connection} on {server} has ended"),
             Self::ProducerClosed { producer, sender, .. } => write!(f, "producer {producer} of {sender} was closed"),
             Self::Receipt { index, tracked, .. } => {
                 write!(f, "receipt {index} reports on {}: {:?}", tracked.message, tracked.outcome)

@@ -220,7 +220,15 @@ fn record_of_a_late_job_replaces_the_earlier_late_one() {
         let (consumer, label) = (Id::at(1, commands.len() as u16), ConsumerLabel::default());
         let settlements = vec![(Tag(1).into(), Settlement::Nack(Nack::DeadLetter { reason: "bad".into() }))];
         commands.extend([
-            Command::Receive { request_id, queue: "jobs", max_messages: 1, max_bytes: 1, lease_ms: None, label },
+            Command::Receive {
+                request_id,
+                queue: "jobs",
+                max_messages: 1,
+                max_bytes: 1,
+                lease_ms: None,
+                label,
+                connection: None,
+            },
             Command::Settle { request_id, consumer, started: Tag(1), settlements, prefetch: None },
             Operation::Redrive { queue: name("jobs.dlq"), to: None, from: Offset(0), up_to: None }.command(request_id),
         ]);
@@ -387,7 +395,15 @@ const TICK: &[Command<'static>] = &[Command::Tick];
 
 fn receive_jobs() -> Command<'static> {
     let (lease_ms, label) = (None, ConsumerLabel::default());
-    Command::Receive { request_id: 9, queue: "jobs", max_messages: 9, max_bytes: 999, lease_ms, label }
+    Command::Receive {
+        request_id: 9,
+        queue: "jobs",
+        max_messages: 9,
+        max_bytes: 999,
+        lease_ms,
+        label,
+        connection: None,
+    }
 }
 
 fn delayed(delay_ms: u64) -> SendOptions {

@@ -1,10 +1,12 @@
 //! What queries return.
 
 mod access;
+mod connections;
 pub(crate) mod jobs;
 mod messages;
 pub(crate) mod normalize;
 mod overview;
+mod routing;
 mod schedules;
 mod sessions;
 mod statistics;
@@ -160,6 +162,7 @@ impl Model {
                 idempotency_window_ms: self.quotas.idempotency_window_ms,
             },
             Query::Usage(query) => Answer::Usage(self.answer_usage(actor, query)),
+            Query::Routing(query) => Answer::Routing(self.answer_routing(actor, query).into()),
             Query::Quotas => Answer::Quotas(self.quotas),
             Query::Access(query) => Answer::Access(self.answer_access(actor, query)?),
             Query::Overview(query) => Answer::Overview(self.overview(actor, query)),

@@ -30,7 +30,7 @@ impl Model {
                     page(names.iter().filter_map(|it| self.exchange_info(namespace, it)), *limit, QUERY_RESULTS_MAX);
                 RoutingAnswer::Exchanges(page.items, page.more)
             }
-            RoutingQuery::IsBound(binding) => RoutingAnswer::IsBound(self.is_bound(namespace, binding)),
+            RoutingQuery::IsBound(binding) => RoutingAnswer::IsBound(self.is_bound(&Owner::of(actor), binding)),
             RoutingQuery::Bindings { source, target, after, limit } => {
                 let listed = self.visible_bindings(actor).into_iter().filter(|BindingInfo { binding, .. }| {
                     Some(binding) > after.as_ref()
@@ -55,7 +55,10 @@ impl Model {
             name: name.clone(),
             declaration: self.exchange(namespace, name)?,
             owner: self.stored_exchange(namespace, name).and_then(|(_, it)| user_name(&it.owner)),
-            bindings: self.bindings_from(namespace, name).len() as u64,
+            bindings: BTreeSet::from_iter(
+                self.bindings_from(namespace, name).iter().map(|id| &self.bindings[id].binding),
+            )
+            .len() as u64,
             published,
             unroutable,
         })
@@ -69,7 +72,9 @@ impl Model {
             owner: user_name(&it.owner),
             is_suspended: self.is_binding_suspended(it),
         }));
-        listed.sort_by(|a, b| a.binding.cmp(&b.binding));
+        // The oldest copy that is not suspended stands for all.
+        listed.sort_by_key(|it| (it.binding.clone(), it.is_suspended));
+        listed.dedup_by(|a, b| a.binding == b.binding);
         listed
     }
 }

@@ -26,7 +26,7 @@ impl Model {
             (stats.ready, stats.in_flight) = (of.ready().len() as u64, count(Stored::is_leased));
             stats.blocked = count(|stored| stored.status == Status::Waiting) - stats.ready;
             stats.consumers =
-                self.consumers.values().filter(|it| it.queue.id == of.id && it.attachment.server.is_some()).count()
+                self.subscribed(of.id).iter().filter(|id| self.consumers[*id].attachment.server.is_some()).count()
                     as u32;
         } else {
             let consumer = of.inbox.consumer.as_ref().filter(|consumer| consumer.is_receiving());
@@ -99,7 +99,9 @@ impl Model {
     }
 
     pub(super) fn consumer_info(&self, id: ConsumerId) -> ConsumerInfo {
-        let Consumer { attachment, label, leases, last_tag, progress_at, .. } = &self.consumers[&id];
+        let Consumer { attachment, label, leases, last_tag, progress_at, bound, .. } = &self.consumers[&id];
+        // A bound consumer that can take more may hold its messages on purpose.
+        let is_idle = leases.is_empty() || (bound.is_some() && self.consumers[&id].credit() > 0);
         ConsumerInfo {
             id,
             label: label.clone(),
@@ -107,7 +109,7 @@ impl Model {
             prefetch: attachment.prefetch,
             in_flight: leases.count(),
             delivered: last_tag.0,
-            stalled_ms: if leases.is_empty() { 0 } else { self.now.elapsed.0 - progress_at.0 },
+            stalled_ms: if is_idle { 0 } else { self.now.elapsed.0 - progress_at.0 },
         }
     }
 

@@ -289,6 +289,7 @@ fn effect(event: &Event, caller: Option<(Origin, Principal)>) -> Option<Effect> 
         Event::Disconnected { link, server, .. } => Effect::ConsumerDetached { link, server },
         Event::Fenced { place, epoch, by } => Effect::Fenced { registration: place.id, epoch, by },
         Event::Acked { place, epoch, floor } => Effect::Acked { registration: place.id, epoch, up_to: floor },
+        Event::ConnectionEnded { connection, .. } => Effect::ConnectionEnded { connection },
         Event::Woken { place } => Effect::Changed { id: place.id },
         Event::ProducerClosed { owner, producer, .. } => {
             Effect::ProducerClosed { principal: principal(owner), producer }

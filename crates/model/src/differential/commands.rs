@@ -19,7 +19,7 @@ use crate::state::{later, valid_name};
 use crate::{Producer, Role};
 
 /// Draws the payload of a command, unless what it refers to does not exist.
-type DrawCommand = fn(&Draw<'_>) -> Option<Bytes>;
+pub(super) type DrawCommand = fn(&Draw<'_>) -> Option<Bytes>;
 
 /// The kinds of command, with their usual weights.
 pub(super) const KINDS: [(usize, DrawCommand); 26] = [
@@ -245,7 +245,18 @@ impl Draw<'_> {
     fn receive(&self) -> Option<Bytes> {
         let (request_id, queue, lease_ms) = (self.request_id(), &self.queue(), self.dice.maybe(|| self.millis()));
         let (max_messages, max_bytes) = (self.limit(), self.dice.pick(&[0, 18, 1000]));
-        encode(Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms, label: self.label() }, &[])
+        encode(
+            Command::Receive {
+                request_id,
+                queue,
+                max_messages,
+                max_bytes,
+                lease_ms,
+                label: self.label(),
+                connection: None,
+            },
+            &[],
+        )
     }
 
     fn queue_source(&self) -> ConsumerSource {

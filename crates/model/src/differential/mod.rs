@@ -5,14 +5,17 @@
 
 mod bulk;
 mod commands;
+mod connections;
 mod draw;
 mod jobs;
 mod operations;
 mod queries;
+mod queue_rules;
 mod reads;
 mod relations;
 mod releases;
 mod replica;
+mod routing;
 
 use std::fmt;
 
@@ -45,8 +48,23 @@ type Submitted = (Actor, Bytes);
 /// If the state machine differs from the model, loses state in a restart, panics on a corrupt checkpoint, or keeps data
 /// after everything was deleted.
 pub fn check(mix: u64, history: &[u64]) -> Vec<Step> {
+    check_history(mix, history, false)
+}
+
+/// Like [`check`], but most commands concern exchanges, declared queues and connections.
+///
+/// # Panics
+/// As for [`check`].
+pub fn check_routing(mix: u64, history: &[u64]) -> Vec<Step> {
+    check_history(mix, history, true)
+}
+
+fn check_history(mix: u64, history: &[u64], has_routing: bool) -> Vec<Step> {
     let dice = Dice::new(mix);
     let mut run = Run::new(&dice, budget(mix));
+    if has_routing {
+        run.start_routing(&dice);
+    }
     history.iter().for_each(|seed| run.step(&Dice::new(*seed)));
     run.use_corrupt_checkpoints(&dice);
     run.delete_everything(&dice);
@@ -68,6 +86,8 @@ struct Run {
     actors: Vec<Actor>,
     /// Indexes into [`KINDS`], each as often as its weight.
     kinds: Vec<usize>,
+    /// The same for [`routing::KINDS`]. It is empty in a history without routing.
+    routing_kinds: Vec<usize>,
     /// Whether most commands belong to flows.
     has_many_flows: bool,
     steps: Vec<Step>,
@@ -86,7 +106,17 @@ impl Run {
         let replica = Replica::new(id_base, fanout_limit.map_or(limits, |units| limits.with_fanout(units)));
         let (model, kinds) =
             (Model { work_limit: budget, fanout_limit, ..Model::new(id_base) }, weighted.chain([0]).collect());
-        let mut run = Self { replica, model, earlier, submitted, actors, kinds, has_many_flows: dice.one_in(4), steps };
+        let mut run = Self {
+            replica,
+            model,
+            earlier,
+            submitted,
+            actors,
+            kinds,
+            routing_kinds: Vec::new(),
+            has_many_flows: dice.one_in(4),
+            steps,
+        };
         // The model does not have the budgets of the previous release.
         let is_upgraded = budget.is_none() && dice.one_in(3);
         run.bootstrap(if is_upgraded { Release::V0_2.feature_level() } else { FeatureLevel::SUPPORTED });
@@ -110,12 +140,22 @@ impl Run {
         run
     }
 
+    fn start_routing(&mut self, dice: &Dice) {
+        for (kind, (weight, _)) in routing::KINDS.iter().enumerate() {
+            self.routing_kinds.extend(vec![kind; weight * dice.pick(&[1, 1, 3])]);
+        }
+        self.has_many_flows &= dice.one_in(2);
+        let actor = draw::logged_in(dice, &self.model, &self.actors[..1]);
+        let opening = Draw { dice, model: &self.model, actor: &actor }.routing_opening();
+        self.operate(dice, &actor, opening);
+    }
+
     /// Raises the feature level once the previous release has stored, leased, acked and dead-lettered some jobs.
     fn upgrade_with_jobs(&mut self, dice: &Dice) {
         let actor = draw::logged_in(dice, &self.model, &self.actors[..1]);
         for _ in 0..40 {
             let draw = Draw { dice, model: &self.model, actor: &actor };
-            reads::compare(&self.replica, &draw);
+            reads::compare(&self.replica, &draw, false);
             let command = if dice.one_in(8) { draw.send_jobs() } else { draw.flow_command() };
             self.submit(command.map(|payload| (actor.clone(), payload)).as_slice());
         }
@@ -169,7 +209,11 @@ impl Run {
         }
         let actor = draw::logged_in(dice, &self.model, &self.actors);
         let actor = if self.has_many_flows && dice.one_in(4) { draw::guest(actor.namespace) } else { actor };
-        reads::compare(&self.replica, &Draw { dice, model: &self.model, actor: &actor });
+        reads::compare(
+            &self.replica,
+            &Draw { dice, model: &self.model, actor: &actor },
+            !self.routing_kinds.is_empty(),
+        );
     }
 
     fn draw_stamp(&self, dice: &Dice) -> Stamp {
@@ -211,7 +255,11 @@ impl Run {
     /// Most commands suit `model`. The others are retries, use stale or foreign ids, or have an extreme argument.
     fn draw_command(&self, dice: &Dice, model: &Model) -> Option<Submitted> {
         let actor = draw::logged_in(dice, model, &self.actors);
-        let draw = |model| (0..4).find_map(|_| KINDS[dice.pick(&self.kinds)].1(&Draw { dice, model, actor: &actor }));
+        let kind = || match self.routing_kinds.is_empty() || dice.one_in(3) {
+            true => KINDS[dice.pick(&self.kinds)].1,
+            false => routing::KINDS[dice.pick(&self.routing_kinds)].1,
+        };
+        let draw = |model| (0..4).find_map(|_| kind()(&Draw { dice, model, actor: &actor }));
         let (by, payload) = match dice.below(30) {
             0 | 1 => dice.choose(self.submitted.iter().rev().take(dice.pick(&[3, 100])))?.clone(),
             2 => (actor.clone(), draw(dice.choose(&self.earlier)?)?),

@@ -13,10 +13,10 @@ use super::draw::Draw;
 use super::replica::Replica;
 use crate::answers::jobs::sum_counts;
 use crate::answers::normalize::Normalizer;
-use crate::{Attachment, Life, Messages, Model, Role};
+use crate::{Attachment, Messages, Model, Role};
 
 /// Compares a random sample of reads.
-pub(super) fn compare(replica: &Replica, draw: &Draw<'_>) {
+pub(super) fn compare(replica: &Replica, draw: &Draw<'_>, has_routing: bool) {
     let (state, model, now) = (&replica.state, draw.model, draw.model.now.utc);
     let (hash, login, namespace) = (draw.token(), draw.login(), draw.actor.namespace);
     assert_eq!(state.login_with_token(hash, now).map(|(login, _)| login), model.login_with_token(hash, now));
@@ -33,6 +33,7 @@ pub(super) fn compare(replica: &Replica, draw: &Draw<'_>) {
     assert_eq!(state.max_voters(), model.servers.max_voters);
     assert_eq!((state.feature_level(), state.request_results()), (model.feature_level, model.requests.count()));
     compare_totals(replica, model);
+    assert_eq!((state.totals().exchanges, state.totals().bindings), (model.exchanges.count(), model.bindings.count()));
     compare_timers(replica, model);
     compare_inbox(replica, draw);
     compare_leases(replica, draw);
@@ -43,6 +44,9 @@ pub(super) fn compare(replica: &Replica, draw: &Draw<'_>) {
     };
     if let Some(grants) = grants {
         (0..5).for_each(|_| compare_query(replica, model, &grants, &draw.query()));
+        if has_routing {
+            (0..2).for_each(|_| compare_query(replica, model, &grants, &Query::Routing(draw.routing_query().into())));
+        }
     }
 }
 
@@ -140,6 +144,7 @@ fn compare_totals(replica: &Replica, model: &Model) {
         ("queues", totals.queues, with_role(Role::Queue).count()),
         ("producers", totals.producers, model.producers.values().filter(|it| !it.is_internal()).count()),
         ("consumers", totals.queue_consumers, model.consumers.values().filter(|it| !it.has_ended()).count()),
+        ("connections", totals.connections, model.connections.size()),
         ("cursors", totals.cursors, all().map(|it| it.topic.cursors.size()).sum()),
         ("backlog", totals.backlog, counted().map(|it| it.messages.size()).sum()),
         ("backlog bytes", totals.backlog_bytes, counted().map(|it| it.content_bytes() as usize).sum()),
@@ -155,8 +160,7 @@ fn compare_totals(replica: &Replica, model: &Model) {
 
 /// Compares what makes the leader propose ticks and the steps of schedules.
 fn compare_timers(replica: &Replica, model: &Model) {
-    let has_leases = model.consumers.values().any(|it| !it.leases.is_empty() || matches!(it.life, Life::Lost { .. }));
-    assert_eq!(replica.state.has_leases(), has_leases, "whether a lease or a grace period is running");
+    assert_eq!(replica.state.has_leases(), model.has_leases(), "whether a lease or a grace period is running");
     let mut due = Vec::from_iter(model.schedules.iter().filter(|(_, it)| it.due.is_some_and(|at| at <= model.now.utc)));
     due.sort_by_key(|(_, stored)| (stored.owner.namespace, stored.due));
     let namespaces = replica.state.namespaces_with_due_schedules(model.now.utc);

@@ -37,6 +37,7 @@ impl Draw<'_> {
                         max_bytes: 9000,
                         lease_ms: None,
                         label,
+                        connection: None,
                     },
                     &[],
                 )

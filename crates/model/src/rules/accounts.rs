@@ -216,9 +216,12 @@ impl Model {
             Resource::Producers if self.producers[&id].request_id.is_none() => {
                 self.close_connection(self.producers[&id].sender)
             }
+            Resource::Producers if self.connections.contains_key(&id) => self.end_connection(id),
             Resource::Producers => self.close_producer(id),
             Resource::Consumers => self.end_consumer(id, Ending::Died),
             Resource::ReplyInboxes | Resource::Clients => self.remove_client(id),
+            Resource::Topics if self.exchanges.contains_key(&Id(key.0)) => self.remove_exchange(Id(key.0)),
+            Resource::Subscriptions if self.bindings.contains_key(&Id(key.0 / 2)) => self.remove_binding(Id(key.0 / 2)),
             Resource::Subscriptions => {
                 let binding = if key.0 % 2 == 1 { Binding::Topic } else { Binding::Filter };
                 self.destinations[&self.id_base.apply(Id(key.0 / 2))].subscriptions.take(&(name, binding));

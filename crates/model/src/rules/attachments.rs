@@ -6,7 +6,7 @@ use restante_proto::{Epoch, ErrorCode, Id, Name, Offset, RequestId, Tag, limits}
 
 use crate::rules::leases::ConsumerOptions;
 use crate::state::{ensure, malformed};
-use crate::{Applied, Attachment, Destination, Event, Model, Owner, Place, RequestKey};
+use crate::{Applied, Attachment, Bound, Destination, Event, Model, Owner, Place, RequestKey};
 
 impl Attachment {
     pub(super) fn polling(call: &Applied, source: &str, id: RequestId, prefetch: u32) -> Self {
@@ -49,8 +49,12 @@ impl Model {
                     call,
                     attach,
                     new,
-                    ConsumerOptions { lease_ms, reports_starts, shares_process, label, confirms_stops },
+                    ConsumerOptions { lease_ms, reports_starts, shares_process, label, confirms_stops, bound: None },
                 ),
+            ConsumerSource::Bound { connection, is_exclusive, priority, label } => {
+                let bound = Some(Bound { connection, is_exclusive, priority, is_cancelled: false });
+                self.attach_queue(call, attach, new, ConsumerOptions { label, bound, ..ConsumerOptions::default() })
+            }
             ConsumerSource::Cursor { cursor, start } => self.attach_cursor(call, attach, new, &cursor, start),
             ConsumerSource::Session { is_clean, expiry_ms, will } => {
                 let topic = will.as_ref().map_or(0, |it| it.topic.len().saturating_sub(limits::NAME_BYTES_MAX));

@@ -135,11 +135,14 @@ impl Model {
         });
     }
 
-    /// Treats all consumers of a failed server as lost, and spreads its clients over the other servers.
+    /// Ends the connections of a failed server, treats its consumers as lost, and spreads its clients over the other servers.
     pub(super) fn reassign_clients(&mut self, from: &str, to: &[&str], until: Time) {
         let servers = Vec::from_iter(to.iter().filter(|it| **it != from).filter_map(|it| Name::server(it).ok()));
         if self.now.elapsed > until || servers.is_empty() {
             return;
+        }
+        for id in self.connections.keys_where(|it| *it.server == *from) {
+            self.end_connection(id);
         }
         for id in self.consumers.keys_where(|it| it.attachment.server.as_deref() == Some(from)) {
             self.lose_consumer(id, false);

@@ -8,7 +8,8 @@ use crate::rules::queues::valid_lease;
 use crate::rules::timers::due_in_order;
 use crate::state::{ensure, later};
 use crate::{
-    Applied, Attachment, Consumer, Ending, Event, Lease, Life, Model, Owner, Removal, Response, Status, Table, Work,
+    Applied, Attachment, Bound, Consumer, Ending, Event, Lease, Life, Model, Owner, Removal, Response, Status, Table,
+    Work,
 };
 
 /// How long an ended consumer is remembered at least, in milliseconds.
@@ -21,12 +22,14 @@ const FORGOTTEN_AT_ONCE: usize = 16;
 const ENDINGS_MIN: usize = 64;
 
 /// What a new consumer of a queue asks for.
+#[derive(Default)]
 pub(crate) struct ConsumerOptions {
     pub lease_ms: Option<u64>,
     pub reports_starts: bool,
     pub shares_process: bool,
     pub label: ConsumerLabel,
     pub confirms_stops: bool,
+    pub bound: Option<Bound>,
 }
 
 impl Consumer {
@@ -50,7 +53,8 @@ impl Consumer {
 
     fn set_lease(&mut self, tag: Tag, lease: Lease) {
         self.leases.put(tag, lease);
-        self.check_at = Some(self.check_at.unwrap_or(lease.deadline).min(lease.deadline));
+        self.check_at =
+            Some(self.check_at.unwrap_or(lease.deadline).min(lease.deadline)).filter(|_| self.bound.is_none());
     }
 
     fn report_started(&mut self, tag: Tag) {
@@ -114,7 +118,7 @@ impl Model {
     }
 
     fn consuming(&self, id: ConsumerId) -> Attached {
-        Attached::queue(id, self.consumers[&id].attachment.connection, self.lease_ms(id))
+        Attached::queue(id, self.consumers.get(&id).map_or(0, |it| it.attachment.connection), self.lease_ms(id))
     }
 
     pub(super) fn attach_queue(
@@ -124,8 +128,10 @@ impl Model {
         new: Attachment,
         options: ConsumerOptions,
     ) -> Result<Attached, ErrorCode> {
-        let known = self.consumer_with_request(&new);
+        let (known, connection) = (self.consumer_with_request(&new), options.bound.map(|it| it.connection));
+        self.check_connection(&call.owner(), connection)?;
         let current = known.filter(|id| attach.resumes.unwrap_or(*id) == *id && !self.consumers[id].has_ended());
+        let current = current.filter(|id| self.consumers[id].connection() == connection);
         let resumes = new.resumes(attach, Epoch(0), current.map(|id| &self.consumers[&id].attachment))?;
         let id = match known {
             None => self.add_consumer(call, attach.name, new, options)?,
@@ -146,10 +152,12 @@ impl Model {
         call: &Applied,
         queue: &str,
         attachment: Attachment,
-        ConsumerOptions { lease_ms, reports_starts, shares_process, label, confirms_stops }: ConsumerOptions,
+        ConsumerOptions { lease_ms, reports_starts, shares_process, label, confirms_stops, bound }: ConsumerOptions,
     ) -> Result<ConsumerId, ErrorCode> {
+        let queue = self.usable_queue(call.namespace(), queue)?.id;
+        self.admit_consumer(queue, attachment.is_pushed, bound)?;
         let consumer = Consumer {
-            queue: self.queue(call.namespace(), queue)?.place(),
+            queue: self.place(queue),
             owner: call.owner(),
             highest_prefetch: attachment.prefetch,
             attachment,
@@ -170,9 +178,11 @@ impl Model {
             progress_at: self.now.elapsed,
             confirms_stops,
             build: None,
+            bound,
         };
         let id = self.new_id(call);
         self.consumers.put(id, consumer);
+        self.use_queue(queue);
         self.report_attached(id, false);
         Ok(id)
     }
@@ -187,6 +197,7 @@ impl Model {
         max_bytes: u32,
         options: ConsumerOptions,
     ) -> Result<Response, ErrorCode> {
+        self.check_connection(&call.owner(), options.bound.map(|it| it.connection))?;
         if let Some(id) = self.consumer_with_request(&new) {
             return Ok(Response::Attached(self.consuming(id)));
         }
@@ -213,8 +224,8 @@ impl Model {
 
     pub(super) fn lease(&mut self, id: ConsumerId, offset: Offset) {
         let granted_at = (!self.follows_previous_release()).then_some(self.now.elapsed);
-        let lease =
-            Lease { offset, granted_at, deadline: later(self.now.elapsed, self.lease_ms(id)), is_cancelled: false };
+        let lease_ms = self.consumers[&id].bound.map_or(self.lease_ms(id), |_| u64::MAX);
+        let lease = Lease { offset, granted_at, deadline: later(self.now.elapsed, lease_ms), is_cancelled: false };
         let consumer = &mut self.consumers[&id];
         if consumer.leases.is_empty() {
             consumer.progress_at = self.now.elapsed;
@@ -266,6 +277,7 @@ impl Model {
                     let named = build.map(|build| *self.consumers[&id].build.get_or_insert(build));
                     *build = self.consumers[&id].attachment.is_pushed.then_some(named.unwrap_or(self.log_of(id)));
                 }
+                (Settlement::Nack(nack @ Nack::Release), _) => *nack = self.requeue(id).unwrap_or(Nack::Release),
                 (Settlement::Nack(nack), _) if tags.first != tags.last => {
                     nack.truncate_error(limits::SHORT_ERROR_BYTES)
                 }
@@ -355,6 +367,9 @@ impl Model {
 
     fn extend(&mut self, id: ConsumerId, tag: Tag, deadline: Time) {
         let consumer = &mut self.consumers[&id];
+        if consumer.bound.is_some() {
+            return;
+        }
         let (place, lease) = (consumer.queue.clone(), Lease { deadline, ..consumer.leases[&tag] });
         consumer.set_lease(tag, lease);
         let message = self.destinations[&place.id].messages[&lease.offset].message.clone();
@@ -365,7 +380,7 @@ impl Model {
     pub(super) fn extend_after_outage(&mut self, previous: Time) {
         let outage_ms = self.now.elapsed.0 - previous.0;
         self.forfeit_tokens(outage_ms);
-        for id in self.consumers.keys_where(|it| !it.leases.is_empty() || matches!(it.life, Life::Lost { .. })) {
+        for id in self.consumers.keys_where(|it| it.bound.is_none() && it.next_check().is_some()) {
             for (tag, lease) in self.consumers[&id].leases.clone().iter().filter(|(_, it)| it.deadline > previous) {
                 self.extend(id, *tag, later(lease.deadline, outage_ms));
             }
@@ -393,7 +408,7 @@ impl Model {
     }
 
     /// Ends a lease that was not settled. A message that was started counts an attempt if its consumer has closed. If
-    /// that has died or hung with `among` leases, it counts a death.
+    /// that has died or hung with `among` leases, it counts a death. A bound consumer requeues it in either case.
     fn lapse(&mut self, id: ConsumerId, tag: Tag, cause: Ending, among: usize) {
         let consumer = &mut self.consumers[&id];
         consumer.has_shared_lapse |= consumer.leases.count() > 1 || (consumer.shares_process && !consumer.is_isolating);
@@ -401,16 +416,17 @@ impl Model {
         if consumer.leases[&tag].is_cancelled {
             return self.end_cancelled(id, tag, cause);
         }
-        if is_started && cause != Ending::QueueDeleted {
-            self.end_attempt(id, tag, Some(&cause.to_string()));
+        let requeue = self.requeue(id);
+        let failure = Nack::Retry { delay_ms: None, error: Some(cause.to_string()) };
+        let nack = requeue.as_ref().unwrap_or(&failure);
+        if is_started && cause != Ending::QueueDeleted && *nack != Nack::Release {
+            self.end_attempt(id, tag, nack.error());
         }
         let (queue, offset) = self.end_lease(id, tag, cause);
         self.consumers[&id].endings.put(tag, LeaseStatus::Expired);
         match cause {
             Ending::QueueDeleted => {}
-            Ending::Closed if is_started => {
-                _ = self.nack(queue, offset, &Nack::Retry { delay_ms: None, error: Some(cause.to_string()) })
-            }
+            _ if is_started && (cause == Ending::Closed || requeue.is_some()) => _ = self.nack(queue, offset, nack),
             Ending::Closed => self.return_unstarted(queue, offset),
             _ if is_started => self.count_death(queue, offset, &cause.to_string(), is_alone, among),
             // The consumer may have started the message without reporting it, so it counts as a delivery.
@@ -438,11 +454,13 @@ impl Model {
         }
     }
 
-    /// Starts the grace period, in which the consumer keeps its leases.
+    /// Starts the grace period, in which the consumer keeps its leases. A bound one needs none.
     pub(super) fn lose_consumer(&mut self, id: ConsumerId, closed_by_client: bool) {
         let grace_ms = self.destinations[&self.consumers[&id].queue.id].queue.settings.grace_ms;
         let (since, max_ms) = (self.now.elapsed, if closed_by_client { limits::CLOSED_GRACE_MS } else { u64::MAX });
-        self.consumers[&id].life = Life::Lost { until: later(since, grace_ms.min(max_ms)), since, max_ms };
+        if self.consumers[&id].bound.is_none() {
+            self.consumers[&id].life = Life::Lost { until: later(since, grace_ms.min(max_ms)), since, max_ms };
+        }
         self.lose_taker(id);
         self.disconnect(id);
         self.consumer_changed(id);
@@ -451,7 +469,11 @@ impl Model {
     pub(super) fn close_consumer(&mut self, owner: &Owner, id: ConsumerId, started: Tag) {
         match self.own_consumer(owner, id) {
             Some(consumer) if consumer.has_ended() => self.consumer_changed(id),
-            Some(_) => {
+            Some(consumer) => {
+                if consumer.bound.is_some() {
+                    // Its server says only now what it has delivered.
+                    self.consumers[&id].started = Tag(0);
+                }
                 self.consumers[&id].report_started(started);
                 self.end_consumer(id, Ending::Closed);
             }
@@ -464,7 +486,11 @@ impl Model {
         leases.keys().for_each(|tag| self.lapse(id, *tag, cause, leases.size()));
         self.lose_taker(id);
         self.disconnect(id);
+        let was_subscribed = self.consumers[&id].is_subscribed();
         self.consumers[&id].life = Life::Ended(self.now.elapsed);
+        if was_subscribed {
+            self.consumer_left(self.consumers[&id].queue.id);
+        }
         self.emit(Event::ConsumerEnded { place: self.consumers[&id].queue.clone(), consumer: id, cause });
         self.consumer_changed(id);
     }
@@ -486,7 +512,10 @@ impl Model {
         let has_stopped = consumer.attachment.is_pushed && !consumer.is_receiving();
         self.entry.to_review.extend((consumer.credit() > 0 || has_stopped).then_some(consumer.queue.id));
         consumer.forget_old_endings();
-        if consumer.has_ended()
+        if consumer.has_ended() && consumer.bound.is_some() && !consumer.attachment.is_pushed {
+            // That of a `basic.get` is not remembered.
+            self.consumers.take(&id);
+        } else if consumer.has_ended()
             && let Some(cutoff) = self.now.elapsed.0.checked_sub(REMEMBERED_MS)
         {
             for old in due_in_order(&self.consumers, Time(cutoff), Consumer::ended_at).iter().take(FORGOTTEN_AT_ONCE) {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use restante_proto::auth::Actor;
+use restante_proto::permission::{Action, Kind};
 use restante_proto::routing::headers::{self, Envelope};
 use restante_proto::routing::{
     Arguments, BUILT_IN_EXCHANGES, Binding, BindingTarget, ExchangeDeclaration, ExchangeKind, Value,
@@ -9,7 +11,7 @@ use restante_proto::routing::{
 use restante_proto::{Id, NamespaceId, SendRejection};
 
 use crate::state::{ensure, valid_name};
-use crate::{Model, Owner, StoredBinding, StoredExchange};
+use crate::{Declared, Model, Owner, StoredBinding, StoredExchange};
 
 fn words(key: &str) -> Vec<&str> {
     if key.is_empty() { Vec::new() } else { key.split('.').collect() }
@@ -55,15 +57,25 @@ impl Model {
         })
     }
 
-    pub(super) fn binding_id(&self, namespace: NamespaceId, binding: &Binding) -> Option<Id> {
-        self.bindings
-            .keys_where(|it| it.owner.namespace == namespace && it.binding == *binding && !it.is_orphan())
-            .pop()
+    pub(super) fn copies_of_binding(&self, namespace: NamespaceId, binding: &Binding) -> Vec<Id> {
+        self.bindings.keys_where(|it| it.owner.namespace == namespace && it.binding == *binding && !it.is_orphan())
     }
 
-    /// Whether a binding exists and is not suspended.
-    pub fn is_bound(&self, namespace: NamespaceId, binding: &Binding) -> bool {
-        self.binding_id(namespace, binding).is_some_and(|id| !self.is_binding_suspended(&self.bindings[&id]))
+    /// Whether `owner` has a copy of a binding that is not suspended.
+    pub fn is_bound(&self, owner: &Owner, binding: &Binding) -> bool {
+        let mut copies = self.copies_of_binding(owner.namespace, binding).into_iter().map(|id| &self.bindings[&id]);
+        copies.any(|it| it.owner == *owner && !self.is_binding_suspended(it))
+    }
+
+    /// Whether a user is neither deleted nor past the end of its JWT.
+    pub(super) fn is_current(&self, actor: &Actor) -> bool {
+        !self.is_deleted(actor)
+            && actor.subject.iter().filter_map(|it| it.claims()).all(|it| self.now.utc < it.expires_at)
+    }
+
+    /// The users for whom an alternate or a dead-letter exchange may act.
+    fn route_actors<'a>(&'a self, owner: &Owner, declarers: &'a [Actor]) -> Vec<&'a Actor> {
+        declarers.iter().filter(|it| self.is_current(it)).chain(self.standing_actor(owner)).collect()
     }
 
     /// Whether the owner of a binding could not add it now.
@@ -71,9 +83,9 @@ impl Model {
         !self.standing_actor(owner).is_some_and(|actor| self.may_bind(actor, &binding.source, &binding.target))
     }
 
-    /// Whether the objects of `owner` may publish to an exchange, which routes to `queues`.
-    pub fn may_route(&self, owner: &Owner, exchange: &str, queues: &BTreeSet<Id>) -> bool {
-        self.standing_actor(owner).is_some_and(|actor| match exchange {
+    /// Whether a queue may pass a dead letter to an exchange, which routes it to `queues`.
+    pub fn may_route(&self, from: &Declared, exchange: &str, queues: &BTreeSet<Id>) -> bool {
+        self.route_actors(&from.owner, &from.declarers).into_iter().any(|actor| match exchange {
             "" => queues.iter().all(|id| self.may_publish(actor, "", &self.destinations[id].name)),
             _ => self.may_publish(actor, exchange, ""),
         })
@@ -126,15 +138,15 @@ impl Model {
 
     fn alternate_targets(&self, namespace: NamespaceId, name: &str, keys: &[&str]) -> Vec<BindingTarget> {
         let Some((_, stored)) = self.stored_exchange(namespace, name) else { return Vec::new() };
-        match (self.standing_actor(&stored.owner), stored.declaration.alternate.as_deref()) {
-            (Some(actor), Some("")) => {
+        let mut actors = self.route_actors(&stored.owner, &stored.declarers);
+        actors.retain(|actor| self.permits(actor, Action::Subscribe, Kind::Exchange, name));
+        let may_publish = |to: &str, key: &str| actors.iter().any(|actor| self.may_publish(actor, to, key));
+        match stored.declaration.alternate.as_deref() {
+            Some("") => {
                 let queues = keys.iter().filter_map(|key| self.queue(namespace, key).ok());
-                queues
-                    .filter(|it| self.may_publish(actor, "", &it.name))
-                    .map(|it| BindingTarget::Queue(it.name.clone()))
-                    .collect()
+                queues.filter(|it| may_publish("", &it.name)).map(|it| BindingTarget::Queue(it.name.clone())).collect()
             }
-            (Some(actor), Some(to)) if self.exchange(namespace, to).is_some() && self.may_publish(actor, to, "") => {
+            Some(to) if self.exchange(namespace, to).is_some() && may_publish(to, "") => {
                 vec![BindingTarget::Exchange(valid_name(to))]
             }
             _ => Vec::new(),

@@ -4,7 +4,9 @@ use bytes::Bytes;
 use restante_proto::client::SendFailure;
 use restante_proto::internal::{ANONYMOUS, is_internal_request_id};
 use restante_proto::operation::Outcome;
-use restante_proto::{ErrorCode, Id, ProducerId, RequestId, SendAck, SendRejection, Sequence, Time, limits};
+use restante_proto::{
+    ErrorCode, Id, ProducerId, RequestId, SendAck, SendOutcome, SendRejection, Sequence, Time, limits,
+};
 
 use crate::state::{ensure, later, valid_name};
 use crate::{Applied, Event, Model, Owner, Producer, Role, SendRecord};
@@ -54,7 +56,7 @@ impl Model {
             ANONYMOUS => self.ensure_anonymous(call.owner()),
             _ => self.client(call.namespace(), name)?.id,
         };
-        let open = || self.producers.iter().filter(|(_, producer)| producer.sender == registration);
+        let open = || self.producers.iter().filter(|(_, it)| it.sender == registration && it.connected_by.is_none());
         if let Some((&producer, _)) =
             open().find(|(_, it)| it.request_id == Some(request_id) && it.owner == call.owner())
         {
@@ -92,13 +94,15 @@ impl Model {
         receipts.values().for_each(|tracked| self.store_receipt(tracked, producer));
     }
 
-    /// The producer of a session has no idle timeout.
-    pub(super) fn idle_deadline(&self, producer: &Producer) -> Option<Time> {
+    /// The producer of a session or of a connection has no idle timeout.
+    pub(super) fn idle_deadline(&self, id: &ProducerId) -> Option<Time> {
+        let producer = self.producers.get(id).filter(|_| !self.connections.contains_key(id))?;
         producer.request_id.map(|_| later(producer.last_used.max(self.idle_from), self.quotas.producer_idle_ms))
     }
 
     pub(super) fn close_idle_producers(&mut self) {
-        for id in self.producers.keys_where(|it| self.idle_deadline(it).is_some_and(|at| at <= self.now.elapsed)) {
+        let is_idle = |id: &ProducerId| self.idle_deadline(id).is_some_and(|at| at <= self.now.elapsed);
+        for id in Vec::from_iter(self.producers.keys().copied().filter(is_idle)) {
             self.close_producer(id);
         }
     }
@@ -138,6 +142,9 @@ impl Model {
             }
             Ok(None) => {
                 let ack = send(self);
+                if let Some(quota) = self.blocking_quota(producer, ack).filter(|_| fingerprint.is_some()) {
+                    return self.emit(Event::sent(producer, sequence, Err(SendFailure::Blocked(quota)), false));
+                }
                 self.producers[&producer].last = sequence;
                 self.producers[&producer].sends.put(sequence, SendRecord { fingerprint, ack });
                 (Ok(ack), false)
@@ -145,6 +152,15 @@ impl Model {
         };
         self.emit(Event::sent(producer, sequence, result, is_resend));
         self.issue_receipts();
+    }
+
+    /// A quota does not consume the sequence of a connection, which sends the message again.
+    fn blocking_quota(&self, producer: ProducerId, ack: SendAck) -> Option<SendRejection> {
+        use SendRejection::{QueueFull, ShareExceeded, StorageQuota};
+        let SendOutcome::Rejected(quota @ (QueueFull | StorageQuota { .. } | ShareExceeded(_))) = ack.outcome else {
+            return None;
+        };
+        self.connections.contains_key(&producer).then_some(quota)
     }
 
     /// The outcome of a resend, or `None` for the next send. Even a send that fails confirms, and counts as activity.

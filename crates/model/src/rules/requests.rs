@@ -4,6 +4,7 @@ use restante_proto::access::AccessChange;
 use restante_proto::command::Command;
 use restante_proto::internal::is_reply_name;
 use restante_proto::operation::{Operation, Outcome};
+use restante_proto::routing::RoutingChange;
 use restante_proto::sharing::Address;
 use restante_proto::{AccessKind, ErrorCode, Name, RequestId, limits};
 
@@ -17,6 +18,10 @@ fn is_remembered(operation: &Operation) -> bool {
         Operation::CommitCursor { .. } | Operation::ReadClock | Operation::TakeDigest | Operation::Resume => false,
         Operation::Access(AccessChange::InstallAdminToken { .. }) => false,
         Operation::Deregister { name, registration } => registration.is_none() && !is_reply_name(name),
+        Operation::Routing { change, .. } => {
+            use RoutingChange::*;
+            !matches!(**change, OpenConnection { .. } | CloseConnection(_) | CancelConsumer(_) | TouchQueue(_))
+        }
         _ => true,
     }
 }
@@ -123,6 +128,9 @@ impl Model {
             RunSchedule { name } => return self.run_schedule(self.changeable_schedule(&call.actor, &name)?, call.id),
             AnnounceRelease(announcement) => return self.announce_release(call, *announcement),
             ChangeRelease { release, change } => return self.change_release(call, release, *change),
+            Routing { connection, change } => {
+                return self.change_routing(call, request_id, connection, *change).map(Outcome::Routing);
+            }
             ReadClock => return Ok(Outcome::Clock(self.now.elapsed)),
             Resume => self.entry.is_resuming = true,
             TakeDigest => return Ok(Outcome::DigestTaken { index: self.applied }),
@@ -137,6 +145,7 @@ impl Model {
             }
             UpdateInboxRetry { client, settings } => self.update_inbox_retry(call, &client, settings)?,
             CloseProducer { producer } if self.own_producer(&call.owner(), producer).is_none() => {}
+            CloseProducer { producer } if self.connections.contains_key(&producer) => {}
             CloseProducer { producer } => self.close_producer(producer),
             UpdateQueue { queue, settings } => self.update_queue(call, self.queue(namespace, &queue)?.id, settings)?,
             DeleteMessage { queue, id, offset } => self.delete_message(namespace, &queue, id, offset)?,

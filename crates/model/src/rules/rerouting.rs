@@ -181,7 +181,7 @@ impl Model {
         let Some(matched) = self.match_exchange(origin.namespace, &route.exchange, &keys, content) else {
             return Some(Vec::new());
         };
-        self.may_route(&origin.queue.amqp.as_ref()?.owner, &route.exchange, &matched).then_some(())?;
+        self.may_route(origin.queue.amqp.as_ref()?, &route.exchange, &matched).then_some(())?;
         let (mut budget, mut targets) = (self.budget(origin.namespace, None), Vec::new());
         for to in matched.iter().map(|id| &self.destinations[id]).filter(|to| may_enter(route, &to.name)) {
             let is_at_quota = match route.deaths.iter().any(|death| death.queue == to.name) {

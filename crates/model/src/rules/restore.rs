@@ -9,11 +9,16 @@ impl Model {
     /// has
     /// no servers until [`Self::bootstrap`].
     pub fn restore(&mut self, id_base: IdBase, applied: u64) {
+        self.connections.remove_where(|_| true);
+        for id in self.destinations.keys_where(|it| it.queue.exclusive_to().is_some()) {
+            self.abandon(id, Time(0));
+        }
         self.renew_ids(id_base);
         (self.applied, self.servers) = (applied, Servers { max_voters: self.servers.max_voters, ..Servers::default() });
-        self.destinations.rewrite(|_, Destination { inbox, topic, end, .. }| {
-            // The old cluster may have delivered any message since the backup.
-            (inbox.consumer, inbox.redelivered_up_to, inbox.possibly_seen_up_to) = (None, *end, Offset(0));
+        self.destinations.rewrite(|_, Destination { inbox, queue, topic, end, .. }| {
+            // The old cluster may have delivered any message since the backup. A declared queue marks only the leased ones.
+            let marked = if queue.amqp.is_some() { Offset(0) } else { *end };
+            (inbox.consumer, inbox.redelivered_up_to, inbox.possibly_seen_up_to) = (None, marked, Offset(0));
             topic.cursors.rewrite(|_, cursor| cursor.consumer = None);
         });
         for id in self.consumers.keys_where(|consumer| !consumer.has_ended()) {
@@ -68,7 +73,12 @@ impl Model {
         for namespaces in [&mut self.namespaces, &mut self.ending_namespaces] {
             namespaces.rewrite(|_, namespace| namespace.topics.rewrite(|_, id| renew(id)));
         }
-        self.consumers.rewrite(|id, consumer| [id, &mut consumer.queue.id].into_iter().for_each(renew));
+        self.consumers.rewrite(|id, consumer| {
+            [id, &mut consumer.queue.id]
+                .into_iter()
+                .chain(consumer.bound.as_mut().map(|it| &mut it.connection))
+                .for_each(renew)
+        });
         self.sessions.rewrite(|id, session| [id, &mut session.producer].into_iter().for_each(renew));
         self.scheduled.rewrite(|_, delayed| delayed.destination = delayed.destination.map(renewed));
         self.tracked.rewrite(|_, tracked| renew_receipt(tracked));

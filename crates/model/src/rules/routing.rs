@@ -1,5 +1,6 @@
 //! Changes to exchanges and bindings.
 
+use restante_proto::auth::Actor;
 use restante_proto::routing::arguments::HeaderMatch;
 use restante_proto::routing::{
     Binding, BindingTarget, ConnectionId, ExchangeDeclaration, ExchangeKind, RESERVED_PREFIX, RoutingChange,
@@ -9,7 +10,10 @@ use restante_proto::{ErrorCode, Id, Name, NamespaceId, RequestId, limits};
 
 use crate::holdings::binding_cost;
 use crate::state::{ensure, malformed};
-use crate::{Applied, Model, StoredBinding, StoredExchange};
+use crate::{Applied, Model, Owner, StoredBinding, StoredExchange};
+
+/// Maximum number of copies of a binding, and of the further declarers of an exchange or a queue.
+const OWNERS_MAX: usize = 8;
 
 impl Model {
     pub(super) fn change_routing(
@@ -41,13 +45,29 @@ impl Model {
         declaration: ExchangeDeclaration,
     ) -> Result<bool, ErrorCode> {
         if let Some(first) = self.exchange(call.namespace(), &name) {
-            return Ok(first.check_equivalent(&declaration).map(|()| true)?);
+            first.check_equivalent(&declaration)?;
+            if let (Some(_), Some((id, it))) = (first.alternate, self.stored_exchange(call.namespace(), &name)) {
+                let declarers = self.add_declarer(&it.owner, &it.declarers, &call.actor);
+                self.exchanges[&id].declarers = declarers;
+            }
+            return Ok(true);
         }
         ensure(!name.starts_with(RESERVED_PREFIX), RoutingError::ReservedName)?;
         Name::new(&name).map_err(malformed)?;
         self.check_storage(call, limits::OBJECT_COST_BYTES)?;
-        self.exchanges.put(call.id, StoredExchange { owner: call.owner(), name, declaration });
+        self.exchanges.put(call.id, StoredExchange { owner: call.owner(), declarers: Vec::new(), name, declaration });
         Ok(false)
+    }
+
+    /// The further declarers of an object after `actor` has declared it. One too many replaces the latest.
+    pub(super) fn add_declarer(&self, owner: &Owner, declarers: &[Actor], actor: &Actor) -> Vec<Actor> {
+        let mut all = declarers.to_vec();
+        if Owner::of(actor) != *owner && !all.contains(actor) {
+            all.retain(|it| self.is_current(it) && Owner::of(it) != Owner::of(actor));
+            all.truncate(OWNERS_MAX - 1);
+            all.push(actor.clone());
+        }
+        all
     }
 
     fn delete_exchange(&mut self, namespace: NamespaceId, name: &str, if_unused: bool) -> Result<bool, ErrorCode> {
@@ -58,7 +78,7 @@ impl Model {
         Ok(true)
     }
 
-    /// Whoever adds a suspended binding again becomes its owner.
+    /// Each user gets a copy. One too many replaces the latest that is suspended, or else the latest.
     fn bind(&mut self, call: &Applied, connection: Option<ConnectionId>, binding: Binding) -> Result<bool, ErrorCode> {
         let namespace = call.namespace();
         let exchange = |name: &Name| self.exchange(namespace, name).ok_or(RoutingError::NoSuchExchange(name.clone()));
@@ -70,16 +90,20 @@ impl Model {
         if source.kind == ExchangeKind::Headers {
             HeaderMatch::of(&binding.arguments)?;
         }
-        let existed = self.binding_id(namespace, &binding).is_some();
-        if !self.is_bound(namespace, &binding) {
+        let copies = self.copies_of_binding(namespace, &binding);
+        if copies.iter().all(|id| self.bindings[id].owner != call.owner()) {
             self.check_storage(call, binding_cost(&binding))?;
-            self.bindings.remove_where(|it| it.owner.namespace == namespace && it.binding == binding);
+            self.bindings.remove_where(|it| it.owner.namespace == namespace && it.binding == binding && it.is_orphan());
+            if copies.len() == OWNERS_MAX {
+                let suspended = copies.iter().rfind(|id| self.is_binding_suspended(&self.bindings[*id]));
+                self.bindings.take(suspended.unwrap_or(&copies[OWNERS_MAX - 1]));
+            }
             self.bindings.put(
                 call.id,
                 StoredBinding { owner: call.owner(), binding, deleted_source: None, deleted_target: None },
             );
         }
-        Ok(existed)
+        Ok(!copies.is_empty())
     }
 
     fn unbind(
@@ -93,7 +117,9 @@ impl Model {
         {
             self.check_unlocked(queue.id, connection)?;
         }
-        Ok(self.binding_id(namespace, binding).map(|id| self.remove_binding(id)).is_some())
+        let copies = self.copies_of_binding(namespace, binding);
+        copies.iter().for_each(|id| self.remove_binding(*id));
+        Ok(!copies.is_empty())
     }
 
     pub(super) fn remove_exchange(&mut self, id: Id) {

@@ -28,7 +28,10 @@ pub(crate) fn is_well_formed(command: &Command<'_>, bytes: usize) -> bool {
             (ConsumerSource::Session { will: Some(will), .. }, Transport::Push(_)) => {
                 is_topic(&will.topic) && bytes > 0
             }
-            (ConsumerSource::Session { .. } | ConsumerSource::Queue { .. }, Transport::Push(_))
+            (
+                ConsumerSource::Session { .. } | ConsumerSource::Queue { .. } | ConsumerSource::Bound { .. },
+                Transport::Push(_),
+            )
             | (ConsumerSource::Cursor { .. }, Transport::Poll)
             | (ConsumerSource::Inbox { .. }, _) => bytes == 0,
             _ => false,
@@ -61,7 +64,7 @@ fn is_valid_settlement((tags, settlement): &(Tags, Settlement)) -> bool {
 
 fn is_valid_group(group: &SendGroup<'_>) -> bool {
     let shared = group.options.as_deref().copied().unwrap_or_default();
-    matches!(group.to, Target::Client(_) | Target::Queue(_) | Target::Topic(_))
+    matches!(group.to, Target::Client(_) | Target::Queue(_) | Target::Topic(_) | Target::Exchange(_))
         && group.count > 0
         && [0, group.count as usize].contains(&group.keys.len())
         && (shared.idempotency_key, shared.last_value, shared.packet_id) == (None, None, None)
@@ -80,6 +83,7 @@ fn is_valid_send(to: &Target<'_>, options: SendOptions, bytes: usize) -> bool {
         Target::Topic(topic) => is_topic(topic),
         _ if options.last_value.is_some() => false,
         Target::Client(_) | Target::Queue(_) | Target::Broadcast => true,
+        Target::Exchange(_) => options.suits_exchange(),
         Target::Job(job) => !options.receipt && is_valid_job(job, options),
         Target::Clients(names) => (1..=limits::RECIPIENTS_MAX).contains(&names.len()),
         Target::AckAndSend(request) => {

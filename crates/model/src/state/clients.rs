@@ -7,12 +7,13 @@ use bytes::Bytes;
 use restante_proto::consumer::ConsumerLabel;
 use restante_proto::internal::is_internal_request_id;
 use restante_proto::queue::LeaseStatus;
+use restante_proto::routing::ConnectionId;
 use restante_proto::session::{Copies, SessionSubscription, Source, Will};
 use restante_proto::{
     IdBase, Name, NamespaceId, Offset, Origin, ProducerId, RegistrationId, RequestId, SendAck, Sequence, Tag, Time,
 };
 
-use crate::{Message, Owner, Place, RequestKey, Table, Tracked};
+use crate::{Bound, Message, Owner, Place, RequestKey, Table, Tracked};
 
 /// An open producer.
 #[derive(Debug, Clone, Default)]
@@ -23,6 +24,8 @@ pub struct Producer {
     pub owner: Owner,
     /// The request that opened it. `None` if it belongs to a session's connection.
     pub request_id: Option<RequestId>,
+    /// The request that opened its AMQP connection. Then `request_id` only marks it as internal.
+    pub connected_by: Option<RequestId>,
     /// The last consumed sequence.
     pub last: Sequence,
     /// The client has the publish acks up to this sequence.
@@ -131,6 +134,8 @@ pub struct Consumer {
     pub confirms_stops: bool,
     /// The build that it first named when it declined a job.
     pub build: Option<u64>,
+    /// How it belongs to an AMQP connection, if it does.
+    pub bound: Option<Bound>,
 }
 
 /// Whether a consumer is running.
@@ -156,7 +161,7 @@ pub enum Life {
 pub struct Lease {
     /// The leased message.
     pub offset: Offset,
-    /// When the lease expires.
+    /// When the lease expires. For a bound consumer, that is the highest time.
     pub deadline: Time,
     /// Whether the job was cancelled. It is removed when the lease ends, however that happens.
     pub is_cancelled: bool,
@@ -178,7 +183,17 @@ impl Consumer {
 
     /// Whether it is connected, and has not set its prefetch to 0.
     pub fn is_receiving(&self) -> bool {
-        self.attachment.server.is_some() && self.attachment.prefetch > 0
+        self.attachment.server.is_some() && self.attachment.prefetch > 0 && self.is_subscribed()
+    }
+
+    /// Whether it counts as a consumer of its queue: it does not poll, and is neither cancelled nor ended.
+    pub fn is_subscribed(&self) -> bool {
+        self.attachment.is_pushed && !self.has_ended() && !self.bound.unwrap_or_default().is_cancelled
+    }
+
+    /// The AMQP connection to which it is bound.
+    pub fn connection(&self) -> Option<ConnectionId> {
+        self.bound.map(|it| it.connection)
     }
 
     /// Whether a lease is running, or how it ended.

@@ -2,7 +2,9 @@
 
 mod access;
 mod clients;
+mod connections;
 mod destinations;
+mod exchanges;
 mod jobs;
 mod messages;
 mod relations;
@@ -24,7 +26,9 @@ use restante_proto::{
 
 pub use self::access::*;
 pub use self::clients::*;
+pub use self::connections::*;
 pub use self::destinations::*;
+pub use self::exchanges::*;
 pub use self::jobs::*;
 pub use self::messages::*;
 pub use self::relations::*;
@@ -68,12 +72,18 @@ pub struct Model {
     pub producers: Table<ProducerId, Producer>,
     /// The consumers of queues, including those that ended recently.
     pub consumers: Table<ConsumerId, Consumer>,
+    /// The open AMQP connections.
+    pub connections: Table<Id, Connection>,
+    /// When the last outage ended. No queue counts as unused before that.
+    pub unused_from: Time,
     /// The MQTT sessions, by their client.
     pub sessions: Table<RegistrationId, Session>,
     /// The wills that a publish may supersede, by their messages.
     pub wills: Table<Id, WatchedWill>,
     /// The messages that are not due yet, in the order in which they were scheduled.
     pub scheduled: Table<u64, Delayed>,
+    /// The dead letters that are yet to be routed, by the log of their queue and a running number.
+    pub dead_letters: Table<(u64, u64), WaitingLetter>,
     /// The jobs that are unique, wait for others or are waited for.
     pub nodes: Table<JobKey, Node>,
     /// The jobs whose verdict is yet to reach their dependents, from the one with this id on.
@@ -84,6 +94,12 @@ pub struct Model {
     pub schedules: Table<Id, StoredSchedule>,
     /// The releases of applications, with ids like those of schedules.
     pub releases: Table<Id, StoredRelease>,
+    /// The declared exchanges, with ids like those of schedules.
+    pub exchanges: Table<Id, StoredExchange>,
+    /// The bindings, likewise.
+    pub bindings: Table<Id, StoredBinding>,
+    /// The counters of declared and built-in exchanges.
+    pub traffic: Table<(NamespaceId, Name), Traffic>,
     /// The messages whose delivery receipt is outstanding.
     pub tracked: Table<MessageId, Tracked>,
     /// When each idempotency key was first used, and by which send.
@@ -129,6 +145,8 @@ pub(crate) struct CurrentEntry {
     pub to_review: BTreeSet<Id>,
     /// Whether the cluster's pause ends after it.
     pub is_resuming: bool,
+    /// Whether a connection has ended, so that leases are checked again at its end.
+    pub has_ended_connection: bool,
     /// The receipts that are issued once the current change is complete.
     pub due_receipts: Vec<Tracked>,
     /// Number of destinations that were created on demand.

@@ -221,10 +221,37 @@ fn bindings_act_with_the_permissions_of_their_owner() {
     let roles = Some(ListChange::Replace(vec![name("monitor")]));
     log.operate(Operation::Access(AccessChange::UpdateUser { user: user.clone(), roles, disabled: None })).unwrap();
     assert_eq!(log.publish(connection, "own", "", ""), reached(0));
-    // Adding a suspended binding again takes it over.
     log.bind("own", "a", "");
     log.operate(Operation::Access(AccessChange::DeleteUser { user })).unwrap();
     assert_eq!((log.publish(connection, "own", "", ""), log.state.totals().bindings), (reached(1), 1));
+}
+
+#[test]
+fn routes_outlast_a_user_once_another_has_declared_them() {
+    let (mut log, connection) = with_queues(Log::new());
+    let users = Vec::from_iter((0..10).map(|number| name(&format!("user{number}"))));
+    for user in &users {
+        log.operate(Operation::Access(AccessChange::CreateUser { user: user.clone(), roles: vec![name("app")] }))
+            .unwrap();
+        log.actor.subject = Some(log.model.stored_user(NamespaceId::DEFAULT, user));
+        let alternate = Some("amq.fanout".to_owned());
+        declare(&mut log, "own", ExchangeDeclaration { alternate, ..ExchangeDeclaration::new(Direct) }).unwrap();
+        log.declare_queue("delay", &[("x-message-ttl", Value::Integer(5)), ("x-dead-letter-exchange", text("own"))]);
+        log.bind("amq.fanout", "a", "");
+        log.actor = Actor::default();
+    }
+    assert_eq!((log.state.totals().bindings, info(&log, "amq.fanout").unwrap().bindings), (8, 1));
+    // Neither the first user nor the latest remains.
+    for user in users.into_iter().filter(|user| user.as_str() != "user1") {
+        log.operate(Operation::Access(AccessChange::DeleteUser { user })).unwrap();
+    }
+    log.restart();
+    log.publish(connection, "", "delay", "late").unwrap();
+    log.wait(10);
+    assert_eq!(log.payloads("a"), ["late"]);
+    log.bind("amq.fanout", "a", "");
+    log.change(None, Unbind(binding("amq.fanout", "a", ""))).unwrap();
+    assert_eq!(log.state.totals().bindings, 0);
 }
 
 #[test]

@@ -178,6 +178,9 @@ fn delete_object(
     let (before, spent) = (backlog(logs), logs.budget.spent());
     match (resource, key, name) {
         (Resource::Sessions, Some(key), _) => delete_session(logs, key, emit)?,
+        (Resource::Producers, ..) if logs.catalog.connections.get(Id(*id)).is_some() => {
+            _ = logs.end_connection(Id(*id), emit)
+        }
         (Resource::Producers, ..) => {
             if let Some(producer) = logs.catalog.producers.key(logs.catalog.id_base.apply(Id(*id))) {
                 let sender = logs.catalog.producers.get(producer).owner;
@@ -189,6 +192,10 @@ fn delete_object(
         }
         (Resource::Consumers, ..) => logs.evict_consumer(Id(*id), emit)?,
         (Resource::ReplyInboxes | Resource::Clients, Some(key), _) => deletion::remove_client(logs, key, emit)?,
+        (Resource::Subscriptions, None, _) => logs.catalog.delete_routing_object(Id(subscriber.0)),
+        (Resource::Topics, ..) if logs.catalog.exchanges.exchange(Id(*id)).is_some() => {
+            logs.catalog.delete_routing_object(Id(*id))
+        }
         (Resource::Subscriptions, Some(key), Some(topic)) if is_topic => logs.catalog.remove_subscriber(key, topic),
         (Resource::Subscriptions, Some(key), Some(filter)) => logs.catalog.remove_filter(key, filter),
         (Resource::DeadLetterRoutes, Some(key), _) => {

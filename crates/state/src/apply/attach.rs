@@ -8,6 +8,7 @@ use restante_proto::{Epoch, ErrorCode, Id, Offset};
 use super::sessions::{self, NewSession};
 use super::{consumers, inboxes, topics, wills};
 use crate::catalog::attachment::{Attachment, disconnect};
+use crate::catalog::consumers::BoundTo;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::logs::Logs;
 
@@ -28,7 +29,15 @@ pub(super) fn attach(
                 shares_process,
                 label: label.clone(),
                 confirms_stops,
+                bound: None,
             };
+            consumers::attach_queue(logs, context, attach, new, options, emit)
+        }
+        ConsumerSource::Bound { connection, is_exclusive, priority, ref label } => {
+            logs.catalog.check_connection(context.principal(), Some(connection))?;
+            let connection = logs.catalog.id_base.strip(connection);
+            let bound = Some(BoundTo { connection, is_exclusive, priority, is_cancelled: false });
+            let options = consumers::ConsumerOptions { label: label.clone(), bound, ..Default::default() };
             consumers::attach_queue(logs, context, attach, new, options, emit)
         }
         ConsumerSource::Cursor { ref cursor, start } => {

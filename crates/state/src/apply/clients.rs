@@ -14,6 +14,9 @@ use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::validate::{REASSIGNED_CLIENTS_MAX, checked_name, checked_server};
 use crate::logs::Logs;
 
+/// Number of connections, with their consumers and exclusive queues, after which one reassignment stops.
+const ENDED_OBJECTS_MAX: usize = 4096;
+
 pub(super) fn register(
     logs: &mut Logs<'_>,
     context: CommandContext<'_>,
@@ -88,7 +91,7 @@ pub(super) fn assign_server(
     Ok(Outcome::Done)
 }
 
-/// Spreads a bounded number of a failed server's clients over the servers in `to`.
+/// Spreads a bounded number of a failed server's clients over the servers in `to`, once its connections have ended.
 pub(super) fn reassign_clients(
     logs: &mut Logs<'_>,
     from: &str,
@@ -103,6 +106,15 @@ pub(super) fn reassign_clients(
         to.iter().filter(|server| **server != from).filter_map(|server| Name::server(server).ok()).collect();
     if servers.is_empty() {
         return Ok(());
+    }
+    // A bound consumer must not be lost before its connection ends, or its client would take that for a cancellation.
+    let mut ended = 0;
+    loop {
+        let Some((id, _)) = logs.catalog.connections.at_server(from, None).next() else { break };
+        if ended >= ENDED_OBJECTS_MAX {
+            return Ok(());
+        }
+        ended += logs.end_connection(id, emit);
     }
     for id in logs.catalog.consumers.connected_to(from, Id(0)).take(REASSIGNED_CLIENTS_MAX).collect::<Vec<_>>() {
         consumers::lose_consumer(logs, id, false, emit);

@@ -12,7 +12,7 @@ use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Tag, Time};
 
 use super::budget;
 use crate::catalog::attachment::{Admission, Attachment};
-use crate::catalog::consumers::{Lease, Life, QueueConsumer, Taken};
+use crate::catalog::consumers::{BoundTo, Lease, Life, QueueConsumer, Taken};
 use crate::entry::actor::Principal;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::effect::Response;
@@ -26,13 +26,15 @@ fn range_of(tags: Tags) -> Range<u64> {
     tags.first.0..tags.last.0.saturating_add(1)
 }
 
-/// The fields of [`ConsumerSource::Queue`](restante_proto::consumer::ConsumerSource::Queue).
+/// The fields of [`ConsumerSource::Queue`](restante_proto::consumer::ConsumerSource::Queue), or of a bound consumer.
+#[derive(Default)]
 pub(super) struct ConsumerOptions {
     pub lease_ms: Option<u64>,
     pub reports_starts: bool,
     pub shares_process: bool,
     pub label: ConsumerLabel,
     pub confirms_stops: bool,
+    pub bound: Option<BoundTo>,
 }
 
 /// Adds a consumer to a queue, or resumes it.
@@ -47,6 +49,8 @@ pub(super) fn attach_queue(
     let known = logs.catalog.consumers.id_of(new.request_id);
     let named = known.filter(|id| attach.resumes.is_none_or(|resumed| logs.catalog.id_base.strip(resumed) == *id));
     let current = named.and_then(|id| logs.catalog.consumers.get(id)).filter(|consumer| !consumer.has_ended());
+    let current =
+        current.filter(|consumer| consumer.bound.map(|it| it.connection) == options.bound.map(|it| it.connection));
     let taken = match (new.admit(attach, Epoch(0), current.map(|consumer| &consumer.attachment))?, known) {
         (Admission::Resumed, Some(id)) => {
             let mut taken = logs.catalog.consumers.take(id).ok_or_else(|| inconsistent("a consumer is missing"))?;
@@ -71,15 +75,14 @@ pub(super) fn receive(
     context: CommandContext<'_>,
     queue: &str,
     new: Attachment,
-    (lease_ms, max_bytes, label): (Option<u64>, u32, ConsumerLabel),
+    (max_bytes, options): (u32, ConsumerOptions),
     emit: EffectSink<'_>,
 ) -> Result<Attached, RequestError> {
     if let Some(id) = logs.catalog.consumers.id_of(new.request_id) {
         return Ok(consuming(logs, id));
     }
-    let options =
-        ConsumerOptions { lease_ms, reports_starts: false, shares_process: false, label, confirms_stops: false };
     let (key, mut taken) = new_consumer(logs, context, queue, new, options)?;
+    logs.catalog.mark_used(key);
     let (mut wanted, mut bytes) = (logs.catalog.leasable(key)?.min(taken.consumer.attachment.prefetch.into()), 0);
     let suspects = logs.catalog.queue(key)?.suspects;
     if wanted > 0 && suspects > 0 && !logs.is_turn_of_others(key)? && !logs.withholds_suspect(key)? {
@@ -111,9 +114,10 @@ fn new_consumer(
     context: CommandContext<'_>,
     queue: &str,
     attachment: Attachment,
-    ConsumerOptions { lease_ms, reports_starts, shares_process, label, confirms_stops }: ConsumerOptions,
+    ConsumerOptions { lease_ms, reports_starts, shares_process, label, confirms_stops, bound }: ConsumerOptions,
 ) -> Result<(u32, Taken), ErrorCode> {
-    let key = logs.catalog.destinations.queue_key(context.namespace(), queue).ok_or(ErrorCode::NoSuchQueue)?;
+    let key = logs.catalog.usable_queue(context.namespace(), queue).ok_or(ErrorCode::NoSuchQueue)?;
+    logs.catalog.check_new_consumer(key, attachment.is_pushed, bound)?;
     lease_ms.map(check_lease).transpose()?;
     label.check()?;
     if logs.catalog.consumers.live_count() >= CONSUMERS_MAX {
@@ -143,6 +147,7 @@ fn new_consumer(
         forgotten: 0,
         confirms_stops,
         build: None,
+        bound,
     };
     Ok((key, Taken::new(context.id, consumer)))
 }
@@ -233,6 +238,10 @@ fn apply_settlement(
             let build = taken.consumer.attachment.is_pushed.then_some(build);
             logs.end_leases(taken, tags, Ending::Nack(&Nack::Decline { build, reason: reason.clone() }), emit)?
         }
+        Settlement::Nack(Nack::Release) if taken.consumer.bound.is_some() => {
+            let requeue = logs.catalog.requeue_nack(&taken.consumer);
+            logs.end_leases(taken, tags, Ending::Nack(&requeue), emit)?
+        }
         Settlement::Nack(nack) if tags.end - tags.start == 1 => {
             logs.end_leases(taken, tags, Ending::Nack(nack), emit)?
         }
@@ -273,8 +282,15 @@ pub(super) fn close_consumer(
         return Ok(());
     };
     if !taken.consumer.has_ended() {
-        taken.consumer.started = taken.consumer.started.max(started.min(taken.consumer.last_tag));
-        let failure = Nack::Retry { delay_ms: None, error: Some("the consumer closed without an ack".to_owned()) };
+        // Only now does the server of a bound consumer say what it has delivered.
+        let (reported, failure) = match taken.consumer.bound {
+            Some(_) => (0, logs.catalog.requeue_nack(&taken.consumer)),
+            None => (
+                taken.consumer.started,
+                Nack::Retry { delay_ms: None, error: Some("the consumer closed without an ack".to_owned()) },
+            ),
+        };
+        taken.consumer.started = reported.max(started.min(taken.consumer.last_tag));
         let endings = [Ending::Lapse(&failure), Ending::Unseen(LeaseStatus::Expired)];
         logs.end_unsettled(&mut taken, 1..u64::MAX, endings, emit)?;
         logs.catalog.unlink(&mut taken, Life::Ended { at: logs.catalog.time }, emit);
@@ -283,7 +299,7 @@ pub(super) fn close_consumer(
     Ok(())
 }
 
-/// Starts the grace period of a consumer that is connected.
+/// Starts the grace period of a consumer that is connected. A bound one lasts as long as its connection instead.
 pub(super) fn lose_consumer(logs: &mut Logs<'_>, id: Id, is_closed: bool, emit: EffectSink<'_>) {
     let Some(consumer) = logs.catalog.consumers.get(id) else { return };
     let Some(queue) = logs.catalog.owner_of(consumer.queue).and_then(|key| logs.catalog.destinations.get(key).queue())
@@ -293,6 +309,7 @@ pub(super) fn lose_consumer(logs: &mut Logs<'_>, id: Id, is_closed: bool, emit: 
     let (since, max_ms) = (logs.catalog.time, if is_closed { CLOSED_GRACE_MS } else { u64::MAX });
     let until = Time(since.0.saturating_add(queue.settings.grace_ms.min(max_ms)));
     let Some(mut taken) = logs.catalog.consumers.take(id) else { return };
-    logs.catalog.unlink(&mut taken, Life::Lost { until, since, max_ms }, emit);
+    let life = if taken.consumer.bound.is_some() { Life::Running } else { Life::Lost { until, since, max_ms } };
+    logs.catalog.unlink(&mut taken, life, emit);
     logs.put_consumer(taken);
 }

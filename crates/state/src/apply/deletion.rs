@@ -30,6 +30,7 @@ pub(super) fn remove_client(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>)
 
 /// Deletes an inbox, a queue or a topic's log, with its subscriptions and its pending and delayed messages.
 pub(super) fn remove_destination(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
+    logs.finish_letters(key, emit)?;
     drop_session(logs, key, emit)?;
     clear_config(logs, key)?;
     logs.set_age_check(key, None)?;
@@ -48,6 +49,10 @@ pub(super) fn remove_destination(logs: &mut Logs<'_>, key: u32, emit: EffectSink
     logs.catalog.charge_destination(key, Accounted::default());
     let mut destination = logs.catalog.destinations.remove(key);
     logs.catalog.changes.uncharged.push(Charged::DeadLetterRoute(destination.log_id()));
+    logs.catalog.exchanges.orphan_bindings(Id(destination.log_id().0));
+    if let Some(declared) = destination.declared() {
+        logs.catalog.lifetimes.remove(destination.log_id(), declared);
+    }
     let held = destination.meter.held();
     logs.catalog.activity.count(&mut destination, Event::Ended(ReleaseReason::Deregistered), held);
     let (log, has_delayed) = (destination.log_id(), destination.details().has_scheduled());

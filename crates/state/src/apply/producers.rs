@@ -93,7 +93,10 @@ pub(super) fn open_producer(
     let quota = logs.catalog.quotas.producers_per_client;
     // Internal producers are counted apart. Their limit has a floor, because every server needs some of its own.
     let (open, quota) = match is_internal_request_id(request_id) {
-        _ if client.role == Role::Anonymous => (client.producers.len(), limits::ANONYMOUS_PRODUCERS_MAX),
+        _ if client.role == Role::Anonymous => {
+            let of_connections = logs.catalog.connections.count_of(client.account);
+            (client.producers.len().saturating_sub(of_connections), limits::ANONYMOUS_PRODUCERS_MAX)
+        }
         true => (client.internal_producers(), quota.max(limits::PRODUCERS_PER_CLIENT_DEFAULT)),
         false => (client.own_producers(), quota),
     };

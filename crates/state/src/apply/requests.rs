@@ -7,6 +7,7 @@ use restante_proto::command::Command;
 
 use super::{attach, consumers, operations, servers, session_changes};
 use crate::catalog::attachment::Attachment;
+use crate::catalog::consumers::BoundTo;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::effect::{Effect, Response};
 use crate::logs::Logs;
@@ -58,9 +59,13 @@ fn respond(
         Command::Operate { request_id, operation } => {
             Response::Operated(operations::operate(logs, context, principal.scope(request_id), operation, emit)?)
         }
-        Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms, label } => {
+        Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms, label, connection } => {
+            logs.catalog.check_connection(principal, connection)?;
+            let bound =
+                connection.map(|id| BoundTo { connection: logs.catalog.id_base.strip(id), ..BoundTo::default() });
+            let options = consumers::ConsumerOptions { lease_ms, label, bound, ..Default::default() };
             let new = Attachment::polling(principal.scope_consumer(queue, request_id), max_messages);
-            Response::Attached(consumers::receive(logs, context, queue, new, (lease_ms, max_bytes, label), emit)?)
+            Response::Attached(consumers::receive(logs, context, queue, new, (max_bytes, options), emit)?)
         }
         Command::Settle { consumer, started, settlements, prefetch, .. } => {
             consumers::settle(logs, principal, consumer, (started, prefetch), &settlements, emit)?

@@ -30,12 +30,15 @@ pub(crate) enum DirtyKey {
     Subscription(RegistrationId, Filter),
     Settings(RegistrationId),
     Consumer(Id),
+    Connection(Id),
     Cursor(LogId, Name),
     Access(AccessKey),
     Session(LogId),
     LastValue(NamespaceId, Name),
     Account(Principal),
     Schedule(Id),
+    /// An exchange or a binding.
+    Routing(Id),
     EndedFilters(RegistrationId),
     Release(Id),
     Will(Id),
@@ -120,11 +123,12 @@ impl Changes {
         self.dirty_keys.insert(dirty_key);
     }
 
-    pub fn consumer_removed(&mut self, id: Id) {
+    /// Notes the removal of the object with this id and record.
+    pub fn record_removed(&mut self, id: Id, record: DirtyKey) {
         if id.index() <= self.taken_up_to {
-            self.touch(DirtyKey::Consumer(id));
+            self.touch(record);
         } else {
-            self.dirty_keys.remove(&DirtyKey::Consumer(id));
+            self.dirty_keys.remove(&record);
         }
     }
 

@@ -19,6 +19,7 @@ use super::access::AccessKey;
 use super::accounts::{Account, AccountRecord, Amount};
 use super::changes::{Charge, Charged, DirtyKey};
 use super::destination::{Accounted, Destination, Role, counted_bytes};
+use super::exchanges::{RoutingObject, binding_bytes};
 use super::objects::Catalog;
 use super::schedules::{StoredSchedule, schedule_bytes};
 use crate::entry::actor::{Acting, Principal};
@@ -31,6 +32,7 @@ pub(super) fn role_bytes(permissions: &[Permission]) -> u64 {
 }
 
 /// The subscriber's log in the key of a subscription, and whether that is bound to a topic instead of a filter.
+/// A binding has its own id in place of the log.
 pub(crate) fn split_subscription_key(key: &ObjectKey) -> (LogId, bool) {
     (LogId(key.0 >> 1), key.0 & 1 == 1)
 }
@@ -92,7 +94,9 @@ impl Catalog {
         };
         let is_bulk = matches!(
             object,
-            Charged::Record(DirtyKey::Subscription(..) | DirtyKey::Subscriber(..) | DirtyKey::LastValue(..))
+            Charged::Record(
+                DirtyKey::Subscription(..) | DirtyKey::Subscriber(..) | DirtyKey::Routing(_) | DirtyKey::LastValue(..)
+            )
         );
         let previous = self.charges.replace(object, charge.as_ref());
         if previous == charge {
@@ -150,6 +154,15 @@ impl Catalog {
                 let StoredSchedule { owner, name, schedule, .. } = self.schedules.get(*id)?;
                 charge(*owner, Resource::Schedules, id.0, Some(name.clone()), schedule_bytes(schedule))
             }
+            Charged::Record(DirtyKey::Routing(id)) => match self.exchanges.objects().get(id)? {
+                RoutingObject::Exchange(it) => {
+                    charge(it.owner, Resource::Topics, id.0, Some(it.name.clone()), OBJECT_COST_BYTES)
+                }
+                RoutingObject::Binding(it) => {
+                    let source = Some(it.binding.source.clone());
+                    charge(it.owner, Resource::Subscriptions, id.0 << 1, source, binding_bytes(&it.binding))
+                }
+            },
             Charged::Record(DirtyKey::Release(id)) => {
                 let stored = self.releases.get(*id)?;
                 charge(stored.owner, Resource::Schedules, id.0, Some(stored.name.release.clone()), RELEASE_COST_BYTES)
@@ -165,6 +178,7 @@ impl Catalog {
             Charged::Record(
                 DirtyKey::Settings(_)
                 | DirtyKey::EndedFilters(_)
+                | DirtyKey::Connection(_)
                 | DirtyKey::Will(_)
                 | DirtyKey::WillMark(_)
                 | DirtyKey::Access(_)

@@ -6,6 +6,7 @@
 //! A consumer is remembered for a while after it has ended, so that a retried ack still finds its first outcome.
 //! Consumer ids here are without the cluster's id base.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
 
@@ -64,6 +65,21 @@ pub(crate) enum Life {
     Ended { at: Time },
 }
 
+impl Life {
+    /// The life of a consumer that cannot resume, and ends as soon as an entry has the budget for its leases.
+    pub const ENDING: Self = Self::Lost { until: Time(0), since: Time(0), max_ms: 0 };
+}
+
+/// What a consumer has in addition if it is bound to an AMQP connection. Its leases then have no deadline.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BoundTo {
+    pub connection: Id,
+    pub is_exclusive: bool,
+    pub priority: i32,
+    /// Whether it only keeps the leases that it has.
+    pub is_cancelled: bool,
+}
+
 /// A consumer of a queue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct QueueConsumer {
@@ -103,6 +119,8 @@ pub(crate) struct QueueConsumer {
     /// The build that it first named when it declined a job.
     #[serde(default, with = "restante_proto::release::v0_3")]
     pub build: Option<u64>,
+    #[serde(default, with = "restante_proto::release::v0_3")]
+    pub bound: Option<BoundTo>,
 }
 
 impl QueueConsumer {
@@ -124,7 +142,24 @@ impl QueueConsumer {
 
     /// Whether it is connected, and has not asked for no more messages.
     pub fn is_receiving(&self) -> bool {
-        self.server().is_some() && self.attachment.prefetch > 0
+        self.server().is_some() && self.attachment.prefetch > 0 && self.is_subscribed()
+    }
+
+    /// Whether it counts as a consumer of its queue: it does not poll, and is neither cancelled nor ended. A lost one counts.
+    pub fn is_subscribed(&self) -> bool {
+        self.attachment.is_pushed && !self.has_ended() && self.bound.is_none_or(|bound| !bound.is_cancelled)
+    }
+
+    /// How long it has held leases without settling one. A bound consumer with credit does not count as stalled, because
+    /// Celery and Dramatiq hold delayed tasks until they are due.
+    pub fn stalled_ms(&self, now: Time) -> u64 {
+        let is_idle = self.held == 0 || (self.bound.is_some() && self.credit() > 0);
+        if is_idle { 0 } else { now.0.saturating_sub(self.progress_at.0) }
+    }
+
+    /// Cancels a bound consumer.
+    pub fn unsubscribe(&mut self) {
+        self.bound.iter_mut().for_each(|bound| bound.is_cancelled = true);
     }
 
     pub fn server(&self) -> Option<&Name> {
@@ -142,6 +177,9 @@ impl QueueConsumer {
 
     /// Adds or replaces leases.
     pub fn set_lease(&mut self, tags: Range<u64>, lease: Lease) {
+        if self.bound.is_some() {
+            return self.leases.insert(tags, Lease { deadline: Time(u64::MAX), ..lease });
+        }
         self.check_at = Some(self.check_at.map_or(lease.deadline, |at| at.min(lease.deadline)));
         self.leases.insert(tags, lease);
     }
@@ -196,6 +234,7 @@ impl QueueConsumer {
             due,
             ended,
             is_live: ended.is_none(),
+            is_subscribed: self.is_subscribed(),
             server: self.server().cloned(),
             has_credit: self.credit() > 0,
             is_isolating: self.is_isolating && self.server().is_some(),
@@ -233,6 +272,7 @@ struct Filing {
     due: Option<Time>,
     ended: Option<Time>,
     is_live: bool,
+    is_subscribed: bool,
     server: Option<Name>,
     has_credit: bool,
     is_isolating: bool,
@@ -252,6 +292,11 @@ impl Taken {
         Self { id, consumer: Box::new(consumer), filed: Filing::default() }
     }
 
+    /// Whether [`QueueConsumer::is_subscribed`] has changed since it was taken.
+    pub fn has_changed_subscription(&self) -> bool {
+        self.filed.is_subscribed != self.consumer.is_subscribed()
+    }
+
     /// Whether it has lost or closed its connection since it was taken.
     pub fn has_left(&self) -> bool {
         self.filed.server.is_some() && self.consumer.server().is_none()
@@ -266,7 +311,11 @@ pub(crate) struct Consumers {
     by_server: BTreeMap<Name, BTreeSet<Id>>,
     /// Those that have not ended, by queue.
     live: BTreeSet<(LogId, Id)>,
-    with_credit: BTreeSet<(LogId, Id)>,
+    /// Those of them that are bound, by connection.
+    by_connection: BTreeSet<(Id, Id)>,
+    subscribed: BTreeSet<(LogId, Id)>,
+    /// By queue and priority.
+    with_credit: BTreeSet<(LogId, Reverse<i32>, Id)>,
     isolating: BTreeSet<Id>,
     /// By the time at which a lease or a grace period may end.
     due: BTreeSet<(Time, Id)>,
@@ -324,11 +373,30 @@ impl Consumers {
         self.live.iter().copied()
     }
 
-    /// The consumers of a queue that have credit, starting after `last_served` and wrapping around.
-    pub fn in_turn(&self, queue: LogId, last_served: Id) -> impl Iterator<Item = Id> {
-        let later = (Bound::Excluded((queue, last_served)), Bound::Included((queue, Id(u64::MAX))));
-        let earlier = (queue, Id(0))..=(queue, last_served);
-        self.with_credit.range(later).chain(self.with_credit.range(earlier)).map(|(_, id)| *id)
+    /// The [subscribed](QueueConsumer::is_subscribed) consumers of a queue.
+    pub fn subscribed(&self, queue: LogId) -> impl Iterator<Item = Id> {
+        self.subscribed.range((queue, Id(0))..=(queue, Id(u64::MAX))).map(|(_, id)| *id)
+    }
+
+    /// The consumers of a connection that have not ended.
+    pub fn of_connection(&self, connection: Id) -> impl Iterator<Item = Id> {
+        self.by_connection.range((connection, Id(0))..=(connection, Id(u64::MAX))).map(|(_, id)| *id)
+    }
+
+    /// The consumers of a queue that have credit, with their priorities in descending order. Within one priority, they start
+    /// after `last_served` and wrap around.
+    pub fn in_turn(&self, queue: LogId, last_served: Id) -> impl Iterator<Item = (i32, Id)> {
+        let at_most = move |priority: i32| {
+            let (of, Reverse(found), _) = *self.with_credit.range((queue, Reverse(priority), Id(0))..).next()?;
+            (of == queue).then_some(found)
+        };
+        std::iter::successors(at_most(i32::MAX), move |priority| at_most(priority.checked_sub(1)?)).flat_map(
+            move |priority| {
+                let [first, served, last] = [Id(0), last_served, Id(u64::MAX)].map(|id| (queue, Reverse(priority), id));
+                let later = self.with_credit.range((Bound::Excluded(served), Bound::Included(last)));
+                later.chain(self.with_credit.range(first..=served)).map(move |(.., id)| (priority, *id))
+            },
+        )
     }
 
     /// The consumers that are connected to `server`, after the id `after`.
@@ -366,7 +434,11 @@ impl Consumers {
         refile(&mut self.due, before.due.map(|at| (at, id)), after.due.map(|at| (at, id)));
         refile(&mut self.ended, before.ended.map(|at| (at, id)), after.ended.map(|at| (at, id)));
         refile(&mut self.live, before.is_live.then_some(queue), after.is_live.then_some(queue));
-        refile(&mut self.with_credit, before.has_credit.then_some(queue), after.has_credit.then_some(queue));
+        refile(&mut self.subscribed, before.is_subscribed.then_some(queue), after.is_subscribed.then_some(queue));
+        let bound = consumer.bound.map(|bound| (bound.connection, id));
+        refile(&mut self.by_connection, bound.filter(|_| before.is_live), bound.filter(|_| after.is_live));
+        let turn = (consumer.queue, Reverse(consumer.bound.map_or(0, |bound| bound.priority)), id);
+        refile(&mut self.with_credit, before.has_credit.then_some(turn), after.has_credit.then_some(turn));
         refile(&mut self.isolating, before.is_isolating.then_some(id), after.is_isolating.then_some(id));
         if before.server != after.server {
             if let Some(server) = before.server
@@ -387,8 +459,14 @@ impl Consumers {
         if self.ended.len() <= ENDED_CONSUMERS_MAX && now.0.saturating_sub(at.0) < ENDED_CONSUMER_MS {
             return None;
         }
-        self.ended.pop_first();
-        self.by_request.remove(&self.by_id.remove(&id)?.attachment.request_id);
+        self.forget(id);
         Some(id)
+    }
+
+    /// Forgets a consumer that has ended.
+    pub fn forget(&mut self, id: Id) {
+        let Some(Taken { consumer, filed, .. }) = self.take(id) else { return };
+        refile(&mut self.ended, filed.ended.map(|at| (at, id)), None);
+        self.by_request.remove(&consumer.attachment.request_id);
     }
 }

@@ -6,6 +6,7 @@ use restante_proto::routing::{Arguments, QueueDeclaration, QueueRules};
 use restante_proto::{Id, Time};
 use serde::{Deserialize, Serialize};
 
+use super::declarers::Declarers;
 use crate::entry::actor::Principal;
 
 /// The declaration of a queue, and the state of its rules.
@@ -18,6 +19,7 @@ pub(crate) struct Declared {
     pub rules: QueueRules,
     /// With whose permissions its dead letters are routed: its creator's, or the namespace's for an administrator's override.
     pub owner: Principal,
+    pub declarers: Declarers,
     /// The connection with which it ends, without the cluster's id base.
     pub exclusive_to: Option<Id>,
     /// When it is deleted, unless it is used before or must wait. Change it through `Catalog::change_declared`.

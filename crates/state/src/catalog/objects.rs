@@ -8,10 +8,12 @@ use super::access::Access;
 use super::accounts::Accounts;
 use super::activity::Activity;
 use super::changes::{Changes, Charges};
+use super::connections::{Connections, Lifetimes};
 use super::consumers::Consumers;
 use super::cursors::Cursors;
 use super::destination::{Accounted, Destination, Role};
 use super::destinations::Destinations;
+use super::exchanges::Exchanges;
 use super::inbox::Inbox;
 use super::last_values::LastValues;
 use super::meter::{Meter, Observed};
@@ -73,6 +75,9 @@ pub(crate) struct Catalog {
     /// a session, so that follows the removal of the filters. Not replicated.
     pub(super) ended_names: Vec<Name>,
     pub consumers: Consumers,
+    pub exchanges: Exchanges,
+    pub connections: Connections,
+    pub lifetimes: Lifetimes,
     pub cursors: Cursors,
     pub schedules: Schedules,
     pub releases: Releases,

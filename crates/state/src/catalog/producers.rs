@@ -255,6 +255,13 @@ impl Producers {
         producer
     }
 
+    /// Exempts the producer of a connection from the idle timeout.
+    pub fn disable_timeout(&mut self, id: ProducerId) {
+        if let Some(checked) = self.find(id).map(|producer| producer.last_checked) {
+            self.due.remove(&(checked, id));
+        }
+    }
+
     /// The earliest time at which a producer may reach its idle timeout.
     pub fn next_due(&self, idle_ms: u64) -> Option<Time> {
         self.due.first().map(|(checked, _)| Time(checked.0.max(self.idle_from.0).saturating_add(idle_ms)))

@@ -77,10 +77,12 @@ enum DigestCursor {
     Account(Bound<AccountKey>),
     /// The first schedule with at least this id.
     Schedule(restante_proto::Id),
+    Routing(Bound<restante_proto::Id>),
     /// Those of the first client from this bound on.
     EndedFilters(Bound<restante_proto::Id>),
     /// The first release with at least this id.
     Release(restante_proto::Id),
+    Connection(Bound<restante_proto::Id>),
     Will(Bound<restante_proto::Id>),
     WillMark(Bound<crate::catalog::wills::MarkKey>),
     Done,
@@ -221,10 +223,17 @@ fn digest_at(catalog: &Catalog, index: &Index, progress_state: &mut DigestProgre
         }
         DigestCursor::Schedule(id) => {
             let Some((id, stored)) = catalog.schedules.at_or_after(id) else {
-                return (DigestCursor::EndedFilters(Bound::Unbounded), 0);
+                return (DigestCursor::Routing(Bound::Unbounded), 0);
             };
             to.put(Kind::Schedule, Id::Numbers(&[id.0]), stored);
             (DigestCursor::Schedule(restante_proto::Id(id.0 + 1)), 1)
+        }
+        DigestCursor::Routing(from) => {
+            let Some((id, object)) = catalog.exchanges.objects().range((from, Bound::Unbounded)).next() else {
+                return (DigestCursor::EndedFilters(Bound::Unbounded), 0);
+            };
+            to.put(Kind::Routing, Id::Numbers(&[id.0]), object);
+            (DigestCursor::Routing(Bound::Excluded(*id)), 1)
         }
         DigestCursor::EndedFilters(from) => {
             let Some((id, ended)) = catalog.topics.ended.range((from, Bound::Unbounded)).next() else {
@@ -235,10 +244,17 @@ fn digest_at(catalog: &Catalog, index: &Index, progress_state: &mut DigestProgre
         }
         DigestCursor::Release(id) => {
             let Some((id, stored)) = catalog.releases.at_or_after(id) else {
-                return (DigestCursor::Will(Bound::Unbounded), 0);
+                return (DigestCursor::Connection(Bound::Unbounded), 0);
             };
             to.put(Kind::Release, Id::Numbers(&[id.0]), stored);
             (DigestCursor::Release(restante_proto::Id(id.0 + 1)), 1)
+        }
+        DigestCursor::Connection(from) => {
+            let Some((id, connection)) = catalog.connections.first_from(from) else {
+                return (DigestCursor::Will(Bound::Unbounded), 0);
+            };
+            to.put(Kind::Connection, Id::Numbers(&[id.0]), connection);
+            (DigestCursor::Connection(Bound::Excluded(*id)), 1)
         }
         DigestCursor::Will(from) => {
             let Some((id, will)) = catalog.wills.by_id.range((from, Bound::Unbounded)).next() else {

@@ -18,7 +18,7 @@ use crate::catalog::access::{AccessKey, Namespace, Token};
 use crate::catalog::accounts::AccountRecord;
 use crate::catalog::activity::Activity;
 use crate::catalog::changes::{Changes, Charged, DirtyKey};
-use crate::catalog::consumers::{QueueConsumer, Taken};
+use crate::catalog::consumers::{Life, QueueConsumer, Taken};
 use crate::catalog::destination::{Accounted, Destination, Role};
 use crate::catalog::inbox::Inbox;
 use crate::catalog::meter::Observed;
@@ -78,6 +78,7 @@ pub(crate) struct Loader {
     pub messages: Option<IndexRecord>,
     last_key: Vec<u8>,
     meta: bool,
+    connection_producers: u64,
     /// Registrations whose inbox record has not been read yet.
     names: BTreeMap<Id, Registration>,
     /// The filter subscriptions. A later record says which of them have ended.
@@ -142,6 +143,10 @@ impl Loader {
                 let progress = Progress { boot, last, dirty: false };
                 self.catalog.servers.progress.insert(records::id_at(ids, 0), progress);
             }
+            Kind::Connection => {
+                let connection = records::decode_all(value).map_err(bad("connection"))?;
+                self.catalog.connections.insert(self.checked_id(ids, IdBase(0))?, connection);
+            }
             Kind::Server => {
                 let record = records::decode_all::<ServerRecord<'_>>(value).map_err(bad("server"))?;
                 let name = Name::new(&String::from_utf8_lossy(ids))?;
@@ -172,6 +177,10 @@ impl Loader {
                 let record = records::decode_all(value).map_err(bad("producer"))?;
                 let id = self.checked_id(ids, self.catalog.id_base)?;
                 self.producer(id, record)?;
+                if self.catalog.connection(id).is_some() {
+                    self.catalog.producers.disable_timeout(id);
+                    self.connection_producers += 1;
+                }
             }
             Kind::Topic => {
                 let record = records::decode_all::<TopicRecord<'_>>(value).map_err(bad("topic"))?;
@@ -275,6 +284,13 @@ impl Loader {
                 }
                 self.catalog.schedules.insert(self.checked_id(ids, IdBase(0))?, stored);
             }
+            Kind::Routing => {
+                let (id, object) =
+                    (self.checked_id(ids, IdBase(0))?, records::decode_all(value).map_err(bad("routing"))?);
+                if !self.catalog.load_routing_object(id, object) {
+                    return Err(LoadError::Inconsistent("an exchange or a binding is stored twice, or has a wrong id"));
+                }
+            }
             Kind::Release => {
                 let stored = records::decode_all(value).map_err(bad("release"))?;
                 self.catalog.releases.insert(self.checked_id(ids, IdBase(0))?, stored);
@@ -288,10 +304,10 @@ impl Loader {
                 self.catalog.wills.load_mark(std::array::from_fn(|index| records::id_at(ids, index)), mark);
             }
             Kind::Globals => {
-                let GlobalsRecord { effect_hash, paused_at, turns } =
+                let GlobalsRecord { effect_hash, paused_at, turns, unused_from } =
                     records::decode_all(value).map_err(bad("globals"))?;
                 (self.catalog.effect_hash, self.catalog.paused_at) = (effect_hash, paused_at);
-                self.catalog.turns = turns;
+                (self.catalog.turns, self.catalog.lifetimes.unused_from) = (turns, unused_from);
             }
             Kind::EndedFilters => {
                 let ended = records::decode_all(value).map_err(bad("ended filters"))?;
@@ -317,6 +333,8 @@ impl Loader {
             | Kind::DeadJob
             | Kind::TaskStats
             | Kind::KeptResult
+            | Kind::WaitingLetter
+            | Kind::Head
             | Kind::HeldSlots
             | Kind::SlotWaiter
             | Kind::IdempotencyKey
@@ -361,8 +379,14 @@ impl Loader {
         if held != consumer.held || !tags_fit || consumer.last_tag > COUNTER_MAX {
             return Err(invalid);
         }
+        self.require_connection(consumer.bound.filter(|_| consumer.life == Life::Running).map(|it| it.connection))?;
         self.catalog.consumers.put(Taken::new(id, consumer));
         Ok(())
+    }
+
+    fn require_connection(&self, id: Option<Id>) -> Result<(), LoadError> {
+        let exists = id.is_none_or(|id| self.catalog.connections.get(id).is_some());
+        exists.then_some(()).ok_or(LoadError::Inconsistent("a consumer or an exclusive queue has no connection"))
     }
 
     fn subscriber(&mut self, id: Id, registration: Id, subscribed: Subscribed) -> Result<(), LoadError> {
@@ -459,6 +483,10 @@ impl Loader {
             dirty: false,
         };
         self.catalog.changes.uncharged.extend(client.details().routed_by.map(|_| Charged::DeadLetterRoute(log.id())));
+        if let Some(declared) = client.declared() {
+            self.require_connection(declared.exclusive_to)?;
+            self.catalog.lifetimes.insert(log.id(), declared);
+        }
         self.catalog.changes.unmeasured.push(self.catalog.destinations.insert(client));
         Ok(())
     }
@@ -498,6 +526,9 @@ impl Loader {
     pub fn finish(mut self) -> Result<(Catalog, IndexRecord), LoadError> {
         for (registration, filter, subscribed) in std::mem::take(&mut self.subscriptions) {
             self.subscription(registration, filter, subscribed)?;
+        }
+        if self.connection_producers != self.catalog.connections.len() {
+            return Err(LoadError::Inconsistent("a connection has no producer"));
         }
         if !self.names.is_empty() {
             return Err(LoadError::Inconsistent("a registration has no inbox"));
@@ -546,6 +577,7 @@ fn charged(kind: Kind, ids: &[u8]) -> Option<Charged> {
         Kind::Subscriber => DirtyKey::Subscriber(Id(id), Id(records::id_at(ids, 1))),
         Kind::Subscription => DirtyKey::Subscription(Id(id), name()?.as_str().into()),
         Kind::Consumer => DirtyKey::Consumer(Id(id)),
+        Kind::Routing => DirtyKey::Routing(Id(id)),
         Kind::Release => DirtyKey::Release(Id(id)),
         Kind::Schedule => DirtyKey::Schedule(Id(id)),
         Kind::Cursor => DirtyKey::Cursor(LogId(id), name()?),

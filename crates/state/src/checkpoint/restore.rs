@@ -44,31 +44,32 @@ pub fn decode_applied_state(value: &[u8]) -> Result<AppliedState, BadRecord> {
 /// Server, disk and batch records are dropped, consumers are detached and lose their leases, and all pending messages are marked as
 /// redelivered. Ids stay as they are until the new cluster is bootstrapped; see [`IdRenewal`].
 ///
+/// Connections end. A declared queue marks only the messages that were leased, because some AMQP clients count the mark as a failure.
+///
 /// # Errors
 /// [`BadRecord`] if the key or value cannot be decoded.
 pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option<Change>, BadRecord> {
     let (kind, _) = records::split_key(key)?;
     let head = match kind {
-        Kind::Progress | Kind::Disk | Kind::Server | Kind::Retired => return Ok(None),
+        Kind::Progress | Kind::Connection | Kind::Disk | Kind::Server | Kind::Retired => return Ok(None),
         Kind::Meta => {
             let record = records::decode_all::<MetaRecord>(value)?;
             records::encode(&MetaRecord { applied, ..record })
         }
         Kind::Inbox => {
-            let record = records::decode_all::<InboxRecord<'_>>(value)?;
-            records::encode(&InboxRecord {
-                consumer: None,
-                redelivered_up_to: record.log.end(),
-                possibly_seen_up_to: 0,
-                ..record
-            })
+            let mut record = records::decode_all::<InboxRecord<'_>>(value)?;
+            match record.details.as_mut().and_then(|it| it.to_mut().queue.as_mut()?.amqp.as_mut()) {
+                Some(declared) if declared.exclusive_to.is_some() => declared.abandon(Time(0)),
+                Some(_) => {}
+                None => record.redelivered_up_to = record.log.end(),
+            }
+            records::encode(&InboxRecord { consumer: None, possibly_seen_up_to: 0, ..record })
         }
         Kind::Consumer => {
             let mut consumer = records::decode_all::<QueueConsumer>(value)?;
             if !consumer.has_ended() {
                 // The first entry returns its messages, without counting an attempt.
-                (consumer.attachment.server, consumer.life, consumer.started) =
-                    (None, Life::Lost { until: Time(0), since: Time(0), max_ms: 0 }, 0);
+                (consumer.attachment.server, consumer.life, consumer.started) = (None, Life::ENDING, 0);
             }
             records::encode(&consumer)
         }
@@ -94,6 +95,7 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
         | Kind::Will
         | Kind::WillMark
         | Kind::Schedule
+        | Kind::Routing
         | Kind::Globals
         | Kind::Late
         | Kind::Ended
@@ -108,6 +110,8 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
         | Kind::DeadJob
         | Kind::TaskStats
         | Kind::KeptResult
+        | Kind::WaitingLetter
+        | Kind::Head
         | Kind::HeldSlots
         | Kind::SlotWaiter
         | Kind::IdempotencyKey
@@ -219,6 +223,7 @@ impl IdRenewal {
             Kind::Topic | Kind::Globals | Kind::Progress | Kind::Disk | Kind::Server | Kind::Retired => return Ok(()),
             Kind::Messages | Kind::Run | Kind::Span | Kind::Retained | Kind::Timer | Kind::Contents => return Ok(()),
             Kind::Account
+            | Kind::Connection
             | Kind::Consumer
             | Kind::Cursor
             | Kind::Annotation
@@ -230,6 +235,7 @@ impl IdRenewal {
             | Kind::Will
             | Kind::WillMark
             | Kind::Schedule
+            | Kind::Routing
             | Kind::Late
             | Kind::Ended
             | Kind::EndOrder
@@ -243,6 +249,8 @@ impl IdRenewal {
             | Kind::DeadJob
             | Kind::TaskStats
             | Kind::KeptResult
+            | Kind::WaitingLetter
+            | Kind::Head
             | Kind::HeldSlots
             | Kind::SlotWaiter => return Ok(()),
             Kind::Access => {

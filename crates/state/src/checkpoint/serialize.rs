@@ -66,8 +66,12 @@ pub(crate) fn meta(catalog: &Catalog, to: &mut impl Records) {
     };
     to.put(Kind::Meta, Id::Numbers(&[]), &record);
     if catalog.rules().hashes_effects() {
-        let globals =
-            GlobalsRecord { effect_hash: catalog.effect_hash, paused_at: catalog.paused_at, turns: catalog.turns };
+        let globals = GlobalsRecord {
+            effect_hash: catalog.effect_hash,
+            paused_at: catalog.paused_at,
+            turns: catalog.turns,
+            unused_from: catalog.lifetimes.unused_from,
+        };
         to.put(Kind::Globals, Id::Numbers(&[]), &globals);
     }
 }
@@ -253,6 +257,19 @@ pub(crate) fn dirty_key(catalog: &Catalog, dirty: &DirtyKey, to: &mut Vec<Change
                 .into_iter()
                 .for_each(|consumer| to.put(Kind::Consumer, Id::Numbers(&[id.0]), consumer));
             records::key(Kind::Consumer, &[id.0])
+        }
+        DirtyKey::Routing(id) => {
+            catalog
+                .exchanges
+                .objects()
+                .get(id)
+                .into_iter()
+                .for_each(|it| to.put(Kind::Routing, Id::Numbers(&[id.0]), it));
+            records::key(Kind::Routing, &[id.0])
+        }
+        DirtyKey::Connection(id) => {
+            catalog.connections.get(*id).into_iter().for_each(|it| to.put(Kind::Connection, Id::Numbers(&[id.0]), it));
+            records::key(Kind::Connection, &[id.0])
         }
         DirtyKey::Release(id) => {
             catalog.releases.get(*id).into_iter().for_each(|it| to.put(Kind::Release, Id::Numbers(&[id.0]), it));

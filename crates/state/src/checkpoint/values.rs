@@ -38,6 +38,7 @@ pub(crate) struct GlobalsRecord {
     pub effect_hash: u64,
     pub paused_at: Option<Stamp>,
     pub turns: Turns,
+    pub unused_from: Time,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -156,6 +156,11 @@ pub enum Effect {
         /// The server that held it.
         server: Name,
     },
+    /// An AMQP connection has ended. The effects for its producer and its consumers follow.
+    ConnectionEnded {
+        /// The connection.
+        connection: Id,
+    },
     /// A long poll on a queue or a retained topic should look again: the queue has messages that no consumer has taken,
     /// one of the topic's cursors was fenced, or either was deleted.
     Changed {

@@ -53,6 +53,7 @@ impl EffectHasher {
                 self.add_one(&(13, namespace, &event.change, event.client.registration))
             }
             Effect::Skipped { origin, .. } => self.add_one(&(14, origin)),
+            Effect::ConnectionEnded { connection } => self.add_one(&(15, connection)),
             Effect::JobsEnded(_) | Effect::Changed { .. } | Effect::AccessChanged | Effect::OfflineSkipped { .. } => {}
             Effect::Stopped(_) | Effect::Resumed(_) => {}
         }

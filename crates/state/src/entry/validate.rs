@@ -82,7 +82,10 @@ pub fn check_command(kind: u8, payload: &[u8]) -> Result<(Command<'_>, &[u8]), M
                 return Ok((command, content));
             }
             (ConsumerSource::Inbox { .. }, _)
-            | (ConsumerSource::Queue { .. } | ConsumerSource::Session { .. }, Transport::Push(_))
+            | (
+                ConsumerSource::Queue { .. } | ConsumerSource::Bound { .. } | ConsumerSource::Session { .. },
+                Transport::Push(_),
+            )
             | (ConsumerSource::Cursor { .. }, Transport::Poll) => {}
             _ => return Err(MalformedCommand("the consumer's source does not support its transport")),
         },
@@ -135,10 +138,10 @@ fn check_group(group: &SendGroup<'_>) -> Result<(), MalformedCommand> {
             "the options of a group can have no idempotency key, last value or packet id"
         }
         (Target::Client(_) | Target::Queue(_), None) => return Ok(()),
-        (Target::Client(_) | Target::Queue(_) | Target::Topic(_), _) => {
+        (Target::Client(_) | Target::Queue(_) | Target::Topic(_) | Target::Exchange(_), _) => {
             return check_send(&group.to, group.options_of(0));
         }
-        _ => "a message in a run must be for one client, queue or topic",
+        _ => "a message in a run must be for one client, queue, topic or exchange",
     };
     Err(MalformedCommand(reason))
 }
@@ -168,6 +171,9 @@ fn check_send(to: &Target<'_>, options: SendOptions) -> Result<(), MalformedComm
             "the send has no recipients or too many"
         }
         Target::Topic(topic) if !is_topic(topic) => "the topic's name is invalid",
+        Target::Exchange(_) if !options.suits_exchange() => {
+            "a send to an exchange can have only a TTL, a priority, `mandatory` and an idempotency key"
+        }
         Target::Job(job) if let Err(reason) = job.check(&options) => reason,
         _ if options.delay_ms > 0 && options.deliver_at.is_some() => {
             "the send has both a delay and a delivery instant; use one"

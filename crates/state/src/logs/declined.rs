@@ -42,11 +42,11 @@ impl Logs<'_> {
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
         for lane in self.catalog.queue(key)?.declined.clone().into_iter().filter(|lane| lane.priority >= priority) {
-            let (consumers, log) = (&self.catalog.consumers, self.catalog.destinations.get(key).log_id());
+            let consumers = &self.catalog.consumers;
             let may_take =
                 |id: &Id| Some(*id) != draining && consumers.get(*id).is_some_and(|it| it.may_take(*id, &lane.builds));
             let count = lane.ready.min(self.catalog.leasable(key)?) as usize;
-            let in_turn = consumers.in_turn(log, self.catalog.queue(key)?.last_served);
+            let in_turn = self.catalog.takers(key).map(|(_, id)| id);
             let mut takers = VecDeque::from_iter(in_turn.filter(may_take).take(count));
             for _ in 0..count {
                 let Some(id) = takers.pop_front() else { break };

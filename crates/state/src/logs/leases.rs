@@ -85,11 +85,22 @@ impl Logs<'_> {
         if consumer.credit() > 0 || (!consumer.is_receiving() && consumer.attachment.is_pushed) {
             self.to_review.insert(consumer.queue);
         }
-        self.catalog.changes.touch(DirtyKey::Consumer(taken.id));
+        let (id, queue, is_get) =
+            (taken.id, consumer.queue, consumer.bound.is_some() && !consumer.attachment.is_pushed);
+        let has_changed_subscription = taken.has_changed_subscription();
+        self.catalog.changes.touch(DirtyKey::Consumer(id));
         self.catalog.consumers.put(taken);
+        if has_changed_subscription {
+            self.catalog.update_lifetime(queue);
+        }
+        if has_ended && is_get {
+            // Each `basic.get` has a consumer of its own, and no client asks how its lease has ended.
+            self.catalog.consumers.forget(id);
+            return self.catalog.changes.record_removed(id, DirtyKey::Consumer(id));
+        }
         for _ in 0..if has_ended { FORGOTTEN_AT_ONCE_MAX } else { 0 } {
             let Some(id) = self.catalog.consumers.forget_oldest(self.catalog.time) else { break };
-            self.catalog.changes.consumer_removed(id);
+            self.catalog.changes.record_removed(id, DirtyKey::Consumer(id));
         }
     }
 
@@ -268,6 +279,10 @@ impl Logs<'_> {
         (error, among): (&str, u64),
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
+        if taken.consumer.bound.is_some() {
+            let requeue = self.catalog.requeue_nack(&taken.consumer);
+            return self.end_unsettled(taken, tags, [Ending::Lapse(&requeue), Ending::Lapse(&Nack::Release)], emit);
+        }
         let consumer = &mut taken.consumer;
         consumer.has_shared_lapse |= consumer.held > 1 || (consumer.shares_process && !consumer.is_isolating);
         let crash = Ending::Crash { error, is_alone: !consumer.has_shared_lapse, among: among as u32 };
@@ -292,7 +307,11 @@ impl Logs<'_> {
                 queue.refunds = Default::default();
                 self.review_later(key);
             }
-            let is_idle = self.catalog.consumers.get(id).is_none_or(|it| it.held == 0 && it.life == Life::Running);
+            let is_idle = self
+                .catalog
+                .consumers
+                .get(id)
+                .is_none_or(|it| it.bound.is_some() || (it.held == 0 && it.life == Life::Running));
             let Some(mut taken) = (!is_idle).then(|| self.catalog.consumers.take(id)).flatten() else { continue };
             let consumer = &mut taken.consumer;
             consumer.check_at = None;

@@ -82,8 +82,7 @@ impl Logs<'_> {
         }
         let unable = self.unable_to_isolate(key)?;
         let (consumers, Isolation { free, elsewhere }) = (&self.catalog.consumers, self.isolation(key));
-        let in_turn =
-            consumers.in_turn(self.catalog.destinations.get(key).log_id(), self.catalog.queue(key)?.last_served);
+        let in_turn = self.catalog.takers(key).map(|(_, id)| id);
         let idle = in_turn.filter(|id| consumers.get(*id).is_some_and(|it| it.held == 0) && !elsewhere.contains(id));
         for id in Vec::from_iter(idle.filter(|id| !unable.contains(id)).take(free)) {
             if !self.can_lease_suspect(key)? || self.withholds_suspect(key)? {

@@ -2,19 +2,23 @@
 
 use std::io;
 
+use restante_proto::auth::Actor;
 use restante_proto::consumer::ConsumerLabel;
 use restante_proto::history::{Interval, Sample, Subject};
 use restante_proto::overview::Listing;
+use restante_proto::routing::BindingTarget;
 use restante_proto::{ErrorCode, Id, NamespaceId, Origin, Time};
 
 use super::state::StateMachine;
 use crate::catalog::access::Token;
 use crate::catalog::activity::{ClosedIntervals, OpenInterval, SampleKey};
+use crate::catalog::connections::Connection;
 use crate::catalog::consumers::QueueConsumer;
 use crate::catalog::cursors::Cursor;
 use crate::catalog::destination::{Destination, Role};
 use crate::catalog::producers::Producer;
 use crate::catalog::topics::Topic;
+use crate::entry::actor::Acting;
 use crate::index::timers::TimerKind;
 use crate::read::views::Totals;
 
@@ -106,6 +110,7 @@ impl StateMachine {
             producers: self.catalog.producers.len(),
             queues: self.catalog.destinations.count(Role::Queue),
             queue_consumers: self.catalog.consumers.live_count(),
+            connections: self.catalog.connections.len(),
             cursors: self.catalog.cursors.count,
             backlog: counts.backlog,
             backlog_bytes: counts.backlog_bytes,
@@ -113,11 +118,34 @@ impl StateMachine {
             content_bytes: counts.content_bytes,
             malformed: self.catalog.malformed,
             topics: self.catalog.topics.len(),
+            exchanges: self.catalog.exchanges.exchange_count(),
+            bindings: self.catalog.exchanges.binding_count(),
             tracked: counts.tracked,
             scheduled: timers.count(TimerKind::Delay),
             messages: counts.messages,
             expiring: timers.count(TimerKind::Expiry),
             retained_with_ttl: timers.count(TimerKind::Retention),
+        }
+    }
+
+    /// Messages that an exchange has routed to no queue since this instance was created or loaded.
+    pub fn unroutable_messages(&self) -> u64 {
+        self.catalog.exchanges.unroutable
+    }
+
+    /// Whether an exchange is declared or built in. The empty name is the default exchange.
+    pub fn has_exchange(&self, namespace: NamespaceId, name: &str) -> bool {
+        name.is_empty() || self.catalog.exchanges.find(namespace, name).is_some()
+    }
+
+    /// Whether an equal declaration of a queue or an exchange would let its dead-letter or alternate exchange act for `actor` too.
+    pub fn lacks_declarer(&self, actor: &Actor, of: &BindingTarget) -> bool {
+        let (catalog, acting) = (&self.catalog, &Acting::new(actor.clone()));
+        match of {
+            BindingTarget::Exchange(name) => catalog.exchange_declarers_with(acting, name).is_some(),
+            BindingTarget::Queue(name) => catalog
+                .queue_key(actor.namespace, name)
+                .is_ok_and(|key| catalog.queue_declarers_with(acting, key).is_some()),
         }
     }
 
@@ -128,9 +156,11 @@ impl StateMachine {
         let of = |count: u64, bytes: usize| count.saturating_mul((bytes + INDEX_BYTES) as u64);
         of(self.catalog.destinations.total(), size_of::<Destination>())
             + of(self.catalog.consumers.len(), size_of::<QueueConsumer>())
+            + of(self.catalog.connections.len(), size_of::<Connection>())
             + of(self.catalog.cursors.count, size_of::<Cursor>())
             + of(self.catalog.producers.len(), size_of::<Producer>())
             + of(self.catalog.topics.len(), size_of::<Topic>())
+            + of(self.catalog.exchanges.objects().len() as u64, restante_proto::limits::OBJECT_COST_BYTES as usize)
             + of(self.catalog.access.len(), size_of::<Token>())
     }
 
@@ -149,6 +179,7 @@ impl StateMachine {
             + self.catalog.cursors.count
             + self.catalog.producers.len()
             + self.catalog.topics.len()
+            + self.catalog.exchanges.objects().len() as u64
             + self.catalog.access.len();
         (catalog + self.index.rows() + self.index.runs.len()).saturating_mul(RECORD_BYTES)
     }

@@ -122,7 +122,7 @@ impl StateMachine {
         Ok(self.catalog.accounts.next_ending(namespace).is_some_and(|((of, _), _)| of == namespace))
     }
 
-    /// Whether a lease or a grace period is running, which an outage would extend.
+    /// Whether a lease with a deadline or a grace period is running, which an outage would extend.
     pub fn has_leases(&self) -> bool {
         self.catalog.consumers.next_due().is_some()
     }
@@ -157,6 +157,7 @@ impl StateMachine {
             .next_due(self.catalog.quotas.producer_idle_ms)
             .into_iter()
             .chain(self.index.timers.next_due(now, self.catalog.quotas.idempotency_window_ms))
+            .chain(self.catalog.next_queue_check().map(|(due, _)| due))
             .chain(self.catalog.consumers.next_due().map(|(due, _)| due))
             .chain(self.catalog.sessions.next_due().map(|(due, _)| due).filter(|due| *due <= self.expiry_time(*due)))
             .min()
@@ -376,12 +377,13 @@ impl StateMachine {
         self.catalog.producers.find(producer).is_some_and(|open| open.receipts.is_empty() && up_to <= open.collected)
     }
 
-    /// The servers that have assigned clients or connected queue consumers, in name order.
+    /// The servers that have assigned clients, AMQP connections or connected queue consumers, in name order.
     pub fn assigned_servers(&self) -> impl Iterator<Item = &Name> {
         self.catalog
             .destinations
             .assigned_servers()
             .chain(self.catalog.consumers.servers())
+            .chain(self.catalog.connections.servers())
             .collect::<BTreeSet<_>>()
             .into_iter()
     }

@@ -2,12 +2,14 @@
 
 mod access;
 mod answers;
+mod connections;
 mod contents;
 mod jobs;
 mod listings;
 pub(crate) mod overdue;
 pub(crate) mod overview;
 mod pages;
+mod routing;
 pub(crate) mod scan;
 pub(crate) mod schedules;
 mod search;

@@ -26,7 +26,7 @@ pub struct QueueConsumerView {
     pub last_tag: Tag,
     /// Number of leases that it holds.
     pub held: u64,
-    /// None of its leases expires before this time. `None` if it holds none.
+    /// None of its leases expires before this time. `None` if it holds none, or they last as long as its connection.
     pub valid_until: Option<Time>,
     /// The duration of its new leases, in milliseconds.
     pub lease_ms: u64,
@@ -167,6 +167,8 @@ pub struct Totals {
     pub queues: u64,
     /// Queue consumers that have not ended.
     pub queue_consumers: u64,
+    /// Open AMQP connections.
+    pub connections: u64,
     /// Named cursors.
     pub cursors: u64,
     /// Pending messages, counted once per inbox or queue.
@@ -181,6 +183,10 @@ pub struct Totals {
     pub malformed: u64,
     /// Topics.
     pub topics: u64,
+    /// Exchanges that are not built in.
+    pub exchanges: u64,
+    /// Bindings, counted once per owner.
+    pub bindings: u64,
     /// Messages with an outstanding delivery receipt.
     pub tracked: u64,
     /// Delayed messages that are not due yet, counted once per named recipient.

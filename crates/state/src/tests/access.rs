@@ -190,6 +190,7 @@ fn leases_cursors_and_anonymous_keys_belong_to_their_user() {
         max_bytes: 100,
         lease_ms: None,
         label: Default::default(),
+        connection: None,
     };
     let Response::Attached(Attached { link: Link { consumer, .. }, .. }) = fixture.request_as(&alice, receive) else {
         panic!("no consumer")
@@ -205,6 +206,7 @@ fn leases_cursors_and_anonymous_keys_belong_to_their_user() {
         max_bytes: 1,
         lease_ms: None,
         label: Default::default(),
+        connection: None,
     };
     assert_eq!(fixture.request_as(&alice, elsewhere), Response::Rejected(ErrorCode::NoSuchQueue));
 

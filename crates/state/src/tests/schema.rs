@@ -14,7 +14,7 @@ use crate::index::records::Kind;
 use crate::index::{
     annotations, delays, inline, keys, log, ranks, ready, remembered, results, runs, tables, tiered, timers,
 };
-use crate::index::{jobs, relations, summaries};
+use crate::index::{jobs, letters, relations, summaries};
 
 #[test]
 fn every_change_to_a_released_record_names_its_release() {
@@ -46,6 +46,7 @@ fn every_change_to_a_released_record_names_its_release() {
             Kind::LastValue => schema.root::<last_values::StoredValue>(name),
             Kind::Account => schema.root::<accounts::AccountRecord>(name),
             Kind::Schedule => schema.root::<schedules::StoredSchedule>(name),
+            Kind::Routing => schema.root::<crate::catalog::exchanges::RoutingObject>(name),
             Kind::Release => schema.root::<releases::StoredRelease>(name),
             Kind::Globals => schema.root::<values::GlobalsRecord>(name),
             Kind::EndedFilters => schema.root::<topics::EndedFilters>(name),
@@ -75,7 +76,10 @@ fn every_change_to_a_released_record_names_its_release() {
             Kind::TaskStats => schema.root::<restante_proto::job::statistics::TaskStats>(name),
             Kind::HeldSlots => schema.root::<jobs::HeldSlots>(name),
             Kind::SlotWaiter => schema.root::<jobs::SlotWaiter>(name),
+            Kind::WaitingLetter => schema.root::<letters::WaitingLetter>(name),
+            Kind::Head => schema.root::<letters::Head>(name),
             Kind::Tiered => schema.root::<tiered::TieredRow>(name),
+            Kind::Connection => schema.root::<crate::catalog::connections::Connection>(name),
         };
     }
     schema.check("schema-0.2.0.txt");

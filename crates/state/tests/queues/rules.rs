@@ -144,6 +144,7 @@ fn lease_expiry_dead_letters_with_no_consumer_attached() {
         max_bytes: 0,
         lease_ms: Some(50),
         label: Default::default(),
+        connection: None,
     });
     assert_eq!(fixture.state.next_due(), Some(Time(50)));
     fixture.advance(50);

@@ -174,6 +174,7 @@ fn many_leases_expire_over_several_entries() {
             max_bytes: u32::MAX,
             lease_ms: None,
             label: Default::default(),
+            connection: None,
         });
     }
     fixture.advance(10);

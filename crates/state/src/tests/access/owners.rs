@@ -70,6 +70,7 @@ impl Fixture {
             max_bytes,
             lease_ms: None,
             label: Default::default(),
+            connection: None,
         };
         let Response::Attached(Attached { link: Link { consumer, .. }, .. }) = self.request_as(actor, receive) else {
             return None;

@@ -1,0 +1,46 @@
+//! Connections, and queues as their clients see them.
+
+use restante_proto::NamespaceId;
+use restante_proto::auth::Actor;
+use restante_proto::permission::{Action, Kind, Permission};
+use restante_proto::routing::{ConnectionId, ConnectionInfo, DeclaredQueueInfo};
+
+use crate::{Model, Owner};
+
+impl Model {
+    pub(super) fn declared_queue_info(&self, namespace: NamespaceId, name: &str) -> Option<DeclaredQueueInfo> {
+        let of = self.usable_queue(namespace, name).ok()?;
+        let (declared, consumers) = (of.queue.amqp.clone(), self.subscribed(of.id).len() as u32);
+        Some(DeclaredQueueInfo {
+            is_expiring: consumers == 0 && declared.as_ref().is_some_and(|it| it.rules.expires_ms.is_some()),
+            overrides: declared.clone().unwrap_or_default().overrides,
+            declaration: declared.map(|it| it.declaration),
+            exclusive_to: of.queue.exclusive_to().map(|id| (id, self.connections[&id].server.clone())),
+            messages: of.ready().len() as u64,
+            consumers,
+            waiting_dead_letters: self.waiting_dead_letters(of.id),
+        })
+    }
+
+    /// A user sees its own connections. Those of the others need the permission to monitor every client.
+    pub(super) fn list_connections(&self, actor: &Actor, after: Option<ConnectionId>) -> Vec<ConnectionInfo> {
+        let sees_all = self.includes(actor, &Permission::on_all(Action::Monitor, Kind::Client));
+        let mut ids = self
+            .connections
+            .keys_where(|it| it.owner.namespace == actor.namespace && (sees_all || it.owner == Owner::of(actor)));
+        ids.retain(|id| after.is_none_or(|after| self.id_base.strip(after) < self.id_base.strip(*id)));
+        let describe = |id| {
+            let (open, consumers) = (self.connections[&id].clone(), self.bound_to(id));
+            ConnectionInfo {
+                id,
+                server: open.server,
+                user: open.owner.user.map(|user| user.name),
+                label: open.label,
+                opened_at: open.opened_at,
+                consumers: consumers.iter().filter(|id| self.consumers[*id].is_subscribed()).count() as u32,
+                unacked: consumers.iter().map(|id| self.consumers[id].leases.count()).sum(),
+            }
+        };
+        ids.into_iter().map(describe).collect()
+    }
+}

@@ -1,0 +1,60 @@
+//! AMQP connections, and the queues that they declare.
+
+use restante_proto::routing::{Arguments, ConnectionId, ConnectionLabel, QueueDeclaration, QueueRules, arguments};
+use restante_proto::{Name, Time, Timestamp};
+
+use crate::Owner;
+
+/// What a queue has in addition if it was declared.
+#[derive(Debug, Clone, Default)]
+pub struct Declared {
+    /// Its first declaration.
+    pub declaration: QueueDeclaration,
+    /// The arguments that an operator has set.
+    pub overrides: Arguments,
+    /// What follows from those two.
+    pub rules: QueueRules,
+    /// With whose permissions its dead letters are routed.
+    pub owner: Owner,
+    /// The further users who have declared it with a dead-letter exchange. Their permissions serve too.
+    pub declarers: Vec<restante_proto::auth::Actor>,
+    /// The connection with which it ends.
+    pub exclusive_to: Option<ConnectionId>,
+    /// When it lost the connection or the last consumer with which it ends.
+    pub abandoned_at: Option<Time>,
+    /// When it is deleted, unless it is used before or must wait.
+    pub check_at: Option<Time>,
+}
+
+impl Declared {
+    /// What its arguments count against storage quotas.
+    pub(crate) fn argument_bytes(&self) -> u64 {
+        (arguments::bytes(&self.declaration.arguments) + arguments::bytes(&self.overrides)) as u64
+    }
+}
+
+/// An open connection. It has a producer with the same id.
+#[derive(Debug, Clone)]
+pub struct Connection {
+    /// Who opened it.
+    pub owner: Owner,
+    /// The server that holds it.
+    pub server: Name,
+    /// What is known about its client.
+    pub label: ConnectionLabel,
+    /// When it was opened.
+    pub opened_at: Timestamp,
+}
+
+/// What a consumer has in addition if its leases last as long as a connection.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Bound {
+    /// That connection.
+    pub connection: ConnectionId,
+    /// Whether its queue admits no other consumer.
+    pub is_exclusive: bool,
+    /// Consumers with a lower one are served only while it has no credit.
+    pub priority: i32,
+    /// Whether it only keeps the leases that it has.
+    pub is_cancelled: bool,
+}

@@ -1,0 +1,123 @@
+//! Opens and closes connections, and dispatches their changes to consumers and queues.
+
+use restante_proto::internal::internal_request_id;
+use restante_proto::routing::{ConnectionId, ConnectionLabel, RoutingChange, RoutingError, RoutingOutcome};
+use restante_proto::sharing::Address;
+use restante_proto::usage::Resource;
+use restante_proto::{ConsumerId, ErrorCode, RequestId};
+
+use super::declarations::{self, NO_QUEUE};
+use crate::catalog::changes::DirtyKey;
+use crate::catalog::connections::Connection;
+use crate::entry::actor::secure_hash;
+use crate::entry::context::{CommandContext, EffectSink, RequestError};
+use crate::entry::validate::checked_server;
+use crate::logs::Logs;
+
+/// Applies a change that concerns neither an exchange nor a binding.
+pub(super) fn change(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    request_id: RequestId,
+    connection: Option<ConnectionId>,
+    change: RoutingChange,
+    emit: EffectSink<'_>,
+) -> Result<RoutingOutcome, RequestError> {
+    if let Err(ended) = logs.catalog.check_connection(context.principal(), connection) {
+        let closes_itself = connection.map(RoutingChange::CloseConnection) == Some(change);
+        return if closes_itself { Ok(RoutingOutcome::Done { existed: false }) } else { Err(ended.into()) };
+    }
+    let find = |name: &str| {
+        let key = logs.catalog.usable_queue(context.namespace(), name).ok_or(ErrorCode::NoSuchQueue)?;
+        logs.catalog.check_unlocked(key, connection).map(|()| (key, declarations::counts(logs.catalog, key)))
+    };
+    match change {
+        RoutingChange::OpenConnection { server, label } => {
+            Ok(RoutingOutcome::Opened(open(logs, context, request_id, &server, label)?))
+        }
+        RoutingChange::CloseConnection(id) => Ok(RoutingOutcome::Done { existed: close(logs, context, id, emit)? }),
+        RoutingChange::CancelConsumer(id) => Ok(RoutingOutcome::Done { existed: cancel(logs, connection, id) }),
+        RoutingChange::DeclareQueue { name, declaration } => {
+            declarations::declare(logs, context, connection, name, declaration, emit)
+        }
+        RoutingChange::TouchQueue(name) => {
+            let (key, before) = find(&name)?;
+            logs.catalog.mark_used(key);
+            Ok(before)
+        }
+        RoutingChange::OverrideArguments { name, overrides } => {
+            let (key, before) = find(&name)?;
+            declarations::set_overrides(logs, context, key, overrides, emit).map(|()| before)
+        }
+        RoutingChange::PurgeQueue(name) => {
+            let (_, before) = find(&name)?;
+            logs.purge(context.namespace(), &Address::Queue(name), emit).map(|_| before)
+        }
+        RoutingChange::DeleteQueue { name, if_unused, if_empty } => match find(&name) {
+            Ok((_, RoutingOutcome::Queue { messages: 1.., .. })) if if_empty => {
+                Err(ErrorCode::from(RoutingError::NotEmpty).into())
+            }
+            Ok((_, RoutingOutcome::Queue { consumers: 1.., .. })) if if_unused => {
+                Err(ErrorCode::from(RoutingError::InUse).into())
+            }
+            Ok((key, before)) => Ok(declarations::remove(logs, key, emit).map(|()| before)?),
+            Err(ErrorCode::NoSuchQueue) => Ok(NO_QUEUE),
+            Err(locked) => Err(locked.into()),
+        },
+        _ => Err(ErrorCode::Malformed("the change concerns no connection or queue".into()).into()),
+    }
+}
+
+/// Opens a connection, unless the same request has opened one that still is.
+fn open(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    request_id: RequestId,
+    server: &str,
+    label: ConnectionLabel,
+) -> Result<ConnectionId, ErrorCode> {
+    let (server, sender) = (checked_server(server)?, logs.ensure_anonymous(context.account()));
+    // No `OpenProducer` must find the producer by its request id.
+    let request_id = internal_request_id(secure_hash(&[b"connection", &request_id.to_le_bytes()]) >> 1);
+    let catalog = &mut *logs.catalog;
+    if let Some(&producer) = catalog.destinations.get(sender).producers.get(&request_id) {
+        // A restore keeps the producer, but not its connection.
+        let id = catalog.producers.get(producer).id;
+        return catalog.check_connection(context.principal(), Some(id)).map(|()| id);
+    }
+    catalog.check_count(context.acting, Resource::Producers)?;
+    let (id, (namespace, owner)) = (catalog.add_producer(context, request_id, sender), context.account());
+    catalog.producers.disable_timeout(id);
+    catalog.connections.insert(context.id, Connection { namespace, owner, server, label, opened_at: catalog.utc });
+    catalog.changes.touch(DirtyKey::Connection(context.id));
+    Ok(id)
+}
+
+/// Returns whether the connection was open.
+fn close(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    id: ConnectionId,
+    emit: EffectSink<'_>,
+) -> Result<bool, ErrorCode> {
+    let Some(open) = logs.catalog.connection(id).filter(|it| it.namespace == context.namespace()) else {
+        return Ok(false);
+    };
+    if open.owner != context.principal() && !logs.catalog.access.is_admin(&context.acting.actor) {
+        return Err(ErrorCode::NotOwner);
+    }
+    logs.end_connection(logs.catalog.id_base.strip(id), emit);
+    Ok(true)
+}
+
+/// Returns whether the connection had such a subscribed consumer.
+fn cancel(logs: &mut Logs<'_>, connection: Option<ConnectionId>, consumer: ConsumerId) -> bool {
+    let (base, consumers) = (logs.catalog.id_base, &mut logs.catalog.consumers);
+    let bound = consumers.get(base.strip(consumer)).filter(|it| it.is_subscribed()).and_then(|it| it.bound);
+    let is_own = bound.is_some_and(|it| Some(base.apply(it.connection)) == connection);
+    if is_own && let Some(mut taken) = consumers.take(base.strip(consumer)) {
+        taken.consumer.unsubscribe();
+        logs.put_consumer(taken);
+    }
+    is_own
+}

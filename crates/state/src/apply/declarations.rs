@@ -1,0 +1,183 @@
+//! Declares queues for AMQP clients, and deletes those that are abandoned or have expired.
+
+use std::io;
+
+use restante_proto::limits::{DESTINATION_COST_BYTES, EXCLUSIVE_QUEUES_MAX};
+use restante_proto::queue::{QueueSetting, QueueSettings, RetryPolicy, RetrySetting};
+use restante_proto::routing::{
+    Arguments, ConnectionId, GENERATED_QUEUE_PREFIX, QueueDeclaration, QueueRules, REPLY_QUEUE_PREFIX, RESERVED_PREFIX,
+    RoutingError, RoutingOutcome, arguments,
+};
+use restante_proto::usage::Resource;
+use restante_proto::{ErrorCode, Name, Time};
+
+use super::{deletion, queues};
+use crate::catalog::Catalog;
+use crate::catalog::declared::Declared;
+use crate::entry::budget::Task;
+use crate::entry::context::{CommandContext, EffectSink, RequestError};
+use crate::index::store::inconsistent;
+use crate::logs::Logs;
+
+/// How long a queue's deletion is put off for its dead letters, in milliseconds: once if it is abandoned, and otherwise
+/// until they are routed. An abandoned queue must not stay, because its bindings would fill it.
+const DEAD_LETTER_WAIT_MS: u64 = 1000;
+
+pub(super) const NO_QUEUE: RoutingOutcome = RoutingOutcome::Queue { existed: false, messages: 0, consumers: 0 };
+
+pub(super) fn counts(catalog: &Catalog, key: u32) -> RoutingOutcome {
+    let (messages, consumers) = (catalog.destinations.get(key).ready(), catalog.subscribed_to(key).count() as u32);
+    RoutingOutcome::Queue { existed: true, messages, consumers }
+}
+
+fn invalid(argument: &str, reason: &str) -> ErrorCode {
+    RoutingError::InvalidArgument { argument: argument.to_owned(), reason: reason.to_owned() }.into()
+}
+
+/// The rules that are ordinary settings of a queue.
+fn settings_of(rules: &QueueRules) -> [QueueSetting; 2] {
+    [
+        QueueSetting::TtlMs(rules.message_ttl_ms.map(|millis| millis.max(1))),
+        QueueSetting::Retry(RetrySetting::MaxAttempts(rules.delivery_limit.map(|limit| limit.saturating_add(1)))),
+    ]
+}
+
+pub(super) fn declare(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    connection: Option<ConnectionId>,
+    name: Name,
+    declaration: QueueDeclaration,
+    emit: EffectSink<'_>,
+) -> Result<RoutingOutcome, RequestError> {
+    let rules = QueueRules::of(&declaration, &Arguments::new()).map_err(ErrorCode::from)?;
+    if declaration.exclusive && connection.is_none() {
+        return Err(invalid("exclusive", "only an AMQP connection can declare an exclusive queue").into());
+    }
+    if let Some(key) = logs.catalog.usable_queue(context.namespace(), &name) {
+        logs.catalog.check_exclusive_access(key, connection)?;
+        check_repeated(logs.catalog.destinations.get(key).declared(), &declaration)?;
+        if let Some(declarers) = logs.catalog.queue_declarers_with(context.acting, key) {
+            logs.catalog.change_declared(key, |it| it.declarers = declarers);
+        }
+        logs.catalog.mark_used(key);
+        return Ok(counts(logs.catalog, key));
+    }
+    if let Some(abandoned) = logs.catalog.destinations.queue_key(context.namespace(), &name) {
+        remove(logs, abandoned, emit)?;
+    }
+    let declared = Declared {
+        owner: context.principal(),
+        exclusive_to: connection.filter(|_| declaration.exclusive).map(|id| logs.catalog.id_base.strip(id)),
+        argument_bytes: arguments::bytes(&declaration.arguments) as u64,
+        declaration,
+        rules,
+        ..Declared::default()
+    };
+    check_name(&name, &declared.declaration)?;
+    if declared.exclusive_to.is_some_and(|id| logs.catalog.lifetimes.exclusive_to(id).len() >= EXCLUSIVE_QUEUES_MAX) {
+        let (objects, limit) = ("exclusive queues of one connection".to_owned(), EXCLUSIVE_QUEUES_MAX as u64);
+        return Err(ErrorCode::from(RoutingError::TooMany { objects, limit }).into());
+    }
+    logs.catalog.check_new(context.acting, Resource::Queues, DESTINATION_COST_BYTES + declared.argument_bytes)?;
+    let retry = RetryPolicy { backoff_ms: 0, ..RetryPolicy::UNLIMITED };
+    let mut settings = QueueSettings { retry, ..logs.catalog.initial_settings() };
+    for setting in settings_of(&declared.rules) {
+        settings.set(setting)?;
+    }
+    let key = logs.catalog.add_queue(context.id, context.account(), name, settings);
+    logs.catalog.lifetimes.insert(logs.catalog.destinations.get(key).log_id(), &declared);
+    logs.catalog.queue_mut(key)?.amqp = Some(Box::new(declared));
+    logs.catalog.mark_used(key);
+    Ok(NO_QUEUE)
+}
+
+fn check_name(name: &str, declaration: &QueueDeclaration) -> Result<(), ErrorCode> {
+    let is_generated =
+        name.starts_with(GENERATED_QUEUE_PREFIX) || (name.starts_with(REPLY_QUEUE_PREFIX) && declaration.exclusive);
+    if name.starts_with(RESERVED_PREFIX) && !is_generated { Err(RoutingError::ReservedName.into()) } else { Ok(()) }
+}
+
+/// Compares a declaration with that of an existing queue. One that has none is of any durability and type.
+fn check_repeated(current: Option<&Declared>, received: &QueueDeclaration) -> Result<(), ErrorCode> {
+    let arguments = received.arguments.clone().into_iter().filter(|(name, _)| name == "x-queue-type").collect();
+    let plain = QueueDeclaration { durable: received.durable, arguments, ..QueueDeclaration::default() };
+    let current = current.map_or(&plain, |it| &it.declaration);
+    if current.exclusive != received.exclusive {
+        return Err(RoutingError::Locked { server: None }.into());
+    }
+    Ok(current.check_equivalent(received)?)
+}
+
+pub(super) fn set_overrides(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    key: u32,
+    overrides: Arguments,
+    emit: EffectSink<'_>,
+) -> Result<(), RequestError> {
+    let queue = logs.catalog.destinations.get(key);
+    let (name, creator, Some(old)) = (queue.name.clone(), queue.account, queue.declared().cloned()) else {
+        let reason = "the queue was not declared over AMQP, so it has no arguments; change its settings instead";
+        return Err(ErrorCode::InvalidSetting(reason.into()).into());
+    };
+    let rules = QueueRules::of(&old.declaration, &overrides).map_err(ErrorCode::from)?;
+    if rules.max_priority != old.rules.max_priority {
+        return Err(invalid("x-max-priority", "it cannot change once the queue exists").into());
+    }
+    // A setting that was changed directly stays, unless its argument changes.
+    let changes: Vec<_> = settings_of(&rules).into_iter().filter(|it| !settings_of(&old.rules).contains(it)).collect();
+    logs.catalog.changed_settings(
+        context.namespace(),
+        &name,
+        logs.catalog.queue(key)?.settings.clone(),
+        changes.clone(),
+    )?;
+    // An administrator's route must not depend on the permissions of the queue's creator, who may be deleted.
+    let is_adopted =
+        overrides.contains_key(arguments::DEAD_LETTER_EXCHANGE) && logs.catalog.access.is_admin(&context.acting.actor);
+    let owner = if is_adopted { logs.catalog.namespace_account(context.namespace()) } else { creator };
+    logs.catalog.change_declared(key, |it| {
+        it.argument_bytes = (arguments::bytes(&it.declaration.arguments) + arguments::bytes(&overrides)) as u64;
+        (it.overrides, it.rules, it.owner) = (overrides, rules, owner);
+    });
+    logs.catalog.mark_used(key);
+    // A lower delivery limit dead-letters at once, so the new exchange must be in place.
+    queues::update_queue(logs, context, &name, changes, emit).map(drop)
+}
+
+pub(super) fn remove(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
+    logs.end_consumers(key, emit);
+    deletion::remove_destination(logs, key, emit)
+}
+
+/// Returns the messages of the connections that the entry has ended, and deletes the queues whose time has come. What
+/// exceeds the budget stays due.
+pub(super) fn end_unused(logs: &mut Logs<'_>, emit: EffectSink<'_>) -> io::Result<()> {
+    if logs.work.has_ended_connection {
+        logs.expire_leases(emit)?;
+    }
+    while let Some((_, log)) = logs.catalog.next_queue_check().filter(|(at, _)| *at <= logs.catalog.time)
+        && logs.admit_deletion(Task::Delete.into())
+    {
+        let key = logs.catalog.owner_of(log).ok_or_else(|| inconsistent("an expiring queue is missing"))?;
+        logs.budget.spend(Task::Delete, 1);
+        match kept_until(logs, key)? {
+            Some(at) if at > logs.catalog.time => logs.catalog.change_declared(key, |it| it.check_at = Some(at)),
+            _ => remove(logs, key, emit)?,
+        }
+    }
+    Ok(())
+}
+
+/// The time before which a queue whose check is due is not deleted.
+fn kept_until(logs: &mut Logs<'_>, key: u32) -> io::Result<Option<Time>> {
+    let after = |time: Time, millis: u64| Time(time.0.saturating_add(millis));
+    let waits = logs.has_dead_letters_left(key)?;
+    let Some(declared) = logs.catalog.destinations.get(key).declared() else { return Ok(None) };
+    if let Some(since) = declared.abandoned_at {
+        return Ok(waits.then(|| after(since, DEAD_LETTER_WAIT_MS)));
+    }
+    let restarted = declared.rules.expires_ms.map(|millis| after(logs.catalog.lifetimes.unused_from, millis));
+    Ok(restarted.max(waits.then(|| after(logs.catalog.time, DEAD_LETTER_WAIT_MS))))
+}

@@ -1,0 +1,54 @@
+//! Describes connections, and queues as their clients see them.
+
+use restante_proto::NamespaceId;
+use restante_proto::permission::{Action, Grants, Kind, Permission};
+use restante_proto::query::Page;
+use restante_proto::routing::{ConnectionId, ConnectionInfo, DeclaredQueueInfo};
+
+use super::pages::{Reader, capped};
+use super::scan::{PartialPage, Scan};
+use crate::entry::actor::Principal;
+
+/// Lists the caller's own connections, or all in its namespace if it may monitor every client.
+pub(super) fn list(grants: &Grants, after: Option<ConnectionId>, limit: u32) -> Scan<'_, Page<ConnectionInfo>> {
+    let (mut page, caller) = (PartialPage::new(&after, capped(limit)), Principal::of(grants.actor()));
+    let shows_all = grants.includes(&Permission::on_all(Action::Monitor, Kind::Client));
+    Scan::new(move |reader, step| {
+        let (catalog, base) = (reader.catalog, reader.catalog.id_base);
+        let all = catalog.connections.in_namespace(grants.namespace(), page.after().map(|id| base.strip(id)));
+        page.fill(step, all.map(|it| (base.apply(it.0), it)), |(id, connection), step| {
+            if !shows_all && connection.owner != caller {
+                return Ok(None);
+            }
+            let consumers =
+                Vec::from_iter(catalog.consumers.of_connection(id).filter_map(|id| catalog.consumers.get(id)));
+            step.spend(consumers.len() as u64);
+            let user = catalog.accounts.get(connection.owner).and_then(|it| it.record.actor.subject.as_ref());
+            Ok(Some(ConnectionInfo {
+                id: base.apply(id),
+                server: connection.server.clone(),
+                user: user.map(|it| it.name.clone()),
+                label: connection.label.clone(),
+                opened_at: connection.opened_at,
+                consumers: consumers.iter().filter(|it| it.is_subscribed()).count() as u32,
+                unacked: consumers.iter().map(|it| it.held).sum(),
+            }))
+        })
+    })
+}
+
+impl Reader<'_> {
+    pub(super) fn declared_queue_info(&self, namespace: NamespaceId, name: &str) -> Option<DeclaredQueueInfo> {
+        let key = self.catalog.usable_queue(namespace, name)?;
+        let queue = self.catalog.destinations.get(key);
+        Some(DeclaredQueueInfo {
+            declaration: queue.declared().map(|it| it.declaration.clone()),
+            overrides: queue.declared().map(|it| it.overrides.clone()).unwrap_or_default(),
+            exclusive_to: self.catalog.exclusive_connection(key),
+            is_expiring: queue.declared().is_some_and(|it| it.check_at.is_some()),
+            messages: queue.ready(),
+            consumers: self.catalog.subscribed_to(key).count() as u32,
+            waiting_dead_letters: queue.declared().map_or(0, |it| it.waiting_dead_letters),
+        })
+    }
+}
