@@ -28,13 +28,21 @@ impl Model {
 
     /// The elapsed time at which the leader must propose an entry, because something is due.
     pub fn next_timer(&self) -> Option<Time> {
-        let producers = self.producers.values().filter_map(|producer| self.idle_deadline(producer));
+        let producers = self.producers.keys().filter_map(|id| self.idle_deadline(id));
+        let queues = self.next_queue_check().filter(|_| self.paused_at.is_none());
         let sessions = self.sessions.values().filter_map(|session| session.due);
         let sessions = sessions.filter(|due| self.paused_at.is_none_or(|stamp| *due <= stamp.elapsed));
         let requests = self.requests.values().map(|(at, _)| later(*at, limits::REQUEST_WINDOW_MS));
         let keys = self.keys.values().map(|(at, _)| later(*at, self.quotas.idempotency_window_ms));
         let unfinished = self.has_unfinished_work().then_some(self.now.elapsed);
-        producers.chain(sessions).chain(requests).chain(keys).chain(unfinished).chain(self.next_message_timer()).min()
+        producers
+            .chain(queues)
+            .chain(sessions)
+            .chain(requests)
+            .chain(keys)
+            .chain(unfinished)
+            .chain(self.next_message_timer())
+            .min()
     }
 
     fn next_message_timer(&self) -> Option<Time> {

@@ -12,7 +12,7 @@ use restante_proto::sharing::{SendOptions, Target};
 use restante_proto::{FeatureLevel, Id, Time};
 
 use super::send::{self, Messages};
-use super::{accounts, attach, clients, producers, remembered, requests, schedules, sessions};
+use super::{accounts, attach, clients, declarations, producers, remembered, requests, routing, schedules, sessions};
 use crate::entry::actor::Acting;
 use crate::entry::context::{CommandContext, EffectSink};
 use crate::entry::effect::{BatchOutcome, Effect};
@@ -31,6 +31,7 @@ pub(crate) fn apply_batches(
 ) -> io::Result<()> {
     let mut acked = logs.index.counts.counters.acked;
     outage_since.map_or(Ok(()), |since| logs.extend_after_outage(since))?;
+    logs.catalog.restart_expiry(outage_since.is_some());
     logs.continue_trims(effect)?;
     logs.deliver_due(effect)?;
     logs.expire(effect)?;
@@ -59,8 +60,10 @@ pub(crate) fn apply_batches(
     logs.step = u32::MAX;
     sessions::expire_sessions(logs, effect)?;
     accounts::end_deleted(logs, effect)?;
+    declarations::end_unused(logs, effect)?;
     logs.update_dependents(effect)?;
     logs.review_logs(effect)?;
+    routing::remove_orphans(logs);
     accounts::close_empty(logs, effect)?;
     logs.report_changes(effect);
     Ok(())
