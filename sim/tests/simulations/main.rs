@@ -3,6 +3,7 @@
 //! `tests/slow` runs them. They share one binary to save link time and to keep all cores busy.
 //! `cargo test --profile checked --test simulations damage` runs only those in `damage.rs`.
 
+mod amqp_checker;
 mod backup;
 mod checkers;
 mod cluster;

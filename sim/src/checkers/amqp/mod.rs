@@ -63,6 +63,7 @@ struct Socket<'a> {
 }
 
 /// A socket whose client has read `connection.open-ok`.
+#[derive(Clone, Copy)]
 struct Connection<'a> {
     socket: &'a Socket<'a>,
     audit: &'a Audit<'a>,
