@@ -26,7 +26,7 @@ use crate::session::{Answer, Call, Ending, Fetched, Session, Terms};
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(12);
 /// How long an ending connection waits for its end to be committed, and then for the client to take each part of the output.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a client without heartbeats is sent one while its input is held back. Only a write can show that it is gone.
+/// How often a client is sent a heartbeat, at least, while its input is held back. Only a write can show that it is gone.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// A connection frees its buffers after this long without traffic.
 const IDLE_DELAY: Duration = Duration::from_secs(1);
@@ -243,12 +243,17 @@ impl<'a> Driver<'a> {
     /// Reading goes on while publishes wait, up to the connection's `share` of memory, so that the acks behind them are seen.
     /// An ending connection reads only to learn whether the client is still there.
     fn may_read(&mut self, input: &mut Input, share: usize, has_taken_all: bool) -> bool {
+        // One full queue must not take the memory for the large messages of all other clients.
+        let is_stalled = self.session.is_blocked() && self.session.waiting_bytes() > share;
+        if is_stalled {
+            self.input_permit.stall();
+        }
         if self.session.ending().is_some() {
             return !self.is_input_closed && input.bytes.len() < share;
         }
         let frame_bytes = if input.bytes.len() > share { self.accepted.negotiated.frame_max as usize } else { 0 };
         let needed = Some(self.session.unfinished_bytes().max(frame_bytes)).filter(|bytes| *bytes > share);
-        if self.input_permit.update(needed, self.session.waiting_bytes() > share) {
+        if !is_stalled && self.input_permit.update(needed, self.session.waiting_bytes() > share) {
             input.shrink();
         }
         has_taken_all && !self.input_permit.is_waiting()
@@ -262,7 +267,8 @@ impl<'a> Driver<'a> {
 
     /// Sends a heartbeat and frees buffers if that is due. Returns the next deadline.
     fn check_timers(&mut self, now: Instant, reads: bool, input: &mut Input) -> Option<Instant> {
-        let interval = self.accepted.negotiated.heartbeat.map(|it| it / 2).or((!reads).then_some(PROBE_INTERVAL));
+        let negotiated = self.accepted.negotiated.heartbeat.map(|it| it / 2);
+        let interval = negotiated.into_iter().chain((!reads).then_some(PROBE_INTERVAL)).min();
         let is_quiet = self.session.output().is_empty() && !self.is_output_broken;
         let mut beat_at = interval.filter(|_| is_quiet).map(|interval| self.last_written + interval);
         if beat_at.take_if(|at| *at <= now).is_some() {

@@ -36,6 +36,11 @@ pub fn amqp(data: &[u8]) {
         session.on_input(&mut input, usize::MAX);
         cluster.serve(&mut session);
     }
+    // Input waits behind some calls.
+    session.on_input(&mut input, usize::MAX);
+    while cluster.serve(&mut session) {
+        session.on_input(&mut input, usize::MAX);
+    }
     session.end(Ending::Lost);
     while cluster.serve(&mut session) {}
     session.close();

@@ -163,6 +163,7 @@ impl Channel {
     /// Does whatever no longer has to wait. Returns whether something still waits.
     pub fn advance(&mut self, shared: &mut Shared) -> bool {
         self.send_confirms(shared);
+        self.release_held(shared);
         while self.finish_wait(shared) || self.finish_closing(shared) || self.start_next(shared) {}
         if self.unanswered > 0 && shared.publisher.blocked().is_some() {
             self.settle_early(shared);
@@ -175,6 +176,7 @@ impl Channel {
             }
         }
         self.is_busy = self.deliveries.adjust_prefetch(shared)
+            || self.deliveries.has_held()
             || self.wait.is_some()
             || !self.backlog.is_empty()
             || matches!(self.phase, Phase::Closing(_));
@@ -284,6 +286,7 @@ impl Channel {
         let Some(Wait::Broker(subject, then)) = self.wait.take().map(|wait| *wait) else { return };
         if let Then::Publish(message) = &then {
             shared.backlog_bytes -= message.bytes();
+            shared.lookups -= 1;
         }
         match (result, then) {
             (Err(error), _) => self.fail(shared, subject.failure(shared, &error).during(self.method)),
@@ -319,8 +322,16 @@ impl Channel {
     }
 
     fn close(&mut self, shared: &mut Shared, failure: Option<Failure>) {
-        self.deliveries.close(shared);
-        self.phase = Phase::Closing(failure);
+        (self.phase, self.deliveries.is_active) = (Phase::Closing(failure), false);
+        self.release_held(shared);
+    }
+
+    /// A closing channel ends its consumers only after its held settlements, which would otherwise come too late.
+    fn release_held(&mut self, shared: &mut Shared) {
+        self.deliveries.release_held(shared);
+        if matches!(self.phase, Phase::Closing(_)) && !self.deliveries.has_held() {
+            self.deliveries.close(shared);
+        }
     }
 
     fn finish_closing(&mut self, shared: &mut Shared) -> bool {

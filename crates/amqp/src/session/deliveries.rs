@@ -3,6 +3,9 @@
 //! A queue enforces the limit of each consumer. The limit of a whole channel, and `channel.flow`, are enforced here. A consumer
 //! whose message the channel cannot take is **paused**: it gives back what the client has not been sent, so that other
 //! workers can have it and this server holds nothing. Paused consumers resume in turn.
+//!
+//! A worker retries a job by publishing a copy and acking the original. So a settlement is **held** until the publishes before
+//! it have their outcomes, or a crash could lose both. A blocked connection holds none, because only acks may free the space.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -80,6 +83,10 @@ pub(super) struct Deliveries {
     last_tag: u64,
     /// The lease of each delivery tag.
     unacked: BTreeMap<u64, (ConsumerId, Tag)>,
+    /// The sequence of the channel's last publish.
+    pub last_publish: u64,
+    /// The held settlements in order, each with the sequence of the publish that it waits for.
+    held: VecDeque<(u64, (ConsumerId, Tag), Settlement)>,
     limits: Limits,
     /// The paused consumers in the order of their turns, and the one that was resumed last.
     paused: VecDeque<ConsumerId>,
@@ -117,7 +124,7 @@ impl Deliveries {
     /// Whether the client's acks, limits and cancellations so far are committed.
     pub fn is_committed(&mut self, shared: &Shared) -> bool {
         self.uncommitted.retain(|id| !shared.consumers.is_settled(*id));
-        self.uncommitted.is_empty() && self.detaching == 0
+        self.uncommitted.is_empty() && self.detaching == 0 && !self.has_held()
     }
 
     pub fn on_leased(&mut self, shared: &mut Shared, id: ConsumerId, runs: &[(Tag, DeliveryRun)], contents: &[Bytes]) {
@@ -181,10 +188,42 @@ impl Deliveries {
         }
         while multiple && let Some(first) = self.unacked.first_entry().filter(|first| is_all || *first.key() < tag) {
             let lease = first.remove();
+            self.settle_or_hold(shared, lease, how);
+        }
+        last.into_iter().for_each(|lease| self.settle_or_hold(shared, lease, how));
+        Ok(())
+    }
+
+    fn settle_or_hold(&mut self, shared: &mut Shared, lease: (ConsumerId, Tag), how: &Settlement) {
+        let publish = self.last_publish.max(shared.last_without_confirm);
+        if self.has_held() || shared.awaits_outcome(publish) {
+            self.held.push_back((publish, lease, how.clone()));
+        } else {
             self.settle_lease(shared, lease, how);
         }
-        last.into_iter().for_each(|lease| self.settle_lease(shared, lease, how));
-        Ok(())
+    }
+
+    pub fn has_held(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    /// Passes on the held settlements that no longer have to wait.
+    pub fn release_held(&mut self, shared: &mut Shared) {
+        while self.held.front().is_some_and(|(publish, ..)| !shared.awaits_outcome(*publish))
+            && let Some((_, lease, how)) = self.held.pop_front()
+        {
+            self.settle_lease(shared, lease, &how);
+        }
+        if !self.has_held() {
+            self.held.shrink_to_fit();
+        }
+    }
+
+    /// Gives back the messages that were settled after the publish `rejected`, which closes the channel.
+    pub fn revoke_held(&mut self, rejected: u64) {
+        for (publish, _, how) in self.held.iter_mut().filter(|(publish, ..)| *publish >= rejected) {
+            (*publish, *how) = (rejected, Settlement::Nack(Nack::Release));
+        }
     }
 
     fn settle_lease(&mut self, shared: &mut Shared, (id, lease): (ConsumerId, Tag), how: &Settlement) {

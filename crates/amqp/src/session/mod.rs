@@ -135,6 +135,10 @@ struct Shared {
     /// The size of `output` after the last message was added, in bytes.
     delivered_bytes: usize,
     publisher: Publisher<Origin>,
+    /// The sequence of the last publish on a channel without confirms. Its client has no way to wait for it.
+    last_without_confirm: u64,
+    /// Number of publishes that wait for a [`Call::FindExchange`]. Input waits too, so that no ack passes them.
+    lookups: usize,
     consumers: Consumers,
     /// The channel of each consumer that is attaching, and of each that is attached.
     attaching: FxHashMap<RequestId, u16>,
@@ -159,6 +163,11 @@ impl Shared {
     fn generate_name(&mut self, prefix: &str) -> Name {
         let suffix = URL_SAFE_NO_PAD.encode(self.random.random::<[u8; 16]>());
         Name::new(&format!("{prefix}{suffix}")).expect("a short prefix and base64 make a name")
+    }
+
+    /// Whether the settlements after the publish `sequence` must wait.
+    fn awaits_outcome(&self, sequence: u64) -> bool {
+        sequence > self.publisher.confirmed() && self.publisher.blocked().is_none()
     }
 
     fn has_room_for_messages(&self) -> bool {
@@ -188,6 +197,8 @@ impl Session {
             delivered_bytes: 0,
             publisher: Publisher::new(terms.connection, limits::PRODUCER_IN_FLIGHT_DEFAULT as usize),
             consumers: Consumers::new(terms.server.clone(), random.random()),
+            last_without_confirm: 0,
+            lookups: 0,
             attaching: FxHashMap::default(),
             attached: FxHashMap::default(),
             calls: Vec::new(),
@@ -226,6 +237,7 @@ impl Session {
     pub fn wants_input(&self, budget_bytes: usize) -> bool {
         self.shared.ending.is_none()
             && !self.is_updating_secret
+            && self.shared.lookups == 0
             && self.waiting_bytes() <= budget_bytes
             && self.shared.output.bytes.len() < self.shared.delivered_bytes + OUTPUT_BYTES_MAX
     }
@@ -392,7 +404,7 @@ impl Session {
         }
     }
 
-    /// Takes the commands of consumers. They may overtake publishes, and so get through under backpressure.
+    /// Takes the commands of consumers. They may overtake the waiting publishes, and so get through under backpressure.
     pub fn take_acks(&mut self) -> Vec<Bytes> {
         self.shared.consumers.take_commands()
     }

@@ -181,6 +181,7 @@ impl Channel {
                 let subject = Subject::exchange(exchange);
                 let name = Name::new(exchange).map_err(|_| subject.not_found(shared))?;
                 shared.backlog_bytes += message.bytes();
+                shared.lookups += 1;
                 self.call(shared, Call::FindExchange(name), subject, Then::Publish(message));
             }
             _ => self.submit(shared, message),
@@ -200,6 +201,10 @@ impl Channel {
         shared.publisher.push(outgoing, Origin { channel: self.number, is_mandatory });
         shared.counts.publishes += 1;
         self.unanswered += 1;
+        self.deliveries.last_publish = shared.publisher.confirmed() + shared.publisher.len() as u64;
+        if self.confirms.is_none() {
+            shared.last_without_confirm = self.deliveries.last_publish;
+        }
     }
 
     pub fn on_outcome(&mut self, shared: &mut Shared, Published { message, token, outcome }: Published<Origin>) {
@@ -220,6 +225,7 @@ impl Channel {
                 // The confirm of a later publish would cover this one too.
                 self.send_confirms(shared);
                 self.confirms = None;
+                self.deliveries.revoke_held(shared.publisher.confirmed());
                 shared.exchanges.clear();
                 return self.fail(shared, failure(shared, &message, rejection).during(codec::PUBLISH));
             }

@@ -330,6 +330,39 @@ fn close_ok_means_that_everything_is_committed() {
     }
 }
 
+/// A worker that retries by publishing a copy must not lose the original first.
+#[test]
+fn ack_takes_effect_only_after_the_publishes_before_it() {
+    let mut rig = Rig::new();
+    rig.consume("q", false);
+    rig.lease(1, 1, 3);
+    for tag in 1..=3 {
+        rig.publish(1);
+        rig.ack(tag, false);
+    }
+    assert_eq!((rig.commit().len(), rig.session.take_counts().publishes), (0, 3));
+    rig.outcomes(&[STORED]);
+    assert_eq!(rig.commit(), ["1 Ack 1-1"]);
+    rig.outcomes(&[STORED, SendOutcome::Rejected(SendRejection::PermissionDenied)]);
+    assert_eq!([rig.commit(), rig.commit()].concat(), ["1 Ack 2-2 Nack(Release) 3-3 prefetch 0", "detach Some(3)"]);
+}
+
+#[test]
+fn ack_waits_for_another_channel_without_confirms_and_outlasts_a_close() {
+    let mut rig = Rig::new();
+    rig.consume("q", false);
+    rig.lease(1, 1, 1);
+    rig.send(2, method!(Basic basic::Publish, exchange: "x".into()));
+    rig.client.content(2, &[0, 0], b"");
+    rig.ack(1, false);
+    rig.send(0, method!(Connection connection::Close));
+    rig.answer(Ok(Answer::Done));
+    assert_eq!(rig.commit(), NOTHING);
+    rig.outcomes(&[STORED]);
+    assert_eq!([rig.commit(), rig.commit()].concat(), ["1 Ack 1-1 prefetch 0", "detach Some(1)"]);
+    assert!(rig.session.is_drained());
+}
+
 /// Celery 5.7.0 has no confirms, so a full queue must block it (recorded against RabbitMQ 4.2.5).
 #[test]
 fn blocked_publish_is_announced_and_lets_acks_pass() {

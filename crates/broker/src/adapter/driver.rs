@@ -97,7 +97,7 @@ impl<'a> InputPermit<'a> {
                 self.reserving = None;
                 return was_held;
             }
-            (Some(bytes), Some((permit, reserved))) if bytes <= *reserved => permit.unpin(),
+            (Some(bytes), Some((permit, reserved))) if bytes <= *reserved => permit.keep_waiting(),
             (Some(bytes), _) => {
                 let broker = self.broker;
                 self.permit = None;
@@ -106,6 +106,13 @@ impl<'a> InputPermit<'a> {
             }
         }
         false
+    }
+
+    /// Keeps the memory, but lets the connection be evicted like a slow transfer. Call it instead of [`Self::update`] while
+    /// finished input waits for something that may never happen.
+    pub fn stall(&mut self) {
+        self.reserving = None;
+        self.permit.iter().for_each(|(permit, _)| permit.keep_waiting());
     }
 
     /// Whether the connection must not read until the memory is [granted](Self::granted).

@@ -310,6 +310,13 @@ impl PoolPermit {
         self.set_since(None);
     }
 
+    /// Like [`Self::unpin`], but a wait that has begun goes on, so that a trickle of input cannot keep the permit.
+    pub(crate) fn keep_waiting(&self) {
+        if let Some(held) = self.pool.0.lock().held.get_mut(&self.id) {
+            held.since.get_or_insert_with(runtime::now);
+        }
+    }
+
     /// Undoes [`Self::pin`]: from now on the permit waits for its client.
     pub fn unpin(&self) {
         self.set_since(Some(runtime::now()));

@@ -56,6 +56,19 @@ async fn eviction_spares_pinned_permits_and_addresses_that_hold_little() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn trickle_of_input_does_not_prevent_an_eviction() {
+    let pool = FairPool::new(80);
+    let slow = fill(&pool, "a", 8, 10).await;
+    slow.iter().for_each(|(_, permit)| permit.pin());
+    let mut waiter = queued(&pool, "b", 10);
+    for _ in 0..4 {
+        slow.iter().for_each(|(_, permit)| permit.keep_waiting());
+        assert!(runtime::timeout(SLOW_TRANSFER / 2, &mut waiter).await.is_err());
+    }
+    assert_eq!(evicted(&slow).len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn address_that_holds_least_is_served_first_even_if_it_is_not_polled() {
     let pool = FairPool::new(40);
     let mut held = fill(&pool, "a", 4, 10).await;
