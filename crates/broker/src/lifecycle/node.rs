@@ -59,6 +59,8 @@ use crate::task::{AbortOnDrop, ExitSignal};
 
 /// How long a stopping server waits for clients to disconnect.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long it waits if it has AMQP connections. Each needs several commits to finish, and its client may not resend.
+const BOUND_DISCONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Minimum time between checks of Raft's health.
 const HEALTH_CHECK_DELAY: Duration = Duration::from_millis(100);
@@ -315,7 +317,8 @@ impl Node {
                 runtime::sleep(Duration::from_millis(10)).await;
             }
         };
-        let _ = runtime::timeout(DISCONNECT_TIMEOUT, disconnect).await;
+        let timeout = if self.registry.lock().holds_any() { BOUND_DISCONNECT_TIMEOUT } else { DISCONNECT_TIMEOUT };
+        let _ = runtime::timeout(timeout, disconnect).await;
         self.registry.lock().end_bound_sessions(&ErrorCode::Stopping);
         self.replica.stop_raft().await;
     }

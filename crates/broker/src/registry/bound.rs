@@ -42,6 +42,11 @@ impl RegistryState {
         self.connections.contains_key(&connection)
     }
 
+    /// Whether any session on this server holds a connection.
+    pub fn holds_any(&self) -> bool {
+        !self.connections.is_empty()
+    }
+
     /// Proposes the end of a connection as the server, because its user may be gone. Returns the batch.
     pub fn close_connection(&mut self, namespace: NamespaceId, connection: ConnectionId) -> u64 {
         self.connections.remove(&connection);
