@@ -10,7 +10,8 @@ use restante_proto::operation::{Operation, Outcome};
 use restante_proto::permission::{Action, Kind};
 use restante_proto::query::{Answer, Query};
 use restante_proto::routing::{
-    GENERATED_QUEUE_PREFIX, RoutingAnswer, RoutingChange, RoutingError, RoutingOutcome, RoutingQuery, is_reply_queue,
+    GENERATED_QUEUE_PREFIX, RESERVED_PREFIX, RoutingAnswer, RoutingChange, RoutingError, RoutingOutcome, RoutingQuery,
+    is_reply_queue,
 };
 use restante_proto::{ErrorCode, Name, frame};
 
@@ -180,6 +181,12 @@ impl<'a> Connection<'a> {
     /// What a change would yield in `state`, or the lookup with which another request starts.
     fn predict(&self, state: &Model, request: &Request) -> Option<Result<RoutingOutcome, ErrorCode>> {
         let query = match request {
+            // Only a server may choose such a name.
+            Request::Change(RoutingChange::DeclareQueue { name, .. })
+                if name.starts_with(RESERVED_PREFIX) && name.as_str() != GENERATED_QUEUE_PREFIX =>
+            {
+                return Some(Err(RoutingError::ReservedName.into()));
+            }
             Request::Change(change) => {
                 let events = state.dry_run(self.actor, &frame::encode(&self.operation(change).command(0)))?;
                 return events

@@ -89,7 +89,7 @@ impl Draw<'_> {
             operator => CancelConsumer(self.any(self.model.consumers.keys().copied()).unwrap_or(Id(1))),
             6 => DeclareExchange { name: name(exchange), declaration: self.exchange_declaration(exchange) },
             deletion => DeleteExchange { name: name(exchange), if_unused: self.chance(0.5) },
-            14 => Bind(self.binding(connection, 0.15)),
+            if self.model.bindings.size() < 6 { 40 } else { 14 } => Bind(self.binding(connection, 0.15)),
             2 => Unbind(self.binding(connection, 0.8)),
             8 + 10 * missing => DeclareQueue { name: new_queue, declaration },
             operator => TouchQueue(queue),
