@@ -269,3 +269,17 @@ fn delivery_limit_counts_requeues() {
     (0..3).for_each(|_| _ = take(&mut log, by, "in", Settlement::Nack(Nack::Release)));
     assert_eq!(deaths(&log, "out"), [("in", DeliveryLimit, 1)]);
 }
+
+#[test]
+fn routing_continues_in_later_entries() {
+    let (mut log, by) = start(Log::new());
+    log.state.set_work_limits(restante_state::WorkLimits::default().with_fanout(1));
+    log.model.fanout_limit = Some(1);
+    chain(&mut log, "in", "out", &max_length(0, "drop-head"));
+    put_run(&mut log, by, "in", 5);
+    log.apply(&Command::Tick, &[]);
+    assert_eq!(log.payloads("out"), ["0"]);
+    log.restart();
+    log.wait(0);
+    assert_eq!(log.payloads("out").concat(), "01234");
+}

@@ -26,13 +26,11 @@ impl Logs<'_> {
             return Ok(());
         }
         for message in leaving.offsets().filter_map(|offset| leaving.clone().clamp(offset, offset)) {
-            // A purge spares the messages that were leased, and only those end for another reason.
+            // A message that a purge covers must not escape it by expiring.
             if reason != DeathReason::Expired || !self.awaits_purge(key, message.first) {
                 self.hold_letter(key, &message, reason)?;
             }
         }
-        self.work.headroom = None;
-        self.review_later(key);
         Ok(())
     }
 
@@ -57,6 +55,8 @@ impl Logs<'_> {
         declared.waiting_dead_letters = declared.waiting_dead_letters.saturating_add(1);
         let span = Span { copy: CopyKind::Moved, ..message.span };
         self.index.jobs.letters.insert([log.0, number], WaitingLetter { span, labels, reason, annotation });
+        self.work.headroom = None;
+        self.review_later(key);
         Ok(())
     }
 
