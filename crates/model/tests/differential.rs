@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
-use restante_model::differential::check;
+use restante_model::differential::{check, check_routing};
 use restante_model::{Event, Occurrence, Removal, Response, Slot, WaitEnd, Work};
 use restante_proto::job::dependencies::BadRelation;
 use restante_proto::operation::Outcome;
@@ -21,6 +21,14 @@ proptest! {
     ) {
         check(mix, &history);
     }
+
+    #[test]
+    fn histories_with_routing_match_the_model(
+        mix in any::<u64>().no_shrink(),
+        history in prop::collection::vec(any::<u64>().no_shrink(), 0..300),
+    ) {
+        check_routing(mix, &history);
+    }
 }
 
 /// Guards against a generator whose commands are mostly rejected.
@@ -30,7 +38,8 @@ fn histories_reach_every_cause() {
         (BTreeSet::new(), BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     let (mut features, mut waits) = (BTreeSet::new(), BTreeSet::new());
     let steps = (0..32).flat_map(|mix| check(mix, &Vec::from_iter((mix * 1000..).take(300))));
-    for event in steps.flat_map(|step| step.events) {
+    let routed = (0..8).flat_map(|mix| check_routing(mix, &Vec::from_iter((mix * 1000..).take(300))));
+    for event in steps.chain(routed).flat_map(|step| step.events) {
         features.extend(feature(&event));
         match event {
             Event::Stored { cause, .. } => arrivals.insert(cause),
@@ -58,7 +67,9 @@ fn histories_stop_every_kind_of_work() {
     let mut missing =
         BTreeSet::from_iter(Work::ALL.iter().filter(|work| ![Work::Review, Work::Cleanup].contains(work)));
     for mix in 0..500 {
-        for event in check(mix, &Vec::from_iter((mix * 1000..).take(300))).into_iter().flat_map(|step| step.events) {
+        let history = Vec::from_iter((mix * 1000..).take(300));
+        let routed = if mix % 4 == 0 { check_routing(mix, &history) } else { Vec::new() };
+        for event in check(mix, &history).into_iter().chain(routed).flat_map(|step| step.events) {
             if let Event::Stopped { work } = event {
                 missing.remove(&work);
             }

@@ -166,16 +166,19 @@ impl BoundConnection {
                 self.wait_while_lock_is_in_doubt(name).await?;
                 if let Ok(queue) = self.unlocked_queue(name).await
                     && is_equivalent(&queue, declaration)
+                    && !self.adds_declarer(BindingTarget::Queue(name.clone()), &change)
                     && let Ok(outcome) = self.touch(name, &queue).await
                 {
                     return Ok(outcome);
                 }
                 false
             }
-            RoutingChange::DeclareExchange { name, declaration } => matches!(
-                self.read(RoutingQuery::Exchange(name.clone())).await,
-                Ok(RoutingAnswer::Exchange(Some(first))) if first.declaration.check_equivalent(declaration).is_ok()
-            ),
+            RoutingChange::DeclareExchange { name, declaration } => {
+                matches!(
+                    self.read(RoutingQuery::Exchange(name.clone())).await,
+                    Ok(RoutingAnswer::Exchange(Some(first))) if first.declaration.check_equivalent(declaration).is_ok()
+                ) && !self.adds_declarer(BindingTarget::Exchange(name.clone()), &change)
+            }
             RoutingChange::Bind(binding) => {
                 self.read(RoutingQuery::IsBound(binding.clone())).await == Ok(RoutingAnswer::IsBound(true))
                     && match &binding.target {
@@ -186,6 +189,17 @@ impl BoundConnection {
             _ => false,
         };
         if exists { Ok(RoutingOutcome::Done { existed: true }) } else { self.propose(change).await }
+    }
+
+    /// Whether an equal declaration must be logged, so that its dead-letter or alternate exchange outlasts the earlier users.
+    fn adds_declarer(&self, of: BindingTarget, change: &RoutingChange) -> bool {
+        let session = self.session();
+        if !session.grants().is_ok_and(|grants| session.state().lacks_declarer(grants.actor(), &of)) {
+            return false;
+        }
+        // A user who may not create the object may still declare it as a read.
+        let command = Operation::Routing { connection: Some(self.id), change: Box::new(change.clone()) }.command(0);
+        session.caller.check(Some(&session.node), Request::Command(&command, &[]), false).is_ok()
     }
 
     async fn queue(&self, name: &Name) -> Result<Option<DeclaredQueueInfo>, ErrorCode> {

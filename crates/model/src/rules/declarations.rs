@@ -145,6 +145,17 @@ impl Model {
         let old = self.destinations[&id].queue.amqp.clone().ok_or(invalid("the queue was not declared"))?;
         let rules = QueueRules::of(&old.declaration, &overrides)?;
         ensure(rules.max_priority == old.rules.max_priority, bad_argument("x-max-priority"))?;
+        // A new route must be spelled out, so that the gate has checked the caller's permission to publish there.
+        let route = |it: &QueueRules| (it.dead_letter_exchange.clone(), it.dead_letter_routing_key.clone());
+        let key = overrides.get(arguments::DEAD_LETTER_ROUTING_KEY);
+        let is_spelled_out =
+            match (rules.dead_letter_exchange.as_deref(), overrides.get(arguments::DEAD_LETTER_EXCHANGE)) {
+                (Some(_), None) => key.is_none(),
+                (Some(""), Some(_)) => key.is_some() && rules.dead_letter_routing_key.is_some(),
+                _ => true,
+            };
+        let is_allowed = is_spelled_out || route(&rules) == route(&old.rules) || self.is_admin(&call.actor);
+        ensure(is_allowed, bad_argument(arguments::DEAD_LETTER_EXCHANGE))?;
         let (before, (ttl_ms, attempts)) = (ttl_and_attempts(&old.rules), ttl_and_attempts(&rules));
         let changes = [
             (ttl_ms != before.0).then_some(QueueSetting::TtlMs(ttl_ms)),

@@ -205,10 +205,6 @@ impl Model {
         }
     }
 
-    fn send(&mut self, message: Message, to: &Target<'_>, options: SendOptions) -> Result<SendOutcome, SendRejection> {
-        self.send_as(self.sender_of(message.producer), message, to, options)
-    }
-
     pub(super) fn sender_of(&self, producer: ProducerId) -> (Owner, RegistrationId) {
         let Producer { owner, sender, .. } = &self.producers[&producer];
         (owner.clone(), *sender)
@@ -244,7 +240,7 @@ impl Model {
 
     /// Holds the messages of one command to the storage limits, unless it frees as much as it stores. It also stores an
     /// idempotency key for `keyed_sender`. A subscriber whose owner has used its share counts as full.
-    fn admit(
+    pub(super) fn admit(
         &self,
         caller: &Owner,
         keyed_sender: Option<Id>,
@@ -306,7 +302,7 @@ impl Model {
     }
 
     /// Applies the options to a message. Its TTL counts from when it is due.
-    fn address<'a>(
+    pub(super) fn address<'a>(
         &self,
         (owner, sender): (Owner, RegistrationId),
         mut message: Message,
@@ -366,6 +362,7 @@ impl Model {
                 // A delayed publish goes to those who subscribe when it is due.
                 Ok(if outgoing.due.is_some() { Route::default() } else { route })
             }
+            Target::Exchange(_) => unreachable!("an exchange routes by its bindings"),
             Target::Job(_) => unreachable!("a job is routed to its queue"),
             Target::AckAndSend(_) => unreachable!("each result is routed by itself"),
         }

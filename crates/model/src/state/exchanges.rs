@@ -1,5 +1,6 @@
 //! Exchanges and bindings. Each has the id of the command that created it, which a restore does not change.
 
+use restante_proto::auth::Actor;
 use restante_proto::routing::{Binding, ExchangeDeclaration};
 use restante_proto::{Id, Name};
 
@@ -10,13 +11,15 @@ use super::access::Owner;
 pub struct StoredExchange {
     /// Who has declared it. It passes messages to its alternate exchange with this user's permissions.
     pub owner: Owner,
+    /// The further users who have declared it, if it has an alternate exchange. Their permissions serve too.
+    pub declarers: Vec<Actor>,
     /// Its name.
     pub name: Name,
     /// Its properties.
     pub declaration: ExchangeDeclaration,
 }
 
-/// A binding. It outlasts its source and its target, without effect, until an entry has the budget to remove it.
+/// One user's copy of a binding. It outlasts its source and its target, without effect, until an entry has the budget to remove it.
 #[derive(Debug, Clone)]
 pub struct StoredBinding {
     /// Who has added it.

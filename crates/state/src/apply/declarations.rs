@@ -109,6 +109,21 @@ fn check_repeated(current: Option<&Declared>, received: &QueueDeclaration) -> Re
     Ok(current.check_equivalent(received)?)
 }
 
+/// Whether `overrides` send dead letters to a new place that they do not name. The gate checks only what they name, and the
+/// route acts with the permissions of the queue's creator.
+fn has_unchecked_route(overrides: &Arguments, old: &QueueRules, new: &QueueRules) -> bool {
+    let has_exchange = overrides.contains_key(arguments::DEAD_LETTER_EXCHANGE);
+    let has_key = overrides.contains_key(arguments::DEAD_LETTER_ROUTING_KEY);
+    let is_named = match new.dead_letter_exchange.as_deref() {
+        None => true,
+        Some("") => has_exchange && has_key && new.dead_letter_routing_key.is_some(),
+        Some(_) => has_exchange,
+    };
+    let is_same = new.dead_letter_exchange == old.dead_letter_exchange
+        && new.dead_letter_routing_key == old.dead_letter_routing_key;
+    (has_exchange || has_key) && !is_named && !is_same
+}
+
 pub(super) fn set_overrides(
     logs: &mut Logs<'_>,
     context: CommandContext<'_>,
@@ -125,6 +140,12 @@ pub(super) fn set_overrides(
     if rules.max_priority != old.rules.max_priority {
         return Err(invalid("x-max-priority", "it cannot change once the queue exists").into());
     }
+    let is_admin = logs.catalog.access.is_admin(&context.acting.actor);
+    if !is_admin && has_unchecked_route(&overrides, &old.rules, &rules) {
+        let reason = "only an administrator can override a part of the route; \
+                      give the exchange, and for the default exchange also x-dead-letter-routing-key";
+        return Err(invalid(arguments::DEAD_LETTER_EXCHANGE, reason).into());
+    }
     // A setting that was changed directly stays, unless its argument changes.
     let changes: Vec<_> = settings_of(&rules).into_iter().filter(|it| !settings_of(&old.rules).contains(it)).collect();
     logs.catalog.changed_settings(
@@ -134,8 +155,7 @@ pub(super) fn set_overrides(
         changes.clone(),
     )?;
     // An administrator's route must not depend on the permissions of the queue's creator, who may be deleted.
-    let is_adopted =
-        overrides.contains_key(arguments::DEAD_LETTER_EXCHANGE) && logs.catalog.access.is_admin(&context.acting.actor);
+    let is_adopted = is_admin && overrides.contains_key(arguments::DEAD_LETTER_EXCHANGE);
     let owner = if is_adopted { logs.catalog.namespace_account(context.namespace()) } else { creator };
     logs.catalog.change_declared(key, |it| {
         it.argument_bytes = (arguments::bytes(&it.declaration.arguments) + arguments::bytes(&overrides)) as u64;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use restante_proto::limits::{BINDINGS_MAX, OBJECT_COST_BYTES};
-use restante_proto::routing::arguments::HeaderMatch;
+use restante_proto::routing::arguments::{DEAD_LETTER_EXCHANGE, HeaderMatch};
 use restante_proto::routing::{
     Binding, BindingTarget, ExchangeDeclaration, ExchangeKind, RESERVED_PREFIX, RoutingError,
 };
@@ -12,11 +12,12 @@ use restante_proto::{ErrorCode, Id, Name, NamespaceId};
 
 use super::access::AccessKey;
 use super::changes::DirtyKey;
+use super::declarers::{Declarers, OWNERS_MAX};
 use super::exchanges::{
     BindingList, Exchange, RoutingObject, StoredBinding, StoredExchange, Traffic, binding_bytes, built_in_index,
 };
 use super::objects::Catalog;
-use crate::entry::actor::Principal;
+use crate::entry::actor::{Acting, Principal};
 use crate::entry::context::CommandContext;
 use crate::entry::validate::checked_name;
 use crate::index::log::LogId;
@@ -31,17 +32,44 @@ impl Catalog {
         let (namespace, owner) = context.account();
         if let Some(existing) = self.exchanges.find(namespace, name) {
             existing.declaration().check_equivalent(&declaration)?;
+            if let Some(declarers) = self.exchange_declarers_with(context.acting, name)
+                && let Some((id, stored)) = self.exchanges.find_mut(namespace, name)
+            {
+                stored.declarers = declarers;
+                self.changes.touch(DirtyKey::Routing(id));
+            }
             return Ok(true);
         }
         if name.starts_with(RESERVED_PREFIX) {
             return Err(RoutingError::ReservedName.into());
         }
-        let stored =
-            StoredExchange { namespace, owner, name: checked_name(name)?, declaration, traffic: Traffic::default() };
+        let stored = StoredExchange {
+            namespace,
+            owner,
+            name: checked_name(name)?,
+            declaration,
+            traffic: Traffic::default(),
+            declarers: Declarers::default(),
+        };
         self.check_new(context.acting, Resource::Topics, OBJECT_COST_BYTES)?;
         self.exchanges.insert(context.id, RoutingObject::Exchange(stored));
         self.changes.touch(DirtyKey::Routing(context.id));
         Ok(false)
+    }
+
+    /// The [`Declarers`] of an exchange after an equal declaration by `acting`, if that changes them.
+    pub(crate) fn exchange_declarers_with(&self, acting: &Acting, name: &str) -> Option<Declarers> {
+        let stored = self.exchanges.find(acting.actor.namespace, name)?.stored?;
+        let is_new = stored.declaration.alternate.is_some() && stored.declarers.lack(acting, stored.owner);
+        is_new.then(|| stored.declarers.with(acting, |it| self.is_valid_declarer(it)))
+    }
+
+    /// The same for the queue at `key`.
+    pub(crate) fn queue_declarers_with(&self, acting: &Acting, key: u32) -> Option<Declarers> {
+        let declared = self.destinations.get(key).declared()?;
+        let is_new = declared.declaration.arguments.contains_key(DEAD_LETTER_EXCHANGE)
+            && declared.declarers.lack(acting, declared.owner);
+        is_new.then(|| declared.declarers.with(acting, |it| self.is_valid_declarer(it)))
     }
 
     pub(crate) fn delete_exchange(
@@ -61,7 +89,7 @@ impl Catalog {
         Ok(true)
     }
 
-    /// Adds a binding. One that is suspended is replaced, and so gets a new owner.
+    /// Adds the actor's copy of a binding.
     pub(crate) fn bind(&mut self, context: CommandContext<'_>, binding: Binding) -> Result<bool, ErrorCode> {
         let (namespace, owner) = context.account();
         let Exchange { id: source, kind, .. } = self.existing_exchange(namespace, &binding.source)?;
@@ -69,12 +97,14 @@ impl Catalog {
         if kind == ExchangeKind::Headers {
             HeaderMatch::of(&binding.arguments)?;
         }
-        let old = self.exchanges.find_binding(namespace, &binding);
-        let current = old.filter(|(_, it)| !self.exchanges.is_orphan(it));
-        if current.is_some_and(|(_, it)| !self.is_binding_suspended(it)) {
+        let mut copies = Vec::from_iter(self.exchanges.copies(namespace, &binding));
+        let existed = copies.iter().any(|(_, it)| !self.exchanges.is_orphan(it));
+        if existed && copies.iter().any(|(_, it)| it.owner == owner) {
             return Ok(true);
         }
-        let (replaced, existed) = (old.map(|(id, _)| id), current.is_some());
+        // A suspended copy gives way first, and else the latest.
+        copies.sort_by_cached_key(|(_, it)| self.is_binding_suspended(it));
+        let replaced = Vec::from_iter(copies.iter().skip(if existed { OWNERS_MAX - 1 } else { 0 }).map(|(id, _)| *id));
         self.check_binding_count(namespace, owner)?;
         self.check_storage(context.acting, binding_bytes(&binding))?;
         replaced.into_iter().for_each(|id| self.remove_routing_object(id));
@@ -85,10 +115,10 @@ impl Catalog {
     }
 
     pub(crate) fn unbind(&mut self, namespace: NamespaceId, binding: &Binding) -> bool {
-        let found = self.exchanges.find_binding(namespace, binding).filter(|(_, it)| !self.exchanges.is_orphan(it));
-        let Some((id, _)) = found else { return false };
-        self.delete_routing_object(id);
-        true
+        let copies = self.exchanges.copies(namespace, binding).filter(|(_, it)| !self.exchanges.is_orphan(it));
+        let ids = Vec::from_iter(copies.map(|(id, _)| id));
+        ids.iter().for_each(|id| self.delete_routing_object(*id));
+        !ids.is_empty()
     }
 
     /// Deletes an exchange or a binding. The last binding of an auto-delete exchange takes that with it.
@@ -124,7 +154,7 @@ impl Catalog {
     fn check_binding_count(&self, namespace: NamespaceId, owner: Principal) -> Result<(), RoutingError> {
         let (mut held, mut limit) = (self.exchanges.binding_count(), BINDINGS_MAX);
         for (has_share, own) in [
-            (self.access.namespaces.len() > 1, self.exchanges.count(BindingList::All(namespace))),
+            (self.access.namespaces.len() > 1, self.exchanges.count_in(namespace)),
             (self.has_share(owner), self.exchanges.count_owned_by(owner)),
         ] {
             if has_share {
@@ -142,7 +172,9 @@ impl Catalog {
             Some(index) => self.access.namespaces.get_mut(&namespace).map(|it| {
                 (DirtyKey::Access(AccessKey::Namespace(namespace)), it.record.traffic.entry(index as u8).or_default())
             }),
-            None => self.exchanges.traffic_mut(namespace, exchange).map(|(id, it)| (DirtyKey::Routing(id), it)),
+            None => {
+                self.exchanges.find_mut(namespace, exchange).map(|(id, it)| (DirtyKey::Routing(id), &mut it.traffic))
+            }
         };
         if let Some((record, traffic)) = found {
             traffic.published = traffic.published.wrapping_add(messages);
@@ -161,7 +193,9 @@ impl Catalog {
                 let source = self.exchanges.find(it.namespace, &it.binding.source).map(|source| source.id);
                 let ends = [(it.source, source), (it.target, self.target_id(it.namespace, &it.binding.target).ok())];
                 deleted.extend(ends.into_iter().filter(|(id, current)| Some(*id) != *current).map(|(id, _)| id));
-                self.exchanges.find_binding(it.namespace, &it.binding).is_none()
+                self.exchanges
+                    .copies(it.namespace, &it.binding)
+                    .all(|(_, other)| other.owner != it.owner && (other.source, other.target) == (it.source, it.target))
             }
         };
         let exists = |id: &Id| self.exchanges.exchange(*id).is_some() || self.owner_of(LogId(id.0)).is_some();

@@ -2,6 +2,8 @@
 //!
 //! A binding refers to its source and its target by id. When one of them is deleted, the binding becomes an **orphan**: it
 //! matches nothing and is not listed, and is removed within the budget of this entry or a later one.
+//!
+//! A binding is stored once for each user who has added it, so that it lasts as long as any of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -14,6 +16,7 @@ use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 
 use super::binding_keys::BindingKeys;
+use super::declarers::Declarers;
 use crate::entry::actor::Principal;
 
 /// What an argument of a binding counts besides its texts, in bytes.
@@ -33,6 +36,7 @@ pub(crate) struct StoredExchange {
     pub name: Name,
     pub declaration: ExchangeDeclaration,
     pub traffic: Traffic,
+    pub declarers: Declarers,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -99,10 +103,11 @@ pub(crate) enum BindingList {
 pub(crate) struct Exchanges {
     objects: BTreeMap<Id, RoutingObject>,
     names: FxHashMap<NamespaceId, BTreeMap<Name, Id>>,
-    /// No list is empty.
-    lists: FxHashMap<BindingList, BTreeMap<Arc<Binding>, Id>>,
+    /// The copies of each binding, oldest first. Nothing in it is empty.
+    lists: FxHashMap<BindingList, BTreeMap<Arc<Binding>, Vec<Id>>>,
     keys: FxHashMap<Id, BindingKeys>,
     bindings_by_owner: FxHashMap<Principal, u64>,
+    bindings_by_namespace: FxHashMap<NamespaceId, u64>,
     bindings: u64,
     /// The deleted exchanges and queues that still have orphans.
     deleted: BTreeSet<Id>,
@@ -125,6 +130,10 @@ impl Exchanges {
 
     pub fn count(&self, list: BindingList) -> u64 {
         self.lists.get(&list).map_or(0, |list| list.len() as u64)
+    }
+
+    pub fn count_in(&self, namespace: NamespaceId) -> u64 {
+        self.bindings_by_namespace.get(&namespace).copied().unwrap_or(0)
     }
 
     pub fn count_owned_by(&self, owner: Principal) -> u64 {
@@ -153,16 +162,19 @@ impl Exchanges {
         self.exchange(id).map(|stored| Exchange { id, kind: stored.declaration.kind, stored: Some(stored) })
     }
 
-    /// The id and the counters of a declared exchange.
-    pub fn traffic_mut(&mut self, namespace: NamespaceId, name: &str) -> Option<(Id, &mut Traffic)> {
+    pub fn find_mut(&mut self, namespace: NamespaceId, name: &str) -> Option<(Id, &mut StoredExchange)> {
         let id = *self.names.get(&namespace)?.get(name)?;
-        if let RoutingObject::Exchange(it) = self.objects.get_mut(&id)? { Some((id, &mut it.traffic)) } else { None }
+        if let RoutingObject::Exchange(stored) = self.objects.get_mut(&id)? { Some((id, stored)) } else { None }
     }
 
-    /// Finds a binding, which may be an orphan.
-    pub fn find_binding(&self, namespace: NamespaceId, binding: &Binding) -> Option<(Id, &StoredBinding)> {
-        let id = *self.lists.get(&BindingList::All(namespace))?.get(binding)?;
-        Some((id, self.binding(id)?))
+    /// The copies of a binding, oldest first. Either all or none of them are orphans.
+    pub fn copies(
+        &self,
+        namespace: NamespaceId,
+        binding: &Binding,
+    ) -> impl Iterator<Item = (Id, &StoredBinding)> + use<'_> {
+        let ids = self.lists.get(&BindingList::All(namespace)).and_then(|list| list.get(binding));
+        ids.into_iter().flatten().filter_map(|id| Some((*id, self.binding(*id)?)))
     }
 
     /// The first name of a declared or built-in exchange that follows `after`.
@@ -174,10 +186,10 @@ impl Exchanges {
         declared.map(|(name, _)| name.clone()).into_iter().chain(built_in).min()
     }
 
-    /// The id of the first binding in a list that follows `after`.
+    /// The oldest copy of the first binding in a list that follows `after`.
     pub fn binding_after(&self, list: BindingList, after: Option<&Binding>) -> Option<Id> {
         let later = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        self.lists.get(&list)?.range::<Binding, _>(later).next().map(|(_, id)| *id)
+        self.lists.get(&list)?.range::<Binding, _>(later).next()?.1.first().copied()
     }
 
     pub fn is_orphan(&self, stored: &StoredBinding) -> bool {
@@ -206,10 +218,11 @@ impl Exchanges {
             RoutingObject::Exchange(it) => _ = self.names.entry(it.namespace).or_default().insert(it.name.clone(), id),
             RoutingObject::Binding(it) => {
                 for list in it.lists() {
-                    self.lists.entry(list).or_default().insert(it.binding.clone(), id);
+                    self.lists.entry(list).or_default().entry(it.binding.clone()).or_default().push(id);
                 }
                 self.keys.entry(it.source).or_default().insert(&it.binding.key, id);
                 *self.bindings_by_owner.entry(it.owner).or_default() += 1;
+                *self.bindings_by_namespace.entry(it.namespace).or_default() += 1;
                 self.bindings += 1;
             }
         }
@@ -225,10 +238,15 @@ impl Exchanges {
             }
             Some(RoutingObject::Binding(it)) => {
                 for list in it.lists() {
-                    shrink(&mut self.lists, list, |list| _ = list.remove(&it.binding));
+                    shrink(&mut self.lists, list, |list| {
+                        let mut copies = list.remove(&it.binding).unwrap_or_default();
+                        copies.retain(|copy| *copy != id);
+                        list.extend((!copies.is_empty()).then(|| (it.binding.clone(), copies)));
+                    });
                 }
                 shrink(&mut self.keys, it.source, |keys| keys.remove(&it.binding.key, id));
                 shrink(&mut self.bindings_by_owner, it.owner, |count| *count -= 1);
+                shrink(&mut self.bindings_by_namespace, it.namespace, |count| *count -= 1);
                 self.bindings -= 1;
                 for end in [it.source, it.target] {
                     if self.first_binding_of(end).is_none() {

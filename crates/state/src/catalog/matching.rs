@@ -4,13 +4,15 @@
 
 use std::cell::OnceCell;
 
+use restante_proto::auth::Actor;
 use restante_proto::limits::{FANOUT_MAX, OBJECT_COST_BYTES, ROUTE_UNITS_MAX};
-use restante_proto::permission::Grants;
+use restante_proto::permission::{Action, Grants, Kind};
 use restante_proto::routing::arguments::HeaderMatch;
-use restante_proto::routing::{Arguments, BindingTarget, ExchangeKind, Value, headers};
+use restante_proto::routing::{Arguments, Binding, BindingTarget, ExchangeKind, Value, headers};
 use restante_proto::{Id, NamespaceId};
 use rustc_hash::{FxHashMap, FxHashSet};
 
+use super::declarers::Declarers;
 use super::exchanges::{Exchange, StoredBinding, binding_bytes};
 use super::objects::Catalog;
 use crate::entry::actor::Principal;
@@ -92,22 +94,28 @@ impl<'a> Search<'a> {
             && let Some(stored) = exchange.stored
             && let Some(alternate) = &stored.declaration.alternate
         {
-            self.work.spend(1);
-            if alternate.is_empty() {
-                self.visit_default(Some(stored.owner));
-            } else if self.permits(stored.owner, &[alternate], |it| it.may_publish(alternate, "")) {
-                self.pending.extend(exchanges.find(self.namespace, alternate));
+            let catalog = self.catalog;
+            for grants in catalog.route_grants(stored.owner, &stored.declarers) {
+                self.work.spend(1 + grants.check_units(alternate) / 8);
+                if !grants.allows(Action::Subscribe, Kind::Exchange, &stored.name) {
+                    continue;
+                }
+                if alternate.is_empty() {
+                    self.visit_default(Some(&grants));
+                } else if grants.may_publish(alternate, "") {
+                    return self.pending.extend(exchanges.find(self.namespace, alternate));
+                }
             }
         }
     }
 
     /// Adds the queues that the keys name, as far as `sender` may send to them.
-    fn visit_default(&mut self, sender: Option<Principal>) {
+    fn visit_default(&mut self, sender: Option<&Grants>) {
         for key in self.keys {
-            self.work.spend(1 + key.len() as u64 / 64);
+            self.work.spend(1 + key.len() as u64 / 64 + sender.map_or(0, |it| it.check_units(key) / 16));
             if let Some(queue) = self.catalog.destinations.queue_key(self.namespace, key)
                 && !self.work.is_spent()
-                && sender.is_none_or(|owner| self.permits(owner, &[key], |it| it.may_publish("", key)))
+                && sender.is_none_or(|it| it.may_publish("", key))
             {
                 self.queues.push(queue);
             }
@@ -128,11 +136,7 @@ impl<'a> Search<'a> {
                     continue;
                 }
             }
-            if catalog.exchanges.is_orphan(stored)
-                || !self.permits(stored.owner, &[&binding.source, binding.target.name()], |it| {
-                    it.may_bind(&binding.source, &binding.target)
-                })
-            {
+            if catalog.exchanges.is_orphan(stored) || !self.permits(stored.owner, binding) {
                 continue;
             }
             match &binding.target {
@@ -142,8 +146,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Checks the permissions of `owner` on `names`.
-    fn permits(&mut self, owner: Principal, names: &[&str], check: impl FnOnce(&Grants) -> bool) -> bool {
+    /// Whether `owner` could add `binding` now.
+    fn permits(&mut self, owner: Principal, binding: &Binding) -> bool {
         if !self.catalog.is_user(owner) {
             return true;
         }
@@ -151,8 +155,8 @@ impl<'a> Search<'a> {
             return false;
         };
         // These permissions have no wildcards but a trailing one, so they take far less work than those on topics.
-        self.work.spend(names.iter().map(|name| grants.check_units(name)).sum::<u64>() / 16);
-        check(grants)
+        self.work.spend((grants.check_units(&binding.source) + grants.check_units(binding.target.name())) / 16);
+        grants.may_bind(&binding.source, &binding.target)
     }
 }
 
@@ -179,9 +183,22 @@ impl Catalog {
         Some(Matched { queues, units: work.spent(), is_complete, reads_headers: table.get().is_some() })
     }
 
-    /// Whether the objects of `owner` may publish to an exchange, which routes to `queues`.
-    pub(crate) fn may_route(&self, owner: Principal, exchange: &str, queues: &[u32]) -> bool {
-        self.standing_grants(owner).is_some_and(|grants| match exchange {
+    /// Whether a user still exists, and its JWT has not expired.
+    pub(super) fn is_valid_declarer(&self, actor: &Actor) -> bool {
+        let claims = actor.subject.as_ref().and_then(|subject| subject.claims());
+        !self.access.is_deleted(actor) && claims.is_none_or(|claims| self.utc < claims.expires_at)
+    }
+
+    /// The permissions of the users for whom an alternate or a dead-letter exchange may act.
+    fn route_grants(&self, owner: Principal, declarers: &Declarers) -> impl Iterator<Item = Grants> {
+        let others = declarers.0.iter().filter(|actor| self.is_valid_declarer(actor));
+        self.standing_grants(owner).into_iter().chain(others.map(|actor| self.access.grants_of_actor(actor)))
+    }
+
+    /// Whether the queue at `key` may pass a dead letter to an exchange, which routes it to `queues`.
+    pub(crate) fn may_route(&self, key: u32, exchange: &str, queues: &[u32]) -> bool {
+        let Some(declared) = self.destinations.get(key).declared() else { return false };
+        self.route_grants(declared.owner, &declared.declarers).any(|grants| match exchange {
             "" => queues.iter().all(|key| grants.may_publish("", &self.destinations.get(*key).name)),
             name => grants.may_publish(name, ""),
         })

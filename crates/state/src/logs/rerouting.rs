@@ -163,9 +163,9 @@ impl Logs<'_> {
     fn route_letter(&mut self, key: u32, number: u64, emit: EffectSink<'_>) -> io::Result<bool> {
         let (turn, queue) = (self.turn(Task::Reroute, key), self.catalog.destinations.get(key));
         let (log, namespace) = (queue.log_id(), queue.namespace);
-        let Some(owner) = queue.dead_letter_exchange().and(queue.declared()).map(|declared| declared.owner) else {
+        if queue.dead_letter_exchange().is_none() {
             return self.release_letter(log, number).map(|()| true);
-        };
+        }
         let letter = self.index.jobs.letters.get([log.0, number])?;
         let WaitingLetter { span, labels, reason, mut annotation } =
             letter.ok_or_else(|| inconsistent("a dead letter is missing"))?.into_owned();
@@ -181,7 +181,7 @@ impl Logs<'_> {
             return self.release_letter(log, number).map(|()| true);
         };
         self.budget.spend_units(turn, matched.units + matched.queues.len() as u64);
-        if !matched.is_complete || !self.catalog.may_route(owner, &route.exchange, &matched.queues) {
+        if !matched.is_complete || !self.catalog.may_route(key, &route.exchange, &matched.queues) {
             return Ok(false);
         }
         let (bytes, mut targets) = (self.index.content_bytes(span)?, Vec::new());

@@ -154,6 +154,7 @@ impl StateMachine {
     pub fn is_trimming(&self) -> bool {
         self.index.timers.count(TimerKind::Trim) > 0
             || self.index.jobs.marks.len() > 0
+            || self.catalog.exchanges.next_orphan().is_some()
             || self.catalog.sweep.is_some()
             || !self.catalog.accounts.ending.is_empty()
     }

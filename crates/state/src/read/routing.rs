@@ -19,9 +19,10 @@ pub(super) fn answer<'a>(grants: &'a Grants, query: &'a RoutingQuery, max_bytes:
             lookup(move |reader| RoutingAnswer::Exchange(reader.exchange_info(namespace, name)))
         }
         RoutingQuery::IsBound(binding) => lookup(move |Reader { catalog, .. }| {
-            let found = catalog.exchanges.find_binding(namespace, binding);
+            let caller = Principal::of(grants.actor());
+            let own = catalog.exchanges.copies(namespace, binding).find(|(_, it)| it.owner == caller);
             RoutingAnswer::IsBound(
-                found.is_some_and(|(_, it)| !catalog.exchanges.is_orphan(it) && !catalog.is_binding_suspended(it)),
+                own.is_some_and(|(_, it)| !catalog.exchanges.is_orphan(it) && !catalog.is_binding_suspended(it)),
             )
         }),
         RoutingQuery::Exchanges { after, limit } => {
@@ -91,8 +92,11 @@ fn bindings<'a>(
                     return Ok(page.take(true));
                 }
                 bytes += size;
-                step.spend(WorkBudget::ROW + reader.owner_units(stored.owner, to));
-                let (owner, is_suspended) = (reader.owner_name(stored.owner), catalog.is_binding_suspended(stored));
+                let active = exchanges.copies(namespace, binding).map(|(_, it)| it).find(|it| {
+                    step.spend(WorkBudget::ROW + reader.owner_units(it.owner, to));
+                    !catalog.is_binding_suspended(it)
+                });
+                let (owner, is_suspended) = (reader.owner_name(active.unwrap_or(stored).owner), active.is_none());
                 item = Some(BindingInfo { binding: binding.clone(), owner, is_suspended });
             }
             if let Some(full) = page.pass(binding.clone(), item) {
