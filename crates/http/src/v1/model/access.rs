@@ -103,8 +103,8 @@ pub struct Roles {
     pub more: bool,
 }
 
-/// `ACTION KIND:PATTERN`, such as `send queue:jobs`, or `monitor cluster`, or `admin`. The pattern of a client or a queue
-/// is a name, or a prefix followed by `*`. That of a topic is a filter. `${user}` stands for the user's name.
+/// `ACTION KIND:PATTERN`, such as `send queue:jobs`, or `monitor cluster`, or `admin`. The pattern of a client, a queue
+/// or an exchange is a name, or a prefix followed by `*`. That of a topic is a filter. `${user}` stands for the user's name.
 /// `publish` and `subscribe` may follow `deny` or `fallback`, and may have `${client_id}` and an MQTT filter, as in
 /// `deny publish mqtt:devices/${client_id}/#`. `keep sessions` and `silence denials` concern MQTT clients.
 #[derive(Debug, Deserialize)]
@@ -112,7 +112,7 @@ pub struct Roles {
     test,
     derive(utoipa::ToSchema),
     schema(
-        pattern = "^(admin|monitor cluster|keep sessions|silence denials|((send|consume|manage|monitor) (client|queue)|(manage|monitor) topic|(fallback )?(deny )?(publish|subscribe) (topic|mqtt)):[^\\x00-\\x1f\\x7f-\\x9f]+)$",
+        pattern = "^(admin|monitor cluster|keep sessions|silence denials|((send|consume|manage|monitor) (client|queue)|(manage|monitor) topic|(publish|subscribe|manage|monitor) exchange|(fallback )?(deny )?(publish|subscribe) (topic|mqtt)):[^\\x00-\\x1f\\x7f-\\x9f]+)$",
         example = "send queue:jobs"
     )
 )]

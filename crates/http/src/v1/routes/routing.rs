@@ -314,7 +314,7 @@ pub(super) async fn override_arguments(
     change(&caller, RoutingChange::OverrideArguments { name, overrides: body.overrides()? }).await
 }
 
-/// Lists the caller's AMQP connections, or for an administrator those of the namespace.
+/// Lists the caller's AMQP connections, or with `monitor client:*` those of the namespace.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/amqp/connections", tag = "amqp", operation_id = "listAmqpConnections",
     params(
