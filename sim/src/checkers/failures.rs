@@ -13,6 +13,7 @@ use restante_proto::query::Query;
 use restante_proto::queue::{LeaseStatus, QueueSetting, QueueSettings, check_lease};
 use restante_proto::release::Release;
 use restante_proto::retention::OpenCursor;
+use restante_proto::routing::RoutingError;
 use restante_proto::session::is_assigned_name;
 use restante_proto::sharing::{Address, Recipients};
 use restante_proto::{ErrorCode, ExceededQuota, FeatureLevel, Id, Sequence, frame, limits};
@@ -84,6 +85,9 @@ fn agrees(seen: &Known<ErrorCode>, error: &ErrorCode) -> bool {
         }
         ErrorCode::InUse { .. } => seen.may_be("InUse"),
         ErrorCode::PermissionDenied { .. } => seen.may_be("PermissionDenied"),
+        ErrorCode::Routing(routing) if let RoutingError::InvalidArgument { argument, .. } = &**routing => {
+            seen.pattern()["Routing"]["InvalidArgument"]["argument"].as_str() == Some(argument.as_str())
+        }
         _ => seen.matches(error),
     }
 }
