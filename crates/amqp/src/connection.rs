@@ -253,7 +253,10 @@ impl<'a> Driver<'a> {
         }
         let frame_bytes = if input.bytes.len() > share { self.accepted.negotiated.frame_max as usize } else { 0 };
         let needed = Some(self.session.unfinished_bytes().max(frame_bytes)).filter(|bytes| *bytes > share);
-        if !is_stalled && self.input_permit.update(needed, self.session.waiting_bytes() > share) {
+        let awaits_cluster = self.session.waiting_bytes() > share;
+        if let Some(bytes) = needed.filter(|_| self.session.is_interleaving() && !awaits_cluster) {
+            self.input_permit.extend_to(bytes);
+        } else if !is_stalled && self.input_permit.update(needed, awaits_cluster) {
             input.shrink();
         }
         has_taken_all && !self.input_permit.is_waiting()

@@ -129,6 +129,7 @@ impl Channel {
             }
         }
         let Some(step) = self.assemble(shared, frame)? else { return Ok(()) };
+        self.notify_cancels(shared);
         if self.backlog.is_empty() && self.may_start(shared, &step) {
             self.start(shared, step);
             return Ok(());
@@ -184,6 +185,7 @@ impl Channel {
     }
 
     fn start_next(&mut self, shared: &mut Shared) -> bool {
+        self.notify_cancels(shared);
         let Some((step, bytes)) = self.backlog.pop_front() else { return false };
         if !self.may_start(shared, &step) {
             self.backlog.push_front((step, bytes));
@@ -192,6 +194,17 @@ impl Channel {
         shared.backlog_bytes -= bytes;
         self.start(shared, step);
         true
+    }
+
+    /// A client that deletes the queue of its own consumer expects `queue.delete-ok` first, so notifications follow the reply.
+    fn notify_cancels(&mut self, shared: &mut Shared) {
+        while self.wait.is_none()
+            && self.phase == Phase::Open
+            && let Some(consumer_tag) = self.deliveries.ended.pop_front()
+        {
+            let cancel = basic::Cancel { consumer_tag, nowait: true };
+            self.send(shared, AMQPClass::Basic(basic::AMQPMethod::Cancel(cancel)));
+        }
     }
 
     /// Lets acks pass a method that waits for a blocked publish, because only they may free the space that it needs.
@@ -249,7 +262,9 @@ impl Channel {
             }
             AMQPClass::Channel(channel::AMQPMethod::Close(_)) => self.close(shared, None),
             AMQPClass::Channel(channel::AMQPMethod::Flow(channel::Flow { active })) => {
-                self.deliveries.is_active = active;
+                if !active {
+                    return Err(Failure::new(Code::NotImplemented, "active=false is not supported; use basic.qos"));
+                }
                 self.send(shared, AMQPClass::Channel(channel::AMQPMethod::FlowOk(channel::FlowOk { active })));
             }
             AMQPClass::Channel(channel::AMQPMethod::Open(_)) => {

@@ -1,6 +1,6 @@
 //! The consumers of a channel, its unacked deliveries and its prefetch limits.
 //!
-//! A queue enforces the limit of each consumer. The limit of a whole channel, and `channel.flow`, are enforced here. A consumer
+//! A queue enforces the limit of each consumer. The limit of a whole channel is enforced here. A consumer
 //! whose message the channel cannot take is **paused**: it gives back what the client has not been sent, so that other
 //! workers can have it and this server holds nothing. Paused consumers resume in turn.
 //!
@@ -75,11 +75,13 @@ impl Limits {
 #[derive(Debug, Default)]
 pub(super) struct Deliveries {
     channel: u16,
-    /// Whether the client takes deliveries.
+    /// Whether neither side has started to close the channel.
     pub is_active: bool,
     consumers: BTreeMap<ConsumerId, Consumer>,
     /// The consumers that are not cancelled.
     tags: BTreeMap<ShortString, ConsumerId>,
+    /// The consumers whose queues were deleted, of which the client is yet to be told.
+    pub ended: VecDeque<ShortString>,
     last_tag: u64,
     /// The lease of each delivery tag.
     unacked: BTreeMap<u64, (ConsumerId, Tag)>,
@@ -266,12 +268,8 @@ impl Deliveries {
         if self.limits.per_channel.is_some() {
             self.apply_limits(shared);
         }
-        if !self.is_active || shared.ending.is_some() {
-            return false;
-        }
-        let has_room =
-            |id| !self.limits.is_reached() || self.consumers.get(id).is_some_and(|it| it.subscription.no_ack);
-        let Some((index, &id)) = self.paused.iter().enumerate().find(|(_, id)| has_room(*id)) else { return false };
+        let has_room = self.is_active && shared.ending.is_none() && !self.limits.is_reached();
+        let Some(&id) = self.paused.front().filter(|_| has_room) else { return false };
         self.resumed.take_if(|previous| shared.consumers.is_settled(*previous));
         // Until its pause is committed, the consumer may still be sent leases that it has given back.
         if self.resumed.is_none()
@@ -280,8 +278,7 @@ impl Deliveries {
         {
             consumer.prefetch = self.limits.prefetch(consumer.subscription.no_ack, consumer.unacked);
             shared.consumers.set_prefetch(id, consumer.prefetch);
-            self.paused.remove(index);
-            self.resumed = self.limits.per_channel.filter(|_| !consumer.subscription.no_ack).map(|_| id);
+            self.resumed = self.paused.pop_front();
         }
         !self.paused.is_empty()
     }
@@ -319,8 +316,7 @@ impl Deliveries {
         if !is_cancelled {
             self.tags.remove(&subscription.tag);
             if shared.terms.negotiated.notifies_cancel && shared.ending.is_none() {
-                let cancel = basic::Cancel { consumer_tag: subscription.tag, nowait: true };
-                shared.output.method(self.channel, AMQPClass::Basic(basic::AMQPMethod::Cancel(cancel)));
+                self.ended.push_back(subscription.tag);
             }
         }
     }

@@ -150,6 +150,7 @@ struct Shared {
     backlog_bytes: usize,
     /// The announced size of the messages whose bodies are still arriving, in bytes.
     unfinished_bytes: usize,
+    unfinished_messages: usize,
     /// A reused buffer for the headers of one message.
     head: BytesMut,
     counts: Counts,
@@ -205,6 +206,7 @@ impl Session {
             exchanges: FxHashSet::default(),
             backlog_bytes: 0,
             unfinished_bytes: 0,
+            unfinished_messages: 0,
             head: BytesMut::new(),
             counts: Counts::default(),
             failures: Vec::new(),
@@ -229,6 +231,11 @@ impl Session {
     /// Memory that the messages whose bodies are still arriving will take, in bytes.
     pub fn unfinished_bytes(&self) -> usize {
         self.shared.unfinished_bytes
+    }
+
+    /// Whether messages are arriving on several channels at once.
+    pub fn is_interleaving(&self) -> bool {
+        self.shared.unfinished_messages > 1
     }
 
     /// Whether the session takes more frames, if [`Self::waiting_bytes`] may reach `budget_bytes`.

@@ -83,6 +83,7 @@ impl Assembly {
     }
 
     pub fn abandon(&mut self, shared: &mut Shared) {
+        shared.unfinished_messages -= usize::from(self.head.is_some());
         shared.unfinished_bytes -= std::mem::take(self).announced_bytes;
     }
 
@@ -90,6 +91,7 @@ impl Assembly {
     fn expect_body(&mut self, shared: &mut Shared, missing: u64) -> Option<Message> {
         self.expects = if missing > 0 { Expects::Body(missing) } else { Expects::Method };
         let head = self.head.take_if(|_| missing == 0)?;
+        shared.unfinished_messages -= 1;
         shared.unfinished_bytes -= std::mem::take(&mut self.announced_bytes);
         if head.is_direct && self.queue.as_ref().is_none_or(|queue| queue.as_str() != self.routing_key) {
             self.queue = Name::new(&self.routing_key).ok();
@@ -143,7 +145,8 @@ impl Channel {
     fn on_header(&mut self, shared: &mut Shared, body_bytes: u64, properties: &[u8]) -> Result<(), Failure> {
         let (max_payload, user) = (shared.terms.max_payload, &shared.terms.negotiated.user);
         if self.assembly.is_immediate {
-            return Err(Failure::new(Code::NotImplemented, "immediate=true is not supported; use an expiration of 0"));
+            // The tests of py-amqp compare the whole text.
+            return Err(Failure::new(Code::NotImplemented, "immediate=true"));
         } else if body_bytes > max_payload as u64 {
             let reason = format_args!("message size {body_bytes} is larger than configured max size {max_payload}");
             return Err(Failure::new(Code::PreconditionFailed, reason));
@@ -164,6 +167,7 @@ impl Channel {
         assembly.head = Some(properties.write_head(&assembly.exchange, &assembly.routing_key, &mut shared.head)?);
         assembly.wants_direct_reply = reply_queue.is_some();
         assembly.announced_bytes = shared.head.len() + body_bytes as usize;
+        shared.unfinished_messages += 1;
         shared.unfinished_bytes += assembly.announced_bytes;
         // The memory for a large body is allocated only when that starts to arrive.
         assembly.content.reserve_exact(assembly.announced_bytes.min(limits::FRAME_SMALL_BYTES));

@@ -261,18 +261,6 @@ fn consumers_take_turns_within_the_limit_of_their_channel() {
     assert_eq!(rig.lease(2, 2, 1), 1);
 }
 
-#[test]
-fn flow_resumes_only_after_the_returned_leases_have_ended() {
-    let mut rig = Rig::new();
-    rig.consume("q", true);
-    rig.send(1, method!(Channel channel::Flow, active: false));
-    assert_eq!(rig.lease(1, 1, 2), 0);
-    rig.send(1, method!(Channel channel::Flow, active: true));
-    assert_eq!(rig.lease(1, 3, 1), 0);
-    assert_eq!([rig.commit(), rig.commit()].concat(), ["1 Return 1-99 prefetch 0", "1 prefetch 2048"]);
-    assert_eq!(rig.lease(1, 4, 3), 3);
-}
-
 /// Bunny 3.4.0 matches `unknown delivery tag` (its source). Celery 5.7.0 requeues the task of a lost child (recorded).
 #[test]
 fn settlements_become_ranges_and_each_tag_is_valid_once() {
@@ -301,14 +289,17 @@ fn cancelled_consumer_keeps_what_it_was_sent() {
     assert_eq!([rig.commit(), rig.commit()].concat(), ["1 Nack(Release) 1-1 prefetch 0", "detach Some(1)"]);
 }
 
+/// kombu 5.7.0 needs this order in `test_ack_from_another_thread`.
 #[test]
 fn deleted_queue_cancels_its_consumer() {
     let mut rig = Rig::new();
     rig.consume("q", false);
     rig.lease(1, 1, 1);
+    rig.send(1, method!(Queue queue::Delete, queue: "q".into()));
     rig.reply(Reply::ConsumerDetached(Link { consumer: Id(1), ..Link::default() }), Vec::new());
     rig.ack(1, false);
-    rig.expect(["Basic(Cancel("]);
+    rig.answer(Ok(Answer::Done));
+    rig.expect(["DeleteOk", "Basic(Cancel("]);
 }
 
 /// Symfony Messenger 7.4.21 polls with `basic.get`, and publishes without confirms (recorded against RabbitMQ 4.2.5).
@@ -423,6 +414,7 @@ fn errors_have_the_texts_that_clients_match() {
 #[test]
 fn violations_and_unsupported_features_are_refused() {
     for (number, method, code) in [
+        (1, method!(Channel channel::Flow), Code::NotImplemented),
         (1, method!(Tx tx::Select), Code::NotImplemented),
         (1, method!(Basic basic::Recover), Code::NotImplemented),
         (1, method!(Channel channel::Open), Code::ChannelError),

@@ -75,44 +75,58 @@ impl<'a> Submitter<'a> {
 /// The memory for input that exceeds a connection's [share](Pipeline::input_share). It is held until that input is answered.
 pub struct InputPermit<'a> {
     broker: &'a Broker,
-    /// The permit with its size in bytes.
-    permit: Option<(PoolPermit, usize)>,
+    /// Each permit with its size in bytes.
+    permits: Vec<(PoolPermit, usize)>,
     reserving: Option<BoxFuture<'a, (PoolPermit, usize)>>,
 }
 
 impl<'a> InputPermit<'a> {
     /// Creates one that holds no memory. `broker` is the connection's handle.
     pub fn new(broker: &'a Broker) -> Self {
-        Self { broker, permit: None, reserving: None }
+        Self { broker, permits: Vec::new(), reserving: None }
     }
 
     /// Reserves or releases memory. `needed` is the full size of the unfinished input in bytes, if that exceeds the share.
     /// `awaits_cluster` says whether finished input still uses the memory. Returns whether it was released.
     pub fn update(&mut self, needed: Option<usize>, awaits_cluster: bool) -> bool {
-        match (needed, &self.permit) {
+        match needed {
             // The wait is no fault of the client, so it must not be evicted for it.
-            (_, Some((permit, _))) if awaits_cluster => permit.pin(),
-            (None, _) => {
-                let was_held = self.permit.take().is_some();
+            _ if awaits_cluster && self.is_held() => self.permits.iter().for_each(|(permit, _)| permit.pin()),
+            None => {
                 self.reserving = None;
-                return was_held;
+                return !std::mem::take(&mut self.permits).is_empty();
             }
-            (Some(bytes), Some((permit, reserved))) if bytes <= *reserved => permit.keep_waiting(),
-            (Some(bytes), _) => {
-                let broker = self.broker;
-                self.permit = None;
-                self.reserving
-                    .get_or_insert_with(|| Box::pin(async move { (broker.reserve_frame(bytes).await, bytes) }));
+            Some(bytes) => {
+                if bytes > self.reserved_bytes() {
+                    self.permits.clear();
+                }
+                self.extend_to(bytes);
             }
         }
         false
+    }
+
+    /// Reserves what is missing to `bytes`. Unlike [`Self::update`], it keeps the earlier memory while it waits, which is right
+    /// if the input that needed that is still unfinished.
+    pub fn extend_to(&mut self, bytes: usize) {
+        self.permits.iter().for_each(|(permit, _)| permit.keep_waiting());
+        let (broker, missing) = (self.broker, bytes.saturating_sub(self.reserved_bytes()));
+        if missing > 0 && !self.is_waiting() {
+            // The minimum bounds the number of permits.
+            let bytes = missing.max(self.reserved_bytes() / 8);
+            self.reserving = Some(Box::pin(async move { (broker.reserve_frame(bytes).await, bytes) }));
+        }
+    }
+
+    fn reserved_bytes(&self) -> usize {
+        self.permits.iter().map(|(_, bytes)| bytes).sum()
     }
 
     /// Keeps the memory, but lets the connection be evicted like a slow transfer. Call it instead of [`Self::update`] while
     /// finished input waits for something that may never happen.
     pub fn stall(&mut self) {
         self.reserving = None;
-        self.permit.iter().for_each(|(permit, _)| permit.keep_waiting());
+        self.permits.iter().for_each(|(permit, _)| permit.keep_waiting());
     }
 
     /// Whether the connection must not read until the memory is [granted](Self::granted).
@@ -122,12 +136,13 @@ impl<'a> InputPermit<'a> {
 
     /// Whether it holds memory.
     pub fn is_held(&self) -> bool {
-        self.permit.is_some()
+        !self.permits.is_empty()
     }
 
     /// Waits for the memory that [`Self::update`] has asked for.
     pub async fn granted(&mut self) {
-        self.permit = Some(finish(&mut self.reserving).await);
+        let permit = finish(&mut self.reserving).await;
+        self.permits.push(permit);
     }
 }
 
