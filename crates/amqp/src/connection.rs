@@ -72,19 +72,16 @@ async fn close_socket(session: &mut Session, mut input: Input, mut output: Outpu
             return;
         }
     }
-    // A client that sees the end of the stream before it has answered may report that instead of the reason.
-    if let Some(Ending::Failed(_)) = session.ending() {
-        let _ = runtime::timeout(CLOSE_TIMEOUT, skip_to_close_ok(&mut input)).await;
-    }
+    // A client that sees the end of the stream before it has handled the last frame may report that as an error.
+    let _ = runtime::timeout(CLOSE_TIMEOUT, skip_to_close_ok(&mut input)).await;
     output.close(BytesMut::new(), input).await;
 }
 
+/// Discards input until the client confirms the close, closes the socket, or sends a malformed frame.
 async fn skip_to_close_ok(input: &mut Input) {
-    use connection::AMQPMethod::{Close, CloseOk};
+    use connection::AMQPMethod::CloseOk;
     while let Ok(decoded) = codec::decode(&input.bytes, codec::FRAME_BYTES_MAX) {
-        match decoded
-            .map(|it| (matches!(it.frame, Frame::Method(AMQPClass::Connection(Close(_) | CloseOk(_)))), it.bytes))
-        {
+        match decoded.map(|it| (matches!(it.frame, Frame::Method(AMQPClass::Connection(CloseOk(_)))), it.bytes)) {
             Some((false, bytes)) => input.bytes.advance(bytes),
             None if input.read().await => {}
             _ => return,
