@@ -132,7 +132,8 @@ impl Host {
         let built_in = BUILT_IN_EXCHANGES.map(|(name, _)| name);
         names.exchanges.extend(built_in.into_iter().flat_map(Name::new));
         for given in within(&file.exchanges, name) {
-            if !given.name.is_empty() && !built_in.contains(&given.name.as_str()) {
+            // RabbitMQ 4.2.5 also exports its own `amq.rabbitmq.log`. A binding to that is still reported.
+            if !given.name.is_empty() && !given.name.starts_with(RESERVED_PREFIX) {
                 host.add("exchange", &given.name, exchange(given, &mut names));
             }
         }

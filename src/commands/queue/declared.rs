@@ -10,7 +10,7 @@ use super::{Target, view};
 use crate::commands::binding::{self, arguments_text};
 use crate::common::confirm::{Confirm, Loss};
 use crate::common::failure::{Context as _, Failure};
-use crate::common::output::{counted, joined};
+use crate::common::output::{counted, joined, print_stderr};
 use crate::common::{stats, values};
 
 /// The arguments that can remove messages which a queue already holds.
@@ -71,6 +71,11 @@ impl Override {
         queue.overrides.retain(|name, _| !self.reset.contains(name));
         queue.overrides.extend(self.arguments.iter().cloned());
         routing.override_arguments(&target.queue, queue.overrides.clone()).await.context(target.cannot("change"))?;
+        if let Some(Value::Text(exchange)) = queue.overrides.get("x-dead-letter-exchange")
+            && let Ok(None) = routing.exchange(exchange).await
+        {
+            print_stderr(&format!("warning: dead letters are discarded until exchange {exchange} exists; see `restante exchange declare`"));
+        }
         target
             .output
             .print(&json::AmqpQueue::from(queue), |it| stats::describe(&format!("queue {}", target.queue), &lines(it)))

@@ -18,6 +18,13 @@ use crate::common::{settings, stats};
 pub fn show(queue: &QueueInfo, declared: Vec<(&'static str, String)>) -> String {
     let mut settings = setting_lines(queue);
     settings.retain(|(name, _)| declared.is_empty() || *name != "retries");
+    for (name, text) in settings.iter_mut().filter(|_| !declared.is_empty()) {
+        match *name {
+            "lease" => text.push_str("; over AMQP, as long as the connection"),
+            "limit" => text.push_str("; the arguments can set further limits"),
+            _ => {}
+        }
+    }
     let lines = [declared, settings, stats::lines(&queue.stats), job_lines(queue)].concat();
     stats::describe(&format!("queue {}", title(queue)), &lines)
 }

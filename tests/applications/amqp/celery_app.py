@@ -33,7 +33,7 @@ def check():
     wait_for("three pongs", lambda: len(app.control.ping(limit=3, timeout=10)) == 3)
     inspect = app.control.inspect(limit=3, timeout=10)
     wait_for("the countdowns", lambda: sum(map(len, (inspect.scheduled() or {}).values())) == 40)
-    with urllib.request.urlopen("http://127.0.0.1:8080/v1/queues/celery/jobs?task=add&state=leased") as response:
+    with urllib.request.urlopen("http://127.0.0.1:8080/v1/queues/celery/jobs?task=add&state=in_flight") as response:
         assert {job["task"] for job in json.load(response)["jobs"]} == {"add"}
 
 

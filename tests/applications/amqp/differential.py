@@ -221,9 +221,11 @@ def describe(part):
 
 def differences(sides, session):
     """Waits until both brokers show the same. RabbitMQ goes first, and until it has no work left."""
+    # Only the owner of an exclusive queue can read its counts.
+    locked = [it for it in session.queues if sides[0][0].call(PROBE, Queue.Declare(queue=it, passive=True)).get("reply_code") == 405]
 
     def observe(clients):
-        views = [clients[0].observe(session.queues), clients[1].observe([])]
+        views = [clients[0].observe([it for it in session.queues if it not in locked]), clients[1].observe(locked)]
         return {(index, key): it for index, view in enumerate(views) for key, it in view.items()}
 
     deadline, expected = time.monotonic() + 5, None
