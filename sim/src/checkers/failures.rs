@@ -14,6 +14,7 @@ use restante_proto::queue::{LeaseStatus, QueueSetting, QueueSettings, check_leas
 use restante_proto::release::Release;
 use restante_proto::retention::OpenCursor;
 use restante_proto::routing::RoutingError;
+use restante_proto::routing::RoutingError;
 use restante_proto::session::is_assigned_name;
 use restante_proto::sharing::{Address, Recipients};
 use restante_proto::{ErrorCode, ExceededQuota, FeatureLevel, Id, Sequence, frame, limits};
@@ -87,6 +88,9 @@ fn agrees(seen: &Known<ErrorCode>, error: &ErrorCode) -> bool {
         ErrorCode::PermissionDenied { .. } => seen.may_be("PermissionDenied"),
         ErrorCode::Routing(routing) if let RoutingError::InvalidArgument { argument, .. } = &**routing => {
             seen.pattern()["Routing"]["InvalidArgument"]["argument"].as_str() == Some(argument.as_str())
+        }
+        ErrorCode::Routing(error) if let RoutingError::InvalidArgument { argument, .. } = &**error => {
+            seen.pattern()["Routing"]["InvalidArgument"]["argument"] == **argument
         }
         _ => seen.matches(error),
     }

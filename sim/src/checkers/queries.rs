@@ -8,6 +8,7 @@ use restante_proto::auth::Actor;
 use restante_proto::overview::{Item, OverviewQuery, Sort};
 use restante_proto::query::{Answer, Query};
 use restante_proto::retention::{Bookmark, Start};
+use restante_proto::routing::{RoutingAnswer, RoutingQuery};
 use restante_proto::sharing::Address;
 use restante_proto::{Offset, Timestamp, limits};
 use serde_json::Value;
@@ -96,6 +97,10 @@ fn limit_mut(query: &mut Query) -> Option<&mut u32> {
         | Query::Clients { limit, .. }
         | Query::Topics { limit, .. }
         | Query::Subscribers { limit, .. } => Some(limit),
+        Query::Routing(query) => match &mut **query {
+            RoutingQuery::Bindings { limit, .. } => Some(limit),
+            _ => None,
+        },
         _ => None,
     }
 }
@@ -123,6 +128,7 @@ impl Read<'_, '_> {
             Answer::Clients(page) => page.items.len(),
             Answer::Topics(page) => page.items.len(),
             Answer::Subscribers(page) => page.items.len(),
+            Answer::Routing(answer) if let RoutingAnswer::Bindings(page, _) = &**answer => page.len(),
             _ => messages.len(),
         };
         // A backlog ends before a message that has expired since the last entry.
