@@ -38,6 +38,7 @@ use crate::v1::reply::Reply;
         (status = 200, description = "The leased messages, if any.", body = LeasedMessages),
         (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`locked` or `exclusive_use`: the queue is reserved for another consumer.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_consumers`", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Messages may have been leased. They return when their leases expire.", body = Problem, content_type = "application/problem+json"),
