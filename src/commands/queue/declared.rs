@@ -74,7 +74,9 @@ impl Override {
         if let Some(Value::Text(exchange)) = queue.overrides.get("x-dead-letter-exchange")
             && let Ok(None) = routing.exchange(exchange).await
         {
-            print_stderr(&format!("warning: dead letters are discarded until exchange {exchange} exists; see `restante exchange declare`"));
+            print_stderr(&format!(
+                "warning: dead letters are discarded until exchange {exchange} exists; see `restante exchange declare`"
+            ));
         }
         target
             .output

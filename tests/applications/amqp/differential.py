@@ -114,6 +114,9 @@ class Client:
             self.unacked[channel] = []
         self.seen[channel, "reply"].append(self.call(channel, *frames))
 
+    def is_locked_out(self, queue):
+        return self.call(PROBE, Queue.Declare(queue=queue, passive=True)).get("reply_code") == 405
+
     def observe(self, queues):
         counts = {name: self.call(PROBE, Queue.Declare(queue=name, passive=True)) for name in queues}
         for channel in sorted(self.channels):
@@ -125,7 +128,9 @@ class Session:
     """Draws the steps of one seed."""
 
     def __init__(self, seed):
-        self.random, self.sent = random.Random(seed), 0
+        self.random, self.sent, self.limited = random.Random(seed), 0, set()
+        # A dead letter waits for a queue that refuses it, so a session has only one of the two.
+        self.refuses = seed % 4 == 3
         self.queues, self.exchanges = [f"q{seed}-{n}" for n in range(3)], [f"x{seed}-{n}" for n in range(3)]
         self.declarations = {name: self.queue(name) for name in self.queues} | {it: self.exchange(it) for it in self.exchanges}
         self.bindings = [self.binding() for _ in range(8)]
@@ -141,12 +146,15 @@ class Session:
 
     def queue(self, name):
         arguments = self.some(0.2, {"x-max-priority": self.pick(1, 5, 10), "x-single-active-consumer": True, "x-expires": 10**7, "x-own": 1})
-        if self.chance(0.6):
+        if self.refuses:
+            arguments["x-overflow"] = self.pick("drop-head", "reject-publish", "reject-publish-dlx")
+        elif self.chance(0.6):
             arguments["x-dead-letter-exchange"] = self.pick("", *self.exchanges)
             arguments |= self.some(0.5, {"x-dead-letter-routing-key": self.pick(*self.queues, "a", "a.b")})
         if name == self.queues[0] or "x-dead-letter-exchange" not in arguments:
             arguments |= self.some(0.2, {"x-message-ttl": self.pick(0, 10**7)})
-            arguments |= self.some(0.4, {"x-max-length": self.pick(1, 2, 3)})
+            arguments |= self.some(0.4, {"x-max-length": self.pick(1, 2, 3)}) | self.some(0.2, {"x-max-length-bytes": 7})
+        self.limited |= {name for argument in arguments if argument.startswith("x-max-length")}
         return Queue.Declare(0, name, False, self.chance(0.5), self.chance(0.1), self.chance(0.15), False, arguments)
 
     def exchange(self, name):
@@ -181,9 +189,12 @@ class Session:
             tag, multiple, requeue = self.pick(*unacked), self.chance(0.3), self.chance(0.4)
             return self.pick(Basic.Ack(tag, multiple), Basic.Nack(tag, multiple, requeue), Basic.Reject(tag, requeue))
         kind, fields = self.pick(*self.bindings)
+        may_unbind = kind is Exchange or not client.is_locked_out(fields["queue"])
         no_ack, is_exclusive = self.chance(0.2), self.chance(0.15)
         others = [it for each in clients for it in each.consumers.values() if it.queue == queue]
         may_consume = not consumer and (not others or is_exclusive or others[0].exclusive)
+        # RabbitMQ drops a requeued message that exceeds a limit, even if a consumer could take it.
+        may_consume &= no_ack or queue not in self.limited
         tag = f"c{self.random.randrange(10**6)}{'-no-ack' * no_ack}"
         weighted = [
             (25, Basic.Get(0, queue, no_ack)),
@@ -193,7 +204,7 @@ class Session:
             (2, self.pick(self.queue(queue), self.exchange(exchange))),
             (2, Exchange.Declare(exchange=exchange, passive=True)),
             (5, kind.Bind(**fields)),
-            (3, kind.Unbind(**fields)),
+            (3 * may_unbind, kind.Unbind(**fields)),
             (1, Queue.Purge(0, queue)),
             (2, Queue.Delete(0, queue, self.chance(0.5), self.chance(0.5))),
             (1, Exchange.Delete(0, exchange, self.chance(0.5))),
@@ -222,7 +233,7 @@ def describe(part):
 def differences(sides, session):
     """Waits until both brokers show the same. RabbitMQ goes first, and until it has no work left."""
     # Only the owner of an exclusive queue can read its counts.
-    locked = [it for it in session.queues if sides[0][0].call(PROBE, Queue.Declare(queue=it, passive=True)).get("reply_code") == 405]
+    locked = [it for it in session.queues if sides[0][0].is_locked_out(it)]
 
     def observe(clients):
         views = [clients[0].observe([it for it in session.queues if it not in locked]), clients[1].observe(locked)]

@@ -166,6 +166,91 @@ export interface components {
          * @enum {string}
          */
         All: "clients";
+        /** @description The connection of an AMQP client. */
+        AmqpConnection: {
+            /**
+             * Format: int64
+             * @description Its id.
+             */
+            id: number;
+            /** @description The name that its application has given it, or empty. */
+            name: string;
+            /** @description The client's library and its version. */
+            product: string;
+            /** @description The client's network address. */
+            peer: string;
+            /** @description The server that holds it. */
+            server: string;
+            /** @description Its user. */
+            user?: string | null;
+            /**
+             * Format: date-time
+             * @description When it was opened, in RFC 3339.
+             */
+            opened_at: string;
+            /**
+             * Format: int32
+             * @description Number of its consumers.
+             */
+            consumers: number;
+            /**
+             * Format: int64
+             * @description Number of messages that it holds.
+             */
+            unacked: number;
+        };
+        /** @description A page of AMQP connections. */
+        AmqpConnections: {
+            /** @description The connections, oldest first. */
+            connections: components["schemas"]["AmqpConnection"][];
+            /** @description Whether more follow. */
+            more: boolean;
+        };
+        /** @description A queue as AMQP clients see it. */
+        AmqpQueue: {
+            /** @description Whether it was created by a declaration. Otherwise it has its own retry policy and dead-letter queue. */
+            declared: boolean;
+            /** @description The flag that AMQP clients must declare. The queue is durable either way. */
+            durable: boolean;
+            /** @description Whether it is deleted when its last consumer leaves. */
+            auto_delete: boolean;
+            /**
+             * Format: int64
+             * @description The id of the only connection that may use it.
+             */
+            exclusive_to?: number | null;
+            /** @description The declared arguments. */
+            arguments: {
+                [key: string]: unknown;
+            };
+            /** @description The arguments that an operator has set in their place. */
+            overrides: {
+                [key: string]: unknown;
+            };
+            /**
+             * Format: int64
+             * @description Number of its dead letters that are yet to be routed.
+             */
+            waiting_dead_letters: number;
+        };
+        /**
+         * @description The properties that AMQP clients declare for a queue.
+         * @example {
+         *       "arguments": {
+         *         "x-dead-letter-exchange": "failed"
+         *       }
+         *     }
+         */
+        AmqpQueueRequest: {
+            /** @description The flag that AMQP clients must declare. Defaults to true. The queue is durable either way. */
+            durable?: boolean | null;
+            /** @description Whether it is deleted when its last consumer leaves. */
+            auto_delete?: boolean | null;
+            /** @description Arguments such as `x-message-ttl`. Values are strings, integers, booleans or null. */
+            arguments?: {
+                [key: string]: unknown;
+            };
+        };
         /** @description The state of a release after its announcement. */
         AnnouncedRelease: {
             /**
@@ -307,6 +392,56 @@ export interface components {
          * @description Bytes of any content type.
          */
         Binary: string;
+        /** @description A rule by which an exchange passes messages on. */
+        Binding: {
+            /** @description Identifies it in a URL. */
+            id: string;
+            /** @description The exchange that passes messages on. */
+            source: string;
+            /** @description The queue or the exchange that receives them. */
+            target: string;
+            /** @description `queue` or `exchange`. */
+            target_type: string;
+            /** @description The routing key or pattern. */
+            key: string;
+            /** @description The headers to match, and `x-match`. */
+            arguments: {
+                [key: string]: unknown;
+            };
+            /** @description The user who has added it. */
+            owner?: string | null;
+            /** @description Whether it matches nothing, because its owner has lost a permission. */
+            suspended: boolean;
+        };
+        /**
+         * @description A binding to add.
+         * @example {
+         *       "key": "eu.#",
+         *       "source": "orders",
+         *       "target": "jobs"
+         *     }
+         */
+        BindingRequest: {
+            /** @description The exchange that passes messages on. */
+            source: string;
+            /** @description The queue or the exchange that receives them. */
+            target: string;
+            /** @description What `target` names. Defaults to `queue`. */
+            target_type?: string | null;
+            /** @description The routing key or pattern, of at most 255 bytes. Empty by default. */
+            key?: string | null;
+            /** @description For a headers exchange: the headers to match, and `x-match`. Values are strings, integers, booleans or null. */
+            arguments?: {
+                [key: string]: unknown;
+            };
+        };
+        /** @description A page of bindings. */
+        Bindings: {
+            /** @description The bindings, by source and then by target. */
+            bindings: components["schemas"]["Binding"][];
+            /** @description Whether more follow. */
+            more: boolean;
+        };
         /**
          * @description The kind of a presence change.
          * @enum {string}
@@ -926,6 +1061,27 @@ export interface components {
              */
             at: string;
         };
+        /** @description How often a message was dead-lettered to an exchange from one queue, for one reason. AMQP has this in `x-death`. */
+        Death: {
+            /** @description The queue. */
+            queue: string;
+            /** @description `rejected`, `expired`, `maxlen` or `delivery_limit`. */
+            reason: string;
+            /**
+             * Format: int64
+             * @description How often.
+             */
+            count: number;
+            /**
+             * Format: date-time
+             * @description When it first happened, in RFC 3339.
+             */
+            at: string;
+            /** @description The exchange through which the message had arrived then. Empty for the default exchange. */
+            exchange: string;
+            /** @description Its routing key then. */
+            routing_key: string;
+        };
         /** @description A key under which a new job replaces one that has not started. The message's `delay_ms` is the quiet period. */
         DebounceRequest: {
             /** @description The key, of any length. Only its hash is stored. */
@@ -1052,6 +1208,8 @@ export interface components {
              */
             suspect: boolean;
             dead_letter?: components["schemas"]["DeadLetter"] | null;
+            /** @description Where and why it was dead-lettered to an exchange, most recent first. */
+            deaths?: components["schemas"]["Death"][] | null;
             /**
              * Format: int64
              * @description Milliseconds left until it expires, if it has a TTL or is a request.
@@ -1209,6 +1367,68 @@ export interface components {
             mean_ms?: number | null;
             /** @description The number in each bucket. They are not cumulative. */
             buckets: number[];
+        };
+        /** @description An exchange, which routes messages to queues. */
+        Exchange: {
+            /** @description Its name. */
+            name: string;
+            /** @description How it routes. */
+            type: components["schemas"]["ExchangeKind"];
+            /** @description The flag that AMQP clients must declare. The exchange is durable either way. */
+            durable: boolean;
+            /** @description Whether it is deleted with its last binding. */
+            auto_delete: boolean;
+            /** @description Whether only other exchanges may pass messages to it. */
+            internal: boolean;
+            /** @description The exchange that routes the messages which match no binding. */
+            alternate?: string | null;
+            /** @description The user who has declared it. */
+            owner?: string | null;
+            /**
+             * Format: int64
+             * @description Number of bindings of which it is the source.
+             */
+            bindings: number;
+            /**
+             * Format: int64
+             * @description Number of messages that were published or dead-lettered to it.
+             */
+            published: number;
+            /**
+             * Format: int64
+             * @description Number of those that matched no queue.
+             */
+            unroutable: number;
+        };
+        /**
+         * @description How an exchange selects bindings for a message.
+         * @enum {string}
+         */
+        ExchangeKind: "direct" | "fanout" | "topic" | "headers";
+        /**
+         * @description The properties of an exchange.
+         * @example {
+         *       "type": "topic"
+         *     }
+         */
+        ExchangeRequest: {
+            /** @description How it routes. */
+            type: components["schemas"]["ExchangeKind"];
+            /** @description The flag that AMQP clients must declare. Defaults to true. The exchange is durable either way. */
+            durable?: boolean | null;
+            /** @description Whether it is deleted with its last binding. */
+            auto_delete?: boolean | null;
+            /** @description Whether only other exchanges may pass messages to it. */
+            internal?: boolean | null;
+            /** @description The exchange that routes the messages which match no binding. */
+            alternate?: string | null;
+        };
+        /** @description A page of exchanges. */
+        Exchanges: {
+            /** @description The exchanges, in name order. */
+            exchanges: components["schemas"]["Exchange"][];
+            /** @description Whether more follow. */
+            more: boolean;
         };
         /**
          * @description A request to extend a lease.
@@ -2113,6 +2333,20 @@ export interface components {
          */
         OverlapPolicy: "allow" | "wait" | "skip";
         /**
+         * @description The arguments that override those of a declared queue.
+         * @example {
+         *       "arguments": {
+         *         "x-max-length": 100000
+         *       }
+         *     }
+         */
+        OverridesRequest: {
+            /** @description All overrides. Null turns a declared argument off. */
+            arguments: {
+                [key: string]: unknown;
+            };
+        };
+        /**
          * @description A message without `from`, for a batch, a producer or an ack-and-send.
          * @example {
          *       "payload": "hello",
@@ -2257,8 +2491,8 @@ export interface components {
             allowed: boolean;
         };
         /**
-         * @description `ACTION KIND:PATTERN`, such as `send queue:jobs`, or `monitor cluster`, or `admin`. The pattern of a client or a queue
-         *     is a name, or a prefix followed by `*`. That of a topic is a filter. `${user}` stands for the user's name.
+         * @description `ACTION KIND:PATTERN`, such as `send queue:jobs`, or `monitor cluster`, or `admin`. The pattern of a client, a queue
+         *     or an exchange is a name, or a prefix followed by `*`. That of a topic is a filter. `${user}` stands for the user's name.
          *     `publish` and `subscribe` may follow `deny` or `fallback`, and may have `${client_id}` and an MQTT filter, as in
          *     `deny publish mqtt:devices/${client_id}/#`. `keep sessions` and `silence denials` concern MQTT clients.
          * @example send queue:jobs

@@ -1,4 +1,4 @@
-//! Totals, samples and overviews.
+//! Totals, samples, overviews and connections.
 
 use std::io;
 
@@ -6,7 +6,7 @@ use restante_proto::auth::Actor;
 use restante_proto::consumer::ConsumerLabel;
 use restante_proto::history::{Interval, Sample, Subject};
 use restante_proto::overview::Listing;
-use restante_proto::routing::BindingTarget;
+use restante_proto::routing::{BindingTarget, ConnectionId};
 use restante_proto::{ErrorCode, Id, NamespaceId, Origin, Time};
 
 use super::state::StateMachine;
@@ -23,6 +23,23 @@ use crate::index::timers::TimerKind;
 use crate::read::views::Totals;
 
 impl StateMachine {
+    /// Whether a connection is open.
+    pub fn has_connection(&self, id: ConnectionId) -> bool {
+        self.catalog.connection(id).is_some()
+    }
+
+    /// Up to `limit` of the open connections on `server` that follow `after`, oldest first.
+    pub fn connections_at(
+        &self,
+        server: &str,
+        after: Option<ConnectionId>,
+        limit: usize,
+    ) -> Vec<(NamespaceId, ConnectionId)> {
+        let base = self.catalog.id_base;
+        let later = self.catalog.connections.at_server(server, after.map(|id| base.strip(id)));
+        later.take(limit).map(|(id, it)| (it.namespace, base.apply(id))).collect()
+    }
+
     /// The interval of the last applied entry, or `None` before the first.
     pub fn open_interval(&self) -> Option<OpenInterval> {
         self.catalog.activity.open
