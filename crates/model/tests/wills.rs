@@ -38,7 +38,8 @@ impl Log {
     fn apply(&mut self, origin: Origin, command: &Command<'_>, payload: Option<&str>) -> Id {
         let (index, mut frames, mut effects) = (self.model.applied + 1, BytesMut::new(), Vec::new());
         command.put(&mut frames, &payload.map(|it| encode_content(&Vec::new(), it.as_bytes())).unwrap_or_default());
-        let sequence = self.model.servers.batches.get(&origin.replica_id).map_or(1, |(_, last)| last + 1);
+        let previous = self.model.servers.batches.get(&origin.replica_id).filter(|(boot, _)| *boot == origin.boot);
+        let sequence = previous.map_or(1, |(_, last)| last + 1);
         let (bytes, commands, formed_at) = (frames.len() as u32, command.id_count(), Some(self.model.now.elapsed));
         let header = BatchHeader { scope: Scope::DEFAULT, origin, sequence, bytes, commands, formed_at };
         let entry = encode_entry_with(Time(10 * index).into(), false, &[Batch { header, frames: frames.freeze() }]);
