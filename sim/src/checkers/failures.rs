@@ -286,6 +286,7 @@ impl Case<'_, '_> {
         match self.record.action {
             Action::Operate(operation) => operation.clone().command(0).feature_level() > level,
             Action::Send { to: Recipients::Job(_) | Recipients::Exchange(_), .. } => level < FeatureLevel::V0_3,
+            Action::Forge(payload) => Command::decode(payload).is_ok_and(|(it, _)| it.feature_level() > level),
             Action::Query { query, .. } => Release::of(query).feature_level() > level,
             _ => false,
         }

@@ -317,7 +317,9 @@ impl Native {
         let is_for_servers =
             Command::decode(payload).is_ok_and(|(it, content)| needs::command(&it, &content) == [Need::Server]);
         let mut is_telling = |reply: &wire::Reply| match reply {
-            wire::Reply::Pong(u64::MAX) => is_for_servers,
+            wire::Reply::Pong(u64::MAX) | wire::Reply::Rejected { error_code: ErrorCode::FeatureLevel { .. }, .. } => {
+                is_for_servers
+            }
             wire::Reply::Rejected { error_code, .. } => matches!(error_code, ErrorCode::Malformed(_)),
             reply => reveals_owner(reply),
         };
