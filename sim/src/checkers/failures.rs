@@ -14,7 +14,6 @@ use restante_proto::queue::{LeaseStatus, QueueSetting, QueueSettings, check_leas
 use restante_proto::release::Release;
 use restante_proto::retention::OpenCursor;
 use restante_proto::routing::RoutingError;
-use restante_proto::routing::RoutingError;
 use restante_proto::session::is_assigned_name;
 use restante_proto::sharing::{Address, Recipients};
 use restante_proto::{ErrorCode, ExceededQuota, FeatureLevel, Id, Sequence, frame, limits};
