@@ -15,7 +15,7 @@ use restante_proto::routing::{
 use restante_proto::{FeatureLevel, NamespaceId};
 use restante_runtime as runtime;
 
-use super::task::{Task, until};
+use super::task::Task;
 use super::{admin_login, elapsed, name};
 use crate::history::amqp::{ChannelId, DIRECT_REPLY, Disposition, Message, Request, Response};
 use crate::history::{Action, Connect, Failure, Hangup, Observation, Reply, Stage};
@@ -119,8 +119,8 @@ impl Task {
 
     /// Publishes a message and receives it. The ack follows in [`Stage::Service`], so an idle period has a lease.
     pub async fn prove_amqp(mut self) {
-        until(|| self.model().feature_level >= FeatureLevel::V0_3).await;
-        loop {
+        // A server that has not restarted since an `old-release` fault keeps the level down.
+        while self.model().feature_level >= FeatureLevel::V0_3 {
             let login = admin_login(self.plan(), Protocol::Amqp, DEFAULT_NAMESPACE);
             if let Some(mut connection) = self.connect_amqp(login).await {
                 match connection.send_to_self().await {
