@@ -88,9 +88,6 @@ fn agrees(seen: &Known<ErrorCode>, error: &ErrorCode) -> bool {
         ErrorCode::Routing(routing) if let RoutingError::InvalidArgument { argument, .. } = &**routing => {
             seen.pattern()["Routing"]["InvalidArgument"]["argument"].as_str() == Some(argument.as_str())
         }
-        ErrorCode::Routing(error) if let RoutingError::InvalidArgument { argument, .. } = &**error => {
-            seen.pattern()["Routing"]["InvalidArgument"]["argument"] == **argument
-        }
         _ => seen.matches(error),
     }
 }
