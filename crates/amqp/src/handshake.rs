@@ -195,7 +195,7 @@ impl Handshake<'_> {
             // A new cluster raises its feature level just after its first election.
             let may_pass = matches!(error, ErrorCode::NoLeader | ErrorCode::Busy | ErrorCode::FeatureLevel { .. });
             if !may_pass || self.broker.is_outranked() {
-                return Err(refusal(error, user).into());
+                return Err(login_failure(error, user).into());
             }
             self.obstacle = Some(error);
             runtime::sleep(RETRY_DELAY).await;
@@ -210,7 +210,7 @@ fn expected(method: &str) -> Refused {
     Failure::new(Code::CommandInvalid, format_args!("expected connection.{method}")).into()
 }
 
-fn refusal(error: ErrorCode, user: &str) -> Failure {
+fn login_failure(error: ErrorCode, user: &str) -> Failure {
     match error {
         ErrorCode::NotFound { name, .. } => Failure::new(
             Code::NotAllowed,

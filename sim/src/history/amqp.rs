@@ -84,7 +84,7 @@ pub enum Disposition {
     Ack,
     /// It gives it back.
     Requeue,
-    /// It rejects it for good.
+    /// It rejects it permanently.
     Reject,
 }
 

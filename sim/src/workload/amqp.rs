@@ -110,7 +110,7 @@ impl Task {
                     let (channels, serial, requesters, is_blocked) = Default::default();
                     return Some(Connection { task, socket, id, namespace, channels, serial, requesters, is_blocked });
                 }
-                refusal => socket.close(refusal.err().unwrap_or(Hangup::Client)),
+                failure => socket.close(failure.err().unwrap_or(Hangup::Client)),
             }
         }
         self.write(Observation::Returned(id, Err(Failure::Unknown("the connection was not opened".to_owned()))));
@@ -172,13 +172,13 @@ impl Connection {
     /// request that was lost in a fault fails the run.
     async fn expect(&mut self) -> Ended<(ChannelId, Response)> {
         let plan = self.task.plan();
-        let (patience, hangup) = match self.is_blocked {
+        let (timeout, hangup) = match self.is_blocked {
             // Nothing may ever make room in a full queue.
             true => (plan.round_trip(), Hangup::Client),
             false if self.socket.has_heartbeats() => return self.read().await,
             false => (plan.liveness_bound() - RETRY_DELAY, Hangup::Timeout),
         };
-        runtime::timeout(patience, self.read()).await.unwrap_or(Err(hangup))
+        runtime::timeout(timeout, self.read()).await.unwrap_or(Err(hangup))
     }
 
     async fn read_until(&mut self, end: impl Future<Output = ()>) -> Ended {

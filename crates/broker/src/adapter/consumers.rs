@@ -34,7 +34,7 @@ pub enum ConsumerEvent {
     Ended(ConsumerId),
     /// A [`Consumers::detach`] is committed, and so are the consumer's settlements.
     Detached(ConsumerId),
-    /// A settlement or a detach was rejected for good, so the connection must be closed.
+    /// A settlement or a detach was rejected permanently, so the connection must be closed.
     Failed(ErrorCode),
     /// A reply that does not concern these consumers.
     Other(Reply),
@@ -143,7 +143,7 @@ impl Consumers {
     /// Ends a consumer after its settlements, which returns its other messages. Those after `delivered` count as unseen.
     pub fn detach(&mut self, consumer: ConsumerId, delivered: Tag) {
         if !self.is_settled(consumer) {
-            // The queue would replace each settled lease with one that nobody receives.
+            // The queue would replace each settled lease with one that is never sent.
             self.set_prefetch(consumer, 0);
         }
         let entry = self.change(consumer);

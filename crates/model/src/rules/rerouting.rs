@@ -96,7 +96,7 @@ impl Model {
                 || self.entry.work.reports.stopped.iter().any(|it| (it.step, it.work) == (0, Work::Expiry)))
     }
 
-    /// A job that fails in a queue that routes its dead letters has failed for good, whatever becomes of its copies.
+    /// A job that fails in a queue that routes its dead letters has failed permanently, whatever becomes of its copies.
     pub(super) fn fail_by_routing(&mut self, id: Id, offset: Offset, reason: DeathReason) {
         let stored = self.remove(id, offset, Removal::DeadLettered);
         if let Some(task) = stored.message.counted_task() {

@@ -21,7 +21,7 @@ pub type ConnectionId = Id;
 pub const RESERVED_PREFIX: &str = "amq.";
 /// Starts the name of a queue that was declared without one.
 pub const GENERATED_QUEUE_PREFIX: &str = "amq.gen-";
-/// Starts the name of the exclusive queue behind a direct reply-to address. Whoever knows the name may send to it.
+/// Starts the name of the exclusive queue behind a direct reply-to address. Any user who knows the name may send to it.
 pub const REPLY_QUEUE_PREFIX: &str = "amq.rabbitmq.reply-to.";
 /// The durable exchanges that every namespace has without storing them, in the order of their names.
 pub const BUILT_IN_EXCHANGES: [(&str, ExchangeKind); 5] = [
@@ -301,7 +301,7 @@ pub enum RoutingQuery {
         /// Maximum size of the page.
         limit: u32,
     },
-    /// Whether a binding exists and is not suspended.
+    /// Whether the caller has added a binding, and it is not suspended.
     IsBound(Binding),
     /// A page of bindings, in their order.
     Bindings {
@@ -332,7 +332,7 @@ pub enum RoutingAnswer {
     Exchange(Option<ExchangeInfo>),
     /// A page, and whether more follow.
     Exchanges(Vec<ExchangeInfo>, bool),
-    /// Whether the binding exists and is not suspended.
+    /// Whether the caller has added the binding, and it is not suspended.
     IsBound(bool),
     /// A page, and whether more follow.
     Bindings(Vec<BindingInfo>, bool),

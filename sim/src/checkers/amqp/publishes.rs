@@ -18,7 +18,7 @@ use crate::history::amqp::{ChannelId, DIRECT_REPLY, Message, Request, Response};
 
 /// What a client must be told about a publish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum Disposition {
     Stored,
     Unroutable,
     Nacked,
@@ -36,16 +36,16 @@ struct Publish<'a> {
 
 impl Publish<'_> {
     /// `None` unless it is committed by then.
-    fn fate(&self, by: Moment) -> Option<Fate> {
+    fn disposition(&self, by: Moment) -> Option<Disposition> {
         use SendOutcome::{Reached, Rejected};
 
         Some(match self.sent.as_ref().filter(|(_, sent)| sent.logged.state <= by.known)?.1.ack.outcome {
-            Reached { inboxes: 0, full: 0 } | Rejected(SendRejection::NoSuchQueue) => Fate::Unroutable,
-            Reached { full: 1.., .. } | Rejected(SendRejection::LengthLimit) => Fate::Nacked,
-            Rejected(SendRejection::InternalExchange | SendRejection::PermissionDenied) => Fate::Failed(403),
-            Rejected(SendRejection::NoSuchExchange) => Fate::Failed(404),
-            Rejected(_) => Fate::Failed(406),
-            _ => Fate::Stored,
+            Reached { inboxes: 0, full: 0 } | Rejected(SendRejection::NoSuchQueue) => Disposition::Unroutable,
+            Reached { full: 1.., .. } | Rejected(SendRejection::LengthLimit) => Disposition::Nacked,
+            Rejected(SendRejection::InternalExchange | SendRejection::PermissionDenied) => Disposition::Failed(403),
+            Rejected(SendRejection::NoSuchExchange) => Disposition::Failed(404),
+            Rejected(_) => Disposition::Failed(406),
+            _ => Disposition::Stored,
         })
     }
 }
@@ -105,7 +105,7 @@ impl<'a> Connection<'a> {
                 None => next = usize::MAX,
             }
             if let Some(at) = socket.committed_by(asked) {
-                let is_done = !matches!(publish.fate(at), None | Some(Fate::Failed(_)));
+                let is_done = !matches!(publish.disposition(at), None | Some(Disposition::Failed(_)));
                 socket.require(is_done, Durable, at.at, "an answer has overtaken an earlier publish", message)?;
             }
             let end = socket.failed_at(asked.channel).unwrap_or(socket.closed).at;
@@ -122,24 +122,26 @@ impl<'a> Connection<'a> {
         let socket = self.socket;
         let has_confirms = socket.sent.iter().any(|it| it.channel == channel && *it.request == Request::SelectConfirms);
         let mut unconfirmed = BTreeMap::from_iter((1..).zip(publishes).filter(|_| has_confirms));
-        let is_returned = |it: &&Publish<'_>| it.is_mandatory && it.fate(self.audit.end) == Some(Fate::Unroutable);
+        let is_returned =
+            |it: &&Publish<'_>| it.is_mandatory && it.disposition(self.audit.end) == Some(Disposition::Unroutable);
         let mut unreturned = publishes.iter().filter(is_returned).peekable();
         for &(at, _, response) in socket.received.iter().filter(|it| it.1 == channel) {
             if let Response::Return(seen) = response {
-                let is_due =
-                    unreturned.next().is_some_and(|it| it.fate(at).is_some() && messages::is_same(it.message, seen));
+                let is_due = unreturned
+                    .next()
+                    .is_some_and(|it| it.disposition(at).is_some() && messages::is_same(it.message, seen));
                 socket.require(is_due, Honest, at.at, "a return is not the next unroutable publish", seen)?;
             }
             let &Response::Confirm { tag, multiple, is_nack } = response else { continue };
             socket.require(unconfirmed.contains_key(&tag), Honest, at.at, "a confirm has no publish", response)?;
             for (_, publish) in unconfirmed.extract_if(..=tag, |it, _| multiple || *it == tag) {
                 let Publish { asked, message, .. } = publish;
-                let is_right = match publish.fate(at) {
+                let is_right = match publish.disposition(at) {
                     None => {
                         return Err(socket.violation(Durable, at.at, "a confirmed publish is not in the log", message));
                     }
-                    Some(Fate::Failed(_)) => false,
-                    Some(fate) => is_nack == (fate == Fate::Nacked),
+                    Some(Disposition::Failed(_)) => false,
+                    Some(disposition) => is_nack == (disposition == Disposition::Nacked),
                 };
                 socket.require(is_right, Honest, at.at, "a confirm is not the model's outcome", message)?;
                 let is_in_order = unreturned.peek().is_none_or(|it| it.asked.sent > asked.sent);
@@ -167,7 +169,7 @@ impl<'a> Connection<'a> {
         for publish @ Publish { asked, message, .. } in
             self.publishes(channel).iter().filter(|it| it.asked.sent.at <= at.at)
         {
-            if let Some(Fate::Failed(code)) = publish.fate(at) {
+            if let Some(Disposition::Failed(code)) = publish.disposition(at) {
                 codes.insert(code);
             } else if publish.sent.is_none() {
                 let is_too_large = message.body.len() as u64 > self.audit.plan.mix.max_payload;
