@@ -6,9 +6,17 @@ use crate::http_api::ready_cluster;
 use crate::support::Cluster;
 use crate::support::http::{call, expect_status};
 
-/// Fields whose values change between two reads.
-const CHANGING: [&str; 7] =
-    ["oldest_age_ms", "idle_ms", "stalled_ms", "ttl_ms", "last_seen", "received_per_minute", "acked_per_minute"];
+/// Fields whose values change between two reads. A running attempt's start follows corrections of UTC.
+const CHANGING: [&str; 8] = [
+    "oldest_age_ms",
+    "idle_ms",
+    "stalled_ms",
+    "ttl_ms",
+    "last_seen",
+    "started_at",
+    "received_per_minute",
+    "acked_per_minute",
+];
 
 /// Replaces each number and string by the name of its type if `is_masked` is set, or if it is in a [`CHANGING`] field.
 fn mask(value: &Value, is_masked: bool) -> Value {

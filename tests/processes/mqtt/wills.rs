@@ -33,8 +33,10 @@ fn failed_server_causes_the_wills_only_of_devices_that_do_not_return() {
         device.send(message(QosPid::Level0, "status", "online"));
         assert_eq!(watcher.take(), "status online");
 
-        // A clean start ends the delay of a will.
+        // A clean start ends the delay of a will. Before the cluster has noticed the loss, it would be a takeover.
         for id in ["returns", "gone"] {
+            let client = || ask(&address, "GET", &format!("/v1/clients/{id}"), None).text;
+            wait_for("the client to go offline", || client().contains(r#""online":false"#).then_some(()));
             Client::connect(&address, &clean(id), false).disconnect();
         }
         assert_eq!(watcher.take(), "status gone offline");
