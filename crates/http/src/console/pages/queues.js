@@ -375,17 +375,18 @@ export function Queue({ name, tab }) {
           title: "Subscriptions",
           content: html`<${Subscriptions} kind="queue" name=${name} mayChange=${mayManage} />`,
         },
-        declaration && {
-          id: "bindings",
-          title: "Bindings",
-          content: html`<${Bindings} scope=${{ target: name, target_type: "queue" }} />`,
-        },
         {
           id: "settings",
           title: "Settings",
           content: html`
             ${declaration?.declared && html`<${Declaration} name=${name} declaration=${declaration} mayManage=${mayManage} />`}
             <${QueueSettings} queue=${queue} mayManage=${mayManage} />`,
+        },
+        // This tab appears later than the others, so it is last and moves none of them.
+        declaration && {
+          id: "bindings",
+          title: "Bindings",
+          content: html`<${Bindings} scope=${{ target: name, target_type: "queue" }} />`,
         },
       ],
     };
