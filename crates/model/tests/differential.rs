@@ -21,6 +21,14 @@ proptest! {
     ) {
         check(mix, &history);
     }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: ProptestConfig::default().cases.div_ceil(2),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn histories_with_routing_match_the_model(

@@ -148,12 +148,14 @@ impl Logs<'_> {
             return Ok(queue.settings.result_ttl_ms.is_some());
         }
         let Id(id) = self.message_at(key, offset)?.span.first_message();
-        Ok(self.nodes_among(key, id..id + 1)?.pop().is_some_and(|(_, node)| node.dependents > 0))
+        Ok(self.nodes_among(key, id..id.saturating_add(1))?.pop().is_some_and(|(_, node)| node.dependents > 0))
     }
 
     /// Gives its result to the job that was acked last.
     pub(super) fn store_result(&mut self, key: u32, Id(id): MessageId, result: &Bytes) -> io::Result<()> {
-        if let Some((job, _)) = self.nodes_among(key, id..id + 1)?.pop().filter(|(_, node)| node.dependents > 0) {
+        if let Some((job, _)) =
+            self.nodes_among(key, id..id.saturating_add(1))?.pop().filter(|(_, node)| node.dependents > 0)
+        {
             self.keep_result(job, Some(result.clone()))?;
         }
         self.amend_record(key, result.len() as u64, |job| job.result = Some(result.clone()))
