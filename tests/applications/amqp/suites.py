@@ -2,7 +2,7 @@
 
     suites.py SOURCES [SUITE...]
 
-SOURCES has the unpacked packages. RabbitMQ's results are kept there for later runs.
+SOURCES has the unpacked packages. RabbitMQ's results are cached there.
 """
 
 import json

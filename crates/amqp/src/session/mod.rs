@@ -240,7 +240,7 @@ impl Session {
 
     /// Whether the session takes more frames, if [`Self::waiting_bytes`] may reach `budget_bytes`.
     ///
-    /// Unread deliveries do not hold input back, because a client may publish and ack for a long time without reading.
+    /// Unsent deliveries do not pause reads from the socket, because a client may publish and ack for a long time without reading.
     pub fn wants_input(&self, budget_bytes: usize) -> bool {
         self.shared.ending.is_none()
             && !self.is_updating_secret

@@ -116,8 +116,8 @@ impl Consumer {
         frame::encode(&Command::Detach { request_id, consumer: self.id, epoch: Epoch(0), delivered })
     }
 
-    /// The last command for a client that has died or hung, which reports what it was sent. The consumer is then lost with its
-    /// pipeline, which makes those messages suspects. Detaching it would count an attempt for each.
+    /// Returns a final command that records which messages a dead or hung client was sent. The consumer then ends with its
+    /// connection, so the queue treats them as possible causes of a crash. A detach would count a failed attempt for each.
     pub fn abandon(self, request_id: RequestId) -> Bytes {
         Self { started: self.started, ..Self::new(self.id) }.take_command(request_id)
     }

@@ -60,7 +60,7 @@ impl Model {
         Ok(RoutingOutcome::Done { existed })
     }
 
-    /// A retry finds its connection for as long as the producer is open.
+    /// A retried request returns the same connection, as long as that connection is open.
     fn open_connection(
         &mut self,
         call: &Applied,

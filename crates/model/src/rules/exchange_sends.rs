@@ -38,7 +38,7 @@ impl Model {
         self.send_as(self.sender_of(message.producer), message, to, options)
     }
 
-    /// A quota rejects all copies, but a length limit refuses only that of its queue. Returns the number of refusals.
+    /// A quota rejects all copies, but a length limit refuses only that of its queue. Returns the number of rejections.
     fn copy_to(
         &mut self,
         message: Message,

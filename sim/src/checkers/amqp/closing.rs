@@ -1,4 +1,4 @@
-//! The start and the end of a connection: a refusal or an end needs a cause, and a client's departure leads to one.
+//! Checks that each rejected or closed connection has a cause, and that a connection ends after its client has left.
 
 use std::time::Duration;
 
