@@ -132,6 +132,7 @@ const LISTED: &[Probe] = &[
     explicit(Explicit::SendToUnknownClient),
     explicit(Explicit::RequestRejected),
     inferred("SendOutcomeUnknown", "client.returned", "Err(Unknown("),
+    inferred("AttachOutcomeUnknown", "client.returned", "interrupted while attaching").rare(),
     // Fan-out, TTL and delay.
     explicit(Explicit::FanoutAccepted),
     explicit(Explicit::DeliveryReceiptIssued),

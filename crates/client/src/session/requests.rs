@@ -533,10 +533,10 @@ impl Session {
         self.respond(pending.token, Ok(Response::Done));
     }
 
-    /// Resends a request under a new id, so that a late reply to the old attempt is ignored.
+    /// Resends a request under a new id, so that a late reply to the old attempt is ignored. It keeps `maybe_applied`:
+    /// epochs restart when a source is created again, so an unanswered copy with an outdated epoch can still attach.
     pub(super) fn retry_with_new_id(&mut self, mut pending: PendingRequest) {
         pending.request_id = self.next_request_id();
-        pending.maybe_applied = false;
         self.retry(pending);
     }
 

@@ -273,6 +273,34 @@ fn attach_follows_the_epoch_with_bounded_retries() {
 }
 
 #[test]
+fn rejected_attach_is_unknown_if_any_earlier_copy_was_unanswered() {
+    let stale = ErrorCode::StaleAttach { registration: Id(2), current: Epoch(3) };
+    let mismatch = ErrorCode::EpochMismatch { current: Epoch(3) };
+    for retried in [vec![], vec![mismatch], vec![stale.clone()], vec![stale, ErrorCode::RegistrationEnded]] {
+        for is_unanswered in [false, true] {
+            let mut harness = Harness::up(settings());
+            let token = harness.token();
+            harness.session.attach(harness.now, &name("bob"), 10, token);
+            let mut expected = Error::Rejected(ErrorCode::NotRegistered);
+            if is_unanswered {
+                assert_eq!(harness.commands().len(), 1);
+                harness.session.disconnected(harness.now, "gone");
+                harness.connect();
+                expected = Error::Unknown { operation: "attaching", cause: Some(Box::new(expected)) };
+            }
+            for error_code in retried.iter().cloned().chain([ErrorCode::NotRegistered]) {
+                let sent = harness.commands();
+                let [Sent::Attach { request_id, .. }] = sent[..] else { panic!("{sent:?}") };
+                harness.reply(&Reply::Rejected { request_id: Some(request_id), error_code });
+            }
+            let outputs = harness.take_outputs();
+            let Some(Output::Response { result: Err(error), .. }) = outputs.last() else { panic!("{outputs:?}") };
+            assert_eq!(*error, expected, "after {retried:?}");
+        }
+    }
+}
+
+#[test]
 fn consumer_resumes_after_failover_without_duplicates() {
     let mut harness = Harness::up(settings());
     let consumer = harness.consumer(10);
