@@ -33,7 +33,12 @@ impl Unanswered<'_> {
             // tokio 1.54 reads from a new socket at once, but after a short read it sees a close only once its driver has run.
             runtime::sleep(Duration::from_millis(1)).await;
         }
-        !self.input.read_available(self.input_bytes_max).await && (is_late || self.input.bytes.is_empty())
+        !self.input.read_available(self.input_bytes_max).await && (is_late || !self.has_sent_more())
+    }
+
+    /// Whether anything was read behind the CONNECT.
+    pub fn has_sent_more(&self) -> bool {
+        !self.input.bytes.is_empty()
     }
 
     /// Whether a DISCONNECT behind the CONNECT discards the will.

@@ -352,6 +352,7 @@ async fn open_session(
         ConsumerSource::Session { is_clean, expiry_ms: terms.expiry_ms, will: will.map(|it| Box::new(it.0.clone())) };
     // An ack takes a commit to free its slot, so the window needs as many again to stay full.
     let prefetch = (2 * terms.window).max(64) as u32;
+    let mut has_waited = false;
     'attempts: loop {
         // The epoch was read before this check, so the command fails if the client gives up later and connects elsewhere first.
         if unanswered.is_abandoned(pipeline).await
@@ -374,7 +375,15 @@ async fn open_session(
                         return Ok((*session, events.collect()));
                     }
                     Reply::Rejected { error_code: ErrorCode::EpochMismatch { current }, .. } if events.len() == 0 => {
-                        Box::pin(pipeline.prepare_takeover(&terms.client)).await;
+                        // After the first mismatch, the session's connection is one that was accepted after this CONNECT. It
+                        // can be this client's previous one only if the client does not wait for CONNACKs. Waiting for any
+                        // other would give the next competitor time to change the epoch again.
+                        if has_waited && !unanswered.has_sent_more() {
+                            runtime::probe(Probe::TakeoverRetriedAtOnce);
+                        } else {
+                            Box::pin(pipeline.prepare_takeover(&terms.client)).await;
+                            has_waited = true;
+                        }
                         expected = current;
                         continue 'attempts;
                     }

@@ -299,6 +299,8 @@ probes! {
     MqttPingFoundConnectLost,
     /// A takeover stopped waiting for publishes of the old connection that a quota or a work budget holds back.
     TakeoverSkippedDeferredPublishes,
+    /// A takeover lost to a concurrent one, and tried again without waiting for that connection.
+    TakeoverRetriedAtOnce,
     /// A server received publishes that another had relayed outside the log.
     RelayReceived,
     /// Deliveries waited until a session's link had taken the earlier ones.

@@ -183,6 +183,20 @@ fn orderly_disconnect_is_applied_before_a_takeover_at_another_server() {
 }
 
 #[test]
+fn competing_connects_for_one_id_are_all_accepted() {
+    let (_cluster, address) = single();
+    let _first = Client::connect(&address, &persistent("sensor"), false);
+    let mut competitors = Vec::from_iter((0..8).map(|_| Client::open(&address)));
+    for client in &mut competitors {
+        client.send(persistent("sensor"));
+    }
+    for client in &mut competitors {
+        let Packet::Connack(connack) = client.next() else { panic!("the first packet is not a CONNACK") };
+        assert_eq!((connack.reason_code, connack.session_present), (v5::ConnectReasonCode::Success, true));
+    }
+}
+
+#[test]
 fn ack_and_disconnect_behind_throttled_publishes_precede_a_takeover() {
     let (_cluster, address) = single();
     let api = Api(address.clone());
