@@ -95,6 +95,8 @@ probes! {
     TornTailTruncated,
     /// A WAL segment was created in the file of an obsolete one.
     WalSegmentReused,
+    /// A WAL segment was made large enough for several writes that outgrow the configured size.
+    WalSegmentEnlarged,
     /// A checkpoint was written.
     CheckpointWritten,
     /// A checkpoint was triggered to shorten the next restart.

@@ -179,7 +179,7 @@ fn is_log_needed_by_follower(replica: &Replica, index: u64) -> bool {
     };
     let replication = replica.raft.metrics().borrow_watched().replication.clone();
     let mut followers = replication.into_iter().flatten().filter(|(id, _)| *id != replica.me.replica_id);
-    let bytes = replica.wal.bytes_on_disk();
+    let bytes = replica.wal.bytes_in_use();
     followers.any(|(id, matched)| matched.map_or(0, |at| at.index) < index && is_live(id) && bytes < max_bytes(id))
 }
 

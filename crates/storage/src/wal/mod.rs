@@ -43,7 +43,7 @@ use state::{Item, Shared};
 /// Configuration of a [`Wal`].
 #[derive(Debug, Clone)]
 pub struct WalSettings {
-    /// Segment size in bytes, rounded up to whole sectors.
+    /// Segment size in bytes, rounded up to whole sectors. Writes that outgrow it get larger segments.
     pub segment_bytes: u64,
     /// Bytes of recent entries to cache. Entries that are not yet durable stay in memory regardless.
     pub cache_bytes: u64,
@@ -296,15 +296,21 @@ impl Wal {
         state.segments.values().chain(&state.spare).map(|segment| segment.bytes).sum()
     }
 
+    /// Like [`Self::bytes_on_disk`], without the unwritten space by which segments exceed the configured size.
+    pub fn bytes_in_use(&self) -> u64 {
+        let shared = &self.handle.shared;
+        let state = shared.state.lock();
+        state.segments.values().chain(&state.spare).map(|segment| state.bytes_in_use(segment, &shared.settings)).sum()
+    }
+
     /// Returns whether `bytes` of entries would fit after the queued writes. On a full disk they must fit in the
     /// current or spare segment, leaving a reserve for votes and purges.
     pub fn has_space_for(&self, bytes: u64) -> bool {
         // The reserve also covers padding between batches.
         let reserved = (256 << 10).min(self.handle.shared.settings.segment_bytes / 4);
         let state = self.handle.shared.state.lock();
-        let queued: u64 = state.queue.iter().map(|item| item.bytes() as u64).sum();
         let available = state.segment_free_bytes.max(state.spare.as_ref().map_or(0, |spare| spare.bytes));
-        let layout = batch::Layout::of((bytes + queued + state.writing_bytes) as usize);
+        let layout = batch::Layout::of((bytes + state.queued_bytes() + state.writing_bytes) as usize);
         let (needed, is_full) = (layout.bytes() as u64 + reserved, state.full);
         drop(state);
         available >= needed || (!is_full && space::can_allocate(&self.handle.shared, bytes + reserved))

@@ -12,6 +12,7 @@ use super::newest::{self, NewestMarker};
 use super::segment::{self, Retired, Segment};
 use super::state::{Obsolete, Shared, is_full};
 use super::{WalSettings, writer};
+use restante_proto::limits::SEGMENT_BYTES_DEFAULT;
 use restante_runtime as runtime;
 use restante_runtime::{Disk, Probe};
 
@@ -22,6 +23,11 @@ const REUSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The checksums of this many segments are kept, which limits the files that can be reused. They take 4 bytes per
 /// sector, or 2 MiB with the default segment size.
 const REUSABLE_SEGMENTS_MAX: usize = 16;
+/// An enlarged segment holds this many batches: its first, one for each of the four syncs that create the next segment,
+/// and one as a margin.
+const BATCHES_PER_ENLARGED_SEGMENT: u64 = 6;
+/// An enlarged segment takes at most one part in this many of the free space above the reserve.
+const FREE_SPACE_PER_ENLARGED_SEGMENT: u64 = 64;
 
 /// Creates segment `marker.newest` and writes the marker. The segment number and the `reused` file are consumed even on
 /// failure.
@@ -102,8 +108,26 @@ pub fn ensure_spare(shared: &Arc<Shared>) {
     start_allocator(shared);
 }
 
+/// Returns the size of the next segment, unless a single write needs more. If consecutive writes outgrow the configured
+/// size, each would wait for a segment of its own, so the segment is enlarged, up to the default size.
+async fn preferred_bytes(shared: &Shared) -> u64 {
+    let WalSettings { segment_bytes, reserve_bytes, .. } = shared.settings;
+    let (demand, is_full) = {
+        let state = shared.state.lock();
+        (state.last_batch_bytes + state.queued_bytes(), state.full)
+    };
+    if is_full || demand <= segment_bytes || segment_bytes >= SEGMENT_BYTES_DEFAULT {
+        return segment_bytes;
+    }
+    let disk = shared.disk.clone();
+    let free = runtime::blocking(move || disk.free_bytes()).await.unwrap_or(0);
+    let limit = (free.saturating_sub(reserve_bytes) / FREE_SPACE_PER_ENLARGED_SEGMENT).min(SEGMENT_BYTES_DEFAULT);
+    segment_bytes.max(limit.min(demand * BATCHES_PER_ENLARGED_SEGMENT))
+}
+
 async fn run_allocator(shared: Arc<Shared>) {
     loop {
+        let preferred = preferred_bytes(&shared).await;
         let mut reused = None;
         let wanted = {
             let mut state = shared.state.lock();
@@ -118,7 +142,7 @@ async fn run_allocator(shared: Arc<Shared>) {
             (current_is_written && !state.has_spare()).then(|| {
                 let number = state.next_segment;
                 state.next_segment += 1;
-                let bytes = state.wanted_bytes.max(shared.settings.segment_bytes);
+                let bytes = state.wanted_bytes.max(preferred);
                 if bytes == shared.settings.segment_bytes {
                     reused = state.retired.pop();
                 }
@@ -176,6 +200,8 @@ async fn run_allocator(shared: Arc<Shared>) {
                     if state.checksums.len() + state.retired.len() > REUSABLE_SEGMENTS_MAX {
                         state.checksums.pop_first();
                     }
+                } else if preferred > shared.settings.segment_bytes {
+                    runtime::probe(Probe::WalSegmentEnlarged);
                 }
                 (state.spare, state.created_at) = (Some(segment), runtime::now());
             }

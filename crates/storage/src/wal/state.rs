@@ -120,12 +120,26 @@ pub struct State {
     pub writing: bool,
     /// The size of that batch's items, not yet subtracted from `segment_free_bytes`.
     pub writing_bytes: u64,
+    /// The size of the last durable batch.
+    pub last_batch_bytes: u64,
 }
 
 impl State {
     /// Returns whether a large enough spare segment exists.
     pub fn has_spare(&self) -> bool {
         self.spare.as_ref().is_some_and(|spare| spare.bytes >= self.wanted_bytes)
+    }
+
+    /// Returns the size of the writes that wait for a batch.
+    pub fn queued_bytes(&self) -> u64 {
+        self.queue.iter().map(|item| item.bytes() as u64).sum()
+    }
+
+    /// Returns what `segment` counts toward the limits on the log's size. An enlarged one counts only as it fills, or it
+    /// would displace entries that are still needed.
+    pub fn bytes_in_use(&self, segment: &Segment, settings: &WalSettings) -> u64 {
+        let written = self.ends.get(&segment.number).copied().unwrap_or(0);
+        written.max(segment.bytes.min(settings.segment_bytes))
     }
 
     /// Queues a segment for removal. It is forgotten first, or the scrubber would report it missing.

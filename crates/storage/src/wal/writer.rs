@@ -85,6 +85,7 @@ pub async fn open(disk: Arc<dyn Disk>, mut settings: WalSettings) -> Result<Arc<
         syncs: Histogram::new(exponential_buckets(0.000_1, 2.0, 19)),
         writing: false,
         writing_bytes: 0,
+        last_batch_bytes: 0,
         segment_free_bytes: 0,
     };
     let (state, ended) = (Mutex::new(state), RwLock::new(false));
@@ -357,6 +358,7 @@ impl Writer {
             }
             state.written += bytes;
             state.batches += 1;
+            state.last_batch_bytes = bytes;
             state.syncs.observe(runtime::now().saturating_duration_since(started).as_secs_f64());
             if let Some((segment, at)) = &self.current {
                 state.ends.insert(segment.number, *at);

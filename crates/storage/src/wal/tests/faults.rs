@@ -180,6 +180,31 @@ fn leftover_spare_segment_is_not_damage() {
 }
 
 #[test]
+fn large_entries_share_segments_unless_space_is_scarce() {
+    let entries: Vec<_> = (1..=10).map(|index| entry(index, SEGMENT as usize)).collect();
+    for (capacity, expected) in [(None, 1..=3), (Some(32 * SEGMENT), 10..=11)] {
+        TestRuntime::install(2);
+        let disk = FaultDisk::new();
+        disk.faults(|faults| faults.capacity = capacity);
+        run(async {
+            let log = open(&disk, SEGMENT).await.unwrap();
+            for entry in &entries {
+                append(&log, vec![entry.clone()]).await.unwrap();
+                // Let the allocator finish.
+                runtime::sleep(std::time::Duration::from_millis(10)).await;
+            }
+            let segments = disk.files().keys().filter(|name| name.contains(".seg")).count();
+            assert!(expected.contains(&segments), "{segments} segments with a capacity of {capacity:?}");
+            assert!(log.bytes_in_use() < 13 * SEGMENT, "unwritten space does not count");
+        });
+        run(async {
+            let log = open(&disk.crash(&mut SplitMix64(1)), SEGMENT).await.unwrap();
+            assert_eq!(all(&log).await.unwrap(), entries);
+        });
+    }
+}
+
+#[test]
 fn votes_survive_segment_removal() {
     TestRuntime::install(3);
     let disk = FaultDisk::new();
