@@ -15,10 +15,9 @@ impl Model {
         }
         self.renew_ids(id_base);
         (self.applied, self.servers) = (applied, Servers { max_voters: self.servers.max_voters, ..Servers::default() });
-        self.destinations.rewrite(|_, Destination { inbox, queue, topic, end, .. }| {
-            // The old cluster may have delivered any message since the backup. A declared queue marks only the leased ones.
-            let marked = if queue.amqp.is_some() { Offset(0) } else { *end };
-            (inbox.consumer, inbox.redelivered_up_to, inbox.possibly_seen_up_to) = (None, marked, Offset(0));
+        self.destinations.rewrite(|_, Destination { inbox, topic, end, .. }| {
+            // The old cluster may have delivered any message since the backup.
+            (inbox.consumer, inbox.redelivered_up_to, inbox.possibly_seen_up_to) = (None, *end, Offset(0));
             topic.cursors.rewrite(|_, cursor| cursor.consumer = None);
         });
         for id in self.consumers.keys_where(|consumer| !consumer.has_ended()) {

@@ -233,19 +233,19 @@ fn delay_queue_outlasts_its_dead_letters_and_outages() {
     }
 }
 
-/// Symfony Messenger 7.4.21 treats a redelivered message as a failure (read in its source). The generated
-/// histories compare restores with the state machine.
+/// The generated histories compare restores with the state machine.
 #[test]
-fn restore_marks_only_leased_messages_as_redelivered() {
-    let (mut log, connection) = start(&[], 2);
+fn restore_marks_every_message_and_counts_no_attempt() {
+    let (mut log, connection) = start(&[("x-delivery-limit", Value::Integer(5))], 2);
     get(&mut log, Some(connection)).unwrap();
     log.model.restore(IdBase(7), 100);
     log.model.apply(101, &restante_proto::batch::encode_entry(log.model.now, &[]));
     let queue = log.queue("q");
     assert_eq!(
         Vec::from_iter(queue.ready().into_iter().map(|it| queue.delivery(it).unwrap().redelivered)),
-        [true, false]
+        [true, true]
     );
+    assert!(queue.messages.values().all(|it| it.history.attempts == 0));
 }
 
 #[test]

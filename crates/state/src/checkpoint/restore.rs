@@ -44,7 +44,7 @@ pub fn decode_applied_state(value: &[u8]) -> Result<AppliedState, BadRecord> {
 /// Server, disk and batch records are dropped, consumers are detached and lose their leases, and all pending messages are marked as
 /// redelivered. Ids stay as they are until the new cluster is bootstrapped; see [`IdRenewal`].
 ///
-/// Connections end. A declared queue marks only the messages that were leased, because some AMQP clients count the mark as a failure.
+/// Connections end, and their exclusive queues are abandoned.
 ///
 /// # Errors
 /// [`BadRecord`] if the key or value cannot be decoded.
@@ -58,11 +58,11 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
         }
         Kind::Inbox => {
             let mut record = records::decode_all::<InboxRecord<'_>>(value)?;
-            match record.details.as_mut().and_then(|it| it.to_mut().queue.as_mut()?.amqp.as_mut()) {
-                Some(declared) if declared.exclusive_to.is_some() => declared.abandon(Time(0)),
-                Some(_) => {}
-                None => record.redelivered_up_to = record.log.end(),
+            let declared = record.details.as_mut().and_then(|it| it.to_mut().queue.as_mut()?.amqp.as_mut());
+            if let Some(declared) = declared.filter(|it| it.exclusive_to.is_some()) {
+                declared.abandon(Time(0));
             }
+            record.redelivered_up_to = record.log.end();
             records::encode(&InboxRecord { consumer: None, possibly_seen_up_to: 0, ..record })
         }
         Kind::Consumer => {
