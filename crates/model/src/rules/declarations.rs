@@ -31,8 +31,7 @@ impl Model {
     /// A queue that is not abandoned.
     pub(crate) fn usable_queue(&self, namespace: NamespaceId, name: &str) -> Result<&Destination, ErrorCode> {
         let found = self.queue(namespace, name)?;
-        ensure(found.queue.amqp.as_ref().is_none_or(|it| it.abandoned_at.is_none()), ErrorCode::NoSuchQueue)
-            .map(|()| found)
+        ensure(found.queue.amqp.as_ref().is_none_or(|it| !it.is_abandoned), ErrorCode::NoSuchQueue).map(|()| found)
     }
 
     /// Only its own connection may declare or consume an exclusive queue.
@@ -64,7 +63,11 @@ impl Model {
         else {
             unreachable!("the change concerns a queue")
         };
-        let found = self.usable_queue(call.namespace(), name).ok();
+        // A declaration also finds an abandoned queue that has dead letters, because a new queue would discard them.
+        let is_reused =
+            |it: &&Destination| matches!(change, DeclareQueue { .. }) && self.waiting_dead_letters(it.id) > 0;
+        let reused = self.queue(call.namespace(), name).ok().filter(is_reused);
+        let found = self.usable_queue(call.namespace(), name).ok().or(reused);
         let (messages, consumers) =
             found.map_or((0, 0), |it| (it.ready().len() as u64, self.subscribed(it.id).len() as u32));
         let found = found.map(|it| it.id);
@@ -87,7 +90,7 @@ impl Model {
             DeleteQueue { .. } if found.is_none() => {}
             DeleteQueue { if_unused, if_empty, .. } => {
                 let id = unlocked?;
-                ensure(!if_empty || messages == 0, RoutingError::NotEmpty)?;
+                ensure(!if_empty || messages + self.waiting_dead_letters(id) == 0, RoutingError::NotEmpty)?;
                 ensure(!if_unused || consumers == 0, RoutingError::InUse)?;
                 self.delete_queue(id);
             }
@@ -109,7 +112,14 @@ impl Model {
         plain.arguments.retain(|name, _| name == "x-queue-type");
         let first = self.destinations[&id].queue.amqp.clone().map_or(plain, |it| it.declaration);
         ensure(first.exclusive == new.exclusive, RoutingError::Locked { server: None })?;
+        let of = &self.destinations[&id];
+        let is_abandoned = of.queue.amqp.as_ref().is_some_and(|it| it.is_abandoned);
+        ensure(!is_abandoned || !new.exclusive || of.account == call.owner(), RoutingError::Locked { server: None })?;
         first.check_equivalent(new)?;
+        if is_abandoned {
+            let declared = self.declared_mut(id);
+            (declared.is_abandoned, declared.exclusive_to) = (false, connection.filter(|_| new.exclusive));
+        }
         if let Some(old) = self.destinations[&id].queue.amqp.clone()
             && first.arguments.contains_key(arguments::DEAD_LETTER_EXCHANGE)
         {
@@ -175,7 +185,7 @@ impl Model {
 
     /// A queue expires only while it has no subscribed consumer.
     pub(super) fn use_queue(&mut self, id: Id) {
-        if self.destinations[&id].queue.amqp.as_ref().is_some_and(|it| it.abandoned_at.is_none()) {
+        if self.destinations[&id].queue.amqp.as_ref().is_some_and(|it| !it.is_abandoned) {
             let (now, is_unused) = (self.now.elapsed, self.subscribed(id).is_empty());
             let declared = self.declared_mut(id);
             declared.check_at = declared.rules.expires_ms.filter(|_| is_unused).map(|millis| later(now, millis));
@@ -193,7 +203,7 @@ impl Model {
 
     pub(super) fn abandon(&mut self, id: Id, at: Time) {
         let declared = self.declared_mut(id);
-        (declared.exclusive_to, declared.abandoned_at, declared.check_at) = (None, Some(at), Some(at));
+        (declared.exclusive_to, declared.is_abandoned, declared.check_at) = (None, true, Some(at));
     }
 
     fn declared_mut(&mut self, id: Id) -> &mut Declared {
@@ -211,16 +221,16 @@ impl Model {
         }
     }
 
-    /// An expired queue stays until its dead letters are routed. An abandoned one waits for them only once.
+    /// An expired or abandoned queue stays until its dead letters are routed.
     pub(super) fn delete_unused_queues(&mut self) {
         let now = self.now.elapsed;
         for id in due_in_order(&self.destinations, now, |it| it.queue.check_at()) {
             if self.paused_at.is_some() || !self.reaches_deletion() {
                 return;
             }
-            let Declared { abandoned_at, rules, .. } = self.declared_mut(id).clone();
-            let for_letters = self.has_dead_letters_left(id).then(|| later(abandoned_at.unwrap_or(now), WAIT_MS));
-            let for_outage = rules.expires_ms.filter(|_| abandoned_at.is_none()).map(|it| later(self.unused_from, it));
+            let Declared { is_abandoned, rules, .. } = self.declared_mut(id).clone();
+            let for_letters = self.has_dead_letters_left(id).then(|| later(now, WAIT_MS));
+            let for_outage = rules.expires_ms.filter(|_| !is_abandoned).map(|it| later(self.unused_from, it));
             match for_letters.max(for_outage).filter(|until| *until > now) {
                 None => _ = self.delete_queue(id),
                 until => self.declared_mut(id).check_at = until,

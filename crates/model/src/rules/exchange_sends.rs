@@ -30,7 +30,7 @@ impl Model {
         if let Target::Queue(name) = to
             && self.connections.contains_key(&message.producer)
             && options.suits_exchange()
-            && let Ok(id) = self.queue(namespace, name).map(|it| it.id)
+            && let Ok(id) = self.usable_queue(namespace, name).map(|it| it.id)
         {
             ensure(self.copy_to(message, to, options, &[id].into())? == 0, SendRejection::LengthLimit)?;
             return Ok(SendOutcome::Accepted(self.destinations[&id].end));

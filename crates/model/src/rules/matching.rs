@@ -100,7 +100,7 @@ impl Model {
         keys: &[&str],
         content: &[u8],
     ) -> Option<BTreeSet<Id>> {
-        let queue = |name: &str| self.queue(namespace, name).ok().map(|it| it.id);
+        let queue = |name: &str| self.usable_queue(namespace, name).ok().map(|it| it.id);
         if exchange.is_empty() {
             return Some(keys.iter().filter_map(|key| queue(key)).collect());
         }
@@ -133,6 +133,7 @@ impl Model {
         matching
             .filter(|it| !it.is_orphan() && !self.is_binding_suspended(it))
             .map(|it| it.binding.target.clone())
+            .filter(|to| matches!(to, BindingTarget::Exchange(_)) || self.usable_queue(namespace, to.name()).is_ok())
             .collect()
     }
 
@@ -143,7 +144,7 @@ impl Model {
         let may_publish = |to: &str, key: &str| actors.iter().any(|actor| self.may_publish(actor, to, key));
         match stored.declaration.alternate.as_deref() {
             Some("") => {
-                let queues = keys.iter().filter_map(|key| self.queue(namespace, key).ok());
+                let queues = keys.iter().filter_map(|key| self.usable_queue(namespace, key).ok());
                 queues.filter(|it| may_publish("", &it.name)).map(|it| BindingTarget::Queue(it.name.clone())).collect()
             }
             Some(to) if self.exchange(namespace, to).is_some() && may_publish(to, "") => {

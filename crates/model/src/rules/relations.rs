@@ -26,7 +26,7 @@ impl Model {
         target: &JobTarget,
         options: SendOptions,
     ) -> Result<SendOutcome, SendRejection> {
-        let queue = self.queue(actor.namespace, &target.queue).or(Err(SendRejection::NoSuchQueue))?.id;
+        let queue = self.usable_queue(actor.namespace, &target.queue).or(Err(SendRejection::NoSuchQueue))?.id;
         if let Some(unique) = target.unique {
             return self.send_unique(actor, message, queue, unique, options);
         }

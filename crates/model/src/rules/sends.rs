@@ -342,7 +342,7 @@ impl Model {
             |id, full| ensure(!is_full(id), full).map(|()| Route { recipients: [id].into(), ..Route::default() });
         match &outgoing.to {
             Target::Client(name) => only(self.inbox(namespace, name).ok_or(NoSuchClient)?.id, InboxFull),
-            Target::Queue(name) => only(self.queue(namespace, name).or(Err(NoSuchQueue))?.id, QueueFull),
+            Target::Queue(name) => only(self.usable_queue(namespace, name).or(Err(NoSuchQueue))?.id, QueueFull),
             Target::Clients(names) => {
                 let (mut route, mut unreached) = (Route::default(), Unreached::default());
                 for (index, name) in names.iter().enumerate() {

@@ -20,8 +20,8 @@ pub struct Declared {
     pub declarers: Vec<restante_proto::auth::Actor>,
     /// The connection with which it ends.
     pub exclusive_to: Option<ConnectionId>,
-    /// When it lost the connection or the last consumer with which it ends.
-    pub abandoned_at: Option<Time>,
+    /// Whether it has lost the connection or the last consumer with which it ends.
+    pub is_abandoned: bool,
     /// When it is deleted, unless it is used before or must wait.
     pub check_at: Option<Time>,
 }

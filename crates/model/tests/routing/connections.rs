@@ -9,7 +9,8 @@ use restante_proto::routing::RoutingChange::{
     CancelConsumer, CloseConnection, DeclareQueue, DeleteQueue, OverrideArguments, PurgeQueue, TouchQueue,
 };
 use restante_proto::routing::{ConnectionId, QueueDeclaration, RoutingError, RoutingOutcome, Value};
-use restante_proto::{ConsumerId, Epoch, ErrorCode, IdBase, NamespaceId, Tag, Time};
+use restante_proto::sharing::{SendOptions, Target};
+use restante_proto::{ConsumerId, Epoch, ErrorCode, IdBase, NamespaceId, SendOutcome, SendRejection, Tag, Time};
 
 use crate::fixture::*;
 
@@ -303,4 +304,63 @@ fn declarations_are_strict_and_deletions_conditional() {
         log.apply(&deletion.command(log.request_id()), &[]).iter().any(|it| matches!(it, Event::Disconnected { .. }))
     );
     assert!(matches!(log.change(None, delete(true, true)), Ok(RoutingOutcome::Queue { existed: false, .. })));
+}
+
+/// Declares `q` as exclusive or else auto-delete, with a consumer, and a dead letter that waits for the queue `full`.
+fn with_waiting_letter(exclusive: bool) -> (Log, ConnectionId, QueueDeclaration) {
+    let mut log = Log::new();
+    let connection = log.connect();
+    log.declare_queue("full", &[("x-max-length", Value::Integer(0)), ("x-overflow", text("reject-publish"))]);
+    let arguments = arguments(&[("x-dead-letter-exchange", text("")), ("x-dead-letter-routing-key", text("full"))]);
+    let declaration = QueueDeclaration { exclusive, auto_delete: !exclusive, arguments, ..QueueDeclaration::default() };
+    declare(&mut log, connection, "q", &declaration).unwrap();
+    fill(&mut log, connection, 1);
+    let consumer = consume(&mut log, connection);
+    settle(&mut log, consumer, 1, Settlement::Nack(Nack::DeadLetter { reason: "rejected".into() }));
+    (log, connection, declaration)
+}
+
+#[test]
+fn abandoned_queue_takes_nothing_and_stays_until_its_dead_letters_are_routed() {
+    for exclusive in [false, true] {
+        let (mut log, old, _) = with_waiting_letter(exclusive);
+        log.bind("amq.direct", "q", "q");
+        log.change(None, CloseConnection(old)).unwrap();
+        log.wait(DAY_MS);
+        log.restart();
+        let new = log.connect();
+        for exchange in ["", "amq.direct"] {
+            assert_eq!(log.publish(new, exchange, "q", "late"), Ok(SendOutcome::Reached { inboxes: 0, full: 0 }));
+        }
+        let direct = log.send(new, Target::Queue("q"), SendOptions::default(), &[], "late");
+        assert_eq!(direct, Ok(SendOutcome::Rejected(SendRejection::NoSuchQueue)));
+        let overrides = arguments(&[("x-max-length", Value::Integer(1))]);
+        log.change(None, OverrideArguments { name: name("full"), overrides }).unwrap();
+        log.wait(1000);
+        assert_eq!(log.payloads("full"), ["m"]);
+        log.wait(1000);
+        assert!(!exists(&log));
+    }
+}
+
+#[test]
+fn declaring_an_abandoned_queue_keeps_its_dead_letters() {
+    for exclusive in [false, true] {
+        let (mut log, old, declaration) = with_waiting_letter(exclusive);
+        log.change(None, CloseConnection(old)).unwrap();
+        let new = log.connect();
+        declare(&mut log, new, "q", &QueueDeclaration::default()).unwrap_err();
+        declare(&mut log, new, "q", &declaration).unwrap();
+        log.restart();
+        consume(&mut log, new);
+        assert_eq!(get(&mut log, None).is_err(), exclusive);
+        assert_eq!(log.model.dead_letters.count(), 1);
+    }
+}
+
+#[test]
+fn queue_with_waiting_dead_letters_is_not_empty() {
+    let (mut log, ..) = with_waiting_letter(false);
+    let delete = DeleteQueue { name: name("q"), if_unused: false, if_empty: true };
+    assert_eq!(log.change(None, delete), Err(RoutingError::NotEmpty.into()));
 }

@@ -274,7 +274,7 @@ pub enum RoutingError {
     #[error("it is in use; remove its consumers or bindings first")]
     InUse,
     /// `if_empty` does not hold.
-    #[error("the queue is not empty; purge it first")]
+    #[error("the queue is not empty; purge it, and wait until its dead letters are routed")]
     NotEmpty,
     /// The connection has ended.
     #[error("the connection has ended; connect again")]

@@ -54,7 +54,9 @@ pub(super) fn change(
             logs.purge(context.namespace(), &Address::Queue(name), emit).map(|_| before)
         }
         RoutingChange::DeleteQueue { name, if_unused, if_empty } => match find(&name) {
-            Ok((_, RoutingOutcome::Queue { messages: 1.., .. })) if if_empty => {
+            Ok((key, RoutingOutcome::Queue { messages, .. }))
+                if if_empty && (messages > 0 || logs.catalog.has_waiting_letters(key)) =>
+            {
                 Err(ErrorCode::from(RoutingError::NotEmpty).into())
             }
             Ok((_, RoutingOutcome::Queue { consumers: 1.., .. })) if if_unused => {

@@ -9,7 +9,7 @@ use restante_proto::routing::{
     RoutingError, RoutingOutcome, arguments,
 };
 use restante_proto::usage::Resource;
-use restante_proto::{ErrorCode, Name, Time};
+use restante_proto::{ErrorCode, Id, Name, Time};
 
 use super::{deletion, queues};
 use crate::catalog::Catalog;
@@ -19,8 +19,7 @@ use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::index::store::inconsistent;
 use crate::logs::Logs;
 
-/// How long a queue's deletion is put off for its dead letters, in milliseconds: once if it is abandoned, and otherwise
-/// until they are routed. An abandoned queue must not stay, because its bindings would fill it.
+/// How long a queue's deletion waits for its dead letters before it is tried again, in milliseconds.
 const DEAD_LETTER_WAIT_MS: u64 = 1000;
 
 pub(super) const NO_QUEUE: RoutingOutcome = RoutingOutcome::Queue { existed: false, messages: 0, consumers: 0 };
@@ -54,6 +53,16 @@ pub(super) fn declare(
     if declaration.exclusive && connection.is_none() {
         return Err(invalid("exclusive", "only an AMQP connection can declare an exclusive queue").into());
     }
+    let exclusive_to = connection.filter(|_| declaration.exclusive).map(|id| logs.catalog.id_base.strip(id));
+    if let Some(key) = logs.catalog.destinations.queue_key(context.namespace(), &name)
+        && logs.catalog.is_abandoned(key)
+    {
+        if logs.catalog.has_waiting_letters(key) {
+            reuse(logs.catalog, context, key, &declaration, exclusive_to)?;
+        } else {
+            remove(logs, key, emit)?;
+        }
+    }
     if let Some(key) = logs.catalog.usable_queue(context.namespace(), &name) {
         logs.catalog.check_exclusive_access(key, connection)?;
         check_repeated(logs.catalog.destinations.get(key).declared(), &declaration)?;
@@ -63,22 +72,16 @@ pub(super) fn declare(
         logs.catalog.mark_used(key);
         return Ok(counts(logs.catalog, key));
     }
-    if let Some(abandoned) = logs.catalog.destinations.queue_key(context.namespace(), &name) {
-        remove(logs, abandoned, emit)?;
-    }
     let declared = Declared {
         owner: context.principal(),
-        exclusive_to: connection.filter(|_| declaration.exclusive).map(|id| logs.catalog.id_base.strip(id)),
+        exclusive_to,
         argument_bytes: arguments::bytes(&declaration.arguments) as u64,
         declaration,
         rules,
         ..Declared::default()
     };
     check_name(&name, &declared.declaration)?;
-    if declared.exclusive_to.is_some_and(|id| logs.catalog.lifetimes.exclusive_to(id).len() >= EXCLUSIVE_QUEUES_MAX) {
-        let (objects, limit) = ("exclusive queues of one connection".to_owned(), EXCLUSIVE_QUEUES_MAX as u64);
-        return Err(ErrorCode::from(RoutingError::TooMany { objects, limit }).into());
-    }
+    check_exclusive_count(logs.catalog, exclusive_to)?;
     logs.catalog.check_new(context.acting, Resource::Queues, DESTINATION_COST_BYTES + declared.argument_bytes)?;
     let retry = RetryPolicy { backoff_ms: 0, ..RetryPolicy::UNLIMITED };
     let mut settings = QueueSettings { retry, ..logs.catalog.initial_settings() };
@@ -90,6 +93,33 @@ pub(super) fn declare(
     logs.catalog.queue_mut(key)?.amqp = Some(Box::new(declared));
     logs.catalog.mark_used(key);
     Ok(NO_QUEUE)
+}
+
+/// Puts an abandoned queue back into use, because replacing it would discard its dead letters. Only its creator may have the
+/// messages and bindings of an exclusive one.
+fn reuse(
+    catalog: &mut Catalog,
+    context: CommandContext<'_>,
+    key: u32,
+    declaration: &QueueDeclaration,
+    exclusive_to: Option<Id>,
+) -> Result<(), ErrorCode> {
+    let queue = catalog.destinations.get(key);
+    if declaration.exclusive && queue.account != context.principal() {
+        return Err(RoutingError::Locked { server: None }.into());
+    }
+    check_repeated(queue.declared(), declaration)?;
+    check_exclusive_count(catalog, exclusive_to)?;
+    catalog.change_declared(key, |it| (it.is_abandoned, it.exclusive_to) = (false, exclusive_to));
+    Ok(())
+}
+
+fn check_exclusive_count(catalog: &Catalog, connection: Option<Id>) -> Result<(), ErrorCode> {
+    if connection.is_some_and(|id| catalog.lifetimes.exclusive_to(id).len() >= EXCLUSIVE_QUEUES_MAX) {
+        let (objects, limit) = ("exclusive queues of one connection".to_owned(), EXCLUSIVE_QUEUES_MAX as u64);
+        return Err(RoutingError::TooMany { objects, limit }.into());
+    }
+    Ok(())
 }
 
 fn check_name(name: &str, declaration: &QueueDeclaration) -> Result<(), ErrorCode> {
@@ -195,9 +225,7 @@ fn kept_until(logs: &mut Logs<'_>, key: u32) -> io::Result<Option<Time>> {
     let after = |time: Time, millis: u64| Time(time.0.saturating_add(millis));
     let waits = logs.has_dead_letters_left(key)?;
     let Some(declared) = logs.catalog.destinations.get(key).declared() else { return Ok(None) };
-    if let Some(since) = declared.abandoned_at {
-        return Ok(waits.then(|| after(since, DEAD_LETTER_WAIT_MS)));
-    }
-    let restarted = declared.rules.expires_ms.map(|millis| after(logs.catalog.lifetimes.unused_from, millis));
+    let expires_ms = declared.rules.expires_ms.filter(|_| !declared.is_abandoned);
+    let restarted = expires_ms.map(|millis| after(logs.catalog.lifetimes.unused_from, millis));
     Ok(restarted.max(waits.then(|| after(logs.catalog.time, DEAD_LETTER_WAIT_MS))))
 }

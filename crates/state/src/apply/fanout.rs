@@ -103,11 +103,9 @@ pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, claims: &Claims) -
             SendRejection::NoSuchClient,
             SendRejection::InboxFull,
         )?,
-        Target::Queue(name) => one(
-            logs.catalog.destinations.queue_key(namespace, name),
-            SendRejection::NoSuchQueue,
-            SendRejection::QueueFull,
-        )?,
+        Target::Queue(name) => {
+            one(logs.catalog.usable_queue(namespace, name), SendRejection::NoSuchQueue, SendRejection::QueueFull)?
+        }
         Target::Clients(names) => {
             let (mut route, mut unreached) = (Route::default(), Unreached::default());
             logs.work.sending += names.len() as u64;

@@ -37,11 +37,7 @@ pub(super) fn send_job(
     emit: EffectSink<'_>,
 ) -> Result<SendOutcome, NotSent> {
     let send = &Outgoing { to: Target::Queue(&target.queue), ..*send };
-    let key = logs
-        .catalog
-        .destinations
-        .queue_key(send.context.namespace(), &target.queue)
-        .ok_or(SendRejection::NoSuchQueue)?;
+    let key = logs.catalog.usable_queue(send.context.namespace(), &target.queue).ok_or(SendRejection::NoSuchQueue)?;
     if let Some(unique) = target.unique {
         return send_unique(logs, send.clone(), key, unique, emit);
     }

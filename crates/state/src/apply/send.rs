@@ -275,7 +275,7 @@ impl<'a> Sending<'a> {
     fn recipient(&self, logs: &Logs<'_>, to: &Target<'_>) -> Result<u32, SendRejection> {
         let (destinations, namespace) = (&logs.catalog.destinations, self.context.namespace());
         match to {
-            Target::Queue(name) => destinations.queue_key(namespace, name).ok_or(SendRejection::NoSuchQueue),
+            Target::Queue(name) => logs.catalog.usable_queue(namespace, name).ok_or(SendRejection::NoSuchQueue),
             Target::Client(name) => destinations.key_of(namespace, name).ok_or(SendRejection::NoSuchClient),
             _ => Err(SendRejection::NoSuchClient),
         }
@@ -494,7 +494,7 @@ impl<'a> Sending<'a> {
         if !logs.catalog.is_connection_producer(self.producer_key) || !send.options.suits_exchange() {
             return None;
         }
-        let key = logs.catalog.destinations.queue_key(self.context.namespace(), name)?;
+        let key = logs.catalog.usable_queue(self.context.namespace(), name)?;
         logs.catalog.refuses_by_length(key, (1, send.bytes())).then_some(key)
     }
 

@@ -24,8 +24,8 @@ pub(crate) struct Declared {
     pub exclusive_to: Option<Id>,
     /// When it is deleted, unless it is used before or must wait. Change it through `Catalog::change_declared`.
     pub check_at: Option<Time>,
-    /// When it lost the connection or the last consumer with which it ends. Clients no longer find it.
-    pub abandoned_at: Option<Time>,
+    /// Whether it has lost the connection or the last consumer with which it ends. Clients and sends no longer find it.
+    pub is_abandoned: bool,
     /// What its arguments and overrides count against storage quotas.
     pub argument_bytes: u64,
     /// Number of its dead letters that are yet to be routed.
@@ -53,6 +53,6 @@ impl Declared {
 
 impl Declared {
     pub fn abandon(&mut self, now: Time) {
-        (self.exclusive_to, self.abandoned_at, self.check_at) = (None, Some(now), Some(now));
+        (self.exclusive_to, self.is_abandoned, self.check_at) = (None, true, Some(now));
     }
 }

@@ -113,7 +113,7 @@ impl<'a> Search<'a> {
     fn visit_default(&mut self, sender: Option<&Grants>) {
         for key in self.keys {
             self.work.spend(1 + key.len() as u64 / 64 + sender.map_or(0, |it| it.check_units(key) / 16));
-            if let Some(queue) = self.catalog.destinations.queue_key(self.namespace, key)
+            if let Some(queue) = self.catalog.usable_queue(self.namespace, key)
                 && !self.work.is_spent()
                 && sender.is_none_or(|it| it.may_publish("", key))
             {
@@ -140,7 +140,10 @@ impl<'a> Search<'a> {
                 continue;
             }
             match &binding.target {
-                BindingTarget::Queue(_) => self.queues.extend(catalog.owner_of(LogId(stored.target.0))),
+                BindingTarget::Queue(_) => {
+                    self.queues
+                        .extend(catalog.owner_of(LogId(stored.target.0)).filter(|key| !catalog.is_abandoned(*key)));
+                }
                 BindingTarget::Exchange(name) => self.pending.extend(catalog.exchanges.find(self.namespace, name)),
             }
         }

@@ -35,10 +35,19 @@ impl Catalog {
         if connection.is_none_or(is_open) { Ok(()) } else { Err(RoutingError::ConnectionEnded.into()) }
     }
 
-    /// Looks up a queue, unless it is [abandoned](Declared::abandoned_at).
+    /// Whether the queue at `key` is [abandoned](Declared::is_abandoned).
+    pub(crate) fn is_abandoned(&self, key: u32) -> bool {
+        self.destinations.get(key).declared().is_some_and(|it| it.is_abandoned)
+    }
+
+    /// Looks up a queue, unless it is abandoned.
     pub(crate) fn usable_queue(&self, namespace: NamespaceId, name: &str) -> Option<u32> {
-        let is_usable = |key: &u32| self.destinations.get(*key).declared().is_none_or(|it| it.abandoned_at.is_none());
-        self.destinations.queue_key(namespace, name).filter(is_usable)
+        self.destinations.queue_key(namespace, name).filter(|key| !self.is_abandoned(*key))
+    }
+
+    /// Whether the queue at `key` has dead letters that are yet to be routed.
+    pub(crate) fn has_waiting_letters(&self, key: u32) -> bool {
+        self.destinations.get(key).declared().is_some_and(|it| it.waiting_dead_letters > 0)
     }
 
     /// The connection to which the queue at `key` is exclusive, and its server.
@@ -122,7 +131,7 @@ impl Catalog {
 
     /// Restarts the time after which the queue at `key` expires. It does not run while the queue has a consumer.
     pub(crate) fn mark_used(&mut self, key: u32) {
-        let Some(declared) = self.destinations.get(key).declared().filter(|it| it.abandoned_at.is_none()) else {
+        let Some(declared) = self.destinations.get(key).declared().filter(|it| !it.is_abandoned) else {
             return;
         };
         let expires_ms = declared.rules.expires_ms.filter(|_| self.subscribed_to(key).next().is_none());
