@@ -622,6 +622,9 @@ pub enum SendRejection {
     /// The queue has reached its declared length limit, and rejects publishes. Only the producer of a connection gets this.
     #[error("the queue has reached its x-max-length or x-max-length-bytes; consume its messages")]
     LengthLimit,
+    /// The message would not fit a queue even if that were empty. Only the producer of a connection gets this.
+    #[error("the message is larger than a queue's byte limit; send less, or raise the limit with `restante queue set`")]
+    LargerThanQueue,
 }
 
 /// A payload that exceeds a server's limit.

@@ -84,7 +84,7 @@ impl Counters {
                     SendRejection::Recipients(unreached) if unreached.full > 0 => metrics.hit(Limit::Inbox),
                     SendRejection::TooManyScheduled { .. } => metrics.hit(Limit::Delayed),
                     SendRejection::TooManyInboxes { .. } => metrics.hit(Limit::Fanout),
-                    SendRejection::QueueFull => metrics.hit(Limit::Queue),
+                    SendRejection::QueueFull | SendRejection::LargerThanQueue => metrics.hit(Limit::Queue),
                     SendRejection::SubscriberFull => metrics.hit(Limit::Subscriber),
                     SendRejection::TooManyKeys { .. } => metrics.hit(Limit::Keys),
                     SendRejection::TooManyLastValues { .. } => metrics.hit(Limit::Topics),

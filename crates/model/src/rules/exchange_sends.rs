@@ -50,7 +50,10 @@ impl Model {
             [Admission::Full, Admission::Accept, Admission::DeadLetter].map(|answer| {
                 BTreeSet::from_iter(queues.iter().copied().filter(|id| self.admission(*id, &message) == answer))
             });
-        ensure(full.is_empty(), SendRejection::QueueFull)?;
+        // A connection waits for a full queue, which cannot help a message that exceeds the whole quota.
+        let is_final = self.connections.contains_key(&message.producer)
+            && queues.iter().any(|id| message.cost() > self.limit(*id).bytes);
+        ensure(full.is_empty(), if is_final { SendRejection::LargerThanQueue } else { SendRejection::QueueFull })?;
         let (caller, sender) = self.sender_of(message.producer);
         let route = Route { recipients: &accepting | &dead_lettering, ..Route::default() };
         let mut routed = [(self.address((caller.clone(), sender), message, to.clone(), options), route)];

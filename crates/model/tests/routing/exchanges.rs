@@ -296,3 +296,17 @@ fn length_limit_refuses_only_the_copy_of_its_queue() {
     let refused = log.send(connection, Target::Queue("short"), SendOptions::default(), &[], "");
     assert_eq!(refused, Ok(SendOutcome::Rejected(SendRejection::LengthLimit)));
 }
+
+#[test]
+fn message_larger_than_a_quota_is_rejected_and_blocks_nothing() {
+    let (mut log, connection) = with_queues(Log::new());
+    log.operate(Operation::UpdateQueue { queue: name("b"), settings: vec![QueueSetting::MaxBytes(Some(4096))] })
+        .unwrap();
+    log.bind("amq.direct", "a", "");
+    log.bind("amq.direct", "b", "");
+    let (large, rejected) = ("x".repeat(4096), Ok(SendOutcome::Rejected(SendRejection::LargerThanQueue)));
+    assert_eq!(log.publish(connection, "amq.direct", "", &large), rejected);
+    assert_eq!(log.send(connection, Target::Queue("b"), SendOptions::default(), &[], &large), rejected);
+    assert_eq!(log.publish(connection, "amq.direct", "", "small"), reached(2));
+    assert_eq!(log.payloads("a"), ["small"]);
+}

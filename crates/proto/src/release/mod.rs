@@ -58,7 +58,7 @@ impl Release {
             ("AccessChange", "ImportUser" | "ImportPassword") | ("AccessQuery", "HasPasswordHash") => Self::V0_3,
             ("Operation" | "Outcome" | "Query" | "Answer" | "ErrorCode", "Routing") => Self::V0_3,
             ("Target", "Exchange") | ("ConsumerSource", "Bound") | ("SendFailure", "Blocked") => Self::V0_3,
-            ("SendRejection", "NoSuchExchange" | "InternalExchange" | "LengthLimit") => Self::V0_3,
+            ("SendRejection", "NoSuchExchange" | "InternalExchange" | "LengthLimit" | "LargerThanQueue") => Self::V0_3,
             _ => Self::V0_2,
         }
     }

@@ -545,7 +545,7 @@ mod outcomes {
         variants!(SendRejection: NoSuchClient, InboxFull, Recipients, NoSubscribers, TooManyInboxes, NoCapacityForReceipt,
             TooManyScheduled, NoSuchQueue, QueueFull, SubscriberFull, KeyReused, TooManyKeys, DeliveryEnded,
             PermissionDenied, StorageQuota, TooManyLastValues, ShareExceeded, PayloadTooLarge, Relation,
-            NoSuchExchange, InternalExchange, LengthLimit);
+            NoSuchExchange, InternalExchange, LengthLimit, LargerThanQueue);
         pub const ALL: &[&str] = VARIANTS;
         pub fn name(value: SendRejection) -> &'static str {
             variant(&value)
@@ -590,6 +590,7 @@ mod outcomes {
             SendRejection::NoSuchExchange,
             SendRejection::InternalExchange,
             SendRejection::LengthLimit,
+            SendRejection::LargerThanQueue,
         ] {
             all.push(rejections::name(error_code));
             let value = SendOutcome::Rejected(error_code);

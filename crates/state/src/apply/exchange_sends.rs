@@ -47,7 +47,7 @@ pub(super) fn copy_to(
     let (mut route, mut dead_lettering) = (Route::default(), Vec::new());
     for &key in queues {
         match logs.catalog.admission(key, first_content(send)) {
-            Admission::Full => return Err(SendRejection::QueueFull.into()),
+            Admission::Full => return Err(quota_rejection(logs, send, queues).into()),
             Admission::Refuse => continue,
             Admission::DeadLetter => dead_lettering.push(key),
             Admission::Accept => {}
@@ -60,6 +60,13 @@ pub(super) fn copy_to(
     fanout::store(logs, send, &routed[0].1, emit)?;
     dead_lettering.into_iter().try_for_each(|key| logs.refuse_last(key))?;
     Ok(refused as u32)
+}
+
+/// The rejection if one of `queues` is at its quota. A connection waits after `QueueFull`, so it gets that only if waiting can help.
+fn quota_rejection(logs: &Logs<'_>, send: &Outgoing<'_>, queues: &[u32]) -> SendRejection {
+    let is_final = logs.catalog.connection(send.producer).is_some()
+        && queues.iter().any(|key| logs.catalog.is_too_small(*key, first_content(send).len() as u64));
+    if is_final { SendRejection::LargerThanQueue } else { SendRejection::QueueFull }
 }
 
 /// How many of the first messages of `run` can be stored together: they have one route, and are far from every limit.

@@ -488,14 +488,15 @@ impl<'a> Sending<'a> {
         Ok(())
     }
 
-    /// The queue of a connection's direct message, if its length limit may refuse that.
+    /// The queue of a connection's direct message, if it may refuse that by its length limit or as too large.
     fn refusing_queue(&self, logs: &Logs<'_>, send: &Outgoing<'_>) -> Option<u32> {
         let Target::Queue(name) = send.to else { return None };
         if !logs.catalog.is_connection_producer(self.producer_key) || !send.options.suits_exchange() {
             return None;
         }
         let key = logs.catalog.usable_queue(self.context.namespace(), name)?;
-        logs.catalog.refuses_by_length(key, (1, send.bytes())).then_some(key)
+        (logs.catalog.refuses_by_length(key, (1, send.bytes())) || logs.catalog.is_too_small(key, send.bytes()))
+            .then_some(key)
     }
 
     /// Admits one direct message that is near a limit, and drops older ones for it if that is the recipient's policy.

@@ -125,6 +125,11 @@ impl Catalog {
         self.is_at_quota(key, bytes, extra_slots) || self.refuses_by_length(key, (1 + extra_slots, bytes))
     }
 
+    /// Whether a message of `bytes` bytes alone exceeds a log's byte limit.
+    pub(crate) fn is_too_small(&self, key: u32, bytes: u64) -> bool {
+        counted_bytes(1, bytes) > self.limits(key).max_bytes
+    }
+
     /// What the queue at `key` does with a message from an exchange or an AMQP connection.
     pub(crate) fn admission(&self, key: u32, content: &[u8]) -> Admission {
         let is_measured = self.destinations.get(key).declared().is_some_and(|it| it.rules.max_length_bytes.is_some());
