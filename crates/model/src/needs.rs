@@ -17,7 +17,7 @@ use restante_proto::permission::Kind::{Client, Exchange, Queue, Topic};
 use restante_proto::permission::{Action, Kind};
 use restante_proto::query::Query;
 use restante_proto::queue::{QueueSetting, RetrySetting};
-use restante_proto::routing::headers::Envelope;
+use restante_proto::routing::headers::{BASE64, COPY_KEY, EXCHANGE, Envelope, ROUTING_KEY, USER_ID};
 use restante_proto::routing::{
     Arguments, BindingTarget, ConnectionId, RoutingChange, RoutingQuery, Value, is_reply_queue,
 };
@@ -38,10 +38,12 @@ pub enum Need {
     Jobs(Name),
     /// Any permission on a queue or an exchange.
     Any(Kind, Name),
-    /// A permission on all clients or all queues.
+    /// A permission on all clients, all queues or all exchanges.
     OnAll(Action, Kind),
     /// The right to send under this name.
     Sender(String),
+    /// To have this user name, with or without its namespace, or `admin`.
+    UserId(String),
     /// The right to ask for replies to this name.
     ReplyTo(String),
     /// The right to ask for replies on this topic: `publish`, `subscribe` or `silence denials`.
@@ -147,8 +149,24 @@ pub fn message(to: &Target<'_>, content: &Bytes) -> Vec<Need> {
         Target::AckAndSend(request) => return ack_and_send(request, content.clone()),
     };
     let (headers, _) = decode_content(content).unwrap_or_default();
-    needs.extend(headers.into_iter().filter_map(|(name, value)| reply_address(&name, value)));
+    let exchange = if let Target::Exchange(name) = to { Some(*name) } else { None };
+    needs.extend(headers.into_iter().flat_map(|(name, value)| for_header(exchange, &name, value)));
     needs
+}
+
+/// What a header needs, in a message to `exchange` or to another kind of destination.
+fn for_header(exchange: Option<&str>, name: &str, value: String) -> Vec<Need> {
+    let is_other_route = match name {
+        EXCHANGE => exchange != Some(value.as_str()),
+        ROUTING_KEY | COPY_KEY => exchange.is_none(),
+        _ => false,
+    };
+    match name {
+        _ if is_other_route => vec![Need::OnAll(Publish, Exchange), Need::OnAll(Send, Queue)],
+        USER_ID => vec![Need::UserId(value)],
+        _ if name.strip_prefix(BASE64) == Some(USER_ID) => vec![Need::Admin],
+        _ => Vec::from_iter(reply_address(name, value)),
+    }
 }
 
 /// What a header needs, if it tells a responder where to send.
@@ -263,8 +281,8 @@ pub fn operation(operation: &Operation) -> Vec<Need> {
         Operation::ChangeJobs(change) => vec![on(Manage, Queue, &change.queue)],
         Operation::PauseQueue { queue, .. } => vec![on(Consume, Queue, queue)],
         Operation::PutSchedule { schedule, .. } => {
-            let replies = schedule.headers.iter().filter_map(|(name, value)| reply_address(name, value.clone()));
-            std::iter::once(to_send(&schedule.to)).chain(replies).collect()
+            let headers = schedule.headers.iter().flat_map(|(name, value)| for_header(None, name, value.clone()));
+            std::iter::once(to_send(&schedule.to)).chain(headers).collect()
         }
         Operation::AnnounceRelease(announcement) => {
             Vec::from_iter(announcement.queues.first().cloned().map(Need::Jobs))

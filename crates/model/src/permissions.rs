@@ -403,6 +403,10 @@ impl Model {
                     || (permits(Action::Subscribe) && cursor.is_none_or(|it| owner.may_use(&it.owner)))
             }
             Need::User(name) => is_user(name),
+            Need::UserId(id) => actor.subject.iter().any(|user| {
+                let home = self.namespaces.get(&user.namespace);
+                id == user.name.as_str() || home.is_some_and(|it| *id == format!("{}/{}", it.name, user.name))
+            }),
             Need::Token(id) => {
                 self.tokens.get(id).is_none_or(|it| it.subject.namespace != namespace || is_user(&it.subject.name))
             }

@@ -3,10 +3,10 @@
 use std::fmt::{Display, Write as _};
 
 use bytes::{BufMut as _, BytesMut};
-use restante_proto::routing::headers::{COPY_KEY, EXCHANGE, ROUTING_KEY, TYPES, header_name};
+use restante_proto::routing::headers::{BASE64, COPY_KEY, EXCHANGE, ROUTING_KEY, TYPES, header_name};
 use restante_proto::{Name, frame, limits};
 
-use super::layout::{BASE64, BCC, CC, EXPIRATION, PROPERTIES, REPLY_TO, SHORT, USER_ID, flag};
+use super::layout::{BCC, CC, EXPIRATION, PROPERTIES, REPLY_TO, SHORT, USER_ID, flag};
 use crate::codec::{PUBLISH, malformed};
 use crate::failure::{Code, Failure};
 use crate::field::{Field, Reader};

@@ -1,7 +1,7 @@
 //! The properties of the class `basic`, and the header that holds each.
 
 use restante_proto::command::CORRELATION_ID;
-use restante_proto::routing::headers::{CONTENT_TYPE, PRIORITY, TYPES};
+use restante_proto::routing::headers::{self, CONTENT_TYPE, PRIORITY, TYPES};
 
 /// Stands for a short string among the type letters of [`PROPERTIES`].
 pub(super) const SHORT: u8 = 0;
@@ -19,7 +19,7 @@ pub(super) const PROPERTIES: [(&str, u8); 14] = [
     ("amqp-message-id", SHORT),
     ("amqp-timestamp", b'T'),
     ("amqp-type", SHORT),
-    ("amqp-user-id", SHORT),
+    (headers::USER_ID, SHORT),
     ("amqp-app-id", SHORT),
     ("amqp-cluster-id", SHORT),
 ];
@@ -30,8 +30,6 @@ pub(super) const REPLY_TO: usize = 6;
 pub(super) const EXPIRATION: usize = 7;
 pub(super) const USER_ID: usize = 11;
 
-/// Precedes the header of a short string that is not UTF-8, such as a binary correlation id.
-pub(super) const BASE64: &str = "amqp-base64-";
 /// The table entries with further routing keys. Consumers see only the first.
 pub(super) const CC: &str = "CC";
 pub(super) const BCC: &str = "BCC";

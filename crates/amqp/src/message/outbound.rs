@@ -4,10 +4,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut as _, BytesMut};
 use restante_proto::queue::History;
-use restante_proto::routing::headers::{self, EXCHANGE, ROUTING_KEY, entry_name};
+use restante_proto::routing::headers::{self, BASE64, EXCHANGE, ROUTING_KEY, entry_name};
 use restante_proto::routing::{Death, Rerouted};
 
-use super::layout::{BASE64, CC, EXPIRATION, PROPERTIES, SHORT, TABLE, flag};
+use super::layout::{CC, EXPIRATION, PROPERTIES, SHORT, TABLE, flag};
 use crate::codec::Encoder;
 use crate::failure::Code;
 use crate::field::{Field, put_short, put_short_bytes, put_sized, put_text};

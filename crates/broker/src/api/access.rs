@@ -100,12 +100,12 @@ fn check_command(checker: &mut Checker<'_>, command: &Command<'_>, content: &[u8
         Command::SendBatch { producer, groups, sizes, .. } => {
             checker.require(Need::Producer(*producer))?;
             groups.iter().try_for_each(|group| check_send(checker, &group.to, &[]))?;
-            if groups.iter().any(|group| group.to == Target::Exchange("")) {
-                // The routing keys of each message name its queues.
+            if !checker.grants().is_admin() && groups.iter().any(|group| matches!(group.to, Target::Exchange(_))) {
+                // What the route in the headers of a message needs depends on its destination.
                 let sends = command.single_sends(content);
                 return sends.iter().try_for_each(|send| check_send(checker, &send.to, send.content));
             }
-            checker.check_reply_addresses(sizes.iter().copied(), content)
+            checker.check_headers(None, sizes.iter().copied(), content)
         }
         Command::Receive { queue, .. } => checker.require(Need::On(Action::Consume, Kind::Queue, queue)),
         Command::Settle { consumer, .. } => checker.require(Need::Consumer(*consumer)),
@@ -116,7 +116,7 @@ fn check_command(checker: &mut Checker<'_>, command: &Command<'_>, content: &[u8
         Command::Confirm { .. } | Command::CollectReceipts { .. } | Command::Detach { .. } => Ok(()),
         Command::Operate { operation, .. } if let Some(schedule) = operation.schedule() => {
             operation.authorize(checker)?;
-            schedule.headers.iter().try_for_each(|(name, value)| checker.check_header(name, value))
+            schedule.headers.iter().try_for_each(|(name, value)| checker.check_header(None, name, value))
         }
         Command::Operate { operation, .. } => operation.authorize(checker),
         Command::UpdateSession { change, .. } => check_session_change(checker, change),
@@ -157,7 +157,7 @@ fn check_attach(checker: &mut Checker<'_>, attach: &Attach<'_>, content: &[u8]) 
             }
             will.iter().try_for_each(|will| match checker.grants().silences_denials() {
                 // The state machine discards a forbidden will when it is due.
-                true => checker.check_reply_addresses([content.len() as u32].into_iter(), content),
+                true => checker.check_headers(None, [content.len() as u32].into_iter(), content),
                 false => check_send(checker, &Target::Topic(&will.topic), content),
             })
         }
@@ -192,7 +192,7 @@ fn check_session_change(checker: &mut Checker<'_>, change: &SessionChange) -> Re
     }
 }
 
-/// Checks the destinations and the reply addresses of one send.
+/// Checks the destinations and the headers of one send.
 fn check_send(checker: &mut Checker<'_>, to: &Target<'_>, content: &[u8]) -> Result<(), ErrorCode> {
     match to {
         Target::Client(name) => checker.require(Need::On(Action::Send, Kind::Client, name))?,
@@ -218,11 +218,15 @@ fn check_send(checker: &mut Checker<'_>, to: &Target<'_>, content: &[u8]) -> Res
                 Delivered::Inbox { client, .. } => Need::On(Action::Consume, Kind::Client, client),
                 Delivered::Cursor { cursor, .. } => Need::On(Action::Subscribe, Kind::Topic, &cursor.topic),
             })?;
-            operation.results.iter().try_for_each(|result| check_send(checker, &result.to.target(), &[]))?;
-            return checker.check_reply_addresses(operation.results.iter().map(|result| result.content_bytes), content);
+            let mut rest = content;
+            return operation.results.iter().try_for_each(|result| {
+                let content = rest.split_off(..result.content_bytes as usize).unwrap_or_default();
+                check_send(checker, &result.to.target(), content)
+            });
         }
     }
-    checker.check_reply_addresses([content.len() as u32].into_iter(), content)
+    let exchange = if let Target::Exchange(name) = to { Some(*name) } else { None };
+    checker.check_headers(exchange, [content.len() as u32].into_iter(), content)
 }
 
 fn check_query(checker: &mut Checker<'_>, query: &Query) -> Result<(), ErrorCode> {

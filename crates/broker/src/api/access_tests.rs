@@ -25,7 +25,7 @@ use restante_runtime as runtime;
 use restante_state::TokenUse;
 use restante_storage::testing::TestRuntime;
 
-use super::tests::{LONG, Server, jobs, message, name};
+use super::tests::{LONG, Server, jobs, message, name, until};
 use crate::metrics::limits::Limit;
 use crate::metrics::sampler::SampleReader;
 use crate::random::new_request_id;
@@ -201,6 +201,38 @@ async fn not_even_an_administrator_can_submit_the_commands_of_servers() {
     let pipeline = server.caller.open_pipeline(None).unwrap();
     for command in commands {
         assert_eq!(pipeline.submit(&[encode(&command, &[])]).await, Err(SubmitError::Rejected(not_for_clients())));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn amqp_user_and_route_cannot_be_forged() {
+    let server = start().await;
+    until(async || server.session().state().feature_level() >= FeatureLevel::V0_3).await;
+    let alice = user(&server.caller, "alice", &["send queue:jobs", "publish exchange:amq.topic"]).await;
+    let relay = user(&server.caller, "relay", &["send queue:*", "publish exchange:*"]).await;
+    let (queue, exchange) = (|| Target::Queue("jobs"), || Target::Exchange("amq.topic"));
+    for (caller, to, header, value, lacks) in [
+        (&alice, queue(), "amqp-user-id", "alice", ""),
+        (&alice, queue(), "amqp-user-id", "default/alice", ""),
+        (&alice, queue(), "amqp-user-id", "shop/alice", "admin"),
+        (&alice, queue(), "amqp-base64-amqp-user-id", "Ym9i", "admin"),
+        (&relay, exchange(), "amqp-user-id", "bob", "admin"),
+        (&server.caller, queue(), "amqp-user-id", "bob", ""),
+        (&alice, queue(), "amqp-routing-key", "pay", "publish exchange:*"),
+        (&alice, queue(), "amqp-copy-key", "pay", "publish exchange:*"),
+        (&alice, exchange(), "amqp-exchange", "amq.direct", "publish exchange:*"),
+        (&alice, exchange(), "amqp-exchange", "amq.topic", ""),
+        (&alice, exchange(), "amqp-routing-key", "pay", ""),
+        (&relay, queue(), "amqp-routing-key", "pay", ""),
+    ] {
+        let mut connection = Connection::open(caller);
+        let opened = connection.ask(samples::open_producer(new_request_id(), &anonymous())).await;
+        let Reply::Operated { outcome: Outcome::ProducerOpened { producer, .. }, .. } = opened else {
+            panic!("{opened:?}")
+        };
+        let content = encode_content(&vec![(header.to_owned(), value.to_owned())], b"");
+        connection.pipeline.submit(&[run_to(to, producer, 1, &[&content[..]])]).await.unwrap();
+        assert_eq!(connection.outcomes(1).await.1.concat(), lacks, "{header}: {value}");
     }
 }
 

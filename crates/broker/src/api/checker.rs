@@ -64,8 +64,7 @@ impl Authorizer for Checker<'_> {
             Need::SubscribeWithin(filter) => grants.require(Action::Subscribe, Kind::Topic, filter),
             Need::OnAllClients(action) | Need::OnAllQueues(action) => {
                 let kind = if need == Need::OnAllClients(action) { Kind::Client } else { Kind::Queue };
-                let permission = Permission::on_all(action, kind);
-                if grants.includes(&permission) { Ok(()) } else { Err(grants.denial(&permission)) }
+                self.require_on_all(action, kind)
             }
             Need::Sender(name) => self.require_sender(name),
             Need::Producer(id) if self.last_producer == Some(id) => Ok(()),
@@ -142,10 +141,15 @@ impl<'a> Checker<'a> {
         checked
     }
 
-    /// Checks the reply addresses of the messages in `contents`, which have these `sizes` and are well formed. A responder
-    /// sends to whatever a request names, so the sender needs a permission on that destination.
+    /// Checks the headers of the messages in `contents`, which have these `sizes` and are well formed. `exchange` is their
+    /// destination, if that is an exchange.
     #[inline]
-    pub fn check_reply_addresses(&self, sizes: impl Iterator<Item = u32>, contents: &[u8]) -> Result<(), ErrorCode> {
+    pub fn check_headers(
+        &self,
+        exchange: Option<&str>,
+        sizes: impl Iterator<Item = u32>,
+        contents: &[u8],
+    ) -> Result<(), ErrorCode> {
         if self.grants.is_admin() {
             return Ok(());
         }
@@ -153,7 +157,8 @@ impl<'a> Checker<'a> {
         for size in sizes {
             // Most messages have no headers, which is encoded as one zero byte.
             if contents.get(start).is_some_and(|count| *count != 0) {
-                headers::pairs(&contents[start..]).try_for_each(|(name, value)| self.check_header(name, value))?;
+                headers::pairs(&contents[start..])
+                    .try_for_each(|(name, value)| self.check_header(exchange, name, value))?;
             }
             start += size as usize;
         }
@@ -169,8 +174,43 @@ impl<'a> Checker<'a> {
         self.subject().is_some_and(|user| is_private_to(name, user))
     }
 
-    /// Checks one header that may be a reply address. The case of `name` is ignored, as an HTTP library would.
-    pub fn check_header(&self, name: &str, value: &str) -> Result<(), ErrorCode> {
+    /// Checks a header on which receivers rely. `exchange` is as for [`Self::check_headers`].
+    pub fn check_header(&self, exchange: Option<&str>, name: &str, value: &str) -> Result<(), ErrorCode> {
+        match name {
+            headers::EXCHANGE if exchange == Some(value) => Ok(()),
+            headers::ROUTING_KEY | headers::COPY_KEY if exchange.is_some() => Ok(()),
+            // The message does not take this route, but its dead letter would get the keys, on behalf of the queue's owner.
+            headers::EXCHANGE | headers::ROUTING_KEY | headers::COPY_KEY => {
+                self.require_on_all(Action::Publish, Kind::Exchange)?;
+                self.require_on_all(Action::Send, Kind::Queue)
+            }
+            headers::USER_ID if self.is_own_login(value) => Ok(()),
+            _ if name.strip_prefix(headers::BASE64).unwrap_or(name) == headers::USER_ID => {
+                self.admin_unless(self.grants.is_admin())
+            }
+            _ => self.check_reply_header(name, value),
+        }
+    }
+
+    /// Whether `login` is the name of the caller's user, alone or as `NAMESPACE/NAME`.
+    fn is_own_login(&self, login: &str) -> bool {
+        self.subject().is_some_and(|user| {
+            let is_home = |namespace: &str| self.read(|state| state.namespace_id(namespace)) == Some(user.namespace);
+            login == user.name.as_str()
+                || login
+                    .split_once('/')
+                    .is_some_and(|(namespace, name)| name == user.name.as_str() && is_home(namespace))
+        })
+    }
+
+    fn require_on_all(&self, action: Action, kind: Kind) -> Result<(), ErrorCode> {
+        let permission = Permission::on_all(action, kind);
+        if self.grants.includes(&permission) { Ok(()) } else { Err(self.grants.denial(&permission)) }
+    }
+
+    /// A responder sends to whatever a request names, so the sender needs a permission on that destination. The case of
+    /// `name` is ignored, as an HTTP library would.
+    fn check_reply_header(&self, name: &str, value: &str) -> Result<(), ErrorCode> {
         if name.eq_ignore_ascii_case(REPLY_TO) {
             return self.require_reply_address(value);
         }

@@ -8,7 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use restante_proto::client::{Delivery, DeliveryRun};
-use restante_proto::{MessageId, Offset, Tag};
+use restante_proto::routing::headers;
+use restante_proto::{MessageId, Offset, Tag, frame};
 use restante_runtime as runtime;
 use restante_state::{Content, PendingRun, content_key};
 use restante_storage::Checkpoint;
@@ -182,8 +183,27 @@ pub(crate) fn split_messages(runs: Vec<PendingRun>) -> Vec<(Delivery, Bytes)> {
     messages
 }
 
-/// The metadata and the contents of a run, if it is loaded.
+/// The metadata and the contents of a run as clients see them, if it is loaded. Copy keys are stored for dead-lettering, and
+/// are left out because they include those of `BCC`.
 pub(crate) fn into_contents(run: PendingRun) -> Option<(DeliveryRun, Bytes)> {
+    let (mut run, contents) = into_stored_contents(run)?;
+    let mut rest = &contents[..];
+    if !run.sizes().any(|size| rest.split_off(..size as usize).is_some_and(headers::has_copy_keys)) {
+        return Some((run, contents));
+    }
+    let (mut rest, mut shown) = (&contents[..], Vec::with_capacity(contents.len()));
+    for size in std::iter::once(&mut run.first.content_bytes).chain(&mut run.rest) {
+        let (content, start) = (rest.split_off(..*size as usize).unwrap_or_default(), shown.len());
+        let kept = Vec::from_iter(headers::pairs(content).filter(|(name, _)| *name != headers::COPY_KEY));
+        shown.extend_from_slice(&frame::encode(&kept));
+        shown.extend_from_slice(&content[headers::head(content).len()..]);
+        *size = (shown.len() - start) as u32;
+    }
+    Some((run, Bytes::from(shown)))
+}
+
+/// The metadata and the contents of a run as they are stored, if it is loaded.
+pub(crate) fn into_stored_contents(run: PendingRun) -> Option<(DeliveryRun, Bytes)> {
     let Content::Memory(contents) = run.content else { return None };
     Some((run.deliveries, contents))
 }
@@ -198,6 +218,7 @@ pub(crate) fn split_run(run: &DeliveryRun, mut contents: Bytes) -> impl Iterator
 
 #[cfg(test)]
 mod tests {
+    use restante_proto::command::encode_content;
     use restante_proto::records::Change;
     use restante_proto::{Id, Name, Sequence, Timestamp};
     use restante_storage::testing::{FaultDisk, TestRuntime};
@@ -256,6 +277,19 @@ mod tests {
         assert_eq!(load(&loader, vec![part(8..10)]).await.unwrap(), b"89");
         let missing = loader.load(vec![part(8..10)]).await.unwrap().unwrap_err();
         assert_eq!(missing, MissingRun { run: RUN, offset: Offset(9), tag: Tag(0) });
+    }
+
+    #[test]
+    fn clients_get_no_copy_keys() {
+        let content = |names: &[&str]| {
+            encode_content(&Vec::from_iter(names.iter().map(|name| ((*name).to_owned(), "key".to_owned()))), b"body")
+        };
+        let sent = [content(&[]), content(&[headers::COPY_KEY, "CC", headers::COPY_KEY]), content(&["a"])];
+        let mut run = PendingRun { content: Content::Memory(sent.concat().into()), ..part(0..3) };
+        run.deliveries.first.content_bytes = sent[0].len() as u32;
+        run.deliveries.rest = vec![sent[1].len() as u32, sent[2].len() as u32];
+        let shown = Vec::from_iter(split_messages(vec![run]).into_iter().map(|(_, content)| content));
+        assert_eq!(shown, [content(&[]), content(&["CC"]), content(&["a"])]);
     }
 
     #[tokio::test]

@@ -17,7 +17,7 @@ use restante_state::{PendingRun, TopicStorage};
 use super::ownership::check_current;
 use super::servers::{confirm_shared, create_confirmed};
 use super::work::{Term, repeat};
-use crate::delivery::contents::{ContentLoader, into_contents};
+use crate::delivery::contents::{ContentLoader, into_stored_contents};
 use crate::delivery::failure::{MessageList, ReadFailure};
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
@@ -161,7 +161,7 @@ async fn upload(
 
 fn to_topic_run(run: PendingRun) -> Option<TopicRun> {
     let expires_at = run.expires_at;
-    let (deliveries, contents) = into_contents(run)?;
+    let (deliveries, contents) = into_stored_contents(run)?;
     let (sizes, first) = (deliveries.sizes().collect(), deliveries.first);
     Some(TopicRun {
         offset: first.offset,

@@ -17,8 +17,12 @@ pub const PREFIX: &str = "amqp-";
 pub const EXCHANGE: &str = "amqp-exchange";
 /// The routing key. Without it, the key is empty for a send to an exchange, and else the name of the queue.
 pub const ROUTING_KEY: &str = "amqp-routing-key";
-/// A further routing key, from `CC` or `BCC`. It may be repeated.
+/// A further routing key, from `CC` or `BCC`. It may be repeated. Servers remove it from what they deliver.
 pub const COPY_KEY: &str = "amqp-copy-key";
+/// The user who has sent the message. Servers check it on every protocol.
+pub const USER_ID: &str = "amqp-user-id";
+/// Precedes the header of a property that is not UTF-8, such as a binary correlation id.
+pub const BASE64: &str = "amqp-base64-";
 /// The priority, from 0 to 255.
 pub const PRIORITY: &str = "amqp-priority";
 /// One AMQP type letter for each entry of the header table, in order. An entry without one is a string.
@@ -50,6 +54,20 @@ pub fn pairs(content: &[u8]) -> impl Iterator<Item = (&str, &str)> {
         (header, rest) = frame::take::<(&str, &str)>(rest).ok()?;
         Some(header)
     })
+}
+
+/// Whether `content` has a [`COPY_KEY`]. This runs for every delivery, so it does not validate UTF-8.
+#[inline]
+pub fn has_copy_keys(content: &[u8]) -> bool {
+    let (count, mut rest) = frame::take::<u32>(content).unwrap_or_default();
+    for _ in 0..count {
+        let Ok(((name, _), after)) = frame::take::<(&[u8], &[u8])>(rest) else { break };
+        if name == COPY_KEY.as_bytes() {
+            return true;
+        }
+        rest = after;
+    }
+    false
 }
 
 /// The encoded headers at the front of `content`.

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use restante_model::Stored;
 use restante_proto::command::{Headers, decode_content};
+use restante_proto::routing::headers::COPY_KEY;
 use restante_proto::{ErrorCode, client};
 
 use super::audit::{Audit, Checked, Moment, Record, ensure};
@@ -40,7 +41,9 @@ pub(super) fn check(audit: &Audit<'_>, record: &Record<'_>) -> Checked {
 
 /// Whether a client of `record` that sees `seen` was given this message. The TTL is checked apart.
 pub(super) fn shows(record: &Record<'_>, seen: &Delivery, mut metadata: client::Delivery, content: &Bytes) -> bool {
-    let (headers, payload) = decode_content(content).unwrap_or_default();
+    let (mut headers, payload) = decode_content(content).unwrap_or_default();
+    // No client may see the keys of `BCC`.
+    headers.retain(|(name, _)| name != COPY_KEY);
     metadata.ttl_ms = seen.metadata.pattern()["ttl_ms"].as_u64();
     seen.payload == payload
         && seen

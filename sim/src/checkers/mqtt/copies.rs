@@ -8,6 +8,7 @@ use mqtt_proto::v5::{Packet, Publish, PublishProperties};
 use restante_model::{Ending, Event, Removal, Session, Stored, covers};
 use restante_proto::command::{Command, decode_content};
 use restante_proto::queue::{Nack, Settlement};
+use restante_proto::routing::headers::COPY_KEY;
 use restante_proto::session::{SessionChange, SessionSubscription, Source};
 use restante_proto::sharing::Address;
 use restante_proto::{Id, Name, Offset};
@@ -259,7 +260,9 @@ impl<'a> Pair<'a> {
         };
         let unsendable = if held.is_leased { Duty::DeadLetter } else { Duty::Discard };
         let Some(topic) = address.as_ref().and_then(topic_of) else { return vec![unsendable, Duty::Claim] };
-        let (headers, payload) = decode_content(&message.content).unwrap_or_default();
+        let (mut headers, payload) = decode_content(&message.content).unwrap_or_default();
+        // No client may see the keys of `BCC`.
+        headers.retain(|(name, _)| name != COPY_KEY);
         let mut publish = publish_of(topic, &headers, payload);
         match options.qos.min(publish.qos_pid.qos() as u8) {
             0 if held.is_redelivered => return vec![Duty::Discard],
