@@ -57,14 +57,15 @@ impl Grant {
             return None;
         }
         let prefix = pattern.strip_suffix('*').filter(|_| kind != Kind::Topic);
-        let stem = prefix.unwrap_or(pattern);
+        let suffix = pattern.strip_prefix('*').filter(|_| kind != Kind::Topic && prefix.is_none());
+        let stem = prefix.or(suffix).unwrap_or(pattern);
         let stem: Cow<'_, str> = match actor.subject.as_ref().filter(|_| stem.contains('$')) {
             Some(user) if kind == Kind::Topic => fill_topics(stem, words, &user.name, client_id)?.into(),
             Some(user) => stem.replace("${user}", &as_segment(&user.name)).into(),
             None => stem.into(),
         };
         let stem = if words.mqtt { Cow::Owned(respell(&stem, Spelling::Mqtt).ok()?) } else { stem };
-        Some(Rule { action, kind, words, stem, is_prefix: prefix.is_some() })
+        Some(Rule { action, kind, words, stem, is_prefix: prefix.is_some(), is_suffix: suffix.is_some() })
     }
 }
 
@@ -128,18 +129,19 @@ fn as_segment(user: &str) -> String {
         .collect()
 }
 
-/// An action on a name, on all names with a prefix, or on the topics of a filter.
+/// An action on a name, on all names with a prefix or a suffix, or on the topics of a filter.
 struct Rule<'a> {
     action: Action,
     kind: Kind,
     words: Words,
     stem: Cow<'a, str>,
     is_prefix: bool,
+    is_suffix: bool,
 }
 
 impl<'a> Rule<'a> {
     fn plain(action: Action, kind: Kind, stem: &'a str, is_prefix: bool) -> Self {
-        Self { action, kind, words: Words::default(), stem: stem.into(), is_prefix }
+        Self { action, kind, words: Words::default(), stem: stem.into(), is_prefix, is_suffix: false }
     }
 
     fn grants(&self, action: Action, kind: Kind) -> bool {
@@ -157,6 +159,8 @@ impl<'a> Rule<'a> {
     fn includes(&self, other: &Rule<'_>) -> bool {
         match self.grants(other.action, other.kind) {
             false => false,
+            _ if self.is_suffix => !other.is_prefix && other.stem.ends_with(&*self.stem),
+            _ if other.is_suffix => self.is_prefix && self.stem.is_empty(),
             _ if self.is_prefix => other.stem.starts_with(&*self.stem),
             _ => !other.is_prefix && self.stem == other.stem,
         }
@@ -307,7 +311,7 @@ impl Model {
             Some(prefix) => self.has_rule(actor, &Rule::plain(action, kind, prefix, true)),
             None => self.permits_name(actor, action, kind, origin),
         };
-        inherits || self.rules(actor, None).any(|rule| !rule.is_prefix && rule.includes(&wanted))
+        inherits || self.rules(actor, None).any(|rule| !rule.is_prefix && !rule.is_suffix && rule.includes(&wanted))
     }
 
     /// Whether the actor may do everything that `permission` allows.
@@ -323,7 +327,7 @@ impl Model {
                 let rules = Vec::from_iter(self.rules(actor, None));
                 self.is_admin(actor) || rule.topics().into_iter().all(|it| gives(&rules, rule.action, it, &[]))
             }
-            (_, Some(rule)) if rule.is_prefix => self.has_rule(actor, &rule),
+            (_, Some(rule)) if rule.is_prefix || rule.is_suffix => self.has_rule(actor, &rule),
             (_, Some(rule)) => self.permits(actor, rule.action, rule.kind, &rule.stem),
         }
     }
@@ -554,6 +558,7 @@ impl Model {
             let word = |is_set: bool, word: &'static str| if is_set { word } else { "" };
             let on = match rule.words.mqtt {
                 true => format!("mqtt:{}", respell(&rule.stem, Spelling::Native).unwrap_or_default()),
+                false if rule.is_suffix => format!("{}:*{}", rule.kind.name(), rule.stem),
                 false => format!("{}:{}{}", rule.kind.name(), rule.stem, word(rule.is_prefix, "*")),
             };
             format!(

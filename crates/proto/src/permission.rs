@@ -5,7 +5,8 @@
 //!
 //! | kind | pattern |
 //! |---|---|
-//! | `client`, `queue`, `exchange` | a name, or a prefix followed by `*` |
+//! | `client` | a name, or a prefix followed by `*` |
+//! | `queue`, `exchange` | the same, or `*` followed by a suffix |
 //! | `topic` | a topic filter, such as `orders.*.eu` or `orders.>` |
 //! | `mqtt` | topics, by an MQTT filter with MQTT's rules, such as `orders/#` |
 //!
@@ -17,6 +18,7 @@
 
 mod delivery;
 mod topics;
+mod wildcard;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -26,6 +28,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use self::delivery::{Delivery, DeliveryClass, TopicRights};
+pub use self::wildcard::Wildcard;
 use crate::auth::{Actor, Subject, TokenId};
 use crate::internal::escape_segment;
 use crate::mqtt_topic::{bridge_of, respell};
@@ -118,9 +121,9 @@ impl Kind {
 pub struct Rule {
     action: Action,
     kind: Kind,
-    /// A topic filter, or else a name or a prefix without its `*`.
+    /// A topic filter, or else a name, a prefix or a suffix without its `*`.
     pattern: Arc<str>,
-    is_prefix: bool,
+    wildcard: Wildcard,
     form: Form,
 }
 
@@ -136,8 +139,9 @@ struct Form {
 
 impl Rule {
     /// Whether the pattern matches every client or queue that `pattern` does.
-    fn covers(&self, pattern: &str, is_prefix: bool) -> bool {
-        if self.is_prefix { pattern.starts_with(&*self.pattern) } else { !is_prefix && pattern == &*self.pattern }
+    fn covers(&self, pattern: &str, wildcard: Wildcard) -> bool {
+        (wildcard == Wildcard::None || wildcard == self.wildcard || self.pattern.is_empty())
+            && self.wildcard.matches(&self.pattern, pattern)
     }
 
     /// The rule as it applies to `user` outside an MQTT session, if it does.
@@ -171,19 +175,13 @@ pub enum Permission {
 impl Permission {
     /// The permission for `action` on exactly one name, or on a topic filter.
     pub fn on(action: Action, kind: Kind, name: &str) -> Self {
-        Self::Rule(Rule { action, kind, pattern: name.into(), is_prefix: false, form: Form::default() })
+        Self::Rule(Rule { action, kind, pattern: name.into(), wildcard: Wildcard::None, form: Form::default() })
     }
 
     /// The permission for `action` on all names of a kind.
     pub fn on_all(action: Action, kind: Kind) -> Self {
-        let is_prefix = kind != Kind::Topic;
-        Self::Rule(Rule {
-            action,
-            kind,
-            pattern: if is_prefix { "" } else { ">" }.into(),
-            is_prefix,
-            form: Form::default(),
-        })
+        let (pattern, wildcard) = if kind == Kind::Topic { (">", Wildcard::None) } else { ("", Wildcard::Trailing) };
+        Self::Rule(Rule { action, kind, pattern: pattern.into(), wildcard, form: Form::default() })
     }
 
     /// Whether it is a grant whose pattern contains `${user}`.
@@ -204,7 +202,7 @@ impl fmt::Display for Permission {
             Self::MonitorCluster => f.write_str("monitor cluster"),
             Self::KeepSessions => f.write_str("keep sessions"),
             Self::SilenceDenials => f.write_str("silence denials"),
-            Self::Rule(Rule { action, kind, pattern, is_prefix, form }) => {
+            Self::Rule(Rule { action, kind, pattern, wildcard, form }) => {
                 f.write_str(if form.is_fallback { "fallback " } else { "" })?;
                 f.write_str(if form.is_deny { "deny " } else { "" })?;
                 if form.is_mqtt
@@ -212,7 +210,7 @@ impl fmt::Display for Permission {
                 {
                     return write!(f, "{} mqtt:{pattern}", action.name());
                 }
-                write!(f, "{} {}:{pattern}{}", action.name(), kind.name(), if *is_prefix { "*" } else { "" })
+                write!(f, "{} {}:{}", action.name(), kind.name(), wildcard.join(pattern))
             }
         }
     }
@@ -272,8 +270,7 @@ fn parse_rule(text: &str) -> Result<Rule, &'static str> {
         "send and consume apply to `client` and `queue`, publish and subscribe to `topic` and `exchange`, and manage and \
          monitor to all four",
     )?;
-    let prefix = pattern.strip_suffix('*').filter(|_| kind != Kind::Topic);
-    let stem = prefix.unwrap_or(pattern);
+    let (stem, wildcard) = if kind == Kind::Topic { (pattern, Wildcard::None) } else { Wildcard::split(pattern) };
     let is_delimited =
         |separator: char| pattern.split(separator).all(|part| matches!(part, USER | CLIENT_ID) || !part.contains("${"));
     let (users, client_ids) = (pattern.matches(USER).count(), pattern.matches(CLIENT_ID).count());
@@ -286,7 +283,7 @@ fn parse_rule(text: &str) -> Result<Rule, &'static str> {
                 action,
                 kind,
                 pattern: topics::parse_mqtt_pattern(pattern)?.into(),
-                is_prefix: false,
+                wildcard: Wildcard::None,
                 form,
             });
         }
@@ -294,7 +291,12 @@ fn parse_rule(text: &str) -> Result<Rule, &'static str> {
             "in a topic pattern, * is a whole level and > the whole last level"
         }
         Kind::Client | Kind::Queue | Kind::Exchange if stem.contains('*') || stem == ">" || stem.ends_with(".>") => {
-            "the only wildcard for clients, queues and exchanges is a * at the end, as in jobs.*"
+            "the only wildcard here is one * at the end, as in jobs.*, or for queues and exchanges at the start"
+        }
+        // Listings find the clients that a user may see as ranges of names.
+        Kind::Client if wildcard == Wildcard::Leading => "a pattern of clients can have a * only at the end",
+        Kind::Queue if wildcard == Wildcard::Leading && matches!(stem.rsplit_once('.'), Some((_, "dlq"))) => {
+            "a wildcard matches no default dead-letter queue; name it in full, or grant the permission on its origin"
         }
         Kind::Topic if !is_delimited('.') => {
             "a placeholder must be a whole level, as in devices.${user}.>, or it could match the topics of another user"
@@ -303,7 +305,7 @@ fn parse_rule(text: &str) -> Result<Rule, &'static str> {
             "only a slash may be next to ${user}, as in ${user}/* or jobs/${user}. Other characters occur in user \
              names: ${user}.* would give john the names of john.smith"
         }
-        _ => return Ok(Rule { action, kind, pattern: stem.into(), is_prefix: prefix.is_some(), form }),
+        _ => return Ok(Rule { action, kind, pattern: stem.into(), wildcard, form }),
     })
 }
 
@@ -318,7 +320,7 @@ impl Permission {
                 action: Send | Publish | Consume | Subscribe | Manage | Monitor,
                 kind: Kind::Client | Kind::Queue | Kind::Topic,
                 pattern: _,
-                is_prefix: _,
+                wildcard: Wildcard::None | Wildcard::Trailing,
                 form: Form { is_fallback: false, is_deny: false, is_mqtt: false, has_client_id: false },
             }) => Release::V0_2,
             Self::KeepSessions
@@ -470,15 +472,15 @@ impl Grants {
         let mut rules = self.rules_for(action, kind);
         match name.strip_suffix(".dlq").filter(|_| kind == Kind::Queue) {
             None if kind == Kind::Topic => self.allows_topics(action, self.topics(name)),
-            None => rules.any(|rule| rule.covers(name, false)),
+            None => rules.any(|rule| rule.covers(name, Wildcard::None)),
             Some(origin) => {
                 let (kind, origin) = origin.strip_suffix(".inbox").map_or((kind, origin), |name| (Kind::Client, name));
                 let inherits = match kept_prefix(origin) {
                     // The origin may be any name with this prefix.
-                    Some(prefix) => self.rules_for(action, kind).any(|rule| rule.covers(prefix, true)),
+                    Some(prefix) => self.rules_for(action, kind).any(|rule| rule.covers(prefix, Wildcard::Trailing)),
                     None => self.has_rule_for(action, kind, origin),
                 };
-                inherits || rules.any(|rule| !rule.is_prefix && rule.covers(name, false))
+                inherits || rules.any(|rule| rule.wildcard == Wildcard::None && rule.covers(name, Wildcard::None))
             }
         }
     }
@@ -497,8 +499,8 @@ impl Grants {
                     Some(rule) if rule.form.is_mqtt => {
                         self.is_admin || rule.topics().all(|topics| self.allows_topics(rule.action, topics))
                     }
-                    Some(Rule { action, kind, pattern, is_prefix: true, .. }) => {
-                        self.is_admin || self.rules_for(action, kind).any(|rule| rule.covers(&pattern, true))
+                    Some(Rule { action, kind, pattern, wildcard, .. }) if wildcard != Wildcard::None => {
+                        self.is_admin || self.rules_for(action, kind).any(|rule| rule.covers(&pattern, wildcard))
                     }
                     Some(rule) => self.allows(rule.action, rule.kind, &rule.pattern),
                 }
@@ -510,7 +512,7 @@ impl Grants {
     pub fn includes_all(&self, earlier: &Self) -> bool {
         let has = |rule: &Rule| {
             rule.kind == Kind::Topic
-                || self.rules_for(rule.action, rule.kind).any(|own| own.covers(&rule.pattern, rule.is_prefix))
+                || self.rules_for(rule.action, rule.kind).any(|own| own.covers(&rule.pattern, rule.wildcard))
         };
         // Most changes concern other users, and comparing rule by rule takes quadratic time.
         self == earlier
@@ -541,7 +543,9 @@ impl Grants {
     /// The clients that the actor may see, as pairs of a name or prefix and whether it is a prefix. They may overlap.
     pub fn visible_clients(&self) -> impl Iterator<Item = (&str, bool)> {
         let rules = self.rules_for(Action::Monitor, Kind::Client).filter(|_| !self.is_admin);
-        rules.map(|rule| (&*rule.pattern, rule.is_prefix)).chain(self.is_admin.then_some(("", true)))
+        rules
+            .map(|rule| (&*rule.pattern, rule.wildcard == Wildcard::Trailing))
+            .chain(self.is_admin.then_some(("", true)))
     }
 
     /// The actor's permissions as text, with its name filled in. Denies come first, so that a truncated list overstates
@@ -677,7 +681,7 @@ mod tests {
         for bad in ["", "send", "send jobs", "send topic:a", "read queue:a", "send queue:", "send queue:a.>"] {
             assert!(bad.parse::<Permission>().is_err(), "{bad}");
         }
-        for bad in ["send queue:*.eu", "send queue:${user}*", "send queue:${name}", "publish topic:a*"] {
+        for bad in ["send queue:a.*.eu", "send queue:${user}*", "send queue:${name}", "publish topic:a*"] {
             assert!(bad.parse::<Permission>().is_err(), "{bad}");
         }
     }

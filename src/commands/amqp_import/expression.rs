@@ -4,6 +4,7 @@ use std::iter::Peekable;
 use std::str::Chars;
 
 use regex_lite::Regex;
+use restante_proto::permission::Wildcard;
 
 /// An expression is not expanded if it has more alternatives or groups.
 const ALTERNATIVES_MAX: usize = 256;
@@ -34,16 +35,16 @@ impl Matcher {
     }
 }
 
-/// One name, or all names with a prefix.
+/// One name, or all names with a prefix or a suffix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pattern {
     pub stem: String,
-    pub is_prefix: bool,
+    pub wildcard: Wildcard,
 }
 
 impl Pattern {
     pub fn covers(&self, name: &str) -> bool {
-        if self.is_prefix { name.starts_with(&self.stem) } else { name == self.stem }
+        self.wildcard.matches(&self.stem, name)
     }
 }
 
@@ -67,10 +68,10 @@ pub fn patterns(expression: &str) -> (Vec<Pattern>, bool) {
     let Some(alternatives) = is_small.then(|| expand(&mut input)).flatten().filter(|_| input.peek().is_none()) else {
         return (Vec::new(), false);
     };
-    let found = Vec::from_iter(alternatives.iter().map(|tokens| pattern_of(tokens)));
+    let found = Vec::from_iter(alternatives.iter().map(|tokens| patterns_of(tokens)));
     let is_exact = found.iter().all(|it| matches!(it, Some((_, true))));
-    let patterns = found.into_iter().flatten().map(|(pattern, _)| pattern);
-    (patterns.filter(|it| it.is_prefix || !it.stem.is_empty()).collect(), is_exact)
+    let patterns = found.into_iter().flatten().flat_map(|(patterns, _)| patterns);
+    (patterns.filter(|it| it.wildcard != Wildcard::None || !it.stem.is_empty()).collect(), is_exact)
 }
 
 /// Multiplies out groups and `?`, up to the next closing parenthesis. Returns `None` for any syntax without a [`Token`].
@@ -114,10 +115,14 @@ fn expand(input: &mut Peekable<Chars<'_>>) -> Option<Vec<Vec<Token>>> {
     Some(finished)
 }
 
-/// The pattern for one alternative, and whether it is exact.
-fn pattern_of(tokens: &[Token]) -> Option<(Pattern, bool)> {
-    let (tokens, is_anchored) = tokens.strip_prefix(&[Token::Start]).map_or((tokens, false), |rest| (rest, true));
-    let (tokens, is_prefix) = match tokens {
+/// The patterns for one alternative, and whether they are exact.
+fn patterns_of(tokens: &[Token]) -> Option<(Vec<Pattern>, bool)> {
+    let (tokens, has_open_start) = match tokens {
+        [Token::Start, Token::AnyText, rest @ ..] | [Token::AnyText, rest @ ..] => (rest, true),
+        [Token::Start, rest @ ..] => (rest, false),
+        rest => (rest, true),
+    };
+    let (tokens, has_open_end) = match tokens {
         [rest @ .., Token::AnyText, Token::End] | [rest @ .., Token::AnyText] => (rest, true),
         [rest @ .., Token::End] => (rest, false),
         rest => (rest, true),
@@ -128,8 +133,15 @@ fn pattern_of(tokens: &[Token]) -> Option<(Pattern, bool)> {
         _ => None,
     });
     let stem: String = characters.collect::<Option<_>>()?;
-    let is_exact = (is_anchored || (is_prefix && stem.is_empty())) && !tokens.contains(&Token::AnyCharacter);
-    Some((Pattern { stem, is_prefix }, is_exact))
+    let wildcards: &[Wildcard] = match (has_open_start, has_open_end) {
+        (false, false) => &[Wildcard::None],
+        (true, false) if !stem.is_empty() => &[Wildcard::Leading],
+        // No pattern matches a stem in the middle of a name.
+        (true, true) if !stem.is_empty() => &[Wildcard::Trailing, Wildcard::Leading],
+        _ => &[Wildcard::Trailing],
+    };
+    let is_exact = wildcards.len() == 1 && !tokens.contains(&Token::AnyCharacter);
+    Some((wildcards.iter().map(|&wildcard| Pattern { stem: stem.clone(), wildcard }).collect(), is_exact))
 }
 
 #[cfg(test)]

@@ -33,6 +33,8 @@ fn permissions_cover_no_more_names_than_before() {
     for (expressions, expected, problems) in [
         (["", "^$", ""], "", 0),
         ([r"^app\..*", "", ""], "manage queue:app.*, manage exchange:app.*", 0),
+        ([r"^.*\.pidbox$", "", ""], "manage queue:*.pidbox, manage exchange:*.pidbox", 0),
+        (["", r".*\.pidbox", ""], "publish exchange:.pidbox*, publish exchange:*.pidbox", 1),
         (["", ".*", ""], "send queue:*, publish exchange:*", 0),
         (["", "^(a|b)$", ""], "publish exchange:a, publish exchange:b", 0),
         (["", "", r"^q\d+$"], "consume queue:q1", 1),

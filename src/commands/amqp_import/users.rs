@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use restante_proto::Name;
 use restante_proto::limits::PERMISSIONS_PER_ROLE_MAX;
-use restante_proto::permission::Permission;
+use restante_proto::permission::{Permission, Wildcard};
 
 use super::definitions::{Permissions, TopicPermissions, User};
 use super::expression::{Matcher, Pattern, patterns};
@@ -33,10 +33,10 @@ pub fn password_hash(user: &User) -> Option<String> {
     is_known.then(|| format!("$rabbitmq${}${}", STANDARD.encode(salt), STANDARD.encode(digest)))
 }
 
-fn permission(rule: &str, Pattern { stem, is_prefix }: &Pattern) -> Option<Permission> {
+fn permission(rule: &str, Pattern { stem, wildcard }: &Pattern) -> Option<Permission> {
     // These would be read as a wildcard and a placeholder.
     let is_literal = !stem.contains('*') && !stem.contains("${");
-    format!("{rule}:{stem}{}", if *is_prefix { "*" } else { "" }).parse().ok().filter(|_| is_literal)
+    format!("{rule}:{}", wildcard.join(stem)).parse().ok().filter(|_| is_literal)
 }
 
 /// Returns permissions on no more names than `given` and the user's `topics` allow, and says where they are fewer.
@@ -67,7 +67,7 @@ pub fn translate(
                 || (name.is_ascii() && expression.is_ascii() && matcher.as_ref().is_some_and(|it| it.matches(name)))
         };
         if right == "write" && matches(DEFAULT_EXCHANGE) {
-            granted.extend(permission("send queue", &Pattern { stem: String::new(), is_prefix: true }));
+            granted.extend(permission("send queue", &Pattern { stem: String::new(), wildcard: Wildcard::Trailing }));
         }
         let queues = on_queues.map(|rule| (rule, &names.queues, &[][..]));
         for (rule, known, restricted) in queues.into_iter().chain([(on_exchanges, &names.exchanges, &restricted[..])]) {
@@ -83,13 +83,13 @@ pub fn translate(
             }
             for name in known.iter().map(Name::as_str) {
                 if !kept.iter().any(|it| it.covers(name)) && !restricted.contains(&name) && matches(name) {
-                    by_name.extend(permission(rule, &Pattern { stem: name.to_owned(), is_prefix: false }));
+                    by_name.extend(permission(rule, &Pattern { stem: name.to_owned(), wildcard: Wildcard::None }));
                 }
             }
         }
         if !is_exact {
             problems.push(format!(
-                "{right} '{expression}' is narrowed to prefixes and to names in the file; check it with `restante role show`"
+                "{right} '{expression}' is narrowed to prefixes, suffixes and names in the file; check it with `restante role show`"
             ));
         }
         problems.extend(restricted.iter().map(|exchange| {

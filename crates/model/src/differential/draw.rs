@@ -253,6 +253,9 @@ impl Draw<'_> {
             Kind::Topic => &["a", "a.>", "a.*", "*", ">", "*.${user}", "${user}.>", "b.b%2Eb"],
             _ => &["*", "a*", "alice", "${user}", "${user}/*", "jobs", "jobs.dlq", "alice.inbox.dlq"],
         });
+        // Release 0.2 has no suffixes.
+        let is_suffix = kind == Kind::Queue && !self.model.follows_previous_release() && self.dice.one_in(4);
+        let pattern = if is_suffix { self.dice.pick(&["*s", "*jobs", "*q", "*/${user}"]) } else { pattern };
         let rule = format!("{} {}:{pattern}", action.name(), kind.name()).parse().expect("a valid permission");
         if self.dice.one_in(12) { self.dice.pick(&[Permission::Admin, Permission::MonitorCluster]) } else { rule }
     }
