@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use crate::http_api::ready_cluster;
-use crate::support::Cluster;
 use crate::support::http::{call, expect_status};
+use crate::support::{Cluster, wait_for};
 
 /// Fields whose values change between two reads. A running attempt's start follows corrections of UTC.
 const CHANGING: [&str; 8] = [
@@ -49,9 +49,14 @@ fn http(cluster: &Cluster, request: &str, body: Option<Value>) -> Value {
 fn every_resource_is_printed_as_http_returns_it() {
     let cluster = ready_cluster(1, &["bob"], &[]);
     let get = |target: &str| http(&cluster, &format!("GET {target}"), None);
+    wait_for("the feature level of AMQP", || {
+        (call(&cluster.address(0), "GET", "/bindings", None).status == 200).then_some(())
+    });
     for line in [
         "queue create jobs --overflow drop-oldest",
         "queue subscribe jobs news",
+        "queue declare orders --argument x-max-length=5",
+        "binding add amq.direct --queue orders --key new",
         "topic retain news --max-age 1d",
         "topic subscribe bob news",
         "cursor move news reader earliest",
@@ -72,12 +77,16 @@ fn every_resource_is_printed_as_http_returns_it() {
 
     let mut dead = get("/queues/jobs.dlq/messages");
     dead["messages"][0]["queue_id"] = dead["queue_id"].take();
+    let mut declared = get("/queues/orders");
+    declared["declaration"] = get("/queues/orders/declaration");
+    declared["bindings"] = get("/bindings?target=orders")["bindings"].take();
     for (line, expected) in [
         ("clients", get("/clients")),
         ("inbox show bob", get("/clients/bob/inbox/stats")),
         ("peek bob", get("/clients/bob/inbox")["messages"][0].take()),
         ("queue list", get("/queues")),
         ("queue show jobs", get("/queues/jobs")),
+        ("queue show orders", declared),
         ("queue consumers jobs", get("/queues/jobs/consumers")),
         ("queue subscriptions jobs", get("/queues/jobs/subscriptions")),
         ("queue peek jobs.dlq", dead["messages"][0].take()),

@@ -4,7 +4,7 @@ use clap::Args;
 use restante_client::routing::{BindingTarget, DeclaredQueueInfo, QueueDeclaration, Value};
 use restante_client::{Client, Error, ErrorCode, QueueInfo};
 use restante_http::json;
-use restante_proto::Name;
+use serde::Serialize;
 
 use super::{Target, view};
 use crate::commands::binding::{self, arguments_text};
@@ -84,26 +84,32 @@ impl Override {
     }
 }
 
-/// What `queue show` adds for AMQP.
-#[derive(Default)]
-pub struct Routing {
-    declared: Option<json::AmqpQueue>,
+/// What `queue show` prints: a queue, with the declaration and the bindings that `/v1` has as separate resources.
+#[derive(Serialize)]
+pub struct Description {
+    #[serde(flatten)]
+    queue: QueueInfo,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    declaration: Option<json::AmqpQueue>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     bindings: Vec<json::Binding>,
 }
 
 /// A cluster that is not fully upgraded has neither declarations nor bindings.
-pub async fn read(client: &Client, queue: &Name) -> Result<Routing, Error> {
-    let declared = match client.routing().queue(queue).await {
+pub async fn describe(client: &Client, queue: QueueInfo) -> Result<Description, Error> {
+    let found = client.routing().queue(&queue.name).await;
+    let declaration = match found {
         Ok(Some(found)) => Some(json::AmqpQueue::from(found)).filter(|it| it.declared),
         Err(error) if !error.needs_upgrade() => return Err(error),
-        Ok(None) | Err(_) => return Ok(Routing::default()),
+        Ok(None) | Err(_) => return Ok(Description { queue, declaration: None, bindings: Vec::new() }),
     };
-    Ok(Routing { declared, bindings: binding::read(client, None, Some(BindingTarget::Queue(queue.clone()))).await? })
+    let bindings = binding::read(client, None, Some(BindingTarget::Queue(queue.name.clone()))).await?;
+    Ok(Description { queue, declaration, bindings })
 }
 
-impl Routing {
-    pub fn show(&self, queue: &QueueInfo) -> String {
-        let text = view::show(queue, self.declared.as_ref().map(lines).unwrap_or_default());
+impl Description {
+    pub fn text(&self) -> String {
+        let text = view::show(&self.queue, self.declaration.as_ref().map(lines).unwrap_or_default());
         if self.bindings.is_empty() {
             text
         } else {

@@ -231,11 +231,10 @@ impl Command {
             Self::Create { target, settings, confirm } => target.declare(client, settings, *confirm).await,
             Self::Declare(declare) => declare.execute(client).await,
             Self::Override(change) => change.execute(client).await,
-            Self::Show(target) if target.output.json => output::print_json(&target.info(client).await?),
             Self::Show(target) => {
                 let info = target.info(client).await?;
-                let routing = declared::read(client, &target.queue).await.context(target.cannot("read"))?;
-                target.output.print(&info, |info| routing.show(info))
+                let description = declared::describe(client, info).await.context(target.cannot("read"))?;
+                target.output.print(&description, declared::Description::text)
             }
             Self::Set { target, settings, confirm } => {
                 let effect = async {
