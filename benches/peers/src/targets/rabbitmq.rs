@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::FutureExt as _;
 use lapin::message::Delivery;
 use lapin::options::{
     BasicAckOptions, BasicConsumeOptions, BasicPublishOptions, BasicQosOptions, ConfirmSelectOptions,
@@ -126,12 +127,12 @@ async fn subscribe(
     index: usize,
     queue: &str,
     prefetch: usize,
-) -> Result<(Connection, lapin::Consumer)> {
+) -> Result<(Connection, Channel, lapin::Consumer)> {
     let (connection, channel) = connect(first_port, index).await?;
     channel.basic_qos(prefetch as u16, BasicQosOptions::default()).await?;
     let options = BasicConsumeOptions::default();
     let consumer = channel.basic_consume(queue.to_owned().into(), "".into(), options, FieldTable::default()).await?;
-    Ok((connection, consumer))
+    Ok((connection, channel, consumer))
 }
 
 enum Servers {
@@ -228,7 +229,7 @@ impl Target for QuorumQueues {
     async fn producer(&self, index: usize) -> Result<Box<dyn Producer>> {
         let (connection, channel) = connect(self.first_port(), index).await?;
         channel.confirm_select(ConfirmSelectOptions::default()).await?;
-        Ok(Box::new(AmqpProducer { _connection: connection, channel }))
+        Ok(Box::new(AmqpProducer { _connection: connection, channel: Arc::new(channel) }))
     }
 
     async fn consumer(&self, mut index: usize, inbox: &str, sink: Arc<Sink>) -> Result<Consumer> {
@@ -238,11 +239,12 @@ impl Target for QuorumQueues {
         Ok(Consumer::spawn(async move {
             let receive = |delivery: &Delivery| sink.receive(&delivery.data);
             loop {
-                if let Some((_connection, mut deliveries)) = subscription.take() {
+                if let Some((_connection, channel, mut deliveries)) = subscription.take() {
                     while let Some(last) = next_to_ack(&mut deliveries, ack_every, receive).await {
-                        if last.ack(BasicAckOptions { multiple: ack_every > 1 }).await.is_err() {
-                            break;
-                        }
+                        // The first poll queues the ack. If the connection fails, the deliveries end too. `Delivery::ack`
+                        // would spawn a task for each ack (lapin 4.12).
+                        let options = BasicAckOptions { multiple: ack_every > 1 };
+                        channel.basic_ack(last.delivery_tag, options).now_or_never();
                     }
                 }
                 sleep(RECONNECT_DELAY).await;
@@ -273,7 +275,7 @@ impl Target for QuorumQueues {
 
 struct AmqpProducer {
     _connection: Connection,
-    channel: Channel,
+    channel: Arc<Channel>,
 }
 
 #[async_trait]
@@ -281,13 +283,18 @@ impl Producer for AmqpProducer {
     async fn send(&mut self, inbox: &Name, _id: u64, payload: Bytes) -> Result<PublishAck> {
         let options = BasicPublishOptions { mandatory: true, ..Default::default() };
         let properties = BasicProperties::default().with_delivery_mode(PERSISTENT);
-        let confirm =
-            self.channel.basic_publish("".into(), inbox.as_str().into(), options, &payload, properties).await?;
-        Ok(Box::pin(async move {
-            let confirm = confirm.await?;
+        let (channel, queue) = (Arc::clone(&self.channel), inbox.as_str().into());
+        let mut confirmed: PublishAck = Box::pin(async move {
+            let confirm = channel.basic_publish("".into(), queue, options, &payload, properties).await?.await?;
             ensure!(confirm.is_ack(), "the message was nacked");
             ensure!(confirm.take_message().is_none(), "the message was returned as unroutable");
             Ok(())
-        }))
+        });
+        // The first poll queues the publish, which fixes its order. To await its write would take a round trip to lapin's I/O
+        // thread for each message, and the client would use more CPU time than the servers.
+        Ok(match (&mut confirmed).now_or_never() {
+            Some(result) => Box::pin(std::future::ready(result)),
+            None => confirmed,
+        })
     }
 }
