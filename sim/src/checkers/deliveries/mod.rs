@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use restante_model::Stored;
-use restante_proto::command::{Headers, decode_content};
+use restante_proto::command::{Headers, decode_content, encode_content};
 use restante_proto::routing::headers::COPY_KEY;
 use restante_proto::{ErrorCode, client};
 
@@ -43,7 +43,9 @@ pub(super) fn check(audit: &Audit<'_>, record: &Record<'_>) -> Checked {
 pub(super) fn shows(record: &Record<'_>, seen: &Delivery, mut metadata: client::Delivery, content: &Bytes) -> bool {
     let (mut headers, payload) = decode_content(content).unwrap_or_default();
     // No client may see the keys of `BCC`.
-    headers.retain(|(name, _)| name != COPY_KEY);
+    if headers.extract_if(.., |(name, _)| name == COPY_KEY).count() > 0 {
+        metadata.content_bytes = (encode_content(&headers, &[]).len() + payload.len()) as u32;
+    }
     metadata.ttl_ms = seen.metadata.pattern()["ttl_ms"].as_u64();
     seen.payload == payload
         && seen
