@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
+from pathlib import Path
 
 import pytest
 from support import Cluster
@@ -56,6 +57,26 @@ def test_every_kind_of_credential(
     for way in ways:
         with secure_cluster.connect(**{"token": None, **way}) as client:
             assert client.access.identity().user == name
+
+
+def test_environment_supplies_what_is_not_given(
+    secure_cluster: Cluster, admin: Client, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    admin.access.create_namespace(name)
+    (tmp_path / "token").write_text(admin.access.create_token("admin").secret + "\n")
+    monkeypatch.setenv("RESTANTE_TOKEN_FILE", str(tmp_path / "token"))
+    monkeypatch.setenv("RESTANTE_CA", str(secure_cluster.directory / "restante-cluster/server-ca.pem"))
+    monkeypatch.setenv("RESTANTE_NAMESPACE", name)
+    assert admin.server
+    with restante.connect(admin.server.address) as client:
+        assert client.access.identity().namespace == name
+    with restante.connect(admin.server.address, namespace="default") as client:
+        assert client.access.identity().namespace == "default"
+    with pytest.raises(restante.TlsError):
+        restante.connect(admin.server.address, tls=False).connect()
+    monkeypatch.setenv("RESTANTE_ALLOW_PLAINTEXT", "never")
+    with pytest.raises(ValueError, match="true or false"):
+        restante.connect()
 
 
 def test_permissions_and_revocation(secure_cluster: Cluster, admin: Client, name: str) -> None:

@@ -4,6 +4,7 @@ import os
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
+from pathlib import Path
 from typing import Any, Protocol, TypeAlias
 
 from ._errors import invalid
@@ -131,7 +132,7 @@ def settings(
     token: str | Callable[[], str] | None,
     user: str | None,
     password: str | None,
-    tls: Tls | bool,
+    tls: Tls | bool | None,
     namespace: str | None,
     options: ConnectOptions,
 ) -> dict[str, Any]:
@@ -142,15 +143,51 @@ def settings(
             raise invalid(f"argument '{name}' is empty")
     if not isinstance(tls, Tls | bool | None):
         raise TypeError(f"argument 'tls': expected True, False or a restante.Tls, not {type(tls).__name__}")
-    security = Tls() if tls is True else tls or None
+    security = _tls(tls)
     if security and (security.cert is None) != (security.key is None):
         raise invalid("a client certificate needs both cert and key")
     credentials: object = token if user is None else (user, password)
-    if credentials is None and not (security and security.cert):
-        credentials = os.environ.get("RESTANTE_TOKEN")
-        if credentials == "":
-            raise invalid("RESTANTE_TOKEN is empty; set it to a token, or unset it")
+    if credentials is None and not (isinstance(tls, Tls) and tls.cert):
+        credentials = _token_from_environment()
     if isinstance(credentials, str):
         # A token that was read from a file usually ends in a newline.
         credentials = credentials.strip()
-    return without_none({**options, "credentials": credentials, "tls": security, "namespace": namespace})
+    defaults = {
+        "namespace": os.environ.get("RESTANTE_NAMESPACE") or None,
+        "allow_plaintext_credentials": _flag("RESTANTE_ALLOW_PLAINTEXT"),
+    }
+    given = {**options, "credentials": credentials, "tls": security, "namespace": namespace}
+    return without_none(defaults) | without_none(given)
+
+
+def _tls(given: Tls | bool | None) -> Tls | None:
+    if given is False or isinstance(given, Tls):
+        return given or None
+    files = Tls(ca=_path("RESTANTE_CA"), cert=_path("RESTANTE_CERT"), key=_path("RESTANTE_CERT_KEY"))
+    return files if given or files != Tls() or _flag("RESTANTE_TLS") else None
+
+
+def _token_from_environment() -> str | Callable[[], str] | None:
+    token = os.environ.get("RESTANTE_TOKEN")
+    if token == "":
+        raise invalid("RESTANTE_TOKEN is empty; set it to a token, or unset it")
+    if token is None and (file := _path("RESTANTE_TOKEN_FILE")):
+        # The file is read for each connection, because its token may be rotated.
+        return lambda: file.read_text().strip()
+    return token
+
+
+def _path(variable: str) -> Path | None:
+    path = os.environ.get(variable)
+    if path == "":
+        raise invalid(f"{variable} is empty; set it to the path of a file, or unset it")
+    return None if path is None else Path(path).absolute()
+
+
+def _flag(variable: str) -> bool:
+    value = os.environ.get(variable, "").lower()
+    if value in ("1", "true", "t", "yes", "y", "on"):
+        return True
+    if value in ("", "0", "false", "f", "no", "n", "off"):
+        return False
+    raise invalid(f"{variable} is {value!r}; set it to true or false")

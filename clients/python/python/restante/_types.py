@@ -122,7 +122,8 @@ class ConnectOptions(TypedDict, total=False):
     agent: str
     """The name and version of the application, for the servers' logs."""
     allow_plaintext_credentials: bool
-    """Whether to send credentials to other machines without TLS. Set it only if something else encrypts the traffic."""
+    """Whether to send credentials to other machines without TLS. Set it only if something else encrypts the traffic.
+    Default: `RESTANTE_ALLOW_PLAINTEXT`."""
     heartbeat_timeout: Duration
     """The client fails over when its server is silent for this long. Default: 1 s."""
     connect_timeout: Duration

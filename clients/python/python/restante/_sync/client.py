@@ -49,7 +49,7 @@ def connect(
     token: str | Callable[[], str] | None = None,
     user: str | None = None,
     password: str | None = None,
-    tls: Tls | bool = False,
+    tls: Tls | bool | None = None,
     namespace: str | None = None,
     **options: Unpack[ConnectOptions],
 ) -> Client:
@@ -67,10 +67,13 @@ def connect(
         servers: The `host:port` of one or more servers, as a list or separated by commas. The others are discovered.
             Default: `RESTANTE_SERVERS`, or else the three local servers of `restante cluster`.
         token: An API token or a JWT. For one that expires, give a function; it is called on a thread of its own before
-            each connection. Default: `RESTANTE_TOKEN`, unless there is a password or a client certificate.
+            each connection. Default: `RESTANTE_TOKEN`, or else the file `RESTANTE_TOKEN_FILE`, unless a password or a
+            client certificate is given.
         user: `USER` or `NAMESPACE/USER`, for logging in with `password`.
-        tls: `True` to trust the operating system's CAs, or a `Tls`.
+        tls: A `Tls`, or whether to use TLS with the files `RESTANTE_CA`, `RESTANTE_CERT` and `RESTANTE_CERT_KEY`.
+            Without a CA, the operating system's are trusted. Default: on with any of those, or with `RESTANTE_TLS`.
         namespace: The namespace to act in. Only administrators of the cluster may choose another than their own.
+            Default: `RESTANTE_NAMESPACE`, or else that of the user.
 
     Raises:
         InvalidArgumentError: An address or an option is not valid.
