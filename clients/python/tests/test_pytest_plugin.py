@@ -56,6 +56,12 @@ def test_environment_is_restored():
     assert "4 passed" in ended.stdout, ended.stdout
 
 
+def test_worker_takes_no_jobs_of_another_cluster(tmp_path: Path) -> None:
+    application = APPLICATION.replace("connect()", "connect('127.0.0.1:1')")
+    ended = run(tmp_path, application + "def test_it(restante_worker): restante_worker(tasks)")
+    assert "127.0.0.1:1, which is not the test's server" in ended.stdout, ended.stdout
+
+
 def test_failure_shows_the_log_of_the_server(tmp_path: Path) -> None:
     ended = run(tmp_path, "def test_it(restante_server): assert False")
     assert re.search("Restante server log.*began serving clients", ended.stdout, re.DOTALL), ended.stdout

@@ -181,6 +181,10 @@ def restante_worker(restante_server: Server) -> Iterator[Callable[..., None]]:
     with ExitStack() as stack:
 
         def start(tasks: Tasks, queues: Iterable[str] | None = None, **options: Any) -> None:
+            servers, _ = tasks._connection._configure()
+            if servers != [restante_server.address]:
+                problem = f"the worker would take the jobs of {', '.join(servers)}, which is not the test's server"
+                pytest.fail(f"{problem}; give its client no servers, so that it reads RESTANTE_SERVERS", pytrace=False)
             stack.enter_context(tasks.background_worker(queues, **{"grace": 5, **options}))
 
         yield start
