@@ -240,6 +240,14 @@ def test_schedules(work: Callable[[], None], restante_client: restante.Client) -
     assert len(restante_client.schedules()) == 2
 
 
+def test_schedule_has_the_zone_of_the_project(work: Callable[[], None], restante_client: restante.Client) -> None:
+    with options(), override_settings(TIME_ZONE="Asia/Tokyo"):
+        backend().tasks.schedule("local", prepare(note, 7), cron="0 9 * * *")
+        backend().tasks.schedule("given", prepare(note, 7), cron="0 9 * * *", zone="UTC")
+        work()
+    assert {it.name: it.zone for it in restante_client.schedules()} == {"local": "Asia/Tokyo", "given": "UTC"}
+
+
 def test_hook_that_fails_after_the_task_fails_the_attempt(work: Callable[[], None]) -> None:
     def commit(run: TaskRun) -> Iterator[None]:
         yield

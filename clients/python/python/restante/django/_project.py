@@ -11,6 +11,7 @@ from typing import Any, Unpack, cast
 from django import db
 from django.core.cache import close_caches
 from django.core.exceptions import ImproperlyConfigured
+from django.utils import timezone
 
 from .. import InvalidArgumentError, _arguments, connect
 from .._errors import invalid
@@ -116,7 +117,9 @@ class Project(Tasks):
         return outgoing.prepare(**arguments)
 
     def schedule(self, name: str, call: Any, **options: Any) -> None:
-        """Like `Tasks.schedule`, and also takes a Django task that needs no arguments."""
+        """Like `Tasks.schedule`, and also takes a Django task without arguments. `zone` defaults to `TIME_ZONE`."""
+        if options.get("cron") is not None and options.get("zone") is None:
+            options["zone"] = timezone.get_default_timezone()
         super().schedule(name, self.prepare(call, (), {}) if isinstance(call, Task) else call, **options)
 
     def write(self, record: Record) -> None:
