@@ -209,3 +209,17 @@ def test_wrong_declarations_fail_at_once() -> None:
         tasks.queue("emails", max_attempt=3)  # type: ignore[call-arg]
     with pytest.raises(ValueError, match="either cron or every"):
         tasks.schedule("never", tasks.declare("other").prepare())
+
+
+class Labelled(pydantic.BaseModel):
+    labels: frozenset[int]
+
+
+def test_equal_sets_have_equal_payloads() -> None:
+    @restante.Tasks().task
+    def tag(ids: set[int], nested: dict[int, list[Labelled]], order: list[int]) -> None: ...
+
+    # These members collide in a small set, which then keeps them in the order of their insertion.
+    for ids in [[0, 8], [8, 0]]:
+        call = tag.prepare(set(ids), {1: [Labelled(labels=frozenset(ids))]}, [2, 1])
+        assert call.payload == b'{"ids":[0,8],"nested":{"1":[{"labels":[0,8]}]},"order":[2,1]}'

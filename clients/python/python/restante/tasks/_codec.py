@@ -18,6 +18,7 @@ from .._errors import Decline
 from .._flow_format import parse_step
 from ._losses import MASK, losses
 from ._results import Results
+from ._sets import has_set, sort_sets
 
 _CONFIG = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", ser_json_inf_nan="strings")
 _PROBLEMS_MAX = 5
@@ -194,6 +195,10 @@ class Codec:
         annotations = self._annotations()
         return all(annotations.get(it.name) in (int, str, bool) for it in self._parameters)
 
+    @functools.cached_property
+    def _has_set(self) -> bool:
+        return has_set(self.schema)
+
     def encode_arguments(self, positional: tuple[Any, ...], named: dict[str, Any]) -> bytes:
         """Raises `TypeError` unless the arguments have exactly the annotated types, and would arrive intact."""
         arguments = named
@@ -221,6 +226,11 @@ class Codec:
             raise TypeError(f"task {self._task}: a worker could not read these arguments: {error}") from None
         for place, loss in losses(validated, received):
             raise TypeError(f"task {self._task}: argument '{place}': {loss}")
+        if self._has_set:
+            # A custom serializer may have written a set as an array whose order has a meaning.
+            with suppress(Decline, TypeError, ValueError):
+                if self.decode_arguments(ordered := sort_sets(arguments, payload)) == received:
+                    return ordered
         return payload
 
     def _can_encode(self, name: str, value: object) -> bool:
