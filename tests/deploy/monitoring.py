@@ -44,6 +44,7 @@ def start_cluster(stack):
     for command in [
         "queue create jobs --max-messages 1",
         "queue create mail",
+        "exchange declare events --type fanout",
         "topic retain orders --max-messages 1000",
         "cursor move orders billing earliest",
         "namespace set default --max-bytes 1GiB",
