@@ -341,6 +341,21 @@ tests:
         exp_samples:
           - { labels: '{job="restante", severity="warning"}', value: 1 }
 
+  - name: RestanteBackupStopped ignores a cluster that never had a backup
+    interval: 1m
+    input_series:
+      - { series: 'restante_serving{job="restante", instance="a"}', values: 1+0x40 }
+      - { series: 'restante_serving{job="restante-test", instance="b"}', values: 1+0x40 }
+      - { series: 'restante_backup_lag_seconds{job="restante", instance="a"}', values: 0+0x15 stale }
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteBackupStopped", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: []
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteBackupStopped", alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{job="restante", severity="warning"}', value: 1 }
+
   - name: RestanteObjectStoreFailing fires not for a burst
     interval: 1m
     input_series:

@@ -222,6 +222,19 @@ groups:
           description: The backup of {{ $labels.job }} lacks the last {{ $value | humanizeDuration }}.
           runbook_url: docs/how-to/respond-to-alerts.md#restantebackupbehind
 
+      # A server without a continuous backup reports no lag, so RestanteBackupBehind cannot fire.
+      - alert: RestanteBackupStopped
+        expr: |
+          max by (job) (restante_serving{job=~"restante.*"}) == 1
+          and on (job) count_over_time(restante_backup_lag_seconds{job=~"restante.*"}[1d])
+          unless on (job) restante_backup_lag_seconds{job=~"restante.*"}
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The continuous backup has stopped
+          description: '{{ $labels.job }} had a continuous backup within the last day, and now runs without one.'
+          runbook_url: docs/how-to/respond-to-alerts.md#restantebackupstopped
+
       - alert: RestanteObjectStoreFailing
         expr: rate(restante_object_store_failures_total{job=~"restante.*"}[2m]) > 0
         for: 10m

@@ -356,6 +356,22 @@ async fn restarted_cluster_uses_an_empty_store_only_once_it_is_accepted() {
     site.wait_for_backup(&cluster);
 }
 
+#[test]
+fn omitted_store_is_a_problem_unless_the_backup_is_turned_off() {
+    let site = Site::new();
+    let mut cluster = site.start(1, &[]);
+    wait_for("the record", || cluster.data(0).join("checkpoint/has-object-store").exists().then_some(()));
+    for flags in [&[][..], &["--backup-retention", "off"][..]] {
+        cluster.kill(0);
+        cluster.set_arguments(flags);
+        cluster.start_server(0);
+        cluster.wait_for_leader();
+        cluster.wait_until("the problem follows the flags", |status| {
+            problems(status).contains("nothing is backed up") == flags.is_empty()
+        });
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_marker_is_written_again_and_an_outdated_copy_is_refused() {
     let site = Site::new();

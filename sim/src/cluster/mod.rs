@@ -302,7 +302,8 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
         // The sizes of encrypted objects are random.
         keys: None,
         local_topic_bytes: plan.mix.local_topic_bytes,
-        backup_retention: Some(Duration::from_millis(plan.mix.backup_retention_ms)).filter(|it| !it.is_zero()),
+        backup_retention: Some(Duration::from_millis(plan.mix.backup_retention_ms))
+            .filter(|it| plan.mix.object_bytes > 0 && !it.is_zero()),
         backup_log_bytes: plan.mix.backup_log_bytes,
         backup_interval: BACKUP_INTERVAL,
         retry: STORE_RETRY,

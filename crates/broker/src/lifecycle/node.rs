@@ -13,7 +13,7 @@ use restante_object_format::Store;
 use restante_proto::{ErrorCode, Origin};
 use restante_runtime as runtime;
 use restante_runtime::{Disk, Event, Host, Probe};
-use restante_storage::{DataDirectory, Identity};
+use restante_storage::{DataDirectory, Identity, has_object_store};
 use tokio::sync::mpsc;
 
 use crate::cluster::announcer::publish_server_list;
@@ -65,6 +65,13 @@ const BOUND_DISCONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum time between checks of Raft's health.
 const HEALTH_CHECK_DELAY: Duration = Duration::from_millis(100);
 
+/// See [`Replica::is_backup_stopped`].
+async fn is_backup_stopped(settings: &Settings, host: &Host, disk: Arc<dyn Disk>) -> bool {
+    let lacks_store = host.object_store.is_none() && settings.object_store.backup_retention.is_some();
+    // Recovery reads the same directory, and reports an error there.
+    lacks_store && runtime::blocking(move || has_object_store(&*disk)).await.unwrap_or(false)
+}
+
 /// Owns the parts of one cluster member. Each task receives only the parts that it uses, never the node itself.
 pub(crate) struct Node {
     pub replica: Arc<Replica>,
@@ -89,6 +96,7 @@ impl Node {
         directory: &DataDirectory,
         identity: &Identity,
     ) -> Result<Arc<Self>, StartError> {
+        let is_backup_stopped = is_backup_stopped(settings, host, disk.clone()).await;
         let recovered = RecoveredState::open(disk.clone(), settings, directory.restore_info(), identity).await?;
         let RecoveredState { log, boot, checkpoint, state_machine } = recovered;
         let origin = Origin { replica_id: identity.replica_id, boot };
@@ -169,6 +177,7 @@ impl Node {
                     directory.restore_info().is_some(),
                 )
             }),
+            is_backup_stopped,
             clock: ClusterClock::new(clock),
             addresses,
             signals,

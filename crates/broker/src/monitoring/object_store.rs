@@ -32,6 +32,10 @@ pub(super) fn find_problems(replica: &Replica, add: &mut dyn FnMut(Severity, &'s
         if replica.store.state_machine.lock().tiered_bytes() > 0 {
             let message = format!("{name} has no object store, so it cannot read the tiered messages of topics");
             add(Severity::Warning, "object_store_not_set", message, "Start it with the --object-store of the cluster.");
+        } else if replica.is_backup_stopped {
+            let message = format!("{name} has no object store any more, so nothing is backed up while it leads");
+            let action = "Start it with the --object-store of the cluster, or with `--backup-retention off`.";
+            add(Severity::Warning, "object_store_not_set", message, action);
         }
         return;
     };

@@ -50,6 +50,8 @@ pub(crate) struct Replica {
     pub disk: LocalDisk,
     /// `None` without an object store.
     pub objects: Option<Objects>,
+    /// Whether the cluster has used an object store, and this server has none although its backup is not turned off.
+    pub is_backup_stopped: bool,
     pub clock: ClusterClock,
     pub addresses: Arc<AddressBook>,
     pub signals: Arc<Signals>,
