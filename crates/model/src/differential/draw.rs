@@ -16,19 +16,27 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::state::valid_name;
 use crate::{Consumer, Destination, Model, Owner, Producer, Role};
 
-/// Random numbers that depend only on a seed.
+/// Random numbers that depend only on a seed and its shifts.
 pub(super) struct Dice {
     seed: u64,
+    /// What is added to each of the first rolls. With these, a fuzzer can change one choice and keep the others.
+    shifts: Vec<u8>,
     rolls: Cell<u64>,
 }
 
 impl Dice {
     pub fn new(seed: u64) -> Self {
-        Self { seed, rolls: Cell::new(0) }
+        Self::shifted(seed, &[])
+    }
+
+    pub fn shifted(seed: u64, shifts: &[u8]) -> Self {
+        Self { seed, shifts: shifts.to_vec(), rolls: Cell::new(0) }
     }
 
     pub fn below(&self, bound: u64) -> u64 {
-        xxh3_64_with_seed(&self.rolls.replace(self.rolls.get() + 1).to_le_bytes(), self.seed) % bound
+        let roll = self.rolls.replace(self.rolls.get() + 1);
+        let shift = self.shifts.get(roll as usize).copied().map_or(0, u64::from);
+        xxh3_64_with_seed(&roll.to_le_bytes(), self.seed).wrapping_add(shift) % bound
     }
 
     pub fn one_in(&self, count: u64) -> bool {

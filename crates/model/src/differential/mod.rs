@@ -1,4 +1,4 @@
-//! Runs generated histories on both the state machine and the model. The tests and the fuzzer call [`check`].
+//! Runs generated histories on both the state machine and the model. Tests call [`check`], and the fuzzer [`Prefix`].
 //!
 //! A history is a list of seeds. Each becomes a log entry, a flush, a restart or a restore, drawn to suit the state at
 //! that point, so any part of a history is one too.
@@ -9,6 +9,7 @@ mod connections;
 mod draw;
 mod jobs;
 mod operations;
+mod prefix;
 mod queries;
 mod queue_rules;
 mod reads;
@@ -33,6 +34,7 @@ use restante_state::WorkLimits;
 
 use self::commands::KINDS;
 use self::draw::{Dice, Draw, distort};
+pub use self::prefix::Prefix;
 use self::replica::Replica;
 use crate::conformance::{check_counts, follow};
 use crate::state::valid_name;
@@ -61,13 +63,8 @@ pub fn check_routing(mix: u64, history: &[u64]) -> Vec<Step> {
 
 fn check_history(mix: u64, history: &[u64], has_routing: bool) -> Vec<Step> {
     let dice = Dice::new(mix);
-    let mut run = Run::new(&dice, budget(mix));
-    if has_routing {
-        run.start_routing(&dice);
-    }
-    history.iter().for_each(|seed| run.step(&Dice::new(*seed)));
-    run.use_corrupt_checkpoints(&dice);
-    run.delete_everything(&dice);
+    let mut run = Run::after(&dice, budget(mix), history, has_routing);
+    run.end(&dice);
     run.steps
 }
 
@@ -140,6 +137,23 @@ impl Run {
         run
     }
 
+    fn after(dice: &Dice, budget: Option<u64>, history: &[u64], has_routing: bool) -> Self {
+        let mut run = Self::new(dice, budget);
+        if has_routing {
+            run.start_routing(dice);
+        }
+        for dice in history.iter().copied().map(Dice::new) {
+            run.step(&dice);
+            run.compare_reads(&dice);
+        }
+        run
+    }
+
+    fn end(&mut self, dice: &Dice) {
+        self.use_corrupt_checkpoints(dice);
+        self.delete_everything(dice);
+    }
+
     fn start_routing(&mut self, dice: &Dice) {
         for (kind, (weight, _)) in routing::KINDS.iter().enumerate() {
             self.routing_kinds.extend(vec![kind; weight * dice.pick(&[1, 1, 3])]);
@@ -207,6 +221,9 @@ impl Run {
                 }
             }
         }
+    }
+
+    fn compare_reads(&self, dice: &Dice) {
         let actor = draw::logged_in(dice, &self.model, &self.actors);
         let actor = if self.has_many_flows && dice.one_in(4) { draw::guest(actor.namespace) } else { actor };
         reads::compare(

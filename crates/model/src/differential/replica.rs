@@ -64,6 +64,11 @@ impl Replica {
         Self { state, failing_read: 0, disk, log: BTreeMap::new(), flushing: None }
     }
 
+    /// Starts another replica from a copy of the last checkpoint.
+    pub fn load_copy(&self) -> Self {
+        Self::load(MemoryStore::from_iter(self.disk.records.records()), self.state.work_limits())
+    }
+
     /// Returns the effects of an entry. After a read error, restarts and applies it again.
     pub fn apply(&mut self, index: u64, entry: &Bytes) -> Vec<String> {
         let mut effects = Vec::new();
