@@ -62,7 +62,14 @@ impl Model {
                 self.mark(self.job_key(queue, delayed.stored.message.id));
                 self.scheduled[&key].due = NEVER;
             } else if self.is_permitted(delayed) {
-                self.deliver(key);
+                let is_marked = !is_will && !delayed.is_retry() && self.was_due_at_restore(delayed);
+                let recipients = self.deliver(key);
+                if is_marked {
+                    for id in recipients {
+                        let recipient = &mut self.destinations[&id];
+                        recipient.inbox.redelivered_up_to = recipient.end;
+                    }
+                }
             } else {
                 let delayed = &mut self.scheduled[&key];
                 delayed.was_due.get_or_insert(std::mem::replace(&mut delayed.due, NEVER));
@@ -152,13 +159,15 @@ impl Model {
         is_complete
     }
 
-    pub(super) fn deliver(&mut self, key: u64) {
+    /// Returns the inboxes and queues in which the copy has arrived.
+    pub(super) fn deliver(&mut self, key: u64) -> Vec<Id> {
         let mut delayed = self.scheduled.take(&key).expect("the copy is scheduled");
         let Some(route) = self.late_route(&delayed) else {
             let overdue_ms = delayed.was_due.get_or_insert(delayed.due).remaining_ms(self.now).unsigned_abs();
             let (least, most) = limits::POSTPONE_MS;
             delayed.due = Deadline::Elapsed(later(self.now.elapsed, overdue_ms.clamp(least, most)));
-            return self.scheduled.put(key, delayed);
+            self.scheduled.put(key, delayed);
+            return Vec::new();
         };
         let cause = match delayed.is_waiting {
             true => Arrival::Released,
@@ -173,7 +182,7 @@ impl Model {
         stored.entered_at = stored.message.visible_at;
         if let Some(id) = destination {
             self.append(id, stored, cause);
-            return;
+            return vec![id];
         }
         if stored.message.sequence == Sequence(0) {
             self.emit(Event::WillPublished { namespace, message: stored.message.clone() });
@@ -187,6 +196,7 @@ impl Model {
         self.distribute(&stored, &route, cause);
         self.change_last_value(owner.unwrap_or_default(), &stored.message, last_value);
         self.issue_receipts();
+        route.recipients
     }
 
     /// The route of a due publish. It is too late to reject that, so a subscriber that would reject it exceeds its own

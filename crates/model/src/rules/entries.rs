@@ -39,6 +39,9 @@ impl Model {
         if header.time.elapsed >= previous {
             self.now = header.time;
         }
+        if let Some((_, start)) = &mut self.last_restore {
+            start.get_or_insert(self.now);
+        }
         if header.follows_outage {
             self.extend_after_outage(previous);
         }

@@ -2,7 +2,7 @@
 
 use restante_proto::{Id, IdBase, Offset, Stamp, Tag, Time, Timestamp};
 
-use crate::{Destination, Life, Model, Servers, Status, Tracked};
+use crate::{Delayed, Destination, Life, Model, Servers, Status, Tracked};
 
 impl Model {
     /// Turns the state into that of a new cluster that is restored from it, and whose log continues after `applied`. It
@@ -14,6 +14,7 @@ impl Model {
             self.abandon(id, Time(0));
         }
         self.renew_ids(id_base);
+        self.last_restore = (!self.follows_previous_release()).then_some((applied, None));
         (self.applied, self.servers) = (applied, Servers { max_voters: self.servers.max_voters, ..Servers::default() });
         self.destinations.rewrite(|_, Destination { inbox, topic, end, .. }| {
             // The old cluster may have delivered any message since the backup.
@@ -44,6 +45,12 @@ impl Model {
     /// arrives, no queue leases, a cursor reads nothing, and the time by which data expires stands still.
     pub fn pause(&mut self) {
         self.paused_at.get_or_insert(self.now);
+    }
+
+    /// Whether a copy from the backup was due when the restored cluster started. The old cluster may have delivered it.
+    pub(super) fn was_due_at_restore(&self, delayed: &Delayed) -> bool {
+        let Some((index, Some(start))) = self.last_restore else { return false };
+        delayed.stored.message.id.index() <= index && delayed.was_due.unwrap_or(delayed.due).is_due(start)
     }
 
     /// The time by which stored data expires.

@@ -46,6 +46,8 @@ pub struct Model {
     pub now: Stamp,
     /// While a restored cluster is paused, the last stamp of its backup.
     pub paused_at: Option<Stamp>,
+    /// The log index after which a restored cluster continued, and the stamp of its first entry.
+    pub last_restore: Option<(u64, Option<Stamp>)>,
     /// The cluster's feature level.
     pub feature_level: FeatureLevel,
     /// The cluster's quotas.

@@ -114,6 +114,11 @@ impl Inbox {
         self.redelivered_up_to
     }
 
+    /// Marks all pending messages as redelivered.
+    pub fn mark_redelivered(&mut self) {
+        self.redelivered_up_to = self.end();
+    }
+
     pub fn possibly_seen_up_to(&self) -> u64 {
         self.possibly_seen_up_to
     }

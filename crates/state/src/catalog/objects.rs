@@ -39,6 +39,15 @@ pub(crate) struct Turns {
     pub namespace: NamespaceId,
 }
 
+/// The restore from which the cluster has started.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct LastRestore {
+    /// The log index after which the cluster continued. Messages up to it are from the backup.
+    pub index: u64,
+    /// The stamp of the first entry after it.
+    pub started_at: Option<Stamp>,
+}
+
 /// The part of the state that is kept in memory.
 #[derive(Debug, Default)]
 pub(crate) struct Catalog {
@@ -56,6 +65,8 @@ pub(crate) struct Catalog {
     pub paused_at: Option<Stamp>,
     /// Whether the pause ends after the current entry. Ending it at once would lease messages before their timers fire.
     pub is_resuming: bool,
+    /// `None` also if the backup was below feature level 3, which has no record for it.
+    pub last_restore: Option<LastRestore>,
     pub quotas: Quotas,
     /// A batch that was formed before this time may repeat a request whose result is forgotten.
     pub stale_before: Time,

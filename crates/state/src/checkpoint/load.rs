@@ -304,10 +304,11 @@ impl Loader {
                 self.catalog.wills.load_mark(std::array::from_fn(|index| records::id_at(ids, index)), mark);
             }
             Kind::Globals => {
-                let GlobalsRecord { effect_hash, paused_at, turns, unused_from } =
+                let GlobalsRecord { effect_hash, paused_at, turns, unused_from, last_restore } =
                     records::decode_all(value).map_err(bad("globals"))?;
                 (self.catalog.effect_hash, self.catalog.paused_at) = (effect_hash, paused_at);
                 (self.catalog.turns, self.catalog.lifetimes.unused_from) = (turns, unused_from);
+                self.catalog.last_restore = last_restore;
             }
             Kind::EndedFilters => {
                 let ended = records::decode_all(value).map_err(bad("ended filters"))?;

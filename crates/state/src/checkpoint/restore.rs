@@ -8,6 +8,7 @@ use super::values::{GlobalsRecord, InboxRecord, MetaRecord, OwnedProducerRecord,
 use crate::catalog::access::{Summary, User};
 use crate::catalog::consumers::{Life, QueueConsumer};
 use crate::catalog::cursors::Cursor;
+use crate::catalog::objects::LastRestore;
 use crate::catalog::sessions::{Link, Session};
 use crate::entry::previous::Rules;
 use crate::index::records::{self, BadRecord, Kind};
@@ -56,6 +57,10 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
             let record = records::decode_all::<MetaRecord>(value)?;
             records::encode(&MetaRecord { applied, ..record })
         }
+        Kind::Globals => {
+            let last_restore = Some(LastRestore { index: applied, started_at: None });
+            records::encode(&GlobalsRecord { last_restore, ..records::decode_all(value)? })
+        }
         Kind::Inbox => {
             let mut record = records::decode_all::<InboxRecord<'_>>(value)?;
             let declared = record.details.as_mut().and_then(|it| it.to_mut().queue.as_mut()?.amqp.as_mut());
@@ -96,7 +101,6 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
         | Kind::WillMark
         | Kind::Schedule
         | Kind::Routing
-        | Kind::Globals
         | Kind::Late
         | Kind::Ended
         | Kind::EndOrder

@@ -71,6 +71,7 @@ pub(crate) fn meta(catalog: &Catalog, to: &mut impl Records) {
             paused_at: catalog.paused_at,
             turns: catalog.turns,
             unused_from: catalog.lifetimes.unused_from,
+            last_restore: catalog.last_restore,
         };
         to.put(Kind::Globals, Id::Numbers(&[]), &globals);
     }

@@ -39,6 +39,7 @@ pub(crate) struct GlobalsRecord {
     pub paused_at: Option<Stamp>,
     pub turns: Turns,
     pub unused_from: Time,
+    pub last_restore: Option<LastRestore>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -116,7 +116,13 @@ impl Logs<'_> {
             } else if !is_permitted {
                 self.reschedule(Deadline::NEVER, Delayed { was_due: Some(was_due), ..delayed })?;
             } else if let Some(route) = self.late_route(turn, &delayed, is_will)? {
+                // A nacked message is marked by its history.
+                let is_marked = !is_will && delayed.history.is_none() && self.was_due_at_restore(Id(message), was_due);
+                let to = delayed.to;
                 self.deliver_along(delayed, &route, emit)?;
+                if is_marked {
+                    self.mark_redelivered(to, &route);
+                }
             } else {
                 let overdue_ms = was_due.remaining_ms(self.catalog.stamp()).unsigned_abs();
                 let due = Deadline::elapsed(self.catalog.time).plus_ms(overdue_ms.clamp(POSTPONE_MS.0, POSTPONE_MS.1));
@@ -125,6 +131,20 @@ impl Logs<'_> {
         }
         self.report_overdue(Work::Delays, TimerKind::Delay);
         Ok(())
+    }
+
+    /// Whether a message from a backup was due when the restored cluster started, so that the old one may have delivered it.
+    fn was_due_at_restore(&self, message: Id, due: Deadline) -> bool {
+        let restore = self.catalog.last_restore.filter(|it| message.index() <= it.index);
+        restore.and_then(|it| it.started_at).is_some_and(|start| due.remaining_ms(start) <= 0)
+    }
+
+    /// Marks the copies that have just arrived. The mark is an offset, so it covers the messages before them too.
+    fn mark_redelivered(&mut self, to: DelayedTo, route: &Route) {
+        let direct = if let DelayedTo::Log(log) = to { self.catalog.owner_of(log) } else { None };
+        for key in route.recipients.iter().copied().chain(direct) {
+            self.catalog.destination_mut(key).inbox.mark_redelivered();
+        }
     }
 
     /// Whether the unfinished deletion of a destination or a topic covers a delayed copy.

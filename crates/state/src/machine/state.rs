@@ -111,6 +111,10 @@ impl StateMachine {
         if header.time.elapsed >= self.catalog.time {
             self.catalog.set_stamp(header.time);
         }
+        let now = self.catalog.stamp();
+        if let Some(restore) = &mut self.catalog.last_restore {
+            restore.started_at.get_or_insert(now);
+        }
         self.catalog.activity.advance(self.catalog.time);
         let is_behind = self.is_trimming();
         let mut hasher = self.catalog.rules().hashes_effects().then_some(&mut self.hasher);

@@ -264,6 +264,22 @@ fn delayed_attach_does_not_recreate_a_deleted_cursor() {
 }
 
 #[test]
+fn restore_marks_the_delayed_messages_that_were_due_at_its_start() {
+    let mut fixture = Fixture::with_queue(&[]);
+    fixture.upgrade();
+    for delay_ms in [100, 300] {
+        fixture.send(JOBS, SendOptions { delay_ms, ..SendOptions::default() }, "");
+    }
+    fixture.restore(IdBase(7));
+    fixture.advance(200);
+    fixture.flush();
+    fixture.restart();
+    fixture.advance(200);
+    let consumer = fixture.consume(9);
+    assert_eq!(fixture.attempts(consumer), [(1, 2), (1, 1)]);
+}
+
+#[test]
 fn restore_returns_leases_and_rejects_old_ids() {
     let mut fixture = Fixture::with_queue(&[max_attempts(1)]);
     fixture.retain(Some(Retention::default()));
