@@ -233,7 +233,7 @@ fn backup_and_restore_never_overwrite_and_detect_damage_first() {
     cluster.run(&["backup", &file]).fails(2, "will not be overwritten");
     assert!(std::fs::read(&file).expect("the backup") == good);
     std::fs::write(at("two.part"), "half of one").expect("a file");
-    cluster.run(&["backup", &at("two")]).fails(2, "another backup is running or was killed");
+    cluster.run(&["backup", &at("two")]).fails(2, "another backup is running or has left it");
     assert_eq!(std::fs::read_to_string(at("two.part")).expect("a file"), "half of one");
     cluster.run(&["backup", &at("nowhere/three")]).fails(2, "is not a directory");
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use age::stream::{StreamReader, StreamWriter};
 use parking_lot::Mutex;
 use restante_object_format::{AGE_MAGIC, ObjectError, ObjectErrorKind};
-use restante_runtime::{Disk, File, OpenMode};
+use restante_runtime::{Disk, File, LockFile, OpenMode};
 
 use crate::keys::AgeKeys;
 
@@ -156,6 +156,10 @@ impl Disk for EncryptingDisk {
 
     fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
         self.disk.lock()
+    }
+
+    fn lock_file(&self, path: &str) -> io::Result<Option<LockFile>> {
+        self.disk.lock_file(path)
     }
 
     fn free_bytes(&self) -> io::Result<u64> {

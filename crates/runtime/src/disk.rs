@@ -8,6 +8,8 @@ use std::fmt::Debug;
 use std::io;
 use std::sync::Arc;
 
+use crate::LockFile;
+
 /// How to open a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenMode {
@@ -68,6 +70,15 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// # Errors
     /// [`io::ErrorKind::WouldBlock`] if another process holds the lock.
     fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>>;
+
+    /// Creates and locks the file at `path`. Returns `None` if the file system has no locks.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::WouldBlock`] if the lock is held, or any other OS error.
+    fn lock_file(&self, path: &str) -> io::Result<Option<LockFile>> {
+        let _ = path;
+        Ok(None)
+    }
 
     /// Free space, in bytes.
     ///

@@ -30,6 +30,7 @@ pub use network::{BoxFuture, Connection, Listener, Network, UNSENT_BYTES_MAX};
 pub use object_store::{Misconfigured, ObjectInfo, ObjectStore};
 pub use partial_file::{FileError, PartialFile};
 pub use probe::Probe;
+pub use real::lock_file::LockFile;
 pub use real::{RealDisk, RealNetwork};
 pub use task::{AnyOutput, BlockingWork, JoinHandle, block_on, blocking, blocking_briefly, run_server, spawn};
 pub use tls::{TlsInfo, VerifiedCertificate};

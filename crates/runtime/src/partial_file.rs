@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::{Disk, File, OpenMode};
+use crate::{Disk, File, LockFile, OpenMode};
 
 /// A file being written as `<path>.part`. Dropping it removes the file unless it was published or kept.
 pub struct PartialFile {
@@ -14,13 +14,14 @@ pub struct PartialFile {
     file: Arc<dyn File>,
     /// The `.part` file exists and must be removed on drop.
     exists: AtomicBool,
+    _lock: Option<LockFile>,
 }
 
 impl PartialFile {
-    /// Creates `<path>.part`.
+    /// Creates `<path>.part`, replacing one whose writer was killed.
     ///
     /// # Errors
-    /// Fails if `path` or `<path>.part` exists, or on an I/O error.
+    /// Fails if `path` or any other `<path>.part` exists, or on an I/O error.
     pub async fn create(disk: Arc<dyn Disk>, path: &str) -> Result<Self, FileError> {
         let (path, part) = (path.to_owned(), format!("{path}.part"));
         let (task_disk, target, name) = (disk.clone(), path.clone(), part.clone());
@@ -28,15 +29,15 @@ impl PartialFile {
             if task_disk.list("")?.contains(&target) {
                 return Err(FileError::Exists { file: display_path(&*task_disk, &target) });
             }
-            match task_disk.open(&name, OpenMode::CreateNew) {
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            match open_part(&*task_disk, &name) {
+                Err(error) if matches!(error.kind(), io::ErrorKind::AlreadyExists | io::ErrorKind::WouldBlock) => {
                     Err(FileError::PartialFile { file: display_path(&*task_disk, &name) })
                 }
                 opened => Ok(opened?),
             }
         });
-        let (file, exists) = (opened.await?, true.into());
-        Ok(Self { disk, path, part, file, exists })
+        let (file, lock) = opened.await?;
+        Ok(Self { disk, path, part, file, exists: true.into(), _lock: lock })
     }
 
     /// Returns the open file.
@@ -105,6 +106,19 @@ impl Drop for PartialFile {
     }
 }
 
+/// Creates `part` under a lock. The lock is a file of its own, so that a `part` without one is never removed: it was kept on
+/// purpose, or its writer takes no locks.
+fn open_part(disk: &dyn Disk, part: &str) -> io::Result<(Arc<dyn File>, Option<LockFile>)> {
+    let lock = disk.lock_file(&format!("{part}.lock"))?;
+    if lock.as_ref().is_some_and(LockFile::was_abandoned)
+        && let Err(error) = disk.remove(part)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        return Err(error);
+    }
+    Ok((disk.open(part, OpenMode::CreateNew)?, lock))
+}
+
 /// Returns the full path of `file`, for error messages.
 fn display_path(disk: &dyn Disk, file: &str) -> String {
     format!("{}/{file}", disk.describe())
@@ -120,7 +134,7 @@ pub enum FileError {
         file: String,
     },
     /// The temporary `.part` file already exists.
-    #[error("{file} already exists: another backup is running or was killed; if none is running, remove the file")]
+    #[error("{file} already exists: another backup is running or has left it; if none is running, remove the file")]
     PartialFile {
         /// The temporary file's path.
         file: String,
@@ -128,4 +142,30 @@ pub enum FileError {
     /// An I/O operation failed.
     #[error("cannot write the backup: {0}")]
     Disk(#[from] io::Error),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::RealDisk;
+
+    #[tokio::test]
+    async fn only_the_part_of_a_killed_writer_is_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(directory.path()).unwrap());
+        let create = || PartialFile::create(disk.clone(), "a");
+        let running = create().await.unwrap();
+        running.file().write_at(0, b"half").unwrap();
+        assert!(matches!(create().await, Err(FileError::PartialFile { .. })));
+        drop(running.keep());
+        assert!(matches!(create().await, Err(FileError::PartialFile { .. })));
+
+        // A killed writer leaves its lock file, unlocked.
+        disk.open("a.part.lock", OpenMode::CreateNew).unwrap();
+        let next = create().await.unwrap();
+        assert!(next.file().is_empty().unwrap());
+        next.publish().await.unwrap();
+        drop(next);
+        assert_eq!(disk.list("").unwrap(), ["a"]);
+    }
 }

@@ -4,6 +4,7 @@
 mod direct;
 #[cfg(target_os = "linux")]
 pub(crate) mod event_loop;
+pub(crate) mod lock_file;
 
 use std::any::Any;
 use std::future::Future;
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::mpsc;
 
-use super::{BoxFuture, Connection, Disk, File, Listener, Network, OpenMode};
+use super::{BoxFuture, Connection, Disk, File, Listener, LockFile, Network, OpenMode};
 
 /// Uses tokio's tasks, timers and blocking pool, and the operating system's randomness.
 pub(crate) struct RealRuntime;
@@ -351,6 +352,10 @@ mod os {
                 )),
                 Err(std::fs::TryLockError::Error(e)) => Err(path_error(e, "lock", &at)),
             }
+        }
+
+        fn lock_file(&self, path: &str) -> io::Result<Option<LockFile>> {
+            LockFile::acquire(self.writable_path(path)?)
         }
 
         fn free_bytes(&self) -> io::Result<u64> {
