@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use restante_proto::auth::Secret;
 use ring::hmac;
 use serde_json::{Value, json};
 
@@ -191,6 +192,32 @@ fn sighup_reloads_settings_keys_and_the_audit_log() {
     assert!(get("mq.test").starts_with("HTTP/1.1 200") && get("other.test").starts_with("HTTP/1.1 403"));
     send(&[0; 4]);
     server.wait_for_log("unknown protocol");
+}
+
+#[test]
+fn sighup_replaces_the_metrics_token() {
+    let directory = tempfile::tempdir().unwrap();
+    let (here, [address]) = (directory.path(), addresses());
+    let hash = |token: &str| restante_broker::hash_token(&Secret::new(token));
+    let configure = |token: &str| {
+        let hashes = format!("admin-token-hash = '{}'\nmetrics-token-hash = '{}'", hash("admin"), hash(token));
+        fs::write(here.join("restante.toml"), format!("listen = '{address}'\nauth = true\n{hashes}")).unwrap();
+    };
+    let can_scrape = |token: &str| {
+        let (mut stream, mut status) = (TcpStream::connect(&address).unwrap(), [0; 12]);
+        let request = format!("GET /metrics HTTP/1.1\r\nHost: {address}\r\nAuthorization: Bearer {token}\r\n\r\n");
+        stream.write_all(request.as_bytes()).unwrap();
+        stream.read_exact(&mut status).unwrap();
+        &status == b"HTTP/1.1 200"
+    };
+    configure("old");
+    let server = Server::start(here, "--config restante.toml");
+    wait_until_healthy(here, &format!("--ready --address {address}"));
+    assert_eq!((can_scrape("old"), can_scrape("new")), (true, false));
+    configure("new");
+    signal(server.child.id(), "HUP");
+    server.wait_for_log("reloaded the settings changed=\"metrics-token-hash\"");
+    assert_eq!((can_scrape("old"), can_scrape("new")), (false, true));
 }
 
 #[test]

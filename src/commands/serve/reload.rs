@@ -73,6 +73,7 @@ impl Reloader {
         }
         if keeps_auth {
             broker.set_allow_lists(settings.allow_lists);
+            broker.set_metrics_token_hash(settings.auth.as_ref().and_then(|auth| auth.metrics_token_hash));
         }
         let has_new_jwt = keeps_auth && broker.set_jwt(settings.auth.and_then(|auth| auth.jwt));
         if has_new_jwt && !changed.iter().any(|name| name.starts_with("jwt-")) {
@@ -97,6 +98,9 @@ fn is_reloadable(name: &str, keeps_auth: bool) -> bool {
         "log" => true,
         // The connection to the identity provider keeps its CA file, and rereads it by itself.
         "jwt-jwks-ca" => false,
-        _ => keeps_auth && (name.starts_with("jwt-") || matches!(name, "allow-host" | "allow-origin")),
+        _ => {
+            keeps_auth
+                && (name.starts_with("jwt-") || matches!(name, "allow-host" | "allow-origin" | "metrics-token-hash"))
+        }
     }
 }

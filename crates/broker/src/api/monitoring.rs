@@ -50,7 +50,7 @@ impl Broker {
     /// Renders the metrics of all namespaces if `token` is the
     /// [metrics token](crate::AuthSettings::metrics_token_hash), and otherwise returns `None`.
     pub async fn render_metrics_for(&self, token: &Secret) -> Option<String> {
-        if self.settings().auth.as_ref()?.metrics_token_hash? != hash_token(token) {
+        if *self.0.authenticator.metrics_token_hash.lock() != Some(hash_token(token)) {
             return None;
         }
         // A server that is at its connection limit must still be scraped. It closes the connection afterwards.

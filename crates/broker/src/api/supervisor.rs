@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use restante_proto::ServerAddress;
+use restante_proto::auth::TokenHash;
 use restante_runtime::{Host, WatchSender, watch};
 use restante_storage::DataDirectory;
 
@@ -56,6 +57,11 @@ impl Broker {
     /// is starting or belongs to no cluster.
     pub fn members(&self) -> Option<Vec<ServerAddress>> {
         Some(self.0.process.node()?.replica.servers().into_iter().map(|row| row.server).collect())
+    }
+
+    /// Replaces the [metrics token](crate::AuthSettings::metrics_token_hash).
+    pub fn set_metrics_token_hash(&self, hash: Option<TokenHash>) {
+        *self.0.authenticator.metrics_token_hash.lock() = hash;
     }
 
     /// Replaces the JWT settings for future logins, and returns whether they or their keys have changed.

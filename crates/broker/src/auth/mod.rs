@@ -94,6 +94,7 @@ pub fn hash_token(token: &Secret) -> TokenHash {
 /// Verifies credentials for one server. It exists even while authentication is off, so that passwords can be prepared.
 pub(crate) struct Authenticator {
     pub audit: Audit,
+    pub metrics_token_hash: Mutex<Option<TokenHash>>,
     passwords: Passwords,
     jwt: Mutex<Option<Arc<JwtVerifier>>>,
     admin_token_hash: Option<TokenHash>,
@@ -105,6 +106,7 @@ impl Authenticator {
         let auth = settings.auth.clone().unwrap_or_default();
         Self {
             audit: Audit::new(metrics.clone()),
+            metrics_token_hash: Mutex::new(auth.metrics_token_hash),
             passwords: Passwords::new(auth.password_cost, settings.memory_limit),
             jwt: Mutex::new(auth.jwt.map(|settings| Arc::new(JwtVerifier::new(settings)))),
             admin_token_hash: auth.admin_token_hash,
