@@ -196,7 +196,7 @@ impl Model {
         self.distribute(&stored, &route, cause);
         self.change_last_value(owner.unwrap_or_default(), &stored.message, last_value);
         self.issue_receipts();
-        route.recipients
+        route.recipients.into_iter().collect()
     }
 
     /// The route of a due publish. It is too late to reject that, so a subscriber that would reject it exceeds its own

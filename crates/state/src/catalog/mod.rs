@@ -49,4 +49,4 @@ mod usage;
 mod will_changes;
 pub(crate) mod wills;
 
-pub(crate) use self::objects::{Catalog, Turns};
+pub(crate) use self::objects::{Catalog, LastRestore, Turns};

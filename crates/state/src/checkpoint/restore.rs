@@ -5,10 +5,10 @@ use restante_proto::records::Change;
 use restante_proto::{FeatureLevel, Id, IdBase, Time, Timestamp};
 
 use super::values::{GlobalsRecord, InboxRecord, MetaRecord, OwnedProducerRecord, ProducerRecord};
+use crate::catalog::LastRestore;
 use crate::catalog::access::{Summary, User};
 use crate::catalog::consumers::{Life, QueueConsumer};
 use crate::catalog::cursors::Cursor;
-use crate::catalog::objects::LastRestore;
 use crate::catalog::sessions::{Link, Session};
 use crate::entry::previous::Rules;
 use crate::index::records::{self, BadRecord, Kind};
