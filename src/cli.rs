@@ -169,6 +169,10 @@ fn start(arguments: &Arguments, values: Values) -> Result<(), Failure> {
     if is_server {
         crate::common::memory::limit_arenas(threads);
     }
+    if matches!(arguments.command, Command::Bench(_)) {
+        // Each client has a connection, and macOS starts with a limit of 256.
+        crate::common::system::raise_open_file_limit();
+    }
     let mut builder = match threads {
         1 => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),

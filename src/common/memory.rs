@@ -15,6 +15,7 @@ const RELEASE_INTERVAL: Duration = Duration::from_secs(3);
 #[expect(clippy::disallowed_methods, reason = "the simulator does not run the command line")]
 pub fn default_limit() -> u64 {
     let available = available_bytes(&|path| std::fs::read_to_string(path).ok());
+    let available = available.or_else(|| super::system::macos_sysctl("hw.memsize"));
     (available.unwrap_or(UNKNOWN_MEMORY_BYTES) / 2).max(limits::MEMORY_LIMIT_MIN)
 }
 

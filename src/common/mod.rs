@@ -20,5 +20,6 @@ pub mod secrets;
 pub mod settings;
 pub mod stats;
 pub mod status_query;
+pub mod system;
 pub mod table;
 pub mod values;

@@ -24,7 +24,6 @@ use restante_proto::{FeatureLevel, Name, Quotas, limits};
 use restante_runtime::{Disk as _, Host, RealDisk, RealNetwork};
 use restante_server::Server;
 use restante_storage::{OpenError, is_secured, set_secured};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use self::authentication::AuthArgs;
 use self::location::{Location, Resolved, local_address};
@@ -38,7 +37,7 @@ use crate::common::build::unoptimized_warning;
 use crate::common::failure::{Exit, Failure, with_causes};
 use crate::common::interrupt::{Hangup, Interrupt};
 use crate::common::values::{self, Size};
-use crate::common::{files, memory};
+use crate::common::{files, memory, system};
 use crate::local::parent;
 
 /// Run a server, alone or as one of a cluster.
@@ -371,20 +370,12 @@ fn to_failure(error: &ServerError) -> Failure {
 
 /// File descriptors reserved for the WAL, the checkpoint and outgoing peer connections.
 const RESERVED_FILES: u64 = 256;
-/// `OPEN_MAX` of macOS.
-const OPEN_FILES_FALLBACK: u64 = 10_240;
 
 /// Raises the open file limit to its hard maximum and returns `connections`, capped so that they fit beside the
 /// `unauthenticated` ones. Without the cap, clients could use up the descriptors that the WAL needs, which would stop
 /// the server.
 fn raise_open_file_limit(connections: usize, unauthenticated: usize) -> usize {
-    let limit = getrlimit(Resource::Nofile);
-    // macOS rejects its unlimited hard maximum as a soft limit.
-    let candidates = [limit.maximum, limit.current.map(|current| current.max(OPEN_FILES_FALLBACK))];
-    let raise = |current: &Option<u64>| setrlimit(Resource::Nofile, Rlimit { current: *current, ..limit }).is_ok();
-    let max_files = candidates.into_iter().find(raise).unwrap_or(limit.current);
-    let max_connections =
-        max_files.map_or(u64::MAX, |max_files| max_files.saturating_sub(RESERVED_FILES).max(RESERVED_FILES));
+    let max_connections = system::raise_open_file_limit().saturating_sub(RESERVED_FILES).max(RESERVED_FILES);
     let max_connections = usize::try_from(max_connections).unwrap_or(usize::MAX);
     // The number of unauthenticated connections shrinks with the limit, to a quarter of it.
     let max_connections = max_connections - unauthenticated.min(max_connections / 5);
