@@ -298,6 +298,8 @@ fn quoted(text: &str) -> String {
 
 fn write_identity(folder: &Path, stem: &str, identity: &Identity) -> Result<(PathBuf, PathBuf), Failure> {
     let (certificate, key) = (folder.join(format!("{stem}.pem")), folder.join(format!("{stem}.key")));
+    files::check_case(folder)?;
+    files::check_case(&key)?;
     files::replace(&key, &identity.key, Access::Owner)?;
     files::replace(&certificate, &identity.certificate, Access::Everyone)?;
     Ok((certificate, key))
@@ -316,6 +318,18 @@ fn file_name(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn key_of_a_name_in_another_case_is_not_replaced() {
+        let root = tempfile::tempdir().unwrap();
+        let identity = Identity::new_ca(CaKind::Client).unwrap();
+        let write = |folder: &str, stem: &str| write_identity(&root.path().join(folder), stem, &identity).is_ok();
+        assert!(write("shop", "ann"));
+        // Links imitate a file system that ignores case. On a real one, these names exist already.
+        drop(std::os::unix::fs::symlink("ann.key", root.path().join("shop/Ann.key")));
+        drop(std::os::unix::fs::symlink("shop", root.path().join("Shop")));
+        assert_eq!([write("shop", "Ann"), write("Shop", "ann"), write("shop", "ann")], [false, false, true]);
+    }
 
     #[test]
     fn file_names_stay_inside_the_directory() {

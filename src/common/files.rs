@@ -64,6 +64,22 @@ fn replace_with(path: &Path, text: &str, prepare: impl Fn(&fs::File) -> io::Resu
     write().map_err(|error| io_failure("write", path, &error))
 }
 
+/// Fails if `path` leads to a file whose name differs in case, as it can on macOS. Users and servers with such names are
+/// distinct, and one must not get the other's key.
+pub fn check_case(path: &Path) -> Result<(), Failure> {
+    let (Some(name), Ok(found)) = (path.file_name(), path.metadata()) else { return Ok(()) };
+    let is_alias = |entry: &fs::DirEntry| {
+        let other = entry.file_name();
+        other != name && other.eq_ignore_ascii_case(name) && entry.metadata().is_ok_and(|it| it.ino() == found.ino())
+    };
+    let Some(other) = fs::read_dir(parent_of(path)).into_iter().flatten().flatten().find(is_alias) else {
+        return Ok(());
+    };
+    let text = format!("cannot write {}: it is the same as {}", path.display(), other.path().display());
+    Err(Failure::new(Exit::Usage, text)
+        .hint("Choose names that differ in more than case, or a case-sensitive file system."))
+}
+
 /// Opens a file for appending. If it is new, only its owner can read it.
 pub fn open_private_log(path: &Path) -> Result<fs::File, Failure> {
     let opened = fs::OpenOptions::new().create(true).append(true).mode(Access::Owner as u32).open(path);
