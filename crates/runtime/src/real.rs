@@ -211,7 +211,7 @@ mod os {
                     connect_to_any(addresses).await
                 };
                 let stream = connecting.await.map_err(|e| with_context(e, "cannot connect to", address))?;
-                connection(stream, address.to_owned())
+                Ok(connection(stream, address.to_owned()))
             })
         }
     }
@@ -388,7 +388,7 @@ impl Listener for RealListener {
                     Some(socket) = self.replacements.recv() => self.socket = socket,
                     accepted = self.socket.accept() => {
                         let (stream, peer) = accepted?;
-                        return connection(stream, peer.to_string());
+                        return Ok(connection(stream, peer.to_string()));
                     }
                 }
             }
@@ -406,18 +406,19 @@ const KEEPALIVE_DELAY: std::time::Duration = std::time::Duration::from_secs(120)
 const KEEPALIVE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(20);
 const KEEPALIVE_PROBES: u32 = 6;
 
-fn connection(stream: TcpStream, peer: String) -> io::Result<Connection> {
+/// Ignores errors of socket options. Some sandboxes lack one, and macOS rejects all once the peer has reset the connection,
+/// which must not count as a failure of the listener.
+fn connection(stream: TcpStream, peer: String) -> Connection {
     // Callers batch their own writes, so Nagle's algorithm would only add latency.
-    stream.set_nodelay(true)?;
+    let _ = stream.set_nodelay(true);
     // Nothing else would ever close the connection of a vanished MQTT or AMQP client that has turned its heartbeats off.
     // `TCP_USER_TIMEOUT` is not set, because it also closes that of a live worker that reads nothing during a long task.
     let keepalive = socket2::TcpKeepalive::new().with_time(KEEPALIVE_DELAY).with_interval(KEEPALIVE_INTERVAL);
-    socket2::SockRef::from(&stream).set_tcp_keepalive(&keepalive.with_retries(KEEPALIVE_PROBES))?;
-    // Some sandboxes lack this option, and a connection works without it.
+    let _ = socket2::SockRef::from(&stream).set_tcp_keepalive(&keepalive.with_retries(KEEPALIVE_PROBES));
     #[cfg(any(target_os = "linux", target_os = "android"))]
     let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(crate::UNSENT_BYTES_MAX as u32);
     let (reader, writer) = stream.into_split();
-    Ok(Connection { reader: Box::new(reader), writer: Box::new(writer), peer, tls: None })
+    Connection { reader: Box::new(reader), writer: Box::new(writer), peer, tls: None }
 }
 
 /// A directory in the local file system. The files and directories that it creates are accessible to their owner only.
@@ -500,6 +501,7 @@ impl File for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
+        // On macOS this is `F_FULLFSYNC`. A plain `fsync` would leave the data in the drive's cache there.
         self.file.sync_data().map_err(|e| path_error(e, "sync", &self.path))
     }
 }
@@ -555,6 +557,19 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn reset_connection_does_not_fail_the_listener() {
+        let mut listener = RealNetwork.listen("127.0.0.1:0").await.unwrap();
+        let address = listener.address();
+        let reset = connect_to_any(vec![address.parse().unwrap()]).await.unwrap();
+        socket2::SockRef::from(&reset).set_linger(Some(Duration::ZERO)).unwrap();
+        drop(reset);
+        // A system may drop the first connection from the backlog.
+        let _second = RealNetwork.connect(&address).await.unwrap();
+        listener.accept().await.unwrap();
+    }
+
+    #[tokio::test]
+    #[cfg_attr(target_os = "macos", ignore = "`kern.ipc.somaxconn` limits the backlog to 128")]
     async fn listen_backlog_holds_a_connection_burst() {
         let listener = RealNetwork.listen("127.0.0.1:0").await.unwrap();
         let address = listener.address();
