@@ -27,7 +27,7 @@ pub struct Meter {
     stopped: Arc<AtomicBool>,
 }
 
-/// Resource usage. Server figures cover only servers that the benchmark started.
+/// Resource usage. Server figures cover only servers that the benchmark started. Outside Linux, all but `wall_s` are NaN.
 #[derive(Debug, Clone, Serialize)]
 pub struct Usage {
     /// Elapsed seconds.
@@ -81,7 +81,7 @@ impl Meter {
     pub fn end(self) -> Usage {
         self.stopped.store(true, Relaxed);
         self.peak_kib.fetch_max(self.servers.keys().map(|pid| resident_kib(*pid)).sum(), Relaxed);
-        let seconds = |ticks: u64| ticks as f64 / rustix::param::clock_ticks_per_second() as f64;
+        let seconds = |ticks: u64| measured(ticks as f64) / rustix::param::clock_ticks_per_second() as f64;
         let wall_s = self.began.elapsed().as_secs_f64();
         let cores = std::thread::available_parallelism().map_or(1.0, |cores| cores.get() as f64) * wall_s;
         // A server that was killed in the meantime counts as zero.
@@ -95,8 +95,8 @@ impl Meter {
             // Saturate, because the kernel's totals occasionally decrease on some machines.
             other_cpu_frac: seconds(machine.busy.saturating_sub(self.machine.busy + servers + own)) / cores,
             steal_frac: seconds(machine.stolen.saturating_sub(self.machine.stolen)) / cores,
-            peak_rss_mb: self.peak_kib.load(Relaxed) as f64 / 1024.0,
-            load1: load(),
+            peak_rss_mb: measured(self.peak_kib.load(Relaxed) as f64 / 1024.0),
+            load1: measured(load()),
         }
     }
 }
@@ -123,6 +123,11 @@ fn read(path: &str) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
+/// Replaces a figure from `/proc` with NaN on other systems than Linux. That is null in JSON, and gets no row in the table.
+fn measured(value: f64) -> f64 {
+    if cfg!(target_os = "linux") { value } else { f64::NAN }
+}
+
 fn load() -> f64 {
     read("/proc/loadavg").split(' ').next().and_then(|text| text.parse().ok()).unwrap_or(0.0)
 }
@@ -138,7 +143,7 @@ fn ticks(pid: u32, with_children: bool) -> Option<u64> {
 
 /// The combined resident memory of these processes, in MiB.
 pub fn resident_mb(pids: &[u32]) -> f64 {
-    pids.iter().map(|pid| resident_kib(*pid)).sum::<u64>() as f64 / 1024.0
+    measured(pids.iter().map(|pid| resident_kib(*pid)).sum::<u64>() as f64 / 1024.0)
 }
 
 /// The disk space that these directories take, in MiB.
@@ -165,6 +170,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn memory_is_measured_or_null() {
+        let reported = serde_json::json!(resident_mb(&[std::process::id()]));
+        assert_eq!(reported.as_f64().map(|mb| mb > 0.0), cfg!(target_os = "linux").then_some(true));
+    }
+
+    #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
     fn reads_usage_of_live_process_and_none_of_missing_one() {
         assert!(ticks(std::process::id(), false).is_some() && resident_kib(std::process::id()) > 0);
         assert_eq!((ticks(u32::MAX, true), resident_kib(u32::MAX)), (None, 0));

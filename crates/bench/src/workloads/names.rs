@@ -64,7 +64,9 @@ impl Bench<'_> {
         let served = self.clock.now();
         let after = after.finish().await;
 
-        let per_name = (resident - before).max(0.0) * 1024.0 * 1024.0 / pids.len().max(1) as f64 / names.max(1) as f64;
+        // Unlike `max`, `clamp` keeps the NaN of an unknown size.
+        let growth = (resident - before).clamp(0.0, f64::INFINITY);
+        let per_name = growth * 1024.0 * 1024.0 / pids.len().max(1) as f64 / names.max(1) as f64;
         let million = names.max(1) as f64 / 1e6;
         let recipients = self.attach(&to, 3).await?;
         let sent = [alone, meanwhile, after];
