@@ -81,7 +81,8 @@ impl Http {
     /// Shuts down the write half.
     #[allow(dead_code, reason = "only `tests/smoke` uses it")]
     pub fn half_close(&self) {
-        self.stream.shutdown(Shutdown::Write).expect("it can be closed");
+        // This fails if the server has already reset the connection, which the next read shows.
+        drop(self.stream.shutdown(Shutdown::Write));
     }
 
     /// Sends a request with an optional JSON body.

@@ -12,7 +12,7 @@ pub mod raw;
 pub mod traffic;
 
 use std::fs::File;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
@@ -20,8 +20,8 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::Value;
-use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
 
 /// The binary under test.
@@ -125,29 +125,40 @@ impl Ran {
 /// Reserves ports below the ephemeral range for the lifetime of this process, so that a restarted server finds its port
 /// free.
 ///
-/// Probing alone would race with other test processes and with children between fork and exec, so each port is held by
-/// a bound socket that does not listen. `SO_REUSEADDR` is set only after binding: the bind fails if the port is in use,
-/// and afterwards only sockets with that option, such as a server's, can share it.
+/// Probing alone would race with other test processes, so each holds the UDP port of the same number. On macOS, a server
+/// could not share its port with a TCP socket. The probe connects instead of binding, because a child between fork and exec
+/// would keep the port bound.
 pub fn free_ports(count: usize) -> Vec<u16> {
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    static HELD: Mutex<Vec<Socket>> = Mutex::new(Vec::new());
+    static HELD: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
     // Ports from 22,000 up are used by clusters that `restante` starts itself.
     const FIRST: u32 = 10_000;
     const COUNT: u32 = 12_000;
+    allow_open_files();
     // Concurrent test processes start at different ports.
     let offset = std::process::id().wrapping_mul(97) % COUNT;
     let mut ports = Vec::new();
     while ports.len() < count {
         let next = u32::from(NEXT.fetch_add(1, Ordering::Relaxed));
         let port = (FIRST + (offset + next) % COUNT) as u16;
-        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
-        if socket.bind(&SocketAddr::from(([127, 0, 0, 1], port)).into()).is_ok() {
-            socket.set_reuse_address(true).expect("an option of a socket");
+        let address = SocketAddr::from(([127, 0, 0, 1], port));
+        if let Ok(socket) = UdpSocket::bind(address)
+            && TcpStream::connect(address).is_err()
+        {
             HELD.lock().unwrap_or_else(PoisonError::into_inner).push(socket);
             ports.push(port);
         }
     }
     ports
+}
+
+/// Raises the limit of open files from the 256 of macOS, which the sockets of parallel tests can exceed.
+fn allow_open_files() {
+    const FILES: u64 = 1024;
+    let limit = getrlimit(Resource::Nofile);
+    if limit.current.is_some_and(|current| current < FILES) {
+        let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(FILES), ..limit });
+    }
 }
 
 /// Polls `check` until it returns a value.
