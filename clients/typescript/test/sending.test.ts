@@ -233,3 +233,22 @@ test("batches shrink to a low limit of sends in flight", async (t) => {
   );
   assert.ok(proxy.uploaded < 10 * 400_000, `${proxy.uploaded} bytes were uploaded`);
 });
+
+test("a resent commit that finds its cursor moved has an unknown outcome", async (t) => {
+  const proxy = await FaultyProxy.start(t, server);
+  const topic = cluster.connect(t).topic("commits");
+  await topic.retain();
+  await topic.publish("x");
+  const client = cluster.connect(t, { servers: proxy.url });
+  const messages = client.topic("commits").cursor("reader").consume();
+  const { value: first } = await messages.next();
+  // Each attempt times out, so the commit is repeated by new calls.
+  setTimeoutMs(client, 0);
+  proxy.loses = (request) => request.endsWith("/commit");
+  const committed = first?.commit();
+  await until(async () => (await topic.cursor("reader").info()).lag === 0);
+  await topic.cursor("reader").move("earliest");
+  proxy.loses = () => false;
+  await assert.rejects(async () => committed, { name: "OutcomeUnknownError", code: "cursor_moved" });
+  await assert.rejects(messages.return(), OutcomeUnknownError);
+});

@@ -1,4 +1,5 @@
 import { Batcher, backoff, ignore, onAbort, sleep } from "../async.js";
+import { asUnknown, OutcomeUnknownError } from "../errors.js";
 import { isOutage, type Transport } from "./transport.js";
 
 /**
@@ -45,11 +46,13 @@ export function confirmations(
   write: (offsets: number[]) => Promise<void>,
 ): Batcher<number> {
   const writeThroughOutages = async (offsets: number[]) => {
+    let isUnknown = false;
     for (let failures = 0; ; failures++) {
       try {
         return await write(offsets);
       } catch (error) {
-        if (!isOutage(error) || iteration.signal.aborted) throw error;
+        isUnknown ||= error instanceof OutcomeUnknownError;
+        if (!isOutage(error) || iteration.signal.aborted) throw isUnknown ? asUnknown(error) : error;
         await sleep(backoff(failures));
       }
     }
