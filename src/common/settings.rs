@@ -131,7 +131,7 @@ pub struct RetryArgs {
     /// Delay after the first failed attempt; it doubles with each further one, up to --max-backoff [initially: 1s]
     #[arg(long, value_name = "DURATION", value_parser = millis_or_zero)]
     backoff: Option<u64>,
-    /// The longest delay between attempts [initially: 5min, or --backoff if that is longer]
+    /// The longest delay between attempts, even if --backoff is longer [initially: 5min]
     #[arg(long, value_name = "DURATION", value_parser = millis_or_zero)]
     max_backoff: Option<u64>,
     /// Shorten each backoff by a random part of up to this percentage, to spread retries out [initially: 25]
@@ -162,7 +162,7 @@ impl RetryArgs {
 /// Formats the retry policy of a queue or an inbox.
 pub fn retry_text(policy: &RetryPolicy, dead_letter_queue: &Name) -> String {
     let attempts = policy.max_attempts.map_or("unlimited attempts".to_owned(), |max| counted(max.into(), "attempt"));
-    let (first, longest) = (exact_duration(policy.backoff_ms), exact_duration(policy.longest_backoff_ms()));
+    let (first, longest) = (exact_duration(policy.backoff_ms), exact_duration(policy.max_backoff_ms));
     let jitter = policy.jitter_percent;
     format!(
         "{attempts}, backoff from {first} to {longest} with {jitter}% jitter, dead-letter queue {dead_letter_queue}"

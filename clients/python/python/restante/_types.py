@@ -150,7 +150,7 @@ class RetryOptions(TypedDict, total=False):
     backoff: Duration
     """The delay after the first failed attempt, which doubles with each further one. Default: 1 s."""
     max_backoff: Duration
-    """The longest delay that the backoff reaches. Default: 5 minutes, or `backoff` if that is longer."""
+    """The longest delay that the backoff reaches. Default: 5 minutes."""
     jitter_percent: int
     """Each delay is shortened by a random part of up to this many percent, from 0 to 100. Default: 25."""
     dead_letter_queue: str | None

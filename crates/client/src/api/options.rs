@@ -128,8 +128,7 @@ impl RetryOptions {
         self.with(Ok(RetrySetting::BackoffMs(millis(first))))
     }
 
-    /// The longest delay that the backoff reaches. It does not limit a `retry_after`. Default: 5 minutes, or the backoff
-    /// if that is longer.
+    /// The longest delay that the backoff reaches. It does not limit a `retry_after`. Default: 5 minutes.
     pub fn max_backoff(self, longest: Duration) -> Self {
         self.with(Ok(RetrySetting::MaxBackoffMs(millis(longest))))
     }

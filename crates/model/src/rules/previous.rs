@@ -5,8 +5,7 @@ use restante_proto::FeatureLevel;
 use crate::Model;
 
 impl Model {
-    /// Whether the rules of 0.2 for deaths, backoffs, restores, refunds, replays, dead letters, wills and the details of jobs apply.
-    /// An upgrade under traffic cannot avoid those.
+    /// Whether the rules of 0.2 for deaths, refunds, replays, dead letters, wills and the details of jobs apply. An upgrade under traffic cannot avoid those.
     pub(crate) fn follows_previous_release(&self) -> bool {
         self.feature_level < FeatureLevel::V0_3
     }

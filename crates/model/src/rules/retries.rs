@@ -123,17 +123,10 @@ impl Model {
             return LeaseStatus::DeadLettered;
         }
         let delay_ms = if self.is_used_up(id, offset) { Some(limits::POSTPONE_MS.1) } else { delay_ms };
-        let backoff_ms = self.backoff_of(destination.retry(), stored);
+        let backoff_ms = destination.retry().backoff_after(stored.message.id, stored.history.attempts);
         self.destinations[&id].messages[&offset].backoff_from = delay_ms.is_none().then_some(self.now.elapsed);
         self.give_back(id, offset, delay_ms.unwrap_or(backoff_ms));
         LeaseStatus::Retrying
-    }
-
-    /// The delay after the last failed attempt of a message, in milliseconds.
-    pub(super) fn backoff_of(&self, policy: &RetryPolicy, stored: &Stored) -> u64 {
-        let longest_ms =
-            if self.follows_previous_release() { policy.max_backoff_ms } else { policy.longest_backoff_ms() };
-        policy.backoff_after(stored.message.id, stored.history.attempts, longest_ms)
     }
 
     /// Counts a delivery and stores its error. Only a queue keeps a long one, and only within the limits of its owner.

@@ -118,7 +118,7 @@ impl Model {
         let before = self.destinations[&id].clone();
         let backoff = |model: &Self, stored: &Stored| {
             let ends = is_exhausted(before.retry(), stored) && model.can_dead_letter(id, stored);
-            let millis = model.backoff_of(before.retry(), stored);
+            let millis = before.retry().backoff_after(stored.message.id, stored.history.attempts);
             ((!ends).then_some(millis), stored.backoff_from)
         };
         for (offset, stored) in

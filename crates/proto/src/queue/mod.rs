@@ -27,7 +27,7 @@ pub struct RetryPolicy {
     pub max_attempts: Option<u32>,
     /// The delay after the first failed attempt, in milliseconds. It doubles with each further one.
     pub backoff_ms: u64,
-    /// The longest delay that the backoff reaches, in milliseconds. The default, 5 minutes, does not shorten a longer `backoff_ms`.
+    /// The longest delay that the backoff reaches, in milliseconds.
     pub max_backoff_ms: u64,
     /// Each delay is shortened by a pseudo-random part of up to this many percent, so that messages that fail together
     /// do not return together.
@@ -48,19 +48,11 @@ impl RetryPolicy {
         dead_letter_queue: None,
     };
 
-    /// The longest delay at feature level 3, in milliseconds. The default maximum does not shorten a longer backoff.
-    pub fn longest_backoff_ms(&self) -> u64 {
-        if self.max_backoff_ms == limits::MAX_BACKOFF_MS_DEFAULT {
-            self.max_backoff_ms.max(self.backoff_ms)
-        } else {
-            self.max_backoff_ms
-        }
-    }
-
     /// The delay after the failure of attempt number `attempt` of a message, counting from 1, in milliseconds. The jitter
-    /// is a hash of the two, so every server computes the same. The delay is at most `longest_ms`.
-    pub fn backoff_after(&self, message: MessageId, attempt: u32, longest_ms: u64) -> u64 {
-        let full = self.backoff_ms.saturating_mul(2u64.saturating_pow(attempt.saturating_sub(1))).min(longest_ms);
+    /// is a hash of the two, so every server computes the same.
+    pub fn backoff_after(&self, message: MessageId, attempt: u32) -> u64 {
+        let full =
+            self.backoff_ms.saturating_mul(2u64.saturating_pow(attempt.saturating_sub(1))).min(self.max_backoff_ms);
         let fraction = xxh3_64_with_seed(&message.0.to_le_bytes(), attempt.into()) >> 32;
         full - ((u128::from(full) * u128::from(self.jitter_percent.min(100)) * u128::from(fraction) / 100) >> 32) as u64
     }
@@ -439,15 +431,14 @@ mod tests {
     #[test]
     fn backoff_doubles_up_to_its_maximum() {
         let policy = RetryPolicy { backoff_ms: 100, max_backoff_ms: 500, jitter_percent: 0, ..RetryPolicy::UNLIMITED };
-        let delays =
-            [1, 2, 3, 4, u32::MAX].map(|attempt| policy.backoff_after(Id(7), attempt, policy.longest_backoff_ms()));
+        let delays = [1, 2, 3, 4, u32::MAX].map(|attempt| policy.backoff_after(Id(7), attempt));
         assert_eq!(delays, [100, 200, 400, 500, 500]);
     }
 
     #[test]
     fn jitter_spreads_messages_over_its_part_of_the_backoff() {
         let policy = RetryPolicy { backoff_ms: 100, jitter_percent: 25, ..RetryPolicy::UNLIMITED };
-        let delays: BTreeSet<u64> = (0..1000).map(|id| policy.backoff_after(Id(id), 1, 100)).collect();
+        let delays: BTreeSet<u64> = (0..1000).map(|id| policy.backoff_after(Id(id), 1)).collect();
         assert_eq!(delays, (76..=100).collect());
     }
 

@@ -6,8 +6,7 @@
 //!
 //! The reference model has only those of these rules that a simulated upgrade cannot avoid. `tests/corpus` holds them all in place.
 
-use restante_proto::queue::RetryPolicy;
-use restante_proto::{FeatureLevel, MessageId};
+use restante_proto::FeatureLevel;
 
 /// The rules of one feature level, as far as they differ from the newest.
 #[derive(Debug, Clone, Copy)]
@@ -76,12 +75,6 @@ impl Rules {
     /// 0.2 publishes a will under `$SYS` like any other.
     pub fn discards_reserved_wills(self) -> bool {
         !self.is_previous
-    }
-
-    /// 0.2 cuts a long backoff to the default maximum.
-    pub fn backoff_after(self, policy: &RetryPolicy, message: MessageId, attempt: u32) -> u64 {
-        let longest_ms = if self.is_previous { policy.max_backoff_ms } else { policy.longest_backoff_ms() };
-        policy.backoff_after(message, attempt, longest_ms)
     }
 
     /// 0.2 allows fewer roles per namespace.

@@ -174,8 +174,7 @@ impl Logs<'_> {
         }
         let delay_ms = if self.is_used_up(key, found.first)? { Some(POSTPONE_MS.1) } else { delay_ms };
         let policy = self.catalog.destinations.get(key).retry_policy();
-        let backoff_ms = self.catalog.rules().backoff_after(policy, found.span.first_message(), attempts);
-        let now = self.catalog.time;
+        let (backoff_ms, now) = (policy.backoff_after(found.span.first_message(), attempts), self.catalog.time);
         self.annotate(key, found.first)?.backoff_from = delay_ms.is_none().then_some(now);
         self.give_back(key, found, delay_ms.unwrap_or(backoff_ms), emit).map(|()| LeaseStatus::Retrying)
     }

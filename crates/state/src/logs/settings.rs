@@ -335,8 +335,7 @@ impl Logs<'_> {
                 self.unready(key, found.clone())?;
                 self.dead_letter(key, found, emit)?;
             } else if let (Some(old), Some(since)) = (annotation.retry_at, annotation.backoff_from) {
-                let backoff_ms = self.catalog.rules().backoff_after(&policy, found.span.first_message(), attempts);
-                let at = self.end_of(since, backoff_ms);
+                let at = self.end_of(since, policy.backoff_after(found.span.first_message(), attempts));
                 let timer = self.index.timers.remove(TimerKey::retry(old, log, found.first))?;
                 let timer = timer.ok_or_else(|| inconsistent("a retry has no timer"))?;
                 self.index.timers.insert(TimerKey::retry(at, log, found.first), timer);
@@ -368,9 +367,7 @@ impl Logs<'_> {
                 {
                     None
                 }
-                Some(since) => {
-                    Some(self.end_of(since, self.catalog.rules().backoff_after(&policy, Id(row[1]), attempts)))
-                }
+                Some(since) => Some(self.end_of(since, policy.backoff_after(Id(row[1]), attempts))),
                 None => continue,
             };
             self.index.due.remove(row)?;

@@ -2,7 +2,7 @@
 
 use restante_proto::command::Command;
 use restante_proto::consumer::Link;
-use restante_proto::limits::{MAX_BACKOFF_MS_DEFAULT, MESSAGE_OVERHEAD_BYTES};
+use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
 use restante_proto::operation::Operation;
 use restante_proto::query::{Answer, InboxInfo, Query};
 use restante_proto::queue::{Nack, QueueSetting, RetrySetting, Settlement};
@@ -154,26 +154,6 @@ fn changed_duration_counts_from_the_original_start() {
                 assert_eq!(count(&it), 0, "{setting} from {old_ms} to {new_ms}");
                 it.flush();
             }
-        }
-    }
-}
-
-#[test]
-fn default_maximum_does_not_cut_a_longer_backoff_at_level_3() {
-    for (store, count) in [QUEUE_RETRIES, INBOX_RETRIES] {
-        for (is_upgraded, delay_ms) in [(false, MAX_BACKOFF_MS_DEFAULT), (true, 2 * MAX_BACKOFF_MS_DEFAULT)] {
-            let mut it = fixture();
-            if is_upgraded {
-                it.upgrade();
-            }
-            set_retry(&mut it, RetrySetting::JitterPercent(0));
-            set_retry(&mut it, RetrySetting::MaxBackoffMs(MAX_BACKOFF_MS_DEFAULT));
-            set_retry(&mut it, RetrySetting::BackoffMs(2 * MAX_BACKOFF_MS_DEFAULT));
-            store(&mut it, 5);
-            it.advance(delay_ms - 1);
-            assert_eq!(count(&it), 5);
-            it.advance(1);
-            assert_eq!(count(&it), 0);
         }
     }
 }
