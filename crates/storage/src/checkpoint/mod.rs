@@ -552,7 +552,9 @@ impl Inner {
         let inventory = version.inventory.clone();
         let old = self.current.lock().replace(Arc::new(version));
         if let Some(old) = old {
-            self.files.retire(old.inventory.difference(&inventory));
+            let retired = old.inventory.difference(&inventory);
+            self.blocks.sweep(&retired, &inventory.files());
+            self.files.retire(retired);
         }
     }
 

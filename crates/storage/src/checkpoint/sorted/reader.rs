@@ -1,5 +1,6 @@
 //! Reads and caches the blocks of sorted files, and looks up keys.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -13,7 +14,7 @@ use super::filter::{FilterPage, KeyHash};
 use super::tree::{Level, SortedFile, Tree, TreeKind};
 use crate::checkpoint::error::StorageError;
 use crate::checkpoint::files::Files;
-use crate::checkpoint::record::{Pointer, Record, read};
+use crate::checkpoint::record::{FileId, Pointer, Record, read};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 
@@ -41,6 +42,8 @@ struct Cache {
     /// By file number and offset.
     parts: LruCache<(u64, u32), Cached, FxBuildHasher>,
     bytes: usize,
+    /// The total length of the sorted files that were retired since the last sweep.
+    retired_bytes: u64,
 }
 
 impl Cache {
@@ -78,7 +81,7 @@ pub type Path = [(Arc<Block>, usize); 3];
 
 impl BlockReader {
     pub fn new(files: Arc<Files>, cache_bytes: usize) -> Self {
-        let cache = Cache { parts: LruCache::unbounded_with_hasher(FxBuildHasher), bytes: 0 };
+        let cache = Cache { parts: LruCache::unbounded_with_hasher(FxBuildHasher), bytes: 0, retired_bytes: 0 };
         Self { files, cache_bytes, cache: Mutex::new(cache), skipped: Default::default() }
     }
 
@@ -165,6 +168,29 @@ impl BlockReader {
             self.insert(file, pointer.offset, Cached::Block(block.clone()));
         }
         Ok(block)
+    }
+
+    /// Frees the parts of files that are not `current`. Otherwise merges would in time fill the whole cache, however
+    /// small the state is. A sweep visits every part, so it waits until a quarter of the cache may be `retired`.
+    pub fn sweep(&self, retired: &BTreeMap<FileId, u64>, current: &BTreeMap<FileId, u64>) {
+        let sorted = retired.iter().filter(|(id, _)| matches!(id, FileId::Sorted(_)));
+        let Cache { parts, bytes, retired_bytes } = &mut *self.cache.lock();
+        *retired_bytes += sorted.map(|(_, length)| *length).sum::<u64>();
+        if *retired_bytes > *bytes as u64 / 4 {
+            *retired_bytes = 0;
+            parts.retain(|(file, _), part| {
+                let is_current = current.contains_key(&FileId::Sorted(*file));
+                if !is_current {
+                    *bytes -= part.memory();
+                }
+                is_current
+            });
+        }
+    }
+
+    #[cfg(test)]
+    pub fn cached_bytes(&self) -> usize {
+        self.cache.lock().bytes
     }
 
     /// Reads and verifies one record.

@@ -122,6 +122,22 @@ fn random_operations_match_a_model() {
     }
 }
 
+#[test]
+fn cache_does_not_grow_with_the_files_that_merges_remove() {
+    let checkpoint = open(&FaultDisk::new()).unwrap();
+    let mut cached = Vec::new();
+    for log in 0..20 {
+        checkpoint.flush(&rows(OTHER_KIND, log, 0..20, 0), b"").unwrap();
+        for offset in 0..20 {
+            assert!(checkpoint.get(&row_key(OTHER_KIND, log, offset)).unwrap().is_some());
+        }
+        cached.push(checkpoint.inner.blocks.cached_bytes());
+        checkpoint.flush(&removals(OTHER_KIND, log, 0..20), b"").unwrap();
+        compact_fully(&checkpoint).unwrap();
+    }
+    assert!(cached.iter().all(|bytes| *bytes < 8 * cached[0]), "{cached:?}");
+}
+
 /// A checkpoint with several levels in each tree, and with a merge of several steps due in each.
 fn sample() -> (Files, State) {
     let (disk, mut state) = (FaultDisk::new(), State::new());
