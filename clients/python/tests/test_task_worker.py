@@ -227,6 +227,40 @@ def test_outage_fails_only_the_readiness_probe(tmp_path: Path, mode: list[str]) 
             eventually(lambda: probe(port) == [200, 200])
 
 
+def write_application(cluster: Cluster, timeout: float) -> None:
+    (cluster.directory / "early.py").write_text(
+        f"import restante\ntasks = restante.Tasks(restante.connect(timeout={timeout}))\n"
+        "tasks.task(name='get')(lambda: 7)\n"
+        "tasks.on_process_start(lambda: print('start'))\ntasks.on_process_stop(lambda: print('stop'))"
+    )
+
+
+@MODES
+def test_worker_that_starts_in_an_outage_keeps_trying(tmp_path: Path, mode: list[str]) -> None:
+    with Cluster(tmp_path, 1) as cluster:
+        cluster.kill("a")
+        write_application(cluster, timeout=1)
+        (port,) = free_ports(1)
+        with cluster.python(WORKER, "early", "--health", f"127.0.0.1:{port}", *mode) as worker:
+            worker.await_error(f"will keep trying: cannot reach any of {cluster.servers}")
+            assert probe(port) == [200, 503]
+            cluster.start("a")
+            with cluster.connect() as client:
+                assert restante.Tasks(client).declare("get").enqueue().result() == 7
+            worker.process.terminate()
+            assert worker.finish() == ["start", "stop"]
+
+
+@MODES
+def test_signal_stops_a_worker_that_waits_to_start(tmp_path: Path, mode: list[str]) -> None:
+    cluster = Cluster(tmp_path, 1)
+    write_application(cluster, timeout=0.1)
+    with cluster.python(WORKER, "early", "--grace", "1h", *mode) as worker:
+        worker.await_error("will keep trying")
+        worker.process.terminate()
+        assert worker.finish() == ["start", "stop"]
+
+
 def test_hung_task_without_a_supervisor_keeps_its_lease_and_fails_the_probe(start: Start, enqueue: Enqueue) -> None:
     hung, (port,) = enqueue("hang", hold_gil=False), free_ports(1)
     worker = start("--processes", "0", "--health", f"127.0.0.1:{port}", "--grace", "1h")
@@ -265,16 +299,15 @@ def test_reloading_survives_a_syntax_error(cluster: Cluster, enqueue: Enqueue, n
         (["worker_app", "--max-memory", "500"], 2, "--max-memory: '500' is not a size"),
         (["worker_app", "--weight", "typo=2"], 1, "does not serve queue typo"),
         (["broken"], 1, "No module named 'missing_dependency'"),
-        (["unreachable", "--processes", "0"], 1, "restante-worker: error: "),
-        (["unreachable", "--processes", "2"], 1, "before it was ready"),
+        (["rejected", "--processes", "0"], 1, "restante-worker: error: "),
+        (["rejected", "--processes", "2"], 1, "before it was ready"),
     ],
 )
 @pytest.mark.usefixtures("start")
 def test_worker_that_cannot_start_says_why(cluster: Cluster, arguments: list[str], status: int, text: str) -> None:
     (cluster.directory / "broken.py").write_text("import missing_dependency")
-    client = f"restante.connect('127.0.0.1:{free_ports(1)[0]}', timeout=0.1)"
-    (cluster.directory / "unreachable.py").write_text(
-        f"import restante\ntasks = restante.Tasks({client})\ntasks.task(lambda: 1)"
+    (cluster.directory / "rejected.py").write_text(
+        "import restante\ntasks = restante.Tasks()\ntasks.schedule('wrong', tasks.task(lambda: 1), cron='61 * * * *')"
     )
     with cluster.python("-m", "restante.tasks", *arguments) as worker:
         worker.finish(status)

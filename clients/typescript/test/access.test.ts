@@ -93,3 +93,8 @@ test("TLS and the token are taken from the environment, and an unknown CA is nam
     message: /certificate/,
   });
 });
+
+test("a worker does not wait for servers whose CA is unknown", async (t) => {
+  const client = encrypted.connect(t, { tls: true, timeoutMs: 1000 });
+  await assert.rejects(client.worker({ jobs() {} }).run(), { name: "UnavailableError", message: /certificate/ });
+});

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import type { Job, Message } from "restante";
+import { type Job, type Message, Tasks } from "restante";
 import { Cluster, gate, range, setTimeoutMs, until } from "./cluster.js";
 
 const cluster = await Cluster.start();
@@ -78,4 +78,32 @@ test("a worker waits out an outage of the whole cluster, but gives up its acks w
   await assert.rejects(impatient.run(), { name: "OutcomeUnknownError", message: /acks of 1 jobs/ });
   await cluster.heal();
   await until(async () => (await queue.info()).stats.counters.acked === 1);
+});
+
+test("a worker that starts in an outage keeps trying until it is stopped", async (t) => {
+  const client = cluster.connect(t);
+  await client.queue("early").declare();
+  await Promise.all(cluster.servers.map((server) => cluster.kill(server)));
+  let starts = 0;
+  const start = async (hasTasks: boolean) => {
+    const own = cluster.connect(t, { timeoutMs: 100 });
+    const tasks = new Tasks(own);
+    tasks.task("get", () => 7);
+    tasks.onProcessStart(() => starts++);
+    const worker = hasTasks ? tasks.worker() : own.worker({ early() {} });
+    await Promise.race([worker.run(), until(() => own.warnings.some((it) => /keep trying.*127.0.0.1/.test(it)))]);
+    setTimeoutMs(own, 60_000);
+    assert.deepEqual(worker.health(), { live: true, ready: false });
+    return worker;
+  };
+  for (const hasTasks of [true, false]) {
+    const worker = await start(hasTasks);
+    worker.stop();
+    await worker.run();
+  }
+  const workers = [await start(true), await start(false)];
+  await cluster.heal();
+  await until(() => workers.every((worker) => worker.health().ready));
+  assert.equal(await (await new Tasks(client).declare("get").enqueue()).result(), 7);
+  assert.equal(starts, 2);
 });

@@ -102,7 +102,7 @@ export class Supervisor {
     } else if (this.#wasReady) {
       line.spawnsFrom = performance.now() + Math.min(RESTART_MS * 2 ** line.failures++, RESTART_MAX_MS);
     } else {
-      // A wrong option, hook or address would fail again.
+      // A wrong option, hook or token would fail again.
       this.#hasFailed = true;
       this.stop();
     }

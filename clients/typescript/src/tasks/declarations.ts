@@ -5,6 +5,7 @@ import { invalid, OutcomeUnknownError, PermissionDeniedError, UnavailableError }
 import { encodeSettings, type QueueSettings } from "../queue.js";
 import type { Declaration } from "../transport/declared-queues.js";
 import type { Wire } from "../wire.js";
+import { retryStart } from "../worker/startup.js";
 import { hash } from "./build.js";
 import { type Manifest, Release } from "./release.js";
 
@@ -60,10 +61,10 @@ export class Declarations {
   }
 
   /** Declares everything for a worker. Call the returned function when the worker has ended. */
-  async start(served: readonly string[], signal: AbortSignal | undefined): Promise<() => void> {
+  async start(served: readonly string[], signal: AbortSignal): Promise<() => void> {
     const warn = (error: Error) => this.#client.context.transport.warn(error.message);
     const release = new Release(this.#client, await this.#manifest(served, this.#complete), warn);
-    await release.start(signal);
+    await retryStart(this.#client.context.transport, signal, () => release.start(signal));
     return release.watch();
   }
 

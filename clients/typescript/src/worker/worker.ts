@@ -8,6 +8,7 @@ import type { Lease } from "./leases.js";
 import { checkWorkerOptions, KILL_AFTER_MS, type WorkerOptions } from "./options.js";
 import type { JobPolicy } from "./policy.js";
 import { Lane, Scheduler } from "./scheduler.js";
+import { retryStart } from "./startup.js";
 import type { Controls, Supervision } from "./supervision.js";
 import { completion, giveUp, isFailure, type Settlement } from "./verdicts.js";
 
@@ -133,8 +134,7 @@ export class Worker {
    * It does not wait for a hung handler. That job keeps its lease until the handler ends or the process exits.
    *
    * @throws {@link NotFoundError} if a queue is missing or gets deleted, and likewise for other permanent errors.
-   * @throws {@link UnavailableError} if the cluster cannot be reached within the client's `timeoutMs` at the start.
-   * Later outages are waited out.
+   * @throws {@link UnavailableError} if TLS fails at the start. Outages are logged and waited out, also at the start.
    */
   run(): Promise<void> {
     this.#finished ??= this.#run();
@@ -211,7 +211,7 @@ export class Worker {
     const cleanUps: (() => unknown)[] = [];
     await this.#extension.prepare?.(signal, (cleanUp) => cleanUps.unshift(cleanUp)).catch(fail);
     if (this.#supervision && !signal.aborted) await abortable(this.#supervision.prepared(), signal).catch(fail);
-    await Promise.all(consumers.map((consumer) => consumer.start(signal).catch(fail)));
+    await Promise.all(consumers.map((it) => retryStart(this.#transport, signal, () => it.start(signal)).catch(fail)));
     this.#isStarted = this.#errors.length === 0;
     if (!signal.aborted) this.#supervision?.attached();
     if (this.#isStarted) this.#started.resolve();

@@ -123,12 +123,12 @@ def run_alone(plan: Plan) -> None:
         try:
             worker.prepare()
             with handling(STOP_SIGNALS, stop):
-                worker.attach()
-                worker.start()
-                if not worker.wait(requests.log):
-                    run_exit_handlers_briefly(worker)
-                    abandon(worker)
-                worker.close()
+                if worker.declare(requests.log) and worker.attach(requests.log):
+                    worker.start()
+                    if not worker.wait(requests.log):
+                        run_exit_handlers_briefly(worker)
+                        abandon(worker)
+                    worker.close()
             if worker.was_forced:
                 # The interpreter would wait for threads that the interrupted tasks have started.
                 run_exit_handlers_briefly(worker)
@@ -162,6 +162,7 @@ def in_background(plan: Plan) -> Iterator[None]:
     with _probes(worker), ExitStack() as finishing:
         finishing.callback(worker.finish)
         worker.prepare()
+        worker.declare()
         worker.attach()
         worker.start()
         threading.Thread(target=watch, args=[finishing.pop_all()], name="restante-worker-watch", daemon=True).start()

@@ -333,7 +333,7 @@ class Tasks(Hooks, Flows):
                 inherit them. Default: the jobs run in this process, where a hung task keeps its thread and its lease.
 
         Raises:
-            RestanteError: The worker could not start, or one of its queues was deleted.
+            RestanteError: The worker could not start, or one of its queues was deleted. It waits through outages.
             SystemExit: With `processes`, one of those has happened in a process, which has logged it; or the shutdown
                 was forced.
         """
@@ -350,7 +350,7 @@ class Tasks(Hooks, Flows):
         """Runs a worker on threads of this process during a `with` block, as in a test. It handles no signals.
 
         The end of the block waits up to `grace` for the running jobs, and then interrupts them. A task that does not
-        end then keeps its lease until it does.
+        end then keeps its lease until it does. Unlike `run_worker`, it raises if no server answers at its start.
         """
         with _process.in_background(Plan(self, queues, options)):
             yield

@@ -83,12 +83,13 @@ class Supervised:
     def _work(self) -> None:
         worker = self._worker
         worker.prepare()
+        if not worker.declare(self._obey):
+            return
         self._startup_seconds = time.monotonic() - worker.created
         while not self._may_attach and not worker.is_stopping:
             self._obey(TICK_SECONDS)
-        if worker.is_stopping:
+        if not worker.attach(self._obey):
             return
-        worker.attach()
         self._attached = time.monotonic()
         # Both must precede the first job, which may hold the GIL or end the process.
         worker.native.guard(self._supervisor, max(self._plan.kill_after, _GIL_SECONDS_MIN), 1, self._guard.fileno())
@@ -118,7 +119,7 @@ class Supervised:
     def _is_orphan(self) -> bool:
         return os.getppid() != self._supervisor
 
-    def _obey(self, timeout: float) -> None:
+    def _obey(self, timeout: float = 0) -> None:
         with suppress(EOFError, OSError):
             while self._pipe.poll(timeout):
                 command, timeout = self._pipe.recv(), 0
@@ -131,7 +132,7 @@ class Supervised:
 
     def _tick(self) -> None:
         worker = self._worker
-        self._obey(0)
+        self._obey()
         if worker.is_stopping:
             self._tell(Status("draining", draining_jobs=max(0, worker.native.running() - len(worker.hung))))
         else:

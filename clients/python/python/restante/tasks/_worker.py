@@ -14,7 +14,7 @@ from types import TracebackType
 from typing import Any, Literal
 
 from .. import _arguments, _native
-from .._errors import OutcomeUnknownError, naming
+from .._errors import OutcomeUnknownError, RestanteError, is_temporary, naming
 from .._polling import wait
 from . import _current, _subprocesses
 from ._execution import Execution
@@ -32,12 +32,14 @@ TICK_SECONDS = 0.05
 _LISTING_SHARE = 0.2
 # How long the hooks may take for hung jobs, which may hold a lock that they need.
 _REPORT_SECONDS = 8.0
+# The pause before a step of the start is repeated.
+_RETRY_SECONDS = 1.0
 _LOGGED_DECLINES_MAX = 1000
 _NO_CONTEXT = contextvars.Context()
 
 
 class Worker:
-    """The worker of one process. Call `prepare`, `attach`, `start` or `serve`, `wait`, `close` and `finish`.
+    """The worker of one process. Call `prepare`, `declare`, `attach`, `start` or `serve`, `wait`, `close` and `finish`.
 
     Attributes:
         owner: Identifies the worker in the environment of its subprocesses.
@@ -90,20 +92,59 @@ class Worker:
         for hook in self.plan.on_start:
             drive(hook.call(self.loop))
         self._is_prepared = True
-        self._declarations.callback(self.plan.tasks._declare_all(self.plan.queues).close)
 
-    def attach(self) -> None:
+    def declare(self, tick: Callable[[], object] = lambda: None) -> bool:
+        """Declares the queues and schedules. Returns `False` if it is stopped first. For `tick`, see `wait`."""
+        plan = self.plan
+        return self._retry(lambda: self._declarations.callback(plan.tasks._declare_all(plan.queues).close), tick)
+
+    def attach(self, tick: Callable[[], object] = lambda: None) -> bool:
+        """Begins to consume the queues. Returns `False` if it is stopped first."""
+        plan = self.plan
+        if not self._retry(self._open, tick):
+            return False
+        if self._stopping:
+            self.native.stop()
+        log.info("worker ready: queues %s, concurrency %d", ", ".join(plan.queues), plan.concurrency)
+        if plan.on_ready:
+            drive(plan.on_ready.call(self.loop))
+        return True
+
+    def _open(self) -> None:
         plan = self.plan
         options = _arguments.without_none(
             {"name": plan.name, "max_jobs": plan.max_jobs, "weights": plan.weights or None}
         )
         with naming("queue", " or ".join(plan.queues)):
             self._native = wait(plan.tasks._connection.native.worker(plan.queues, plan.concurrency, options))
-        if self._stopping:
-            self._native.stop()
-        log.info("worker ready: queues %s, concurrency %d", ", ".join(plan.queues), plan.concurrency)
-        if plan.on_ready:
-            drive(plan.on_ready.call(self.loop))
+
+    def _retry(self, step: Callable[[], object], tick: Callable[[], object]) -> bool:
+        """Repeats a step of the start through an outage. Returns `False` if the worker is stopped first."""
+        while not self._stopping:
+            try:
+                if self._connect(tick):
+                    step()
+                    return True
+            except RestanteError as error:
+                # A background worker starts on its caller's thread, where nothing could stop it.
+                if self.mode == "background" or not (is_temporary(error) or error.code == "unknown"):
+                    raise
+                log.warning("the worker cannot start yet, and will keep trying: %s", error)
+            due = time.monotonic() + _RETRY_SECONDS
+            while not self._stopping and time.monotonic() < due:
+                time.sleep(TICK_SECONDS)
+                tick()
+        return False
+
+    def _connect(self, tick: Callable[[], object]) -> bool:
+        """A request would connect too, but would not notice a stop before its timeout."""
+        connecting = self.plan.tasks._connection.native.connect()
+        try:
+            while not self._stopping and connecting.poll_or_sleep(TICK_SECONDS) is ...:
+                tick()
+        finally:
+            connecting.cancel()
+        return not self._stopping
 
     def start(self) -> None:
         """Adds a thread. Threads start as they are needed, so that a high concurrency of async tasks costs none."""
