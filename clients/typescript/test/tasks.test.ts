@@ -204,3 +204,17 @@ test("a worker puts the schedules that are declared in code", async (t) => {
   );
   await assert.rejects(yearly.put({ to: { queue: "reports" }, cron: "soon" }), { name: "InvalidArgumentError" });
 });
+
+test("a schedule rejects a unique or debounced task, unless it turns that off", async (t) => {
+  const client = cluster.connect(t);
+  const tasks = new Tasks(client);
+  const cron = "0 3 29 2 *";
+  for (const [name, value] of Object.entries({ unique: true, debounce: { delayMs: 1000 } })) {
+    const task = tasks.declare(name, { queue: "merging", [name]: value });
+    const message = new RegExp(`schedule "${name}" cannot use ${name}`);
+    assert.throws(() => tasks.schedule(name, task, {}, { cron }), { name: "InvalidArgumentError", message });
+    tasks.schedule(name, task, {}, { cron, [name]: false });
+  }
+  await tasks.putSchedules();
+  for (const name of ["unique", "debounce"]) assert.equal((await client.schedule(name).info()).cron, cron);
+});

@@ -207,18 +207,18 @@ export class Task<Input = Record<string, unknown>, Result = unknown> {
     };
   }
 
-  /** Checks the options of a job that the cluster cannot merge, so that a task does not lose its uniqueness unnoticed. */
   #unmerged(what: string, options: PrepareOptions): [queue: string, options: MessageOptions] {
     checkOptions(what, options, PREPARE_OPTIONS);
-    const {
-      queue = this.queue,
-      unique = this.#definition.unique,
-      debounce = this.#definition.debounce,
-      ...rest
-    } = options;
-    if (!unique && !debounce) return [queue, rest];
+    const { queue = this.queue, ...rest } = this.withoutUniqueness(what, options, "or use enqueue");
+    return [queue, rest];
+  }
+
+  /** @internal Checks a job that the cluster cannot merge, so that a task does not lose its uniqueness unnoticed. */
+  withoutUniqueness<T extends UniquenessOptions>(what: string, options: T, advice: string) {
+    const { unique = this.#definition.unique, debounce = this.#definition.debounce, ...rest } = options;
+    if (!unique && !debounce) return rest;
     const name = unique ? "unique" : "debounce";
-    throw invalid(`${what} cannot use ${name} of task ${show(this.name)}; pass { ${name}: false }, or use enqueue`);
+    throw invalid(`${what} cannot use ${name} of task ${show(this.name)}; pass { ${name}: false }, ${advice}`);
   }
 
   #jobOptions<T extends MessageOptions>(queue: string, input: unknown, options: T, idempotencyKey?: string): T {

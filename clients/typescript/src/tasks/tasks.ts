@@ -16,7 +16,7 @@ import { type AroundHook, type EnqueueHook, Hooks, type TaskHook } from "./hooks
 import type { SurvivesJson } from "./json.js";
 import { complete, type Implementation, Runner, type TaskHandler, type TaskOptions } from "./runner.js";
 import type { Schema } from "./schema.js";
-import { Task } from "./task.js";
+import { type PrepareOptions, Task } from "./task.js";
 import { checkUniqueness, UNIQUENESS_OPTIONS } from "./uniqueness.js";
 
 export interface TasksOptions extends DeclarationOptions {}
@@ -193,19 +193,22 @@ export class Tasks {
   /**
    * Declares a schedule that enqueues `task`. A worker puts it at its start, and so does `putSchedules`. One that is
    * removed from the code is paused if the `application` has a name, and otherwise stays.
+   *
+   * Its jobs cannot be merged, so a unique or debounced task requires `unique: false` or `debounce: false`.
    */
   schedule<Input>(
     name: string,
     task: Task<Input, unknown>,
     input: NoInfer<Input>,
-    options: Omit<ScheduleOptions, "contentType">,
+    options: Omit<ScheduleOptions, "contentType"> & Pick<PrepareOptions, "unique" | "debounce">,
   ): void {
     checkName("schedule", name);
     if (this.#declarations.schedules.has(name)) throw invalid(`there is already a schedule ${show(name)}`);
     if (!(task instanceof Task)) throw invalid(`schedule ${show(name)} needs a task, but got ${show(task)}`);
+    const rest = task.withoutUniqueness(`schedule ${show(name)}`, options ?? {}, 'and consider { overlap: "skip" }');
     const payload = task.encode(input);
     const definition: ScheduleDefinition = {
-      ...task.messageOptions(options ?? {}),
+      ...task.messageOptions(rest),
       to: { queue: task.queue },
       payload,
     };
