@@ -1,0 +1,145 @@
+"""Five servers with TLS and authentication, each with a network namespace and a volume of its own, and their object store."""
+
+import http.client
+import json
+import os
+import ssl
+import subprocess
+import tomllib
+from contextlib import closing
+from pathlib import Path
+
+import boto3
+from harness import Failure
+
+SERVERS = "abcde"
+# A restart hides a leak, so these two run from the first fault to the restore. In the calm phase, the first one leads.
+LONG_LIVED, MORTAL = "ab", "cde"
+VOLUME_BYTES = 512 << 20
+# Small caches and short windows fill early, so what still grows afterwards is a leak.
+SETTINGS = """
+    --memory-limit 64MiB --checkpoint-interval-bytes 8MiB --segment 1MiB --max-payload 256KiB --disk-reserve 128MiB
+    --local-topic-bytes 2MiB --backup-retention 15m --scrub-period 5m --idempotency-window 10m --producer-idle-timeout 5m
+"""
+
+
+class Cluster:
+    def __init__(self, harness, network):
+        self.harness, self.network, self.era = harness, network, "original"
+        addresses = ",".join(f"{name}={network.ips[name]}" for name in SERVERS)
+        self._admin = {}
+        self.cli(f"init --servers {addresses} --dir secrets", release="old")
+        self.cli("object-store create-key store.key", release="old")
+        context = tomllib.loads(Path("secrets/admin.toml").read_text())["contexts"]["secrets"]
+        self.location = {"RESTANTE_SERVERS": ",".join(context["servers"]), "RESTANTE_CA": "secrets/server-ca.pem"}
+        self._store = {
+            "RESTANTE_OBJECT_STORE": "s3://soak/cluster",
+            "RESTANTE_OBJECT_STORE_ENDPOINT": f"http://{network.ips['store']}:8333",
+            "RESTANTE_ENCRYPTION_KEY": "store.key",
+        }
+        self._admin = self.location | self._store | {"RESTANTE_TOKEN": context["token"], "RESTANTE_TIMEOUT": "60s"}
+        self._tls = ssl.create_default_context(cafile=self.location["RESTANTE_CA"])
+        for name in SERVERS:
+            self._mount_volume(name)
+        self._start_store()
+
+    def _mount_volume(self, name):
+        with open(f"{name}.img", "wb") as image:
+            image.truncate(VOLUME_BYTES)
+        self.volume(name).mkdir(parents=True)
+        subprocess.run(["mkfs.ext4", "-q", "-m0", "-b4096", image.name], check=True)
+        subprocess.run(["mount", "-o", "loop", image.name, self.volume(name)], check=True)
+
+    def _start_store(self):
+        os.environ.update(AWS_ACCESS_KEY_ID="restante", AWS_SECRET_ACCESS_KEY="not-a-secret", AWS_REGION="us-east-1")
+        os.mkdir("objects")
+        options = f"-ip={self.network.ips['store']} -s3 -s3.port=8333 -master.volumeSizeLimitMB=256 -volume.max=64"
+        self.harness.start("store", f"weed server -dir=objects {options}", host="store")
+        s3 = boto3.client("s3", endpoint_url=self._store["RESTANTE_OBJECT_STORE_ENDPOINT"], region_name="us-east-1")
+
+        def create_bucket():
+            try:
+                if not s3.list_buckets()["Buckets"]:
+                    s3.create_bucket(Bucket="soak")
+                return s3.put_object(Bucket="soak", Key="probe", Body=b"probe")
+            except Exception:  # SeaweedFS fails in several ways while it starts.
+                return False
+
+        self.harness.until("the bucket exists", create_bucket)
+
+    def volume(self, name):
+        return Path("volumes", name)
+
+    def data(self, name):
+        return self.volume(name) / self.era
+
+    def disk_faults(self, name):
+        """Returns the file that controls tests/support/disk_faults.c."""
+        return Path(f"{name}.faults")
+
+    def cli(self, arguments, release="new"):
+        """Runs a command as the administrator, and returns its output."""
+        command = [f"{release}/restante", *arguments.split()]
+        ran = subprocess.run(command, env=os.environ | self._admin, capture_output=True, text=True, timeout=900)
+        with open(self.harness.evidence / "logs/commands.log", "a") as log:
+            log.write(f"$ {' '.join(command)}\n{ran.stdout}{ran.stderr}\n")
+        if ran.returncode != 0:
+            raise Failure(f"`restante {arguments}` exited with {ran.returncode}: {ran.stderr.strip()}")
+        return ran.stdout
+
+    def query(self, arguments):
+        return json.loads(self.cli(f"{arguments} --json"))
+
+    def start(self, name, release="new"):
+        serve = f"{release}/restante serve --config secrets/servers/{name}/restante.toml --data {self.data(name)}"
+        faults = {"LD_PRELOAD": os.path.abspath("disk_faults.so"), "DISK_FAULTS": str(self.disk_faults(name))}
+        self.harness.start(name, f"{serve} {SETTINGS}", host=name, **self._store, **faults)
+
+    def metrics(self, name):
+        """Returns a server's series without the prefix `restante_`, or none if it does not answer."""
+        try:
+            with closing(
+                http.client.HTTPSConnection(self.network.ips[name], 8080, timeout=3, context=self._tls)
+            ) as server:
+                server.request("GET", "/metrics", headers={"Authorization": f"Bearer {self._admin['RESTANTE_TOKEN']}"})
+                lines = server.getresponse().read().decode().splitlines()
+        except (OSError, http.client.HTTPException):
+            return {}
+        series = (line.removeprefix("restante_").rsplit(" ", 1) for line in lines if line.startswith("restante_"))
+        return {key: float(value) for key, value in series}
+
+    def until_metric(self, names, series, condition):
+        waiting = list(names)
+
+        def remaining():
+            values = {name: self.metrics(name).get(series) for name in waiting}
+            waiting[:] = [name for name, value in values.items() if value is None or not condition(value)]
+            return [f"{values[name]} on {name}" for name in waiting]
+
+        self.harness.until_none(f"unexpected {series}", remaining)
+
+    def until_caught_up(self, name):
+        applied = max(self.metrics(other).get("applied_index", 0) for other in SERVERS)
+        self.until_metric([name], "applied_index", lambda index: index >= applied)
+
+    def until_healthy(self):
+        self.until_metric(SERVERS, "ready", bool)
+        self.until_metric(SERVERS, "voters", lambda voters: voters == len(SERVERS))
+
+    def lead(self, name):
+        """Makes a server the leader, and returns its name."""
+
+        def transfer():
+            try:
+                self.cli(f"server transfer {name}")
+                return []
+            except Failure as failure:  # It is rejected while the server catches up.
+                return [str(failure)]
+
+        self.harness.until_none(f"{name} does not lead", transfer)
+        return name
+
+    def compare_states(self):
+        digests = {server["name"]: server.get("digest") for server in self.query("status --digest")["servers"]}
+        if None in digests.values() or len(set(digests.values())) != 1:
+            raise Failure(f"the servers' states are not shown to be equal: {digests}")

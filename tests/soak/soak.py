@@ -1,0 +1,145 @@
+"""The phases of the soak test. `run` starts this in a folder with the builds and the clients."""
+
+import argparse
+import os
+import random
+import subprocess
+import sys
+from pathlib import Path
+
+from bridge import Bridge
+from cluster import LONG_LIVED, SERVERS, Cluster
+from faults import Faults
+from harness import PATIENCE_SECONDS, Failure, Harness
+from report import report
+from sampler import sampling
+from traffic import Traffic
+
+# The shares of the run. The upgrade counts towards the faults, and the restore takes what it needs.
+OLD, FAULTS, CALM = 0.05, 0.45, 0.5
+
+
+class Soak:
+    def __init__(self, harness, cluster, options):
+        self.harness, self.cluster, self.seconds = harness, cluster, 60 * options.minutes
+        self.fault_seconds = options.fault_seconds or min(options.minutes / 2, 60)
+        self.faults = Faults(cluster, random.Random(options.seed))
+
+    def run(self):
+        for phase in [self.old, self.upgrade, self.chaos, self.calm, self.restore]:
+            self.harness.note("phase", phase.__name__)
+            phase()
+
+    def old(self):
+        for name in SERVERS:
+            self.cluster.start(name, release="old")
+        self.cluster.until_healthy()
+        self.traffic = Traffic(self.harness, self.cluster)
+        self.traffic.start_old()
+        self.traffic.until_flowing()
+        self.harness.sleep(OLD * self.seconds - self.harness.elapsed())
+
+    def upgrade(self):
+        """Follows docs/how-to/upgrade-a-cluster.md."""
+        old_level = self.cluster.metrics(SERVERS[0])["feature_level"]
+        self.cluster.lead(SERVERS[-1])
+        for name in SERVERS:
+            self.harness.note("upgrade", name)
+            self.cluster.cli(f"server drain {name}")
+            self.harness.stop(name)
+            self.cluster.start(name)
+            self.cluster.until_caught_up(name)
+            self.cluster.cli(f"server undrain {name}")
+            self.cluster.until_healthy()
+            self.traffic.until_flowing()
+        self.cluster.until_metric(SERVERS, "feature_level", lambda level: level > old_level)
+        self.traffic.upgrade()
+        self.traffic.until_flowing()
+
+    def chaos(self):
+        """Injects each fault once, however short the run is, and then more until the time is up."""
+        for fault in [self.faults.kill_all, *self.faults.shuffled()]:
+            self.inject(fault)
+        remaining = []
+        while self.harness.elapsed() < (OLD + FAULTS) * self.seconds:
+            remaining = remaining or self.faults.shuffled()
+            self.inject(remaining.pop())
+
+    def inject(self, fault):
+        seconds = self.faults.random.uniform(0, self.fault_seconds)
+        with self.harness.attempt(), fault() as victims:
+            self.harness.note("fault", f"{fault.__name__.replace('_', ' ')} ({victims}) for {seconds:.0f} s")
+            self.harness.sleep(seconds)
+            if fault in self.faults.tolerated:
+                self.traffic.until_flowing("inbox/")
+        with self.harness.attempt():
+            self.cluster.until_healthy()
+            self.traffic.until_flowing()
+
+    def calm(self):
+        end = self.harness.elapsed() + CALM * self.seconds
+        with self.harness.attempt():
+            self.cluster.lead(LONG_LIVED[0])
+        while (left := end - self.harness.elapsed()) > 0:
+            self.harness.sleep(min(left, 300))
+            with self.harness.attempt():
+                self.traffic.until_flowing()
+            acked = sum(counts["acked"] for counts in self.harness.checker.counts().values())
+            self.harness.note("progress", f"{acked} messages have a publish ack")
+
+    def restore(self):
+        """A clean stop completes the backup, so the store alone must have everything."""
+        self.traffic.drain()
+        with self.harness.attempt():
+            self.cluster.compare_states()
+        with self.harness.attempt():
+            if not self.cluster.query("topic show ledger")["log"]["tiered_messages"]:
+                raise Failure("no message was tiered")
+        self.harness.stop(*SERVERS)
+        with self.harness.attempt():
+            self.cluster.cli("object-store verify --scratch .")
+        self.cluster.era = "restored"
+        for name in SERVERS:
+            self.cluster.cli(f"restore --data {self.cluster.data(name)}")
+        for name in SERVERS:
+            self.cluster.start(name)
+        self.cluster.until_healthy()
+        self.traffic.start_restored()
+        with self.harness.attempt():
+            # The reader first replays the topics of the whole run.
+            self.traffic.until_flowing(seconds=PATIENCE_SECONDS + self.seconds / 10)
+        self.traffic.drain()
+        self.cluster.compare_states()
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="tests/soak/run")
+    parser.add_argument("evidence", type=Path, help=argparse.SUPPRESS)
+    parser.add_argument("--minutes", type=float, default=120, help="default: 120; judging the resources needs 90")
+    parser.add_argument("--fault-seconds", type=float, help="the longest fault; default: 60, or less in a short run")
+    parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="chooses the faults")
+    options = parser.parse_args()
+    # The caller's clusters, credentials and proxies must not reach the programs.
+    for name in list(os.environ):
+        if name.startswith(("RESTANTE_", "AWS_", "XDG_")) or name.lower().endswith("_proxy"):
+            del os.environ[name]
+    os.environ["HOME"] = os.getcwd()
+
+    harness = Harness(options.evidence)
+    harness.note("start", f"--minutes {options.minutes:g} --seed {options.seed}, in {options.evidence}")
+    try:
+        with harness.attempt():
+            cluster = Cluster(harness, Bridge([*SERVERS, "store", "clients"]))
+            with sampling(harness, cluster):
+                Soak(harness, cluster, options).run()
+    except (KeyboardInterrupt, SystemExit) as reason:
+        harness.note("FAILURE", str(reason) or "interrupted")
+    for program in harness.programs.values():
+        program.kill()
+    if status := report(options.evidence):
+        subprocess.run(["tar", "-cSf", options.evidence / "data.tar", "volumes", "objects", "secrets", "store.key"])
+    return status
+
+
+if __name__ == "__main__":
+    sys.exit(main())
