@@ -45,7 +45,7 @@ def check_resources(evidence, timeline):
         lines = ["The run is too short to judge the resources. Medians of each third of the calm phase:"]
     for trend in resources.trends(samples, *calm):
         thirds = "".join(f"{value:10.1f}" for value in trend.thirds)
-        lines.append(f"{trend.resource:18}{trend.server:2}{thirds}   {trend.verdict}")
+        lines.append(f"{trend.resource:17}{trend.server:3}{thirds}   {trend.verdict}")
     return lines, resources.failures(samples, *calm)
 
 

@@ -16,11 +16,13 @@ class Resource(NamedTuple):
     unit: int
     # By how many units the median may rise from the first third of the window to the last.
     allowance: float
+    # Whether it moves between the servers with their clients, so that only the sum can be judged.
+    is_summed: bool = False
 
 
 RESOURCES = {
     "memory": Resource("Anonymous memory, MiB", MIB, 2),
-    "descriptors": Resource("Descriptors, without those of data files", 1, 8),
+    "descriptors": Resource("Descriptors, without those of data files", 1, 12, is_summed=True),
     "files": Resource("Open data files", 1, 16),
     "disk": Resource("Disk, MiB", MIB, 12),
     "catalog": Resource("Catalog, KiB", 1024, 128),
@@ -54,13 +56,17 @@ def trends(samples, calm_start, calm_end):
     start, end = judged or (calm_start, calm_end)
     samples = [it for it in samples if "server" in it and start <= it["time"] < end]
     for name, resource in RESOURCES.items():
+        found = []
         for server in sorted({it["server"] for it in samples}):
             own, thirds = [it for it in samples if it["server"] == server and name in it], [[], [], []]
             for sample in own:
                 thirds[int(3 * (sample["time"] - start) / (end - start))].append(sample[name] / resource.unit)
             if all(thirds):
                 is_warm = name != "memory" or start - own[-1]["started"] >= 3600
-                yield Trend(name, server, [median(third) for third in thirds], bool(judged) and is_warm)
+                found.append(Trend(name, server, [median(third) for third in thirds], bool(judged) and is_warm))
+        if resource.is_summed and found:
+            found = [Trend(name, "all", [sum(it.thirds[third] for it in found) for third in range(3)], bool(judged))]
+        yield from found
 
 
 def failures(samples, calm_start, calm_end):
@@ -68,6 +74,6 @@ def failures(samples, calm_start, calm_end):
         return []
     judged = [trend for trend in trends(samples, calm_start, calm_end) if trend.is_judged]
     unmeasured = RESOURCES.keys() - {trend.resource for trend in judged}
-    return [f"rising: {it.resource} of server {it.server}" for it in judged if it.verdict == "rising"] + [
+    return [f"rising: {it.resource} of {it.server}" for it in judged if it.verdict == "rising"] + [
         f"not measured: {name}" for name in sorted(unmeasured)
     ]

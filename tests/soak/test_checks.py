@@ -105,9 +105,9 @@ class Resources(unittest.TestCase):
         self.expect([], memory=lambda time: 10_000 * min(time, 4100))
 
     def test_leaks_fail(self):
-        self.expect(["rising: memory of server a"], memory=lambda time: 1500 * time)
-        self.expect(["rising: descriptors of server a"], descriptors=lambda time: time // 120)
-        self.expect(["rising: disk of server a"], disk=lambda time: 10_000 * time)
+        self.expect(["rising: memory of a"], memory=lambda time: 1500 * time)
+        self.expect(["rising: descriptors of all"], descriptors=lambda time: time // 120)
+        self.expect(["rising: disk of a"], disk=lambda time: 10_000 * time)
 
     def test_restart_cannot_hide_a_leak(self):
         self.expect(["not measured: memory"], started=lambda time: 500 if time < 6000 else 6000)
