@@ -223,6 +223,16 @@ mod os {
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
     }
 
+    /// Creates a directory and its missing parents. Their entries are synced, or a power loss could take synced files along.
+    fn create_root(path: &Path) -> io::Result<()> {
+        let path = std::path::absolute(Path::new(".").join(path))?;
+        let missing = path.ancestors().take_while(|it| std::fs::metadata(it).is_err()).count();
+        // Missing parents get the default mode, so that the directory can be handed to another user.
+        path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+        create_private_directory(&path)?;
+        path.ancestors().skip(1).take(missing).try_for_each(|parent| std::fs::File::open(parent)?.sync_all())
+    }
+
     impl RealDisk {
         /// Opens the directory at `path`, creating it if needed. An existing directory keeps its mode.
         ///
@@ -230,10 +240,7 @@ mod os {
         /// The OS error, with the path in its message.
         pub fn new(path: impl Into<PathBuf>) -> io::Result<Self> {
             let root = path.into();
-            // Missing parents get the default mode, so that the directory can be handed to another user.
-            (root.parent().map_or(Ok(()), std::fs::create_dir_all))
-                .and_then(|()| create_private_directory(&root))
-                .map_err(|e| with_context(e, "cannot create", &root.display().to_string()))?;
+            create_root(&root).map_err(|e| with_context(e, "cannot create", &root.display().to_string()))?;
             Ok(Self { root, read_only: false })
         }
 
