@@ -90,7 +90,8 @@ pub(super) fn shows(seen: &Message, queue: &str, stored: &Stored, published: Opt
         lasting(&expected) == lasting(seen) && expiration == seen.properties.expiration().as_ref()
     };
     route == (seen.exchange.as_str(), seen.key.as_str())
-        && decode_content(content).is_ok_and(|(_, payload)| payload == seen.body)
+        // A dead letter may be a receipt, which has no content.
+        && decode_content(content).unwrap_or_default().1 == seen.body
         && published.is_none_or(has_properties)
         && !shown.contains_key("BCC")
         && seen.properties.reply_to().as_ref().is_none_or(|it| it.as_str() != DIRECT_REPLY)
