@@ -3,6 +3,7 @@
 
 import json
 import sys
+from itertools import pairwise
 from pathlib import Path
 
 import plot
@@ -10,7 +11,7 @@ import resources
 from checker import RULES, Checker
 
 COLUMNS = ["send", "acked", "rejected", "unknown", "got", "repeated"]
-FAILURES_SHOWN = 50
+FAILURES_SHOWN, PAUSE_SECONDS = 50, 8
 
 
 def load(path):
@@ -31,6 +32,18 @@ def check_history(evidence, timeline):
         return lines, [*failures, "incomplete: the run has not reached its end"]
     idle = RULES.keys() - {stream.kind for stream in checker.streams.values() if stream.counts["got"]}
     return lines, failures + [f"incomplete: no {kind} message was delivered" for kind in sorted(idle)]
+
+
+def list_pauses(evidence, timeline):
+    """Pauses depend on the machine's load, so they fail a run only when the harness gives up waiting."""
+    with open(evidence / "history.jsonl") as history:
+        times = [json.loads(it)["time"] for it in history if '"acked","stream":"inbox/' in it and it.endswith("}\n")]
+    lines = [f"Pauses of over {PAUSE_SECONDS} s between the publish acks for inboxes:"]
+    for start, end in pairwise(times):
+        if end - start > PAUSE_SECONDS:
+            steps = [it["text"] for it in timeline if it["time"] < end and it["kind"] in ["phase", "fault"]]
+            lines.append(f"{end - start:5.0f} s at {(start - timeline[0]['time']) / 60:5.1f} min, after {steps[-1]}")
+    return lines, []
 
 
 def check_resources(evidence, timeline):
@@ -54,7 +67,7 @@ def report(evidence):
     timeline = load(evidence / "timeline.jsonl")
     faults = sum(entry["kind"] == "fault" for entry in timeline)
     lines, failures = [f"{(timeline[-1]['time'] - timeline[0]['time']) / 60:.0f} minutes, {faults} faults"], []
-    for check in [check_history, check_resources]:
+    for check in [check_history, list_pauses, check_resources]:
         shown, found = check(evidence, timeline)
         lines += ["", *shown]
         failures += found
