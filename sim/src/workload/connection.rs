@@ -108,13 +108,15 @@ impl Task {
             Arc::new(Connection { id, connect, actor, slot, transport, producers, consumers, settling, has_ended });
         self.client.connections.lock().push(connection.clone());
         if let Reply::Session { client, .. } = reply {
-            // A session that ends with its connection may have a private name instead of its client id.
-            let is_temporary = connection.connect.session.iter().any(|session| session.expiry_s == 0);
+            // A session may have a private name instead of its client id. An offline one is not this session.
+            let model = self.model();
+            let is_connected = |name: &Name| {
+                let inbox = model.inbox(connection.namespace(), name);
+                inbox.and_then(|it| model.sessions.get(&it.id)).is_some_and(|it| it.is_connected)
+            };
             let private =
                 connection.actor.subject.as_ref().zip(client.as_ref()).map(|(user, id)| private_name(user, id));
-            let client = private
-                .filter(|it| is_temporary && self.model().inbox(connection.namespace(), it).is_some())
-                .or(client);
+            let client = private.filter(is_connected).or(client);
             self.start_consumer(&connection, id, client.map(|client| Source::Inbox { client, prefetch: 0 }));
         }
         Some(connection)
