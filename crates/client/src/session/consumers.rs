@@ -102,7 +102,11 @@ impl Consumer {
         let polls = matches!(self.source, ConsumerSource::Cursor { .. });
         let transport = if polls { Transport::Poll } else { Transport::Push(server) };
         let attach = Attach::new(request_id, &self.name, self.source.clone(), transport, self.prefetch);
-        Attach { resumes: self.id, connection: self.connection, ..attach }.at(self.epoch)
+        // A delayed copy at epoch 0 would attach to a later inbox of the same name. So a consumer that does not know the
+        // registration names an epoch that no inbox has, and learns both from the rejection.
+        let is_lookup = self.id.is_none() && self.source == ConsumerSource::Inbox { registration: None };
+        let expected = if is_lookup { Epoch(u64::MAX) } else { self.epoch };
+        Attach { resumes: self.id, connection: self.connection, ..attach }.at(expected)
     }
 
     /// The error for a rejected command that named this consumer's id and epoch.

@@ -109,6 +109,9 @@ impl Attachment {
             Source::Topic { topic, cursor: Some(cursor), start } => Attach::cursor(id, topic, cursor.clone(), *start),
             other => unreachable!("{other:?} does not attach"),
         };
+        // As in the client library, only a copy that names its inbox's registration can succeed.
+        let is_lookup = attach.source == ConsumerSource::Inbox { registration: None };
+        let expected = if is_lookup { Epoch(u64::MAX) } else { expected };
         self.copies += 1;
         command_frame(&Attach { resumes, connection: self.copies, ..attach }.at(expected), &[])
     }

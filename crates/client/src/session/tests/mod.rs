@@ -294,6 +294,10 @@ impl Harness {
         let token = self.token();
         self.session.attach(self.now, &name("bob"), prefetch, token);
         let sent = self.commands();
+        let [Sent::Attach { request_id, expected: u64::MAX, resumes: None }] = sent[..] else { panic!("{sent:?}") };
+        let error_code = ErrorCode::StaleAttach { registration: Id(2), current: Epoch(0) };
+        self.reply(&Reply::Rejected { request_id: Some(request_id), error_code });
+        let sent = self.commands();
         let [Sent::Attach { request_id, expected: 0, resumes: None }] = sent[..] else { panic!("{sent:?}") };
         self.attached(request_id, 1, 0);
         match self.take_outputs().pop() {
