@@ -197,8 +197,12 @@ fn bootstrap_cluster(directory: &mut DataDirectory, settings: &Settings) -> std:
 /// flagged as redelivered.
 fn compare(before: &StateMachine, after: &StateMachine) -> Result<(), String> {
     expect_equal("the last stamp", &before.stamp(), &after.stamp())?;
+    // A restore ends AMQP connections, so their producers get an idle timeout. That can only bring the next timer forward.
+    let first_timeout = Time(before.quotas().producer_idle_ms);
+    let is_producer_due = before.totals().connections > 0
+        && after.next_due().is_some_and(|due| due >= first_timeout && before.next_due().is_none_or(|old| due < old));
     // Only the model shows whether an entry must be due at once.
-    if after.next_due() != Some(Time(0)) {
+    if after.next_due() != Some(Time(0)) && !is_producer_due {
         expect_equal("next timer", &before.next_due(), &after.next_due())?;
     }
     expect_equal("quotas", before.quotas(), after.quotas())?;
