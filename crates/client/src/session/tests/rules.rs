@@ -264,7 +264,7 @@ fn attach_follows_the_epoch_with_bounded_retries() {
         let [Sent::Attach { request_id, expected, .. }] = sent[..] else { break };
         attempts += 1;
         assert!(attempts == 1 || expected == attempts + 10);
-        let error_code = ErrorCode::EpochMismatch { current: Epoch(attempts + 11) };
+        let error_code = ErrorCode::StaleAttach { registration: Id(2), current: Epoch(attempts + 11) };
         harness.reply(&Reply::Rejected { request_id: Some(request_id), error_code });
     }
     assert_eq!(attempts, 17);
