@@ -11,7 +11,7 @@ import psutil
 from checker import Checker
 from network import namespace
 
-PATIENCE_SECONDS = 240
+TIMEOUT_SECONDS = 240
 FAILURES_MAX = 40
 
 
@@ -115,7 +115,7 @@ class Harness:
                     self.fail(f"{name} exited with {program.process.returncode}; see logs/{name}.log")
                     program.start()
 
-    def until_none(self, problem, remaining, seconds=PATIENCE_SECONDS):
+    def until_none(self, problem, remaining, seconds=TIMEOUT_SECONDS):
         """Waits until `remaining` returns an empty list."""
         deadline = time.monotonic() + seconds
         while left := remaining():

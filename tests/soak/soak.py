@@ -10,7 +10,7 @@ from pathlib import Path
 from bridge import Bridge
 from cluster import LONG_LIVED, SERVERS, Cluster
 from faults import Faults
-from harness import PATIENCE_SECONDS, Failure, Harness
+from harness import TIMEOUT_SECONDS, Failure, Harness
 from report import report
 from sampler import sampling
 from traffic import Traffic
@@ -107,7 +107,7 @@ class Soak:
         self.traffic.start_restored()
         with self.harness.attempt():
             # The reader first replays the topics of the whole run.
-            self.traffic.until_flowing(seconds=PATIENCE_SECONDS + self.seconds / 10)
+            self.traffic.until_flowing(seconds=TIMEOUT_SECONDS + self.seconds / 10)
         self.traffic.drain()
         self.cluster.compare_states()
 

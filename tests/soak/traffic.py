@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 from typing import NamedTuple
 
-from harness import PATIENCE_SECONDS
+from harness import TIMEOUT_SECONDS
 
 
 class Client(NamedTuple):
@@ -85,7 +85,7 @@ class Traffic:
         for name, client in (CLIENTS | {"backlog-reader": BACKLOG_READER}).items():
             self.start(name, client)
 
-    def until_flowing(self, prefix="", seconds=PATIENCE_SECONDS):
+    def until_flowing(self, prefix="", seconds=TIMEOUT_SECONDS):
         """Waits until each stream with this prefix delivers a message that is sent from now on."""
         checker, era = self.harness.checker, self.cluster.era
         checker.read(self.harness.history)
@@ -104,6 +104,6 @@ class Traffic:
         harness, era = self.harness, self.cluster.era
         harness.stop(*SENDERS, ask=lambda _: Path(f"stop-{era}").touch())
         with harness.attempt():
-            harness.until_none("not drained", lambda: harness.checker.losses(era), 2 * PATIENCE_SECONDS)
+            harness.until_none("not drained", lambda: harness.checker.losses(era), 2 * TIMEOUT_SECONDS)
         harness.stop(*WORKERS, *READERS)
         harness.note("drained", era)
