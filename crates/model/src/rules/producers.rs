@@ -175,7 +175,13 @@ impl Model {
         self.destinations[&producer.sender].inbox.last_seen = self.now.elapsed;
         if numbering.sequence <= producer.last {
             let first = producer.sends.get(&numbering.sequence).ok_or(SendFailure::AlreadyConfirmed)?;
-            let is_same = first.fingerprint.as_ref().zip(fingerprint).is_none_or(|(first, again)| first == again);
+            // Servers deny a send only for these reasons. A corrupt `DenySends` with another one matches no content.
+            let was_denied = matches!(
+                first.ack.outcome,
+                SendOutcome::Rejected(SendRejection::PermissionDenied | SendRejection::PayloadTooLarge(_))
+            );
+            let is_same =
+                fingerprint.is_none_or(|again| first.fingerprint.as_ref().map_or(was_denied, |it| it == again));
             return ensure(is_same, SendFailure::ContentMismatch).map(|()| Some(first.ack));
         }
         let (expected, max_in_flight) = (Sequence(producer.last.0 + 1), self.quotas.producer_max_in_flight);
