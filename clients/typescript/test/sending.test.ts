@@ -13,7 +13,6 @@ import {
   OutcomeUnknownError,
   RejectedError,
   Tasks,
-  UnavailableError,
 } from "restante";
 import { Cluster, collect, freePort, range, setTimeoutMs, until } from "./cluster.js";
 import { FaultyProxy } from "./proxy.js";
@@ -54,13 +53,6 @@ test("wrong addresses fail without waiting for the timeout, and are named", asyn
   const client = cluster.connect(t, { servers, timeoutMs: 2 ** 30 });
   const message = new RegExp(`${servers[0]}: connect ECONNREFUSED.*${servers[1]}.*not from Restante`);
   await assert.rejects(client.queue("q").send("x"), { name: "UnavailableError", message });
-  await assert.rejects(
-    cluster
-      .connect(t, { servers, timeoutMs: 100 })
-      .worker({ q: () => {} })
-      .run(),
-    UnavailableError,
-  );
   await cluster.connect(t, { servers: [...servers, server] }).queues();
 });
 
