@@ -27,7 +27,7 @@ A permission is `ACTION KIND:PATTERN`, `monitor cluster` or `admin`:
   manage      all four               create, change, purge and delete; for a client, also send under its name
   monitor     all four               see in listings; included in consume, subscribe and manage
 A topic pattern is a filter with * and >. Any other is a name, or a prefix followed by *.
-That of a queue or an exchange may also be * followed by a suffix.
+A queue or exchange pattern may also be * followed by a suffix.
 ${user} stands for the user's name. It must be a whole level of a topic, or be delimited by / in other names.
 For publish and subscribe, mqtt:FILTER names topics as MQTT does, and ${client_id} stands for an MQTT client's id.
 Before those two, `deny` overrides the grants of all roles, and `fallback` applies where no other permission does.

@@ -4,7 +4,7 @@ import subprocess
 
 from network import enter, namespace
 
-NOBODY = "02:00:00:00:00:00"
+UNUSED_MAC = "02:00:00:00:00:00"
 
 
 def ip(commands, host=None):
@@ -27,7 +27,7 @@ class Bridge:
 
     def cut(self, source, destination):
         """Silently loses the packets in one direction, by sending them to a hardware address that no host has."""
-        ip([f"neighbour replace {self.ips[destination]} lladdr {NOBODY} dev eth0 nud permanent"], source)
+        ip([f"neighbour replace {self.ips[destination]} lladdr {UNUSED_MAC} dev eth0 nud permanent"], source)
 
     def repair(self, source, destination):
         ip([f"neighbour delete {self.ips[destination]} dev eth0"], source)

@@ -2493,7 +2493,7 @@ export interface components {
         /**
          * @description `ACTION KIND:PATTERN`, such as `send queue:jobs`, or `monitor cluster`, or `admin`. The pattern of a client, a queue
          *     or an exchange is a name, or a prefix followed by `*`. That of a topic is a filter. `${user}` stands for the user's name.
-         *     That of a queue or an exchange may also be `*` followed by a suffix.
+         *     A queue or exchange pattern may also be `*` followed by a suffix.
          *     `publish` and `subscribe` may follow `deny` or `fallback`, and may have `${client_id}` and an MQTT filter, as in
          *     `deny publish mqtt:devices/${client_id}/#`. `keep sessions` and `silence denials` concern MQTT clients.
          * @example send queue:jobs

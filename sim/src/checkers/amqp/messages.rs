@@ -90,7 +90,7 @@ pub(super) fn shows(seen: &Message, queue: &str, stored: &Stored, published: Opt
         lasting(&expected) == lasting(seen) && expiration == seen.properties.expiration().as_ref()
     };
     route == (seen.exchange.as_str(), seen.key.as_str())
-        // A dead letter may be a receipt, which has no content.
+        // A dead letter may be a delivery receipt, which has no headers or payload to decode.
         && decode_content(content).unwrap_or_default().1 == seen.body
         && published.is_none_or(has_properties)
         && !shown.contains_key("BCC")
