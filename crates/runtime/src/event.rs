@@ -81,8 +81,9 @@ pub enum Event {
     /// A connection was accepted. `counted` is the server's connection count, including the new one.
     ConnectionAccepted { counted: usize },
     /// A connection closed. The counts are what the server still holds: all connections, the HTTP connections among
-    /// them, the SSE and WebSocket connections among those, and the bytes of buffered HTTP bodies.
-    ConnectionClosed { connections: usize, http: usize, push: usize, body_bytes: usize },
+    /// them, the SSE and WebSocket connections among those, the AMQP connections, and the bytes of buffered HTTP bodies
+    /// and of answers to `basic.get`.
+    ConnectionClosed { connections: usize, http: usize, push: usize, amqp: usize, body_bytes: usize },
     /// The gate has made a `decision` about the client at `remote`. It is an encoded `restante_broker::Decision`.
     Gate { remote: String, decision: Vec<u8> },
     /// The connection from `remote` must give its place in a namespace's quota to the one from `by`.
@@ -347,8 +348,8 @@ impl fmt::Display for Event {
             }
             Self::QuarantineDecided => Ok(()),
             Self::ConnectionAccepted { counted } => write!(f, "counted={counted}"),
-            Self::ConnectionClosed { connections, http, push, body_bytes } => {
-                write!(f, "connections={connections} http={http} push={push} body_bytes={body_bytes}")
+            Self::ConnectionClosed { connections, http, push, amqp, body_bytes } => {
+                write!(f, "connections={connections} http={http} push={push} amqp={amqp} body_bytes={body_bytes}")
             }
             Self::Gate { remote, .. } => f.write_str(remote),
             Self::Evicted { remote, by } => write!(f, "{remote} by={by}"),

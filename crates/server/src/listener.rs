@@ -105,6 +105,7 @@ impl Accepted {
                 connections: usage.connections,
                 http: usage.http_connections,
                 push: usage.push_connections,
+                amqp: broker.metrics().amqp.connections(),
                 body_bytes: usage.http_body_bytes,
             }
         });

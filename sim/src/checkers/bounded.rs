@@ -23,10 +23,10 @@ pub(crate) fn read(observed: &Observed) -> Result<(), String> {
         Event::ConnectionAccepted { counted } if counted > *open => {
             Err(format!("{host} counts {counted} connections, but only {open} are open"))
         }
-        Event::ConnectionClosed { connections, http, push, body_bytes }
-            if http > connections || push > http || (http == 0 && body_bytes > 0) =>
+        Event::ConnectionClosed { connections, http, push, amqp, body_bytes }
+            if http + amqp > connections || push > http || (http + amqp == 0 && body_bytes > 0) =>
         {
-            Err(format!("{host} leaks resources of closed HTTP connections: {event}"))
+            Err(format!("{host} leaks resources of closed connections: {event}"))
         }
         _ => Ok(()),
     }
@@ -46,10 +46,12 @@ mod tests {
         assert!(!accepts(Event::ConnectionAccepted { counted: 3 }));
         let step = |spent, last_item| accepts(Event::ScanStep { spent, last_item, budget: 8 });
         assert!(step(12, 5) && !step(12, 4) && !step(1 << 20, 1 << 20));
-        let closed = |http, push, body_bytes| Event::ConnectionClosed { connections: 2, http, push, body_bytes };
-        assert!(accepts(closed(1, 1, 7)));
-        assert!(!accepts(closed(3, 0, 0)));
-        assert!(!accepts(closed(1, 2, 0)));
-        assert!(!accepts(closed(0, 0, 1)));
+        let closed =
+            |http, push, amqp, body_bytes| Event::ConnectionClosed { connections: 2, http, push, amqp, body_bytes };
+        assert!(accepts(closed(1, 1, 0, 7)));
+        assert!(accepts(closed(0, 0, 1, 7)), "the answer to a `basic.get` uses the same pool");
+        assert!(!accepts(closed(2, 0, 1, 0)));
+        assert!(!accepts(closed(1, 2, 0, 0)));
+        assert!(!accepts(closed(0, 0, 0, 1)));
     }
 }

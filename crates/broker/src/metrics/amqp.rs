@@ -66,6 +66,11 @@ impl AmqpMetrics {
         OpenConnection { metrics: self, channels: 0, blocked: 0 }
     }
 
+    /// The number of open connections.
+    pub fn connections(&self) -> usize {
+        self.connections.get() as usize
+    }
+
     /// Counts a close by the server. Each reply `code` gets a series, so it must not come from a client.
     pub fn count_close(&self, closed: Closed, code: u16) {
         *self.closes.lock().entry((closed, code)).or_default() += 1;
