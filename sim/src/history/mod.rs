@@ -175,15 +175,10 @@ impl Journal {
                 let owner = context::expect(|run| run.socket_records.borrow()[remote].owner);
                 let (decision, _) = restante_proto::frame::decode(decision).expect("a server has encoded it");
                 let (remote, connection) = (remote.clone(), owner.map(CallId));
-                decisions.push(Decided {
-                    at: *at,
-                    server,
-                    local_ms: *local_ms,
-                    remote,
-                    connection,
-                    evicted: None,
-                    decision,
-                });
+                let decided =
+                    Decided { at: *at, server, local_ms: *local_ms, remote, connection, evicted: None, decision };
+                // Servers run through a tick one after another, so their events do not arrive in the order of time.
+                decisions.insert(decisions.partition_point(|it| it.at <= *at), decided);
             }
             E::Evicted { remote, by } => {
                 let login = decisions.iter_mut().rfind(|it| it.remote == *by).expect("a login comes first");
