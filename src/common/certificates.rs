@@ -50,7 +50,7 @@ impl Identity {
         let mut params = params(&name, Vec::new(), CA_LIFETIME)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         Ok(Self { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
     }
 
@@ -68,7 +68,7 @@ impl Identity {
             CaKind::Server => ExtendedKeyUsagePurpose::ServerAuth,
             CaKind::Client => ExtendedKeyUsagePurpose::ClientAuth,
         }];
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         Ok(Self { certificate: params.signed_by(&key, &issuer)?.pem(), key: key.serialize_pem() })
     }
 
@@ -84,6 +84,12 @@ impl Identity {
     }
 }
 
+/// The default of rcgen 0.14.12 is P-384, with which `ring` takes many times longer for a handshake. A change of leader needs
+/// dozens of handshakes at once, and a fleet of devices thousands.
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
 fn params(name: &str, hosts: Vec<String>, lifetime: Duration) -> Result<CertificateParams, Failure> {
     let now = OffsetDateTime::UNIX_EPOCH + Duration::from_secs(restante_runtime::unix_millis() / 1000);
     let mut params = CertificateParams::new(hosts)?;
@@ -96,5 +102,19 @@ fn params(name: &str, hosts: Vec<String>, lifetime: Duration) -> Result<Certific
 impl From<rcgen::Error> for Failure {
     fn from(error: rcgen::Error) -> Self {
         Self::new(Exit::Failed, format!("cannot create a certificate: {error}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_p256() {
+        let ca = Identity::new_ca(CaKind::Server).unwrap();
+        let issued = ca.issue(CaKind::Server, "a", Vec::new(), BACKDATING).unwrap();
+        for Identity { key, .. } in [ca, issued] {
+            assert_eq!(KeyPair::from_pem(&key).unwrap().algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+        }
     }
 }

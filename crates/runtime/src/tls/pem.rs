@@ -141,6 +141,8 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
     // Prefer AES-128, which is faster than AES-256 and as strong as the key exchange.
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
+    // `ALL_KX_GROUPS` of rustls 0.23.49 starts with P-384, which takes `ring` many times longer than the other groups.
+    provider.kx_groups.sort_by_key(|group| group.name() == rustls::NamedGroup::secp384r1);
     Arc::new(provider)
 }
 

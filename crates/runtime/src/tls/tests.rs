@@ -57,6 +57,12 @@ fn unusable_files_are_explained() {
     assert_eq!(flaw("version-3.pem"), None);
 }
 
+#[test]
+fn slow_key_exchange_is_offered_last() {
+    use rustls::NamedGroup::{X25519, secp256r1, secp384r1};
+    assert_eq!(Vec::from_iter(provider().kx_groups.iter().map(|group| group.name())), [X25519, secp256r1, secp384r1]);
+}
+
 #[tokio::test]
 async fn version_1_certificate_needs_its_key_in_both_tls_versions() {
     let genuine = file("version-1.pem").with_key(&file("leaf.key")).unwrap();
