@@ -36,6 +36,15 @@ for (const [name, hang] of Object.entries(HANGS)) {
   });
 }
 
+test("a process that was killed before a stop does not fail it", async (t) => {
+  const source = `task("hang", forever, { timeoutMs: 100, maxAttempts: 1 });`;
+  const app = application(t, cluster, "earlier", source);
+  const worker = await app.start("--kill-after 100ms");
+  await app.send("hang");
+  await worker.logged("killing process");
+  assert.equal(await worker.stop(), 0);
+});
+
 test("a blocked process keeps its leases and its results until the blocking job is cancelled", async (t) => {
   const source = `let finish;
     task("done", () => (note("done"), new Promise((it) => (finish = it))));

@@ -57,8 +57,12 @@ export class Supervisor {
   /** Stops the processes. A second call ends their grace period. */
   stop(): void {
     const now = performance.now();
-    if (this.#stoppedAt === undefined && this.#wasReady) log("stopping; a second signal interrupts the running jobs");
-    this.#stoppedAt ??= now;
+    if (this.#stoppedAt === undefined) {
+      if (this.#wasReady) log("stopping; a second signal interrupts the running jobs");
+      // The exit status describes the stop, and not the earlier failure of a process that is still being cleaned up.
+      for (const each of this.#processes) each.hasFailed = false;
+      this.#stoppedAt = now;
+    }
     for (const each of this.#processes) each.stop(now - this.#stoppedAt >= SAME_SIGNAL_MS);
   }
 
