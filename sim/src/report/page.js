@@ -377,10 +377,6 @@ async function selfcheck() {
       isMarked: pixel[3] > 150 && pixel[0] > pixel[1] + 60 && pixel[0] > pixel[2] + 60,
     };
   }
-  if (view.dense && messages.count) {
-    setViewport(messages.sent[messages.count >> 1] - 20000, 60000);
-    drawAll();
-  }
   // Click the middle of a visible message that no marker covers.
   const middle = (n) => {
     const [x0, y0, x1, y1] = line(n);
@@ -390,7 +386,13 @@ async function selfcheck() {
     const at = middle(n);
     return at[0] > 0 && at[0] < view.width && at[1] > view.axis && at[1] < view.height && hitTest(...at)?.message === n;
   };
-  const target = view.drawn.messages.find(free);
+  let target = view.drawn.messages.find(free);
+  // Where messages are too dense to be drawn or told apart, zoom in on one of them.
+  for (let span = 60000; target === undefined && messages.count && span >= MIN_SPAN_US; span /= 2) {
+    setViewport(messages.sent[messages.count >> 1] - span / 3, span);
+    drawAll();
+    target = view.drawn.messages.find(free);
+  }
   if (target !== undefined) {
     const box = plot.getBoundingClientRect();
     const [px, py] = middle(target);
