@@ -90,7 +90,11 @@ impl Plan {
         };
         let length = length.min(self.payload_bytes_max) as usize;
         let word = mix(&[drawn, 3]).to_le_bytes();
-        (0..length).map(|at| word[at % 8] ^ (at / 8) as u8).collect()
+        // The bytes repeat after 2 KiB. Computing each of them, unoptimized, would starve the clients of a test with long payloads.
+        let period = Vec::from_iter((0..length.min(2048)).map(|at| word[at % 8] ^ (at / 8) as u8));
+        let mut payload = period.repeat(length.div_ceil(2048));
+        payload.truncate(length);
+        payload
     }
 }
 
