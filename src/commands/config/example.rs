@@ -41,6 +41,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("jwt-audience", "\"restante\""),
     ("jwt-user-claim", "\"sub\""),
     ("jwt-roles-claim", "\"roles\""),
+    ("jwt-roles-prefix", "\"restante-\""),
     ("jwt-default-roles", "\"device\""),
     ("jwt-namespace", "\"default\""),
     ("jwt-namespace-claim", "\"tenant\""),

@@ -61,6 +61,9 @@ struct JwtArgs {
     /// Claim with the user's roles, such as realm_access.roles
     #[arg(long, value_name = "CLAIM", env = "RESTANTE_JWT_ROLES_CLAIM")]
     jwt_roles_claim: Option<String>,
+    /// Take only the claimed roles that start with this, and without it: with `restante-`, `restante-admin` is `admin`
+    #[arg(long, value_name = "PREFIX", env = "RESTANTE_JWT_ROLES_PREFIX")]
+    jwt_roles_prefix: Option<String>,
     /// Roles that every user with a JWT has, as ROLE,…
     #[arg(long, value_name = "ROLES", env = "RESTANTE_JWT_DEFAULT_ROLES", value_parser = names)]
     jwt_default_roles: Option<Names>,
@@ -117,10 +120,14 @@ impl JwtArgs {
         if self.jwt_namespace.is_some() && self.jwt_namespace_claim.is_some() {
             return Err(usage("--jwt-namespace and --jwt-namespace-claim exclude each other"));
         }
+        if self.jwt_roles_prefix.is_some() && self.jwt_roles_claim.is_none() {
+            return Err(usage("--jwt-roles-prefix has no effect without --jwt-roles-claim"));
+        }
         let defaults = JwtSettings::new(self.keys()?, issuer, audience);
         Ok(JwtSettings {
             user_claim: self.jwt_user_claim.clone().unwrap_or_else(|| defaults.user_claim.clone()),
             roles_claim: self.jwt_roles_claim.clone(),
+            roles_prefix: self.jwt_roles_prefix.clone().unwrap_or_default(),
             default_roles: self.jwt_default_roles.clone().map(|names| names.0).unwrap_or_default(),
             namespace: self.jwt_namespace.clone(),
             namespace_claim: self.jwt_namespace_claim.clone(),

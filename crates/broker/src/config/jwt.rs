@@ -52,6 +52,8 @@ pub struct JwtSettings {
     pub user_claim: String,
     /// The claim with the user's roles: an array of strings, or one string of words.
     pub roles_claim: Option<String>,
+    /// Only the claimed roles that start with this count, and it is not part of their names.
+    pub roles_prefix: String,
     /// Roles that every user has in addition.
     pub default_roles: Vec<Name>,
     /// The namespace of all users, or `None` for the default one. It is ignored if there is a `namespace_claim`.
@@ -69,6 +71,7 @@ impl JwtSettings {
             audience: audience.into(),
             user_claim: "sub".to_owned(),
             roles_claim: None,
+            roles_prefix: String::new(),
             default_roles: Vec::new(),
             namespace: None,
             namespace_claim: None,

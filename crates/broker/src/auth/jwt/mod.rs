@@ -104,7 +104,7 @@ impl JwtSettings {
             Some((_, Value::Array(roles))) => roles.iter().filter_map(Value::as_str).collect(),
             Some((path, _)) => return Err(malformed(path, "a string or an array")),
         };
-        let claimed = claimed.into_iter().filter_map(|role| Name::new(role).ok());
+        let claimed = claimed.into_iter().filter_map(|role| Name::new(role.strip_prefix(&self.roles_prefix)?).ok());
         Ok(JwtClaims {
             user: name(&self.user_claim)?,
             namespace,

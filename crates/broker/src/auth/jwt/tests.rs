@@ -156,6 +156,9 @@ fn roles_and_namespace_come_from_the_configured_claims() {
     assert_eq!(roles("scope", json!({ "scope": "c  a" })), "a base c");
     assert_eq!(roles("roles", json!({})), "base");
     assert!(decode(&settings(), json!({ "roles": ["admin"] })).unwrap().roles.is_empty());
+    let prefixed = JwtSettings { roles_claim: Some("roles".to_owned()), roles_prefix: "mq-".to_owned(), ..settings() };
+    let claims = decode(&prefixed, json!({ "roles": ["admin", "mq-", "mq-app"] })).unwrap();
+    assert_eq!(Vec::from_iter(claims.roles), [Name::new("app").unwrap()]);
     let by_claim = JwtSettings { namespace_claim: Some("tenant".to_owned()), ..settings() };
     assert_eq!(decode(&by_claim, json!({ "tenant": "shop" })).unwrap().namespace.as_str(), "shop");
     assert_invalid(decode(&by_claim, json!({})), "`tenant`");
