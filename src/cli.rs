@@ -11,9 +11,9 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use crate::commands::serve::reload::{Configuration, Reloader, Values};
 use crate::commands::{
     amqp, auth, backup, bench, binding, cert, chat, clients, cluster, config, consume, context, cursor, delayed, demo,
-    deregister, exchange, export, generate, health, inbox, init, job, login, mqtt, namespace, object_store, queue,
-    quota, register, release, replay, request, restore, resume, role, schedule, send, serve, server, status, token,
-    top, topic, usage, user, work,
+    deregister, exchange, export, generate, health, inbox, init, job, login, mqtt, namespace, object_store, quarantine,
+    queue, quota, register, release, replay, request, restore, resume, role, schedule, send, serve, server, status,
+    token, top, topic, usage, user, work,
 };
 use crate::common::failure::{Exit, Failure};
 use crate::common::{connection, logging, output};
@@ -91,6 +91,7 @@ pub enum Command {
     Token(token::Token),
     Namespace(namespace::Namespace),
     Config(config::Config),
+    Quarantine(quarantine::Quarantine),
     Completions(generate::Completions),
     Man(generate::Man),
     Demo(demo::Demo),
@@ -260,6 +261,7 @@ async fn run(arguments: &Arguments, reloader: Reloader) -> Result<(), Failure> {
         Command::Completions(completions) => completions.run(Arguments::command()),
         Command::Man(man) => man.run(Arguments::command()),
         Command::Config(config) => config.run(Arguments::command(), arguments.config.as_deref()),
+        Command::Quarantine(quarantine) => quarantine.run().await,
         Command::Demo(demo) => demo.run().await,
         Command::Bench(bench) => bench.run(flags).await,
     }

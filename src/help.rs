@@ -41,7 +41,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Jobs", &["queue", "send", "work", "job", "schedule", "release", "delayed"]),
     ("Topics and routing", &["publish", "topic", "replay", "cursor", "mqtt", "exchange", "binding", "amqp"]),
     ("Inboxes", &["register", "deregister", "clients", "consume", "peek", "inbox", "request", "reply", "chat"]),
-    ("Running servers", &["serve", "cluster", "init", "cert", "config", "health"]),
+    ("Running servers", &["serve", "cluster", "init", "cert", "config", "health", "quarantine"]),
     (
         "Operating a cluster",
         &[

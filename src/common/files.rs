@@ -182,6 +182,35 @@ pub fn create(path: &Path) -> Result<(), Failure> {
     fs::create_dir_all(path).map_err(|error| io_failure("create", path, &error))
 }
 
+/// Deletes a file, or a directory with its contents.
+pub fn remove(path: &Path) -> Result<(), Failure> {
+    let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+    removed.map_err(|error| io_failure("delete", path, &error))
+}
+
+/// If root has filled another user's `directory`, gives the contents to that user and the directory's group.
+pub fn give_contents_to_owner(directory: &Path) -> Result<(), Failure> {
+    fn give(directory: &Path, owner: &fs::Metadata) -> io::Result<()> {
+        for entry in fs::read_dir(directory)? {
+            let entry = entry?;
+            if entry.file_name() == "lost+found" {
+                continue;
+            }
+            // The contents go first, so that the owner cannot replace them meanwhile.
+            if entry.file_type()?.is_dir() {
+                give(&entry.path(), owner)?;
+            }
+            std::os::unix::fs::lchown(entry.path(), Some(owner.uid()), Some(owner.gid()))?;
+        }
+        Ok(())
+    }
+    let given = directory.metadata().and_then(|owner| match owner.uid() != 0 && rustix::process::geteuid().is_root() {
+        true => give(directory, &owner),
+        false => Ok(()),
+    });
+    given.map_err(|error| io_failure("change the owner of the files in", directory, &error))
+}
+
 /// Prepares a data directory for local servers: `explicit`, which must be empty, or else a temporary directory that is
 /// removed when the returned guard is dropped.
 pub fn data_directory(explicit: Option<&Path>, prefix: &str) -> Result<(PathBuf, Option<tempfile::TempDir>), Failure> {

@@ -326,4 +326,22 @@ async fn damaged_wal_is_quarantined_and_server_rejoins() {
     cluster.start_server((follower + 1) % 3);
     traffic.finish().await;
     cluster.wait_until_equal();
+
+    let command = |arguments: &[&str]| {
+        run_briefly(restante().arg("quarantine").args(arguments).arg("--data").arg(cluster.data(follower)))
+    };
+    assert_eq!(command(&["list", "--json"]).json()["quarantined"][0]["reason"], reason.lines().next().unwrap());
+    command(&["delete"]).fails(2, "would delete 1 quarantined data set");
+    assert_eq!(command(&["delete", "--yes"]).ok(), "deleted 1 quarantined data set\n");
+    cluster.wait_until("the end of the problem", |status| !problems(status).contains("quarantined data"));
+}
+
+#[test]
+fn quarantine_is_kept_until_the_server_has_rejoined() {
+    let data = tempfile::tempdir().unwrap();
+    let quarantined = data.path().join("quarantine/1-1000/log");
+    fs::create_dir_all(&quarantined).unwrap();
+    run_briefly(restante().args(["quarantine", "delete", "--yes", "--data"]).arg(data.path()))
+        .fails(1, "has not rejoined");
+    assert!(quarantined.exists());
 }

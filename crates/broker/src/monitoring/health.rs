@@ -143,7 +143,7 @@ pub(crate) fn local_problems(replica: &Replica, servers: &[ServerInfo], disk: Op
     }
     if disk.map_or(replica.disk.has_quarantine, |disk| !disk.quarantine.is_empty()) {
         let message = format!("{name} holds quarantined data: damaged data was moved to {path}/quarantine");
-        let action = "Check the device for faults, then move the quarantined data out of the data directory.";
+        let action = "Check the device for faults, then run `restante quarantine delete` on that machine.";
         add(Severity::Warning, "quarantined_data", message, action);
     }
     if let Some(reason @ (Impairment::NoLeader | Impairment::PoorLinkToLeader)) = verdict.redirect {
