@@ -10,8 +10,11 @@ use crate::commands::token::ExpiryArg;
 use crate::common::connection::{ConnectArgs, Connection, Token};
 use crate::common::contexts::{Context, Contexts};
 use crate::common::failure::{Context as _, Exit, Failure};
-use crate::common::output::{Output, print_stderr};
+use crate::common::output::{Output, counted, print_stderr};
 use crate::common::secrets;
+
+/// Marks the tokens that a login has created.
+const TOKEN_DESCRIPTION: &str = "restante login";
 
 /// Log in with a password or a token, and store a token in a context.
 ///
@@ -94,7 +97,7 @@ impl Login {
         let created = async {
             let (identity, expires_at) = (identify(&client).await?, self.expires.instant());
             let user = identity.user.as_deref().unwrap_or_default();
-            let token = client.access().create_token(user, "restante login", expires_at).await?;
+            let token = client.access().create_token(user, TOKEN_DESCRIPTION, expires_at).await?;
             Ok((identity, token.secret, expires_at))
         };
         let created = created.await;
@@ -146,6 +149,28 @@ async fn revoke(mut connection: Connection, token: &Secret) -> Result<(), Failur
         Err(error) if !is_gone(&error) => Err(error.into()),
         _ => Ok(()),
     }
+}
+
+/// Revokes the tokens that `user` got by logging in with a password, except the one that `connection` uses. Names the
+/// user's other tokens on stderr, because they stay valid.
+pub async fn end_other_logins(client: &Client, connection: &Connection, user: &str) -> Result<(), Failure> {
+    let own = connection.security.token.as_ref().map(Token::read).transpose()?.map(|token| hash_token(&token).id());
+    let others = client.access().tokens(Some(user)).await?.into_iter().filter(|token| Some(token.id) != own);
+    let (logins, kept): (Vec<_>, Vec<_>) = others.partition(|token| token.description == TOKEN_DESCRIPTION);
+    for token in &logins {
+        match client.access().revoke_token(token.id).await {
+            Ok(()) | Err(Error::Rejected(ErrorCode::NotFound { .. })) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    if !logins.is_empty() {
+        print_stderr(&format!("note: revoked {} from `restante login`", counted(logins.len() as u64, "token")));
+    }
+    if !kept.is_empty() {
+        let kept = counted(kept.len() as u64, "other token");
+        print_stderr(&format!("note: {user} keeps {kept}; see `restante token list {user}`"));
+    }
+    Ok(())
 }
 
 fn is_gone(error: &Error) -> bool {

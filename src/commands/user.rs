@@ -7,7 +7,7 @@ use restante_http::json;
 use restante_proto::{Name, limits};
 use serde_json::json;
 
-use crate::commands::usage;
+use crate::commands::{login, usage};
 use crate::common::confirm::Confirm;
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
@@ -65,7 +65,7 @@ enum Command {
     Grant(Roles),
     /// Take roles from a user
     Revoke(Roles),
-    /// Set or remove a user's password. Its tokens stay valid
+    /// Set or remove a user's password. That ends its other logins; tokens from `token create` stay valid
     Password {
         /// User name. Without it, change your own password, which asks for the current one
         name: Option<Name>,
@@ -144,6 +144,9 @@ impl User {
             Command::Password { name: None, password_stdin, .. } => {
                 let name = change_own_password(connection, *password_stdin).await;
                 let name = name.context("cannot change the password")?;
+                let mut connection = connection.clone();
+                connection.security.namespace = None;
+                connection.with_client(async |client| end_other_logins(client, &connection, &name).await).await?;
                 return self.report("password_set", &name, format!("set the password of {name}"));
             }
             Command::Create { password: false, password_stdin: false, .. }
@@ -154,10 +157,10 @@ impl User {
             }
             _ => None,
         };
-        connection.with_client(async |client| self.execute(client, password.as_deref()).await).await
+        connection.with_client(async |client| self.execute(client, connection, password.as_deref()).await).await
     }
 
-    async fn execute(&self, client: &Client, password: Option<&str>) -> Result<(), Failure> {
+    async fn execute(&self, client: &Client, connection: &Connection, password: Option<&str>) -> Result<(), Failure> {
         let access = &client.access();
         let output = Output { json: self.json };
         let cannot = |verb: &str, name: &Name| format!("cannot {verb} user {name}");
@@ -170,7 +173,9 @@ impl User {
             Command::Password { name: Some(name), generate: true, .. } => {
                 let (password, hash) = generate_password();
                 access.import_password(name, &hash).await.context(cannot("change the password of", name))?;
-                self.report_generated("password_set", name, password.expose())
+                // The password is shown even if the rest fails, because it cannot be read again.
+                self.report_generated("password_set", name, password.expose())?;
+                end_other_logins(client, connection, name).await
             }
             Command::Create { name, roles, .. } => {
                 access.create_user(name, &strs(roles)).await.context(cannot("create", name))?;
@@ -201,6 +206,7 @@ impl User {
             Command::Password { name: None, .. } => unreachable!("one's own password is changed on another connection"),
             Command::Password { name: Some(name), .. } => {
                 access.set_password(name, password).await.context(cannot("change the password of", name))?;
+                end_other_logins(client, connection, name).await?;
                 let verb = if password.is_some() { "set" } else { "removed" };
                 self.report(&format!("password_{verb}"), name, format!("{verb} the password of {name}"))
             }
@@ -239,6 +245,11 @@ impl User {
     fn report(&self, action: &str, name: &Name, text: String) -> Result<(), Failure> {
         Output { json: self.json }.print(&json!({ "action": action, "user": name }), |_| text)
     }
+}
+
+async fn end_other_logins(client: &Client, connection: &Connection, name: &Name) -> Result<(), Failure> {
+    let ended = login::end_other_logins(client, connection, name).await;
+    ended.context(format_args!("changed the password of {name}, but cannot end its other logins"))
 }
 
 /// Describes what deleting the stored user `name` ends, as in `end 1 session, 2 subscriptions`.

@@ -115,11 +115,21 @@ fn login_stores_a_token_and_logout_revokes_it() {
     assert_eq!(acme["quotas"], json!({ "storage_bytes": null, "connections": null, "messages_per_second": 100 }));
     cluster.run("namespace delete acme").fails(2, "1 queue");
 
+    cli("login acme/ann --context laptop --password-stdin", "correct horse\n").ok();
     cli("user password --context ann --password-stdin", "correct horse\nbattery staple\n").ok();
+    assert_eq!(tokens("--context ann"), 1, "a new password ends the other logins");
     assert_eq!(cluster.run("logout --context ann --json").json()["revoked"], true);
     assert_eq!(tokens("--namespace acme"), 0);
     cluster.run("queue list --context ann").fails(11, "requires credentials");
     cli("login acme/ann --context ann --password-stdin", "battery staple\n").ok();
+    cluster.run("token create ann --namespace acme").ok();
+    let reset = cluster.run("user password ann --remove --namespace acme");
+    assert!(
+        reset.stderr.contains("revoked 1 token") && reset.stderr.contains("keeps 1 other token"),
+        "{}",
+        reset.stderr
+    );
+    assert_eq!(tokens("--namespace acme"), 1);
 
     cli("login --token-stdin --context copy", &cluster.admin_token()).ok();
     assert_eq!(cluster.run("logout --context copy --json").json()["revoked"], false);
