@@ -65,6 +65,20 @@ fn data_and_backups_are_readable_by_their_owner_only() {
 }
 
 #[test]
+fn restore_as_root_gives_the_data_to_the_owner_of_the_directory() {
+    let cluster = Cluster::start(1);
+    let [backup, data] = ["backup", "restored"].map(|name| path_in(&cluster, name));
+    fs::create_dir(&data).unwrap();
+    if std::os::unix::fs::chown(&data, Some(4321), Some(4321)).is_err() {
+        eprintln!("skipped: only root can give a directory to another user");
+        return;
+    }
+    cluster.run(&["backup", &backup]).ok();
+    cluster.run(&["restore", &backup, "--data", &data]).ok();
+    assert_eq!(run(std::process::Command::new("find").args([&data, "!", "-user", "4321"])).ok(), "");
+}
+
+#[test]
 fn secured_data_and_its_backups_are_not_served_without_authentication() {
     let mut cluster = secured_cluster(1).0;
     let [data, online, offline] = ["a", "online", "offline"].map(|name| path_in(&cluster, name));
