@@ -141,6 +141,7 @@ impl Command {
             let set = client.set_inbox(name, settings).await;
             set.context(format_args!("cannot change the inbox settings of {name}"))?;
             info = fetch().await?;
+            retry.warn_if_capped(&info.retry);
         }
         output.print(&info, |info| {
             let mut lines = vec![("retries", settings::retry_text(&info.retry, &info.dead_letter_queue))];

@@ -7,7 +7,7 @@ use restante_proto::Name;
 use restante_proto::queue::{RateLimit, RetryPolicy, RetrySetting};
 use restante_proto::sharing::{Overflow, WhenFull};
 
-use crate::common::output::{counted, exact_duration, human_size};
+use crate::common::output::{counted, exact_duration, human_size, print_stderr};
 use crate::common::values::{self, Size};
 
 /// The value of a flag that either sets a setting or removes it.
@@ -156,6 +156,16 @@ impl RetryArgs {
             self.dead_letter_queue.clone().map(|queue| RetrySetting::DeadLetterQueue(queue.0)),
         ];
         changes.into_iter().flatten().collect()
+    }
+
+    /// Warns if the resulting `policy` has a maximum that shortens `--backoff`, and the user may not know of it.
+    pub fn warn_if_capped(&self, policy: &RetryPolicy) {
+        if self.backoff.is_some() && self.max_backoff.is_none() && policy.backoff_ms > policy.max_backoff_ms {
+            let longest = exact_duration(policy.max_backoff_ms);
+            print_stderr(&format!(
+                "warning: the maximum backoff shortens every delay to {longest}; raise --max-backoff"
+            ));
+        }
     }
 }
 

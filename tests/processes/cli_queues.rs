@@ -109,6 +109,16 @@ fn queues_are_created_changed_inspected_and_deleted() {
 }
 
 #[test]
+fn backoff_above_its_maximum_gets_a_warning() {
+    let cluster = Cluster::start(1);
+    let warns = |line: &str| cli(&cluster, line).stderr.contains("raise --max-backoff");
+    assert!(warns("queue create jobs --backoff 1h"));
+    assert!(!warns("queue set jobs --max-backoff 2h"));
+    assert!(!warns("queue set jobs --backoff 90min"));
+    assert!(warns("queue set jobs --backoff 3h"));
+}
+
+#[test]
 fn exit_code_decides_between_ack_retry_and_dead_letter() {
     let cluster = Cluster::start(1);
     cli(&cluster, "queue create jobs --max-attempts 2 --backoff 0").ok();

@@ -244,6 +244,7 @@ impl Command {
                 confirm.ask(format!("changing queue {}", target.queue), effect).await?;
                 target.of(client).update(settings.changes()).await.context(target.cannot("change"))?;
                 let info = target.info(client).await.context(format_args!("changed queue {}", target.queue))?;
+                settings.retry.warn_if_capped(&info.settings.retry);
                 target.output.print(&info, view::show_settings)
             }
             Self::Delete { target: target @ Target { queue, output }, confirm } => {
@@ -392,6 +393,7 @@ impl Target {
         }
         let is_new = self.of(client).create(settings.changes()).await.context(self.cannot("create"))?;
         let after = self.info(client).await.context(format_args!("declared queue {name}"))?;
+        settings.retry.warn_if_capped(&after.settings.retry);
         if settings.applied_to(&after.settings).is_some_and(|declared| declared != after.settings) {
             output::print_stderr(&format!(
                 "note: queue {name} keeps what `restante queue set` has changed since these values were first declared"

@@ -22,7 +22,7 @@ pub struct SettingArgs {
           value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::RATE_COUNT_MAX)))]
     burst: Option<u32>,
     #[command(flatten)]
-    retry: RetryArgs,
+    pub retry: RetryArgs,
 }
 
 /// The flags that the [`DECLARATIONS`] name, as the changes that were given.
