@@ -14,6 +14,7 @@ from typing import Any
 
 import django
 import pytest
+from asgiref.sync import async_to_sync
 from django.conf import settings
 from django.core import checks
 from django.db import connections, transaction
@@ -33,7 +34,18 @@ settings.configure(**{name: value for name, value in vars(project_settings).item
 django.setup()
 
 from django_project.api import task  # noqa: E402
-from django_project.tasks import add, anything, calls, decorated, endless, endless_async, flaky, hopeless, note  # noqa: E402
+from django_project.tasks import (  # noqa: E402
+    add,
+    anything,
+    calls,
+    decorated,
+    endless,
+    endless_async,
+    flaky,
+    hopeless,
+    note,
+    until_interrupted,
+)
 
 pytestmark = pytest.mark.usefixtures("restante_server")
 BACKEND = "restante.django.RestanteBackend"
@@ -228,6 +240,23 @@ def test_retry_settings(
 def test_timeout_stops_the_code_first(work: Callable[[], None], slow: Any) -> None:
     work()
     assert (finished(slow.enqueue()).status, calls) == ("FAILED", ["cleaned up"])
+
+
+def test_only_the_last_timeout_finishes_a_task(work: Callable[[], None], events: list[tuple[str, str]]) -> None:
+    with options(TASK_OPTIONS={"*.until_interrupted": {"timeout": 1, "max_attempts": 2}}):
+        work()
+        assert finished(until_interrupted.enqueue()).attempts == 2
+    assert [status for name, status in events if name == "finished"] == ["FAILED"]
+
+
+def test_cancellation_finishes_a_running_task(events: list[tuple[str, str]]) -> None:
+    calls.clear()
+    handle = prepare(until_interrupted).enqueue()
+    with backend().tasks.background_worker():
+        eventually(lambda: calls)
+        handle.cancel()
+        eventually(lambda: len(events) == 2)
+    assert events == [("started", "RUNNING"), ("finished", "FAILED")]
 
 
 def test_schedules(work: Callable[[], None], restante_client: restante.Client) -> None:
@@ -466,3 +495,26 @@ def test_tasks_in_a_flow(work: Callable[[], None]) -> None:
     work()
     members = [prepare(add, 1, 2).then(step(add, 10)), prepare(note, "x")]
     assert backend().tasks.chord(members, step(note)).enqueue().result() == [13, "x"]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_flow_is_enqueued_at_the_commit(work: Callable[[], None], is_async: bool) -> None:
+    flow = prepare(note, 1).then(step(note))
+    enqueue = async_to_sync(flow.aenqueue) if is_async else flow.enqueue
+    with transaction.atomic():
+        enqueue()
+        transaction.set_rollback(True)
+    with transaction.atomic():
+        handle = enqueue()
+        assert received() == 0
+        with pytest.raises(RuntimeError, match="until its transaction has committed"):
+            _ = handle.id
+    assert (received(), handle.progress().states) == (1, {"ready": 1, "waiting": 1})
+    work()
+    assert backend().tasks.flow(handle.id).result() == 1
+
+
+def test_unique_key_leaves_out_default_values() -> None:
+    unique = with_options(anything, unique="until_ended")
+    calls = [prepare(unique, 1), prepare(unique, 1, 2, last=4), prepare(unique, 1, last=5)]
+    assert [call.enqueue().merged for call in calls] == [False, True, False]

@@ -67,7 +67,9 @@ def test_worker_relays_schedules_answers_probes_and_reloads(restante_client: res
             restante_client.schedule("nightly-export").run_now()
             eventually(lambda: queue.info().stats.counters.acked >= 3)
             tasks = restante.Tasks(restante_client)
-            assert tasks.flow(tasks.declare("accounts.tasks.export_all").enqueue().result()).result() == "ada"
+            tasks.declare("accounts.tasks.export_all").enqueue().result()
+            (summary,) = queue.jobs(task="accounts.tasks.summarize")
+            assert queue.job(summary.id).result().json() == "ada"
             handle = tasks.declare("accounts.tasks.added").enqueue()
             eventually(lambda: queue.info().declined)
             append("accounts/tasks.py", "@task\ndef added(): return 'reloaded'\n")

@@ -211,6 +211,13 @@ def test_step_waits_for_the_flow_that_its_dependency_has_returned(idle: App) -> 
     assert flow._enqueue_after(job) == flow._enqueue_after(job)
 
 
+def test_task_needs_a_return_annotation_to_continue(idle: App) -> None:
+    unannotated = idle.tasks.task(name="unannotated", queue=idle.queue.name)(lambda: idle.add.prepare(1))
+    with idle.tasks.background_worker(), pytest.raises(JobFailedError, match=r"return annotation Call\["):
+        unannotated.prepare().then(idle.echo.prepare("too early")).enqueue().result()
+    assert idle.adding.info().stats.counters.received == 0
+
+
 def test_step_never_runs_without_its_input(app: App) -> None:
     for task, source in [("echo", "later"), ("unknown", "result"), ("echo", "result"), ("echo", "results")]:
         app.queue.send([{"value": 1}, {"input": source, "into": "value"}], headers={"task": task})

@@ -4,7 +4,7 @@ import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from support import Cluster, free_ports
+from support import Cluster, eventually, free_ports
 
 import restante
 from restante import Client, Inbox
@@ -153,6 +153,67 @@ def test_worker_leaves_the_programs_signal_handlers_alone(client: Client, queue:
             assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
         finally:
             signal.signal(signal.SIGTERM, previous)
+
+
+ASYNC_WORKERS = """
+import asyncio, logging, os, sys, restante.aio
+logging.basicConfig(level="INFO")
+async def handle(job):
+    print("started")
+    await asyncio.to_thread(os.read, 0, 1)
+async def main():
+    async with restante.aio.connect() as client:
+        workers = [client.queue(name).work(handle) for name in sys.argv[1:]]
+        await asyncio.gather(*workers, asyncio.Event().wait())
+asyncio.run(main())
+"""
+
+
+def test_sigterm_drains_all_async_workers_and_then_ends_the_process(
+    cluster: Cluster, client: Client, name: str
+) -> None:
+    queues = [client.queue(f"{name}-{number}") for number in range(2)]
+    for queue in queues:
+        queue.create()
+        queue.send("x")
+    with cluster.python("-c", ASYNC_WORKERS, *(queue.name for queue in queues)) as child:
+        assert [child.line(), child.line()] == ["started"] * 2
+        child.process.terminate()
+        child.await_error("finishing the running jobs")
+        print(file=child.input)
+        eventually(lambda: any(queue.info().stats.counters.acked for queue in queues))
+        child.finish(-signal.SIGTERM)
+    assert [queue.info().stats.counters.acked for queue in queues] == [1, 1]
+
+
+def test_second_sigterm_ends_an_async_worker_at_once(cluster: Cluster, queue: restante.Queue) -> None:
+    queue.send("x")
+    with cluster.python("-c", ASYNC_WORKERS, queue.name) as child:
+        assert child.line() == "started"
+        child.process.terminate()
+        child.await_error("finishing the running jobs")
+        child.process.terminate()
+        assert child.process.wait() == -signal.SIGTERM
+
+
+def test_async_worker_leaves_sigterm_to_forks_and_to_the_program(cluster: Cluster, queue: restante.Queue) -> None:
+    program = """
+import asyncio, os, signal, sys, restante.aio
+async def handle(job):
+    if (child := os.fork()) == 0:
+        signal.raise_signal(signal.SIGTERM)
+        os._exit(0)
+    print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+    signal.signal(signal.SIGTERM, lambda *_: print("own handler"))
+async def main():
+    async with restante.aio.connect() as client:
+        await client.queue(sys.argv[1]).work(handle, max_jobs=1)
+        signal.raise_signal(signal.SIGTERM)
+asyncio.run(main())
+"""
+    queue.send("x")
+    with cluster.python("-c", program, queue.name) as child:
+        assert child.finish() == [str(-signal.SIGTERM), "own handler"]
 
 
 def test_unreachable_cluster_is_a_connection_error() -> None:

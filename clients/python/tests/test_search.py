@@ -77,6 +77,18 @@ def test_unique_key_of_a_task(client: Client, name: str) -> None:
         tasks.schedule(name, calls[0], every=60)
 
 
+def test_unique_key_leaves_out_default_values(client: Client, name: str) -> None:
+    tasks, missing = Tasks(client), object()
+
+    @tasks.task(queue=name, unique="until_ended")
+    def load(id: int, force: int | bool = False, ids: frozenset[int] = frozenset([8, 1]), extra: Any = missing) -> None:
+        pass
+
+    same = [load.prepare(1, force=False), load.prepare(1, ids=frozenset([1, 8]))]
+    calls = [load.prepare(1), *same, load.prepare(1, force=True), load.prepare(1, force=0)]
+    assert [handle.merged for handle in tasks.enqueue_many(calls)] == [False, True, True, False, False]
+
+
 @pytest.mark.parametrize(
     ("options", "text"),
     [

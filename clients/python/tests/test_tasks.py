@@ -343,3 +343,19 @@ def test_repeated_step_of_a_chain_enqueues_its_successor_once(tasks: Tasks, name
         results.append(call._enqueue_after(job))
     assert tasks.queue(name).info().stats.ready == 1
     assert (results[0] != results[1]) == headers_vary
+
+
+def test_task_that_waits_without_a_timeout_is_warned_of_once(
+    tasks: Tasks, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    inner = tasks.task(queue=name)(add)
+
+    @tasks.task(name=name, queue=name)
+    def outer(timeout: int | None) -> int:
+        return inner.enqueue(1).result(timeout)
+
+    with tasks.background_worker():
+        for timeout, warnings in [(3600, 0), (None, 1), (None, 1)]:
+            assert outer.enqueue(timeout).result() == 11
+            assert caplog.text.count("without a timeout") == warnings
+    assert f"task {name} waits" in caplog.text

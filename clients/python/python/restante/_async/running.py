@@ -5,7 +5,11 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
-from collections.abc import Awaitable, Callable, Coroutine
+import os
+import signal
+import threading
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from typing import Any, TypeAlias
 
 from .. import _handling, _native
@@ -45,6 +49,16 @@ async def _cancel_when_interrupted(job: Job, task: asyncio.Task[Any]) -> None:
 
 async def run(worker: _native.Worker, handle: Callable[[Job], Coroutine[Any, Any, None]], concurrency: int) -> None:
     """The worker yields a job only while it has a free slot, so this does not need `concurrency`."""
+    with _termination.delayed_by(worker):
+        try:
+            await _run_jobs(worker, handle)
+        finally:
+            if _termination.is_pending:
+                # The acks must be durable before the process ends.
+                await wait(worker.close())
+
+
+async def _run_jobs(worker: _native.Worker, handle: Callable[[Job], Coroutine[Any, Any, None]]) -> None:
     tasks: set[asyncio.Task[None]] = set()
 
     def end(job: _native.Delivery, slot: _native.Slot, task: asyncio.Task[None]) -> None:
@@ -77,3 +91,55 @@ async def _finish(tasks: set[asyncio.Task[None]]) -> None:
     except asyncio.CancelledError:
         await finished
         raise
+
+
+class _Termination:
+    """Delays the default action of SIGTERM until the workers of the main thread have finished their running jobs.
+
+    Stopping them is not enough, because the program's other tasks would keep the process alive.
+    """
+
+    def __init__(self) -> None:
+        self.is_pending = False
+        self._workers: list[_native.Worker] = []
+
+    @contextmanager
+    def delayed_by(self, worker: _native.Worker) -> Iterator[None]:
+        if threading.current_thread() is not threading.main_thread():
+            yield
+            return
+        workers = self._workers
+        workers.append(worker)
+        if self.is_pending:
+            worker.stop()
+        elif signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+            signal.signal(signal.SIGTERM, self._stop_workers)
+        try:
+            yield
+        finally:
+            workers.remove(worker)
+            if not self._workers:
+                self._restore_default()
+                if self.is_pending:
+                    self.is_pending = False
+                    signal.raise_signal(signal.SIGTERM)
+
+    def forget_workers(self) -> None:
+        """A forked child does not run its parent's workers, so SIGTERM must end it at once."""
+        self._restore_default()
+        self.is_pending, self._workers = False, []
+
+    def _stop_workers(self, number: int, frame: object) -> None:
+        self.is_pending = True
+        self._restore_default()
+        for worker in self._workers:
+            worker.stop()
+        log.info("got SIGTERM; finishing the running jobs")
+
+    def _restore_default(self) -> None:
+        if signal.getsignal(signal.SIGTERM) == self._stop_workers:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+
+_termination = _Termination()
+os.register_at_fork(after_in_child=_termination.forget_workers)

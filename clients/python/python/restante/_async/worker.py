@@ -89,6 +89,8 @@ class Worker(Resource):
           This then returns normally. A second signal has its usual effect.
         * in `restante.aio`, when its task is cancelled, as `asyncio.run` does on Ctrl-C. A second cancellation cancels
           the handlers and gives up their jobs; see `Job.give_up`.
+        * in `restante.aio` on the main thread, by SIGTERM, unless the program has its own handler for it. The signal
+          ends the process once all workers have finished their running jobs, and a second one does so at once.
 
         Raises:
             NotFoundError: One of the queues was deleted.

@@ -20,6 +20,7 @@ from .. import Decline, Job, PermanentFailure, Postpone, RestanteError, Retry
 from .._async import running
 from .._native import RESULT_BYTES_MAX
 from ..tasks import TaskRun, _current, current_async_job, current_job
+from ..tasks._settings import Settings
 from . import _format
 from ._api import Task, TaskContext, TaskResult, TaskResultStatus, signals
 from ._records import Record, log
@@ -61,10 +62,7 @@ def _discard_connections() -> None:
 
 def _track(project: Project, task: Task[..., Any], run: TaskRun) -> Iterator[None]:
     job = run.job
-    record = _record(project, task, job, run.arguments)
-    record.start_attempt(job.attempt, f"{socket.gethostname()}:{os.getpid()}")
-    project.write(record)
-    _result.set(record.result(task, project.alias, TaskResultStatus.RUNNING))
+    record = _record(task, job, run.arguments)
 
     def finish(status: TaskResultStatus, value: object = None) -> None:
         # A receiver that fails must not make a finished task run again.
@@ -72,20 +70,32 @@ def _track(project: Project, task: Task[..., Any], run: TaskRun) -> Iterator[Non
         signals.task_finished.send_robust(project.sender, task_result=finished)
 
     try:
+        record = _with_history(project, job, record)
+        record.start_attempt(job.attempt, f"{socket.gethostname()}:{os.getpid()}")
+        project.write(record)
+        _result.set(record.result(task, project.alias, TaskResultStatus.RUNNING))
         signals.task_started.send(project.sender, task_result=_result.get())
         yield
-    except (Postpone, Decline):
-        raise
     except BaseException as error:
-        if not job.interruption:
+        # Reading it through `current_job` keeps `TaskInterrupted` from being raised in a receiver.
+        interruption, settings = current_job().interruption, project.options_of(task).settings
+        if interruption == "cancelled" or (interruption == "timed_out" and _is_last_attempt(job, settings)):
+            record.interrupt_attempt(job.attempt, interruption)
+            _discard_connections()
+            finish(TaskResultStatus.FAILED)
+        elif not interruption and not isinstance(error, Postpone | Decline):
             record.fail_attempt(job.attempt, error)
             project.write(record)
-            settings, plan = project.options_of(task).settings, _current.execution.get().worker.plan
-            limit = 1 if job.starts_once else settings.max_attempts or plan.max_attempts(job.queue)
-            if settings.is_permanent(error) or (limit is not None and job.attempt >= limit):
+            if settings.is_permanent(error) or _is_last_attempt(job, settings):
                 finish(TaskResultStatus.FAILED)
         raise
     finish(TaskResultStatus.SUCCESSFUL, run.result)
+
+
+def _is_last_attempt(job: Job, settings: Settings) -> bool:
+    plan = _current.execution.get().worker.plan
+    limit = 1 if job.starts_once else settings.max_attempts or plan.max_attempts(job.queue)
+    return limit is not None and job.attempt >= limit
 
 
 def call(task: Task[..., Any], options: Options, arguments: dict[str, Any]) -> object:
@@ -131,9 +141,9 @@ def _decode(
         raise PermanentFailure(f"task {task.module_path}: the message is malformed: {error}") from None
 
 
-def _record(project: Project, task: Task[..., Any], job: Job, arguments: dict[str, Any]) -> Record:
+def _record(task: Task[..., Any], job: Job, arguments: dict[str, Any]) -> Record:
     header, args, kwargs = _decode(task, job, arguments)
-    record = Record(
+    return Record(
         **header.model_dump(exclude={"positional"}),
         task=task.module_path,
         queue=job.queue,
@@ -142,6 +152,10 @@ def _record(project: Project, task: Task[..., Any], job: Job, arguments: dict[st
         job=job.id,
         enqueued_at=job.timestamp,
     )
+
+
+def _with_history(project: Project, job: Job, record: Record) -> Record:
+    """Adds what the earlier attempts of the job have recorded."""
     if job.delivery_count > 1 and project.records:
         with suppress(RestanteError, ValueError):
             if (earlier := project.records.read(record.id)) and earlier.job == job.id:

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import importlib.util
 import uuid
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, ParamSpec
 
-from django import db
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.db.models.signals import post_migrate
@@ -21,7 +20,7 @@ from ..tasks import Call, Step
 from . import _format, _options
 from ._api import BaseTaskBackend, Task, TaskResult, TaskResultDoesNotExist, TaskResultStatus, signals, task_backends
 from ._outbox import Outbox
-from ._project import Project
+from ._project import Project, after_commit
 from ._records import KEYED_ID_PREFIX, Record
 from ._task import RestanteTask
 
@@ -99,11 +98,11 @@ class RestanteBackend(BaseTaskBackend):
             outbox.on_commit(announce)
 
         if not (outboxes := project.outboxes):
-            _after_commit(send)
+            after_commit(send)
         elif outbox := next((outbox for outbox in outboxes if outbox.in_transaction), None):
             store(outbox)
         else:
-            _after_commit(lambda: store(outboxes[0]))
+            after_commit(lambda: store(outboxes[0]))
         return result
 
     def outbox_status(self) -> dict[str, OutboxStatus]:
@@ -197,21 +196,3 @@ def _exists(module: str) -> bool:
         return importlib.util.find_spec(module) is not None
     except (ImportError, ValueError):
         return False
-
-
-def _after_commit(action: Callable[[], None]) -> None:
-    """Calls `action` once all open transactions have committed, and never if one of them rolls back."""
-    # `on_commit` outside a transaction would connect to the database, which a project need not have.
-    waiting = [connection for connection in db.connections.all(initialized_only=True) if connection.in_atomic_block]
-    remaining = len(waiting)
-
-    def committed() -> None:
-        nonlocal remaining
-        remaining -= 1
-        if remaining == 0:
-            action()
-
-    for connection in waiting:
-        connection.on_commit(committed)
-    if not waiting:
-        action()

@@ -6,6 +6,7 @@ import inspect
 import json
 import traceback
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from inspect import Parameter
 from typing import Any
@@ -63,6 +64,16 @@ def parameters(task: Task[..., Any]) -> list[str] | None:
     """The names of the task's parameters, or `None` if it takes any."""
     found = _signature(task).parameters
     return None if any(it.kind == Parameter.VAR_KEYWORD for it in found.values()) else list(found)
+
+
+def defaults(task: Task[..., Any]) -> dict[str, Any]:
+    """Like `Codec.defaults`. A decorator may supply other values, so the defaults under it do not count."""
+    found = {}
+    for name, parameter in _signature(task, follow_wrapped=False).parameters.items():
+        if parameter.default is not Parameter.empty:
+            with suppress(TypeError, ValueError):
+                found[name] = to_json(parameter.default)
+    return found
 
 
 def are_named(arguments: Mapping[str, Any]) -> bool:

@@ -8,6 +8,7 @@ from contextlib import AbstractContextManager
 from fnmatch import fnmatchcase
 from typing import Any, Unpack, cast
 
+from asgiref.sync import sync_to_async
 from django import db
 from django.core.cache import close_caches
 from django.core.exceptions import ImproperlyConfigured
@@ -16,7 +17,8 @@ from django.utils import timezone
 from .. import InvalidArgumentError, _arguments, connect
 from .._errors import invalid
 from .._message import native_options
-from ..tasks import Call, Step, Tasks, TaskWorkerOptions
+from ..tasks import Call, FlowHandle, Step, Tasks, TaskWorkerOptions
+from ..tasks._flow_plan import FlowPlan
 from ..tasks._options import merge
 from . import _attempt, _discovery, _format, _options, _task
 from ._api import Task
@@ -114,7 +116,16 @@ class Project(Tasks):
             deliver_at=_format.run_after(task),
             **of_job,
         )
+        if outgoing._is_unique:
+            outgoing._defaults = _format.defaults(task)
         return outgoing.prepare(**arguments)
+
+    def _send_flow(self, plan: FlowPlan, handle: FlowHandle[Any]) -> None:
+        after_commit(functools.partial(super()._send_flow, plan, handle))
+
+    async def _asend_flow(self, plan: FlowPlan, handle: FlowHandle[Any]) -> None:
+        """Like Django's `aenqueue`, this uses the thread that has the caller's database connections."""
+        await sync_to_async(self._send_flow)(plan, handle)
 
     def schedule(self, name: str, call: Any, **options: Any) -> None:
         """Like `Tasks.schedule`, and also takes a Django task without arguments. `zone` defaults to `TIME_ZONE`."""
@@ -204,3 +215,21 @@ def _close_connections() -> None:
         if close_pool := getattr(connection, "close_pool", None):
             close_pool()
     close_caches()
+
+
+def after_commit(action: Callable[[], None]) -> None:
+    """Calls `action` once all open transactions have committed, and never if one of them rolls back."""
+    # `on_commit` outside a transaction would connect to the database, which a project need not have.
+    waiting = [connection for connection in db.connections.all(initialized_only=True) if connection.in_atomic_block]
+    remaining = len(waiting)
+
+    def committed() -> None:
+        nonlocal remaining
+        remaining -= 1
+        if remaining == 0:
+            action()
+
+    for connection in waiting:
+        connection.on_commit(committed)
+    if not waiting:
+        action()

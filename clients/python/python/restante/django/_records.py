@@ -15,7 +15,7 @@ import pydantic
 from django.conf import settings
 from django.utils import timezone
 
-from .. import JobInfo, RestanteError
+from .. import Interruption, JobInfo, RestanteError
 from .._outbox import RecordTopic
 from ._api import Task, TaskError, TaskResult, TaskResultStatus
 
@@ -64,6 +64,12 @@ class Record(pydantic.BaseModel):
         traceback = "".join(format_exception(error)).encode(errors="backslashreplace").decode()
         path = f"{type(error).__module__}.{type(error).__qualname__}"
         self.errors[attempt] = path, traceback[-_TRACEBACK_CHARACTERS_MAX:]
+
+    def interrupt_attempt(self, attempt: int, interruption: Interruption) -> None:
+        """Adds an error of the class that `result_of_job` will report."""
+        kind = "JobCancelledError" if interruption == "cancelled" else "JobFailedError"
+        text = f"job {self.job} of queue {self.queue} was interrupted: {interruption}"
+        self.errors[attempt] = f"restante.{kind}", text
 
     def _workers(self, attempts: int) -> list[str]:
         return (self.worker_ids + [_UNKNOWN_WORKER] * attempts)[:attempts]

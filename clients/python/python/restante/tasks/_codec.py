@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import json
 import sys
 import typing
 from collections.abc import Callable
@@ -232,6 +233,18 @@ class Codec:
                 if self.decode_arguments(ordered := sort_sets(arguments, payload)) == received:
                     return ordered
         return payload
+
+    @functools.cached_property
+    def defaults(self) -> dict[str, Any]:
+        """The parameters' default values as plain JSON, without those that JSON cannot represent."""
+        defaults: dict[str, Any] = {}
+        for parameter in self._parameters:
+            if parameter.default is not parameter.empty:
+                argument = {parameter.name: parameter.default}
+                with suppress(PydanticSerializationError):
+                    payload = self._arguments.serializer.to_json(argument, round_trip=True, warnings="error")
+                    defaults |= json.loads(sort_sets(argument, payload) if self._has_set else payload)
+        return defaults
 
     def _can_encode(self, name: str, value: object) -> bool:
         with suppress(PydanticSerializationError):

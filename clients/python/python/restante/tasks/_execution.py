@@ -264,9 +264,13 @@ class Execution:
         try:
             if job.settled:
                 return None
-            result = (
-                value._enqueue_after(job) if isinstance(value, Runnable) else self._task._codec.encode_result(value)
-            )
+            if not isinstance(value, Runnable):
+                result = self._task._codec.encode_result(value)
+            elif self._task._codec.continues:
+                result = value._enqueue_after(job)
+            else:
+                # Only the annotation makes the next step of a flow wait for what this job continues with.
+                raise ValueError(f"give the task the return annotation {type(value).__name__}[...] to continue with it")
             if job.reply_to is None:
                 self._settle(job.complete, result)
             else:

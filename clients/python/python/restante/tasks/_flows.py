@@ -7,11 +7,9 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack, cast, get_args, overload
 
 from .. import _native
-from .._async import flow_sending as async_sending
 from .._errors import RejectedError
 from .._flow_format import continuation
 from .._jobs import OnFailure
-from .._sync import flow_sending as sending
 from ._flow_plan import FlowPlan, GroupStage, Stage
 from ._handle import FlowHandle
 from ._options import FlowOptions
@@ -90,25 +88,27 @@ class Flow(Runnable[R]):
         If this raises or the process dies, the jobs that were sent may run. The flow never counts as complete, and is
         dead-lettered after its `expect_timeout`.
 
+        In a transaction, a flow of the Django backend is enqueued when that commits.
+
         Raises:
             TypeError, InvalidArgumentError: An option is not valid, or a job is unique. The text names it.
             RejectedError: A job was not stored, for example because its queue is full or a server runs release 0.2.
         """
         plan = FlowPlan(self._stages, options)
-        with plan.encoded():
-            sending.send_flow(self._tasks._enqueuer, plan.rounds)
-        return self._handle(plan)
+        handle = self._handle(plan)
+        self._tasks._send_flow(plan, handle)
+        return handle
 
     async def aenqueue(self, **options: Unpack[FlowOptions]) -> FlowHandle[R]:
         """Like `enqueue`, for asyncio."""
         plan = FlowPlan(self._stages, options)
-        with plan.encoded():
-            await async_sending.send_flow(self._tasks._async_enqueuer, plan.rounds)
-        return self._handle(plan)
+        handle = self._handle(plan)
+        await self._tasks._asend_flow(plan, handle)
+        return handle
 
     def _handle(self, plan: FlowPlan) -> FlowHandle[R]:
         codecs = {node.call.task.name: node.call.task._codec for node in plan.nodes if node.call}
-        return FlowHandle(self._tasks._connection, {**self._tasks._codecs, **codecs}, plan.last.queue, plan.last.id)
+        return FlowHandle(self._tasks._connection, {**self._tasks._codecs, **codecs}, None)
 
     def _enqueue_after(self, job: _native.Delivery) -> bytes:
         identity = hashlib.sha256(repr((job.queue, job.id, job.producer, job.sequence)).encode())

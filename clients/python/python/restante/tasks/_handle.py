@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import json
 from collections.abc import Mapping
 from typing import Any, Generic, TypeVar, cast
@@ -15,11 +16,28 @@ from .._sync.enqueuing import Enqueued
 from .._sync.flow_reading import FlowReader, Key
 from .._sync.job import JobHandle
 from .._types import Duration, JobInfo
+from . import _current
 from ._codec import Codec
+from ._hooks import log
 from ._results import Results, StoredResults
 
 R = TypeVar("R", covariant=True)
 T = TypeVar("T")
+
+
+def _check_wait(timeout: Duration | None) -> None:
+    """Only warns, because the wait is safe if other workers run the job."""
+    if timeout is None and (execution := _current.execution.get(None)):
+        _warn_of_wait(execution.name)
+
+
+@functools.cache
+def _warn_of_wait(task: str | None) -> None:
+    log.warning(
+        "task %s waits for another job without a timeout, which deadlocks if waiting tasks take all slots of the "
+        "workers; use a flow, or pass a timeout",
+        task,
+    )
 
 
 class TaskHandle(Generic[R]):
@@ -67,11 +85,13 @@ class TaskHandle(Generic[R]):
             TimeoutError: It has not ended within `timeout`. The job is not affected.
             ValueError: The stored result does not fit the function's return annotation.
         """
+        _check_wait(timeout)
         result = FlowReader(self._connection, timeout).task_result((self.queue, self.id))
         return cast(R, self._codec.decode_result(result))
 
     async def aresult(self, timeout: Duration | None = None) -> R:
         """Like `result`, for asyncio."""
+        _check_wait(timeout)
         result = await AsyncFlowReader(self._connection, timeout).task_result((self.queue, self.id))
         return cast(R, self._codec.decode_result(result))
 
@@ -85,10 +105,12 @@ class TaskHandle(Generic[R]):
 
     def wait(self, timeout: Duration | None = None) -> JobInfo:
         """Returns the `info` once the job has ended in any way, or raises `TimeoutError`."""
+        _check_wait(timeout)
         return self._job.wait(timeout)
 
     async def await_end(self, timeout: Duration | None = None) -> JobInfo:
         """Like `wait`, for asyncio."""
+        _check_wait(timeout)
         return await self._async_job.wait(timeout)
 
     def cancel(self) -> None:
@@ -131,17 +153,31 @@ class TaskHandle(Generic[R]):
 class FlowHandle(Generic[R]):
     """Follows a flow: a job and all that it waits for. Any process can make the handle again with `Tasks.flow`.
 
-    Attributes:
-        id: `QUEUE:ID` of the last job.
-        last: That job, for example for `depends_on`. Its queue must keep results, as those of tasks do by default.
+    While a flow waits for a Django transaction to commit, it has no id, and using its handle raises `RuntimeError`.
     """
 
-    def __init__(self, connection: Connection, codecs: Mapping[str, Codec], queue: str, id: int) -> None:
-        self._connection, self._codecs, self._key = connection, codecs, (queue, id)
-        self.id, self.last = f"{queue}:{id}", JobRef(queue, id)
+    def __init__(self, connection: Connection, codecs: Mapping[str, Codec], last: Key | None) -> None:
+        self._connection, self._codecs, self._last = connection, codecs, last
 
     def __repr__(self) -> str:
-        return f"<FlowHandle {self.id!r}>"
+        return f"<FlowHandle {self.id!r}>" if self._last else "<FlowHandle, not enqueued>"
+
+    @property
+    def _key(self) -> Key:
+        if self._last is None:
+            advice = "use its handle after the commit, for example in transaction.on_commit"
+            raise RuntimeError(f"the flow is not enqueued until its transaction has committed; {advice}")
+        return self._last
+
+    @property
+    def id(self) -> str:
+        """`QUEUE:ID` of the last job."""
+        return "{}:{}".format(*self._key)
+
+    @property
+    def last(self) -> JobRef:
+        """That job, for example for `depends_on`. Its queue must keep results, as those of tasks do by default."""
+        return JobRef(*self._key)
 
     def _decode(self, value: Value) -> Any:
         if isinstance(value, list):
@@ -164,20 +200,24 @@ class FlowHandle(Generic[R]):
                 this can be called again afterwards. For the subclasses, see `TaskHandle.result`.
             TimeoutError: It has not ended within `timeout`. The flow is not affected.
         """
+        _check_wait(timeout)
         reader = FlowReader(self._connection, timeout)
         return cast(R, self._decode(reader.expand(reader.resolve(self._key))))
 
     async def aresult(self, timeout: Duration | None = None) -> R:
         """Like `result`, for asyncio."""
+        _check_wait(timeout)
         reader = AsyncFlowReader(self._connection, timeout)
         return cast(R, self._decode(await reader.expand(await reader.resolve(self._key))))
 
     def results(self: FlowHandle[list[T]], timeout: Duration | None = None) -> Results[T]:
         """Like `result` for a flow that ends with a group, but reads the members' results in pages."""
+        _check_wait(timeout)
         return self._results(FlowReader(self._connection, timeout).resolve(self._key), timeout)
 
     async def aresults(self: FlowHandle[list[T]], timeout: Duration | None = None) -> Results[T]:
         """Like `results`, for asyncio."""
+        _check_wait(timeout)
         return self._results(await AsyncFlowReader(self._connection, timeout).resolve(self._key), timeout)
 
     def progress(self) -> FlowProgress:

@@ -14,15 +14,17 @@ from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
 from .. import _arguments, _native
 from .._async import client as async_client
 from .._async import enqueuing as async_enqueuing
+from .._async import flow_sending as async_flow_sending
 from .._errors import InvalidArgumentError, invalid
 from .._jobs import JobReference
-from .._sync import enqueuing
+from .._sync import enqueuing, flow_sending
 from .._sync.client import Client, connect
 from .._sync.queue import Queue
 from .._types import Duration, MissedPolicy, OverlapPolicy, QueueOptions
 from . import _options, _process, _spans, _supervisor
 from ._codec import Codec
 from ._declarations import Declarations, name_option
+from ._flow_plan import FlowPlan
 from ._flows import Flows, Runnable
 from ._handle import FlowHandle, TaskHandle
 from ._hooks import Hooks
@@ -281,10 +283,20 @@ class Tasks(Hooks, Flows):
             InvalidArgumentError: The text is not the id of a flow.
         """
         if not isinstance(id, str):
-            return FlowHandle(self._connection, self._codecs, *_arguments.job("id", id))
+            return FlowHandle(self._connection, self._codecs, _arguments.job("id", id))
         if not (parts := re.fullmatch(r"(.+):([0-9]{1,20})", id)):
             raise invalid(f"argument 'id': expected QUEUE:ID, not {id[:200]!r}")
-        return FlowHandle(self._connection, self._codecs, parts[1], int(parts[2]))
+        return FlowHandle(self._connection, self._codecs, (parts[1], int(parts[2])))
+
+    def _send_flow(self, plan: FlowPlan, handle: FlowHandle[Any]) -> None:
+        with plan.encoded():
+            flow_sending.send_flow(self._enqueuer, plan.rounds)
+        handle._last = plan.last.queue, plan.last.id
+
+    async def _asend_flow(self, plan: FlowPlan, handle: FlowHandle[Any]) -> None:
+        with plan.encoded():
+            await async_flow_sending.send_flow(self._async_enqueuer, plan.rounds)
+        handle._last = plan.last.queue, plan.last.id
 
     def enqueue_many(self, calls: Iterable[Call[R]]) -> list[TaskHandle[R]]:
         """Enqueues many calls at once, and waits until all are durable. The jobs of each queue keep their order.

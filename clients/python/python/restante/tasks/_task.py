@@ -37,6 +37,10 @@ R = TypeVar("R", covariant=True)
 _RESEND_SECONDS = 1.0
 
 
+def _key_text(value: object) -> str:
+    return json.dumps(value, separators=(",", ":"), ensure_ascii=False, sort_keys=True)
+
+
 class _QueueOfTasks(Address):
     """The address of a queue that is declared before something is sent to it."""
 
@@ -63,6 +67,9 @@ class Task(Generic[P, R]):
         name: The value of the header `task`.
         queue: The name of the queue that its jobs go to.
     """
+
+    # Replaces `Codec.defaults` for a framework that binds the arguments itself.
+    _defaults: Mapping[str, Any] | None = None
 
     def __init__(self, tasks: Tasks, name: str, queue: str, signature: Callable[..., Any] | None) -> None:
         self.name = name
@@ -94,8 +101,13 @@ class Task(Generic[P, R]):
     def _unique_options(self, payload: bytes) -> dict[str, Any]:
         key, names = self._native_options.get("unique_key"), self._unique_on
         if key is None:
+            defaults = self._codec.defaults if self._defaults is None else self._defaults
             arguments = {name: it for name, it in json.loads(payload).items() if names is None or name in names}
-            key = json.dumps(arguments, separators=(",", ":"), ensure_ascii=False, sort_keys=True)
+            for name in arguments.keys() & defaults.keys():
+                # The texts are compared, because `True == 1`.
+                if _key_text(arguments[name]) == _key_text(defaults[name]):
+                    del arguments[name]
+            key = _key_text(arguments)
         return {**self._native_options, "unique_key": f"{self.name}\n{key}"}
 
     def options(self, **options: Unpack[TaskOptions]) -> Self:
@@ -193,6 +205,7 @@ class Call(Runnable[R]):
     """A task with its options and its encoded arguments, from `Task.prepare`.
 
     A task that returns a call continues with it: the worker enqueues the call, and `TaskHandle.result` follows it.
+    The task needs the return annotation `Call[R]`, or its job is dead-lettered.
 
     Attributes:
         task: The task.

@@ -6,6 +6,7 @@ from typing import Any
 
 import restante
 from restante.django._api import TaskContext
+from restante.tasks import current_job
 
 from ..api import task
 
@@ -77,3 +78,9 @@ async def endless_async() -> None:
         await asyncio.Event().wait()
     finally:
         calls.append("cleaned up")
+
+
+@task()
+def until_interrupted() -> None:
+    calls.append("started")
+    current_job().wait_for_interruption()
