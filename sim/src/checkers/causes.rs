@@ -3,7 +3,7 @@
 //! The model derives attempts, redeliveries and presence from commands and timers. So those have a cause if every
 //! attach, settlement, detach, lost connection and expired lease has one. Sends are left to [`sends`](super::sends).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use restante_model::{Ending, Event, Need, Removal, needs};
@@ -27,7 +27,7 @@ use crate::history::{Action, CallId, DROPPED, DeliveryId, Reply, Settle, Source}
 use crate::plan::{Feature, Protocol};
 
 pub(super) fn check(audit: &Audit<'_>) -> Vec<Violation> {
-    let mut used = BTreeSet::new();
+    let mut used = Matching::default();
     audit.log.commands.iter().filter_map(|logged| Suspect { audit, logged }.check(&mut used).err()).collect()
 }
 
@@ -41,6 +41,25 @@ fn is_rejected(record: &Record<'_>) -> bool {
     matches!(record.outcome, Some(Ok(Reply::Sent(outcomes))) if outcomes.iter().flatten().any(|it| it.is_rejection()))
 }
 
+/// Gives each applied operation a call of its own, by bipartite matching. No fixed choice would do, because concurrent
+/// calls may each explain some of the same commands. Each used call has the possible calls of its operation.
+#[derive(Debug, Clone, Default)]
+struct Matching(BTreeMap<CallId, Vec<CallId>>);
+
+impl Matching {
+    /// Adds an operation, and returns whether all operations can still have different calls.
+    fn add(&mut self, possible: Vec<CallId>) -> bool {
+        self.assign(possible, &mut BTreeSet::new())
+    }
+
+    fn assign(&mut self, possible: Vec<CallId>, tried: &mut BTreeSet<CallId>) -> bool {
+        let call = possible.iter().copied().find(|call| {
+            tried.insert(*call) && self.0.get(call).cloned().is_none_or(|displaced| self.assign(displaced, tried))
+        });
+        call.map(|call| self.0.insert(call, possible)).is_some()
+    }
+}
+
 /// A command whose cause is sought.
 #[derive(Clone, Copy)]
 struct Suspect<'b, 'a> {
@@ -50,7 +69,7 @@ struct Suspect<'b, 'a> {
 
 impl<'b, 'a> Suspect<'b, 'a> {
     /// `used` has the calls whose operation has been applied.
-    fn check(self, used: &mut BTreeSet<CallId>) -> Checked {
+    fn check(self, used: &mut Matching) -> Checked {
         let events = &self.logged.step.events;
         let mut names = events.iter().filter_map(|event| event.place()?.address.name());
         match self.logged.command {
@@ -150,7 +169,7 @@ impl<'b, 'a> Suspect<'b, 'a> {
         )
     }
 
-    fn check_operation(self, operation: &Operation, used: &mut BTreeSet<CallId>) -> Checked {
+    fn check_operation(self, operation: &Operation, used: &mut Matching) -> Checked {
         let Self { audit, logged } = self;
         if self.is_implied(operation) {
             return Ok(());
@@ -175,16 +194,16 @@ impl<'b, 'a> Suspect<'b, 'a> {
         if logged.error().is_some() || is_repeated || is_assignment || is_idle_step || !operation.is_remembered() {
             return Ok(());
         }
-        // Giving the command to the call that ends first leaves the most for later commands.
         let deadline = |record: &Record<'_>| match record.outcome {
             Some(Ok(reply)) if *reply != Reply::Unconfirmed => record.end.known,
             _ => usize::MAX,
         };
-        let free = calls.iter().filter(|it| !it.has_failed() && !used.contains(&it.id) && logged.state <= deadline(it));
-        let cause = free.min_by_key(|record| deadline(record));
+        let possible = calls.iter().filter(|it| !it.has_failed() && logged.state <= deadline(it));
+        let possible = Vec::from_iter(possible.map(|record| record.id));
         // Only the last step of an operation uses its call up.
-        used.extend(cause.filter(|_| logged.partial_outcome().is_none()).map(|record| record.id));
-        self.require(cause.is_some(), Guarantee::Deduplicated, "an operation took effect twice, or although it failed")
+        let has_cause =
+            if logged.partial_outcome().is_none() { used.add(possible) } else { used.clone().add(possible) };
+        self.require(has_cause, Guarantee::Deduplicated, "an operation took effect twice, or although it failed")
             .map_err(|violation| {
                 calls.iter().rev().take(2).fold(violation, |violation, it| violation.about(Subject::Call(it.id.0)))
             })
@@ -490,5 +509,19 @@ impl<'b, 'a> Suspect<'b, 'a> {
         });
         self.require(is_true, Guarantee::Deduplicated, "a detach misstates what the application has received")?;
         self.check_started(consumer, Tag(delivered))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn earlier_operation_gives_up_the_only_call_of_a_later_one() {
+        let mut matching = Matching::default();
+        let mut add = |calls: &[u64]| matching.add(Vec::from_iter(calls.iter().map(|id| CallId(*id))));
+        assert!(add(&[1, 2]) && add(&[1]));
+        assert!(!add(&[1, 2]) && !add(&[]));
+        assert!(add(&[2, 3]));
     }
 }
