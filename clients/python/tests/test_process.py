@@ -216,6 +216,26 @@ asyncio.run(main())
         assert child.finish() == [str(-signal.SIGTERM), "own handler"]
 
 
+def test_sigterm_ends_the_process_if_an_ended_workers_handler_is_put_back(
+    cluster: Cluster, queue: restante.Queue
+) -> None:
+    program = """
+import asyncio, signal, sys, restante.aio
+saved = []
+async def handle(job):
+    saved.append(signal.signal(signal.SIGTERM, signal.SIG_IGN))
+async def main():
+    async with restante.aio.connect() as client:
+        await client.queue(sys.argv[1]).work(handle, max_jobs=1)
+        signal.signal(signal.SIGTERM, saved[0])
+        signal.raise_signal(signal.SIGTERM)
+asyncio.run(main())
+"""
+    queue.send("x")
+    with cluster.python("-c", program, queue.name) as child:
+        child.finish(-signal.SIGTERM)
+
+
 def test_unreachable_cluster_is_a_connection_error() -> None:
     with pytest.raises(ConnectionError, match="of the cluster running") as error:
         restante.connect(f"127.0.0.1:{free_ports(1)[0]}", timeout=0.1).connect()

@@ -120,9 +120,7 @@ class _Termination:
             workers.remove(worker)
             if not self._workers:
                 self._restore_default()
-                if self.is_pending:
-                    self.is_pending = False
-                    signal.raise_signal(signal.SIGTERM)
+                self._end_if_drained()
 
     def forget_workers(self) -> None:
         """A forked child does not run its parent's workers, so SIGTERM must end it at once."""
@@ -132,9 +130,19 @@ class _Termination:
     def _stop_workers(self, number: int, frame: object) -> None:
         self.is_pending = True
         self._restore_default()
+        # Code that has replaced this handler for a while may put it back after the last worker has ended.
+        self._end_if_drained()
         for worker in self._workers:
             worker.stop()
         log.info("got SIGTERM; finishing the running jobs")
+
+    def _end_if_drained(self) -> None:
+        if self.is_pending and not self._workers:
+            self.is_pending = False
+            signal.raise_signal(signal.SIGTERM)
+            if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+                # The default action does not apply to process 1 of a container.
+                os._exit(128 + signal.SIGTERM)
 
     def _restore_default(self) -> None:
         if signal.getsignal(signal.SIGTERM) == self._stop_workers:
