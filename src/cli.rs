@@ -261,7 +261,7 @@ async fn run(arguments: &Arguments, reloader: Reloader) -> Result<(), Failure> {
         Command::Completions(completions) => completions.run(Arguments::command()),
         Command::Man(man) => man.run(Arguments::command()),
         Command::Config(config) => config.run(Arguments::command(), arguments.config.as_deref()),
-        Command::Quarantine(quarantine) => quarantine.run().await,
+        Command::Quarantine(quarantine) => quarantine.run(flags.timeout()).await,
         Command::Demo(demo) => demo.run().await,
         Command::Bench(bench) => bench.run(flags).await,
     }

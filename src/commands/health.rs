@@ -52,8 +52,20 @@ pub struct Health {
     tls_cert: Option<PathBuf>,
 }
 
+/// Checks that the server of the directory `data` accepts clients.
+pub async fn check_serving(data: PathBuf, timeout: Duration) -> Result<(), Failure> {
+    let location = Location::of_data(data);
+    let health = Health { live: false, serving: true, ready: false, address: None, location, tls_cert: None };
+    health.probe(timeout).await.map(drop)
+}
+
 impl Health {
     pub async fn run(&self, timeout: Duration) -> Result<(), Failure> {
+        output::print(&format!("{}\n", self.probe(timeout).await?))
+    }
+
+    /// Returns the answer of a healthy server.
+    async fn probe(&self, timeout: Duration) -> Result<String, Failure> {
         let (address, uses_tls) = self.target().map_err(|failure| Failure { exit: Exit::Failed, ..failure })?;
         let probes = [("live", self.live), ("ready", self.ready), ("serving", self.serving)];
         let probe = probes.into_iter().find(|(_, is_chosen)| *is_chosen).map_or("serving", |(name, _)| name);
@@ -69,7 +81,7 @@ impl Health {
             }
         };
         let problem = match runtime::timeout(timeout, asking).await {
-            Ok(Ok((StatusCode::OK, text))) => return output::print(&format!("{text}\n")),
+            Ok(Ok((StatusCode::OK, text))) => return Ok(text),
             Ok(Ok((StatusCode::SERVICE_UNAVAILABLE, text))) => text,
             Ok(Ok((status, _))) => format!("{path} answered {status}"),
             Ok(Err(error)) => error.to_string(),

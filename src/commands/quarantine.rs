@@ -1,6 +1,7 @@
 //! `restante quarantine`: lists and deletes the damaged data that a server has moved aside.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use restante_client::Timestamp;
@@ -9,6 +10,7 @@ use restante_runtime::RealDisk;
 use restante_storage::DataDirectory;
 use serde_json::json;
 
+use crate::commands::health;
 use crate::commands::serve::location::DEFAULT_DATA;
 use crate::common::confirm::Confirm;
 use crate::common::failure::{Exit, Failure};
@@ -19,7 +21,7 @@ use crate::common::table::{Align, render};
 /// List or delete a server's quarantined data.
 ///
 /// A server that finds damage moves its data to `quarantine/` in its data directory, and copies the state from the others.
-/// `restante status` reports that data until it is gone. Run this on the server's machine; the server can keep running.
+/// `restante status` reports that data until it is gone. Run this on the server's machine, while it runs.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -35,7 +37,7 @@ pub struct Quarantine {
 enum Command {
     /// Show when and why data was quarantined
     List(Target),
-    /// Delete all quarantined data, once the server has rejoined its cluster
+    /// Delete all quarantined data, once the server is serving again
     Delete {
         #[command(flatten)]
         target: Target,
@@ -54,7 +56,7 @@ struct Target {
 }
 
 impl Quarantine {
-    pub async fn run(&self) -> Result<(), Failure> {
+    pub async fn run(&self, timeout: Duration) -> Result<(), Failure> {
         let (Command::List(Target { data, output }) | Command::Delete { target: Target { data, output }, .. }) =
             &self.command;
         let failed = |error: std::io::Error| {
@@ -69,13 +71,14 @@ impl Quarantine {
         };
         let sets = counted(quarantined.len() as u64, "quarantined data set");
         if !quarantined.is_empty() {
-            // Without an identity, only the quarantine keeps the server from bootstrapping a new, empty cluster.
-            if DataDirectory::peek_identity(&disk).is_none() {
-                let text =
-                    format!("the server of {} has not rejoined its cluster; nothing was deleted", data.display());
-                return Err(Failure::new(Exit::Failed, text)
-                    .hint("Start it, and wait until `restante status` no longer shows it as joining."));
-            }
+            // Until then, the quarantine may hold the last copy of a message, and prevents the bootstrap of a new cluster.
+            let has_rejoined = match DataDirectory::peek_identity(&disk) {
+                Some(_) => health::check_serving(data.clone(), timeout).await,
+                None => Err(Failure::new(Exit::Failed, "the server has not rejoined its cluster")),
+            };
+            has_rejoined.map_err(|failure| {
+                failure.hint("Nothing was deleted. Repeat this once the server has copied the state, and serves again.")
+            })?;
             let effect = async { Ok(Some(format!("delete {sets} for good"))) };
             confirm.ask(format!("clearing the quarantine of {}", data.display()), effect).await?;
         }

@@ -327,12 +327,18 @@ async fn damaged_wal_is_quarantined_and_server_rejoins() {
     traffic.finish().await;
     cluster.wait_until_equal();
 
-    let command = |arguments: &[&str]| {
-        run_briefly(restante().arg("quarantine").args(arguments).arg("--data").arg(cluster.data(follower)))
-    };
+    let data = cluster.data(follower);
+    let command =
+        |arguments: &[&str]| run_briefly(restante().arg("quarantine").args(arguments).arg("--data").arg(&data));
+    cluster.kill(follower);
+    command(&["delete", "--yes"]).fails(1, "Nothing was deleted");
+    cluster.start_server(follower);
     assert_eq!(command(&["list", "--json"]).json()["quarantined"][0]["reason"], reason.lines().next().unwrap());
-    command(&["delete"]).fails(2, "would delete 1 quarantined data set");
-    assert_eq!(command(&["delete", "--yes"]).ok(), "deleted 1 quarantined data set\n");
+    let once_serving = |arguments: &[&str]| {
+        wait_for("the server to serve", || Some(command(arguments)).filter(|ran| !ran.stderr.contains("unhealthy")))
+    };
+    once_serving(&["delete"]).fails(2, "would delete 1 quarantined data set");
+    assert_eq!(once_serving(&["delete", "--yes"]).ok(), "deleted 1 quarantined data set\n");
     cluster.wait_until("the end of the problem", |status| !problems(status).contains("quarantined data"));
 }
 

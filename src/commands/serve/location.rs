@@ -90,6 +90,11 @@ fn advertised(text: &str) -> Result<String, String> {
 }
 
 impl Location {
+    /// The server that has last used the directory `data`.
+    pub fn of_data(data: PathBuf) -> Self {
+        Self { data, name: None, listen: None, advertise: None, cluster: None }
+    }
+
     /// Reads the data directory. One that is unreadable counts as empty here, and is reported when it is opened.
     pub fn stored(&self) -> Stored {
         RealDisk::read_only(&self.data).map_or_else(
