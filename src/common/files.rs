@@ -6,7 +6,9 @@
 
 use std::fs;
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{
+    DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, lchown,
+};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -188,27 +190,23 @@ pub fn remove(path: &Path) -> Result<(), Failure> {
     removed.map_err(|error| io_failure("delete", path, &error))
 }
 
-/// If root has filled another user's `directory`, gives the contents to that user and the directory's group.
-pub fn give_contents_to_owner(directory: &Path) -> Result<(), Failure> {
+/// If root has filled `directory`, gives it with its contents to the user who owns it, or else to the owner of `parent`.
+pub fn give_to_owner(directory: &Path, parent: &Path) -> Result<(), Failure> {
     fn give(directory: &Path, owner: &fs::Metadata) -> io::Result<()> {
         for entry in fs::read_dir(directory)? {
             let entry = entry?;
-            if entry.file_name() == "lost+found" {
-                continue;
+            match entry.file_type()?.is_dir() {
+                _ if entry.file_name() == "lost+found" => {}
+                true => give(&entry.path(), owner)?,
+                false => lchown(entry.path(), Some(owner.uid()), Some(owner.gid()))?,
             }
-            // The contents go first, so that the owner cannot replace them meanwhile.
-            if entry.file_type()?.is_dir() {
-                give(&entry.path(), owner)?;
-            }
-            std::os::unix::fs::lchown(entry.path(), Some(owner.uid()), Some(owner.gid()))?;
         }
-        Ok(())
+        // The directory goes last, so that its new owner cannot replace the contents meanwhile.
+        lchown(directory, Some(owner.uid()), Some(owner.gid()))
     }
-    let given = directory.metadata().and_then(|owner| match owner.uid() != 0 && rustix::process::geteuid().is_root() {
-        true => give(directory, &owner),
-        false => Ok(()),
-    });
-    given.map_err(|error| io_failure("change the owner of the files in", directory, &error))
+    let owner = [directory, parent].into_iter().filter_map(|path| path.metadata().ok()).find(|it| it.uid() != 0);
+    let Some(owner) = owner.filter(|_| rustix::process::geteuid().is_root()) else { return Ok(()) };
+    give(directory, &owner).map_err(|error| io_failure("change the owner of", directory, &error))
 }
 
 /// Prepares a data directory for local servers: `explicit`, which must be empty, or else a temporary directory that is

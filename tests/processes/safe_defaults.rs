@@ -74,7 +74,7 @@ fn restore_as_root_gives_the_data_to_the_owner_of_the_directory() {
         return;
     }
     cluster.run(&["backup", &backup]).ok();
-    cluster.run(&["restore", &backup, "--data", &data]).ok();
+    cluster.run(&["restore", &backup, "--data", &data, "--for", "a,b"]).ok();
     assert_eq!(run(std::process::Command::new("find").args([&data, "!", "-user", "4321"])).ok(), "");
 }
 

@@ -172,7 +172,7 @@ impl Restore {
             Some(file) => self.restore_file(file, keys.as_ref(), &directories).await?,
             None => self.restore_continuous(keys, &directories).await?,
         };
-        directories.iter().try_for_each(|directory| files::give_contents_to_owner(directory))?;
+        directories.iter().try_for_each(|directory| files::give_to_owner(directory, &self.data))?;
         self.output.print(&report, RestoreReport::text)?;
         let missing = if let Source::Continuous(point) = &report.backup { point.warning() } else { None };
         let warnings = [missing, report.overdue_warning(), report.credentials_warning()];
