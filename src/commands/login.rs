@@ -168,7 +168,8 @@ pub async fn end_other_logins(client: &Client, connection: &Connection, user: &s
     }
     if !kept.is_empty() {
         let kept = counted(kept.len() as u64, "other token");
-        print_stderr(&format!("note: {user} keeps {kept}; see `restante token list {user}`"));
+        let namespace = connection.security.namespace.as_ref().map_or(String::new(), |it| format!(" --namespace {it}"));
+        print_stderr(&format!("note: {user} keeps {kept}; see `restante token list {user}{namespace}`"));
     }
     Ok(())
 }
