@@ -79,7 +79,7 @@ impl Quarantine {
             has_rejoined.map_err(|failure| {
                 failure.hint("Nothing was deleted. Repeat this once the server has copied the state, and serves again.")
             })?;
-            let effect = async { Ok(Some(format!("delete {sets} for good"))) };
+            let effect = async { Ok(Some(format!("delete {sets}"))) };
             confirm.ask(format!("clearing the quarantine of {}", data.display()), effect).await?;
         }
         quarantined.iter().try_for_each(|set| files::remove(&data.join("quarantine").join(&set.directory)))?;
