@@ -39,6 +39,10 @@ pub(crate) async fn run_schedules(replica: Arc<Replica>, registry: Arc<SessionRe
     loop {
         runtime::sleep(if std::mem::take(&mut is_busy) { BUSY_PAUSE } else { interval }).await;
         let Some(now) = replica.leader_time() else { continue };
+        // A state machine that has halted may have applied only part of a step.
+        if replica.store.has_halted() {
+            continue;
+        }
         // Like any other send, an occurrence must not take the disk's reserve.
         if replica.verdict().has(Impairment::DiskStalled) || replica.rejects_sends() {
             continue;
