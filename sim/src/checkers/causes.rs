@@ -42,7 +42,8 @@ fn is_rejected(record: &Record<'_>) -> bool {
 }
 
 /// Gives each applied operation a call of its own, by bipartite matching. No fixed choice would do, because concurrent
-/// calls may each explain some of the same commands. Each used call has the possible calls of its operation.
+/// calls may each explain some of the same commands. A key is an assigned call, and its value lists all calls that could
+/// have caused that operation.
 #[derive(Debug, Clone, Default)]
 struct Matching(BTreeMap<CallId, Vec<CallId>>);
 
