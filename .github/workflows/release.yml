@@ -102,7 +102,7 @@ jobs:
             -e "s|^  repositoryUrl: \"\"$|  repositoryUrl: $GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/v$VERSION|" \
             deploy/helm/restante/values.yaml
           helm package deploy/helm/restante --version "$VERSION" --app-version "$VERSION"
-          helm template "restante-$VERSION.tgz" | grep -F "image: \"ghcr.io/${GITHUB_REPOSITORY,,}:$VERSION\""
+          helm template --is-upgrade "restante-$VERSION.tgz" | grep -F "image: \"ghcr.io/${GITHUB_REPOSITORY,,}:$VERSION\""
       - uses: actions/upload-artifact@v4
         with:
           name: file-chart

@@ -103,7 +103,7 @@ def validate():
         run("kubectl", "apply", "--server-side", "--filename", crds)
         run("kubectl", "wait", "--for=condition=established", "crd", "--all")
     for values in sorted(VALUES.iterdir()):
-        objects = yaml.safe_load_all(run("helm", "template", "mq", CHART, "--values", values))
+        objects = yaml.safe_load_all(run("helm", "template", "mq", CHART, "--is-upgrade", "--values", values))
         known = [
             item for item in objects if item and (crds or not re.search("coreos|cert-manager", item["apiVersion"]))
         ]

@@ -54,7 +54,8 @@ def check_chart():
     run("restante", "init", "--servers", "a=localhost", "--dir", WORK / "cluster")
     for values in sorted(pathlib.Path("tests/deploy/values").iterdir()):
         run("helm", "lint", "--strict", CHART, "--values", values)
-        rendered = yaml.safe_load_all(run("helm", "template", "mq", CHART, "--namespace", "shop", "--values", values))
+        template = ["helm", "template", "mq", CHART, "--is-upgrade", "--namespace", "shop", "--values", values]
+        rendered = yaml.safe_load_all(run(*template))
         objects = {(item["kind"], item["metadata"]["name"]): item for item in rendered if item}
         # Without either of these, the cluster would never bootstrap.
         assert objects["StatefulSet", "mq-restante"]["spec"]["podManagementPolicy"] == "Parallel"
@@ -72,8 +73,17 @@ def check_chart():
         ("settings.cluster=a", "sets settings.cluster itself"),
         ("serviceMonitor.enabled=true,prometheusRule.enabled=true,prometheusRule.disabled={Restante}", "no alert"),
     ]:
-        done = run("helm", "template", CHART, "--set", mistake, check=False)
+        done = run("helm", "template", CHART, "--is-upgrade", "--set", mistake, check=False)
         assert done.returncode != 0 and error in done.stderr, f"{mistake}: {done.stderr}"
+
+
+def check_offline_rendering():
+    """Argo CD applies the output of `helm template`, so that must never have new secrets."""
+    for values, error in [("tls.source=cert-manager", "auth.existingSecret"), ("auth.existingSecret=a", "tls.source")]:
+        done = run("helm", "template", CHART, "--set", values, check=False)
+        assert done.returncode != 0 and error in done.stderr, f"{values}: {done.stderr}"
+    for values in ["tls.source=cert-manager,auth.existingSecret=a", "insecure=true"]:
+        assert run("helm", "template", CHART, "--set", values) == run("helm", "template", CHART, "--set", values)
 
 
 def check_compose():
@@ -103,5 +113,6 @@ def check_alerts():
 
 
 check_chart()
+check_offline_rendering()
 check_compose()
 check_alerts()

@@ -94,6 +94,18 @@ restante/{{ .Release.Namespace }}/{{ include "restante.name" . }}
 {{- end -}}
 {{- end -}}
 
+{{/*
+Fails if Helm cannot see the Secrets that exist, because applying its output would replace them. Takes a list of the root
+context and the advice. With access to the cluster, even a list of no Secrets has fields. An upgrade without access is only a
+preview, such as `helm upgrade --dry-run`.
+*/}}
+{{- define "restante.requireLookup" -}}
+{{- $release := (first .).Release -}}
+{{- if and $release.IsInstall (not (lookup "v1" "Secret" $release.Namespace "")) -}}
+  {{- fail (printf "without access to the cluster, each render would generate new secrets; %s, or pass --dry-run=server" (last .)) -}}
+{{- end -}}
+{{- end -}}
+
 {{/* The settings that have a plain value, as JSON. Those for clients let `kubectl exec` run commands as the admin. */}}
 {{- define "restante.settings" -}}
 {{- $settings := dict "data" "/data" "listen" "0.0.0.0:8080" -}}

@@ -1,4 +1,5 @@
 {{- if not (or .Values.insecure .Values.auth.existingSecret) }}
+{{- include "restante.requireLookup" (list . "set auth.existingSecret") }}
 {{- $stored := lookup "v1" "Secret" .Release.Namespace (include "restante.authSecret" .) | dig "data" dict }}
 apiVersion: v1
 kind: Secret

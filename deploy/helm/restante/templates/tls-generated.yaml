@@ -1,4 +1,5 @@
 {{- if and (not .Values.insecure) (eq .Values.tls.source "generated") }}
+{{- include "restante.requireLookup" (list . "set tls.source to cert-manager or secret") }}
 {{- $name := include "restante.name" . }}
 {{- $ca := dict }}
 {{- with (lookup "v1" "Secret" .Release.Namespace (printf "%s-ca" $name)).data }}
