@@ -151,7 +151,8 @@ async def asgi(scope, receive, send):
 
 
 @pytest.mark.parametrize(
-    ("worker", "app"), [("sync", "wsgi"), ("gthread", "wsgi"), ("uvicorn_worker.UvicornWorker", "asgi")]
+    ("worker", "app"),
+    [("sync", "wsgi"), ("gthread", "wsgi"), ("gevent", "wsgi"), ("uvicorn_worker.UvicornWorker", "asgi")],
 )
 def test_gunicorn_with_preload(cluster: Cluster, queue: restante.Queue, worker: str, app: str) -> None:
     (cluster.directory / f"{queue.name}.py").write_text(WEB_APP.replace('os.environ["QUEUE"]', repr(queue.name)))

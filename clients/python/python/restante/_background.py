@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from . import _native
+from ._errors import ForkError
 from ._polling import wait
 
 log = logging.getLogger("restante")
@@ -97,10 +98,18 @@ _connections: weakref.WeakSet[Connection] = weakref.WeakSet()
 _watchers: weakref.WeakKeyDictionary[threading.Thread, int] = weakref.WeakKeyDictionary()
 
 
+def _next(stream: _native.Stream) -> Any:
+    """Returns `None` at the stream's end, and in a child process that has inherited the caller as a greenlet."""
+    try:
+        return wait(stream.next())
+    except ForkError:
+        return None
+
+
 def _log_servers(changes: _native.Stream) -> None:
     """Runs until the client has shut down."""
     previous = None
-    while change := wait(changes.next()):
+    while change := _next(changes):
         if server := change[0]:
             if previous is None:
                 log.info("connected to server %s at %s", server["name"], server["address"])
@@ -119,7 +128,7 @@ def _token_source(fetch: Callable[[], str]) -> _native.TokenSource:
 
 
 def _serve_tokens(requests: _native.Stream, fetch: Callable[[], str]) -> None:
-    while request := wait(requests.next()):
+    while request := _next(requests):
         try:
             request.answer(True, fetch())
         except Exception as error:

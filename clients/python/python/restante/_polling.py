@@ -1,9 +1,13 @@
-"""Waits for an operation on the calling thread."""
+"""Waits for an operation on the calling thread or greenlet."""
 
 from __future__ import annotations
 
+import functools
+import socket
 import threading
 import time
+from collections.abc import Callable
+from contextlib import suppress
 from types import EllipsisType
 from typing import TypeVar
 
@@ -26,12 +30,29 @@ def wait(operation: _native.Operation[T], timeout: Duration | None = None) -> T:
         limit = _arguments.seconds(timeout)
         deadline = float("inf") if limit is None else time.monotonic() + limit
         longest = _SIGNAL_CHECK_SECONDS if threading.current_thread() is threading.main_thread() else _SLEEP_SECONDS_MAX
+        poll: Callable[[float], T | EllipsisType] = operation.poll_or_sleep
+        if socket.socket.__module__.startswith(("gevent.", "eventlet.")):
+            poll = functools.partial(_poll_or_switch, operation, _native.Notifier())
         while True:
             left = deadline - time.monotonic()
-            result = operation.poll_or_sleep(min(left, longest))
+            result = poll(min(left, longest))
             if not isinstance(result, EllipsisType):
                 return result
             if left <= 0:
                 raise TimeoutError(f"no result within {limit} s")
     finally:
         operation.cancel()
+
+
+def _poll_or_switch(operation: _native.Operation[T], notifier: _native.Notifier, seconds: float) -> T | EllipsisType:
+    """Like `Operation.poll_or_sleep`, but sleeps on a monkey-patched socket, which lets other greenlets run."""
+    result = operation.poll_or_notify(notifier, 0)
+    if result is ... and seconds > 0:
+        forks = _native.forks()
+        with socket.fromfd(notifier.fileno(), socket.AF_UNIX, socket.SOCK_STREAM) as reader, suppress(TimeoutError):
+            reader.settimeout(seconds)
+            reader.recv(1, socket.MSG_PEEK)
+        # Unlike a thread, a greenlet survives a fork. Its copy in the child must leave the wakeup to the parent.
+        if forks == _native.forks():
+            notifier.take()
+    return result
