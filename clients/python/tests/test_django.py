@@ -514,6 +514,34 @@ def test_flow_is_enqueued_at_the_commit(work: Callable[[], None], is_async: bool
     assert backend().tasks.flow(handle.id).result() == 1
 
 
+@pytest.mark.parametrize("method", ["enqueue", "aenqueue", "enqueue_many", "aenqueue_many"])
+def test_prepared_call_is_enqueued_at_the_commit(work: Callable[[], None], method: str) -> None:
+    def enqueue() -> Any:
+        call, is_batch = prepare(note, 1), method.endswith("many")
+        function = getattr(backend().tasks if is_batch else call, method)
+        function = async_to_sync(function) if method.startswith("a") else function
+        return function([call]).pop() if is_batch else function()
+
+    with transaction.atomic():
+        enqueue()
+        transaction.set_rollback(True)
+    with transaction.atomic():
+        handle = enqueue()
+        assert received() == 0
+        assert "not enqueued" in repr(handle)
+        with pytest.raises(RuntimeError, match="until its transaction has committed"):
+            handle.result()
+    assert received() == 1
+    work()
+    assert handle.result() == enqueue().result() == 1
+
+
+def test_declared_task_has_its_id_within_a_transaction() -> None:
+    """Programs of release 0.2.0 may rely on this."""
+    with transaction.atomic():
+        assert backend().tasks.declare("other").enqueue().id
+
+
 def test_unique_key_leaves_out_default_values() -> None:
     unique = with_options(anything, unique="until_ended")
     calls = [prepare(unique, 1), prepare(unique, 1, 2, last=4), prepare(unique, 1, last=5)]

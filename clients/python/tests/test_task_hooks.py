@@ -65,6 +65,16 @@ def test_sync_and_async_hooks_run_in_order(tasks: Tasks, name: str, function: An
     assert len(loops) == 1
 
 
+def test_enqueue_hook_sees_the_idempotency_key(tasks: Tasks, name: str) -> None:
+    keys = []
+    tasks.before_enqueue(lambda call, headers: keys.append(call.idempotency_key))
+    task = tasks.declare("other", queue=name)
+    task.enqueue()
+    task.options(idempotency_key="call").enqueue()
+    tasks.chain(task.prepare()).enqueue(idempotency_key="flow")
+    assert keys == [None, "call", "flow/0"]
+
+
 @pytest.mark.parametrize("culprit", ["before", "enter", "task", "exit"])
 def test_failing_hook_loses_no_job(tasks: Tasks, name: str, culprit: str, caplog: pytest.LogCaptureFixture) -> None:
     def step(place: str) -> int:

@@ -20,9 +20,10 @@ from ..tasks import Call, Step
 from . import _format, _options
 from ._api import BaseTaskBackend, Task, TaskResult, TaskResultDoesNotExist, TaskResultStatus, signals, task_backends
 from ._outbox import Outbox
-from ._project import Project, after_commit
+from ._project import Project
 from ._records import KEYED_ID_PREFIX, Record
 from ._task import RestanteTask
+from ._transactions import after_commit
 
 P = ParamSpec("P")
 
@@ -87,7 +88,7 @@ class RestanteBackend(BaseTaskBackend):
             signals.task_enqueued.send(type(self), task_result=result)
 
         def send() -> None:
-            record.job, record.enqueued_at = call.enqueue().id, datetime.now(UTC)
+            record.job, record.enqueued_at = call._send().id, datetime.now(UTC)
             project.write(record)
             announce()
 

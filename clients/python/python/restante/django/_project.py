@@ -20,7 +20,7 @@ from .._message import native_options
 from ..tasks import Call, FlowHandle, Step, Tasks, TaskWorkerOptions
 from ..tasks._flow_plan import FlowPlan
 from ..tasks._options import merge
-from . import _attempt, _discovery, _format, _options, _task
+from . import _attempt, _discovery, _format, _options, _task, _transactions
 from ._api import Task
 from ._outbox import TYPES, Outbox
 from ._records import Record, Records, log
@@ -116,12 +116,13 @@ class Project(Tasks):
             deliver_at=_format.run_after(task),
             **of_job,
         )
+        outgoing._transactions = _transactions
         if outgoing._is_unique:
             outgoing._defaults = _format.defaults(task)
         return outgoing.prepare(**arguments)
 
     def _send_flow(self, plan: FlowPlan, handle: FlowHandle[Any]) -> None:
-        after_commit(functools.partial(super()._send_flow, plan, handle))
+        _transactions.after_commit(functools.partial(super()._send_flow, plan, handle))
 
     async def _asend_flow(self, plan: FlowPlan, handle: FlowHandle[Any]) -> None:
         """Like Django's `aenqueue`, this uses the thread that has the caller's database connections."""
@@ -215,21 +216,3 @@ def _close_connections() -> None:
         if close_pool := getattr(connection, "close_pool", None):
             close_pool()
     close_caches()
-
-
-def after_commit(action: Callable[[], None]) -> None:
-    """Calls `action` once all open transactions have committed, and never if one of them rolls back."""
-    # `on_commit` outside a transaction would connect to the database, which a project need not have.
-    waiting = [connection for connection in db.connections.all(initialized_only=True) if connection.in_atomic_block]
-    remaining = len(waiting)
-
-    def committed() -> None:
-        nonlocal remaining
-        remaining -= 1
-        if remaining == 0:
-            action()
-
-    for connection in waiting:
-        connection.on_commit(committed)
-    if not waiting:
-        action()

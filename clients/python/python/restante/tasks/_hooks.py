@@ -173,7 +173,7 @@ class Hooks:
         """Calls `hook(call, headers)` in the producer for each job, which gets the entries that it adds to `headers`.
 
         If it raises, so does `enqueue`, and nothing is sent. The jobs of a schedule do not pass through it. Calls
-        that share an idempotency key must get the same headers, except for `traceparent` and `tracestate`.
+        that share a `Call.idempotency_key` must get the same headers, except for `traceparent` and `tracestate`.
         """
         self._before_enqueue.append(Hook("before_enqueue", hook, "call", "headers"))
         return hook

@@ -31,7 +31,7 @@ from ._hooks import Hooks
 from ._options import DEFAULT_QUEUE, TaskDefinition, TaskWorkerOptions, UniqueTaskOptions
 from ._plan import Plan
 from ._settings import Settings
-from ._task import AsyncTask, Call, Implemented, SyncTask, Task
+from ._task import AsyncTask, Call, Implemented, SyncTask, Task, Transactions
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -306,10 +306,17 @@ class Tasks(Hooks, Flows):
         Nothing is sent before `calls` is exhausted, so a wrong argument enqueues none. It is not a transaction, though.
         Like a `Producer`, it waits through outages once it has begun to send.
 
+        In a database transaction, a batch with a call of a Django task is enqueued when that commits.
+
         Raises:
             BatchError: Some jobs got no publish ack. Its `outcomes` say which, and the others were stored.
         """
         calls = _checked_calls(calls)
+        if transactions := _transactions_of(calls):
+            return transactions.defer(calls, lambda: self._send_many(calls))
+        return self._send_many(calls)
+
+    def _send_many(self, calls: list[Call[R]]) -> list[TaskHandle[R]]:
         with _spans.messages(calls) as messages:
             acks = self._enqueuer.send_many([call.task.queue for call in calls], messages) if calls else []
         return [call.task._handle(ack) for call, ack in zip(calls, acks, strict=True)]
@@ -317,6 +324,8 @@ class Tasks(Hooks, Flows):
     async def aenqueue_many(self, calls: Iterable[Call[R]]) -> list[TaskHandle[R]]:
         """Like `enqueue_many`, for asyncio."""
         calls = _checked_calls(calls)
+        if transactions := _transactions_of(calls):
+            return await transactions.adefer(calls, lambda: self._send_many(calls))
         with _spans.messages(calls) as messages:
             acks = await self._async_enqueuer.send_many([call.task.queue for call in calls], messages) if calls else []
         return [call.task._handle(ack) for call, ack in zip(calls, acks, strict=True)]
@@ -369,6 +378,10 @@ class Tasks(Hooks, Flows):
 
     def _declare_all(self, queues: Iterable[str]) -> Declarations:
         return Declarations(self, queues, _QUEUE_DEFAULTS)
+
+
+def _transactions_of(calls: list[Call[R]]) -> Transactions | None:
+    return next((call.task._transactions for call in calls if call.task._transactions), None)
 
 
 def _checked_calls(calls: Iterable[Call[R]]) -> list[Call[R]]:

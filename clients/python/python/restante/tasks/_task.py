@@ -60,6 +60,16 @@ class _TakesFirst(Protocol[In, Q]):
     def prepare(self, first: In, /, *args: Q.args, **kwargs: Q.kwargs) -> object: ...
 
 
+class Transactions(Protocol):
+    """Calls `send` once the caller's database transactions have committed. It returns a handle for each of `calls`."""
+
+    def defer(self, calls: Sequence[Call[R]], send: Callable[[], list[TaskHandle[R]]]) -> list[TaskHandle[R]]: ...
+
+    async def adefer(
+        self, calls: Sequence[Call[R]], send: Callable[[], list[TaskHandle[R]]]
+    ) -> list[TaskHandle[R]]: ...
+
+
 class Task(Generic[P, R]):
     """Something that can be enqueued. `Tasks.task` and `Tasks.declare` make these.
 
@@ -70,6 +80,8 @@ class Task(Generic[P, R]):
 
     # Replaces `Codec.defaults` for a framework that binds the arguments itself.
     _defaults: Mapping[str, Any] | None = None
+    # The transactions of a framework, for whose commit the task's calls wait.
+    _transactions: Transactions | None = None
 
     def __init__(self, tasks: Tasks, name: str, queue: str, signature: Callable[..., Any] | None) -> None:
         self.name = name
@@ -239,6 +251,11 @@ class Call(Runnable[R]):
         return self.task.queue
 
     @property
+    def idempotency_key(self) -> str | bytes | None:
+        """Its idempotency key. In `Tasks.before_enqueue`, that includes one from its flow or from a worker."""
+        return self._options.get("idempotency_key")
+
+    @property
     def outgoing(self) -> tuple[Address, Message]:
         """The destination and the message, for `Job.ack_and_send` or a `Producer`. Those declare the queue first."""
         return _QueueOfTasks(self.queue, self.task._tasks), Message._wrap(self._encode())
@@ -266,7 +283,7 @@ class Call(Runnable[R]):
             call = self._with(self.payload, idempotency_key=key)
         while True:
             try:
-                step = call.enqueue()
+                step = call._send()
                 if (step.queue, step.id) == (job.queue, job.id):
                     raise ValueError('it was merged into the job that returned it; use unique="until_started"')
                 return continuation(step)
@@ -281,7 +298,15 @@ class Call(Runnable[R]):
                 return continuation(None)
 
     def enqueue(self) -> TaskHandle[R]:
-        """Enqueues a job for this call. See `Task.enqueue`."""
+        """Enqueues a job for this call. See `Task.enqueue`.
+
+        In a transaction, a call of a Django task is enqueued when that commits.
+        """
+        if transactions := self.task._transactions:
+            return transactions.defer([self], lambda: [self._send()])[0]
+        return self._send()
+
+    def _send(self) -> TaskHandle[R]:
         enqueuer = self.task._tasks._enqueuer
         if _spans.active is None:
             return self.task._handle(enqueuer.send(self.queue, self._encode()))
@@ -292,6 +317,8 @@ class Call(Runnable[R]):
 
     async def aenqueue(self) -> TaskHandle[R]:
         """Like `enqueue`, for asyncio."""
+        if transactions := self.task._transactions:
+            return (await transactions.adefer([self], lambda: [self._send()]))[0]
         enqueuer = self.task._tasks._async_enqueuer
         if _spans.active is None:
             return self.task._handle(await enqueuer.send(self.queue, self._encode()))
