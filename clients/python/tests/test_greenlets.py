@@ -1,5 +1,6 @@
 """The blocking API in a process that gevent has patched, where the client's threads are greenlets too."""
 
+import pytest
 from support import Cluster
 
 from restante import Inbox
@@ -50,3 +51,28 @@ print(os.read(reader, 100).decode(), receiving.get())
 """
     with cluster.python("-c", PRELUDE + program, inbox.name) as child:
         assert (child.finish(), child.errors) == (["forked hello"], "")
+
+
+@pytest.mark.parametrize("library", ["gevent", "eventlet"])
+def test_timeout_interrupts_a_task(cluster: Cluster, inbox: Inbox, library: str) -> None:
+    patch = {
+        "gevent": "import gevent.monkey as it; it.patch_all()",
+        "eventlet": "import eventlet as it; it.monkey_patch()",
+    }
+    program = """
+import queue, sys, time, restante
+tasks, ended = restante.Tasks(), queue.Queue()
+
+@tasks.task(name="sleep", queue=sys.argv[1], timeout=0.1, max_attempts=1)
+def sleep() -> None:
+    try:
+        time.sleep(3600)
+    finally:
+        ended.put(type(sys.exception()).__name__)
+
+sleep.enqueue()
+with tasks.background_worker():
+    print(ended.get())
+"""
+    with cluster.python("-c", patch[library] + program, f"{inbox.name}-jobs") as child:
+        assert child.finish() == ["TaskInterrupted"]

@@ -30,9 +30,7 @@ def wait(operation: _native.Operation[T], timeout: Duration | None = None) -> T:
         limit = _arguments.seconds(timeout)
         deadline = float("inf") if limit is None else time.monotonic() + limit
         longest = _SIGNAL_CHECK_SECONDS if threading.current_thread() is threading.main_thread() else _SLEEP_SECONDS_MAX
-        poll: Callable[[float], T | EllipsisType] = operation.poll_or_sleep
-        if socket.socket.__module__.startswith(("gevent.", "eventlet.")):
-            poll = functools.partial(_poll_or_switch, operation, _native.Notifier())
+        poll = poller(operation)
         while True:
             left = deadline - time.monotonic()
             result = poll(min(left, longest))
@@ -42,6 +40,13 @@ def wait(operation: _native.Operation[T], timeout: Duration | None = None) -> T:
                 raise TimeoutError(f"no result within {limit} s")
     finally:
         operation.cancel()
+
+
+def poller(operation: _native.Operation[T]) -> Callable[[float], T | EllipsisType]:
+    """Returns `operation.poll_or_sleep`, or its equivalent for a monkey-patched process."""
+    if socket.socket.__module__.startswith(("gevent.", "eventlet.")):
+        return functools.partial(_poll_or_switch, operation, _native.Notifier())
+    return operation.poll_or_sleep
 
 
 def _poll_or_switch(operation: _native.Operation[T], notifier: _native.Notifier, seconds: float) -> T | EllipsisType:

@@ -41,6 +41,7 @@ class Execution:
 
     Attributes:
         thread: The id of the thread that calls the function, or `None` once its coroutine is on the event loop.
+        greenlet: The greenlet that replaces that thread under gevent or eventlet, or `None`.
         is_in_function: Whether `TaskInterrupted` may be raised on that thread.
         has_noticed: Whether the task has seen its job's interruption, and so ends by itself.
         has_ended: Whether the function of an interrupted job has ended.
@@ -56,9 +57,10 @@ class Execution:
     stop: Stop | None = None
     _run: TaskRun | None = None
 
-    def __init__(self, worker: Worker, job: _native.Delivery, slot: _native.Slot, thread: int) -> None:
+    def __init__(self, worker: Worker, job: _native.Delivery, slot: _native.Slot, thread: int, greenlet: Any) -> None:
         self.worker, self.job, self.slot = worker, job, slot
         self.thread: int | None = thread
+        self.greenlet = greenlet
         self.name = job.header("task")
         self.started = time.monotonic()
         self.context = contextvars.Context()

@@ -9,7 +9,7 @@ import threading
 from typing import TYPE_CHECKING
 
 from .._errors import TaskInterrupted
-from . import _current, _subprocesses
+from . import _current, _greenlets, _subprocesses
 from ._subprocesses import Process
 
 if TYPE_CHECKING:
@@ -77,7 +77,9 @@ class Stop:
             thread = execution.thread
             if thread is None or not execution.is_in_function:
                 return
-            if thread == threading.main_thread().ident:
+            if execution.greenlet:
+                _greenlets.call_from_hub(lambda: _raise_in_greenlet(execution))
+            elif thread == threading.main_thread().ident:
                 signal.pthread_kill(thread, SOFT_LIMIT_SIGNAL)
             else:
                 ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), ctypes.py_object(TaskInterrupted))
@@ -88,6 +90,12 @@ class Stop:
             pass
         # The interpreter checks for a pending exception when it enters a function.
         (lambda: None)()
+
+
+def _raise_in_greenlet(execution: Execution) -> None:
+    # The function may have returned since this call was scheduled.
+    if execution.is_in_function:
+        execution.greenlet.throw(TaskInterrupted)
 
 
 def _unattributed(execution: Execution, table: list[Process]) -> set[int]:

@@ -15,8 +15,8 @@ from typing import Any, Literal
 
 from .. import _arguments, _native
 from .._errors import OutcomeUnknownError, RestanteError, is_temporary, naming
-from .._polling import wait
-from . import _current, _subprocesses
+from .._polling import poller, wait
+from . import _current, _greenlets, _subprocesses
 from ._execution import Execution
 from ._hooks import log
 from ._loop import EventLoop, drive
@@ -140,7 +140,8 @@ class Worker:
         """A request would connect too, but would not notice a stop before its timeout."""
         connecting = self.plan.tasks._connection.native.connect()
         try:
-            while not self._stopping and connecting.poll_or_sleep(TICK_SECONDS) is ...:
+            poll = poller(connecting)
+            while not self._stopping and poll(TICK_SECONDS) is ...:
                 tick()
         finally:
             connecting.cancel()
@@ -258,6 +259,8 @@ class Worker:
     def _report_hung(self, execution: Execution) -> None:
         thread = None if execution.has_ended else execution.thread or self.loop.thread.ident
         frame, stack = sys._current_frames().get(thread or 0), None
+        if execution.greenlet and thread and thread == execution.thread:
+            frame = execution.greenlet.gr_frame
         while frame:
             stack = TracebackType(stack, frame, frame.f_lasti, frame.f_lineno or 0)
             frame = frame.f_back
@@ -318,9 +321,10 @@ class Worker:
 
     def _serve(self) -> None:
         native, plan, on_threads, thread = self.native, self.plan, self._on_threads, threading.get_ident()
+        greenlet = _greenlets.current()
         try:
             while started := wait(native.next()):
-                execution = Execution(self, started[0], started[1], thread)
+                execution = Execution(self, started[0], started[1], thread, greenlet)
                 self._running.add(execution)
                 on_threads.add(execution)
                 context, coroutine = execution.context, None
