@@ -52,6 +52,31 @@ fn failure_of_every_non_voter_causes_no_election() {
     assert_eq!((voters(&outcome).as_str(), lines_with(&outcome, "LeaderElected")), ("a,b,c", 1));
 }
 
+/// Otherwise the non-voter could be alone with the newest log, and block every election: see "Voters" in
+/// docs/design/controller.md.
+#[test]
+fn non_voter_gets_entries_of_a_term_only_after_a_majority_has_synced_one() {
+    let slow = ["a", "b", "c"].map(|it| format!("at 3s for 5s slow-sync {it} 100ms\n")).concat();
+    let outcome = passes(&format!("{FOUR}\n{slow}at 4s for 4s bounce leader"));
+    assert_eq!(voters(&outcome), "a,b,c");
+    // Each event as its host, its kind and its last word.
+    let events = Vec::from_iter(outcome.lines.iter().filter_map(|line| {
+        let mut words = line.split_whitespace().skip(2);
+        Some((words.next()?, words.next()?, words.last()?))
+    }));
+    let last_append = events.iter().rfind(|(_, kind, _)| *kind == "log.append").expect("an append");
+    let term = format!("@{}", last_append.2.split_once('@').expect("a term").1);
+    let first_append = |server| {
+        events.iter().position(|(host, kind, run)| (*host, *kind) == (server, "log.append") && run.ends_with(&term))
+    };
+    let earlier = &events[..first_append("d").expect("d catches up")];
+    let has_synced = |server| {
+        let since_append = first_append(server).and_then(|start| earlier.get(start..)).unwrap_or_default();
+        since_append.iter().any(|(host, kind, _)| (*host, *kind) == (server, "log.synced"))
+    };
+    assert_eq!(["a", "b", "c"].into_iter().filter(|it| has_synced(*it)).count(), 2);
+}
+
 #[test]
 fn operator_changes_the_number_of_voters() {
     let outcome = passes(

@@ -137,11 +137,12 @@ impl Node {
             addresses: Arc::new(AddressBook::new(settings.servers(), settings.connect_timeout())),
             spare_links: raft::SpareLinks::default(),
             signals: Arc::default(),
+            raft_metrics: Arc::default(),
             overdue_purge_index: Arc::default(),
             failure: storage_failure.clone(),
             chunk_bytes: settings.snapshot_chunk_bytes,
         };
-        let NetworkFactory { addresses, signals, overdue_purge_index, .. } = network.clone();
+        let NetworkFactory { addresses, signals, raft_metrics, overdue_purge_index, .. } = network.clone();
         let config = raft::config(settings.election_timeout)
             .map_err(|e| StartError::Other(io::Error::new(io::ErrorKind::InvalidInput, e).into()))?;
         let mut store =
@@ -159,6 +160,7 @@ impl Node {
             log.release().await;
         }
         let raft = raft.map_err(|fatal| StartError::from(ExitReason::from_storage(&storage_failure, &fatal)))?;
+        raft_metrics.get_or_init(|| raft.metrics());
         let replica = Arc::new(Replica {
             settings: settings.clone(),
             host: host.clone(),

@@ -8,8 +8,8 @@ mod snapshot;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -21,6 +21,7 @@ use openraft::network::{
 };
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult, VoteRequest, VoteResponse};
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
+use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 
 use self::deferral::{Deferral, Demand};
@@ -32,7 +33,7 @@ use super::link::{Link, LinkError, transfer_time};
 use super::messages::{self, AppendReply};
 use super::signals::Signals;
 use super::timeout::timeout_with_allowance;
-use super::types::{Member, TypeConfig};
+use super::types::{LogId, Member, MetricsReceiver, TypeConfig};
 use restante_proto::ReplicaId;
 use restante_proto::frame::Frame;
 use restante_proto::peer::{self, Purpose};
@@ -79,6 +80,8 @@ pub struct NetworkFactory {
     pub spare_links: SpareLinks,
     /// Records pre-votes and clock readings.
     pub signals: Arc<Signals>,
+    /// Raft's metrics, which are set as soon as it exists.
+    pub raft_metrics: Arc<OnceLock<MetricsReceiver>>,
     /// The index up to which slow followers have blocked log purging for too long, or 0.
     pub overdue_purge_index: Arc<AtomicU64>,
     /// Records errors while reading a snapshot.
@@ -287,6 +290,10 @@ impl PeerNetwork {
                 let none: futures::stream::BoxStream<'s, Reply> = Box::pin(futures::stream::empty());
                 return Ok(none);
             };
+            let term = first.vote.leader_id.term;
+            if !self.is_for_heartbeats && !is_of_term(first.leader_commit, term) {
+                runtime::timeout(APPEND_TIMEOUT, self.wait_unless_voter(term)).await.map_err(|e| network(&e))??;
+            }
             let link = self.take_link(Purpose::Raft).await.map_err(|e| unreachable_peer(&e))?;
             let abandoned = self.abandoned.take();
             let mut append = AppendStream {
@@ -322,6 +329,31 @@ impl PeerNetwork {
             Ok(replies)
         })
     }
+
+    /// If the peer is a non-voter, waits until an entry of `term` is committed. Fails if the term ends first.
+    ///
+    /// A non-voter must not be alone with the newest term in its log. A voter that still has an earlier leader's uncommitted
+    /// promotion of it would need its vote and never get it. openraft lets no non-voter campaign, so nobody might be elected.
+    async fn wait_unless_voter(&self, term: u64) -> Result<(), RPCError<TypeConfig>> {
+        let not_leading = || network(&io::Error::other(format!("this server does not lead in term {term}")));
+        let mut receiver = self.shared.raft_metrics.get().ok_or_else(not_leading)?.clone();
+        loop {
+            {
+                let metrics = receiver.borrow_watched();
+                let votes = metrics.membership_config.voter_ids().any(|id| id == self.target);
+                if metrics.current_term > term {
+                    return Err(not_leading());
+                } else if metrics.current_term == term && (votes || is_of_term(metrics.cluster_committed, term)) {
+                    return Ok(());
+                }
+            }
+            receiver.changed().await.map_err(|_| not_leading())?;
+        }
+    }
+}
+
+fn is_of_term(id: Option<LogId>, term: u64) -> bool {
+    id.is_some_and(|id| *id.leader_id == term)
 }
 
 /// An append that awaits its reply.

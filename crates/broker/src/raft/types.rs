@@ -70,6 +70,8 @@ pub type SnapshotMeta = openraft::storage::SnapshotMeta<CommittedLeaderId, Repli
 pub type Snapshot = openraft::storage::Snapshot<CommittedLeaderId, ReplicaId, Member, super::SnapshotData>;
 /// The Raft handle.
 pub type Raft = openraft::Raft<TypeConfig, super::StateMachineHandle>;
+/// Follows Raft's metrics, without keeping Raft alive.
+pub type MetricsReceiver = openraft::type_config::alias::WatchReceiverOf<TypeConfig, openraft::RaftMetrics<TypeConfig>>;
 
 impl RaftTypeConfig for TypeConfig {
     type D = EntryBody;
