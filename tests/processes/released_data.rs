@@ -26,6 +26,13 @@ const CHECKPOINTED: &[&[&str]] = &[
     &["schedule", "create", "leap", "--cron", "0 0 29 2 *", "--zone", "Europe/Paris", "--queue", "jobs", "tick"],
     &["schedule", "pause", "leap"],
     &["namespace", "create", "acme"],
+    &["exchange", "declare", "shop", "--type", "topic"],
+    &["queue", "declare", "invoices", "--argument", "x-max-length=77"],
+    &["binding", "add", "shop", "--queue", "invoices", "--key", "order.*"],
+    &["exchange", "publish", "shop", "tables", "--routing-key", "order.paid"],
+    &["queue", "create", "reports", "--keep-results", "1h"],
+    &["queue", "send", "reports", "daily", "--task", "render", "--unique", "day"],
+    &["role", "create", "sensor", "publish topic:home.>", "deny publish topic:home.locks"],
 ];
 
 /// CLI commands that run just before the server is killed, so that recovery replays them from the WAL.
@@ -33,6 +40,9 @@ const LOGGED: &[&[&str]] = &[
     &["queue", "send", "jobs", "urgent", "--priority", "3"],
     &["publish", "events", "new"],
     &["publish", "orders.eu", "chairs"],
+    &["binding", "add", "shop", "--queue", "invoices", "--key", "refund.#"],
+    &["exchange", "publish", "shop", "lamps", "--routing-key", "refund.eu.late"],
+    &["queue", "send", "reports", "weekly", "--task", "render", "--unique", "week"],
 ];
 
 /// Commands, with what each must print.
@@ -44,6 +54,19 @@ const EXPECTED: &[(&[&str], &[&str])] = &[
     (&["topic", "read", "events", "--cursor", "audit", "--count", "1"], &["new"]),
     (&["schedule", "list"], &["leap", "Europe/Paris", "paused"]),
     (&["namespace", "list"], &["acme"]),
+];
+
+/// The same for what the data of 0.2.0 does not have.
+const EXPECTED_SINCE_0_3: &[(&[&str], &[&str])] = &[
+    (&["exchange", "show", "shop"], &["topic", "order.*", "refund.#"]),
+    (&["exchange", "publish", "shop", "shelves", "--routing-key", "order.new", "--mandatory"], &[]),
+    (&["queue", "peek", "invoices"], &["tables", "lamps", "shelves"]),
+    (&["queue", "show", "invoices"], &["x-max-length", "77"]),
+    (&["queue", "send", "reports", "again", "--task", "render", "--unique", "day"], &["merged"]),
+    (&["queue", "send", "reports", "again", "--task", "render", "--unique", "week"], &["merged"]),
+    (&["job", "list", "--queue", "reports", "--task", "render"], &["daily", "weekly"]),
+    (&["job", "list", "--queue", "reports", "--state", "waiting"], &["summary"]),
+    (&["role", "show", "sensor"], &["deny publish topic:home.locks"]),
 ];
 
 fn backlog() -> Vec<String> {
@@ -90,6 +113,8 @@ fn write(golden: &Path) {
     fs::write(path_in(&cluster, "lines"), backlog().join("\n")).expect("write");
     CHECKPOINTED.iter().for_each(|command| drop(cluster.run(command).ok()));
     cluster.run(&["send", "--to", "carol", "--lines", "--file", &path_in(&cluster, "lines")]).ok();
+    let part = cluster.run(&["queue", "send", "reports", "part", "--json"]).json()["message_id"].to_string();
+    cluster.run(&["queue", "send", "reports", "summary", "--depends-on", &part]).ok();
     cluster.checkpoint(0);
     cluster.stop(0);
     start(&mut cluster);
@@ -142,7 +167,8 @@ fn data_of_every_release_is_readable() {
                 cluster.wait_until("it is paused", |status| support::problems(status).contains("are paused"));
                 cluster.run(&["resume"]).ok();
             }
-            for (command, texts) in EXPECTED {
+            let added = if release.ends_with("0.2.0") { &[] } else { EXPECTED_SINCE_0_3 };
+            for (command, texts) in EXPECTED.iter().chain(added) {
                 let printed = cluster.run(command).ok();
                 assert!(texts.iter().all(|text| printed.contains(text)), "{command:?} printed {printed}");
             }
