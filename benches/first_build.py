@@ -6,8 +6,8 @@
 Each command runs in a fresh clone of HEAD, after its dependencies are downloaded. Its CPU time is divided by that of
 `cargo build --release` in release 0.2.0, commit 653179b7:
 
-    cargo run -- demo     at most 0.6
-    cargo test            at most 1.2
+    cargo run -- demo     at most 0.72
+    cargo test            at most 1.44
 
 A round takes about 20 minutes on two cores, and needs an idle machine with ports 8080 to 8082 free.
 
@@ -27,7 +27,8 @@ import time
 from cluster import ROOT, report
 
 BASELINE = "653179b7"
-BUDGETS = {"cargo run -- demo": 0.6, "cargo test": 1.2}
+# They were 0.6 and 1.2 for the features of 0.2. Release 0.3 allows 20 % more for what it has added.
+BUDGETS = {"cargo run -- demo": 0.72, "cargo test": 1.44}
 
 # These variables would share a build between the clones, or change its profile.
 BUILD_VARIABLES = ("CARGO_TARGET_DIR", "CARGO_BUILD_", "CARGO_INCREMENTAL", "CARGO_PROFILE_", "RUSTC_WRAPPER", "RUSTFLAGS")
