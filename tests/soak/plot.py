@@ -45,7 +45,9 @@ def panel(title, series, timeline, window):
     for entry in timeline:
         at = x(entry["time"])
         if entry["kind"] == "phase":
-            yield f'<path d="M{at} -12V{HEIGHT}" stroke="#888"/>' + text(at + 2, -3, entry["text"], 'font-size="9"')
+            # The upgrade is too short for its label to fit before the next one.
+            top = 9 if entry["text"] == "chaos" else -3
+            yield f'<path d="M{at} -12V{HEIGHT}" stroke="#888"/>' + text(at + 2, top, entry["text"], 'font-size="9"')
         elif entry["kind"] == "fault":
             yield f'<path d="M{at} {HEIGHT}v6" stroke="#c00" stroke-width="2"><title>{escape(entry["text"])}</title></path>'
     for index, (name, points) in enumerate(sorted(series.items())):
