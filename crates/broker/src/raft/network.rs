@@ -333,7 +333,7 @@ impl PeerNetwork {
     /// If the peer is a non-voter, waits until an entry of `term` is committed. Fails if the term ends first.
     ///
     /// A non-voter must not be alone with the newest term in its log. A voter that still has an earlier leader's uncommitted
-    /// promotion of it would need its vote and never get it. openraft lets no non-voter campaign, so nobody might be elected.
+    /// promotion of it would need its vote and never get it. openraft lets no non-voter campaign, so every election could fail.
     async fn wait_unless_voter(&self, term: u64) -> Result<(), RPCError<TypeConfig>> {
         let not_leading = || network(&io::Error::other(format!("this server does not lead in term {term}")));
         let mut receiver = self.shared.raft_metrics.get().ok_or_else(not_leading)?.clone();
