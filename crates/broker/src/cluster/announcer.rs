@@ -33,7 +33,7 @@ pub(crate) struct AddressAnnouncer {
 }
 
 impl AddressAnnouncer {
-    /// The first check is delayed by one interval, because a freshly loaded state may be stale.
+    /// Unless the server has moved, the first check waits for one interval, because a freshly loaded state may be stale.
     pub fn new() -> Self {
         Self { last_check: runtime::now(), logged: false, published_version: 0, last_batch: 0 }
     }
@@ -47,7 +47,16 @@ impl AddressAnnouncer {
             self.published_version = changes;
             publish_server_list(replica, registry);
         }
-        if runtime::now().saturating_duration_since(self.last_check) < ANNOUNCE_INTERVAL {
+        let (server, address) = (&replica.me.name, replica.settings.address());
+        let zone = replica.settings.zone.as_deref();
+        let (address_matches, zone_matches) = {
+            let state = replica.store.state_machine.lock();
+            let own = state.server(server).filter(|listed| listed.replica_id == Some(replica.me.replica_id));
+            own.map(|listed| (listed.address == address, listed.zone.as_deref() == zone)).unzip()
+        };
+        // Until a move is recorded, a restart makes the others forget it. If they move too, no server finds another.
+        let is_urgent = address_matches == Some(false) && self.last_batch == 0 && !has_no_leader();
+        if !is_urgent && runtime::now().saturating_duration_since(self.last_check) < ANNOUNCE_INTERVAL {
             return;
         }
         self.last_check = runtime::now();
@@ -56,13 +65,6 @@ impl AddressAnnouncer {
             // would hang.
             replica.store.failure.mark_untrusted(CLONED_DISK_REASON);
         }
-        let (server, address) = (&replica.me.name, replica.settings.address());
-        let zone = replica.settings.zone.as_deref();
-        let (address_matches, zone_matches) = {
-            let state = replica.store.state_machine.lock();
-            let own = state.server(server).filter(|listed| listed.replica_id == Some(replica.me.replica_id));
-            own.map(|listed| (listed.address == address, listed.zone.as_deref() == zone)).unzip()
-        };
         if address_matches == Some(false) && !std::mem::replace(&mut self.logged, true) {
             tracing::info!(%address, "this server's address has changed; announcing it to the cluster");
         }
