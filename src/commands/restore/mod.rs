@@ -112,6 +112,7 @@ impl RestoreReport {
         }
         if self.paused {
             text.push_str("Schedules, deliveries and expiry are paused until you run `restante resume`.\n");
+            text.push_str("The pause needs servers of 0.3 or newer. To go back to 0.2, restore without --paused.\n");
         }
         text
     }
