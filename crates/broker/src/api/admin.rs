@@ -66,7 +66,8 @@ impl Session {
     pub async fn start_backup(&self) -> Result<BackupReader, RequestError> {
         self.authorize(Request::Backup).await?;
         let limit = self.node.replica.settings.backups;
-        let Some(slot) = self.node.backups.try_acquire_slot(self.broker().holder()) else {
+        // An eviction would discard a running backup, and disconnect the consumers that share its connection.
+        let Some(slot) = self.node.backups.try_acquire_free_slot(self.broker().holder()) else {
             self.metrics().hit(Limit::Backups);
             return Err(RequestError::Rejected(ErrorCode::TooManyBackups { limit: limit as u64 }));
         };

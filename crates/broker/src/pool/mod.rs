@@ -145,6 +145,12 @@ impl FairPool {
         self.take_slot(&mut self.0.lock(), holder, holder.groups(), |_| {})
     }
 
+    /// Like [`Self::try_acquire_slot`], but evicts no one.
+    pub fn try_acquire_free_slot(&self, holder: &Holder) -> Option<PoolPermit> {
+        let mut state = self.0.lock();
+        (state.free() > 0).then(|| self.take(&mut state, holder, holder.groups(), 1))
+    }
+
     /// Like [`Self::try_acquire_slot`], for a quota whose `capacity` can change and that ignores addresses.
     pub fn try_acquire_user_slot(&self, holder: &Holder, account: Account, capacity: usize) -> Option<PoolPermit> {
         let mut state = self.0.lock();
