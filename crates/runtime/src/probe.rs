@@ -307,6 +307,10 @@ probes! {
     RelayReceived,
     /// Deliveries waited until a session's link had taken the earlier ones.
     DeliveriesPaced,
+    /// A worker was sent the cancellation of a job that it had not received on this connection.
+    CancellationReplacedDelivery,
+    /// A starting server applied the entry that should tell it the time too late, and proposed another.
+    ClockSynchronizationRepeated,
     /// A server renewed leases, because a large message or result was on its way.
     LeasesRenewedInTransit,
     /// A registration found its client, which was then deregistered before the lookup.

@@ -170,6 +170,16 @@ fn next_frame(source: &Source<'_>, registry: &mut RegistryState, key: Id, stats:
         Ok(runs) => runs,
         Err(error) => return fetch(registry, Need::Index((source.record_error)(&error))),
     };
+    // A cancelled job keeps its key and its slot until the worker settles its lease, so a notice takes the job's place.
+    if let Some(tags) = link.is_queue().then(|| state.next_cancelled(key, Tag(next))).flatten() {
+        runs.retain(|run| run.tag < tags.first);
+        if runs.is_empty() {
+            runtime::probe(Probe::CancellationReplacedDelivery);
+            outbox.push(Reply::LeasesExpired { consumer: key, tags, cancelled: true }, Vec::new());
+            registry.consumers.get_mut(&key)?.next = tags.last.0 + 1;
+            return Some(Step::Queued);
+        }
+    }
     let now = source.now.max(state.time());
     match link.is_queue() {
         false => drop(withhold_expired(&mut runs, now)),

@@ -11,7 +11,7 @@ use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
 use restante_proto::peer::RelayRecipient;
 use restante_proto::permission::Grants;
 use restante_proto::query::{Answer, Query};
-use restante_proto::queue::LeaseStatus;
+use restante_proto::queue::{LeaseStatus, Tags};
 use restante_proto::retention::TieredObject;
 use restante_proto::schedule::ScheduleStatus;
 use restante_proto::sharing::{AckAndSend, Address, Delivered, DeliveryOutcome, InboxSettings};
@@ -27,6 +27,7 @@ use crate::entry::actor::Principal;
 use crate::entry::context::RequestError;
 use crate::entry::work::WorkLimits;
 use crate::index::log::LogId;
+use crate::logs::leases::tags_of;
 use crate::read::overdue::Overdue;
 use crate::read::scan::{Scan, ScanStep, ScanStop};
 use crate::read::tiers::{TieredPage, TopicStorage};
@@ -515,6 +516,13 @@ impl StateMachine {
     ) -> io::Result<Vec<PendingRun>> {
         self.check_usable()?;
         self.reader().leased(consumer, from, max_messages, max_bytes)
+    }
+
+    /// The first consecutive leases from the tag `from` on whose jobs were cancelled. [`Self::leased`] omits them.
+    pub fn next_cancelled(&self, consumer: ConsumerId, from: Tag) -> Option<Tags> {
+        let consumer = self.catalog.consumers.get(self.catalog.id_base.strip(consumer))?;
+        let mut leases = consumer.confirms_stops.then(|| consumer.leases_in(from.0.min(u64::MAX - 1)..u64::MAX))?;
+        leases.find(|(_, lease)| lease.is_cancelled).map(|(tags, _)| tags_of(&tags))
     }
 
     /// The cluster's feature level.
