@@ -9,24 +9,41 @@ use restante_proto::auth::TokenHash;
 use restante_proto::command::Command;
 use restante_proto::operation::Operation;
 use restante_runtime as runtime;
-use restante_runtime::{Disk, OpenMode};
+use restante_runtime::{Disk, OpenMode, Probe};
 use restante_storage::ADMIN_TOKEN_FILE;
 
 use crate::audit_text::{AUDIT_TARGET, describe};
 use crate::random::new_request_id;
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
+use crate::replica::clock::SKEW_WARNING_MS;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// More than a hash and a line break, in bytes.
 const FILE_BYTES_MAX: u64 = 128;
 
+/// Obtains a recent stamp. Credentials expire by the cluster's clock, which an idle cluster would not tell a restarted server.
+async fn synchronize_clock(replica: &Replica, registry: &SessionRegistry) {
+    let mut tolerance_ms = SKEW_WARNING_MS;
+    loop {
+        let proposed = runtime::now();
+        propose(registry, &Command::Tick).await;
+        // A server that is catching up applies the stamp late, and its clock would lag by that much until the next entry.
+        let waited_ms = runtime::now().saturating_duration_since(proposed).as_millis() as u64;
+        let behind_ms = runtime::unix_millis().saturating_sub(replica.clock.recent_utc().0);
+        if waited_ms.min(behind_ms) <= tolerance_ms {
+            return replica.clock.set_synchronized();
+        }
+        runtime::probe(Probe::ClockSynchronizationRepeated);
+        // On slow disks, every commit takes long.
+        tolerance_ms = tolerance_ms.saturating_mul(2);
+    }
+}
+
 /// Runs while authentication is on.
 pub(crate) async fn install_admin_tokens(replica: Arc<Replica>, registry: Arc<SessionRegistry>) {
     let Some(auth) = &replica.settings.auth else { return };
-    // Credentials expire by the cluster's clock, which an idle cluster would not tell a restarted server.
-    propose(&registry, &Command::Tick).await;
-    replica.clock.set_synchronized();
+    synchronize_clock(&replica, &registry).await;
     if let Some(hash) = auth.admin_token_hash {
         install_admin_token(&replica, &registry, hash).await;
     }
