@@ -10,7 +10,7 @@ use restante_runtime::Event;
 const MAX_ELECTIONS: u32 = 5;
 /// For this long after a timer, an election or a repair, servers and clients may write entries in response.
 const RESPONSE_TIME_MS: u64 = 10_000;
-/// Limit on the entries of an idle period that clear no timer, so that one that is always due does not excuse them.
+/// Limit on the entries that clear no timer since a job last ended, so that a timer that is always due does not excuse them.
 const MAX_ENTRIES: u32 = 16;
 /// For this long into the checked period, a server may report the consumer of a half-open connection as lost. It
 /// notices such a connection after 30 s, and the period starts at least 20 s after the last fault.
@@ -62,6 +62,10 @@ impl IdleChecker {
                 let is_due = |timer: Option<u64>| timer.is_some_and(|due| due <= entry.time_ms);
                 let clears_timer = is_due(timer) && !is_due(entry.next_timer_ms);
                 self.entries += u32::from(is_idle && !clears_timer && !is_tick);
+                // An expired lease can unblock a backlog of any length, and working that off is not idleness.
+                if entry.effects.iter().any(|effect| effect.starts_with("JobsEnded")) {
+                    self.entries = 0;
+                }
                 let ends_half_open = now < self.idle_since + HALF_OPEN_TIME
                     && entry.effects.iter().any(|effect| effect.starts_with("ConsumerDetached"));
                 let has_cause = is_tick || ends_half_open || entry.time_ms < self.excused_until_ms;
@@ -111,6 +115,14 @@ mod tests {
         assert!(!accepts(&[entry(60_000, None), entry(75_000, None)]));
         assert!(accepts(&[Event::Role { term: 2, is_leader: true }, entry(30_000, None)]));
         assert!(!accepts(&vec![entry(60_000, Some(0)); 17]), "a timer that is always due");
+    }
+
+    #[test]
+    fn timer_may_unblock_many_jobs() {
+        let effects = vec!["JobsEnded([1..2])".to_owned()];
+        let ack = Event::EntryEffects(Box::new(EntryEffects { time_ms: 61_000, effects, ..EntryEffects::default() }));
+        assert!(accepts(&[vec![entry(60_000, None)], vec![ack.clone(); 20]].concat()));
+        assert!(!accepts(&[entry(60_000, None), ack, entry(75_000, None)]));
     }
 
     #[test]

@@ -72,6 +72,7 @@ async fn read(api: &Api, events: &mut Events) -> Result<Option<Event>, Failure> 
     // During the faults, waiting for a keepalive would leave too little time to find another server.
     let is_healed = api.ctx.stages.have_reached(Stage::Heal);
     let silence = if is_healed { KEEPALIVE_INTERVAL } else { api.poll_wait() } + api.ctx.plan.round_trip();
+    events.set_read_timeout(KEEPALIVE_INTERVAL + api.ctx.plan.stall_time());
     match events.next(silence).await {
         Ok(event) if event.name == "end" => {
             let problem = Problem::parse(event.data)?;

@@ -142,6 +142,11 @@ impl Events {
         Self { socket, text: Vec::new(), scanned: 0, event: Event::default() }
     }
 
+    /// Makes reads fail if no byte arrives within `timeout`. A whole event may take longer.
+    pub fn set_read_timeout(&mut self, timeout: Duration) {
+        self.socket.silence = Some(timeout);
+    }
+
     /// Reads the next event. Fails if not even a comment arrives within `silence`.
     pub async fn next(&mut self, silence: Duration) -> io::Result<Event> {
         loop {

@@ -17,7 +17,7 @@ use super::socket::Event;
 use super::websocket::WebSocket;
 use super::{answers, closed, legacy};
 use crate::history::{CallId, Delivery, DeliveryId, Failure, Known, Received, Source};
-use crate::plan::Protocol;
+use crate::plan::{Feature, Protocol};
 
 /// Where a consumer's next messages come from. A poll holds its next request.
 pub(super) enum Reader {
@@ -133,8 +133,11 @@ async fn open_cursor(api: &Api, topic: Name, name: Name, start: &Start) -> Opene
     let opened = api.send(open).await?.json;
     let (epoch, committed) = (parse(&opened["epoch"])?, bookmark(&opened["bookmark"])?.after);
     require(opened["committed"] == committed.0, "`committed` agrees with the bookmark", &opened)?;
+    // Without a bookmark, a read starts at the committed position. With stale handles, other clients commit under this epoch.
+    let is_shared = api.ctx.plan.has(Feature::StaleHandles);
+    let from = api.maybe(&opened["bookmark"]).or(is_shared.then_some(&opened["bookmark"]));
     let read = route!("GET /v1/topics/{topic}/cursors/{cursor}/messages", topic, name)
-        .query(json!({ "epoch": epoch, "bookmark": api.maybe(&opened["bookmark"]) }));
+        .query(json!({ "epoch": epoch, "bookmark": from }));
     Ok((Target::Cursor(OpenCursor { topic, name, epoch }), Reader::TopicPoll(read, Some(epoch)), Vec::new()))
 }
 
