@@ -10,7 +10,8 @@ use restante_runtime::Event;
 const MAX_ELECTIONS: u32 = 5;
 /// For this long after a timer, an election or a repair, servers and clients may write entries in response.
 const RESPONSE_TIME_MS: u64 = 10_000;
-/// Limit on the entries that clear no timer since a job last ended, so that a timer that is always due does not excuse them.
+/// Maximum number of log entries while idle, apart from lease ticks and those that complete a timer. It catches a timer that
+/// fires for ever. The count restarts when a job ends.
 const MAX_ENTRIES: u32 = 16;
 /// For this long into the checked period, a server may report the consumer of a half-open connection as lost. It
 /// notices such a connection after 30 s, and the period starts at least 20 s after the last fault.
@@ -62,7 +63,7 @@ impl IdleChecker {
                 let is_due = |timer: Option<u64>| timer.is_some_and(|due| due <= entry.time_ms);
                 let clears_timer = is_due(timer) && !is_due(entry.next_timer_ms);
                 self.entries += u32::from(is_idle && !clears_timer && !is_tick);
-                // An expired lease can unblock a backlog of any length, and working that off is not idleness.
+                // An expired lease can unblock a backlog of any length, and its consumers' acks are legitimate writes.
                 if entry.effects.iter().any(|effect| effect.starts_with("JobsEnded")) {
                     self.entries = 0;
                 }

@@ -66,7 +66,7 @@ impl Session {
     pub async fn start_backup(&self) -> Result<BackupReader, RequestError> {
         self.authorize(Request::Backup).await?;
         let limit = self.node.replica.settings.backups;
-        // An eviction would discard a running backup, and disconnect the consumers that share its connection.
+        // Taking the slot of a running backup would close its connection, which consumers may also be using.
         let Some(slot) = self.node.backups.try_acquire_free_slot(self.broker().holder()) else {
             self.metrics().hit(Limit::Backups);
             return Err(RequestError::Rejected(ErrorCode::TooManyBackups { limit: limit as u64 }));

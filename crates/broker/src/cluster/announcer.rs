@@ -33,7 +33,7 @@ pub(crate) struct AddressAnnouncer {
 }
 
 impl AddressAnnouncer {
-    /// Unless the server has moved, the first check waits for one interval, because a freshly loaded state may be stale.
+    /// The state on disk may be stale, so the first check waits for one interval, unless this server's address has changed.
     pub fn new() -> Self {
         Self { last_check: runtime::now(), logged: false, published_version: 0, last_batch: 0 }
     }
@@ -54,7 +54,7 @@ impl AddressAnnouncer {
             let own = state.server(server).filter(|listed| listed.replica_id == Some(replica.me.replica_id));
             own.map(|listed| (listed.address == address, listed.zone.as_deref() == zone)).unzip()
         };
-        // Until a move is recorded, a restart makes the others forget it. If they move too, no server finds another.
+        // Commit a new address at once. Until then, peers have it only in memory, and lose it if they restart.
         let is_urgent = address_matches == Some(false) && self.last_batch == 0 && !has_no_leader();
         if !is_urgent && runtime::now().saturating_duration_since(self.last_check) < ANNOUNCE_INTERVAL {
             return;

@@ -170,7 +170,8 @@ fn next_frame(source: &Source<'_>, registry: &mut RegistryState, key: Id, stats:
         Ok(runs) => runs,
         Err(error) => return fetch(registry, Need::Index((source.record_error)(&error))),
     };
-    // A cancelled job keeps its key and its slot until the worker settles its lease, so a notice takes the job's place.
+    // A cancelled job blocks its ordering key and counts against the prefetch limit until the worker returns it. So the
+    // worker must be sent the cancellation even if it never received the job.
     if let Some(tags) = link.is_queue().then(|| state.next_cancelled(key, Tag(next))).flatten() {
         runs.retain(|run| run.tag < tags.first);
         if runs.is_empty() {

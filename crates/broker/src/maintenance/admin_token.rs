@@ -22,20 +22,21 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// More than a hash and a line break, in bytes.
 const FILE_BYTES_MAX: u64 = 128;
 
-/// Obtains a recent stamp. Credentials expire by the cluster's clock, which an idle cluster would not tell a restarted server.
+/// Commits a no-op to learn the cluster's time, by which credentials expire. A server reads that time from the
+/// timestamps of log entries, and an idle cluster writes none.
 async fn synchronize_clock(replica: &Replica, registry: &SessionRegistry) {
     let mut tolerance_ms = SKEW_WARNING_MS;
     loop {
         let proposed = runtime::now();
         propose(registry, &Command::Tick).await;
-        // A server that is catching up applies the stamp late, and its clock would lag by that much until the next entry.
+        // A server that is catching up applies the entry late, and its clock would lag by that much until the next entry.
         let waited_ms = runtime::now().saturating_duration_since(proposed).as_millis() as u64;
         let behind_ms = runtime::unix_millis().saturating_sub(replica.clock.recent_utc().0);
         if waited_ms.min(behind_ms) <= tolerance_ms {
             return replica.clock.set_synchronized();
         }
         runtime::probe(Probe::ClockSynchronizationRepeated);
-        // On slow disks, every commit takes long.
+        // The tolerance grows so that the loop also ends on slow disks, where every commit is late.
         tolerance_ms = tolerance_ms.saturating_mul(2);
     }
 }

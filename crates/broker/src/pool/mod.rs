@@ -145,7 +145,7 @@ impl FairPool {
         self.take_slot(&mut self.0.lock(), holder, holder.groups(), |_| {})
     }
 
-    /// Like [`Self::try_acquire_slot`], but evicts no one.
+    /// Takes one unit if one is free. Unlike [`Self::try_acquire_slot`], it never closes another connection to make room.
     pub fn try_acquire_free_slot(&self, holder: &Holder) -> Option<PoolPermit> {
         let mut state = self.0.lock();
         (state.free() > 0).then(|| self.take(&mut state, holder, holder.groups(), 1))

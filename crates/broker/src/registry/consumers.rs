@@ -240,7 +240,7 @@ impl RegistryState {
     }
 
     pub(super) fn on_leases_expired(&mut self, key: ConsumerId, tags: Tags, cancelled: bool) {
-        // Leases that were not delivered get no notice here, so the outbox of a client that does not read stays bounded.
+        // Notify the client only about messages that it was sent, so that its send buffer stays bounded if it stops reading.
         if let Some(consumer) = self.consumers.get_mut(&key).filter(|consumer| tags.first.0 < consumer.next) {
             consumer.has_lost_lease = true;
             let id = consumer.session;
