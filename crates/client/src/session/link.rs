@@ -40,9 +40,11 @@ pub(super) struct Link {
     pub(super) server_versions: restante_proto::VersionRange,
     login: Login,
     /// How long the last connection took to open.
-    connect_time: Duration,
+    connect_time: Option<Duration>,
     /// Attempts to connect that have timed out since then.
     connect_timeouts: u32,
+    /// The shorter of the last two connect times. A single long one may come from a lost packet, not from a slow link.
+    round_trip: Duration,
     cluster: Option<ClusterId>,
     heartbeat: Heartbeat,
     last_sent: Duration,
@@ -86,8 +88,9 @@ impl Link {
             servers: Servers::new(&settings.servers, settings.backoff_min, settings.backoff_max),
             server_versions: CLIENT_VERSIONS,
             login: Login::new(settings),
-            connect_time: Duration::ZERO,
+            connect_time: None,
             connect_timeouts: 0,
+            round_trip: Duration::ZERO,
             cluster: settings.cluster,
             heartbeat: Heartbeat::default(),
             last_sent: Duration::ZERO,
@@ -235,7 +238,9 @@ impl Session {
     /// Starts the handshake on a newly opened connection.
     pub fn connected(&mut self, now: Duration) {
         let Phase::Connecting { since, deadline } = self.link.phase else { return };
-        (self.link.connect_time, self.link.connect_timeouts) = (now.min(deadline).saturating_sub(since), 0);
+        let connect_time = now.min(deadline).saturating_sub(since);
+        self.link.round_trip = self.link.connect_time.map_or(connect_time, |previous| previous.min(connect_time));
+        (self.link.connect_time, self.link.connect_timeouts) = (Some(connect_time), 0);
         self.link.phase = Phase::Handshake { deadline: now + self.handshake_timeout() };
         self.link.bandwidth.begin(now);
         self.control.clear();
@@ -257,12 +262,12 @@ impl Session {
         let attempts = 2 * self.link.servers.count();
         let is_patient = self.link.connect_timeouts % (attempts + 1) == attempts;
         let longest = usual * CONNECT_TIMEOUT_FACTOR_MAX;
-        if is_patient { longest } else { (self.link.connect_time * 3 / 2).clamp(usual, longest) }
+        if is_patient { longest } else { (self.link.connect_time.unwrap_or_default() * 3 / 2).clamp(usual, longest) }
     }
 
     fn handshake_timeout(&self) -> Duration {
         let for_link =
-            (self.link.connect_time * HANDSHAKE_ROUND_TRIPS).min(self.connect_timeout() * CONNECT_TIMEOUT_FACTOR_MAX);
+            (self.link.round_trip * HANDSHAKE_ROUND_TRIPS).min(self.connect_timeout() * CONNECT_TIMEOUT_FACTOR_MAX);
         for_link.max(self.settings.connect_timeout * self.link.login.timeout_factor())
     }
 

@@ -263,6 +263,20 @@ fn one_attempt_after_two_rounds_of_timeouts_allows_for_a_slow_link() {
 }
 
 #[test]
+fn handshake_timeout_grows_only_after_two_slow_connects_in_a_row() {
+    let mut harness = Harness::new(ClientSettings { timeout: ms(300_000), ..settings() });
+    harness.next_address();
+    let waited_long = [10, 400, 10, 400, 400].map(|connect_time| {
+        harness.advance(ms(connect_time));
+        let connected_at = harness.now;
+        harness.session.connected(connected_at);
+        harness.next_address();
+        harness.now - connected_at > ms(1000)
+    });
+    assert_eq!(waited_long, [false, false, false, false, true]);
+}
+
+#[test]
 fn only_the_default_timeout_grows_while_the_server_answers_pings() {
     for (timeout, expected) in [(10, 60), (9, 9)] {
         let send_timeout = Some(Duration::from_secs(timeout));
