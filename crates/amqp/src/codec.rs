@@ -161,10 +161,18 @@ fn decode_method(payload: &[u8]) -> Result<Frame<'_>, Failure> {
             let ack = basic::Ack { delivery_tag: u64::from_be_bytes(tag), multiple: flags & 1 != 0 };
             Frame::Method(AMQPClass::Basic(basic::AMQPMethod::Ack(ack)))
         }),
-        // The library checks the depth of a table before it descends into it.
-        _ => parse_class(payload).ok().filter(|(rest, _)| rest.is_empty()).map(|(_, method)| Frame::Method(method)),
+        // The library checks the depth of a table before it descends into it. It checks short strings only when it encodes
+        // them, which would be too late for those that a reply repeats.
+        _ => match parse_class(payload) {
+            Ok(([], method)) if encode_method(&method).is_some() => Some(Frame::Method(method)),
+            _ => None,
+        },
     };
     frame.ok_or_else(|| malformed("the method").during(method))
+}
+
+fn encode_method(method: &AMQPClass) -> Option<Vec<u8>> {
+    Some(gen_class::<Vec<u8>>(method)(Vec::new().into()).ok()?.write)
 }
 
 fn decode_publish(mut fields: Reader<'_>) -> Option<Publish<'_>> {
@@ -177,7 +185,7 @@ fn decode_publish(mut fields: Reader<'_>) -> Option<Publish<'_>> {
 
 pub(crate) fn malformed(what: &str) -> Failure {
     let reason = format_args!(
-        "cannot decode {what}; names and keys must be UTF-8, and tables may nest {MAX_FIELD_NESTING} deep"
+        "cannot decode {what}; names and keys must be UTF-8 without NUL, and tables may nest {MAX_FIELD_NESTING} deep"
     );
     Failure::new(Code::FrameError, reason)
 }
@@ -235,9 +243,9 @@ impl Encoder {
     /// Writes a method.
     ///
     /// # Panics
-    /// If it has a table that AMQP cannot express. The server sends no table of a client in a method.
+    /// If it has a string or a table that AMQP cannot express. [`decode`] returns no such method.
     pub fn method(&mut self, channel: u16, method: AMQPClass) {
-        let encoded = gen_class::<Vec<u8>>(&method)(Vec::new().into()).expect("a method that AMQP can express").write;
+        let encoded = encode_method(&method).expect("a method that AMQP can express");
         self.frame(FRAME_METHOD, channel, |output| output.put_slice(&encoded));
     }
 
@@ -355,6 +363,16 @@ mod tests {
             (b"\x08\0\x01\0\0\0\0\xce", Code::UnexpectedFrame),
         ] {
             assert_eq!(decode(input, FRAME_BYTES_MAX).unwrap_err().code, code, "{input:?}");
+        }
+    }
+
+    /// amq-protocol 10.9.0 parses a short string with a NUL, which AMQP forbids, but returns an error when it encodes one.
+    #[test]
+    fn consumer_tag_that_a_reply_cannot_repeat_is_rejected() {
+        for (tag, is_valid) in [(b'a', true), (0, false)] {
+            let mut cancel = Encoder::new(FRAME_BYTES_MAX);
+            cancel.method_with(1, (60, 30), |output| output.put_slice(&[1, tag, 0]));
+            assert_eq!(decode(&cancel.bytes, FRAME_BYTES_MAX).is_ok(), is_valid);
         }
     }
 
