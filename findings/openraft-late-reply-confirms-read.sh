@@ -22,7 +22,10 @@ edition = "2024"
 [dependencies]
 futures = "=0.3.31"
 openraft = "=0.10.0-alpha.37"
+openraft-macros = "=0.10.0-alpha.37"
 openraft-memstore = "=0.10.0-alpha.37"
+openraft-rt = "=0.10.0-alpha.37"
+openraft-rt-tokio = "=0.10.0-alpha.37"
 tokio = { version = "1", features = ["macros", "rt", "test-util"] }
 
 [profile.dev]
