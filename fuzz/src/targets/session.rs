@@ -345,7 +345,7 @@ impl Run {
             }
             Step::Consume(n) => {
                 let token = self.token();
-                self.session.consume_queue(now, &name(n), &ConsumeOptions::default(), token);
+                self.session.consume_queue(now, &name(n), &ConsumeOptions::default().prefetch(PREFETCH), token);
             }
             Step::TakeJob(n) => {
                 let Some(key) = pick(&self.consumers, n) else { return };
