@@ -161,18 +161,19 @@ fn decode_method(payload: &[u8]) -> Result<Frame<'_>, Failure> {
             let ack = basic::Ack { delivery_tag: u64::from_be_bytes(tag), multiple: flags & 1 != 0 };
             Frame::Method(AMQPClass::Basic(basic::AMQPMethod::Ack(ack)))
         }),
-        // The library checks the depth of a table before it descends into it. It checks short strings only when it encodes
-        // them, which would be too late for those that a reply repeats.
-        _ => match parse_class(payload) {
-            Ok(([], method)) if encode_method(&method).is_some() => Some(Frame::Method(method)),
-            _ => None,
-        },
+        // The library checks the depth of a table before it descends into it.
+        _ => parse_class(payload).ok().filter(|(rest, _)| rest.is_empty()).map(|(_, method)| Frame::Method(method)),
     };
+    // Replies repeat the tag, and the library does not encode a short string with a NUL.
+    if let Some(Frame::Method(AMQPClass::Basic(
+        basic::AMQPMethod::Consume(basic::Consume { consumer_tag, .. })
+        | basic::AMQPMethod::Cancel(basic::Cancel { consumer_tag, .. }),
+    ))) = &frame
+        && consumer_tag.as_str().contains('\0')
+    {
+        return Err(Failure::new(Code::SyntaxError, "a consumer tag must not contain NUL").during(method));
+    }
     frame.ok_or_else(|| malformed("the method").during(method))
-}
-
-fn encode_method(method: &AMQPClass) -> Option<Vec<u8>> {
-    Some(gen_class::<Vec<u8>>(method)(Vec::new().into()).ok()?.write)
 }
 
 fn decode_publish(mut fields: Reader<'_>) -> Option<Publish<'_>> {
@@ -185,7 +186,7 @@ fn decode_publish(mut fields: Reader<'_>) -> Option<Publish<'_>> {
 
 pub(crate) fn malformed(what: &str) -> Failure {
     let reason = format_args!(
-        "cannot decode {what}; names and keys must be UTF-8 without NUL, and tables may nest {MAX_FIELD_NESTING} deep"
+        "cannot decode {what}; names and keys must be UTF-8, and tables may nest {MAX_FIELD_NESTING} deep"
     );
     Failure::new(Code::FrameError, reason)
 }
@@ -243,9 +244,10 @@ impl Encoder {
     /// Writes a method.
     ///
     /// # Panics
-    /// If it has a string or a table that AMQP cannot express. [`decode`] returns no such method.
+    /// If it has a table or a short string that AMQP cannot express. Of what a client has sent, only checked names and
+    /// consumer tags are written with this.
     pub fn method(&mut self, channel: u16, method: AMQPClass) {
-        let encoded = encode_method(&method).expect("a method that AMQP can express");
+        let encoded = gen_class::<Vec<u8>>(&method)(Vec::new().into()).expect("a method that AMQP can express").write;
         self.frame(FRAME_METHOD, channel, |output| output.put_slice(&encoded));
     }
 
