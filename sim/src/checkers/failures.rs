@@ -21,7 +21,7 @@ use restante_proto::{ErrorCode, ExceededQuota, FeatureLevel, Id, Sequence, frame
 use super::audit::{Audit, Checked, Moment, Record, ensure};
 use super::authorized::{is_denied, is_revoked, last_throttled, needs_of, refusals};
 use super::deliveries::topics::is_skippable;
-use super::links::is_command_of;
+use super::links::{commands_of, is_command_of};
 use super::log::Logged;
 use super::schedules::Occurrences;
 use super::sends::{outgoing, sender_of};
@@ -63,9 +63,10 @@ pub(super) fn check(audit: &Audit<'_>, record: &Record<'_>, failure: &Failure, e
         Failure::Invalid(_) => (case.may_be_invalid(), "valid arguments were refused as invalid"),
         Failure::Closed(_) => (case.may_be_closed(), "a handle ended without a cause"),
         Failure::Unavailable(_) => (case.may_be_unanswered(), "a call was turned away without a cause"),
-        Failure::Unknown(_) => {
-            (case.may_be_unanswered() || case.is_forgotten(), "an outcome is unknown without a cause")
-        }
+        Failure::Unknown(_) => (
+            case.may_be_unanswered() || case.is_forgotten() || case.is_partly_done(),
+            "an outcome is unknown without a cause",
+        ),
         Failure::Malformed(_) => (false, "a response violates the protocol"),
     };
     ensure(is_explained, || {
@@ -522,6 +523,13 @@ impl Case<'_, '_> {
             || may_change_sockets(audit, record)
             || (record.source() == Some(&Source::Presence) && audit.has_small_buffers())
             || (*record.action == Action::Backup && self.has_rival())
+    }
+
+    /// Whether a later step of the call was rejected. Reporting that as a rejection would deny the effect of the earlier steps.
+    fn is_partly_done(&self) -> bool {
+        commands_of(self.audit, self.record)
+            .skip_while(|step| step.partial_outcome().is_none())
+            .any(|step| step.error().is_some())
     }
 
     /// Whether the cluster no longer has the outcome, because it went with a producer, a consumer or a lease.

@@ -157,15 +157,15 @@ impl Scenario for Cluster {
     /// Checks that healthy members hold no leaked resources. Removed servers are skipped because their state may be
     /// arbitrarily stale.
     fn check_released(&self, view: &ClusterView) -> Result<(), String> {
-        for server in members(view).filter(|member| view.healthy.contains(member)) {
-            let Some(resources) = view.observed.get(server).and_then(|state| state.resources.as_ref()) else {
-                continue;
-            };
+        let healthy = members(view).filter(|member| view.healthy.contains(member));
+        let reports = Vec::from_iter(healthy.filter_map(|it| Some((it, view.observed.get(it)?.resources.as_ref()?))));
+        let is_log_in_use = reports.iter().any(|(_, resources)| resources.clients > 0);
+        for (server, resources) in reports {
             // Clients would not reveal this, because they fail over to another server.
             if resources.lost_leader_contact {
                 return Err(format!("{server} still has no contact with the leader and cannot serve clients"));
             }
-            if let Some((name, count)) = leaked_resource(resources) {
+            if let Some((name, count)) = leaked_resource(resources, is_log_in_use) {
                 return Err(format!(
                     "{server} has no clients but still holds resources: its `{name}` count is {count}"
                 ));
@@ -189,12 +189,15 @@ impl Scenario for Cluster {
 
 /// Returns the first non-zero resource counter of a server that has no clients. While it has a session or a request,
 /// nothing counts as leaked, because that connection may be half open.
-fn leaked_resource(resources: &Resources) -> Option<(&'static str, u64)> {
+///
+/// The WAL keeps old segments for reuse until its writes stop, and the clients of any server can cause writes.
+fn leaked_resource(resources: &Resources, is_log_in_use: bool) -> Option<(&'static str, u64)> {
     let named = [
         ("backups", resources.backups as u64),
         ("removed_servers_with_clients", resources.removed_servers_with_clients as u64),
     ];
-    resources.others.iter().copied().chain(named).find(|(_, count)| resources.clients == 0 && *count > 0)
+    let others = resources.others.iter().copied().filter(|(name, _)| !(is_log_in_use && *name == "obsolete_segments"));
+    others.chain(named).find(|(_, count)| resources.clients == 0 && *count > 0)
 }
 
 /// Returns the healthy server that has applied the most.

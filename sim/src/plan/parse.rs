@@ -11,6 +11,8 @@ use super::{Fault, Interval, LEADER, Millis, Plan};
 
 /// The most operations that a plan may have.
 const OPERATIONS_MAX: u32 = 100_000;
+/// The most clients that a plan may have. Each is a simulated host.
+const CLIENTS_MAX: u32 = 1_000;
 
 /// The settings apart from those of the mix, for error messages.
 const SETTINGS: &str = "seed servers spares voters zones clients features protocols operations skip payload \
@@ -67,7 +69,10 @@ impl Plan {
             "spares" => self.spares = names(rest)?,
             "voters" => self.voters = rest.parse()?,
             "zones" => self.zones = groups(rest)?,
-            "clients" => self.clients = number(rest)?,
+            "clients" => match number(rest)? {
+                count @ ..=CLIENTS_MAX => self.clients = count,
+                _ => return Err(format!("a plan has at most {CLIENTS_MAX} clients")),
+            },
             "features" => self.features = variants(rest)?,
             "protocols" if rest.is_empty() => return Err("expected at least one protocol".to_owned()),
             "protocols" => self.protocols = variants(rest)?,

@@ -58,6 +58,7 @@ fn invalid_plan_error_names_the_line() {
         ("features hats", "some of `queues topics"),
         ("protocols", "at least one"),
         ("skip 0..4000000000", "at most"),
+        ("clients 40000000", "at most"),
         ("balancer 2", "between 0 and 1"),
         ("seed x", "invalid number"),
         ("seed 1\nseed 2", "twice"),

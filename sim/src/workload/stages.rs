@@ -108,9 +108,15 @@ impl Task {
             })
     }
 
-    /// Makes one call as the administrator of a namespace.
+    /// Makes one call as the administrator of a namespace, unless another client deletes the namespace first.
     async fn administer(&mut self, namespace: &Name, operation: Operation) {
-        let admin = self.admin(namespace).await;
+        let admin = loop {
+            match self.connect(admin_login(self.plan(), Protocol::Library, namespace), None).await {
+                Some(admin) => break admin,
+                None if self.model().namespaces.values().all(|it| it.name != *namespace) => return,
+                None => runtime::sleep(RETRY_DELAY).await,
+            }
+        };
         self.insist(&admin, Action::Operate(operation)).await;
         self.call(&admin, Action::Close(admin.id, Closing::Graceful)).await;
     }

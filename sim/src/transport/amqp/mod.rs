@@ -46,10 +46,15 @@ impl Socket {
     /// Connects to `server` for the call `id`.
     pub async fn open(mut ctx: ClientContext, id: CallId, connect: Connect, server: &str) -> Option<Self> {
         let (network, address) = (SimNetwork(Some(id.0)), address(server));
+        // Heartbeats do not wait for a slow disk. A dead server is noticed within five times this, which must be within the bound.
+        let heartbeat = match ctx.plan.mix.slow_disk_ms {
+            0 => ctx.plan.stall_time(),
+            _ => ctx.plan.liveness_bound() / 8,
+        };
         let socket = Self {
             connection: runtime::timeout(ctx.plan.connect_time(), network.connect(&address)).await.ok()?.ok()?,
             frame_max: if ctx.rng.random() { 8192 } else { 131_072 },
-            heartbeat: [0, 1, 2, 2][ctx.rng.random_range(0..4)] * (ctx.plan.stall_time().as_secs() as u16 + 1),
+            heartbeat: [0, 1, 2, 2][ctx.rng.random_range(0..4)] * (heartbeat.as_secs() as u16 + 1),
             beat_at: None,
             silent_since: runtime::now(),
             input: BytesMut::new(),
