@@ -164,7 +164,7 @@ fn decode_method(payload: &[u8]) -> Result<Frame<'_>, Failure> {
         // The library checks the depth of a table before it descends into it.
         _ => parse_class(payload).ok().filter(|(rest, _)| rest.is_empty()).map(|(_, method)| Frame::Method(method)),
     };
-    // Replies repeat the tag, and the library does not encode a short string with a NUL.
+    // The server echoes the consumer tag in its replies, and `amq_protocol` cannot encode one that contains NUL.
     if let Some(Frame::Method(AMQPClass::Basic(
         basic::AMQPMethod::Consume(basic::Consume { consumer_tag, .. })
         | basic::AMQPMethod::Cancel(basic::Cancel { consumer_tag, .. }),
@@ -244,8 +244,8 @@ impl Encoder {
     /// Writes a method.
     ///
     /// # Panics
-    /// If it has a table or a short string that AMQP cannot express. Of what a client has sent, only checked names and
-    /// consumer tags are written with this.
+    /// If `method` has a table or a short string that AMQP cannot express. Names and consumer tags from a client must
+    /// therefore be validated before they are passed here.
     pub fn method(&mut self, channel: u16, method: AMQPClass) {
         let encoded = gen_class::<Vec<u8>>(&method)(Vec::new().into()).expect("a method that AMQP can express").write;
         self.frame(FRAME_METHOD, channel, |output| output.put_slice(&encoded));

@@ -525,7 +525,8 @@ impl Case<'_, '_> {
             || (*record.action == Action::Backup && self.has_rival())
     }
 
-    /// Whether a later step of the call was rejected. Reporting that as a rejection would deny the effect of the earlier steps.
+    /// Whether a call of several commands, such as a redrive, had one rejected after earlier ones took effect. The client then
+    /// reports an unknown outcome, because a rejection would mean that nothing has changed.
     fn is_partly_done(&self) -> bool {
         commands_of(self.audit, self.record)
             .skip_while(|step| step.partial_outcome().is_none())

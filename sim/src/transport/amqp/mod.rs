@@ -46,7 +46,8 @@ impl Socket {
     /// Connects to `server` for the call `id`.
     pub async fn open(mut ctx: ClientContext, id: CallId, connect: Connect, server: &str) -> Option<Self> {
         let (network, address) = (SimNetwork(Some(id.0)), address(server));
-        // Heartbeats do not wait for a slow disk. A dead server is noticed within five times this, which must be within the bound.
+        // The client needs up to five times `heartbeat` to notice a dead server. With a slow disk, `stall_time` would make that
+        // longer than the liveness bound. A shorter interval is safe there, because heartbeats do not wait for the disk.
         let heartbeat = match ctx.plan.mix.slow_disk_ms {
             0 => ctx.plan.stall_time(),
             _ => ctx.plan.liveness_bound() / 8,
