@@ -131,16 +131,24 @@ fn is_downgraded(audit: &Audit<'_>, record: &Record<'_>, asked: &Operation, appl
 
 /// Whether a redrive starts where an earlier step of the call has stopped.
 fn continues_redrive(audit: &Audit<'_>, record: &Record<'_>, logged: &Logged<'_>) -> bool {
-    let (
-        Action::Operate(Operation::Redrive { queue: asked, to: target, .. }),
-        Some(Operation::Redrive { queue, to, from, up_to }),
-    ) = (record.action, logged.operation())
-    else {
+    let Action::Operate(asked @ Operation::Redrive { queue: source, to: target, .. }) = record.action else {
         return false;
     };
-    let stops_here = |it: &&Logged<'_>| matches!(it.partial_outcome(), Some(Outcome::Redriven { next, .. }) if *next == Some(*from).zip(*up_to));
-    let mut earlier = audit.log.between(record.start.applied, logged.state - 1).iter().filter(stops_here);
-    (asked, target) == (queue, to) && earlier.any(|it| is_command_of(audit, record, it))
+    let range_of = |step: &Logged<'_>| match step.operation()? {
+        Operation::Redrive { queue, to, from, up_to } if (queue, to) == (source, target) => Some(*from).zip(*up_to),
+        _ => None,
+    };
+    let Some(range) = range_of(logged) else { return false };
+    // Concurrent redrives can stop at the same offsets, so tracing each step back to the first takes exponential time.
+    let mut remaining = BTreeSet::new();
+    for step in audit.log.between(record.start.applied, logged.state - 1).iter().filter(|it| record.may_cause(it)) {
+        let Some(Outcome::Redriven { next: Some(next), .. }) = step.partial_outcome() else { continue };
+        let is_first = step.operation().is_some_and(|applied| is_same_operation(record, asked, applied));
+        if is_first || range_of(step).is_some_and(|range| remaining.contains(&range)) {
+            remaining.insert(*next);
+        }
+    }
+    remaining.contains(&range)
 }
 
 /// Whether a step of a bulk action has the jobs that an earlier step of the call has not reached.
