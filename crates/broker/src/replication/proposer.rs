@@ -22,6 +22,7 @@ use restante_runtime as runtime;
 use restante_runtime::{Event, Instant, Probe, WatchReceiver, WatchSender, watch};
 use tokio::sync::mpsc;
 
+use crate::controller::{SLOW_SYNC_TIME, Verdict};
 use crate::raft::EntryBody;
 use crate::raft::link::Link;
 use crate::registry::SessionRegistry;
@@ -217,7 +218,8 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
         trace::proposed(&batches);
         runtime::observe(|| Event::EntryStamped { elapsed_ms: time.elapsed.0, utc_ms: time.utc.0 });
         let term = Some(replica.clock.local.applied().term);
-        let allowance = slow_commits.allowance(&replica, time.elapsed);
+        let allowance =
+            slow_commits.allowance(&replica.verdict(), replica.clock.local.applied().stamp.elapsed, time.elapsed);
         let follows_outage =
             std::mem::replace(&mut stamped_term, term) != term || has_stalled(&replica, &proposed, time, allowance);
         let entry = batch::encode_entry_with(time, follows_outage, &batches);
@@ -247,7 +249,7 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
 /// extension wait for commits too.
 #[derive(Debug, Default)]
 struct SlowCommits {
-    /// Number of commits that have followed each other since the disks became slow.
+    /// Number of slow commits since the last one that counted against leases.
     count: u32,
     /// The stamp of the entry with which the current one began.
     began: Time,
@@ -255,17 +257,20 @@ struct SlowCommits {
 }
 
 impl SlowCommits {
-    /// Returns how much longer than usual the current commit may take without being an outage.
-    fn allowance(&mut self, replica: &Replica, now: Time) -> Duration {
-        let verdict = replica.verdict();
+    /// Returns how much longer than usual the current commit may take without being an outage. `applied` is the stamp of the
+    /// last applied entry, and `now` is that of the entry being proposed.
+    fn allowance(&mut self, verdict: &Verdict, applied: Time, now: Time) -> Duration {
         if !verdict.waits_for_disks {
             *self = Self::default();
-        } else if replica.clock.local.applied().stamp.elapsed >= self.began {
-            let count = (self.count + 1) % SLOW_COMMITS_PER_COUNTED;
+        } else if applied >= self.began {
+            // A disk is still reported as slow for a while after it has recovered. If the fast commits of that time were
+            // counted, a partition that follows them could pass for a slow commit, and leases would expire during it.
+            let was_slow = Duration::from_millis(now.0.saturating_sub(self.began.0)) >= SLOW_SYNC_TIME;
+            let count = (self.count + u32::from(was_slow)) % SLOW_COMMITS_PER_COUNTED;
             *self = Self {
                 count,
                 began: now,
-                allowance: if count == 0 { verdict.commit_allowance } else { Duration::ZERO },
+                allowance: if was_slow && count == 0 { verdict.commit_allowance } else { Duration::ZERO },
             };
         }
         self.allowance
@@ -420,5 +425,28 @@ pub(crate) async fn serve_forward(
             frame::put(&mut out, peer::FORWARD_REJECTED, &reason, &[]);
             return link.writer.send(&mut out).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Which of eight commits of `commit_ms` each count against leases, while the disks are reported as slow.
+    fn counted_commits(commit_ms: u64) -> Vec<u64> {
+        let verdict = Verdict { waits_for_disks: true, commit_allowance: Duration::from_secs(9), ..Verdict::default() };
+        let mut commits = SlowCommits::default();
+        let stamp = |number: u64| Time(60_000 + number * commit_ms);
+        (1..=8).filter(|&number| !commits.allowance(&verdict, stamp(number - 1), stamp(number)).is_zero()).collect()
+    }
+
+    #[test]
+    fn every_fourth_slow_commit_counts_against_leases() {
+        assert_eq!(counted_commits(3000), [4, 8]);
+    }
+
+    #[test]
+    fn fast_commits_on_a_recovered_disk_get_no_allowance() {
+        assert!(counted_commits(5).is_empty());
     }
 }
