@@ -400,9 +400,13 @@ impl Model {
         let consumer = &mut self.consumers[&id];
         let (place, lease) = (consumer.queue.clone(), consumer.leases.take(&tag).expect("the lease is running"));
         let stored = &mut self.destinations[&place.id].messages[&lease.offset];
-        stored.status = Status::Waiting;
         let (queue, message) = (place.id, stored.message.clone());
-        self.entry.to_review.extend((cause != Ending::QueueDeleted).then_some(queue));
+        // Deleting a queue does not requeue its leased messages. They must not count towards its length limit, which still
+        // applies to the dead letters that it routes to itself.
+        if cause != Ending::QueueDeleted {
+            stored.status = Status::Waiting;
+            self.entry.to_review.insert(queue);
+        }
         self.emit(Event::LeaseEnded { place, consumer: id, tag, lease, message, cause });
         (queue, lease.offset)
     }

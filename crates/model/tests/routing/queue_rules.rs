@@ -11,7 +11,7 @@ use restante_proto::routing::headers::PRIORITY;
 use restante_proto::routing::{ConnectionId, ExchangeKind, RoutingChange, Value};
 use restante_proto::run::SendGroup;
 use restante_proto::sharing::{SendOptions, Target};
-use restante_proto::{Offset, SendOutcome, SendRejection, Sequence, Tag};
+use restante_proto::{Id, Offset, SendOutcome, SendRejection, Sequence, Tag};
 
 use crate::fixture::*;
 
@@ -57,16 +57,27 @@ fn put_run(log: &mut Log, producer: ConnectionId, queue: &str, count: u32) {
 
 /// Gets the next message, settles it, and returns its offset.
 fn take(log: &mut Log, by: ConnectionId, queue: &str, settlement: Settlement) -> u64 {
+    let (consumer, offset) = get(log, by, queue);
+    settle(log, consumer, settlement);
+    offset.0
+}
+
+/// Leases the next message as `basic.get` does. Returns the consumer that holds it, and its offset.
+fn get(log: &mut Log, by: ConnectionId, queue: &str) -> (Id, Offset) {
     let (request_id, label, connection) = (log.request_id(), Default::default(), Some(by));
     let get = Command::Receive { request_id, queue, max_messages: 1, max_bytes: 1, lease_ms: None, label, connection };
     let leased = log.apply(&get, &[]).into_iter().find_map(|event| match event {
         Event::Leased { consumer, lease, .. } => Some((consumer, lease.offset)),
         _ => None,
     });
-    let ((consumer, offset), request_id) = (leased.expect("a message is ready"), log.request_id());
+    leased.expect("a message is ready")
+}
+
+/// Settles the message that [`get`] has leased to `consumer`.
+fn settle(log: &mut Log, consumer: Id, settlement: Settlement) {
+    let request_id = log.request_id();
     let settlements = vec![(Tags { first: Tag(1), last: Tag(1) }, settlement)];
     log.apply(&Command::Settle { request_id, consumer, started: Tag(1), settlements, prefetch: None }, &[]);
-    offset.0
 }
 
 fn subscribe(log: &mut Log, connection: ConnectionId, queue: &str, prefetch: u32) {
@@ -217,6 +228,22 @@ fn waiting_dead_letters_fill_their_queue_and_end_with_it() {
     log.restart();
     log.wait(0);
     assert!(log.model.dead_letters.is_empty());
+}
+
+#[test]
+fn leased_messages_of_a_deleted_queue_do_not_count_towards_its_length() {
+    let (mut log, by) = start(Log::new());
+    chain(&mut log, "in", "in", &max_length(1, "reject-publish"));
+    let [_, (consumer, _)] = ["leased", "rejected"].map(|payload| {
+        put(&mut log, by, "in", payload);
+        get(&mut log, by, "in")
+    });
+    put(&mut log, by, "in", "blocks the dead letter");
+    settle(&mut log, consumer, reject());
+    take(&mut log, by, "in", Settlement::Ack);
+    assert_eq!(log.payloads("in"), ["leased"]);
+    log.change(None, RoutingChange::DeleteQueue { name: name("in"), if_unused: false, if_empty: false }).unwrap();
+    assert_eq!(log.model.counters.purged, 2);
 }
 
 #[test]
