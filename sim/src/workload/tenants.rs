@@ -25,7 +25,7 @@ use restante_proto::usage::{Resource, UsageQuery};
 use restante_proto::{Name, limits};
 
 use super::connection::{Connection, Slot};
-use super::task::Task;
+use super::task::{Task, until};
 use super::{is_mqtt, name};
 use crate::history::{Action, Connect, Message, Reply, SessionOptions, Settle, Source};
 use crate::plan::{Feature, GREEDY, MODEST, Protocol};
@@ -217,6 +217,9 @@ impl Task {
                     {}
                 }
             }
+            // Deleted delayed messages are removed over several log entries, and the usage includes them until then.
+            let delayed = || self.model().holdings(Resource::DelayedMessages);
+            until(|| delayed().iter().all(|it| it.owner.namespace != admin.namespace())).await;
             self.insist(&admin, usage(UsageQuery::Namespace)).await;
         }
         self.close_all().await;
