@@ -84,6 +84,10 @@ class Client:
                 while len(payload) < content.body_size:
                     payload += self.read()[1].value
                 event |= without_times({name: it for name, it in content.properties if it is not None}) | {"payload": payload}
+                # RabbitMQ documents that a dead-letter routing key removes `CC`, as it does in Restante, but 4.2.5 keeps the
+                # header. See findings/rabbitmq-dead-letter-keeps-cc.sh. The keys of `CC` are still compared in `x-death`.
+                if "x-death" in event.get("headers", {}):
+                    event["headers"].pop("CC", None)
             if isinstance(method, Basic.Deliver) and not method.consumer_tag.endswith("no-ack"):
                 self.unacked[source].append(method.delivery_tag)
             if isinstance(method, Basic.GetOk) and not frames[0].no_ack:
