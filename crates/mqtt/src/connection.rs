@@ -424,6 +424,9 @@ impl<'a> Driver<'a> {
 
     /// Submits the last commands. If that fails, dropping the pipeline disconnects the session and publishes its will.
     async fn close(&mut self) {
+        // A publish that still waits for the rate quota will get no ack. Waiting for it would delay these commands, and with
+        // them a new connection that takes over the session.
+        self.pipeline.set_defers_throttled_sends(true);
         let last = self.session.close(self.pipeline.state_time(), self.pipeline.failed_at(self.last_read));
         self.report();
         let submitted = self.submitter.close(last);
