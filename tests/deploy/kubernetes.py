@@ -284,6 +284,8 @@ class Pod:
         libraries = re.findall(r"/\S+", run("ldd", self._binary, check=False).stdout)
         self._mounts = [(library, library, "ro") for library in libraries] + [("/proc", "/proc", "rw")]
         self._mounts += [(self._binary, "/restante", "ro"), (self._work / "resolv.conf", "/etc/resolv.conf", "ro")]
+        # Every container runtime provides these. A statically linked build reads its random numbers from them.
+        self._mounts += [(device, device, "rw") for device in ("/dev/random", "/dev/urandom")]
         volumes = {volume["name"]: volume for volume in self.spec["spec"]["volumes"]}
         for mount in self._container["volumeMounts"]:
             volume, source = volumes[mount["name"]], self._folder / mount["name"]
