@@ -133,6 +133,7 @@ class Session:
 
     def __init__(self, seed):
         self.random, self.sent, self.limited = random.Random(seed), 0, set()
+        self.has_priorities = False
         # A dead letter waits for a queue that refuses it, so a session has only one of the two.
         self.refuses = seed % 4 == 3
         self.queues, self.exchanges = [f"q{seed}-{n}" for n in range(3)], [f"x{seed}-{n}" for n in range(3)]
@@ -158,6 +159,7 @@ class Session:
         if name == self.queues[0] or "x-dead-letter-exchange" not in arguments:
             arguments |= self.some(0.2, {"x-message-ttl": self.pick(0, 10**7)})
             arguments |= self.some(0.4, {"x-max-length": self.pick(1, 2, 3)}) | self.some(0.2, {"x-max-length-bytes": 7})
+        self.has_priorities |= "x-max-priority" in arguments
         self.limited |= {name for argument in arguments if argument.startswith("x-max-length")}
         return Queue.Declare(0, name, False, self.chance(0.5), self.chance(0.1), self.chance(0.15), False, arguments)
 
@@ -191,7 +193,10 @@ class Session:
         queue, exchange, consumer = self.pick(*self.queues), self.pick(*self.exchanges), client.consumers.get(channel)
         if (unacked := client.unacked.get(channel)) and self.chance(0.6):
             tag, multiple, requeue = self.pick(*unacked), self.chance(0.3), self.chance(0.4)
-            return self.pick(Basic.Ack(tag, multiple), Basic.Nack(tag, multiple, requeue), Basic.Reject(tag, requeue))
+            # If several dead letters enter a priority queue, their order depends on whether its consumer takes the first one
+            # before the second arrives.
+            may_nack_many = requeue or self.refuses or not self.has_priorities
+            return self.pick(Basic.Ack(tag, multiple), Basic.Nack(tag, multiple and may_nack_many, requeue), Basic.Reject(tag, requeue))
         kind, fields = self.pick(*self.bindings)
         may_unbind = kind is Exchange or not client.is_locked_out(fields["queue"])
         no_ack, is_exclusive = self.chance(0.2), self.chance(0.15)

@@ -156,7 +156,7 @@ impl<'a> View<'a> {
             }
         }
         if let Some(rerouted) = self.rerouted {
-            self.put_deaths(output, &rerouted.deaths);
+            self.put_deaths(output, rerouted);
         }
         if self.delivery_count > 0 {
             put_entry(output, DELIVERY_COUNT, b'l', &u64::from(self.delivery_count).to_be_bytes());
@@ -173,7 +173,7 @@ impl<'a> View<'a> {
         }
     }
 
-    fn put_deaths(&self, output: &mut BytesMut, deaths: &[Death]) {
+    fn put_deaths(&self, output: &mut BytesMut, Rerouted { deaths, previous_exchange, .. }: &Rerouted) {
         // The copy keys would reveal those of `BCC`.
         let copies = headers::pairs(self.content).find(|(name, _)| *name == CC);
         let copies = copies.and_then(|(_, text)| STANDARD.decode(text).ok()).unwrap_or_default();
@@ -186,10 +186,9 @@ impl<'a> View<'a> {
             }
         });
         let first = deaths.iter().find(|death| death.is_first).or(deaths.last());
-        for (names, death) in [FIRST_DEATH, LAST_DEATH].into_iter().zip(first.into_iter().chain(deaths.first())) {
-            for (name, text) in
-                names.into_iter().zip([death.exchange.as_str(), death.queue.as_str(), death.reason.name()])
-            {
+        let Some((first, last)) = first.zip(deaths.first()) else { return };
+        for (names, exchange, death) in [(FIRST_DEATH, &first.exchange, first), (LAST_DEATH, previous_exchange, last)] {
+            for (name, text) in names.into_iter().zip([exchange.as_str(), death.queue.as_str(), death.reason.name()]) {
                 put_entry(output, name, b'S', text.as_bytes());
             }
         }

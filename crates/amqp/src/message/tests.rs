@@ -183,13 +183,20 @@ fn dead_letter_has_its_deaths_and_no_blind_copies() {
         is_first,
     };
     let deaths = vec![death("b", false), death("a", true)];
-    let rerouted = Rerouted { exchange: "dlx".to_owned(), routing_key: "dead".to_owned(), has_copies: false, deaths };
+    let rerouted = Rerouted {
+        exchange: "dlx".to_owned(),
+        routing_key: "dead".to_owned(),
+        has_copies: false,
+        deaths,
+        previous_exchange: "retry".to_owned(),
+    };
     let history = History { deliveries: 4, attempts: 1, rerouted: Some(Box::new(rerouted)), ..History::default() };
     let (route, received) = deliver(&content, Some(&history));
     let (received, text) = (parsed(&received), |text: &str| AMQPValue::LongString(text.into()));
     let headers = received.headers().as_ref().unwrap().inner();
     assert_eq!((route.as_str(), received.expiration(), headers.len()), ("dlx:dead", &None, 8));
     assert_eq!((&headers["x-first-death-queue"], &headers["x-last-death-queue"]), (&text("a"), &text("b")));
+    assert_eq!((&headers["x-first-death-exchange"], &headers["x-last-death-exchange"]), (&text(""), &text("retry")));
     assert_eq!(headers["x-delivery-count"], AMQPValue::LongLongInt(1));
     let first = headers["x-death"].as_array().unwrap().as_slice()[1].as_field_table().unwrap().inner();
     assert_eq!((&first["original-expiration"], &first["time"]), (&text("9"), &AMQPValue::Timestamp(5)));

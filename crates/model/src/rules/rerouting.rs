@@ -51,7 +51,7 @@ impl Destination {
                 reason: *reason,
                 count: 1,
                 at: stored.history.dead_letter.as_ref()?.at,
-                exchange,
+                exchange: exchange.clone(),
                 routing_key: key.clone(),
                 had_copies,
                 is_first: others.is_empty(),
@@ -66,6 +66,7 @@ impl Destination {
             routing_key: rules.dead_letter_routing_key.clone().unwrap_or(key),
             has_copies: had_copies && rules.dead_letter_routing_key.is_none(),
             deaths,
+            previous_exchange: exchange,
         })
     }
 }

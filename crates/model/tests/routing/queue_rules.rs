@@ -246,6 +246,22 @@ fn leased_messages_of_a_deleted_queue_do_not_count_towards_its_length() {
     assert_eq!(log.model.counters.purged, 2);
 }
 
+/// As recorded from RabbitMQ 4.2.5: `x-death` keeps the exchange of the first time, and `x-last-death-exchange` has the latest.
+#[test]
+fn repeated_death_records_its_first_and_its_latest_exchange() {
+    let (mut log, by) = start(Log::new());
+    log.declare_exchange("retry", ExchangeKind::Fanout);
+    log.declare_queue("in", &[("x-dead-letter-exchange", text("retry"))]);
+    log.bind("retry", "in", "");
+    put(&mut log, by, "in", "job");
+    for latest in ["", "retry"] {
+        take(&mut log, by, "in", reject());
+        log.wait(0);
+        let route = history(&log, "in").rerouted.as_ref().unwrap();
+        assert_eq!((route.deaths[0].exchange.as_str(), route.previous_exchange.as_str()), ("", latest));
+    }
+}
+
 #[test]
 fn overflow_drops_the_head_or_refuses_the_newest() {
     for (overflow, kept, dead) in

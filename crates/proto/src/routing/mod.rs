@@ -465,12 +465,15 @@ pub struct Rerouted {
     pub has_copies: bool,
     /// The most recent first; at most [`crate::limits::DEATHS_MAX`].
     pub deaths: Vec<Death>,
+    /// The exchange through which it had arrived in the queue that it last left, for `x-last-death-exchange`. A [`Death`]
+    /// that is repeated keeps the exchange of the first time.
+    pub previous_exchange: String,
 }
 
 impl Rerouted {
     /// An upper bound on the encoded size, in bytes.
     pub fn bytes(&self) -> usize {
         let deaths = self.deaths.iter().map(|it| 32 + it.queue.len() + it.exchange.len() + it.routing_key.len());
-        16 + self.exchange.len() + self.routing_key.len() + deaths.sum::<usize>()
+        16 + self.exchange.len() + self.previous_exchange.len() + self.routing_key.len() + deaths.sum::<usize>()
     }
 }

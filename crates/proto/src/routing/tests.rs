@@ -106,7 +106,13 @@ fn size_of_a_route_is_an_upper_bound() {
         is_first: true,
     };
     let deaths = vec![death; limits::DEATHS_MAX];
-    let route = Rerouted { exchange: long.clone(), routing_key: long, has_copies: true, deaths };
+    let route = Rerouted {
+        exchange: long.clone(),
+        routing_key: long.clone(),
+        has_copies: true,
+        deaths,
+        previous_exchange: long,
+    };
     assert!(frame::encode(&route).len() <= route.bytes());
 }
 

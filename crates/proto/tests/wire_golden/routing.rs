@@ -144,7 +144,13 @@ fn reads() {
         is_first: false,
     };
     let deaths = [Rejected, Expired, MaxLength, DeliveryLimit].map(death).to_vec();
-    let route = Rerouted { exchange: "dead".into(), routing_key: "late".into(), has_copies: true, deaths };
+    let route = Rerouted {
+        exchange: "dead".into(),
+        routing_key: "late".into(),
+        has_copies: true,
+        deaths,
+        previous_exchange: "retry".into(),
+    };
     let history = History { rerouted: Some(Box::new(route)), ..History::default() };
     golden.frame("history", restante_proto::client::REPLY_KIND, &history, &[]);
     golden.finish();

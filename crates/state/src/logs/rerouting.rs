@@ -37,6 +37,7 @@ fn first_route(envelope: &Envelope<'_>, queue: &Name) -> Rerouted {
         routing_key: short(envelope.routing_key.unwrap_or(default_key)),
         has_copies: true,
         deaths: Vec::new(),
+        previous_exchange: String::new(),
     }
 }
 
@@ -62,7 +63,8 @@ fn add_death(route: &mut Rerouted, queue: &Destination, reason: DeathReason, at:
         route.deaths.remove(oldest);
     }
     route.deaths.insert(0, death);
-    route.exchange = queue.dead_letter_exchange().unwrap_or_default().to_owned();
+    let exchange = queue.dead_letter_exchange().unwrap_or_default().to_owned();
+    route.previous_exchange = std::mem::replace(&mut route.exchange, exchange);
     if let Some(key) = queue.declared().and_then(|it| it.rules.dead_letter_routing_key.clone()) {
         (route.routing_key, route.has_copies) = (key, false);
     }

@@ -95,6 +95,7 @@ pub(super) fn shows(seen: &Message, queue: &str, stored: &Stored, published: Opt
         && published.is_none_or(has_properties)
         && !shown.contains_key("BCC")
         && seen.properties.reply_to().as_ref().is_none_or(|it| it.as_str() != DIRECT_REPLY)
+        && rerouted.is_none_or(|it| shown.get("x-last-death-exchange") == Some(&text(&it.previous_exchange)))
         && deaths.len() == entries.len()
         && deaths.iter().zip(entries).all(|(death, entry)| shows_death(entry, death))
 }
