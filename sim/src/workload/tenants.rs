@@ -217,7 +217,7 @@ impl Task {
                     {}
                 }
             }
-            // Deleted delayed messages are removed over several log entries, and the usage includes them until then.
+            // The server deletes delayed messages in the background, and counts them in the tenant's storage until it is done.
             let delayed = || self.model().holdings(Resource::DelayedMessages);
             until(|| delayed().iter().all(|it| it.owner.namespace != admin.namespace())).await;
             self.insist(&admin, usage(UsageQuery::Namespace)).await;

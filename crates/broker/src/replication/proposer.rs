@@ -249,7 +249,7 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
 /// extension wait for commits too.
 #[derive(Debug, Default)]
 struct SlowCommits {
-    /// Number of slow commits since the last one that counted against leases.
+    /// Number of slow commits since the last one during which lease timeouts kept running.
     count: u32,
     /// The stamp of the entry with which the current one began.
     began: Time,

@@ -246,7 +246,8 @@ fn leased_messages_of_a_deleted_queue_do_not_count_towards_its_length() {
     assert_eq!(log.model.counters.purged, 2);
 }
 
-/// As recorded from RabbitMQ 4.2.5: `x-death` keeps the exchange of the first time, and `x-last-death-exchange` has the latest.
+/// As recorded from RabbitMQ 4.2.5: if a queue dead-letters a message twice, the header `x-death` names the exchange through
+/// which the message first reached that queue, and `x-last-death-exchange` names the exchange of its second arrival.
 #[test]
 fn repeated_death_records_its_first_and_its_latest_exchange() {
     let (mut log, by) = start(Log::new());

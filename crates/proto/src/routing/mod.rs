@@ -465,8 +465,8 @@ pub struct Rerouted {
     pub has_copies: bool,
     /// The most recent first; at most [`crate::limits::DEATHS_MAX`].
     pub deaths: Vec<Death>,
-    /// The exchange through which it had arrived in the queue that it last left, for `x-last-death-exchange`. A [`Death`]
-    /// that is repeated keeps the exchange of the first time.
+    /// The exchange that routed the message to the queue that last dead-lettered it, for the header `x-last-death-exchange`.
+    /// [`Death::exchange`] cannot supply this, because it is not updated when the same queue dead-letters the message again.
     pub previous_exchange: String,
 }
 
