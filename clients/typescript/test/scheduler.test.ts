@@ -92,3 +92,15 @@ for (const concurrency of [1, 4]) {
     }
   });
 }
+
+test("only redeliveries and single attempts are reported as started in advance", () => {
+  const jobs = (tags: number[], delivery_count: number) => tags.map((tag) => ({ tag, delivery_count })) as never;
+  for (const startsOnce of [false, true]) {
+    const leases = Object.assign(new Leases(() => {}), { duration: 3_600_000 });
+    leases.receive(0, jobs([1, 2], startsOnce ? 1 : 2), startsOnce);
+    leases.receive(0, jobs([3], 1), false);
+    leases.receive(0, jobs([4], 2), false);
+    const taken = leases.take(0, 4, () => true);
+    assert.deepEqual([taken, leases.started], [undefined, 2]);
+  }
+});

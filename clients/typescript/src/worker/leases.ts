@@ -21,6 +21,11 @@ export interface Lease {
   onLost: ((status: Wire["LeaseStatus"]) => void) | undefined;
 }
 
+/** Whether the cluster must record a job's start before it runs, in case the job kills the process at once. */
+function needsDurableStart({ message, startsOnce }: Lease): boolean {
+  return message.delivery_count > 1 || startsOnce;
+}
+
 interface Entry {
   /** Missing if the job was not delivered to this process. */
   lease?: Lease;
@@ -139,7 +144,7 @@ export class Leases {
       const index = this.waiting.findIndex(canStart);
       const lease = this.waiting[index];
       if (!lease) return undefined;
-      const { tag, ttl_ms, delivery_count } = lease.message;
+      const { tag, ttl_ms } = lease.message;
       const hasExpired = typeof ttl_ms === "number" && lease.arrived + ttl_ms <= now;
       if (!hasExpired) {
         const validUntil = lease.arrived < this.#resumedAt ? 0 : lease.arrived + reliablePart(this.duration);
@@ -149,11 +154,12 @@ export class Leases {
           return undefined;
         }
         this.started = Math.max(this.started, tag);
-        // If such a job kills the process at once, the cluster must still know that it has started.
-        if ((delivery_count > 1 || lease.startsOnce) && this.#startedDurable < tag) {
-          // The jobs that will start with it share the round trip.
-          const last = this.waiting.slice(index, index + room).findLast(canStart) ?? lease;
-          this.started = Math.max(this.started, last.message.tag);
+        if (needsDurableStart(lease) && this.#startedDurable < tag) {
+          // One report covers the following jobs that need it too. A crash counts against every job that it covers.
+          for (const next of this.waiting.slice(index, index + room)) {
+            if (!needsDurableStart(next)) break;
+            if (canStart(next)) this.started = Math.max(this.started, next.message.tag);
+          }
           return undefined;
         }
       }
