@@ -2,7 +2,7 @@
 """Measures the servers' CPU time per message against the number of destinations, keys and waiting messages.
 
     cargo build --release -p restante
-    benches/costs.py [--rounds N] [--chart docs/images/costs.svg]     (set RESTANTE_BINARY to measure another build)
+    benches/costs.py [--rounds N] [--chart costs.svg]     (set RESTANTE_BINARY to measure another build)
 
 Each point is the median of its rounds of `restante bench --local 3 w8 --memory-limit 256MiB`. A round takes about five
 minutes and 10 GB of disk. The time is that of all three servers, and that of the drain includes their restart.

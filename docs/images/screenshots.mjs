@@ -57,7 +57,7 @@ const browser = await chromium.launch({ executablePath: CHROMIUM });
 const page = await browser.newPage({ viewport: { width: 1440, height: 1080 } });
 
 async function capture(file, text) {
-  await page.getByText(text).first().waitFor();
+  await page.getByText(text).filter({ visible: true }).first().waitFor();
   await page.mouse.move(0, 0);
   // The cards load independently, and rates need two polls.
   await sleep(6000);
