@@ -273,7 +273,7 @@ impl Leases {
             }
             self.started = self.started.max(next.tag);
             if next.delivery.starts_once && self.started_durable < next.tag {
-                // The queue's `max_attempts` may have risen since, so later messages may need no report in advance.
+                // Jobs leased after `max_attempts` was raised can be retried, so they are reported only once they run.
                 let candidates = self.prefetched.range(index..).take(slots);
                 let startable = candidates.take_while(|it| it.delivery.starts_once && can_start(&it.delivery));
                 self.started = startable.fold(self.started, |started, message| started.max(message.tag));
