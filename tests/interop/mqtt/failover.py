@@ -11,6 +11,7 @@ import subprocess
 import sys
 import threading
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import paho.mqtt.client as paho
@@ -48,16 +49,17 @@ def restante(*arguments):
 
 
 def forward(source, sink):
-    try:
+    """Copies bytes until `source` ends, and then half-closes `sink`.
+
+    Bytes for a dead `sink` are discarded, so the acks in flight are lost, but a client's write never fails. If it did,
+    libmosquitto would drop a message that it has received: see findings/libmosquitto-drops-message-if-pubcomp-fails.sh.
+    """
+    with suppress(OSError):
         while data := source.recv(65536):
-            sink.sendall(data)
-    except OSError:
-        pass
-    for end in (source, sink):
-        try:
-            end.shutdown(socket.SHUT_RDWR)
-        except OSError:
-            pass
+            with suppress(OSError):
+                sink.sendall(data)
+    with suppress(OSError):
+        sink.shutdown(socket.SHUT_WR)
 
 
 def balance(listener):
@@ -127,6 +129,15 @@ def received(client, publisher):
     return [int(line.split()[1]) for line in list(client.lines) if line.split()[0] == publisher.name]
 
 
+def missing(pairs, last):
+    """The numbers up to `last` that have not arrived, for each pair of a client and a publisher that lacks any."""
+    return {
+        f"{publisher.name} to {client.name}": sorted(numbers)
+        for client, publisher in pairs
+        if (numbers := set(range(last + 1)) - set(received(client, publisher)))
+    }
+
+
 def main():
     for name in NAMES:
         start_server(name)
@@ -159,8 +170,7 @@ def main():
                 processes[name].wait()
             for client in clients:
                 client.publish(f"{client.name} {number}")
-        missing = lambda: [f"{b.name} to {a.name}" for a, b in pairs if len(set(received(a, b))) <= number]
-        wait_for(lambda: f"the messages of round {round} from {missing()}", lambda: not missing())
+        wait_for(lambda: f"the messages of round {round}: {missing(pairs, number)}", lambda: not missing(pairs, number))
         start_server(name)
         wait_for("a healthy cluster", lambda: restante("status").get("health") == "healthy")
 
