@@ -27,8 +27,8 @@ pub use restante_broker::{ServerError, Settings};
 /// Whether the server was compiled with optimization.
 pub const IS_OPTIMIZED: bool = !cfg!(unoptimized);
 
-/// How long a stopping server waits for HTTP responses to be read.
-const HTTP_DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a stopping server waits for its HTTP and MQTT connections to close.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs a server until `shutdown` resolves or a fatal error occurs. Never exits the process.
 ///
@@ -89,7 +89,7 @@ impl Server {
             let start = |(port, listener)| runtime::spawn(accept(broker.clone(), port, listener, closed.clone()));
             let accepting: Vec<_> = ports.into_iter().map(start).map(AbortOnDrop).collect();
             let _reloading = broker.settings().tls.clone().map(|tls| AbortOnDrop(runtime::spawn(tls.watch_files())));
-            let stopped = supervisor.run(shutdown, drain_http(&broker)).await;
+            let stopped = supervisor.run(shutdown, drain_connections(&broker)).await;
             drop(accepting);
             let _ = close.send(true);
             match &stopped {
@@ -101,12 +101,17 @@ impl Server {
     }
 }
 
-/// Lets HTTP clients read their last responses. During shutdown each connection closes after its current one.
-async fn drain_http(broker: &Broker) {
+/// Waits for the HTTP and MQTT connections, which close by themselves during shutdown.
+///
+/// Exiting earlier would reset them. An HTTP client could then miss its last response, and libmosquitto 2.0.20 discards a
+/// QoS 2 message if it cannot write the PUBCOMP.
+async fn drain_connections(broker: &Broker) {
     let drained = async {
-        while broker.usage().http_connections > 0 {
+        while let usage = broker.usage()
+            && usage.http_connections + usage.mqtt_connections > 0
+        {
             runtime::sleep(Duration::from_millis(10)).await;
         }
     };
-    let _ = runtime::timeout(HTTP_DRAIN_TIMEOUT, drained).await;
+    let _ = runtime::timeout(DRAIN_TIMEOUT, drained).await;
 }

@@ -196,6 +196,7 @@ impl Accepted {
                     let Some(websocket) = Box::pin(http).await? else { return Ok(None) };
                     (bytes::Bytes::new(), websocket)
                 };
+                self.permit.mark_mqtt();
                 return Ok(Some(Box::pin(restante_mqtt::serve(broker, prefix, connection))));
             }
         }

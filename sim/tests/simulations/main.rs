@@ -23,6 +23,7 @@ mod random_plans;
 mod report;
 mod rules;
 mod shrink;
+mod shutdown;
 mod suite;
 #[path = "../support/mod.rs"]
 mod support;

@@ -63,6 +63,8 @@ pub(crate) struct Shared {
     pub unauthenticated_peer_slots: FairPool,
     /// How many connections use HTTP.
     pub http_connections: AtomicUsize,
+    /// How many connections use MQTT.
+    pub mqtt_connections: AtomicUsize,
     /// One slot per SSE or WebSocket connection.
     pub push_slots: FairPool,
     /// One slot per native read of a retained topic that is in progress.
@@ -109,6 +111,7 @@ impl Broker {
             connection_slots: FairPool::new(connections),
             extra_slots: FairPool::new(EXTRA_CONNECTIONS),
             http_connections: AtomicUsize::new(0),
+            mqtt_connections: AtomicUsize::new(0),
             push_slots: FairPool::new(limits::HTTP_PUSH_CONNECTIONS_MAX),
             read_slots: FairPool::new(READS_MAX),
             request_pool: FairPool::new(pools.request_bytes),
@@ -162,6 +165,7 @@ impl Broker {
             unauthenticated_connections: server.unauthenticated_connections(),
             certificates: self.settings().tls.as_ref().map(ServerTls::expiries).unwrap_or_default(),
             http_connections: server.http_connections.load(Ordering::Relaxed),
+            mqtt_connections: server.mqtt_connections.load(Ordering::Relaxed),
             push_connections: server.push_slots.used(),
             http_body_bytes: server.request_pool.used() + server.response_pool.used(),
             ..Usage::default()

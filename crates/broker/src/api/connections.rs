@@ -52,6 +52,7 @@ pub struct ConnectionPermit {
     broker: Broker,
     admission: Arc<Admission>,
     is_http: bool,
+    is_mqtt: bool,
 }
 
 impl ConnectionPermit {
@@ -92,11 +93,19 @@ impl ConnectionPermit {
             self.broker.0.http_connections.fetch_add(1, Ordering::Relaxed);
         }
     }
+
+    /// Also counts the connection as an MQTT connection.
+    pub fn mark_mqtt(&mut self) {
+        if !std::mem::replace(&mut self.is_mqtt, true) {
+            self.broker.0.mqtt_connections.fetch_add(1, Ordering::Relaxed);
+        }
+    }
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.broker.0.http_connections.fetch_sub(usize::from(self.is_http), Ordering::Relaxed);
+        self.broker.0.mqtt_connections.fetch_sub(usize::from(self.is_mqtt), Ordering::Relaxed);
         self.admission.release();
     }
 }
@@ -159,7 +168,7 @@ impl Broker {
         };
         runtime::observe(|| Event::ConnectionAccepted { counted: shared.connections() });
         let broker = Self(shared.clone(), holder, Some(admission.clone()));
-        Some(ConnectionPermit { broker, admission, is_http: false })
+        Some(ConnectionPermit { broker, admission, is_http: false, is_mqtt: false })
     }
 
     /// Serves a connection from another server, whose protocol magic has been read.

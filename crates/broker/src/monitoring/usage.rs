@@ -16,6 +16,8 @@ pub struct Usage {
     pub unauthenticated_connections: usize,
     /// How many of `connections` use HTTP.
     pub http_connections: usize,
+    /// How many of `connections` use MQTT, including those that are connecting or closing.
+    pub mqtt_connections: usize,
     /// Open request sessions.
     pub requests: usize,
     /// Open SSE and WebSocket connections.
