@@ -103,8 +103,8 @@ impl Server {
 
 /// Waits for the HTTP and MQTT connections, which close by themselves during shutdown.
 ///
-/// Exiting earlier would reset them. An HTTP client could then miss its last response, and libmosquitto 2.0.20 discards a
-/// QoS 2 message if it cannot write the PUBCOMP.
+/// Exiting earlier would cause TCP resets. An HTTP client could then miss its last response, and the MQTT client library
+/// libmosquitto 2.0.20 discards an exactly-once (QoS 2) message if it cannot write the final ack (PUBCOMP).
 async fn drain_connections(broker: &Broker) {
     let drained = async {
         while let usage = broker.usage()

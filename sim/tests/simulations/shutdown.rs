@@ -1,5 +1,6 @@
-//! A stopping server lets an MQTT client finish its writes. libmosquitto 2.0.20 discards a QoS 2 message if it cannot write
-//! the PUBCOMP: see `findings/libmosquitto-drops-message-if-pubcomp-fails.sh`.
+//! A stopping server lets an MQTT client finish its writes. The client library libmosquitto 2.0.20 discards an
+//! exactly-once (QoS 2) message if it cannot write the final ack (PUBCOMP).
+//! See `findings/libmosquitto-drops-message-if-pubcomp-fails.sh`.
 
 use std::error::Error;
 use std::time::Duration;
@@ -37,7 +38,7 @@ impl Scenario for LateAcks {
     }
 }
 
-/// Connects to server `a` and reads the first byte of the CONNACK.
+/// Connects to server `a` and waits until it answers the MQTT handshake.
 async fn connect(host: &Host) -> Result<Connection, Box<dyn Error + Send + Sync>> {
     let mut connection = host.network.connect("a:8080").await?;
     let packet = v5::Packet::from(v5::Connect::new("reader".into(), 0)).encode()?;
