@@ -1,6 +1,7 @@
 # Drives the web console in Chromium, through HAProxy with TLS, under a base path and with authentication on.
 source "$(dirname "${BASH_SOURCE[0]}")/lib.bash"
 need_chromium
+need_proxy haproxy
 need_node playwright-core@1.66.1 mqtt@5.17.0
 
 # The servers start after the proxy has chosen its port, so they have an address of their own.

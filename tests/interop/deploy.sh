@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks the files in deploy/ and the workflows with the tools that read them, and the dashboard and the alerts against real
-# servers. `tests/deploy/run` has the checks that need root.
+# servers. `tests/operations/deploy/run` has the checks that need root.
 source "$(dirname "${BASH_SOURCE[0]}")/lib.bash"
 need_program promtool prometheus
 need_program prometheus
@@ -19,5 +19,5 @@ systemd-analyze verify --man=no "$work/restante.service" 2>"$work/verify.log" ||
 systemd-analyze security --offline=true --threshold=15 "$work/restante.service" | tail -1
 
 mkdir "$work/files" "$work/monitoring"
-python3 tests/deploy/files.py "$work/files"
-python3 tests/deploy/monitoring.py "$work/monitoring" "$(free_ports 4)"
+python3 tests/operations/deploy/files.py "$work/files"
+python3 tests/operations/deploy/monitoring.py "$work/monitoring" "$(free_ports 4)"

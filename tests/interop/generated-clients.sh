@@ -1,15 +1,13 @@
 # Generates a Python and a TypeScript client from the OpenAPI document, and uses each against a server that authenticates.
 source "$(dirname "${BASH_SOURCE[0]}")/lib.bash"
+need_program curl
 need_program java default-jre-headless
 need_python openapi-python-client==0.29.1 ruff==0.17.8 openapi-generator-cli==7.26.0
 need_node typescript@5.9.3
 
 ADMIN_TOKEN=rst_$(od -An -N32 -tx1 /dev/urandom | tr -d ' \n')
-RESTANTE_AUTH=true RESTANTE_ADMIN_TOKEN_HASH=$(printf %s "$ADMIN_TOKEN" | sha256sum | cut -d' ' -f1) start_cluster 1
-# The server installs the token once it is ready.
-curl --silent --fail --retry 30 --retry-all-errors --retry-delay 1 --output /dev/null \
-    -H "Authorization: Bearer $ADMIN_TOKEN" "$RESTANTE_URL/v1/users"
 export ADMIN_TOKEN
+start_cluster 1
 cp tests/interop/generated-clients/* "$work"
 cd "$work"
 curl --silent --fail --output openapi.json "$RESTANTE_URL/v1/openapi.json"

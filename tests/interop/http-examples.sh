@@ -1,5 +1,6 @@
 # Runs each program in examples/http twice, by the command at its top.
 source "$(dirname "${BASH_SOURCE[0]}")/lib.bash"
+need_program curl
 need_program jq
 need_python requests==2.34.2
 start_cluster 2

@@ -6,6 +6,6 @@ cp tests/interop/http-libraries/* "$work"
 
 # The last test of each program stops its server, to see how the streams end.
 start_cluster 1
-CLUSTER_PID=${stop_at_exit[-1]} python3 "$work/libraries.py"
+CLUSTER_PID=${pids[cluster]} python3 "$work/libraries.py"
 start_cluster 1
-CLUSTER_PID=${stop_at_exit[-1]} node --test-reporter spec "$work/libraries.test.mjs"
+CLUSTER_PID=${pids[cluster]} node --test-reporter spec "$work/libraries.test.mjs"

@@ -2,35 +2,12 @@
 #
 #     source "$(dirname "${BASH_SOURCE[0]}")/lib.bash"
 #
-# and then runs in the repository's root, stops at the first failure, and has these variables:
-#
-#     RESTANTE    the program under test, which is also on PATH as `restante`
-#     work        an empty folder that is removed at exit
-#     cache       the topic's folder in the target directory, for what it installs
-set -euo pipefail
+# and then runs in the repository's root, with all that `tests/harness/harness.bash` defines. `cache` is the topic's folder in the
+# target directory, for what it installs.
+source "$(dirname "${BASH_SOURCE[0]}")/../harness/harness.bash"
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-export RESTANTE=${RESTANTE:?run this through tests/interop/run}
-export PYTHONDONTWRITEBYTECODE=1
 cache=$(realpath -m "${CARGO_TARGET_DIR:-target}/interop/$(basename "$0" .sh)")
-work=$(mktemp -d)
-mkdir -p "$cache" "$work/bin"
-ln -s "$RESTANTE" "$work/bin/restante"
-export PATH="$work/bin:$PATH"
-
-# The processes to stop at exit. Add your own with `stop_at_exit+=($!)`.
-stop_at_exit=()
-clean_up() {
-    for process in "${stop_at_exit[@]}"; do
-        kill "$process" 2>/dev/null && wait "$process" 2>/dev/null || true
-    done
-    rm -rf "$work"
-}
-trap clean_up EXIT
-
-fail() {
-    echo "$0: $*" >&2
-    exit 1
-}
+mkdir -p "$cache"
 
 install_debian_packages() {
     command -v apt-get >/dev/null || fail "install these packages, then run it again: $*"
@@ -135,36 +112,6 @@ isolated() {
     "${unshare[@]}" "$@"
 }
 
-# free_ports COUNT: prints that many unused ports, separated by commas. They are below the ephemeral range, so that no
-# outgoing connection takes one before its server starts.
-free_ports() {
-    local port=$((20000 + RANDOM % 9000)) found=()
-    while [ ${#found[@]} -lt "$1" ]; do
-        port=$((port + 1))
-        (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null || found+=("$port")
-    done
-    (IFS=, && echo "${found[*]}")
-}
-
-# start_cluster SERVERS [OPTION...]: runs `restante cluster` until exit, and waits until it is ready. Exports
-# RESTANTE_SERVERS, and the first server's URL as RESTANTE_URL. Its output is in `$work/cluster.log`.
-start_cluster() {
-    local ports port cluster
-    need_program curl
-    ports=$(free_ports "$1")
-    "$RESTANTE" cluster --ports "$ports" --data "$work/data-$ports" "${@:2}" >"$work/cluster.log" 2>&1 &
-    cluster=$!
-    stop_at_exit+=("$cluster")
-    for port in ${ports//,/ }; do
-        local deadline=$((SECONDS + 60))
-        until curl --silent --fail --output /dev/null "http://127.0.0.1:$port/health/ready"; do
-            kill -0 "$cluster" 2>/dev/null && [ $SECONDS -lt $deadline ] || fail "no cluster: $(cat "$work/cluster.log")"
-            sleep 0.1
-        done
-    done
-    export RESTANTE_SERVERS="127.0.0.1:${ports//,/,127.0.0.1:}" RESTANTE_URL="http://127.0.0.1:${ports%%,*}"
-}
-
 # unpack_debian_packages PACKAGE...: unpacks packages into `$cache/root`, because installing them would start services.
 unpack_debian_packages() {
     [ -e "$cache/root/$1.done" ] && return
@@ -177,6 +124,19 @@ unpack_debian_packages() {
         dpkg --extract "$package" "$cache/root"
     done
     touch "$cache/root/$1.done"
+}
+
+# need_proxy haproxy|nginx|caddy: installs a proxy for `start_proxy`.
+need_proxy() {
+    case $1 in
+    haproxy)
+        PATH=$PATH:/usr/sbin
+        need_program haproxy
+        ;;
+    nginx) unpack_debian_packages nginx libnginx-mod-stream ;;
+    caddy) unpack_debian_packages caddy ;;
+    *) fail "unknown proxy: $1" ;;
+    esac
 }
 
 # start_proxy haproxy|nginx|caddy A,B,C: runs the file in deploy/proxies until exit, in front of three servers
@@ -196,36 +156,27 @@ start_proxy() {
     local localize=(sed -e "s|10.0.0.1:8080|$a|; s|10.0.0.2:8080|$b|; s|10.0.0.3:8080|$c|; s|/etc/ssl/restante|$dir|g")
     case $1 in
     haproxy)
-        PATH=$PATH:/usr/sbin
-        need_program haproxy
         native=$https
         "${localize[@]}" -e "s|bind :443|bind 127.0.0.1:$https|" deploy/proxies/haproxy.cfg >"$dir/config"
-        haproxy -db -n 500 -f "$dir/config" >"$dir/log" 2>&1 &
+        start_program haproxy haproxy -db -n 500 -f "$dir/config"
         ;;
     nginx)
-        unpack_debian_packages nginx libnginx-mod-stream
         # The build's own folders and log are in /var.
         local folders=$(printf "%s_temp_path $dir/temp; " client_body proxy fastcgi uwsgi scgi)
         "${localize[@]}" -e "s|listen 443|listen 127.0.0.1:$https|; s|listen 8443|listen 127.0.0.1:$native|" \
             -e "s|/usr/lib/nginx|$cache/root&|; s|^http {|& access_log off; $folders|" deploy/proxies/nginx.conf >"$dir/config"
-        "$cache/root/usr/sbin/nginx" -e stderr -c "$dir/config" -g "daemon off; master_process off; pid $dir/pid;" >"$dir/log" 2>&1 &
+        start_program nginx "$cache/root/usr/sbin/nginx" -e stderr -c "$dir/config" -g "daemon off; master_process off; pid $dir/pid;"
         ;;
     caddy)
-        unpack_debian_packages caddy
         native=
         # Caddy would also listen on port 80, and on a fixed port for administration.
         printf '{\n\tadmin off\n\tauto_https disable_redirects\n\tdefault_bind 127.0.0.1\n}\n' >"$dir/config"
         "${localize[@]}" -e "s|mq.example.com:443|localhost:$https|" deploy/proxies/Caddyfile >>"$dir/config"
         HOME=$dir XDG_CONFIG_HOME=$dir XDG_DATA_HOME=$dir \
-            "$cache/root/usr/bin/caddy" run --adapter caddyfile --config "$dir/config" >"$dir/log" 2>&1 &
+            start_program caddy "$cache/root/usr/bin/caddy" run --adapter caddyfile --config "$dir/config"
         ;;
     *) fail "unknown proxy: $1" ;;
     esac
-    local proxy=$! deadline=$((SECONDS + 60))
-    stop_at_exit+=("$proxy")
-    until (exec 3<>"/dev/tcp/127.0.0.1/$https") 2>/dev/null; do
-        kill -0 "$proxy" 2>/dev/null && [ $SECONDS -lt $deadline ] || fail "$1 did not start: $(cat "$dir/log")"
-        sleep 0.1
-    done
+    wait_until is_listening "$https"
     export PROXY_URL=https://localhost:$https PROXY_NATIVE=${native:+localhost:$native} PROXY_CA=$dir/server-ca.pem
 }

@@ -9,7 +9,7 @@ cd clients/python
 
 cargo fmt --check
 sources=(. ../../examples/{python,applications} ../../tests/interop/{workers,applications})
-sources+=(../../tests/{fleet,wagtail} ../../benches/peers/*.py ../../benches/peers/tasks)
+sources+=(../../tests/applications/{fleet,wagtail} ../../benches/peers/*.py ../../benches/peers/tasks)
 ruff check --quiet --config pyproject.toml "${sources[@]}"
 ruff format --quiet --check --config pyproject.toml "${sources[@]}"
 

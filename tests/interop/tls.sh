@@ -7,13 +7,12 @@ need_program python3
 need_program certutil libnss3-tools
 need_chromium
 
-port=$(free_ports 1)
 dir=$work/cluster
 ca=$dir/server-ca.pem
-restante init --servers "a=127.0.0.1:$port" --alt-name mq.example.org --dir "$dir" >/dev/null
+init_cluster a --alt-name mq.example.org
 restante cert issue client admin --dir "$dir" >/dev/null
-restante serve --config "$dir/servers/a/restante.toml" 2>"$work/server.log" &
-stop_at_exit+=($!)
+start_initialized_cluster
+port=${RESTANTE_SERVERS#*:}
 certificate=$dir/clients/admin.pem
 key=$dir/clients/admin.key
 
@@ -21,11 +20,7 @@ identity() {
     curl --silent --show-error --fail --cacert "$ca" --cert "$certificate" --key "$key" \
         --resolve "mq.example.org:$port:127.0.0.1" "${@:2}" "https://$1:$port/v1/auth/identity"
 }
-deadline=$((SECONDS + 60))
-until identity 127.0.0.1 >/dev/null 2>&1; do
-    [ $SECONDS -lt $deadline ] || fail "no server: $(identity 127.0.0.1 2>&1; cat "$work/server.log")"
-    sleep 0.1
-done
+wait_until identity 127.0.0.1
 
 echo "curl"
 for host in 127.0.0.1 localhost mq.example.org; do

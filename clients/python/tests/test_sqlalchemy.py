@@ -1,4 +1,7 @@
-"""The outbox for SQLAlchemy, and the relay that Django shares. `tests/wagtail/run` repeats this on PostgreSQL."""
+"""The outbox for SQLAlchemy, and the relay that Django shares.
+
+`tests/applications/wagtail/run` repeats these tests on PostgreSQL.
+"""
 
 import asyncio
 import os

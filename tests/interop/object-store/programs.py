@@ -1,4 +1,4 @@
-"""Runs commands and servers, for these checks and for `tests/drills`."""
+"""Runs commands and servers, for these checks and for `tests/operations/drills`."""
 
 import os
 import subprocess

@@ -1,4 +1,4 @@
-# Run by `tests/deploy/run image`: image.sh FOLDER
+# Run by `tests/operations/deploy/run image`: image.sh FOLDER
 set -euo pipefail
 folder=$1
 buildah() { command buildah --root "$folder/storage" --runroot "$folder/run" --storage-driver vfs "$@"; }

@@ -18,7 +18,7 @@ import yaml
 from common import CHART, run, until
 from kubernetes import Kubernetes, api, request
 
-WORK, VALUES = pathlib.Path(sys.argv[1]), pathlib.Path("tests/deploy/values")
+WORK, VALUES = pathlib.Path(sys.argv[1]), pathlib.Path("tests/operations/deploy/values")
 SERVICE = "restante.default.svc"
 cluster = Kubernetes(WORK, os.environ["RESTANTE"])
 

@@ -17,7 +17,7 @@ import paho.mqtt.client as paho
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
-GUIDE = Path(__file__).resolve().parents[2] / "docs/how-to/move-from-mosquitto.md"
+GUIDE = Path(__file__).resolve().parents[3] / "docs/how-to/move-from-mosquitto.md"
 OLD, NEW, CLOUD = "127.0.0.2", "127.0.0.3", "127.0.0.4"
 TIMEOUT_SECONDS = 120
 EXPIRY_SECONDS = 3600

@@ -113,7 +113,7 @@ class Soak:
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="tests/soak/run")
+    parser = argparse.ArgumentParser(prog="tests/faults/soak/run")
     parser.add_argument("evidence", type=Path, help=argparse.SUPPRESS)
     parser.add_argument("--minutes", type=float, default=120, help="default: 120; judging the resources needs 90")
     parser.add_argument("--fault-seconds", type=float, help="the longest fault; default: 60, or less in a short run")

@@ -1,4 +1,4 @@
-"""Shows that the checks fail when they should: python3 -m unittest discover tests/soak"""
+"""Shows that the checks fail when they should: python3 -m unittest discover tests/faults/soak"""
 
 import json
 import tempfile

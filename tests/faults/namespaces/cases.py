@@ -1,4 +1,4 @@
-"""The network cases that `tests/namespaces/run` runs: cases.py BINARY [CASE...].
+"""The network cases that `tests/faults/namespaces/run` runs: cases.py BINARY [CASE...].
 
 Each case starts three servers with default settings, and then checks in turn that:
 

@@ -1,4 +1,4 @@
-"""The scenarios of `tests/fleet/run`."""
+"""The scenarios of `tests/applications/fleet/run`."""
 
 import argparse
 import itertools

@@ -1,4 +1,4 @@
-# Runs in the container that `tests/deploy/run systemd` boots. The unit runs server a, and b and c run beside it.
+# Runs in the container that `tests/operations/deploy/run systemd` boots. The unit runs server a, and b and c run beside it.
 set -euxo pipefail
 trap '[ -e passed ] || journalctl --no-pager -u restante -n 40' EXIT
 export HOME=/root

@@ -52,7 +52,7 @@ def pod_environment(objects):
 
 def check_chart():
     run("restante", "init", "--servers", "a=localhost", "--dir", WORK / "cluster")
-    for values in sorted(pathlib.Path("tests/deploy/values").iterdir()):
+    for values in sorted(pathlib.Path("tests/operations/deploy/values").iterdir()):
         run("helm", "lint", "--strict", CHART, "--values", values)
         template = ["helm", "template", "mq", CHART, "--is-upgrade", "--namespace", "shop", "--values", values]
         rendered = yaml.safe_load_all(run(*template))

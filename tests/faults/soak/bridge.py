@@ -1,4 +1,4 @@
-"""Network namespaces on a bridge of the kernel. The router of tests/namespaces would take more CPU than a server does."""
+"""Network namespaces on a bridge of the kernel. The router of tests/faults/namespaces would take more CPU than a server does."""
 
 import subprocess
 

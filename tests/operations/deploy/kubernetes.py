@@ -4,7 +4,7 @@ etcd, the API server, the controller manager and the scheduler are the real prog
 new address, in which the binary runs in a chroot with the user, volumes, variables, probes and hooks of its spec. There is no
 container runtime, so seccomp profiles and resource limits are not applied.
 
-This must run in network, mount and PID namespaces of its own, as `tests/deploy/run` arranges.
+This must run in network, mount and PID namespaces of its own, as `tests/operations/deploy/run` arranges.
 """
 
 import base64
