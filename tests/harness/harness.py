@@ -66,7 +66,8 @@ def wait_until(
             cause = error
         check()
         if time.monotonic() > deadline:
-            raise Failure(f"timed out after {timeout:g} s waiting until {what() if callable(what) else what}") from cause
+            description = what() if callable(what) else what
+            raise Failure(f"timed out after {timeout:g} s waiting until {description}") from cause
         time.sleep(interval)
 
 
@@ -291,6 +292,10 @@ class Cluster:
             return leader if leader in self.processes else None
 
         return self.wait_until("there is a leader", find, ignoring=NETWORK_ERRORS)
+
+    def make_leader(self, name: str) -> None:
+        self.api("PUT", "leader", {"server": name})
+        self.wait_until(f"{name} leads", lambda: self.leader() == name)
 
     # The CLI
 

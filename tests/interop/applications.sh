@@ -34,11 +34,12 @@ mkdir "$work/path"
 ln -s "$(node --print process.execPath)" "$work/path/node"
 isolated=(env -i PATH="$work/path" TMPDIR="$work")
 
-"${isolated[@]}" RESTANTE="$work/fastapi-shop/.venv/bin/restante" PYTHONPATH="$PWD/tests/interop/workers" \
+"${isolated[@]}" RESTANTE="$work/fastapi-shop/.venv/bin/restante" PYTHONPATH="$PYTHONPATH" \
     "$cache/venv/bin/python" -B tests/interop/applications/failover.py "$work"
 
 # The pytest plugin finds its server in the wheel.
 mkdir "$work/backend"
 cp -r clients/python/{pyproject.toml,tests} "$work/backend"
+cp tests/harness/harness.py "$work/backend/tests"
 cd "$work/backend"
 "${isolated[@]}" ../django-site/.venv/bin/pytest --quiet --numprocesses 2 tests/test_django.py

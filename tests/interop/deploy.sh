@@ -20,4 +20,4 @@ systemd-analyze security --offline=true --threshold=15 "$work/restante.service" 
 
 mkdir "$work/files" "$work/monitoring"
 python3 tests/operations/deploy/files.py "$work/files"
-python3 tests/operations/deploy/monitoring.py "$work/monitoring" "$(free_ports 4)"
+python3 tests/operations/deploy/monitoring.py "$work/monitoring"

@@ -5,7 +5,7 @@ need_node mqtt@5.17.0
 need_program mosquitto_pub mosquitto-clients
 cp tests/interop/mqtt/* "$work"
 
-python3 "$work/failover.py" "$(free_ports 4)" "$work"
+python3 "$work/failover.py" "$work"
 
 echo "mosquitto over TLS, with a client certificate"
 dir=$work/cluster

@@ -1,8 +1,7 @@
 import os
 import signal
 import uuid
-from collections.abc import Iterator
-from pathlib import Path
+from collections.abc import Generator, Iterator
 
 import pytest
 from support import Cluster
@@ -15,23 +14,34 @@ for variable in [variable for variable in os.environ if variable.startswith("RES
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Function) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Adds the servers' logs to a failure. A fixture does not see the exception of its test."""
+    report = yield
+    if report.failed:
+        for name, value in item.funcargs.items():
+            if isinstance(value, Cluster):
+                report.sections.append((f"Logs of {name}", value.logs()))
+    return report
+
+
 @pytest.fixture(scope="session")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster() -> Iterator[Cluster]:
     """One server, for the tests that need no failover."""
-    with Cluster(tmp_path_factory.mktemp("cluster"), 1) as cluster:
+    with Cluster("a") as cluster:
         yield cluster
 
 
 @pytest.fixture(scope="session")
-def secure_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("secure"), 1, secure=True) as cluster:
+def secure_cluster() -> Iterator[Cluster]:
+    with Cluster("a", secure=True) as cluster:
         yield cluster
 
 
 @pytest.fixture
-def three_servers(tmp_path: Path) -> Iterator[Cluster]:
+def three_servers() -> Iterator[Cluster]:
     """A cluster that the test may damage."""
-    with Cluster(tmp_path, 3) as cluster:
+    with Cluster("abc") as cluster:
         yield cluster
 
 

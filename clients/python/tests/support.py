@@ -1,39 +1,22 @@
-"""Real servers and child processes."""
+"""Clients and child processes for the clusters of `tests/harness`."""
 
 import os
-import random
-import shutil
 import signal
-import socket
 import subprocess
 import sys
-import time
-import tomllib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, Self
+from typing import Any
+
+import harness
 
 import restante
 
-REPOSITORY = Path(__file__).parents[3]
-PROGRAM = os.path.abspath(os.environ.get("RESTANTE", REPOSITORY / "target/debug/restante"))
-
-
-def free_ports(count: int) -> list[int]:
-    """The ports are below the ephemeral range, so that no outgoing connection takes one before its server starts."""
-    ports: set[int] = set()
-    while len(ports) < count:
-        with socket.socket() as probe:
-            if probe.connect_ex(("127.0.0.1", port := random.randrange(20_000, 30_000))) != 0:
-                ports.add(port)
-    return list(ports)
-
 
 def eventually(condition: Callable[[], object]) -> None:
-    """The test's timeout bounds the wait."""
-    while not condition():
-        time.sleep(0.02)
+    """Needs no description, because pytest shows the line that has timed out."""
+    harness.wait_until("the condition holds", condition, timeout=120, interval=0.02)
 
 
 def is_alive(pid: int) -> bool:
@@ -43,73 +26,17 @@ def is_alive(pid: int) -> bool:
         return False
 
 
-class Cluster:
-    """Server processes. A secure cluster is set up by `restante init`."""
-
-    def __init__(self, directory: Path, size: int, secure: bool = False) -> None:
-        self.directory = directory
-        self.addresses = {name: f"127.0.0.1:{port}" for name, port in zip("abc", free_ports(size), strict=False)}
-        self.servers = ",".join(self.addresses.values())
-        self.environment = {**os.environ, "RESTANTE_SERVERS": self.servers, "PYTHONUNBUFFERED": "1"}
-        self.credentials: dict[str, Any] = {}
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        self._members = ",".join(f"{name}={address}" for name, address in self.addresses.items())
-        self._secure = secure
-        if secure:
-            self.run("init", "--servers", self._members)
-            (context,) = tomllib.loads((directory / "restante-cluster/admin.toml").read_text())["contexts"].values()
-            self.tls = restante.Tls(ca=directory / "restante-cluster/server-ca.pem")
-            self.credentials = {"tls": self.tls, "token": context["token"]}
-            self.environment["RESTANTE_TOKEN"] = context["token"]
-
-    def __enter__(self) -> Self:
-        try:
-            for name in self.addresses:
-                self.start(name)
-            for name in self.addresses:
-                self.wait_until_ready(name)
-        except BaseException as error:
-            for log in self.directory.glob("*.log"):
-                error.add_note(f"{log.name}:\n{log.read_text()[-2000:]}")
-            self.__exit__()
-            raise
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        for name in list(self.processes):
-            self.kill(name)
-        # pytest keeps its directories, and every server preallocates its log.
-        shutil.rmtree(self.directory)
-
-    def run(self, *arguments: str) -> None:
-        subprocess.run([PROGRAM, *arguments], cwd=self.directory, check=True, stdout=subprocess.DEVNULL)
-
-    def start(self, name: str) -> None:
-        arguments = ["--name", name, "--cluster", self._members, "--data", name]
-        if self._secure:
-            arguments = ["--config", f"restante-cluster/servers/{name}/restante.toml"]
-        with open(self.directory / f"{name}.log", "ab") as log:
-            self.processes[name] = subprocess.Popen([PROGRAM, "serve", *arguments], cwd=self.directory, stderr=log)
-
-    def wait_until_ready(self, name: str) -> None:
-        def is_ready() -> bool:
-            assert self.processes[name].poll() is None, (self.directory / f"{name}.log").read_text()
-            try:
-                with restante.connect(self.addresses[name], timeout=2, **self.credentials) as client:
-                    status = client.admin.status()
-            except (restante.OutcomeUnknownError, restante.AuthenticationError):
-                return False
-            assert not any("is full" in problem for problem in status.problems), status.problems
-            return status.server == name and status.ready and all(server.voter for server in status.servers)
-
-        eventually(is_ready)
-
-    def kill(self, name: str) -> None:
-        with self.processes.pop(name) as process:
-            process.kill()
+class Cluster(harness.Cluster):
+    def __init__(self, names: str, **options: Any) -> None:
+        super().__init__(names, **options)
+        # The documented programs must name the CA themselves.
+        variables = {name: value for name, value in self.client_variables.items() if name != "RESTANTE_CA"}
+        self.environment = {**os.environ, **variables, "PYTHONUNBUFFERED": "1"}
 
     def connect(self, **options: Any) -> restante.Client:
-        return restante.connect(self.servers, **{"timeout": 60, **self.credentials, **options})
+        credentials = {"tls": restante.Tls(ca=self.ca), "token": self.token} if self.ca else {}
+        options = {"timeout": 60, **credentials, **options}
+        return restante.connect(self.servers, **options)
 
     @contextmanager
     def python(self, *arguments: str | Path) -> Iterator["Program"]:

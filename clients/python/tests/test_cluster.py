@@ -4,7 +4,8 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from support import Cluster, eventually, free_ports
+from harness import free_port
+from support import Cluster, eventually
 
 import restante
 from restante import Client, Queue
@@ -59,7 +60,7 @@ def test_membership_changes(three_servers: Cluster) -> None:
         eventually(lambda: [info.server.name for info in admin.status().servers if info.drained] == ["c"])
         admin.undrain_server("c")
         for force in [False, True]:
-            admin.add_server("d", f"127.0.0.1:{free_ports(1)[0]}")
+            admin.add_server("d", f"127.0.0.1:{free_port()}")
             eventually(lambda: len(admin.status().servers) == 4)
             admin.remove_server("d", force=force)
         with pytest.raises(restante.NotFoundError):

@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support import Cluster, eventually, free_ports
+from harness import free_port
+from support import Cluster, eventually
 
 import restante
 import restante.aio
@@ -29,7 +30,7 @@ print(len(os.listdir("/proc/self/task")), "opentelemetry" in sys.modules)
 
 
 def test_client_connects_once_its_cluster_is_there(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, 1)
+    cluster = Cluster("a", directory=tmp_path)
     client = cluster.connect(timeout=0.2)
     presence = client.presence()
     uses: list[Callable[[], object]] = [client.queues, presence.receive]
@@ -66,7 +67,7 @@ def test_aio_client_serves_several_loops(cluster: Cluster, queue: restante.Queue
 
 def test_closing_ends_a_connection_attempt_and_prevents_another() -> None:
     async def main() -> None:
-        client = restante.aio.connect(f"127.0.0.1:{free_ports(1)[0]}", timeout=3600)
+        client = restante.aio.connect(f"127.0.0.1:{free_port()}", timeout=3600)
         waiting = asyncio.create_task(client.queues())
         await asyncio.sleep(0)
         await client.close()
@@ -156,7 +157,7 @@ async def asgi(scope, receive, send):
 )
 def test_gunicorn_with_preload(cluster: Cluster, queue: restante.Queue, worker: str, app: str) -> None:
     (cluster.directory / f"{queue.name}.py").write_text(WEB_APP.replace('os.environ["QUEUE"]', repr(queue.name)))
-    port = free_ports(1)[0]
+    port = free_port()
     options = [
         "--preload",
         "--workers=2",

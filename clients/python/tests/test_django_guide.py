@@ -9,7 +9,8 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
-from support import REPOSITORY, eventually, free_ports
+from harness import REPOSITORY, free_port
+from support import eventually
 
 import restante
 
@@ -48,7 +49,8 @@ def test_test_of_the_guide() -> None:
 
 
 def test_worker_relays_schedules_answers_probes_and_reloads(restante_client: restante.Client) -> None:
-    port, nowhere = free_ports(2)
+    port = free_port()
+    nowhere = free_port()
     run("django", "migrate")
     program = "from accounts.tasks import *; sign_up('ada'); export_in_order(404)"
     run("django", "shell", "-c", program, RESTANTE_SERVERS=f"127.0.0.1:{nowhere}")

@@ -7,10 +7,12 @@ import signal
 import subprocess
 import sys
 import urllib.request
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support import REPOSITORY, Cluster
+from harness import REPOSITORY
+from support import Cluster
 
 import restante
 import restante.aio
@@ -29,6 +31,16 @@ GUIDES = [
 ]
 GUIDES += ["how-to/run-python-workers", "how-to/hook-into-python-tasks", "how-to/run-flows"]
 DOCUMENTS = [PACKAGE / "README.md", *(REPOSITORY / f"docs/{guide}.md" for guide in GUIDES)]
+
+# The documents name fixed ports, so these tests run one after the other.
+pytestmark = pytest.mark.xdist_group("documentation")
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    """The documents name fixed queues, so they share their server with no other test."""
+    with Cluster("a") as cluster:
+        yield cluster
 
 
 def programs(document: Path) -> list[object]:

@@ -4,7 +4,8 @@ import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from support import Cluster, eventually, free_ports
+from harness import free_port
+from support import Cluster, eventually
 
 import restante
 from restante import Client, Inbox
@@ -238,5 +239,5 @@ asyncio.run(main())
 
 def test_unreachable_cluster_is_a_connection_error() -> None:
     with pytest.raises(ConnectionError, match="of the cluster running") as error:
-        restante.connect(f"127.0.0.1:{free_ports(1)[0]}", timeout=0.1).connect()
+        restante.connect(f"127.0.0.1:{free_port()}", timeout=0.1).connect()
     assert isinstance(error.value, restante.UnreachableError)

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from support import PROGRAM, REPOSITORY
+from harness import REPOSITORY, RESTANTE
 
 APPLICATION = """
 import os, subprocess, sys
@@ -26,7 +26,7 @@ def run(directory: Path, code: str, *arguments: str, **variables: str) -> subpro
     """Also checks that no server and no file is left."""
     (directory / "test_it.py").write_text(code)
     (temporary := directory / "temporary").mkdir()
-    environment = {**os.environ, "RESTANTE": PROGRAM, "TMPDIR": str(temporary), **variables}
+    environment = {**os.environ, "RESTANTE": RESTANTE, "TMPDIR": str(temporary), **variables}
     command = [sys.executable, "-m", "pytest", "-q", "-Werror", f"--basetemp={directory / 'base'}", *arguments]
     ended = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True)
     assert list(temporary.iterdir()) == []

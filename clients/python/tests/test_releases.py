@@ -66,7 +66,7 @@ def test_rollback_restores_what_a_release_omitted_and_undoes_what_it_added(
         assert shop.state() == (new, 5)
         info = shop.schedule("retired").info()
         assert (info.application, info.release, info.omitted_by) == (shop.name, "1", "2")
-        cluster.run("--servers", cluster.servers, "release", "activate", "1", "--application", shop.name)
+        cluster.run("release", "activate", "1", "--application", shop.name)
         eventually(lambda: shop.state() == (old, None))
         shop.start(new, 5, release="2")
         assert shop.state() == (old, None)

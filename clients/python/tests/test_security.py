@@ -18,7 +18,7 @@ def admin(secure_cluster: Cluster) -> Iterator[Client]:
 
 
 def test_wrong_tls_or_credentials_are_named(secure_cluster: Cluster) -> None:
-    for tls in [False, True, restante.Tls(ca="missing.pem"), restante.Tls(secure_cluster.tls.ca, server_name="other")]:
+    for tls in [False, True, restante.Tls(ca="missing.pem"), restante.Tls(secure_cluster.ca, server_name="other")]:
         with pytest.raises(restante.TlsError):
             secure_cluster.connect(tls=tls).connect()
     for token in [None, "rst_" + "0" * 64]:
@@ -43,8 +43,8 @@ def test_every_kind_of_credential(
     admin.access.set_password(name, "correct horse")
     token = admin.access.create_token(name)
     assert token.secret not in repr(token)
-    secure_cluster.run("cert", "issue", "client", name)
-    files = secure_cluster.directory / "restante-cluster"
+    secure_cluster.run("cert", "issue", "client", name, "--dir", secure_cluster.init_directory)
+    files = secure_cluster.init_directory
     ca, cert, key = files / "server-ca.pem", files / f"clients/{name}.pem", files / f"clients/{name}.key"
     monkeypatch.setenv("RESTANTE_TOKEN", token.secret)
     ways: list[dict[str, object]] = [
@@ -65,7 +65,7 @@ def test_environment_supplies_what_is_not_given(
     admin.access.create_namespace(name)
     (tmp_path / "token").write_text(admin.access.create_token("admin").secret + "\n")
     monkeypatch.setenv("RESTANTE_TOKEN_FILE", str(tmp_path / "token"))
-    monkeypatch.setenv("RESTANTE_CA", str(secure_cluster.directory / "restante-cluster/server-ca.pem"))
+    monkeypatch.setenv("RESTANTE_CA", str(secure_cluster.ca))
     monkeypatch.setenv("RESTANTE_NAMESPACE", name)
     assert admin.server
     with restante.connect(admin.server.address) as client:

@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Any, TypeAlias
 
 import pytest
-from support import Cluster, Program, eventually, free_ports, is_alive
+from harness import free_port
+from support import Cluster, Program, eventually, is_alive
 
 import restante
 from restante.tasks import TaskHandle
@@ -215,9 +216,10 @@ def probe(port: int) -> list[int]:
 
 
 @MODES
-def test_outage_fails_only_the_readiness_probe(tmp_path: Path, mode: list[str]) -> None:
-    with Cluster(tmp_path, 1) as cluster:
-        cluster.environment["PYTHONPATH"], (port,) = str(Path(__file__).parent), free_ports(1)
+def test_outage_fails_only_the_readiness_probe(mode: list[str]) -> None:
+    with Cluster("a") as cluster:
+        cluster.environment["PYTHONPATH"] = str(Path(__file__).parent)
+        port = free_port()
         with cluster.python(WORKER, "worker_app", "--health", f"127.0.0.1:{port}", *mode) as worker:
             worker.await_error("worker ready")
             eventually(lambda: probe(port) == [200, 200])
@@ -236,11 +238,11 @@ def write_application(cluster: Cluster, timeout: float) -> None:
 
 
 @MODES
-def test_worker_that_starts_in_an_outage_keeps_trying(tmp_path: Path, mode: list[str]) -> None:
-    with Cluster(tmp_path, 1) as cluster:
+def test_worker_that_starts_in_an_outage_keeps_trying(mode: list[str]) -> None:
+    with Cluster("a") as cluster:
         cluster.kill("a")
         write_application(cluster, timeout=1)
-        (port,) = free_ports(1)
+        port = free_port()
         with cluster.python(WORKER, "early", "--health", f"127.0.0.1:{port}", *mode) as worker:
             worker.await_error(f"will keep trying: cannot reach any of {cluster.servers}")
             assert probe(port) == [200, 503]
@@ -253,7 +255,7 @@ def test_worker_that_starts_in_an_outage_keeps_trying(tmp_path: Path, mode: list
 
 @MODES
 def test_signal_stops_a_worker_that_waits_to_start(tmp_path: Path, mode: list[str]) -> None:
-    cluster = Cluster(tmp_path, 1)
+    cluster = Cluster("a", directory=tmp_path)
     write_application(cluster, timeout=0.1)
     with cluster.python(WORKER, "early", "--grace", "1h", *mode) as worker:
         worker.await_error("will keep trying")
@@ -262,7 +264,8 @@ def test_signal_stops_a_worker_that_waits_to_start(tmp_path: Path, mode: list[st
 
 
 def test_hung_task_without_a_supervisor_keeps_its_lease_and_fails_the_probe(start: Start, enqueue: Enqueue) -> None:
-    hung, (port,) = enqueue("hang", hold_gil=False), free_ports(1)
+    hung = enqueue("hang", hold_gil=False)
+    port = free_port()
     worker = start("--processes", "0", "--health", f"127.0.0.1:{port}", "--grace", "1h")
     worker.await_error("it keeps its lease")
     eventually(lambda: probe(port) == [503, 503])

@@ -6,7 +6,6 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
 
@@ -246,7 +245,7 @@ restante.connect().queue(sys.argv[1]).work(handle, lease=1, max_jobs=1)
         assert worker.finish() == ["lease_lost"]
 
 
-def test_outage_longer_than_the_lease_does_not_repeat_a_job(tmp_path: Path) -> None:
+def test_outage_longer_than_the_lease_does_not_repeat_a_job() -> None:
     runs, may_end, lease = SimpleQueue[int](), threading.Event(), 4
 
     def handle(job: Job) -> str:
@@ -254,7 +253,7 @@ def test_outage_longer_than_the_lease_does_not_repeat_a_job(tmp_path: Path) -> N
         may_end.wait()
         return "transferred"
 
-    with Cluster(tmp_path, 1) as cluster, cluster.connect(backoff_max=0.05) as client:
+    with Cluster("a") as cluster, cluster.connect(backoff_max=0.05) as client:
         queue = client.queue("transfers")
         queue.create(lease=lease, grace=lease, result_ttl=3600)
         with in_background(client.worker({queue.name: handle}, concurrency=2)):
@@ -264,7 +263,7 @@ def test_outage_longer_than_the_lease_does_not_repeat_a_job(tmp_path: Path) -> N
                 cluster.kill("a")
                 time.sleep(lease + 1)  # the outage
                 cluster.start("a")
-                cluster.wait_until_ready("a")
+                cluster.wait_until_ready()
                 # The worker has a free slot, in which it could have started the first job again.
                 later = queue.send("x").id
                 assert runs.get() == later

@@ -1,26 +1,16 @@
 """Starts RabbitMQ and Restante on fixed ports, so use it only in a network namespace."""
 
-import json
 import os
 import socket
 import subprocess
 import tempfile
-import time
-import urllib.request
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
+import harness
 
-def wait_for(what, condition, seconds=180):
-    """Returns the first true result of `condition`. A network error counts as false."""
-    deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline:
-        try:
-            if result := condition():
-                return result
-        except OSError:
-            pass
-        time.sleep(0.1)
-    raise TimeoutError(f"waited {seconds} s for {what}")
+wait_until = partial(harness.wait_until, timeout=180, interval=0.1, ignoring=(OSError,))
 
 
 def speaks_amqp(port):
@@ -52,47 +42,17 @@ class RabbitMQ:
         }
         program = f"{prefix}/lib/rabbitmq/sbin/rabbitmq-server"
         self.process = subprocess.Popen([program], env=environment, cwd=home, stdout=subprocess.DEVNULL)
-        wait_for("RabbitMQ", lambda: speaks_amqp(port))
+        wait_until("RabbitMQ answers", lambda: speaks_amqp(port))
 
     def close(self):
         self.process.kill()
         self.process.wait()
 
 
-class Restante:
-    """Three servers on consecutive ports."""
-
-    NAMES = "abc"
-
-    def __init__(self, port):
-        self.ports, self.home, self.processes = [port, port + 1, port + 2], Path(tempfile.mkdtemp()), {}
-        self.start()
-
-    def start(self):
-        """Starts the servers that are not running, and waits until all are ready."""
-        members = ",".join(f"{name}=127.0.0.1:{port}" for name, port in zip(self.NAMES, self.ports))
-        for name, port in zip(self.NAMES, self.ports):
-            if port not in self.processes:
-                command = [os.environ["RESTANTE"], "serve", "--name", name, "--cluster", members, "--data", self.home / name]
-                with open(self.home / f"{name}.log", "a") as log:
-                    self.processes[port] = subprocess.Popen([*command, "--max-payload=16MiB"], stdout=log, stderr=log)
-        for port in self.ports:
-            wait_for(f"the server at {port}", lambda: self.get("/health/ready", port) is not None)
-
-    def get(self, path, port=None):
-        with urllib.request.urlopen(f"http://127.0.0.1:{port or min(self.processes)}{path}", timeout=30) as response:
-            return response.read()
-
-    def leader(self):
-        """The leader's port."""
-        return self.ports[self.NAMES.index(wait_for("a leader", lambda: json.loads(self.get("/v1/status"))["leader"]))]
-
-    def kill(self, port):
-        process = self.processes.pop(port)
-        process.kill()
-        process.wait()
-
-    def close(self):
-        for port, process in list(self.processes.items()):
-            assert process.poll() is None, (self.home / f"{self.NAMES[port - self.ports[0]]}.log").read_text()[-4000:]
-            self.kill(port)
+@contextmanager
+def restante_cluster(first_port):
+    """Yields three servers on consecutive ports. None may exit by itself."""
+    addresses = {name: f"127.0.0.1:{port}" for port, name in enumerate("abc", first_port)}
+    with harness.Cluster(addresses=addresses, arguments=["--max-payload=16MiB"], timeout=180) as cluster:
+        yield cluster
+        cluster.check_running()

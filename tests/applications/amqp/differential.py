@@ -16,7 +16,7 @@ import time
 from collections import defaultdict
 from contextlib import closing
 
-from brokers import RabbitMQ, Restante
+from brokers import RabbitMQ, restante_cluster
 from pamqp import body, frame, header
 from pamqp.commands import Basic, Channel, Confirm, Connection, Exchange, Queue
 
@@ -279,8 +279,9 @@ def play(seed, ports):
 
 def main():
     seeds = range(*map(int, sys.argv[1].split("..")))
-    with closing(RabbitMQ(5672)) as rabbitmq, closing(Restante(8080)) as restante:
-        failures = sum(not play(seed, [[rabbitmq.port] * 2, random.Random(seed).sample(restante.ports, 2)]) for seed in seeds)
+    with closing(RabbitMQ(5672)) as rabbitmq, restante_cluster(8080) as cluster:
+        ports = [cluster[name].port for name in cluster.names]
+        failures = sum(not play(seed, [[rabbitmq.port] * 2, random.Random(seed).sample(ports, 2)]) for seed in seeds)
     print(f"{len(seeds)} seeds of {STEPS} steps, {failures} failures")
     sys.exit(failures > 0)
 

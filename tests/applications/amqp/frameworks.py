@@ -19,10 +19,10 @@ import tempfile
 import threading
 import time
 import urllib.request
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 
-from brokers import Restante, wait_for
+from brokers import restante_cluster, wait_until
 
 CELERY = "celery --quiet -A celery_app"
 # The commands of the producer and of a worker.
@@ -44,16 +44,20 @@ def in_thread(function, *arguments):
 class Balancer:
     """Forwards each connection to the first server that accepts it."""
 
-    def __init__(self, ports):
-        self.ports, self.latest, self.listener = ports, None, socket.create_server(("127.0.0.1", 0))
+    def __init__(self, cluster, first=0):
+        self.ports = {name: cluster[name].port for name in cluster.names[first:] + cluster.names[:first]}
+        # The name of the server that has the latest connection.
+        self.latest = None
+        self.listener = socket.create_server(("127.0.0.1", 0))
         self.url = f"amqp://guest:guest@127.0.0.1:{self.listener.getsockname()[1]}"
         in_thread(self.serve)
 
     def serve(self):
         while client := self.listener.accept()[0]:
-            for port in self.ports:
+            for name, port in self.ports.items():
                 with suppress(OSError):
-                    server, self.latest = socket.create_connection(("127.0.0.1", port)), port
+                    server = socket.create_connection(("127.0.0.1", port))
+                    self.latest = name
                     in_thread(self.copy, client, server)
                     in_thread(self.copy, server, client)
                     break
@@ -75,8 +79,8 @@ class Application:
         self.home, self.processes, self.confirmed = Path(tempfile.mkdtemp()), {}, []
         shutil.copytree(Path(__file__).parent, self.home, dirs_exist_ok=True)
         (self.home / "journal").touch()
-        self.workers = {f"w{n}": Balancer(cluster.ports[n:] + cluster.ports[:n]) for n in range(3)}
-        self.entrance, self.numbers, (producer, worker) = Balancer(cluster.ports), itertools.count(), FRAMEWORKS[framework]
+        self.workers = {f"w{n}": Balancer(cluster, first=n) for n in range(3)}
+        self.entrance, self.numbers, (producer, worker) = Balancer(cluster), itertools.count(), FRAMEWORKS[framework]
         for name, balancer in self.workers.items():
             self.start(name, worker, balancer)
         self.producer = self.start("producer", producer, self.entrance, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
@@ -109,14 +113,14 @@ class Application:
             time.sleep(0.1)
             return set(self.workers) <= {worker for job, worker in self.journal(event) if job.startswith(f"{kind}-")}
 
-        wait_for(f"`{event}` of a {kind} at each of {list(self.workers)}", has_happened)
+        wait_until(f"there is a `{event}` of a {kind} at each of {list(self.workers)}", has_happened)
 
     def drain(self):
         # The producer works in order, so this job's confirm follows all others.
         last = f"last{next(self.numbers)}"
         self.send(last, 1)
-        wait_for("the producer", lambda: any(job.startswith(f"{last}-") for job in self.confirmed))
-        wait_for("all confirmed jobs", lambda: set(self.confirmed) <= {job for job, _ in self.journal("done")})
+        wait_until("the producer is done", lambda: any(job.startswith(f"{last}-") for job in self.confirmed))
+        wait_until("all confirmed jobs have finished", lambda: set(self.confirmed) <= {job for job, _ in self.journal("done")})
 
 
 def check_celery(application):
@@ -127,8 +131,8 @@ def check_celery(application):
         with urllib.request.urlopen(f"http://127.0.0.1:5555/api/{path}", timeout=30) as response:
             return json.load(response)
 
-    wait_for("the workers in Flower", lambda: len(flower("workers?refresh=1")) == 3)
-    wait_for("a task in Flower", lambda: application.send("job", 1) or flower("tasks?state=SUCCESS"))
+    wait_until("Flower shows the workers", lambda: len(flower("workers?refresh=1")) == 3)
+    wait_until("Flower shows a task", lambda: application.send("job", 1) or flower("tasks?state=SUCCESS"))
     application.kill("flower")
 
 
@@ -152,11 +156,12 @@ def check(framework, cluster, application):
         application.send_until_every_worker("done")
         application.drain()
         cluster.start()
+        cluster.wait_until_ready()
         print(f"{framework}: killed {victim}; all {len(application.confirmed)} confirmed jobs have finished", flush=True)
 
 
 for framework in sys.argv[1:] or FRAMEWORKS:
-    with closing(Restante(8080)) as cluster:
+    with restante_cluster(8080) as cluster:
         application = Application(framework, cluster)
         try:
             check(framework, cluster, application)

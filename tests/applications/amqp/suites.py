@@ -15,7 +15,7 @@ import xml.etree.ElementTree as xml
 from contextlib import closing
 from pathlib import Path
 
-from brokers import RabbitMQ, Restante
+from brokers import RabbitMQ, restante_cluster
 
 PORT = 5672
 SOURCES = Path(sys.argv[1])
@@ -87,7 +87,7 @@ def main():
     for suite, path in references.items():
         expected = [name for name, failure in json.loads(path.read_text()).items() if failure is None]
         assert expected, f"RabbitMQ has passed no test: see {path}, and then delete it"
-        with closing(Restante(PORT)):
+        with restante_cluster(PORT):
             results = SUITES[suite]()
         failed = {name: failure for name in expected if (failure := results.get(name, "it did not run"))}
         for name, failure in failed.items():

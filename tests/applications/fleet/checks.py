@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from fleet import WORKERS, Fleet, say
-from support import Cluster
+from harness import Cluster
 
 import restante
 from restante.tasks import TaskHandle
@@ -84,8 +84,7 @@ def disturb(fleet: Fleet, load: Load, choices: random.Random) -> None:
 
     add_bad_jobs()
     kill_workers()
-    fleet.until("there is a leader", lambda: fleet.client.admin.status().leader)
-    leader = fleet.client.admin.status().leader
+    leader = fleet.cluster.leader()
     say(f"killing the leader, {leader}")
     fleet.cluster.kill(leader)
     kill_workers()
@@ -96,7 +95,7 @@ def disturb(fleet: Fleet, load: Load, choices: random.Random) -> None:
     for worker in choices.sample(WORKERS, len(WORKERS)):
         fleet.replace(worker, 1)
     for application in ["python", "node"]:
-        fleet.cluster.run("release", "activate", "1", "--application", application, "--servers", fleet.cluster.servers)
+        fleet.cluster.run("release", "activate", "1", "--application", application)
     load.release = 1
     left = load.enqueue("added", "new", seconds=0)
     fleet.until("the rollback has paused the new schedules", lambda: paused() == [True, True])
@@ -174,8 +173,7 @@ def main() -> None:
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     for name in [options.only] if options.only else scenarios:
         say(f"== {name}, seed {options.seed}, logs in {options.logs / name}")
-        (options.work / name).mkdir()
-        with Cluster(options.work / name, 3) as cluster:
+        with Cluster() as cluster:
             with closing(Fleet(cluster, options.work, options.logs / name)) as fleet:
                 scenarios[name](fleet, options.seed)
 

@@ -10,7 +10,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from support import Cluster
+from harness import Cluster, wait_until
+
+import restante
 
 WORKERS = ["python-a", "node-a", "python-b", "node-b"]
 _COMMANDS = {
@@ -44,7 +46,8 @@ def descendants(pid: int) -> list[int]:
 
 class Fleet:
     def __init__(self, cluster: Cluster, work: Path, logs: Path) -> None:
-        self.cluster, self.client = cluster, cluster.connect()
+        self.cluster = cluster
+        self.client = restante.connect(cluster.servers, timeout=60)
         self._work, self._logs = work, logs
         self._supervisors: dict[str, subprocess.Popen[bytes]] = {}
         self._releases: dict[str, int] = {}
@@ -63,13 +66,14 @@ class Fleet:
         return [Event(float(at), it, int(number), who, int(pid)) for at, it, number, who, pid in lines if it == kind]
 
     def until(self, what: str, condition: Callable[[], object]) -> None:
-        deadline = time.monotonic() + 240
-        while not condition():
-            for worker, supervisor in self._supervisors.items():
-                assert supervisor.poll() is None, f"the supervisor of {worker} has exited with {supervisor.returncode}"
-            if time.monotonic() > deadline:
-                raise AssertionError(f"timed out until {what}; the queues: {self.client.queues()}")
-            time.sleep(0.5)
+        def describe() -> str:
+            return f"{what}; the queues: {self.client.queues()}"
+
+        wait_until(describe, condition, timeout=240, interval=0.5, check=self._check_supervisors)
+
+    def _check_supervisors(self) -> None:
+        for worker, supervisor in self._supervisors.items():
+            assert supervisor.poll() is None, f"the supervisor of {worker} has exited with {supervisor.returncode}"
 
     def start(self, worker: str, release: int) -> None:
         variables = {"WORKER": worker, "RESTANTE_RELEASE": str(release), "EVENTS": str(self._logs / "events")}
@@ -77,7 +81,7 @@ class Fleet:
             self._supervisors[worker] = subprocess.Popen(
                 [*_COMMANDS[worker.partition("-")[0]], *_OPTIONS],
                 cwd=self._work,
-                env={**self.cluster.environment, **variables},
+                env={**os.environ, **self.cluster.client_variables, "PYTHONUNBUFFERED": "1", **variables},
                 stdout=log,
                 stderr=log,
                 start_new_session=True,

@@ -12,29 +12,25 @@ import concurrent.futures
 import contextlib
 import json
 import os
-import re
 import subprocess
 import sys
 import time
-import urllib.request
+from functools import partial
 from pathlib import Path
 
+import harness
 import paho.mqtt.client as paho
+from harness import Cluster, Failure
 
 FOLDER = Path(sys.argv[1])
-SERVERS = {"a": 8081, "b": 8082, "c": 8083}
 PROXY_PORT, EDGE_PORT = 1883, 1884
 TIMEOUT_SECONDS = 120
-LEADER_SERIES = 'restante_role{role="leader"}'
 
 Message = collections.namedtuple("Message", "topic payload retain")
 
-# The processes that must be running, by the name of their log.
+cluster = Cluster(directory=FOLDER / "cluster", timeout=TIMEOUT_SECONDS)
+# The other processes that must be running, by the name of their log.
 processes = {}
-
-
-class Failure(Exception):
-    pass
 
 
 def start(name, *command):
@@ -42,17 +38,14 @@ def start(name, *command):
         processes[name] = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=FOLDER)
 
 
-def wait_for(what, condition):
-    """Returns the first true result of `condition`. `what` is a text, or a function that describes the state at the timeout."""
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not (result := condition()):
-        for name, process in processes.items():
-            if process.poll() is not None:
-                raise Failure(f"{name} exited with status {process.returncode}")
-        if time.monotonic() > deadline:
-            raise Failure(f"timed out waiting for {what() if callable(what) else what}")
-        time.sleep(0.1)
-    return result
+def check_running():
+    cluster.check_running()
+    for name, process in processes.items():
+        if process.poll() is not None:
+            raise Failure(f"{name} exited with status {process.returncode}")
+
+
+wait_until = partial(harness.wait_until, timeout=TIMEOUT_SECONDS, interval=0.1, check=check_running)
 
 
 def expect_once(receiver, payloads, expected):
@@ -67,20 +60,6 @@ def read_events(path):
     return [json.loads(line) for line in path.read_text().split("\n")[:-1]]
 
 
-def http_get(port, path):
-    """Returns the body, or an empty text while the server is not listening or answers with an error."""
-    try:
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=TIMEOUT_SECONDS) as response:
-            return response.read().decode()
-    except OSError:
-        return ""
-
-
-def metric(server, series):
-    found = re.search(rf"^{re.escape(series)} (\S+)$", http_get(SERVERS[server], "/metrics"), re.MULTILINE)
-    return found and float(found[1])
-
-
 class Client:
     """The other side of an application: a device, or a subscriber that records what it gets."""
 
@@ -93,10 +72,10 @@ class Client:
         self._paho.on_publish = lambda _client, _data, packet_id, code, _properties: self._acks.update({packet_id: code})
         self._paho.connect_async("127.0.0.1", port)
         self._paho.loop_start()
-        wait_for(f"a connection to port {port}", self._paho.is_connected)
+        wait_until(f"there is a connection to port {port}", self._paho.is_connected)
         if topic_filter:
             self._paho.subscribe(topic_filter, qos=1)
-            if wait_for(f"the SUBACK for {topic_filter}", lambda: grants)[0].is_failure:
+            if wait_until(f"the SUBACK for {topic_filter} arrives", lambda: grants)[0].is_failure:
                 raise Failure(f"the subscription to {topic_filter} was refused: {grants[0]}")
 
     def close(self):
@@ -106,7 +85,7 @@ class Client:
     def publish(self, messages, qos=1, retain=False):
         """Publishes pairs of topic and payload, and waits until all are acked as a success."""
         sent = {self._paho.publish(topic, payload, qos, retain).mid: topic for topic, payload in messages}
-        wait_for(f"the acks of {len(sent)} publishes", lambda: all(packet_id in self._acks for packet_id in sent))
+        wait_until(f"{len(sent)} publishes are acked", lambda: all(packet_id in self._acks for packet_id in sent))
         for packet_id, topic in sent.items():
             if (code := self._acks.pop(packet_id)).is_failure:
                 raise Failure(f"the publish to {topic} was rejected: {code}")
@@ -126,7 +105,7 @@ def probe(what, sender, topic, payload, has_arrived):
         sender.publish([(topic, payload)])
         return has_arrived()
 
-    wait_for(what, attempt)
+    wait_until(what, attempt)
 
 
 class HomeAssistant:
@@ -162,7 +141,7 @@ class HomeAssistant:
                 "listener": sum(latest.get(("listener", f"home/{name}/state")) == value for name, value in values.items()),
             }
 
-        wait_for(lambda: f"{len(values)} {step} values; arrived: {count()}", lambda: min(count().values()) == len(values))
+        wait_until(lambda: f"{len(values)} {step} values arrive; so far: {count()}", lambda: min(count().values()) == len(values))
 
 
 class NodeRed:
@@ -190,9 +169,9 @@ class NodeRed:
     def check(self, hub_port, phase):
         messages, ready, last = [f"{phase} {number}" for number in range(100)], f"{phase} ready", f"{phase} last"
         with connect(hub_port) as device:
-            probe(lambda: f"the nodes {self._without(ready)}", device, self.TOPIC, ready, lambda: not self._without(ready))
+            probe(lambda: f"a message reaches the nodes {self._without(ready)}", device, self.TOPIC, ready, lambda: not self._without(ready))
             device.publish([(self.TOPIC, payload) for payload in [*messages, last]], qos=2)
-        wait_for(lambda: f"the last message at the nodes {self._without(last)}", lambda: not self._without(last))
+        wait_until(lambda: f"the last message reaches the nodes {self._without(last)}", lambda: not self._without(last))
         for node in self.FILTERS:
             expect_once(f"the node {node}", self._payloads(node), messages)
         return f"{len(self.FILTERS)} overlapping nodes each fired once for each of {len(messages)} messages"
@@ -228,21 +207,21 @@ topic site/# both 1
             directions = (("up", edge, hub), ("down", hub, edge))
             for direction, sender, receiver in directions:
                 ready = f"{phase} {direction} ready"
-                probe(f"a message to go {direction}", sender, "site/probe", ready, lambda: ready in receiver.payloads())
+                probe(f"a message goes {direction}", sender, "site/probe", ready, lambda: ready in receiver.payloads())
 
             for direction, sender, receiver in directions:
                 messages = [f"{phase} {direction} {number}" for number in range(100)]
                 last, reply = f"{phase} {direction} last", f"{phase} {direction} reply"
                 sender.publish([("site/data", payload) for payload in [*messages, last]])
-                wait_for(f"the last message to go {direction}", lambda: last in receiver.payloads())
+                wait_until(f"the last message goes {direction}", lambda: last in receiver.payloads())
                 receiver.publish([("site/data", reply)])
-                wait_for("the reply, which follows any echo", lambda: reply in sender.payloads())
+                wait_until("the reply arrives, which follows any echo", lambda: reply in sender.payloads())
                 expect_once("the subscriber at the hub", hub.payloads(), messages)
                 expect_once("the subscriber at the edge", edge.payloads(), messages)
 
             for value in (f"{phase} old", f"{phase} new"):
                 hub.publish([("site/config", value)], retain=True)
-                wait_for("the retained update at the edge", lambda: value in edge.payloads())
+                wait_until("the retained update reaches the edge", lambda: value in edge.payloads())
                 self._expect_retained("the edge", EDGE_PORT, "site/config", value)
 
         # The bridge publishes its state before any other message of a connection, so the state is up to date here.
@@ -252,19 +231,9 @@ topic site/# both 1
     @staticmethod
     def _expect_retained(where, port, topic, payload):
         with connect(port, topic) as client:
-            first = wait_for(f"a retained message on {topic} at {where}", lambda: client.messages)[0]
+            first = wait_until(f"there is a retained message on {topic} at {where}", lambda: client.messages)[0]
         if first != Message(topic, payload, True):
             raise Failure(f"{where} should retain {payload!r}, but a new subscriber got {first}")
-
-
-def start_cluster():
-    """Returns the names of the servers, the leader first."""
-    cluster = ",".join(f"{name}=127.0.0.1:{port}" for name, port in SERVERS.items())
-    for name in SERVERS:
-        start(f"server-{name}", "restante", "serve", "--name", name, "--cluster", cluster, "--data", f"data-{name}")
-    wait_for("the cluster", lambda: all(http_get(port, "/health/ready") for port in SERVERS.values()))
-    leader = wait_for("a leader", lambda: next((name for name in SERVERS if metric(name, LEADER_SERIES)), None))
-    return [leader, *(name for name in SERVERS if name != leader)]
 
 
 def start_proxy(primary, backup):
@@ -278,8 +247,8 @@ listen mqtt
     timeout server 1h
     option httpchk GET /health/serving
     default-server check inter 1s fall 2 rise 1
-    server {primary} 127.0.0.1:{SERVERS[primary]}
-    server {backup} 127.0.0.1:{SERVERS[backup]} backup
+    server {primary} {cluster[primary].address}
+    server {backup} {cluster[backup].address} backup
 """)
     start("haproxy", "haproxy", "-db", "-n", "100", "-f", "haproxy.cfg")
 
@@ -298,31 +267,30 @@ def check_all(applications, hub_port, phase, server):
                 failed.append(checks[check])
     if failed:
         raise Failure(f"failed {phase} the kill: {', '.join(failed)}")
-    if (connections := metric(server, "restante_mqtt_connections")) != len(applications):
+    if (connections := cluster.metrics(server)["mqtt_connections"]) != len(applications):
         raise Failure(f"server {server} has {connections} MQTT connections instead of {len(applications)}")
 
 
 def main():
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     # The checks' own clients use the third server, so every message also crosses the cluster.
-    primary, backup, third = start_cluster()
+    primary = cluster.leader()
+    backup, third = (name for name in cluster.names if name != primary)
     start_proxy(primary, backup)
-    applications = [application(SERVERS[third]) for application in (HomeAssistant, NodeRed, Bridge)]
-    check_all(applications, SERVERS[third], "before", primary)
+    applications = [application(cluster[third].port) for application in (HomeAssistant, NodeRed, Bridge)]
+    check_all(applications, cluster[third].port, "before", primary)
 
     print(f"killing server {primary}", flush=True)
-    victim = processes.pop(f"server-{primary}")
-    victim.kill()
-    victim.wait()
-    check_all(applications, SERVERS[third], "after", backup)
+    cluster.kill(primary)
+    check_all(applications, cluster[third].port, "after", backup)
 
 
 if __name__ == "__main__":
     if os.getpid() != 1:
         sys.exit("use tests/applications/run, which isolates the applications from the network")
     try:
-        main()
-    except Failure as failure:
+        with cluster:
+            main()
+    except Failure:
         for log in sorted(FOLDER.glob("*.log")):
             print(f"\n== {log.name}", *log.read_text().splitlines()[-20:], sep="\n", file=sys.stderr)
-        sys.exit(f"\n{failure}")
+        raise

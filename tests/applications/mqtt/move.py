@@ -10,14 +10,16 @@ import socket
 import subprocess
 import sys
 import tempfile
-import time
+from functools import partial
 from pathlib import Path
 
+import harness
 import paho.mqtt.client as paho
+from harness import REPOSITORY, Failure
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
-GUIDE = Path(__file__).resolve().parents[3] / "docs/how-to/move-from-mosquitto.md"
+GUIDE = REPOSITORY / "docs/how-to/move-from-mosquitto.md"
 OLD, NEW, CLOUD = "127.0.0.2", "127.0.0.3", "127.0.0.4"
 TIMEOUT_SECONDS = 120
 EXPIRY_SECONDS = 3600
@@ -56,10 +58,6 @@ blocks = re.findall(r"^```\w+\n(.*?)^```", GUIDE.read_text(), re.MULTILINE | re.
 processes = {}
 
 
-class Failure(Exception):
-    pass
-
-
 def expect(what, actual, expected):
     if actual != expected:
         raise Failure(f"{what}: expected {expected!r}, got {actual!r}")
@@ -95,7 +93,7 @@ def start(name, command, address):
 
     with open(f"{name}.log", "a") as log:
         processes[name] = subprocess.Popen(command.split(), stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-    wait_for(f"{name} to listen", listens)
+    wait_until(f"{name} listens", listens)
 
 
 def stop(name):
@@ -104,14 +102,12 @@ def stop(name):
     process.wait()
 
 
-def wait_for(what, condition):
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not condition():
-        for name, process in processes.items():
-            expect(f"the exit status of {name}", process.poll(), None)
-        if time.monotonic() > deadline:
-            raise Failure(f"timed out waiting for {what}")
-        time.sleep(0.05)
+def check_running():
+    for name, process in processes.items():
+        expect(f"the exit status of {name}", process.poll(), None)
+
+
+wait_until = partial(harness.wait_until, timeout=TIMEOUT_SECONDS, check=check_running)
 
 
 def point_name_at(address):
@@ -160,7 +156,7 @@ class Client:
         return sorted(message.topic for message in self.messages if message.payload == payload.encode())
 
     def receive(self, payload):
-        wait_for(f"{payload!r} at {self.name}", lambda: self.topics(payload))
+        wait_until(f"{payload!r} reaches {self.name}", lambda: self.topics(payload))
 
 
 class Site:
@@ -180,9 +176,9 @@ class Site:
         self.devices = [Client(name, "commands/#", device=True, **login) for name, login in logins.items()]
 
     def await_clients(self, broker):
-        wait_for("the cloud's client", lambda: self.cloud.broker)
+        wait_until("the cloud's client subscribes", lambda: self.cloud.broker)
         for client in [self.backend, self.dashboard, *self.devices]:
-            wait_for(f"{client.name} to subscribe at {broker}", lambda: client.broker == broker)
+            wait_until(f"{client.name} subscribes at {broker}", lambda: client.broker == broker)
 
     def check(self, phase):
         """Checks who gets what. A forbidden message or a duplicate would arrive before the marker that follows it."""
@@ -193,7 +189,7 @@ class Site:
             self.cloud.publish("commands/plug.1", ready)
             return plug.topics(ready) and self.cloud.topics(ready)
 
-        wait_for("the bridge to the cloud", is_bridged)
+        wait_until("the bridge to the cloud works", is_bridged)
         for device in self.devices:
             device.publish("sensors/another/value", phase)
             device.publish(f"sensors/{device.name}/value", phase)
@@ -213,14 +209,14 @@ class Site:
         expect("the statuses", statuses, {device.status: b"online" for device in self.devices})
         for login in ({}, {"user": "fleet", "password": "4321"}, {"user": "meter-1", "password": "x"}):
             stranger = Client("stranger", "#", **login)
-            wait_for(f"the refusal of the login {login}", lambda: stranger.refused)
+            wait_until(f"the login {login} is refused", lambda: stranger.refused)
             stranger.close()
         print(f"ok     {phase}: logins, permissions, statuses and the bridge to the cloud", flush=True)
 
 
 def read_retained(topic_filter, count):
     reader = Client("reader", topic_filter, "backend")
-    wait_for(f"{count} retained messages on {topic_filter}", lambda: len(reader.messages) >= count)
+    wait_until(f"there are {count} retained messages on {topic_filter}", lambda: len(reader.messages) >= count)
     reader.close()
     return reader.messages
 
@@ -262,7 +258,7 @@ def prepare_restante():
     run(block("restante init"))
     append("restante-cluster/servers/a/restante.toml", block("[[listener]]").replace("0.0.0.0", NEW))
     start("restante", block("restante serve"), (NEW, 8080))
-    wait_for("the cluster", lambda: succeeds("restante user list"))
+    wait_until("the cluster is up", lambda: succeeds("restante user list"))
     run(block("--dry-run"))
     expect("the dry run has created a user", succeeds("restante user show fleet"), False)
     run(block("restante mqtt import"))
@@ -274,7 +270,7 @@ def copy_retained(site):
     stop("mosquitto")
     start("mosquitto", "mosquitto -c mosquitto.conf", (OLD, 1883))
     comparison = block("diff ")
-    wait_for("equal retained messages", lambda: succeeds(comparison))
+    wait_until("the retained messages are equal", lambda: succeeds(comparison))
     site.await_clients(OLD)
 
 

@@ -10,14 +10,14 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 
 import psycopg
 import requests
-from support import REPOSITORY, Cluster
+from harness import REPOSITORY, Cluster, wait_until
+
+import restante
 
 WORK = Path(sys.argv[1])
 SITE = WORK / "site"
@@ -47,14 +47,11 @@ CREATE TRIGGER audit AFTER INSERT ON restante_outbox FOR EACH ROW EXECUTE FUNCTI
 """
 
 
-def until(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 300
-    while time.monotonic() < deadline:
-        with suppress(requests.ConnectionError, psycopg.OperationalError):
-            if condition():
-                return print(f"ok: {what}", flush=True)
-        time.sleep(0.3)
-    raise AssertionError(f"timed out: {what}")
+def expect(what: str, condition: Callable[[], object]) -> None:
+    """Waits for a step of the test, and reports it."""
+    not_up_yet = (requests.ConnectionError, psycopg.OperationalError)
+    wait_until(what, condition, timeout=300, interval=0.3, ignoring=not_up_yet)
+    print(f"ok: {what}", flush=True)
 
 
 def start(name: str, *command: object) -> subprocess.Popen[bytes]:
@@ -82,7 +79,7 @@ def start_postgresql() -> None:
         unprivileged = ["unshare", "--map-user=1"]
     run(*unprivileged, "initdb", "--no-sync", "--username=postgres", "--encoding=UTF8", "--locale=C", data)
     start("postgresql", *unprivileged, "postgres", "-D", data, "-k", "", "-c", "dynamic_shared_memory_type=mmap")
-    until("PostgreSQL answers", lambda: sql("SELECT 1"))
+    expect("PostgreSQL answers", lambda: sql("SELECT 1"))
 
 
 class Editor:
@@ -93,7 +90,7 @@ class Editor:
 
     def start_site(self) -> subprocess.Popen[bytes]:
         site = start("site", "gunicorn", "--timeout=300", "mysite.wsgi")
-        until("the site answers", lambda: self.session.get(f"{URL}/admin/login/").ok)
+        expect("the site answers", lambda: self.session.get(f"{URL}/admin/login/").ok)
         return site
 
     def post(self, path: str, form: dict[str, str]) -> None:
@@ -124,7 +121,7 @@ def check_outage(cluster: Cluster) -> None:
     site = editor.start_site()
     editor.post("login", {"username": "ada", "password": "secret"})
     editor.publish("apple")
-    until("a page is indexed", lambda: editor.finds("apple"))
+    expect("a page is indexed", lambda: editor.finds("apple"))
 
     editor.publish("banana")
     cluster.kill("a")
@@ -136,8 +133,8 @@ def check_outage(cluster: Cluster) -> None:
     site.wait()
 
     cluster.start("a")
-    until("the worker has emptied the outbox", lambda: not sql("SELECT id FROM restante_outbox"))
-    with cluster.connect() as client:
+    expect("the worker has emptied the outbox", lambda: not sql("SELECT id FROM restante_outbox"))
+    with restante.connect(cluster.servers, timeout=60) as client:
         queue, records = client.queue("default"), client.topic("django.task-records")
         committed = sql("SELECT uid FROM committed")
         jobs = {json.loads(records.last_with_key(f"enqueued:{uid}").payload)["job"] for uid in committed}
@@ -154,11 +151,10 @@ def check_outage(cluster: Cluster) -> None:
 
 def main() -> None:
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    for folder in [SITE, WORK / "cluster"]:
-        folder.mkdir()
+    SITE.mkdir()
     try:
         start_postgresql()
-        with Cluster(WORK / "cluster", 1) as cluster:
+        with Cluster("a") as cluster:
             check_outage(cluster)
     except BaseException:
         for log in WORK.glob("*.log"):

@@ -1,4 +1,4 @@
-"""The network cases that `tests/faults/namespaces/run` runs: cases.py BINARY [CASE...].
+"""The network cases that `tests/faults/namespaces/run` runs: cases.py [CASE...].
 
 Each case starts three servers with default settings, and then checks in turn that:
 
@@ -11,13 +11,12 @@ import contextlib
 import http.client
 import itertools
 import json
-import pathlib
 import signal
 import subprocess
 import sys
-import tempfile
 import time
 
+from harness import Cluster, Failure
 from network import Network, namespace
 
 SERVERS, CLIENT, PORT = ("a", "b", "c"), "client", 9400
@@ -27,53 +26,34 @@ TIMEOUT_SECONDS = 30
 PAYLOAD_BYTES = 3000
 
 
-class Failure(Exception):
-    pass
+class RoutedCluster(Cluster):
+    """Three servers in the namespaces of a `Network`, and a client `me` that sends to itself."""
 
-
-class Cluster:
-    """Three servers, and a client `me` that sends to itself. `stack` removes everything."""
-
-    def __init__(self, stack, binary, directory, delay):
-        self.binary, self.directory = binary, directory
+    def __init__(self, network, delay):
+        addresses = {server: f"{network.ips[server]}:{PORT}" for server in SERVERS}
+        super().__init__(SERVERS, addresses=addresses, arguments=["--insecure"], timeout=TIMEOUT_SECONDS)
+        for server in SERVERS:
+            self[server].wrapper = ["ip", "netns", "exec", namespace(server)]
+        self.network = network
         # A short timeout keeps a request that hangs from hiding the moment at which sends resume.
         self.request_timeout = 0.25 + 20 * delay
-        self.network = Network(stack, [*SERVERS, CLIENT], delay)
-        self.processes, self.acked, self.numbers = {}, [], itertools.count()
-        stack.callback(lambda: self.kill(*self.processes))
-        self.start(*SERVERS)
-
-    def address(self, server):
-        return f"{self.network.ips[server]}:{PORT}"
-
-    def start(self, *servers):
-        members = ",".join(f"{server}={self.address(server)}" for server in SERVERS)
-        for server in servers:
-            serve = ["serve", "--insecure", "--name", server, "--data", self.directory / server, "--cluster", members]
-            with open(self.directory / f"{server}.log", "a") as log:
-                command = ["ip", "netns", "exec", namespace(server), self.binary, *serve]
-                self.processes[server] = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-
-    def kill(self, *servers):
-        for server in servers:
-            process = self.processes.pop(server)
-            process.kill()
-            process.wait()
+        self.acked = []
+        self.numbers = itertools.count()
 
     def heal(self):
         self.network.drops = []
-        self.start(*(server for server in SERVERS if server not in self.processes))
+        self.start()
 
     def cli(self, *arguments, servers=SERVERS, timeout=TIMEOUT_SECONDS):
-        command = [self.binary, *arguments, "--servers", ",".join(map(self.address, servers))]
+        addresses = ",".join(self.addresses[server] for server in servers)
         try:
-            return subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=timeout)
+            return self.run(*arguments, "--servers", addresses, check=False, timeout=timeout)
         except subprocess.TimeoutExpired:
             raise Failure(f"`restante {arguments[0]}` did not finish within {timeout} s") from None
 
-    def request(self, server, path, body=None):
+    def try_request(self, server, path, body=None):
         """Returns the status code and the body of the response, or `None` and no bytes if there is none."""
-        with contextlib.closing(http.client.HTTPConnection(self.address(server), timeout=self.request_timeout)) as connection:
+        with contextlib.closing(http.client.HTTPConnection(self.addresses[server], timeout=self.request_timeout)) as connection:
             try:
                 method, data = ("POST", json.dumps(body).encode()) if body else ("GET", None)
                 connection.request(method, path, data, {"Content-Type": "application/json"})
@@ -83,17 +63,17 @@ class Cluster:
                 return None, b""
 
     def readiness(self, server):
-        return self.request(server, "/health/ready")[0]
+        return self.try_request(server, "/health/ready")[0]
 
     def leadership(self):
         """Waits until all servers are ready and agree, and returns the leader and its term."""
         def agreed():
             if any(self.readiness(server) != 200 for server in SERVERS):
                 return None
-            statuses = [json.loads(self.request(server, "/v1/status")[1] or "{}") for server in SERVERS]
+            statuses = [json.loads(self.try_request(server, "/v1/status")[1] or "{}") for server in SERVERS]
             views = {(status.get("leader"), status.get("term")) for status in statuses}
             return views.pop() if len(views) == 1 and statuses[0].get("leader") else None
-        return until("all servers are ready and know the leader", agreed)
+        return self.wait_until("all servers are ready and know the leader", agreed)
 
     def next_payload(self):
         return f"{next(self.numbers)} ".ljust(PAYLOAD_BYTES, "x")
@@ -101,7 +81,7 @@ class Cluster:
     def send(self, server):
         """Sends one message over HTTP, and returns whether it has a publish ack."""
         payload = self.next_payload()
-        is_acked = self.request(server, "/v1/messages", {"from": "me", "to": "me", "payload": payload})[0] == 201
+        is_acked = self.try_request(server, "/v1/messages", {"from": "me", "to": "me", "payload": payload})[0] == 201
         if is_acked:
             self.acked.append(payload)
         return is_acked
@@ -113,7 +93,7 @@ class Cluster:
         def all_accept():
             # Try every server even if one fails: a server notices some faults only when it has something to forward.
             return all([self.send(server) for server in servers])
-        until(f"{' and '.join(servers)} accept sends", lambda: all_accept() and all_accept())
+        self.wait_until(f"{' and '.join(servers)} accept sends", lambda: all_accept() and all_accept())
         return time.monotonic() - start
 
     def await_unhealthy(self):
@@ -127,12 +107,12 @@ class Cluster:
                 else:
                     self.send(server)
             return not ready
-        until("every server of the stopped cluster reports 503 at /health/ready", none_is_ready)
+        self.wait_until("every server of the stopped cluster reports 503 at /health/ready", none_is_ready)
 
         def status_fails():
             self.send(min(self.processes))
             return self.cli("status", "--timeout", "3s").returncode != 0
-        until("`restante status` fails for the stopped cluster", status_fails)
+        self.wait_until("`restante status` fails for the stopped cluster", status_fails)
 
     def check_inbox(self):
         peek = self.cli("peek", "me", "--count", "1000000", "--json")
@@ -143,15 +123,6 @@ class Cluster:
         if stored != self.acked:
             numbers = [[payload.split()[0] for payload in payloads] for payloads in (self.acked, stored)]
             raise Failure(f"the sends {numbers[0]} had publish acks, but the inbox has {numbers[1]}")
-
-
-def until(what, condition):
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not (result := condition()):
-        if time.monotonic() > deadline:
-            raise Failure(f"waited {TIMEOUT_SECONDS} s in vain until {what}")
-        time.sleep(0.1)
-    return result
 
 
 def others(*servers):
@@ -187,8 +158,7 @@ def new_connections_dropped(cluster):
 
     def restart():
         for server in restarted.pop(0):
-            cluster.kill(server)
-            cluster.start(server)
+            cluster.restart(server)
     return survive(cluster, lambda packet, victim: packet.destination == victim and packet.is_syn, restart)
 
 
@@ -289,11 +259,12 @@ CASES = {
 }
 
 
-def run(binary, case, directory):
+def run(case):
     with contextlib.ExitStack() as stack:
-        cluster = Cluster(stack, binary, directory, CASES[case])
+        network = Network(stack, [*SERVERS, CLIENT], CASES[case])
+        cluster = stack.enter_context(RoutedCluster(network, CASES[case]))
         cluster.leadership()
-        until("`me` is registered", lambda: cluster.cli("register", "me", "--if-not-exists").returncode == 0)
+        cluster.wait_until("`me` is registered", lambda: cluster.cli("register", "me", "--if-not-exists").returncode == 0)
         cluster.await_sends(SERVERS)
         summary = case(cluster)
         cluster.await_unhealthy()
@@ -303,7 +274,7 @@ def run(binary, case, directory):
         return f"{summary}; {len(cluster.acked)} acked sends are stored"
 
 
-def main(binary, *names):
+def main(*names):
     known = {case.__name__: case for case in CASES}
     if unknown := [name for name in names if name not in known]:
         sys.exit(f"unknown case {unknown[0]}: expected one of {', '.join(known)}")
@@ -312,15 +283,11 @@ def main(binary, *names):
         signal.signal(number, lambda *_: sys.exit(1))
     failures = 0
     for name in names or known:
-        with tempfile.TemporaryDirectory(prefix="restante-namespaces-") as directory:
-            try:
-                print(f"ok     {name}: {run(binary, known[name], pathlib.Path(directory))}", flush=True)
-            except Failure as failure:
-                failures += 1
-                print(f"FAILED {name}: {failure}", flush=True)
-                for log in sorted(pathlib.Path(directory).glob("*.log")):
-                    for line in log.read_text().splitlines()[-15:]:
-                        print(f"    {log.stem}: {line}", file=sys.stderr)
+        try:
+            print(f"ok     {name}: {run(known[name])}", flush=True)
+        except Failure as failure:
+            failures += 1
+            print(f"FAILED {name}: {failure}", *failure.__notes__, sep="\n", flush=True)
     sys.exit(1 if failures else 0)
 
 

@@ -14,7 +14,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from harness import TIMEOUT, Cluster, eventually, free_addresses
+from harness import TIMEOUT_SECONDS, Cluster, free_port, wait_until
 
 WORK = Path(sys.argv[1])
 # How many requests each sender makes before the leader's death, and after it.
@@ -25,7 +25,7 @@ QUEUES = ["prices", "labels", "default"]
 
 def request(address: str, path: str, body: str | None = None, kind: str = "application/json") -> Any:
     call = urllib.request.Request(f"http://{address}{path}", body and body.encode(), {"Content-Type": kind})
-    with urllib.request.urlopen(call, timeout=TIMEOUT) as response:
+    with urllib.request.urlopen(call, timeout=TIMEOUT_SECONDS) as response:
         return json.load(response)
 
 
@@ -52,7 +52,7 @@ def running(project: str, command: str, servers: str) -> Iterator[None]:
         yield
         assert process.poll() is None, f"`{command}` has exited"
         process.terminate()
-        assert process.wait(TIMEOUT) == 0, f"`{command}` has exited with {process.returncode}"
+        assert process.wait(TIMEOUT_SECONDS) == 0, f"`{command}` has exited with {process.returncode}"
     except BaseException as error:
         error.add_note(f"\n{path.name}:\n{path.read_text()[-2000:]}")
         raise
@@ -77,7 +77,7 @@ def sign_up(number: int) -> Callable[[], None]:
     path = "/welcomes/" + request(site, "/users", f"name=user{number}", "application/x-www-form-urlencoded")["task"]
 
     def check() -> None:
-        eventually(lambda: request(site, path)["status"] in ("SUCCESSFUL", "FAILED"), f"user {number} is welcomed")
+        wait_until(f"user {number} is welcomed", lambda: request(site, path)["status"] in ("SUCCESSFUL", "FAILED"))
         assert request(site, path) == {"status": "SUCCESSFUL", "errors": 0, "text": f"Welcome, user{number}!"}
 
     return check
@@ -92,20 +92,17 @@ def send(make_request: Callable[[int], Callable[[], None]], checks: list[Callabl
 
 def acked(queue: str) -> int:
     with suppress(OSError):
-        return int(cluster.call("GET", f"queues/{queue}")["stats"]["counters"]["acked"])
+        return int(cluster.api("GET", f"queues/{queue}")["stats"]["counters"]["acked"])
     return 0
 
 
 numbers, has_killed = count(1), threading.Event()
-shop, site, *_ = free_addresses()
-cluster = Cluster(WORK)
+shop = f"127.0.0.1:{free_port()}"
+site = f"127.0.0.1:{free_port()}"
 
-with ExitStack() as stack:
-    stack.callback(cluster.close)
-    cluster.heal()
+with Cluster() as cluster, ExitStack() as stack:
     # A client that starts at the first server loses its own server too.
     cluster.make_leader("a")
-    servers = ",".join(cluster.addresses.values())
     subprocess.run([".venv/bin/python", "manage.py", "migrate", "-v0"], cwd=WORK / "django-site", check=True)
     gunicorn = "gunicorn --preload --workers 2 --bind"
     for project, command in [
@@ -115,8 +112,8 @@ with ExitStack() as stack:
         ("django-site", f"{gunicorn} {site} mysite.wsgi"),
         ("django-site", "restante-worker restante.django.worker --processes 2"),
     ]:
-        stack.enter_context(running(project, command, servers))
-    eventually(lambda: is_listening(shop) and is_listening(site), "the applications listen")
+        stack.enter_context(running(project, command, cluster.servers))
+    wait_until("the applications listen", lambda: is_listening(shop) and is_listening(site))
 
     checks: list[list[Callable[[], None]]] = [[] for _ in range(2 * SENDERS)]
     pool = stack.enter_context(ThreadPoolExecutor(len(checks)))
@@ -128,8 +125,8 @@ with ExitStack() as stack:
             sender.result()
         return min(map(len, checks)) >= REQUESTS and all(acked(queue) for queue in QUEUES)
 
-    eventually(is_busy, "all workers have run jobs")
-    cluster.kill(cluster.call("GET", "status")["leader"])
+    wait_until("all workers have run jobs", is_busy)
+    cluster.kill(cluster.leader())
     has_killed.set()
     for sender in senders:
         sender.result()

@@ -2,7 +2,7 @@
 
     acl.py [--seeds A..B]
 
-It starts `mosquitto` and `restante` from PATH for each seed. Restante must allow nothing that Mosquitto forbids. It must allow
+It starts `mosquitto` from PATH and a server for each seed. Restante must allow nothing that Mosquitto forbids. It must allow
 everything that Mosquitto allows once the grants that the import has reported are removed from the file, except as the
 import's notes on client ids and shared subscriptions say.
 
@@ -11,14 +11,12 @@ A message counts as forbidden if a later marker on the same path has arrived wit
 
 import argparse
 import json
-import os
 import random
 import re
 import socket
 import subprocess
 import sys
 import tempfile
-import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -27,8 +25,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from differential import run_mosquitto
+from harness import Cluster
 from scripts import Publish
-from wire import TIMEOUT_SECONDS, Connection, Message
+from wire import Connection, Message
 
 USERS = ["ann", "admin", "a.b@example.com", "site/7"]
 # The user who may do everything. In Restante, it has the administrator's token.
@@ -270,35 +269,18 @@ def in_restante(case, folder):
     (folder / "acl").write_text("\n".join([*case.lines, ""]))
     (folder / "passwords").write_text("".join(f"{user}:{PASSWORD}\n" for user in case.users))
     subprocess.run(["mosquitto_passwd", "-U", folder / "passwords"], check=True, capture_output=True)
-    with socket.create_server(("127.0.0.1", 0)) as unused:
-        address = unused.getsockname()
-    listen = f"{address[0]}:{address[1]}"
-    environment = {"PATH": os.environ["PATH"], "HOME": str(folder)}
-
-    def restante(*arguments):
-        return subprocess.run(["restante", *arguments], cwd=folder, env=environment, capture_output=True, text=True)
-
-    with open(folder / "log", "w") as log:
-        command = ["restante", "serve", "--auth", "--data", "data", "--listen", listen]
-        server = subprocess.Popen(command, cwd=folder, env=environment, stdout=log, stderr=log)
-    try:
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        while not (token := restante("auth", "recover", "--data", "data").stdout.strip()):
-            if server.poll() is not None or time.monotonic() > deadline:
-                raise ChildProcessError(f"the server did not start: {(folder / 'log').read_text()}")
-        environment |= {"RESTANTE_SERVERS": listen, "RESTANTE_TOKEN": token}
+    with Cluster("a", auth=True) as cluster:
         version = ["--mosquitto-version", mosquitto_version()] if case.exact else []
-        result = restante("mqtt", "import", "--password-file", "passwords", "--acl-file", "acl", "--json", *version)
+        files = ["--password-file", "passwords", "--acl-file", "acl"]
+        result = cluster.run("mqtt", "import", *files, "--json", *version, cwd=folder, check=False)
         if not result.stdout:
             raise ChildProcessError(f"the import failed: {result.stderr}")
         problems = json.loads(result.stdout)["problems"]
         if any(problem["file"] != "acl" or not problem["line"] for problem in problems):
             raise ChildProcessError(f"the import reported more than ACL lines: {problems}")
         noted = {line for note in json.loads(result.stdout)["notes"] if "shared" in note["message"] for line in note["lines"]}
-        return play(case, address, token, has_queues=True), {problem["line"]: problem["message"] for problem in problems}, noted
-    finally:
-        server.kill()
-        server.wait()
+        arrivals = play(case, ("127.0.0.1", cluster["a"].port), cluster.token, has_queues=True)
+        return arrivals, {problem["line"]: problem["message"] for problem in problems}, noted
 
 
 def check(seed):

@@ -10,7 +10,6 @@ import argparse
 import dataclasses
 import os
 import secrets
-import socket
 import subprocess
 import sys
 import tempfile
@@ -18,14 +17,14 @@ import time
 from collections import Counter, defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext
-from pathlib import Path
 from typing import NamedTuple
 
 from differences import DIFFERENCES, split
+from harness import REPOSITORY, free_port, is_listening, wait_until
 from scripts import MEMBERS, Connect, Disconnect, Drop, Generator, Publish, Subscribe, Unsubscribe, Withhold, after, is_possible
 from wire import TIMEOUT_SECONDS, Connection, Message, Reply
 
-GUIDE = Path(__file__).resolve().parents[3] / "docs/how-to/move-from-mosquitto.md"
+GUIDE = REPOSITORY / "docs/how-to/move-from-mosquitto.md"
 GROUPS = {member.split("-")[0] for member in MEMBERS}
 
 # The limits are out of the way, and every version sends one copy per subscription, as 2.1 does by default.
@@ -224,20 +223,15 @@ def report(seed, mismatch):
 @contextmanager
 def run_mosquitto(program, settings=""):
     """Yields the address of a new Mosquitto."""
-    with socket.create_server(("127.0.0.1", 0)) as unused:
-        address = unused.getsockname()
+    port = free_port()
     with tempfile.NamedTemporaryFile("w", suffix=".conf") as config:
-        print(f"listener {address[1]} {address[0]}{MOSQUITTO_SETTINGS}{settings}", file=config, flush=True)
+        print(f"listener {port} 127.0.0.1{MOSQUITTO_SETTINGS}{settings}", file=config, flush=True)
         process = subprocess.Popen([program, "-c", config.name], stderr=subprocess.DEVNULL)
         try:
-            while True:
-                with socket.socket() as probe:
-                    if probe.connect_ex(address) == 0:
-                        break
-                if process.poll() is not None:
-                    sys.exit(f"{program} exited with status {process.returncode}")
-                time.sleep(0.05)
-            yield address
+            wait_until("Mosquitto listens", lambda: process.poll() is not None or is_listening(port))
+            if process.poll() is not None:
+                sys.exit(f"{program} exited with status {process.returncode}")
+            yield "127.0.0.1", port
         finally:
             process.kill()
             process.wait()

@@ -1,11 +1,10 @@
 """Kills the leader and the clients' own server under MQTT traffic: nothing may be lost at QoS 1, or doubled at QoS 2.
 
-    failover.py PORT,PORT,PORT,PORT FOLDER
+    failover.py FOLDER
 
 The clients know one address, as behind a load balancer. It forwards to the first server that is up.
 """
 
-import json
 import socket
 import subprocess
 import sys
@@ -15,37 +14,22 @@ from contextlib import suppress
 from pathlib import Path
 
 import paho.mqtt.client as paho
+from harness import Cluster, free_port
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
-BALANCER, *PORTS = map(int, sys.argv[1].split(","))
-FOLDER = Path(sys.argv[2])
-NAMES = "abc"
+BALANCER = free_port()
+FOLDER = Path(sys.argv[1])
 # Each publisher sends this many messages in each of the rounds.
 MESSAGES, ROUNDS = 300, 3
 
-processes = {}
+cluster = Cluster(timeout=120)
+# The clients' processes.
+processes = []
 
 
-def wait_for(what, condition):
-    deadline = time.monotonic() + 120
-    while not (result := condition()):
-        if time.monotonic() > deadline:
-            raise SystemExit(f"timed out waiting for {what() if callable(what) else what}")
-        time.sleep(0.02)
-    return result
-
-
-def start_server(name):
-    cluster = ",".join(f"{name}=127.0.0.1:{port}" for name, port in zip(NAMES, PORTS))
-    command = ["restante", "serve", "--name", name, "--cluster", cluster, "--data", FOLDER / name, "--log", "error"]
-    processes[name] = subprocess.Popen(command)
-
-
-def restante(*arguments):
-    servers = ",".join(f"127.0.0.1:{port}" for port in PORTS)
-    done = subprocess.run(["restante", *arguments, "--servers", servers, "--json"], capture_output=True)
-    return json.loads(done.stdout) if done.returncode == 0 else {}
+def wait_until_healthy():
+    cluster.wait_until("the cluster is healthy", lambda: cluster.status().get("health") == "healthy")
 
 
 def forward(source, sink):
@@ -65,9 +49,9 @@ def forward(source, sink):
 def balance(listener):
     while True:
         client, _ = listener.accept()
-        for port in PORTS:
+        for name in cluster.names:
             try:
-                server = socket.create_connection(("127.0.0.1", port))
+                server = socket.create_connection(("127.0.0.1", cluster[name].port))
             except OSError:
                 continue
             for source, sink in ((client, server), (server, client)):
@@ -105,7 +89,7 @@ class Program:
     def __init__(self, name, qos, *commands):
         self.name, self.qos, self.lines = name, qos, []
         started = [subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) for command in commands]
-        processes.update({f"{name}/{index}": process for index, process in enumerate(started)})
+        processes.extend(started)
         self.input = started[0].stdin
         threading.Thread(target=lambda: [self.lines.append(line.strip()) for line in started[-1].stdout], daemon=True).start()
 
@@ -139,9 +123,7 @@ def missing(pairs, last):
 
 
 def main():
-    for name in NAMES:
-        start_server(name)
-    wait_for("a healthy cluster", lambda: restante("status").get("health") == "healthy")
+    wait_until_healthy()
     threading.Thread(target=balance, args=(socket.create_server(("127.0.0.1", BALANCER)),), daemon=True).start()
     clients = [
         Paho(1, paho.MQTTv311, "websockets"),
@@ -159,20 +141,19 @@ def main():
         return all(f"hello {other.name}" in client.lines for client, other in pairs)
 
     pairs = [(client, other) for client in clients for other in clients if other.qos == client.qos]
-    wait_for("every client to hear the others", have_subscribed)
+    cluster.wait_until("every client hears the others", have_subscribed)
 
-    victims = [lambda: "a", lambda: wait_for("a leader", lambda: restante("status").get("leader")), lambda: "b"]
+    victims = [lambda: "a", cluster.leader, lambda: "b"]
     for round, victim in enumerate(victims):
         name = victim()
         for number in range(round * MESSAGES, (round + 1) * MESSAGES):
             if number % MESSAGES == MESSAGES // 2:
-                processes[name].kill()
-                processes[name].wait()
+                cluster.kill(name)
             for client in clients:
                 client.publish(f"{client.name} {number}")
-        wait_for(lambda: f"the messages of round {round}: {missing(pairs, number)}", lambda: not missing(pairs, number))
-        start_server(name)
-        wait_for("a healthy cluster", lambda: restante("status").get("health") == "healthy")
+        cluster.wait_until(lambda: f"the messages of round {round} arrive: {missing(pairs, number)}", lambda: not missing(pairs, number))
+        cluster.start(name)
+        wait_until_healthy()
 
     expected = list(range(ROUNDS * MESSAGES))
     for client, publisher in pairs:
@@ -183,7 +164,8 @@ def main():
 
 
 try:
-    main()
+    with cluster:
+        main()
 finally:
-    for process in processes.values():
+    for process in processes:
         process.kill()

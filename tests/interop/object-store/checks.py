@@ -8,18 +8,12 @@ import sys
 from datetime import datetime, timezone
 
 import boto3
-from programs import Group, fails, ok, restante, wait_for
+from programs import Group, expect, fails, ok, restante, start_cluster
 
 ENDPOINT = "http://127.0.0.1:8333"
 CREDENTIALS = {"AWS_ACCESS_KEY_ID": "restante", "AWS_SECRET_ACCESS_KEY": "not-a-secret", "AWS_REGION": "us-east-1"}
 # Enough for several objects.
 LINES = [f"{number:06} {os.urandom(2000).hex()}" for number in range(5000)]
-
-
-def start_cluster(data, **variables):
-    cluster = Group("restante", "cluster", "--data", data, RESTANTE_LOCAL_TOPIC_BYTES="1", **variables)
-    wait_for("the cluster is up", lambda: restante("topic", "list").returncode == 0)
-    return cluster
 
 
 def create_bucket():
@@ -53,30 +47,30 @@ os.chdir(sys.argv[1])
 subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
 os.environ.update(CREDENTIALS, RESTANTE_OBJECT_STORE="s3://store/site/one", RESTANTE_OBJECT_STORE_ENDPOINT=ENDPOINT)
 # SeaweedFS has port 8080.
-os.environ.update(RESTANTE_PORTS="7080,7081,7082", RESTANTE_SERVERS="127.0.0.1:7080,127.0.0.1:7081,127.0.0.1:7082")
+os.environ.update(RESTANTE_SERVERS="127.0.0.1:7080,127.0.0.1:7081,127.0.0.1:7082")
 os.mkdir("weed")
 weed = Group("weed", "server", "-dir=weed", "-ip=127.0.0.1", "-s3", "-s3.port=8333", "-master.volumeSizeLimitMB=64")
 s3 = boto3.client("s3", endpoint_url=ENDPOINT, region_name="us-east-1")
-wait_for("the bucket exists", create_bucket)
+expect("the bucket exists", create_bucket)
 ok("object-store", "create-key", "store.key")
 os.environ["RESTANTE_ENCRYPTION_KEY"] = os.path.abspath("store.key")
 
 cluster = start_cluster("old", AWS_SECRET_ACCESS_KEY="wrong")
-wait_for("wrong credentials are reported", lambda: "denied access" in restante("status").stdout)
+expect("wrong credentials are reported", lambda: "denied access" in restante("status").stdout)
 ok("topic", "retain", "orders")
 ok("publish", "orders", "--lines", text="\n".join(LINES[:4000]))
 assert tiered() == 0 and replayed() == LINES[:4000]
 fails("denied access", "object-store", "list", AWS_SECRET_ACCESS_KEY="wrong")
 fails("NoSuchBucket", "object-store", "list", RESTANTE_OBJECT_STORE="s3://absent")
-cluster.stop()
+cluster.stop(*cluster.names)
 
 cluster = start_cluster("old")
-wait_for("the topic is tiered", lambda: tiered() == 4000)
+expect("the topic is tiered", lambda: tiered() == 4000)
 weed.signal(signal.SIGSTOP)
 ok("publish", "orders", "--lines", text="\n".join(LINES[4000:]))
-wait_for("a store that hangs is reported", lambda: "behind" in restante("status").stdout)
+expect("a store that hangs is reported", lambda: "behind" in restante("status").stdout)
 weed.signal(signal.SIGCONT)
-wait_for("the rest is tiered", lambda: tiered() == len(LINES))
+expect("the rest is tiered", lambda: tiered() == len(LINES))
 assert replayed() == LINES
 
 first = objects("/topics/")[0]
@@ -91,9 +85,8 @@ print("ok: age decrypts an object and a backup file")
 before = datetime.now(timezone.utc).isoformat(timespec="milliseconds")
 ok("publish", "unheard", "an entry after that instant")
 ok("topic", "purge", "orders", "--yes")
-wait_for("the backup has the purge", is_backed_up)
-cluster.signal(signal.SIGKILL)
-subprocess.run(["pkill", "-KILL", "-x", "restante"], check=False)
+expect("the backup has the purge", is_backed_up)
+cluster.kill(*cluster.names)
 
 subprocess.run("age-keygen --output other.key 2>/dev/null && cat other.key store.key >both.key", shell=True, check=True)
 restore = ["restore", "--at", before, "--data", "new", "--for", "a,b,c"]
@@ -103,12 +96,12 @@ ok(*restore)
 inherited = objects("/topics/")
 cluster = start_cluster("new")
 assert replayed() == LINES
-wait_for("the restored cluster has its own objects", lambda: len(objects("/topics/")) == 2 * len(inherited))
-cluster.stop()
+expect("the restored cluster has its own objects", lambda: len(objects("/topics/")) == 2 * len(inherited))
+cluster.stop(*cluster.names)
 
 for key in objects(first.split("/topics/")[1]):
     s3.delete_object(Bucket="store", Key=key)
 cluster = start_cluster("new")
 fails("the object is missing", "replay", "orders")
-wait_for("the missing object is reported", lambda: "lacks 1 object" in restante("status").stdout)
+expect("the missing object is reported", lambda: "lacks 1 object" in restante("status").stdout)
 assert s3.get_object(Bucket="store", Key="unrelated")["Body"].read() == b"kept"

@@ -2,13 +2,17 @@
 
 import os
 import subprocess
-import time
+from pathlib import Path
+
+from harness import Cluster, wait_until
+
+TIMEOUT_SECONDS = 300
 
 
 def restante(*arguments, text=None, **variables):
     """Runs a command, with more environment variables."""
     command = ["restante", *arguments]
-    return subprocess.run(command, input=text, env=os.environ | variables, capture_output=True, text=True, timeout=300)
+    return subprocess.run(command, input=text, env=os.environ | variables, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
 
 
 def ok(*arguments, **options):
@@ -22,12 +26,26 @@ def fails(cause, *arguments, **options):
     assert ran.returncode != 0 and cause in ran.stderr, f"{arguments} should fail with {cause!r}: {ran.stderr}"
 
 
-def wait_for(what, condition):
-    deadline = time.monotonic() + 300
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting until {what}\n{restante('status').stdout}"
-        time.sleep(0.1)
+def expect(what, condition):
+    """Waits for a step of the test, and reports it."""
+    wait_until(lambda: f"{what}\n{restante('status').stdout}", condition, timeout=TIMEOUT_SECONDS, interval=0.1)
     print(f"ok: {what}", flush=True)
+
+
+def start_cluster(directory, **variables):
+    """Starts a server for each address in RESTANTE_SERVERS. They keep as little of a topic on their disks as they can."""
+    addresses = dict(zip("abc", (os.environ | variables)["RESTANTE_SERVERS"].split(",")))
+    cluster = Cluster(
+        list(addresses),
+        addresses=addresses,
+        directory=Path(directory),
+        arguments=["--local-topic-bytes=1"],
+        variables=variables,
+        timeout=TIMEOUT_SECONDS,
+    )
+    cluster.start()
+    cluster.wait_until_ready()
+    return cluster
 
 
 class Group:
@@ -40,7 +58,3 @@ class Group:
 
     def signal(self, number):
         os.killpg(self.process.pid, number)
-
-    def stop(self):
-        self.process.terminate()
-        self.process.wait()

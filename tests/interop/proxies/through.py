@@ -21,6 +21,7 @@ from pathlib import Path
 
 import httpx
 import paho.mqtt.client as mqtt
+from harness import wait_until
 from httpx_sse import connect_sse
 from websockets.exceptions import InvalidStatus
 from websockets.sync.client import connect
@@ -61,7 +62,7 @@ class Proxy:
             response = (http or self.http).request(method, path, **options)
             return None if response.status_code in (502, 503, 504) else response
 
-        return wait_for(f"{method} {path} through {self.name}", attempt)
+        return wait_until(f"{method} {path} is served through {self.name}", attempt)
 
     def register(self):
         """Registers a client whose name needs percent-encoding, and returns its path."""
@@ -79,14 +80,6 @@ class Proxy:
 
 
 PROXIES = [Proxy(*row) for row in csv.reader((WORK / "proxies.csv").read_text().splitlines())]
-
-
-def wait_for(what, attempt):
-    deadline = time.monotonic() + TIMEOUT
-    while not (result := attempt()):
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.05)
-    return result
 
 
 def through_each(test):
@@ -167,7 +160,7 @@ class Through(unittest.TestCase):
         # Over HTTP/1.1, a browser's event streams would use up its six connections.
         options = ["--silent", "--http2", "--cacert", proxy.ca, "--output", os.devnull, "--write-out", "%{http_version} %{http_code}"]
         curl = ["curl", *options, f"{proxy.origin}/mq/"]
-        wait_for("HTTP/2", lambda: subprocess.run(curl, stdout=subprocess.PIPE, text=True).stdout == "2 200")
+        wait_until("HTTP/2 works", lambda: subprocess.run(curl, stdout=subprocess.PIPE, text=True).stdout == "2 200")
 
     @through_each
     def test_session_works_at_every_server_and_only_for_own_pages(self, proxy):
@@ -184,10 +177,10 @@ class Through(unittest.TestCase):
         source = f"127.0.0.{101 + PROXIES.index(proxy)}"
         stranger = proxy.client({"X-Forwarded-For": "203.0.113.7"}, source)
         self.assertEqual(proxy.call("GET", "/v1/queues", stranger, auth=("nobody", "wrong password")).status_code, 401)
-        wait_for(source, lambda: is_logged(source))
+        wait_until(f"{source} is logged", lambda: is_logged(source))
         if proxy.native:
             other = f"127.0.0.{111 + PROXIES.index(proxy)}"
-            wait_for(other, lambda: log_in_at_native_port(proxy, other) and is_logged(other))
+            wait_until(f"{other} is logged", lambda: log_in_at_native_port(proxy, other) and is_logged(other))
         self.assertFalse(is_logged("203.0.113.7"))
 
     @through_each
@@ -201,7 +194,7 @@ class Through(unittest.TestCase):
     def test_long_poll_is_held_and_event_stream_is_not_buffered(self, proxy):
         client = proxy.register()
         self.assertEqual(proxy.call("GET", f"{client}/inbox?wait=2").json()["messages"], [])
-        wait_for("an event", lambda: streams_a_message(proxy, client))
+        wait_until("an event arrives", lambda: streams_a_message(proxy, client))
 
     @through_each
     def test_websocket_opens_with_a_ticket(self, proxy):
@@ -215,7 +208,7 @@ class Through(unittest.TestCase):
                 frames = (json.loads(connection.recv(TIMEOUT)) for _ in itertools.count())
                 return next(frame for frame in frames if frame["type"] in ("message", "problem")).get("payload")
 
-        self.assertEqual(wait_for("a message", receive), "hello")
+        self.assertEqual(wait_until("a message arrives", receive), "hello")
 
     @through_each
     def test_mqtt_passes(self, proxy):
@@ -229,7 +222,7 @@ class Through(unittest.TestCase):
         PROXIES[0].command("server", "undrain", "b").check_returncode()
 
     def test_y_dead_leader_is_avoided(self):
-        kill(wait_for("a leader", lambda: PROXIES[0].call("GET", "/v1/cluster").json()["leader"]))
+        kill(wait_until("there is a leader", lambda: PROXIES[0].call("GET", "/v1/cluster").json()["leader"]))
         self.check_service()
 
     def test_z_console_is_served_without_a_majority(self):
@@ -240,11 +233,11 @@ class Through(unittest.TestCase):
     @through_each
     def check_console(self, proxy):
         # Health checks need a moment to take the last server out, so only a later page shows the fallback.
-        wait_for("the loss of the majority", lambda: proxy.http.get("/health/serving").text.startswith("not"))
+        wait_until("the majority is lost", lambda: proxy.http.get("/health/serving").text.startswith("not"))
         until = time.monotonic() + 3
-        wait_for("the console", lambda: time.monotonic() > until and "<title>" in proxy.call("GET", "/").text)
+        wait_until("the console loads", lambda: time.monotonic() > until and "<title>" in proxy.call("GET", "/").text)
         if proxy.native:
-            wait_for("the status", lambda: '"unavailable"' in proxy.command("status", "--json").stdout)
+            wait_until("the status is current", lambda: '"unavailable"' in proxy.command("status", "--json").stdout)
 
     @through_each
     def check_service(self, proxy):
@@ -253,15 +246,15 @@ class Through(unittest.TestCase):
         def serves_without_retries():
             return all(proxy.http.post(f"{client}/messages", json={}).is_success for _ in range(12))
 
-        wait_for("twelve sends in a row", serves_without_retries)
-        wait_for("an event", lambda: streams_a_message(proxy, client))
+        wait_until("twelve sends in a row succeed", serves_without_retries)
+        wait_until("an event arrives", lambda: streams_a_message(proxy, client))
         if proxy.native:
             self.assertTrue(receives_own_publish(proxy, "tcp", proxy.native))
             name = uuid.uuid4().hex
             proxy.command("register", name).check_returncode()
             proxy.command("send", "--to", name, "native").check_returncode()
             self.assertEqual(proxy.call("GET", f"/v1/clients/{name}/inbox").json()["messages"][0]["payload"], "native")
-            wait_for("the status", lambda: proxy.command("status", "--json").stdout.count('"reachable":true') >= 2)
+            wait_until("the status is current", lambda: proxy.command("status", "--json").stdout.count('"reachable":true') >= 2)
             proxy.command("backup", str(WORK / name)).check_returncode()
 
 

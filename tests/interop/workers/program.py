@@ -1,4 +1,4 @@
-"""The program that `restante work` runs for each job of the scenarios. `harness.py` describes the contract."""
+"""The program that `restante work` runs for each job of the scenarios. `driver.py` describes the contract."""
 
 import json
 import os

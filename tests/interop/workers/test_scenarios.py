@@ -1,30 +1,34 @@
 """What every worker must do, whatever its language. `tests/interop/workers.sh` runs this."""
 
-import shutil
 import signal
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from harness import COMMANDS, TIMEOUT, Cluster, Queue, Run, Worker, eventually, throughout
+from driver import COMMANDS, Queue, Run, Worker, throughout
+from harness import TIMEOUT_SECONDS, Cluster, wait_until
 
 # Short enough to wait for, and long enough that a loaded machine extends it in time.
 LEASE_SECONDS = 4
 
 
 @pytest.fixture(scope="session")
-def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    cluster = Cluster(tmp_path_factory.mktemp("cluster"))
-    yield cluster
-    cluster.close()
-    shutil.rmtree(cluster.directory)
+def servers() -> Iterator[Cluster]:
+    with Cluster(arguments=["--segment=1MiB"]) as cluster:
+        yield cluster
 
 
 @pytest.fixture
-def cluster(servers: Cluster) -> Cluster:
-    servers.heal()
-    return servers
+def cluster(servers: Cluster) -> Iterator[Cluster]:
+    """Restarts the server that an earlier scenario has killed."""
+    try:
+        servers.start()
+        servers.wait_until_ready()
+        yield servers
+    finally:
+        # pytest shows this output only for a failure.
+        print(servers.logs())
 
 
 @pytest.fixture(params=COMMANDS)
@@ -70,9 +74,9 @@ def test_lost_lease(cluster: Cluster, worker: Worker) -> None:
     first = worker.started("job")
 
     worker.signal(signal.SIGSTOP)
-    eventually(lambda: queue.job("job")["error"], "the lease has expired")
+    wait_until("the lease has expired", lambda: queue.job("job")["error"])
     worker.signal(signal.SIGCONT)
-    eventually(lambda: first.interrupted, "the handler is told")
+    wait_until("the handler is told", lambda: first.interrupted)
 
     def has_no_overlap() -> None:
         assert worker.overlaps == []
@@ -91,7 +95,7 @@ def test_cancelled_job(cluster: Cluster, worker: Worker) -> None:
     worker.start(queue, concurrency=2)
     run = worker.started("job")
     queue.cancel("job")
-    eventually(lambda: run.interrupted, "the handler is told")
+    wait_until("the handler is told", lambda: run.interrupted)
 
     def keeps_its_key() -> None:
         assert queue.job("quick")["state"] == "blocked" or not run.running
@@ -132,7 +136,7 @@ def test_crash(cluster: Cluster, worker: Worker, queue_count: int) -> None:
     while not has_ended():
         if worker.process is None:
             worker.start(*queues, concurrency=4)
-        eventually(lambda: running() or has_ended(), "a job runs again")
+        wait_until("a job runs again", lambda: running() or has_ended())
         if running():
             throughout(0.3, is_isolated)
             if "fatal" in (names := running()):
@@ -152,7 +156,7 @@ def test_single_attempt(cluster: Cluster, worker: Worker) -> None:
     queue = Queue(cluster, max_attempts=1)
     queue.send("first", "second", "waiting")
     worker.start(queue, concurrency=2)
-    eventually(lambda: len(worker.runs) == 2, "two jobs start")
+    wait_until("two jobs start", lambda: len(worker.runs) == 2)
     worker.kill()
     assert [queue.outcome(run.name)[0] for run in worker.runs] == ["dead_lettered"] * 2
     assert queue.call("GET", "")["stats"]["ready"] == 1
@@ -165,7 +169,7 @@ def test_unknown_task(cluster: Cluster, worker: Worker) -> None:
     queue.send("quick")
     worker.start(queue, concurrency=1)
     assert queue.outcome("quick") == ("acked", 0, "quick")
-    eventually(lambda: queue.call("GET", "")["declined_by_all"] == 1, "the job is declined")
+    wait_until("the job is declined", lambda: queue.call("GET", "")["declined_by_all"] == 1)
     worker.kill()
     worker.start(queue, concurrency=1, BUILD="new")
     assert queue.outcome("quick-added") == ("acked", 0, "quick-added")
@@ -178,7 +182,7 @@ def test_weights(cluster: Cluster, worker: Worker) -> None:
     light.send(*(f"light-{number}" for number in range(24)))
     worker.start(heavy, light, concurrency=1, WEIGHT="5")
     for _ in range(24):
-        eventually(lambda: [run for run in worker.runs if run.running], "a job starts")[0].finish(None)
+        wait_until("a job starts", lambda: [run for run in worker.runs if run.running])[0].finish(None)
     assert 15 <= sum(run.name.startswith("heavy") for run in worker.runs[:24]) <= 22, [run.name for run in worker.runs]
 
 
@@ -195,19 +199,19 @@ def test_shutdown(cluster: Cluster, worker: Worker) -> None:
         runs = [run for run in worker.runs if run.name.startswith("slow")]
         return runs if len(runs) == 2 else []
 
-    running = eventually(two_slow_runs, "two slow jobs start")
+    running = wait_until("two slow jobs start", two_slow_runs)
     started = [run.name for run in worker.runs]
     waiting = [name for name in names if name not in started]
 
     assert worker.process
     worker.process.terminate()
-    eventually(lambda: [(c["prefetch"], c["in_flight"]) for c in queue.consumers()] == [(0, 2)], "the worker stops")
+    wait_until("the worker stops", lambda: [(c["prefetch"], c["in_flight"]) for c in queue.consumers()] == [(0, 2)])
     assert [queue.job(name)["state"] for name in waiting] == ["ready"] * len(waiting)
 
     for run in running:
         assert run.running and not run.interrupted
         run.finish(run.name)
-    assert worker.process.wait(TIMEOUT) == 0
+    assert worker.process.wait(TIMEOUT_SECONDS) == 0
     assert [queue.job(run.name).get("result_json") for run in running] == [run.name for run in running]
     assert queue.consumers() == []
     assert [run.name for run in worker.runs] == started
@@ -227,11 +231,11 @@ def test_backpressure(cluster: Cluster, worker: Worker) -> None:
     def is_held() -> None:
         assert (queue.job("job")["state"], len(worker.runs)) == ("in_flight", 1)
 
-    cluster.call("PATCH", "quotas", {"storage_bytes": 50_000})
+    cluster.api("PATCH", "quotas", {"storage_bytes": 50_000})
     try:
         run.finish(result)
         throughout(LEASE_SECONDS + 1, is_held)
     finally:
-        cluster.call("PATCH", "quotas", {"storage_bytes": None})
+        cluster.api("PATCH", "quotas", {"storage_bytes": None})
     assert queue.outcome("job") == ("acked", 0, result)
     assert len(worker.runs) == 1

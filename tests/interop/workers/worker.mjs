@@ -1,4 +1,4 @@
-// The TypeScript worker of the scenarios. `harness.py` describes the contract.
+// The TypeScript worker of the scenarios. `driver.py` describes the contract.
 //
 // Usage: node worker.mjs CONCURRENCY QUEUE...
 import { once } from "node:events";

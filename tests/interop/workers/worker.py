@@ -1,4 +1,4 @@
-"""The application that `restante-worker` runs in the scenarios. `harness.py` describes the contract."""
+"""The application that `restante-worker` runs in the scenarios. `driver.py` describes the contract."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-//! The Rust worker of the scenarios. `harness.py` describes the contract.
+//! The Rust worker of the scenarios. `driver.py` describes the contract.
 //!
 //! Usage: `scenario_worker CONCURRENCY QUEUE...`
 

@@ -15,7 +15,7 @@ import threading
 import time
 
 import yaml
-from common import CHART, run, until
+from common import CHART, run, wait_until
 from kubernetes import Kubernetes, api, request
 
 WORK, VALUES = pathlib.Path(sys.argv[1]), pathlib.Path("tests/operations/deploy/values")
@@ -58,14 +58,14 @@ def await_healthy(count, release="restante"):
         return view.get("health") == "healthy" and view["voters"] == len(view["servers"]) == count
 
     logs = lambda: "".join(f"\n== {name}\n{pod.log.read_text()[-2000:]}" for name, pod in cluster.running().items())
-    until(lambda: f"{count} servers of {release} are healthy{logs()}", is_healthy)
+    wait_until(lambda: f"{count} servers of {release} are healthy{logs()}", is_healthy)
 
 
 def replace(name, action):
     """Runs `action`, which deletes the pod `name`, and waits for its successor."""
     old = cluster.running()[name]
     action()
-    until(f"{name} is replaced", lambda: cluster.running().get(name, old) is not old)
+    wait_until(f"{name} is replaced", lambda: cluster.running().get(name, old) is not old)
 
 
 class Traffic(threading.Thread):
@@ -93,7 +93,7 @@ class Traffic(threading.Thread):
     def await_progress(self):
         """Returns the errors since the last call."""
         target = self.acked + 10
-        until(lambda: f"messages flow: {self.errors}", lambda: self.acked >= target)
+        wait_until(lambda: f"messages flow: {self.errors}", lambda: self.acked >= target)
         errors, self.errors = dict(self.errors), collections.Counter()
         return errors
 
@@ -149,7 +149,7 @@ def operate():
     assert stored() == before
     upgrade("hosts={mq.example.com}")
     assert stored()[:2] == before[:2] and stored() != before
-    until(
+    wait_until(
         "the certificates are reloaded", lambda: all("reloaded the TLS" in pod.log.read_text() for pod in pods.values())
     )
     assert cluster.running() == pods and not traffic.await_progress()
@@ -163,7 +163,7 @@ def operate():
         return all(pod.is_gone for pod in pods.values())
 
     upgrade("settings.log-format=json")
-    until("all pods are replaced", is_rolled)
+    wait_until("all pods are replaced", is_rolled)
     await_healthy(3)
     assert fewest_ready == 2 and all(pod.exit_codes == [0] for pod in pods.values())
     passed(f"a rolling update moves each server to a new address; failed requests: {traffic.await_progress()}")
@@ -173,7 +173,7 @@ def operate():
         return api(f"/api/v1/namespaces/default/pods/{name}/eviction", "POST", eviction)
 
     def evict_two():
-        until("a pod may be evicted", lambda: evict("restante-1"))
+        wait_until("a pod may be evicted", lambda: evict("restante-1"))
         assert not evict("restante-2")
 
     replace("restante-1", evict_two)
@@ -201,7 +201,7 @@ def operate():
     passed("it grows to five servers and shrinks to three, and restarts none of those")
 
     run("helm", "uninstall", "restante")
-    until("all pods are gone", lambda: not cluster.running())
+    wait_until("all pods are gone", lambda: not cluster.running())
     run("helm", "install", "restante", CHART)
     await_healthy(3)
     traffic.await_progress()
@@ -237,7 +237,7 @@ def install_variants():
         await_healthy(count, f"{name}-restante")
         path = {"insecure": "/v1/status", "by-proxy": "/mq/"}.get(name)
         get = lambda: request(f"{name}-restante.default.svc", 8080, None, "GET", path)
-        until(lambda: f"the Service answers: {get()}", lambda: not path or get()[0] == 200)
+        wait_until(lambda: f"the Service answers: {get()}", lambda: not path or get()[0] == 200)
         run("helm", "uninstall", name)
         passed(f"it runs with {name}.yaml")
 

@@ -2,9 +2,13 @@
 
 import subprocess
 import sys
-import time
+from functools import partial
+
+import harness
 
 CHART = "deploy/helm/restante"
+
+wait_until = partial(harness.wait_until, timeout=180, interval=0.3)
 
 
 def run(*command, check=True, **options):
@@ -15,13 +19,3 @@ def run(*command, check=True, **options):
     if check and done.returncode != 0:
         sys.exit(f"{' '.join(map(str, command))} exited with {done.returncode}:\n{done.stdout}{done.stderr}")
     return done.stdout if check else done
-
-
-def until(what, condition, seconds=180):
-    """Returns the first true value of `condition`. `what` describes it, and may be a function."""
-    deadline = time.monotonic() + seconds
-    while not (value := condition()):
-        if time.monotonic() > deadline:
-            sys.exit(f"timed out waiting until {what() if callable(what) else what}")
-        time.sleep(0.3)
-    return value

@@ -1,5 +1,5 @@
 # Run by `tests/operations/deploy/run image`: image.sh FOLDER
-set -euo pipefail
+source tests/harness/harness.bash
 folder=$1
 buildah() { command buildah --root "$folder/storage" --runroot "$folder/run" --storage-driver vfs "$@"; }
 export BUILDAH_ISOLATION=chroot
@@ -33,11 +33,8 @@ grep -q 'without TLS and authentication' "$folder/log"
 if inside "$container" -- "${check[@]:1}"; then exit 1; fi
 echo "ok: it refuses to run unsecured by default, and the health check then fails"
 
-inside --env RESTANTE_INSECURE=1 "$container" -- "${start[@]}" 2>"$folder/log" &
-until inside "$container" -- "${check[@]:1}"; do
-    [ $SECONDS -lt 120 ] || { cat "$folder/log"; exit 1; }
-    sleep 0.5
-done
+start_program image inside --env RESTANTE_INSECURE=1 "$container" -- "${start[@]}"
+timeout_seconds=120 wait_until inside "$container" -- "${check[@]:1}"
 inside "$container" -- restante queue create jobs
 inside "$container" -- restante queue send jobs hello
 [ "$(ps -o uid= -C restante | xargs)" = 65532 ]

@@ -24,7 +24,7 @@ import threading
 import time
 import traceback
 
-from common import run, until
+from common import run, wait_until
 
 GATEWAY, NODES, VOLUMES = "10.95.0.1", 5, 20
 # How long DNS and Services keep answering with outdated addresses.
@@ -117,7 +117,7 @@ class Kubernetes:
             " --service-account-key-file=accounts.key --service-account-signing-key-file=accounts.key"
             " --disable-admission-plugins=TaintNodesByCondition"
         )
-        until("the API server is up", lambda: api("/api/v1/namespaces/default"))
+        wait_until("the API server is up", lambda: api("/api/v1/namespaces/default"))
         common = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0"
         start(f"kube-scheduler {common}")
         start(
@@ -272,7 +272,7 @@ class Pod:
         return "deletionTimestamp" in self.spec["metadata"]
 
     def _get(self, kind, name):
-        return until(f"{kind}/{name} exists", lambda: api(f"/api/v1/namespaces/default/{kind}/{name}"))
+        return wait_until(f"{kind}/{name} exists", lambda: api(f"/api/v1/namespaces/default/{kind}/{name}"))
 
     def _create(self):
         netns, root = self._netns, self._folder / "root"

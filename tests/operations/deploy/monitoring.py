@@ -1,11 +1,10 @@
 """Scrapes a secured cluster with Prometheus, and runs the dashboard's queries and the alerts' selectors.
 
-monitoring.py WORK PORT,PORT,PORT,PORT
+monitoring.py WORK
 """
 
 import contextlib
 import json
-import os
 import pathlib
 import re
 import shutil
@@ -16,31 +15,15 @@ import urllib.parse
 import urllib.request
 
 import yaml
-from common import run, until
+from common import wait_until
+from harness import Cluster, free_port
 
 WORK = pathlib.Path(sys.argv[1])
-*PORTS, PROMETHEUS_PORT = sys.argv[2].split(",")
-CLUSTER = WORK / "cluster"
+PROMETHEUS_PORT = free_port()
 VARIABLES = {"$job": "restante", "$namespace": ".*", "$queue": ".*", "$__rate_interval": "15s"}
 
 
-def start(stack, *command):
-    log = stack.enter_context(open(WORK / "log", "a"))
-    process = stack.enter_context(subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log))
-    stack.callback(process.kill)
-
-
-def succeeds(command):
-    return run("restante", *command.split(), check=False).returncode == 0
-
-
-def start_cluster(stack):
-    servers = ",".join(f"{name}=127.0.0.1:{port}" for name, port in zip("abc", PORTS))
-    run("restante", "init", "--servers", servers, "--dir", CLUSTER)
-    os.environ["RESTANTE_CONTEXTS"] = str(CLUSTER / "admin.toml")
-    for name in "abc":
-        config = CLUSTER / f"servers/{name}/restante.toml"
-        start(stack, "restante", "serve", "--config", config, "--object-store", WORK / "store")
+def create_objects(cluster):
     for command in [
         "queue create jobs --max-messages 1",
         "queue create mail",
@@ -50,17 +33,20 @@ def start_cluster(stack):
         "namespace set default --max-bytes 1GiB",
         "register ann --if-not-exists",
     ]:
-        until(f"`restante {command}` succeeds", lambda: succeeds(command))
+        wait_until(f"`restante {command}` succeeds", lambda: cluster.succeeds(*command.split()))
 
 
-def start_prometheus(stack):
+def start_prometheus(stack, cluster):
     config = yaml.safe_load(pathlib.Path("deploy/prometheus/prometheus.yml").read_text())
     config["global"] = {"scrape_interval": "2s", "evaluation_interval": "2s"}
-    config["scrape_configs"][0]["static_configs"] = [{"targets": [f"127.0.0.1:{port}" for port in PORTS]}]
-    (CLUSTER / "prometheus.yml").write_text(yaml.safe_dump(config))
-    shutil.copy("deploy/prometheus/alerts.yml", CLUSTER)
+    config["scrape_configs"][0]["static_configs"] = [{"targets": list(cluster.addresses.values())}]
+    (cluster.init_directory / "prometheus.yml").write_text(yaml.safe_dump(config))
+    shutil.copy("deploy/prometheus/alerts.yml", cluster.init_directory)
     storage, listen = f"--storage.tsdb.path={WORK}/prometheus", f"--web.listen-address=127.0.0.1:{PROMETHEUS_PORT}"
-    start(stack, "prometheus", f"--config.file={CLUSTER}/prometheus.yml", storage, listen)
+    command = ["prometheus", f"--config.file={cluster.init_directory}/prometheus.yml", storage, listen]
+    with open(WORK / "log", "a") as log:
+        process = stack.enter_context(subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log))
+    stack.callback(process.kill)
 
 
 def ask(path, **parameters):
@@ -104,20 +90,20 @@ def main():
     def all_have_data():
         # Latencies and rates need traffic between two scrapes. The second send to the queue hits its limit.
         for command in ["queue send jobs more", "send --topic orders new", "send --to ann hello"]:
-            succeeds(command)
+            cluster.succeeds(*command.split())
         for command in ["consume ann --count 1", "queue send mail hi --header task=greet", "work mail --count 1 -- true"]:
             with contextlib.suppress(subprocess.TimeoutExpired):
-                subprocess.run(["restante", *command.split()], capture_output=True, timeout=10)
+                cluster.run(*command.split(), check=False, timeout=10)
         if has_data("rate(restante_uptime_seconds[15s])"):
             waiting.difference_update([query for query in waiting if has_data(query)])
         return not waiting
 
-    with contextlib.ExitStack() as stack:
-        start_cluster(stack)
-        start_prometheus(stack)
-        until(lambda: "these return data:\n" + "\n".join([*waiting, (WORK / "log").read_text()[-3000:]]), all_have_data)
+    with Cluster(secure=True, arguments=[f"--object-store={WORK}/store"]) as cluster, contextlib.ExitStack() as stack:
+        create_objects(cluster)
+        start_prometheus(stack, cluster)
+        wait_until(lambda: "these return data:\n" + "\n".join([*waiting, (WORK / "log").read_text()[-3000:]]), all_have_data)
         rules = lambda: [rule for group in (ask("rules") or {}).get("groups", []) for rule in group["rules"]]
-        until(lambda: f"all rules are evaluated: {rules()}", lambda: {rule["health"] for rule in rules()} == {"ok"})
+        wait_until(lambda: f"all rules are evaluated: {rules()}", lambda: {rule["health"] for rule in rules()} == {"ok"})
     print(f"{count} queries return data")
 
 

@@ -12,7 +12,7 @@ from datetime import datetime, timezone
 from pathlib import Path
 
 import boto3
-from programs import Group, fails, ok, restante, wait_for
+from programs import Group, expect, fails, ok, restante, start_cluster
 from proxy import Proxy
 
 FOLDER, STORE, ROUTE = sys.argv[1:]
@@ -35,12 +35,6 @@ def status(**variables):
 
 def payloads(*arguments, **variables):
     return [json.loads(line)["payload"] for line in ok(*arguments, "--json", **variables).splitlines()]
-
-
-def start_cluster(data, **variables):
-    cluster = Group("restante", "cluster", "--data", data, RESTANTE_LOCAL_TOPIC_BYTES="1", **variables)
-    wait_for(f"cluster {data} is up", lambda: restante("topic", "list", **variables).returncode == 0)
-    return cluster
 
 
 def create_buckets():
@@ -66,7 +60,7 @@ def wait_for_backup():
     now = status()
     applied = max(server["applied_index"] for server in now["servers"])
     periods = lambda: listed(now["cluster"]).get("restorable", [])
-    wait_for("the backup is current", lambda: any(period["to_index"] >= applied for period in periods()))
+    expect("the backup is current", lambda: any(period["to_index"] >= applied for period in periods()))
     return now["cluster"]
 
 
@@ -88,7 +82,7 @@ def set_up():
     ok("publish", "events", "--lines", text="\n".join(EVENTS))
     ok("queue", "create", "jobs")
     send_jobs(JOBS)
-    wait_for("the topic is tiered", lambda: query("topic", "show", "events")["log"]["tiered_messages"] == len(EVENTS))
+    expect("the topic is tiered", lambda: query("topic", "show", "events")["log"]["tiered_messages"] == len(EVENTS))
     wait_for_backup()
     return cluster
 
@@ -101,7 +95,7 @@ def recover_one_queue_from_a_paused_copy(cluster):
     ok("queue", "purge", "jobs", "--yes")
     origin = wait_for_backup()
 
-    staging = {"RESTANTE_PORTS": "7090", "RESTANTE_SERVERS": "127.0.0.1:7090", "RESTANTE_OBJECT_STORE": "s3://first/staging"}
+    staging = {"RESTANTE_SERVERS": "127.0.0.1:7090", "RESTANTE_OBJECT_STORE": "s3://first/staging"}
     ok("object-store", "copy-topics", "--to", "s3://first/staging")
     ok("restore", "--paused", "--at", before, "--data", "staging", "--for", "a")
     copy = start_cluster("staging", **staging)
@@ -113,18 +107,17 @@ def recover_one_queue_from_a_paused_copy(cluster):
     job = query("queue", "peek", "jobs", "--count", "1")
     assert (job["key"], job["priority"], job["headers"]["task"]) == ("k", 2, "mail"), job
     origins = lambda: [entry["origin"] for entry in query("object-store", "list", **staging)["clusters"]]
-    wait_for("the copy is listed with its origin", lambda: any(it and it["cluster"] == origin for it in origins()))
+    expect("the copy is listed with its origin", lambda: any(it and it["cluster"] == origin for it in origins()))
     assert ticks() == ticks_at_start
     ok("resume", **staging)
-    wait_for("the copy's schedule runs", lambda: ticks() > ticks_at_start)
-    copy.stop()
+    expect("the copy's schedule runs", lambda: ticks() > ticks_at_start)
+    copy.stop(*copy.names)
     return cluster
 
 
 def lose_all_servers_and_interrupt_the_restore(cluster):
     origin = wait_for_backup()
-    subprocess.run(["pkill", "-KILL", "-x", "restante"], check=True)
-    cluster.process.wait()
+    cluster.kill(*cluster.names)
     restore = ["restore", "--data", "second", "--for", "a,b,c"]
     interrupted = Group("restante", *restore)
     while not any(files for _, _, files in os.walk("second")):
@@ -141,7 +134,7 @@ def stop_cleanly_and_restore_the_restore(cluster):
     origin = wait_for_backup()
     JOBS.append("the last job before the stop")
     send_jobs(JOBS[-1:])
-    cluster.stop()
+    cluster.stop(*cluster.names)
     ok("restore", "--cluster-id", origin, "--data", "third", "--for", "a,b,c")
     return start_cluster("third")
 
@@ -151,7 +144,7 @@ def change_the_key(cluster):
     Path("old.key").write_text(Path("store.key").read_text())
     ok("object-store", "create-key", "new.key")
     for order in (["old.key", "new.key"], ["new.key", "old.key"]):
-        cluster.stop()
+        cluster.stop(*cluster.names)
         Path("store.key").write_text("".join(Path(name).read_text() for name in order))
         cluster = start_cluster("third")
         JOBS.append(f"encrypted with {order[0]}")
@@ -162,7 +155,7 @@ def change_the_key(cluster):
 
 
 def move_to_another_bucket(cluster):
-    cluster.stop()
+    cluster.stop(*cluster.names)
     for key in objects("first", "production/"):
         s3.put_object(Bucket="second", Key=key, Body=s3.get_object(Bucket="first", Key=key)["Body"].read())
         s3.delete_object(Bucket="first", Key=key)
@@ -173,7 +166,7 @@ def move_to_another_bucket(cluster):
 
 def restore_past_a_damaged_snapshot(cluster):
     origin = wait_for_backup()
-    cluster.stop()
+    cluster.stop(*cluster.names)
     newest = objects("second", f"production/{origin}/snapshots/")[-1]
     s3.put_object(Bucket="second", Key=newest, Body=s3.get_object(Bucket="second", Key=newest)["Body"].read()[:-1])
     assert restante("object-store", "verify", "--cluster-id", origin).returncode == 7
@@ -187,7 +180,7 @@ def upload_one_object_for_40_seconds(cluster):
     Path("large").write_bytes(os.urandom(3_000_000))
     ok("queue", "send", "ticks", "--file", "large")
     listing = lambda: s3.list_objects_v2(Bucket="second", Prefix=f"production/{cluster_id}/log/").get("Contents", [])
-    wait_for("the object is stored", lambda: any(entry["Size"] > 3_000_000 for entry in listing()))
+    expect("the object is stored", lambda: any(entry["Size"] > 3_000_000 for entry in listing()))
     proxy.bytes_per_second = usual
     return cluster
 
@@ -202,13 +195,12 @@ os.environ.update(
     RESTANTE_OBJECT_STORE="s3://first/production",
     RESTANTE_OBJECT_STORE_ENDPOINT={"direct": direct, "proxy": proxy.url}[ROUTE],
     # SeaweedFS has port 8080.
-    RESTANTE_PORTS="7080,7081,7082",
     RESTANTE_SERVERS="127.0.0.1:7080,127.0.0.1:7081,127.0.0.1:7082",
 )
 os.mkdir("objects")
 Group(*STORES[STORE].split(), HOME=FOLDER, MINIO_ROOT_USER=USER, MINIO_ROOT_PASSWORD=SECRET, MINIO_BROWSER="off")
 s3 = boto3.client("s3", endpoint_url=direct, region_name="us-east-1")
-wait_for("the buckets exist", create_buckets)
+expect("the buckets exist", create_buckets)
 
 current = set_up()
 for drill in [

@@ -24,17 +24,14 @@ import subprocess
 import sys
 import threading
 import time
-import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
+from harness import RESTANTE, Cluster, wait_until
+
 HERE = Path(__file__).parent
-RESTANTE = os.environ["RESTANTE"]
-# Only a scenario that fails waits this long, in seconds.
-TIMEOUT = 60
 
 COMMANDS: dict[str, Callable[[str, list[str], str | None], list[str]]] = {
     "rust": lambda concurrency, queues, _: [os.environ["RUST_WORKER"], concurrency, *queues],
@@ -52,14 +49,6 @@ COMMANDS: dict[str, Callable[[str, list[str], str | None], list[str]]] = {
 }
 
 
-def eventually(condition: Callable[[], T | None], what: str) -> T:
-    deadline = time.monotonic() + TIMEOUT
-    while not (value := condition()):
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(0.05)
-    return value
-
-
 def throughout(seconds: float, check: Callable[[], None]) -> None:
     """Gives a fault time to show. A slow machine can hide the fault, but cannot make `check` fail."""
     deadline = time.monotonic() + seconds
@@ -69,66 +58,6 @@ def throughout(seconds: float, check: Callable[[], None]) -> None:
     check()
 
 
-def free_addresses() -> Iterator[str]:
-    """The ports are below the ephemeral range, so that no outgoing connection takes one while its server is down."""
-    for port in random.sample(range(10_000, 30_000), 1000):
-        with socket.socket() as probe:
-            if probe.connect_ex(("127.0.0.1", port)) != 0:
-                yield f"127.0.0.1:{port}"
-
-
-class Cluster:
-    """Three server processes."""
-
-    def __init__(self, directory: Path) -> None:
-        self.directory = directory
-        self.addresses = dict(zip("abc", free_addresses(), strict=False))
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
-
-    def heal(self) -> None:
-        """Starts the servers that are not running, and waits until all serve and vote."""
-        members = ",".join(f"{name}={address}" for name, address in self.addresses.items())
-        for name in self.addresses.keys() - self.processes.keys():
-            command = [RESTANTE, "serve", "--name", name, "--cluster", members, "--data", name, "--segment", "1MiB"]
-            with open(self.directory / f"{name}.log", "ab") as log:
-                self.processes[name] = subprocess.Popen(command, cwd=self.directory, stderr=log)
-
-        def is_whole() -> bool:
-            assert all(process.poll() is None for process in self.processes.values()), "a server has exited"
-            with suppress(OSError):
-                return all(server["voter"] and server["ready"] for server in self.call("GET", "cluster")["servers"])
-            return False
-
-        try:
-            eventually(is_whole, "all servers are ready")
-        except AssertionError as error:
-            for name in self.addresses:
-                error.add_note(f"server {name}:\n{(self.directory / f'{name}.log').read_text()[-3000:]}")
-            raise
-
-    def kill(self, name: str) -> None:
-        with self.processes.pop(name) as process:
-            process.kill()
-
-    def close(self) -> None:
-        for name in list(self.processes):
-            self.kill(name)
-
-    def call(self, method: str, path: str, body: object = None) -> Any:
-        request = urllib.request.Request(
-            f"http://{self.addresses[min(self.processes)]}/v1/{path}",
-            None if body is None else json.dumps(body).encode(),
-            {"Content-Type": "application/json"},
-            method=method,
-        )
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=TIMEOUT) as response:
-            return json.loads(response.read() or "null")
-
-    def make_leader(self, name: str) -> None:
-        self.call("PUT", "leader", {"server": name})
-        eventually(lambda: self.call("GET", "status")["leader"] == name, f"{name} leads")
-
-
 class Queue:
     def __init__(self, cluster: Cluster, **settings: object) -> None:
         self.cluster, self.name = cluster, f"q{random.getrandbits(48):x}"
@@ -136,12 +65,12 @@ class Queue:
         self.call("PUT", "", {"result_ttl_ms": 3_600_000, "backoff_ms": 10, **settings})
 
     def call(self, method: str, path: str, body: object = None) -> Any:
-        return self.cluster.call(method, f"queues/{self.name}{path}", body)
+        return self.cluster.api(method, f"queues/{self.name}{path}", body)
 
     def send(self, *names: str, task: str = "run", key: str | None = None) -> None:
         for name in names:
             message = {"to": {"queue": self.name}, "payload_json": {"name": name}, "headers": {"task": task}}
-            self._ids[name] = self.cluster.call("POST", "messages", {**message, "key": key})["message_id"]
+            self._ids[name] = self.cluster.api("POST", "messages", {**message, "key": key})["message_id"]
 
     def job(self, name: str) -> Any:
         return self.call("GET", f"/jobs/{self._ids[name]}")
@@ -151,7 +80,7 @@ class Queue:
 
     def outcome(self, name: str) -> tuple[str, int, object]:
         """Waits for the end of a job, and returns its state, its failed attempts and its result."""
-        job = eventually(lambda: (job := self.job(name))["ended"] and job, f"job {name} has ended")
+        job = wait_until(f"job {name} has ended", lambda: (job := self.job(name))["ended"] and job)
         return job["state"], job["attempts"], job.get("result_json")
 
     def consumers(self) -> Any:
@@ -186,7 +115,7 @@ class Worker:
 
     def __init__(self, language: str, cluster: Cluster, path: Path) -> None:
         self._command = COMMANDS[language]
-        self._environment = {"DRIVER": str(path), "RESTANTE_SERVERS": ",".join(cluster.addresses.values())}
+        self._environment = {"DRIVER": str(path), "RESTANTE_SERVERS": cluster.servers}
         self.process: subprocess.Popen[bytes] | None = None
         self.runs: list[Run] = []
         self.overlaps: list[str] = []
@@ -227,7 +156,7 @@ class Worker:
             assert self.process and self.process.poll() is None, "the worker has exited"
             return self.runs_of(name)[number - 1 :]
 
-        return eventually(find, f"run {number} of job {name} starts")[0]
+        return wait_until(f"run {number} of job {name} starts", find)[0]
 
     def signal(self, number: int) -> None:
         """Signals the whole process group."""
