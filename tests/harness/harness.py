@@ -37,6 +37,11 @@ RESTANTE = os.path.abspath(os.environ.get("RESTANTE") or REPOSITORY / "target/re
 TIMEOUT_SECONDS = 60
 NETWORK_ERRORS = (OSError, http.client.HTTPException)
 
+# Outgoing connections, the other harnesses and `restante.pytest_plugin` take ports from 10,000 up.
+_PORTS = range(6700, 8000)
+# The descriptor that holds each reserved port.
+_reservations: dict[int, int] = {}
+
 
 class Failure(AssertionError):
     """The system under test has not done what it should."""
@@ -77,18 +82,21 @@ def is_listening(port: int) -> bool:
 
 
 def free_port() -> int:
-    """Reserves an unused TCP port until this process exits, so that it stays free while its server is down.
+    """Reserves an unused TCP port until `release_port` or exit, so that it stays free while its server is down.
 
-    The reservation is the UDP port of the same number, as in the Rust tests. The port is below the ephemeral range,
-    so no outgoing connection takes it either.
+    The reservation is the UDP port of the same number, which no other test process can bind.
     """
-    for port in random.SystemRandom().sample(range(10_000, 22_000), 1000):
+    for port in random.SystemRandom().sample(_PORTS, len(_PORTS)):
         with socket.socket(type=socket.SOCK_DGRAM) as reservation, suppress(OSError):
             reservation.bind(("127.0.0.1", port))
             if not is_listening(port):
-                reservation.detach()
+                _reservations[port] = reservation.detach()
                 return port
     raise Failure("cannot reserve a port on 127.0.0.1; check that the loopback interface is up")
+
+
+def release_port(port: int) -> None:
+    os.close(_reservations.pop(port))
 
 
 @dataclass
@@ -153,7 +161,8 @@ class Cluster:
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.token: str | None = None
         self.ca: Path | None = None
-        self._is_temporary = directory is None
+        self._owns_directory = directory is None
+        self._owns_ports = not addresses
         self._members = ",".join(f"{name}={address}" for name, address in self.addresses.items())
 
         arguments = list(arguments)
@@ -207,7 +216,10 @@ class Cluster:
 
     def close(self) -> None:
         self.kill(*self.processes)
-        if self._is_temporary:
+        if self._owns_ports:
+            for server in self._servers.values():
+                release_port(server.port)
+        if self._owns_directory:
             shutil.rmtree(self.directory)
 
     # Processes
@@ -248,7 +260,9 @@ class Cluster:
             del self.processes[name]
 
     def restart(self, name: str) -> None:
-        self.kill(name)
+        """Kills a server unless it is down, and starts it."""
+        if name in self.processes:
+            self.kill(name)
         self.start(name)
 
     def check_running(self) -> None:

@@ -2,7 +2,6 @@
 
 import asyncio
 import re
-import socket
 import urllib.request
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -10,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import free_port
+from harness import free_port, is_listening
 from support import Cluster, eventually
 
 import restante
@@ -167,10 +166,9 @@ def test_gunicorn_with_preload(cluster: Cluster, queue: restante.Queue, worker: 
     ]
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
-    def is_listening() -> bool:
+    def has_started() -> bool:
         assert gunicorn.process.poll() is None, gunicorn.finish()
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", port)) == 0
+        return is_listening(port)
 
     def request(_: int) -> bytes:
         with opener.open(f"http://127.0.0.1:{port}") as response:
@@ -178,7 +176,7 @@ def test_gunicorn_with_preload(cluster: Cluster, queue: restante.Queue, worker: 
 
     threads = ["--threads=4"] if worker == "gthread" else []
     with cluster.python("-m", "gunicorn", *options, *threads, f"{queue.name}:{app}") as gunicorn:
-        eventually(is_listening)
+        eventually(has_started)
         with ThreadPoolExecutor(8) as pool:
             assert len(set(pool.map(request, range(40)))) == 40
         gunicorn.process.terminate()

@@ -1,16 +1,14 @@
 """Five servers with TLS and authentication, each with a network namespace and a volume of its own, and their object store."""
 
-import http.client
 import json
 import os
-import ssl
 import subprocess
-import tomllib
-from contextlib import closing
 from pathlib import Path
 
 import boto3
-from harness import Failure
+import harness
+from harness import NETWORK_ERRORS, Failure
+from runner import Program, on_host
 
 SERVERS = "abcde"
 # A restart hides a leak, so these two run from the first fault to the restore. In the calm phase, the first one leads.
@@ -24,21 +22,20 @@ SETTINGS = """
 
 
 class Cluster:
-    def __init__(self, harness, network):
-        self.harness, self.network, self.era = harness, network, "original"
-        addresses = ",".join(f"{name}={network.ips[name]}" for name in SERVERS)
-        self._admin = {}
-        self.cli(f"init --servers {addresses} --dir secrets", release="old")
-        self.cli("object-store create-key store.key", release="old")
-        context = tomllib.loads(Path("secrets/admin.toml").read_text())["contexts"]["secrets"]
-        self.location = {"RESTANTE_SERVERS": ",".join(context["servers"]), "RESTANTE_CA": "secrets/server-ca.pem"}
+    def __init__(self, runner, network):
+        self.runner, self.network, self.era = runner, network, "original"
+        addresses = {name: f"{network.ips[name]}:8080" for name in SERVERS}
+        self._servers = harness.Cluster(
+            SERVERS, addresses=addresses, arguments=SETTINGS.split(), binary="old/restante", directory=Path(), secure=True
+        )
+        self._servers.run("object-store", "create-key", "store.key")
+        self.location = {"RESTANTE_SERVERS": self._servers.servers, "RESTANTE_CA": str(self._servers.ca)}
         self._store = {
             "RESTANTE_OBJECT_STORE": "s3://soak/cluster",
             "RESTANTE_OBJECT_STORE_ENDPOINT": f"http://{network.ips['store']}:8333",
             "RESTANTE_ENCRYPTION_KEY": "store.key",
         }
-        self._admin = self.location | self._store | {"RESTANTE_TOKEN": context["token"], "RESTANTE_TIMEOUT": "60s"}
-        self._tls = ssl.create_default_context(cafile=self.location["RESTANTE_CA"])
+        self._admin = self._servers.client_variables | self._store | {"RESTANTE_TIMEOUT": "60s"}
         for name in SERVERS:
             self._mount_volume(name)
         self._start_store()
@@ -54,7 +51,7 @@ class Cluster:
         os.environ.update(AWS_ACCESS_KEY_ID="restante", AWS_SECRET_ACCESS_KEY="not-a-secret", AWS_REGION="us-east-1")
         os.mkdir("objects")
         options = f"-ip={self.network.ips['store']} -s3 -s3.port=8333 -master.volumeSizeLimitMB=256 -volume.max=64"
-        self.harness.start("store", f"weed server -dir=objects {options}", host="store")
+        self.runner.start("store", f"weed server -dir=objects {options}", host="store")
         s3 = boto3.client("s3", endpoint_url=self._store["RESTANTE_OBJECT_STORE_ENDPOINT"], region_name="us-east-1")
 
         def create_bucket():
@@ -65,7 +62,7 @@ class Cluster:
             except Exception:  # SeaweedFS fails in several ways while it starts.
                 return False
 
-        self.harness.until("the bucket exists", create_bucket)
+        self.runner.until("the bucket exists", create_bucket)
 
     def volume(self, name):
         return Path("volumes", name)
@@ -81,7 +78,7 @@ class Cluster:
         """Runs a command as the administrator, and returns its output."""
         command = [f"{release}/restante", *arguments.split()]
         ran = subprocess.run(command, env=os.environ | self._admin, capture_output=True, text=True, timeout=900)
-        with open(self.harness.evidence / "logs/commands.log", "a") as log:
+        with open(self.runner.log("commands"), "a") as log:
             log.write(f"$ {' '.join(command)}\n{ran.stdout}{ran.stderr}\n")
         if ran.returncode != 0:
             raise Failure(f"`restante {arguments}` exited with {ran.returncode}: {ran.stderr.strip()}")
@@ -91,22 +88,26 @@ class Cluster:
         return json.loads(self.cli(f"{arguments} --json"))
 
     def start(self, name, release="new"):
-        serve = f"{release}/restante serve --config secrets/servers/{name}/restante.toml --data {self.data(name)}"
+        server = self._servers[name]
+        server.binary = f"{release}/restante"
+        server.data = self.data(name)
+        server.log = self.runner.log(name)
+        server.wrapper = on_host(name)
         faults = {"LD_PRELOAD": os.path.abspath("disk_faults.so"), "DISK_FAULTS": str(self.disk_faults(name))}
-        self.harness.start(name, f"{serve} {SETTINGS}", host=name, **self._store, **faults)
+        server.variables = self._store | faults
+
+        def spawn():
+            self._servers.restart(name)
+            return self._servers.processes[name]
+
+        self.runner.programs[name] = Program(spawn)
 
     def metrics(self, name):
         """Returns a server's series without the prefix `restante_`, or none if it does not answer."""
         try:
-            with closing(
-                http.client.HTTPSConnection(self.network.ips[name], 8080, timeout=3, context=self._tls)
-            ) as server:
-                server.request("GET", "/metrics", headers={"Authorization": f"Bearer {self._admin['RESTANTE_TOKEN']}"})
-                lines = server.getresponse().read().decode().splitlines()
-        except (OSError, http.client.HTTPException):
+            return self._servers.metrics(name, timeout=3)
+        except NETWORK_ERRORS:
             return {}
-        series = (line.removeprefix("restante_").rsplit(" ", 1) for line in lines if line.startswith("restante_"))
-        return {key: float(value) for key, value in series}
 
     def until_metric(self, names, series, condition):
         waiting = list(names)
@@ -116,7 +117,7 @@ class Cluster:
             waiting[:] = [name for name, value in values.items() if value is None or not condition(value)]
             return [f"{values[name]} on {name}" for name in waiting]
 
-        self.harness.until_none(f"unexpected {series}", remaining)
+        self.runner.until_none(f"{series} is as expected", remaining)
 
     def until_caught_up(self, name):
         applied = max(self.metrics(other).get("applied_index", 0) for other in SERVERS)
@@ -136,7 +137,7 @@ class Cluster:
             except Failure as failure:  # It is rejected while the server catches up.
                 return [str(failure)]
 
-        self.harness.until_none(f"{name} does not lead", transfer)
+        self.runner.until_none(f"{name} leads", transfer)
         return name
 
     def compare_states(self):

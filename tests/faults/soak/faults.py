@@ -15,7 +15,7 @@ FULL_DISK_FREE_BYTES = 24 << 20
 
 class Faults:
     def __init__(self, cluster, random):
-        self.cluster, self.programs, self.random = cluster, cluster.harness.programs, random
+        self.cluster, self.programs, self.random = cluster, cluster.runner.programs, random
         # By P6, messages must flow during these.
         self.tolerated = [
             self.kill_leader,
@@ -159,7 +159,7 @@ class Faults:
                 full = [self.cluster.metrics(name).get('disk_condition{condition="full"}', 0) for name in names]
                 return sum(full) > len(names) / 2
 
-            self.cluster.harness.until("the servers notice their full disks", has_noticed)
+            self.cluster.runner.until("the servers notice their full disks", has_noticed)
             yield " ".join(names)
         finally:
             for filler in fillers:

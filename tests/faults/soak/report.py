@@ -35,7 +35,7 @@ def check_history(evidence, timeline):
 
 
 def list_pauses(evidence, timeline):
-    """Pauses depend on the machine's load, so they fail a run only when the harness gives up waiting."""
+    """Pauses depend on the machine's load, so they fail a run only when the runner gives up waiting."""
     with open(evidence / "history.jsonl") as history:
         times = [json.loads(it)["time"] for it in history if '"acked","stream":"inbox/' in it and it.endswith("}\n")]
     lines = [f"Pauses of over {PAUSE_SECONDS} s between the publish acks for inboxes:"]

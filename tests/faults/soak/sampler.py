@@ -40,18 +40,18 @@ def server_usage(cluster, name):
 
 
 @contextmanager
-def sampling(harness, cluster):
+def sampling(runner, cluster):
     def sample_until_stopped():
         while not stopped.wait(INTERVAL_SECONDS):
             for name in [*SERVERS, *CLIENTS]:
                 # A process can be killed at any moment.
                 with suppress(OSError, psutil.Error):
-                    if (program := harness.programs.get(name)) and (processes := program.tree()):
+                    if (program := runner.programs.get(name)) and (processes := program.tree()):
                         sample = {"started": program.started, **usage(processes)}
                         sample |= (
                             {"client": name} if name in CLIENTS else {"server": name, **server_usage(cluster, name)}
                         )
-                        harness.append("samples.jsonl", **sample)
+                        runner.append("samples.jsonl", **sample)
 
     stopped = threading.Event()
     thread = threading.Thread(target=sample_until_stopped)

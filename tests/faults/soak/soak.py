@@ -10,8 +10,9 @@ from pathlib import Path
 from bridge import Bridge
 from cluster import LONG_LIVED, SERVERS, Cluster
 from faults import Faults
-from harness import TIMEOUT_SECONDS, Failure, Harness
+from harness import Failure
 from report import report
+from runner import TIMEOUT_SECONDS, Runner
 from sampler import sampling
 from traffic import Traffic
 
@@ -20,33 +21,33 @@ OLD, FAULTS, CALM = 0.05, 0.45, 0.5
 
 
 class Soak:
-    def __init__(self, harness, cluster, options):
-        self.harness, self.cluster, self.seconds = harness, cluster, 60 * options.minutes
+    def __init__(self, runner, cluster, options):
+        self.runner, self.cluster, self.seconds = runner, cluster, 60 * options.minutes
         self.fault_seconds = options.fault_seconds or min(options.minutes / 2, 60)
         self.faults = Faults(cluster, random.Random(options.seed))
 
     def run(self):
         for phase in [self.old, self.upgrade, self.chaos, self.calm, self.restore]:
-            self.harness.note("phase", phase.__name__)
+            self.runner.note("phase", phase.__name__)
             phase()
 
     def old(self):
         for name in SERVERS:
             self.cluster.start(name, release="old")
         self.cluster.until_healthy()
-        self.traffic = Traffic(self.harness, self.cluster)
+        self.traffic = Traffic(self.runner, self.cluster)
         self.traffic.start_old()
         self.traffic.until_flowing()
-        self.harness.sleep(OLD * self.seconds - self.harness.elapsed())
+        self.runner.sleep(OLD * self.seconds - self.runner.elapsed())
 
     def upgrade(self):
         """Follows docs/how-to/upgrade-a-cluster.md."""
         old_level = self.cluster.metrics(SERVERS[0])["feature_level"]
         self.cluster.lead(SERVERS[-1])
         for name in SERVERS:
-            self.harness.note("upgrade", name)
+            self.runner.note("upgrade", name)
             self.cluster.cli(f"server drain {name}")
-            self.harness.stop(name)
+            self.runner.stop(name)
             self.cluster.start(name)
             self.cluster.until_caught_up(name)
             self.cluster.cli(f"server undrain {name}")
@@ -61,42 +62,42 @@ class Soak:
         for fault in [self.faults.kill_all, *self.faults.shuffled()]:
             self.inject(fault)
         remaining = []
-        while self.harness.elapsed() < (OLD + FAULTS) * self.seconds:
+        while self.runner.elapsed() < (OLD + FAULTS) * self.seconds:
             remaining = remaining or self.faults.shuffled()
             self.inject(remaining.pop())
 
     def inject(self, fault):
         seconds = self.faults.random.uniform(0, self.fault_seconds)
-        with self.harness.attempt(), fault() as victims:
-            self.harness.note("fault", f"{fault.__name__.replace('_', ' ')} ({victims}) for {seconds:.0f} s")
-            self.harness.sleep(seconds)
+        with self.runner.attempt(), fault() as victims:
+            self.runner.note("fault", f"{fault.__name__.replace('_', ' ')} ({victims}) for {seconds:.0f} s")
+            self.runner.sleep(seconds)
             if fault in self.faults.tolerated:
                 self.traffic.until_flowing("inbox/")
-        with self.harness.attempt():
+        with self.runner.attempt():
             self.cluster.until_healthy()
             self.traffic.until_flowing()
 
     def calm(self):
-        end = self.harness.elapsed() + CALM * self.seconds
-        with self.harness.attempt():
+        end = self.runner.elapsed() + CALM * self.seconds
+        with self.runner.attempt():
             self.cluster.lead(LONG_LIVED[0])
-        while (left := end - self.harness.elapsed()) > 0:
-            self.harness.sleep(min(left, 300))
-            with self.harness.attempt():
+        while (left := end - self.runner.elapsed()) > 0:
+            self.runner.sleep(min(left, 300))
+            with self.runner.attempt():
                 self.traffic.until_flowing()
-            acked = sum(counts["acked"] for counts in self.harness.checker.counts().values())
-            self.harness.note("progress", f"{acked} messages have a publish ack")
+            acked = sum(counts["acked"] for counts in self.runner.checker.counts().values())
+            self.runner.note("progress", f"{acked} messages have a publish ack")
 
     def restore(self):
         """A clean stop completes the backup, so the store alone must have everything."""
         self.traffic.drain()
-        with self.harness.attempt():
+        with self.runner.attempt():
             self.cluster.compare_states()
-        with self.harness.attempt():
+        with self.runner.attempt():
             if not self.cluster.query("topic show ledger")["log"]["tiered_messages"]:
                 raise Failure("no message was tiered")
-        self.harness.stop(*SERVERS)
-        with self.harness.attempt():
+        self.runner.stop(*SERVERS)
+        with self.runner.attempt():
             self.cluster.cli("object-store verify --scratch .")
         self.cluster.era = "restored"
         for name in SERVERS:
@@ -105,7 +106,7 @@ class Soak:
             self.cluster.start(name)
         self.cluster.until_healthy()
         self.traffic.start_restored()
-        with self.harness.attempt():
+        with self.runner.attempt():
             # The reader first replays the topics of the whole run.
             self.traffic.until_flowing(seconds=TIMEOUT_SECONDS + self.seconds / 10)
         self.traffic.drain()
@@ -125,19 +126,19 @@ def main():
             del os.environ[name]
     os.environ["HOME"] = os.getcwd()
 
-    harness = Harness(options.evidence)
-    harness.note("start", f"--minutes {options.minutes:g} --seed {options.seed}, in {options.evidence}")
+    runner = Runner(options.evidence)
+    runner.note("start", f"--minutes {options.minutes:g} --seed {options.seed}, in {options.evidence}")
     try:
-        with harness.attempt():
-            cluster = Cluster(harness, Bridge([*SERVERS, "store", "clients"]))
-            with sampling(harness, cluster):
-                Soak(harness, cluster, options).run()
+        with runner.attempt():
+            cluster = Cluster(runner, Bridge([*SERVERS, "store", "clients"]))
+            with sampling(runner, cluster):
+                Soak(runner, cluster, options).run()
     except (KeyboardInterrupt, SystemExit) as reason:
-        harness.note("FAILURE", str(reason) or "interrupted")
-    for program in harness.programs.values():
+        runner.note("FAILURE", str(reason) or "interrupted")
+    for program in runner.programs.values():
         program.kill()
     if status := report(options.evidence):
-        subprocess.run(["tar", "-cSf", options.evidence / "data.tar", "volumes", "objects", "secrets", "store.key"])
+        subprocess.run(["tar", "-cSf", options.evidence / "data.tar", "volumes", "objects", "restante-cluster", "store.key"])
     return status
 
 

@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 from typing import NamedTuple
 
-from harness import TIMEOUT_SECONDS
+from runner import TIMEOUT_SECONDS
 
 
 class Client(NamedTuple):
@@ -56,27 +56,27 @@ DECLARATIONS = [
 
 
 class Traffic:
-    def __init__(self, harness, cluster):
-        self.harness, self.cluster, self._expected = harness, cluster, set()
+    def __init__(self, runner, cluster):
+        self.runner, self.cluster, self._expected = runner, cluster, set()
         for declaration in DECLARATIONS:
             cluster.cli(declaration, release="old")
         self._token = cluster.cli("token create app", release="old").strip()
 
     def start(self, name, client):
-        variables = {"PROGRAM": name, "ERA": self.cluster.era, "HISTORY": str(self.harness.history)}
+        variables = {"PROGRAM": name, "ERA": self.cluster.era, "HISTORY": str(self.runner.history)}
         variables |= {"RESTANTE_TOKEN": self._token, "PYTHONPATH": os.path.abspath(f"{client.release}/python")}
-        self.harness.start(name, client.command, **self.cluster.location, **variables)
+        self.runner.start(name, client.command, **self.cluster.location, **variables)
         self._expected.update(client.streams.split())
 
     def start_old(self):
         for name, client in CLIENTS.items():
             if name == "devices":
-                self.harness.until("the collector subscribes", Path("subscribed").exists)
+                self.runner.until("the collector subscribes", Path("subscribed").exists)
             if not client.is_new:
                 self.start(name, client._replace(release="old") if name == "python-worker" else client)
 
     def upgrade(self):
-        self.harness.stop("python-worker")
+        self.runner.stop("python-worker")
         for name, client in CLIENTS.items():
             if client.is_new or name == "python-worker":
                 self.start(name, client)
@@ -87,8 +87,8 @@ class Traffic:
 
     def until_flowing(self, prefix="", seconds=TIMEOUT_SECONDS):
         """Waits until each stream with this prefix delivers a message that is sent from now on."""
-        checker, era = self.harness.checker, self.cluster.era
-        checker.read(self.harness.history)
+        checker, era = self.runner.checker, self.cluster.era
+        checker.read(self.runner.history)
         before = {name: max(stream.sent, stream.highest(era)) for name, stream in checker.streams.items()}
 
         def stalled():
@@ -97,13 +97,13 @@ class Traffic:
             flowing = {it.label for it in streams if it.highest(era) > before.get(it.name, -1)}
             return sorted(label for label in expected - flowing if label.startswith(prefix))
 
-        self.harness.until_none("stalled", stalled, seconds)
+        self.runner.until_none("all streams flow", stalled, seconds)
 
     def drain(self):
         """Stops the senders, and then the others once everything has arrived."""
-        harness, era = self.harness, self.cluster.era
-        harness.stop(*SENDERS, ask=lambda _: Path(f"stop-{era}").touch())
-        with harness.attempt():
-            harness.until_none("not drained", lambda: harness.checker.losses(era), 2 * TIMEOUT_SECONDS)
-        harness.stop(*WORKERS, *READERS)
-        harness.note("drained", era)
+        runner, era = self.runner, self.cluster.era
+        runner.stop(*SENDERS, ask=lambda _: Path(f"stop-{era}").touch())
+        with runner.attempt():
+            runner.until_none("everything has arrived", lambda: runner.checker.losses(era), 2 * TIMEOUT_SECONDS)
+        runner.stop(*WORKERS, *READERS)
+        runner.note("drained", era)

@@ -20,7 +20,7 @@ from contextlib import contextmanager, nullcontext
 from typing import NamedTuple
 
 from differences import DIFFERENCES, split
-from harness import REPOSITORY, free_port, is_listening, wait_until
+from harness import REPOSITORY, free_port, is_listening, release_port, wait_until
 from scripts import MEMBERS, Connect, Disconnect, Drop, Generator, Publish, Subscribe, Unsubscribe, Withhold, after, is_possible
 from wire import TIMEOUT_SECONDS, Connection, Message, Reply
 
@@ -235,6 +235,7 @@ def run_mosquitto(program, settings=""):
         finally:
             process.kill()
             process.wait()
+            release_port(port)
 
 
 def main():

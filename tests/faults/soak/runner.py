@@ -9,28 +9,29 @@ from contextlib import contextmanager, suppress
 
 import psutil
 from checker import Checker
+from harness import Failure, wait_until
 from network import namespace
 
 TIMEOUT_SECONDS = 240
 FAILURES_MAX = 40
 
 
-class Failure(Exception):
-    """The system under test has not done what it should."""
+def on_host(host):
+    """Returns the prefix that runs a command in the network namespace of a host."""
+    return ["nsenter", f"--net=/run/netns/{namespace(host)}"]
 
 
 class Program:
-    def __init__(self, command, variables, log):
-        self._command, self._variables, self._log = command, variables, log
+    """A server or a client that should keep running. `spawn` starts it, and returns its process."""
+
+    def __init__(self, spawn):
+        self._spawn = spawn
         self.start()
 
     def start(self):
-        with open(self._log, "ab") as log:
-            environment = os.environ | self._variables
-            self.process = subprocess.Popen(
-                self._command, env=environment, stdout=log, stderr=log, start_new_session=True
-            )
-        self.started, self.should_run = time.time(), True
+        self.process = self._spawn()
+        self.started = time.time()
+        self.should_run = True
 
     def is_running(self):
         return self.process.poll() is None
@@ -52,7 +53,7 @@ class Program:
             self.process.wait()
 
 
-class Harness:
+class Runner:
     def __init__(self, evidence):
         self.evidence, self.history = evidence, evidence / "history.jsonl"
         self.programs, self.checker, self.failures, self.started = {}, Checker(), 0, time.monotonic()
@@ -85,11 +86,18 @@ class Harness:
         except Failure as failure:
             self.fail(str(failure))
         except Exception:
-            self.fail(f"error in the harness: {traceback.format_exc()}")
+            self.fail(f"error in the runner: {traceback.format_exc()}")
 
     def start(self, name, command, host="clients", **variables):
-        command = ["nsenter", f"--net=/run/netns/{namespace(host)}", *command.split()]
-        self.programs[name] = Program(command, variables, self.evidence / "logs" / f"{name}.log")
+        def spawn():
+            with open(self.log(name), "ab") as log:
+                words = [*on_host(host), *command.split()]
+                return subprocess.Popen(words, env=os.environ | variables, stdout=log, stderr=log, start_new_session=True)
+
+        self.programs[name] = Program(spawn)
+
+    def log(self, name):
+        return self.evidence / "logs" / f"{name}.log"
 
     def stop(self, *names, ask=subprocess.Popen.terminate):
         """Asks programs to stop, and kills those that do not."""
@@ -97,31 +105,30 @@ class Harness:
             self.programs[name].should_run = False
             ask(self.programs[name].process)
         with self.attempt():
-            self.until_none("still running", lambda: [name for name in names if self.programs[name].is_running()])
+            self.until_none("the programs stop", lambda: [name for name in names if self.programs[name].is_running()])
         for name in names:
             self.programs[name].kill()
 
     def sleep(self, seconds):
-        """Meanwhile follows the history, and restarts programs that have exited by themselves."""
         deadline = time.monotonic() + seconds
         while (left := deadline - time.monotonic()) > 0:
             time.sleep(min(left, 0.5))
-            known = len(self.checker.violations)
-            self.checker.read(self.history)
-            for violation in self.checker.violations[known:FAILURES_MAX]:
-                self.note("VIOLATION", violation)
-            for name, program in self.programs.items():
-                if program.should_run and not program.is_running():
-                    self.fail(f"{name} exited with {program.process.returncode}; see logs/{name}.log")
-                    program.start()
+            self._supervise()
 
-    def until_none(self, problem, remaining, seconds=TIMEOUT_SECONDS):
+    def _supervise(self):
+        """Follows the history, and restarts programs that have exited by themselves."""
+        known = len(self.checker.violations)
+        self.checker.read(self.history)
+        for violation in self.checker.violations[known:FAILURES_MAX]:
+            self.note("VIOLATION", violation)
+        for name, program in self.programs.items():
+            if program.should_run and not program.is_running():
+                self.fail(f"{name} exited with {program.process.returncode}; see logs/{name}.log")
+                program.start()
+
+    def until(self, what, condition, seconds=TIMEOUT_SECONDS):
+        wait_until(what, condition, timeout=seconds, interval=0.5, check=self._supervise)
+
+    def until_none(self, what, remaining, seconds=TIMEOUT_SECONDS):
         """Waits until `remaining` returns an empty list."""
-        deadline = time.monotonic() + seconds
-        while left := remaining():
-            if time.monotonic() > deadline:
-                raise Failure(f"{problem} after {seconds} s: {', '.join(left)}")
-            self.sleep(0.5)
-
-    def until(self, what, condition):
-        self.until_none("still waiting", lambda: [] if condition() else [what])
+        self.until(lambda: f"{what}; remaining: {', '.join(remaining())}", lambda: not remaining(), seconds)
