@@ -15,14 +15,16 @@ use std::process::ExitCode;
 use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
-use restante_proto::client::{ClientInfo, Delivery, DeliveryRun, OutcomeRun, REPLY_KIND, REQUEST_KIND, Reply, Request};
-use restante_proto::command::{self, Command};
-use restante_proto::consumer::{Attach, Attached};
-use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::query::{Answer, Page, Query};
-use restante_proto::sharing::Target;
+use restante_proto::messaging::consumer::{Attach, Attached};
+use restante_proto::messaging::sharing::Target;
+use restante_proto::request::command::{self, Command};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{Answer, Page, Query};
+use restante_proto::wire::client::{
+    ClientInfo, Delivery, DeliveryRun, OutcomeRun, REPLY_KIND, REQUEST_KIND, Reply, Request,
+};
+use restante_proto::wire::frame::{self, Frame};
 use restante_proto::{
     ClusterId, Epoch, ErrorCode, Id, Name, Offset, ProducerId, SendAck, SendOutcome, SendRejection, Sequence,
     ServerAddress, Time, Timestamp,

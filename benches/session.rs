@@ -10,11 +10,11 @@ use divan::counter::ItemsCount;
 
 use restante_client::session::{Next, Output, Response, SendAttempt, Session};
 use restante_client::{ClientSettings, Message};
-use restante_proto::client::{Delivery, OutcomeRun, REPLY_KIND, Reply};
-use restante_proto::command::{self, Command};
-use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
-use restante_proto::operation::Outcome;
+use restante_proto::request::command::{self, Command};
+use restante_proto::request::operation::Outcome;
+use restante_proto::wire::client::{Delivery, OutcomeRun, REPLY_KIND, Reply};
+use restante_proto::wire::frame::{self, Frame};
 use restante_proto::{
     CLIENT_MAGIC, ClusterId, Epoch, Id, Name, Offset, RequestId, SendAck, SendOutcome, Sequence, ServerAddress,
     Timestamp,
@@ -140,7 +140,7 @@ fn deliveries_and_acks(bencher: Bencher<'_, '_>) {
             |session| session.attach(NOW, &name("recipient-1"), IN_FLIGHT as u32 * 2, 1),
             |request_id| Reply::Attached {
                 request_id,
-                attached: restante_proto::consumer::Attached::exclusive(registration, epoch, 0, Offset(0)),
+                attached: restante_proto::messaging::consumer::Attached::exclusive(registration, epoch, 0, Offset(0)),
             },
         )
     };

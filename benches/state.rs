@@ -4,12 +4,13 @@
 
 use bytes::{Bytes, BytesMut};
 use divan::counter::ItemsCount;
-use restante_proto::batch::{Batch, BatchHeader, encode_entry};
-use restante_proto::command::Command;
-use restante_proto::consumer::{Attach, Attached, Link};
-use restante_proto::operation::Outcome;
-use restante_proto::sharing::Target;
-use restante_proto::{Epoch, Offset, Origin, ProducerId, Quotas, RegistrationId, Sequence, Time, samples};
+use restante_proto::messaging::consumer::{Attach, Attached, Link};
+use restante_proto::messaging::sharing::Target;
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::Outcome;
+use restante_proto::request::samples;
+use restante_proto::storage::batch::{Batch, BatchHeader, encode_entry};
+use restante_proto::{Epoch, Offset, Origin, ProducerId, Quotas, RegistrationId, Sequence, Time};
 use restante_state::{Effect, Response, StateMachine};
 
 const RECIPIENTS: u64 = 64;

@@ -5,10 +5,11 @@
 use bytes::{Bytes, BytesMut};
 use divan::Bencher;
 use divan::counter::{BytesCount, ItemsCount};
-use restante_proto::batch::{Batch, BatchHeader, decode_entry, encode_entry};
-use restante_proto::client::{Delivery, REPLY_KIND, Reply};
-use restante_proto::command::{Command, encode_content};
-use restante_proto::{Epoch, Id, Name, Offset, Origin, Sequence, Time, Timestamp, frame};
+use restante_proto::request::command::{Command, encode_content};
+use restante_proto::storage::batch::{Batch, BatchHeader, decode_entry, encode_entry};
+use restante_proto::wire::client::{Delivery, REPLY_KIND, Reply};
+use restante_proto::wire::frame;
+use restante_proto::{Epoch, Id, Name, Offset, Origin, Sequence, Time, Timestamp};
 
 const SENDS: usize = 1024;
 

@@ -229,19 +229,29 @@ fn upward_paths(source: &Source, layers: &[&str]) -> Vec<String> {
     upward.map(|name| format!("{}: crate::{name}", source.path)).collect()
 }
 
-/// Whether `source` imports `other`, a file of the same folder, or calls a method that `other` adds to a shared type.
+/// Whether `code`, which is in the module `own`, names the module `other` by an absolute or a relative path.
+fn imports(code: &str, own: &[&str], other: &[&str]) -> bool {
+    let Some((name, parents)) = other.split_last() else { return false };
+    let path = |parts: &[&str]| String::from_iter(parts.iter().map(|part| format!("{part}::")));
+    let shared = own.iter().zip(parents).take_while(|(a, b)| a == b).count();
+    let absolute = format!("crate::{}", path(parents));
+    let relative = "super::".repeat(own.len() - shared) + &path(&parents[shared..]);
+    [absolute, relative].iter().any(|prefix| !prefix.is_empty() && names_after(code, prefix).contains(name))
+}
+
+/// Whether `source` imports `other`, a file of the same layer, or calls a method that `other` adds to a shared type.
 fn uses_sibling(source: &Source, other: &Source) -> bool {
-    let (&[folder, own], &[other_folder, name]) = (&source.module()[..], &other.module()[..]) else { return false };
-    if folder != other_folder || own == name {
+    let module = source.module();
+    let other_module = other.module();
+    if module.len() < 2 || other_module.len() < 2 || module[0] != other_module[0] || module == other_module {
         return false;
     }
     let (code, other_code) = (source.product_code(), other.product_code());
-    let imports =
-        ["super::", &format!("crate::{folder}::")].iter().any(|path| names_after(&code, path).contains(&name));
     let (types, functions) = (names_after(&code, "\nimpl "), names_after(&code, "fn "));
     let blocks = other_code.split("\nimpl ").skip(1).filter(|block| types.contains(&leading_identifier(block)));
     let mut methods = blocks.flat_map(|block| names_after(block, "fn "));
-    imports || methods.any(|method| !functions.contains(&method) && code.contains(&format!("self.{method}(")))
+    imports(&code, &module, &other_module)
+        || methods.any(|method| !functions.contains(&method) && code.contains(&format!("self.{method}(")))
 }
 
 /// Lists the dependencies between the files that form cycles.
@@ -309,6 +319,9 @@ fn layer_checks_detect_violations() {
         let files = [source("x/a", "use super::b::B;\nimpl T { fn f() {} }"), source("x/b", text), source("x/c", "")];
         assert_eq!(sibling_cycles(&files).len(), edges, "{text}");
     }
+    let nested =
+        [source("x/a", "use super::y::b;"), source("x/y/b", "use super::c;"), source("x/y/c", "use crate::x::a;")];
+    assert_eq!(sibling_cycles(&nested).len(), 3);
     assert_eq!(foreign_impls(&source("apply/a", "impl Logs<'_> {\nimpl StateMachine {")).len(), 2);
     assert!(foreign_impls(&source("logs/a", "impl Logs<'_> {")).is_empty());
 }

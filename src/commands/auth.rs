@@ -3,9 +3,9 @@
 use clap::{Args, Subcommand};
 use restante_client::{Access, Identity, Permission};
 use restante_http::json;
-use restante_proto::auth::{Subject, UserKind};
-use restante_proto::permission::{Action, Grants, Kind};
-use restante_proto::session::private_name;
+use restante_proto::messaging::session::private_name;
+use restante_proto::security::auth::{Subject, UserKind};
+use restante_proto::security::permission::{Action, Grants, Kind};
 use restante_proto::{Name, NamespaceId};
 
 use crate::commands::disable_auth::DisableAuth;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use restante_proto::auth::split_login_name;
+use restante_proto::security::auth::split_login_name;
 use restante_proto::{BadName, Name, ServerAddress};
 
 use crate::common::certificates::CaKind;

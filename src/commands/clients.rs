@@ -8,7 +8,7 @@ use clap::Args;
 use restante_client::overview::{Details, Listing, OverviewQuery, Sort};
 use restante_client::{Client, Error, ErrorCode, Presence, PresenceChange};
 use restante_http::json;
-use restante_proto::client::ClientInfo;
+use restante_proto::wire::client::ClientInfo;
 use restante_proto::{Name, Stamp, Time, Timestamp, limits};
 use restante_runtime as runtime;
 use serde::Serialize;

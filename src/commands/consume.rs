@@ -3,9 +3,10 @@
 use clap::Args;
 use restante_client::{Client, Consumer, Cursor, Delivery};
 use restante_http::json;
+use restante_proto::messaging::sharing::{DeliveryOutcome, DeliveryReceipt};
 use restante_proto::queue::DeadLetter;
-use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt};
-use restante_proto::{Id, Name, Offset, client, limits};
+use restante_proto::wire::client;
+use restante_proto::{Id, Name, Offset, limits};
 
 use crate::commands::queue::suggest_if_queue;
 use crate::common::connection::Connection;

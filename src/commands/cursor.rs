@@ -6,8 +6,8 @@ use clap::{Args, Subcommand};
 use restante_client::{Client, Error, ErrorCode};
 use restante_http::json;
 use restante_proto::Name;
-use restante_proto::query::CursorInfo;
-use restante_proto::retention::Start;
+use restante_proto::messaging::retention::Start;
+use restante_proto::request::query::CursorInfo;
 use serde_json::json;
 
 use crate::commands::topic::offset_before;

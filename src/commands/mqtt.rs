@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use restante_client::{Client, Error, ErrorCode, LastValueInfo, SessionInfo};
 use restante_proto::Name;
-use restante_proto::mqtt_topic::respell;
-use restante_proto::topic::Spelling;
+use restante_proto::messaging::mqtt_topic::respell;
+use restante_proto::messaging::topic::Spelling;
 
 use crate::commands::consume;
 use crate::commands::mqtt_import::Import;

@@ -4,7 +4,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use restante_client::{Access, NamespaceInfo, NamespaceQuota};
 use restante_http::json;
 use restante_proto::Name;
-use restante_proto::auth::DEFAULT_NAMESPACE;
+use restante_proto::security::auth::DEFAULT_NAMESPACE;
 use serde_json::json;
 
 use crate::common::confirm::Confirm;

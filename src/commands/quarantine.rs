@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use restante_client::Timestamp;
-use restante_proto::client::QuarantineInfo;
+use restante_proto::wire::client::QuarantineInfo;
 use restante_runtime::RealDisk;
 use restante_storage::DataDirectory;
 use serde_json::json;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use clap::Args;
 use restante_client::{Client, Delivery, Error, ErrorCode, InboxPage, TopicEvent};
-use restante_proto::retention::Start;
+use restante_proto::messaging::retention::Start;
 use restante_proto::{BadName, Name, Offset};
 
 use crate::commands::consume;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 use restante_client::{Client, Consumer, Delivery, Message, Producer, Recipients, RequestError, Requester, SendError};
-use restante_proto::internal::ANONYMOUS;
 use restante_proto::limits;
+use restante_proto::messaging::internal::ANONYMOUS;
 use restante_proto::{Name, SendRejection};
 
 use crate::commands::consume;

@@ -4,8 +4,8 @@ use clap::{Args, Subcommand};
 use restante_client::{Access, Permission, RoleInfo};
 use restante_http::json;
 use restante_proto::Name;
-use restante_proto::mqtt_topic::respell;
-use restante_proto::topic::Spelling;
+use restante_proto::messaging::mqtt_topic::respell;
+use restante_proto::messaging::topic::Spelling;
 use serde_json::json;
 
 use crate::common::connection::Connection;

@@ -12,8 +12,8 @@ use restante_client::{
     Client, DeliveryOutcome, Error, Message, Producer, PublishAck, PublishAckFuture, Recipients, SendError, TrackedSend,
 };
 use restante_http::json;
-use restante_proto::command::{MESSAGE_GROUP, MESSAGE_KEY, TASK};
-use restante_proto::internal::ANONYMOUS;
+use restante_proto::messaging::internal::ANONYMOUS;
+use restante_proto::request::command::{MESSAGE_GROUP, MESSAGE_KEY, TASK};
 use restante_proto::{Name, SendRejection, Timestamp, limits};
 use serde::Serialize;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};

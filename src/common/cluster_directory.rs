@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 use restante_broker::hash_token;
-use restante_proto::auth::{DEFAULT_NAMESPACE, Secret, TokenHash, split_login_name};
+use restante_proto::security::auth::{DEFAULT_NAMESPACE, Secret, TokenHash, split_login_name};
 use restante_proto::{Name, ServerAddress};
 use restante_runtime::tls::IdentityFiles;
 use serde::{Deserialize, Serialize};

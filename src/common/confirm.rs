@@ -6,7 +6,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use clap::Args;
 use restante_client::{Client, InboxQuota};
 use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
-use restante_proto::query::Stats;
+use restante_proto::request::query::Stats;
 use restante_runtime as runtime;
 
 use crate::common::failure::{Exit, Failure};

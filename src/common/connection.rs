@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use restante_client::{Client, ClientSettings, ClientTls, Credentials};
 use restante_proto::Name;
-use restante_proto::auth::{DEFAULT_NAMESPACE, Secret};
+use restante_proto::security::auth::{DEFAULT_NAMESPACE, Secret};
 
 use crate::common::contexts::{Context, Contexts};
 use crate::common::failure::{Exit, Failure};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use restante_proto::Name;
-use restante_proto::auth::Secret;
+use restante_proto::security::auth::Secret;
 use serde::{Deserialize, Serialize};
 
 use crate::common::failure::{Exit, Failure};

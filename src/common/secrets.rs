@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal as _, Read};
 use std::path::Path;
 
-use restante_proto::auth::Secret;
+use restante_proto::security::auth::Secret;
 
 use crate::common::failure::{Exit, Failure};
 use crate::common::files;

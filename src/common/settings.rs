@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use restante_proto::Name;
+use restante_proto::messaging::sharing::{Overflow, WhenFull};
 use restante_proto::queue::{RateLimit, RetryPolicy, RetrySetting};
-use restante_proto::sharing::{Overflow, WhenFull};
 
 use crate::common::output::{counted, exact_duration, human_size, print_stderr};
 use crate::common::values::{self, Size};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use restante_proto::query::{Counters, QueueLimit, Stats};
+use restante_proto::request::query::{Counters, QueueLimit, Stats};
 
 use crate::common::output::{grouped, human_duration, human_size};
 

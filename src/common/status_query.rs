@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use restante_client::{Admin, Client, Error};
-use restante_proto::client::{Status, StatusDetail};
+use restante_proto::wire::client::{Status, StatusDetail};
 use restante_proto::{ErrorCode, Name};
 use restante_runtime as runtime;
 
@@ -78,8 +78,8 @@ pub async fn query_own_status(
 #[cfg(test)]
 pub mod fixtures {
     use restante_broker::Survey;
-    use restante_proto::client::{ServerInfo, Status};
-    use restante_proto::cluster::{ClusterView, Report, ServerState};
+    use restante_proto::monitoring::cluster::{ClusterView, Report, ServerState};
+    use restante_proto::wire::client::{ServerInfo, Status};
     use restante_proto::{ClusterId, Name, ServerAddress, Time};
 
     pub fn name(text: &str) -> Name {

@@ -7,10 +7,10 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use restante_proto::limits;
-use restante_proto::mqtt_topic::respell;
-use restante_proto::retention::Start;
+use restante_proto::messaging::mqtt_topic::respell;
+use restante_proto::messaging::retention::Start;
+use restante_proto::messaging::topic::Spelling;
 use restante_proto::routing::Value;
-use restante_proto::topic::Spelling;
 use restante_proto::{BadName, Name, NameKind, Offset, ServerAddress, Timestamp};
 use restante_runtime as runtime;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use restante_broker::hash_token;
 use restante_client::ClientTls;
 use restante_proto::ServerAddress;
-use restante_proto::client::{Status, StatusDetail};
+use restante_proto::wire::client::{Status, StatusDetail};
 use restante_runtime as runtime;
 use rustix::process::Signal;
 use tokio::process::Child;

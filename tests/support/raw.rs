@@ -5,14 +5,14 @@ use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request};
-use restante_proto::command::{self, Command, Headers};
-use restante_proto::consumer::{Attach, Attached, Link};
-use restante_proto::operation::Outcome;
+use restante_proto::messaging::consumer::{Attach, Attached, Link};
+use restante_proto::request::command::{self, Command, Headers};
+use restante_proto::request::operation::Outcome;
+use restante_proto::request::samples;
 use restante_proto::types::ErrorCode;
-use restante_proto::{
-    CLIENT_MAGIC, CLIENT_VERSIONS, Epoch, Offset, ProducerId, RegistrationId, RequestId, Sequence, frame, samples,
-};
+use restante_proto::wire::client::{REPLY_KIND, REQUEST_KIND, Reply, Request};
+use restante_proto::wire::frame;
+use restante_proto::{CLIENT_MAGIC, CLIENT_VERSIONS, Epoch, Offset, ProducerId, RegistrationId, RequestId, Sequence};
 
 use super::TIMEOUT;
 

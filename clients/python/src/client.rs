@@ -12,7 +12,7 @@ use restante_client::{
     self as rust, Address, ClientSettings, ClientTls, ConsumeOptions, Credentials, Name, PresenceChange, Start,
 };
 use restante_proto::ClusterId;
-use restante_proto::backup::{Header, Summary};
+use restante_proto::storage::backup::{Header, Summary};
 use restante_runtime::RealDisk;
 use serde::Serialize;
 

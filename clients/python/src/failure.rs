@@ -9,7 +9,7 @@ use restante_client::{
     SendError, SendRejection,
 };
 use restante_proto::BadName;
-use restante_proto::client::SendFailure;
+use restante_proto::wire::client::SendFailure;
 
 use crate::values::Ack;
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use restante_client::{self as rust, ConsumerId, Nack, Tag};
-use restante_proto::frame;
+use restante_proto::wire::frame;
 
 use crate::failure::Failure;
 use crate::runs::{Runs, TICK};

@@ -7,7 +7,7 @@ use pyo3::prelude::*;
 use restante_client::{BulkAction, Client, Dependency, Error, Id, JobAction, JobFilter, Name};
 use restante_proto::ErrorCode;
 use restante_proto::job::JobState;
-use restante_proto::query::Page;
+use restante_proto::request::query::Page;
 
 use crate::engine::Engine;
 use crate::failure::Failure;

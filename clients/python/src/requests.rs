@@ -12,7 +12,7 @@ use restante_client::{
     RateLimit, Recipients, Registration, Retention, RetrySetting, Schedule, ScheduleInfo, Start, StatusDetail, Timing,
     WhenFull,
 };
-use restante_proto::declaration::{Announcement, ReleaseName};
+use restante_proto::job::declaration::{Announcement, ReleaseName};
 use restante_proto::queue::settings::{DECLARATIONS, Kind};
 use serde::Serialize;
 

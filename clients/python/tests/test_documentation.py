@@ -74,7 +74,7 @@ def test_documented_worker_command(cluster: Cluster, line: str) -> None:
 
 
 def test_tutorial(restante_server: Server, tmp_path: Path) -> None:
-    """Runs the sessions that need Python. `tests/processes/cli_documents.rs` runs those that are marked `console`."""
+    """Runs the sessions that need Python. `tests/processes/cli/documents.rs` runs those that are marked `console`."""
     text = (REPOSITORY / "docs/tutorial.md").read_text()
     for source, file in re.findall(r"```python\n(# (\S+)\n.*?)```", text, re.DOTALL):
         (tmp_path / file).write_text(source)

@@ -9,7 +9,7 @@ use restante_broker::buffered::{Input, Output};
 use restante_broker::metrics::amqp::Closed;
 use restante_broker::{BoundConnection, Broker, Caller, NamespacePermit, Presented, RequestError};
 use restante_proto::ErrorCode;
-use restante_proto::auth::{AuthFailure, Credentials};
+use restante_proto::security::auth::{AuthFailure, Credentials};
 use restante_runtime as runtime;
 use restante_runtime::TlsInfo;
 

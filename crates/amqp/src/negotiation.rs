@@ -6,8 +6,8 @@ use std::time::Duration;
 use amq_protocol::protocol::connection::{Start, StartOk, Tune, TuneOk};
 use amq_protocol::types::{AMQPValue, FieldTable, ShortString};
 use restante_proto::Name;
-use restante_proto::auth::{Credentials, Secret};
 use restante_proto::routing::ConnectionLabel;
+use restante_proto::security::auth::{Credentials, Secret};
 
 use crate::codec::{CHANNELS_MAX, FRAME_BYTES_MAX, FRAME_BYTES_MIN, Negotiated};
 use crate::failure::{Code, Failure};

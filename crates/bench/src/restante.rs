@@ -14,7 +14,7 @@ use restante_client::{
     self as client, BatchError, Client, ClientSettings, Message, QueueOptions, Recipients, Registration, Retention,
     Start, TopicEvent,
 };
-use restante_proto::query::Query;
+use restante_proto::request::query::Query;
 use restante_proto::{Name, limits};
 use restante_runtime as runtime;
 use tokio::sync::OnceCell;

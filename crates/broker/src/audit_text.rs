@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use restante_proto::access::{AccessChange, ListChange, NamespaceQuota, TokenKind};
+use restante_proto::security::access::{AccessChange, ListChange, NamespaceQuota, TokenKind};
 
 /// The `tracing` target of audit events.
 pub const AUDIT_TARGET: &str = "audit";
@@ -79,7 +79,7 @@ fn list<T: Display>(items: &[T]) -> String {
 #[cfg(test)]
 mod tests {
     use restante_proto::Name;
-    use restante_proto::auth::TokenHash;
+    use restante_proto::security::auth::TokenHash;
 
     use super::*;
 

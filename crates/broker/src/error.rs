@@ -2,7 +2,7 @@
 
 use std::io;
 
-use restante_proto::peer::PeerRejection;
+use restante_proto::wire::peer::PeerRejection;
 use restante_state::Unsupported;
 use restante_storage::{OpenError, StorageError, WalError, is_full};
 

@@ -1,10 +1,10 @@
 //! A message as a protocol adapter hands it to the broker.
 
 use bytes::Bytes;
-use restante_proto::command::Command;
-use restante_proto::internal::ANONYMOUS;
-use restante_proto::run::RunBuilder;
-use restante_proto::sharing::{Recipients, SendOptions, Target};
+use restante_proto::messaging::internal::ANONYMOUS;
+use restante_proto::messaging::sharing::{Recipients, SendOptions, Target};
+use restante_proto::request::command::Command;
+use restante_proto::request::run::RunBuilder;
 use restante_proto::{Name, ProducerId, Sequence, limits};
 
 /// Memory that a waiting message takes besides its content, in bytes.

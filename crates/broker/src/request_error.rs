@@ -1,6 +1,6 @@
 //! The error type of session operations.
 
-use restante_proto::client::SendFailure;
+use restante_proto::wire::client::SendFailure;
 use restante_proto::{ErrorCode, Name, Offset, SendRejection};
 
 /// Why a request failed, and whether it had any effect.

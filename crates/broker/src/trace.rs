@@ -5,9 +5,10 @@
 
 use std::fmt;
 
-use restante_proto::batch::Batch;
-use restante_proto::command::Command;
-use restante_proto::{Id, ProducerId, Sequence, frame};
+use restante_proto::request::command::Command;
+use restante_proto::storage::batch::Batch;
+use restante_proto::wire::frame;
+use restante_proto::{Id, ProducerId, Sequence};
 use restante_state::{PendingRun, check_command};
 
 use crate::message::send_count;

@@ -8,7 +8,7 @@ use std::io::{self, Write};
 
 use restante_calendar::Calendar;
 use restante_proto::Timestamp;
-use restante_proto::schedule::Timing;
+use restante_proto::job::schedule::Timing;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut output = io::stdout().lock();

@@ -9,8 +9,8 @@ mod zoned;
 use std::iter::successors;
 use std::num::NonZeroU64;
 
+use restante_proto::job::schedule::{MissedPolicy, Timing};
 use restante_proto::limits::{MISSED_COUNTED_MAX, STEP_OCCURRENCES_MAX};
-use restante_proto::schedule::{MissedPolicy, Timing};
 use restante_proto::{ErrorCode, Timestamp};
 
 use crate::zoned::ZonedCron;
@@ -25,7 +25,7 @@ enum Rule {
     Cron(Box<ZonedCron>),
 }
 
-/// The fields of a [`ScheduleStep`](restante_proto::schedule::ScheduleStep) that depend on the calendar.
+/// The fields of a [`ScheduleStep`](restante_proto::job::schedule::ScheduleStep) that depend on the calendar.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Due {
     /// Number of missed occurrences that are left out, and the last of them. For a cron expression, the number is at most

@@ -5,8 +5,8 @@ use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use restante_calendar::{Calendar, Due};
 use restante_proto::Timestamp;
+use restante_proto::job::schedule::{MissedPolicy, Timing};
 use restante_proto::limits::{MISSED_COUNTED_MAX, STEP_OCCURRENCES_MAX};
-use restante_proto::schedule::{MissedPolicy, Timing};
 
 const POLICIES: [MissedPolicy; 3] = [MissedPolicy::Latest, MissedPolicy::All, MissedPolicy::Skip];
 /// Zones that change by an hour, half an hour, two hours or a day; at midnight; and with negative daylight saving time.

@@ -3,7 +3,7 @@
 use std::fmt::{self, Display};
 use std::sync::Arc;
 
-use restante_proto::auth::{self, Secret};
+use restante_proto::security::auth::{self, Secret};
 use restante_runtime::BoxFuture;
 
 /// What a client presents on each connection. Its `Debug` output hides the secret.

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use restante_proto::auth::AuthFailure;
-use restante_proto::client::SendFailure;
 use restante_proto::job::{JobInfo, JobState};
-use restante_proto::permission::BadPermission;
 use restante_proto::queue::LeaseStatus;
+use restante_proto::security::auth::AuthFailure;
+use restante_proto::security::permission::BadPermission;
+use restante_proto::wire::client::SendFailure;
 use restante_proto::{
     AccessKind, BadName, ClusterId, Epoch, ErrorCode, ExceededQuota, Name, Offset, SendRejection, limits,
 };
@@ -326,7 +326,7 @@ pub enum SendError {
     #[error(
         "rejected: the user lacks {}; {}",
         permission.as_ref().map_or("a permission".to_owned(), |permission| format!("the permission `{permission}`")),
-        restante_proto::permission::denial_advice(
+        restante_proto::security::permission::denial_advice(
             permission.as_deref().unwrap_or_default(),
             "`restante auth whoami`",
             "`restante role grant`"

@@ -38,42 +38,44 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
-pub use restante_proto::access::{
-    Identity, NamespaceInfo, NamespaceQuota, NamespaceQuotas, RoleInfo, TokenInfo, UserInfo,
-};
-pub use restante_proto::auth::{AuthFailure, Secret, TokenId};
-pub use restante_proto::client::{
-    ClientInfo, DiskCondition, DiskStatus, MemoryStatus, QuarantineInfo, SendFailure, ServerInfo, Status, StatusDetail,
-    TopicInfo,
-};
-pub use restante_proto::consumer::ConsumerLabel;
-pub use restante_proto::declaration::{Announced, Announcement, ReleaseInfo, ReleaseName};
+pub use restante_proto::job::declaration::{Announced, Announcement, ReleaseInfo, ReleaseName};
 pub use restante_proto::job::dependencies::{
     BadRelation, Dependency, JobRef, JobTarget, OnFailure, Unique, UniqueMode, Wait, WaitProgress,
 };
+pub use restante_proto::job::schedule::{MissedPolicy, OverlapPolicy, Schedule, ScheduleInfo, ScheduleStatus, Timing};
 pub use restante_proto::job::search::{
     Attempt, JobAction, JobChange, JobCount, JobCursor, JobDetails, JobFilter, JobPage, JobSearch,
 };
 pub use restante_proto::job::statistics::{AttemptCounts, DURATION_BOUNDS_MS, Durations, TaskStats};
 pub use restante_proto::job::{JobInfo, JobState};
-pub use restante_proto::operation::{Operation, Outcome};
-pub use restante_proto::permission::Permission;
-pub use restante_proto::query::{
-    Answer, ConsumerInfo, Counters, CursorInfo, InboxInfo, LastValueInfo, MessageState, Page, Query, QueueInfo,
-    QueueLimit, Rates, SessionInfo, Stats, Subscription, TopicDetails, TopicLog,
+pub use restante_proto::limits::quota::ClusterQuota;
+pub use restante_proto::limits::usage;
+pub use restante_proto::messaging::consumer::ConsumerLabel;
+pub use restante_proto::messaging::retention::{Bookmark, Retention, Start};
+pub use restante_proto::messaging::sharing::{
+    Address, Delivered, DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Recipients, WhenFull,
 };
+pub use restante_proto::monitoring::{cluster, history, overview};
 pub use restante_proto::queue::{
     DeadLetter, History, LeaseStatus, Nack, QueueSetting, QueueSettings, RateLimit, RetryPolicy, RetrySetting,
 };
-pub use restante_proto::quota::ClusterQuota;
-pub use restante_proto::retention::{Bookmark, Retention, Start};
-pub use restante_proto::schedule::{MissedPolicy, OverlapPolicy, Schedule, ScheduleInfo, ScheduleStatus, Timing};
-pub use restante_proto::sharing::{
-    Address, Delivered, DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Recipients, WhenFull,
+pub use restante_proto::request::operation::{Operation, Outcome};
+pub use restante_proto::request::query::{
+    Answer, ConsumerInfo, Counters, CursorInfo, InboxInfo, LastValueInfo, MessageState, Page, Query, QueueInfo,
+    QueueLimit, Rates, SessionInfo, Stats, Subscription, TopicDetails, TopicLog,
+};
+pub use restante_proto::security::access::{
+    Identity, NamespaceInfo, NamespaceQuota, NamespaceQuotas, RoleInfo, TokenInfo, UserInfo,
+};
+pub use restante_proto::security::auth::{AuthFailure, Secret, TokenId};
+pub use restante_proto::security::permission::Permission;
+pub use restante_proto::wire::client::{
+    ClientInfo, DiskCondition, DiskStatus, MemoryStatus, QuarantineInfo, SendFailure, ServerInfo, Status, StatusDetail,
+    TopicInfo,
 };
 pub use restante_proto::{
     ConsumerId, ErrorCode, Id, InboxQuota, MessageId, Name, Offset, Quotas, RegistrationId, SendRejection, Sequence,
-    ServerAddress, Tag, Timestamp, cluster, history, overview, routing, usage,
+    ServerAddress, Tag, Timestamp, routing,
 };
 pub use restante_runtime::WatchReceiver;
 #[cfg(feature = "tls")]

@@ -8,12 +8,12 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 
 use crate::error::Error;
-use restante_proto::command::{Headers, MESSAGE_GROUP, MESSAGE_KEY, TASK, encode_content};
-use restante_proto::idempotency::key_hash;
 use restante_proto::job::dependencies::{JobRef, Unique, Wait};
 use restante_proto::limits;
+use restante_proto::messaging::idempotency::key_hash;
+use restante_proto::messaging::sharing::{Address, DeliveryReceipt, SendOptions};
 use restante_proto::queue::{DeadLetter, History, Nack};
-use restante_proto::sharing::{Address, DeliveryReceipt, SendOptions};
+use restante_proto::request::command::{Headers, MESSAGE_GROUP, MESSAGE_KEY, TASK, encode_content};
 use restante_proto::{MessageId, Name, Offset, ProducerId, RegistrationId, Sequence, Time};
 use restante_runtime::BoxFuture;
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use crate::credentials::Credentials;
 use crate::error::Error;
 use crate::message::millis_rounded_up;
-use restante_proto::consumer::ConsumerLabel;
 use restante_proto::limits;
+use restante_proto::messaging::consumer::ConsumerLabel;
 use restante_proto::{ClusterId, Name};
 
 /// Client configuration. [`ClientSettings::new`] provides defaults for everything except the servers.

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use restante_proto::client::{ClientInfo, PresenceChange, PresenceEvent, SendFailure};
-use restante_proto::consumer::Link;
+use restante_proto::messaging::consumer::Link;
+use restante_proto::wire::client::{ClientInfo, PresenceChange, PresenceEvent, SendFailure};
 use restante_proto::{NamespaceId, SendOutcome, Sequence};
 
 use crate::{Cause, Deadline, Delayed, Event, Message, Occurrence, Place, Stored};

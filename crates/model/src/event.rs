@@ -4,15 +4,15 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use restante_proto::auth::Actor;
-use restante_proto::batch::BatchHeader;
-use restante_proto::client::{PresenceEvent, SendFailure};
-use restante_proto::command::Command;
-use restante_proto::consumer::{Attached, Link};
-use restante_proto::operation::Outcome;
+use restante_proto::messaging::consumer::{Attached, Link};
+use restante_proto::messaging::session::Copied;
+use restante_proto::messaging::sharing::Address;
 use restante_proto::queue::{LeaseStatus, Tags};
-use restante_proto::session::Copied;
-use restante_proto::sharing::Address;
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::Outcome;
+use restante_proto::security::auth::Actor;
+use restante_proto::storage::batch::BatchHeader;
+use restante_proto::wire::client::{PresenceEvent, SendFailure};
 use restante_proto::{
     ConsumerId, Epoch, ErrorCode, Id, MessageId, Name, NamespaceId, Offset, Origin, ProducerId, RegistrationId,
     ReplicaId, RequestId, SendOutcome, SendRejection, Sequence, Tag, Timestamp,

@@ -1,12 +1,12 @@
-//! What each account holds, and how much it may hold. See [`restante_proto::usage`].
+//! What each account holds, and how much it may hold. See [`restante_proto::limits::usage`].
 
-use restante_proto::auth::{Actor, UserKind};
+use restante_proto::job::schedule::Schedule;
+use restante_proto::limits::usage::{LimitScope, ObjectKey, Resource, StoredObject};
 use restante_proto::limits::{self, OBJECT_COST_BYTES};
-use restante_proto::permission::Permission;
+use restante_proto::messaging::session::Source;
 use restante_proto::routing::{self, Value};
-use restante_proto::schedule::Schedule;
-use restante_proto::session::Source;
-use restante_proto::usage::{LimitScope, ObjectKey, Resource, StoredObject};
+use restante_proto::security::auth::{Actor, UserKind};
+use restante_proto::security::permission::Permission;
 use restante_proto::{Id, Name, NamespaceId};
 
 use crate::permissions::is_built_in;

@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
-use restante_proto::access::TokenKind;
-use restante_proto::auth::{Actor, AuthFailure, DEFAULT_NAMESPACE, Login, Proof, Subject, TokenHash, UserKind};
+use restante_proto::security::access::TokenKind;
+use restante_proto::security::auth::{
+    Actor, AuthFailure, DEFAULT_NAMESPACE, Login, Proof, Subject, TokenHash, UserKind,
+};
 use restante_proto::{Id, Name, NamespaceId, Timestamp};
 
 use crate::state::{ensure, valid_name};

@@ -2,27 +2,27 @@
 //! decides whether an actor has it.
 
 use bytes::Bytes;
-use restante_proto::access::{AccessChange, AccessQuery};
-use restante_proto::auth::{Proof, TokenId};
-use restante_proto::client::Request;
-use restante_proto::command::{Command, REPLY_TO, RESPONSE_TOPIC, decode_content};
-use restante_proto::consumer::{Attach, ConsumerSource};
-use restante_proto::declaration::ReleaseChange;
-use restante_proto::history::Subject;
-use restante_proto::internal::is_reply_name;
-use restante_proto::mqtt_topic::address_of;
-use restante_proto::operation::Operation;
-use restante_proto::permission::Action::{Consume, Manage, Monitor, Publish, Send, Subscribe};
-use restante_proto::permission::Kind::{Client, Exchange, Queue, Topic};
-use restante_proto::permission::{Action, Kind};
-use restante_proto::query::Query;
+use restante_proto::job::declaration::ReleaseChange;
+use restante_proto::messaging::consumer::{Attach, ConsumerSource};
+use restante_proto::messaging::internal::is_reply_name;
+use restante_proto::messaging::mqtt_topic::address_of;
+use restante_proto::messaging::session::{SessionChange, Source, is_assigned_name, is_private_name};
+use restante_proto::messaging::sharing::{AckAndSend, Address, Delivered, Target, WhenFull};
+use restante_proto::monitoring::history::Subject;
 use restante_proto::queue::{QueueSetting, RetrySetting};
+use restante_proto::request::command::{Command, REPLY_TO, RESPONSE_TOPIC, decode_content};
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query::Query;
 use restante_proto::routing::headers::{BASE64, COPY_KEY, EXCHANGE, Envelope, ROUTING_KEY, USER_ID};
 use restante_proto::routing::{
     Arguments, BindingTarget, ConnectionId, RoutingChange, RoutingQuery, Value, is_reply_queue,
 };
-use restante_proto::session::{SessionChange, Source, is_assigned_name, is_private_name};
-use restante_proto::sharing::{AckAndSend, Address, Delivered, Target, WhenFull};
+use restante_proto::security::access::{AccessChange, AccessQuery};
+use restante_proto::security::auth::{Proof, TokenId};
+use restante_proto::security::permission::Action::{Consume, Manage, Monitor, Publish, Send, Subscribe};
+use restante_proto::security::permission::Kind::{Client, Exchange, Queue, Topic};
+use restante_proto::security::permission::{Action, Kind};
+use restante_proto::wire::client::Request;
 use restante_proto::{ConsumerId, Epoch, Name, ProducerId, RegistrationId};
 
 use crate::filters::with_parent;

@@ -3,15 +3,17 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use restante_proto::auth::{Actor, Subject, UserKind};
-use restante_proto::internal::{ANONYMOUS, requester_of};
-use restante_proto::mqtt_topic::{bridge_of, respell};
-use restante_proto::permission::{Action, Kind, Permission};
+use restante_proto::messaging::internal::{ANONYMOUS, requester_of};
+use restante_proto::messaging::mqtt_topic::{bridge_of, respell};
+use restante_proto::messaging::session::{
+    Source, client_id_of, group_filter, is_assigned_name, is_private_to, private_name,
+};
+use restante_proto::messaging::sharing::WhenFull;
+use restante_proto::messaging::topic::{Spelling, escape_level};
 use restante_proto::queue::{default_dead_letter_queue, kept_prefix};
 use restante_proto::routing::{BindingTarget, is_reply_queue};
-use restante_proto::session::{Source, client_id_of, group_filter, is_assigned_name, is_private_to, private_name};
-use restante_proto::sharing::WhenFull;
-use restante_proto::topic::{Spelling, escape_level};
+use restante_proto::security::auth::{Actor, Subject, UserKind};
+use restante_proto::security::permission::{Action, Kind, Permission};
 use restante_proto::{ErrorCode, Name, NamespaceId};
 
 use crate::filters::{overlap, with_parent};

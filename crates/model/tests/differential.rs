@@ -6,8 +6,8 @@ use proptest::prelude::*;
 use restante_model::differential::{check, check_routing};
 use restante_model::{Event, Occurrence, Removal, Response, Slot, WaitEnd, Work};
 use restante_proto::job::dependencies::BadRelation;
-use restante_proto::operation::Outcome;
 use restante_proto::queue::LeaseStatus;
+use restante_proto::request::operation::Outcome;
 use restante_proto::{SendOutcome, SendRejection};
 
 proptest! {

@@ -3,13 +3,14 @@
 use bytes::{Bytes, BytesMut};
 use restante_model::conformance::follow;
 use restante_model::{Model, Need, needs};
-use restante_proto::access::AccessChange;
-use restante_proto::auth::{Actor, Subject};
-use restante_proto::batch::{Batch, BatchHeader, encode_entry};
-use restante_proto::command::{Command, encode_content};
-use restante_proto::operation::Operation;
-use restante_proto::sharing::{Address, Target, WhenFull};
-use restante_proto::{Id, IdBase, Name, NamespaceId, Origin, Scope, Sequence, Time, samples};
+use restante_proto::messaging::sharing::{Address, Target, WhenFull};
+use restante_proto::request::command::{Command, encode_content};
+use restante_proto::request::operation::Operation;
+use restante_proto::request::samples;
+use restante_proto::security::access::AccessChange;
+use restante_proto::security::auth::{Actor, Subject};
+use restante_proto::storage::batch::{Batch, BatchHeader, encode_entry};
+use restante_proto::{Id, IdBase, Name, NamespaceId, Origin, Scope, Sequence, Time};
 use restante_state::StateMachine;
 
 fn name(text: &str) -> Name {
@@ -50,7 +51,9 @@ fn request_needs_all_of_its_permissions_in_the_users_own_namespace() {
     let subject = Subject {
         namespace: NamespaceId::DEFAULT,
         name: name("bob"),
-        kind: restante_proto::auth::UserKind::External(restante_proto::auth::Claims::permanent(vec![name("worker")])),
+        kind: restante_proto::security::auth::UserKind::External(restante_proto::security::auth::Claims::permanent(
+            vec![name("worker")],
+        )),
     };
     let bob = Actor { namespace: NamespaceId::DEFAULT, subject: Some(subject.into()) };
     let send = |sender, queue, reply_to: &str| {

@@ -3,23 +3,24 @@
 use bytes::BytesMut;
 use restante_model::conformance::follow;
 use restante_model::{Model, Work, WorkReport, WorkReports, normalize};
-use restante_proto::auth::Actor;
-use restante_proto::batch::{Batch, BatchHeader, encode_entry_with};
-use restante_proto::command::{Command, encode_content};
-use restante_proto::consumer::{Attach, ConsumerLabel, ConsumerSource, Link, Transport};
 use restante_proto::job::{JobInfo, JobState};
-use restante_proto::operation::Operation;
-use restante_proto::permission::Grants;
-use restante_proto::query::{Answer, Query};
+use restante_proto::limits::quota::ClusterQuota;
+use restante_proto::limits::usage::Resource;
+use restante_proto::messaging::consumer::{Attach, ConsumerLabel, ConsumerSource, Link, Transport};
+use restante_proto::messaging::retention::Retention;
+use restante_proto::messaging::session::{Replay, SessionChange, SessionSubscription, Source, Will};
+use restante_proto::messaging::sharing::{Address, LastValue, SendOptions, Target, WhenFull};
 use restante_proto::queue::{Nack, QueueSetting, Settlement};
-use restante_proto::quota::ClusterQuota;
-use restante_proto::retention::Retention;
-use restante_proto::run::RunBuilder;
-use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source, Will};
-use restante_proto::sharing::{Address, LastValue, SendOptions, Target, WhenFull};
-use restante_proto::usage::Resource;
+use restante_proto::request::command::{Command, encode_content};
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query::{Answer, Query};
+use restante_proto::request::run::RunBuilder;
+use restante_proto::request::samples;
+use restante_proto::security::auth::Actor;
+use restante_proto::security::permission::Grants;
+use restante_proto::storage::batch::{Batch, BatchHeader, encode_entry_with};
 use restante_proto::{
-    Epoch, ErrorCode, FeatureLevel, Id, IdBase, Name, NamespaceId, Offset, Origin, Scope, Sequence, Tag, Time, samples,
+    Epoch, ErrorCode, FeatureLevel, Id, IdBase, Name, NamespaceId, Offset, Origin, Scope, Sequence, Tag, Time,
 };
 use restante_state::{MemoryStore, StateMachine, WorkLimits};
 

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use restante_model::Model;
 use restante_model::conformance::follow;
-use restante_proto::batch::{Batch, BatchHeader, encode_entry_with};
-use restante_proto::command::{Command, encode_content};
-use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
-use restante_proto::session::{SessionChange, Will};
-use restante_proto::sharing::{LastValue, SendOptions, Target};
+use restante_proto::messaging::consumer::{Attach, ConsumerSource, Link, Transport};
+use restante_proto::messaging::session::{SessionChange, Will};
+use restante_proto::messaging::sharing::{LastValue, SendOptions, Target};
+use restante_proto::request::command::{Command, encode_content};
+use restante_proto::storage::batch::{Batch, BatchHeader, encode_entry_with};
 use restante_proto::{Epoch, FeatureLevel, Id, IdBase, Name, NamespaceId, Offset, Origin, Scope, Sequence, Time};
 use restante_state::{MemoryStore, StateMachine};
 

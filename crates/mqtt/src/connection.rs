@@ -13,7 +13,7 @@ use restante_broker::metrics::mqtt::Incident;
 use restante_broker::{
     Broker, Caller, FinishRequest, InputPermit, OutputPermits, Pipeline, Presented, SubmitError, Submitter, finish,
 };
-use restante_proto::permission::Grants;
+use restante_proto::security::permission::Grants;
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Connection, Instant, Probe, TlsInfo};
 

@@ -7,13 +7,16 @@ use mqtt_proto::v5::{self, ConnectReasonCode as Code, Packet};
 use rand::RngExt as _;
 use restante_broker::buffered::Input;
 use restante_broker::{Broker, Caller, NamespacePermit, Pipeline, Presented, RequestError, SessionEvent, SubmitError};
-use restante_proto::auth::{AuthFailure, Credentials, Secret};
-use restante_proto::client::Reply;
-use restante_proto::consumer::{Attach, Attached, ConsumerSource, Transport};
-use restante_proto::permission::{Action, Grants, Kind};
-use restante_proto::session::{ASSIGNED_PREFIX, SessionState, Will, is_assigned_name, is_private_name, private_name};
-use restante_proto::sharing::{Address, Recipients};
-use restante_proto::{Epoch, ErrorCode, Name, frame};
+use restante_proto::messaging::consumer::{Attach, Attached, ConsumerSource, Transport};
+use restante_proto::messaging::session::{
+    ASSIGNED_PREFIX, SessionState, Will, is_assigned_name, is_private_name, private_name,
+};
+use restante_proto::messaging::sharing::{Address, Recipients};
+use restante_proto::security::auth::{AuthFailure, Credentials, Secret};
+use restante_proto::security::permission::{Action, Grants, Kind};
+use restante_proto::wire::client::Reply;
+use restante_proto::wire::frame;
+use restante_proto::{Epoch, ErrorCode, Name};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 

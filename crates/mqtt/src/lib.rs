@@ -1,6 +1,6 @@
 //! MQTT 3.1, 3.1.1 and 5, as an adapter over a broker pipeline. `docs/reference/mqtt.md` describes its behaviour.
 //!
-//! An MQTT session is a [client session](restante_proto::session): its messages wait in the client's inbox, and a shared
+//! An MQTT session is a [client session](restante_proto::messaging::session): its messages wait in the client's inbox, and a shared
 //! subscription is a queue. The adapter stores nothing itself, so a client can resume its session at any server.
 //!
 //! * `connection`: moves bytes and events between the socket, the pipeline and the session.

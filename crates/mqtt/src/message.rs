@@ -11,9 +11,11 @@ use bytes::Bytes;
 use mqtt_proto::v5::{DisconnectReasonCode as Code, PublishProperties, UserProperty};
 use mqtt_proto::{QoS, TopicName};
 use restante_broker::OutgoingMessage;
-use restante_proto::command::{CORRELATION_ID, Headers, REPLY_TO, RESPONSE_TOPIC, decode_content, encode_content};
-use restante_proto::session::QOS_HEADER as QOS;
-use restante_proto::sharing::{Address, LastValue, SendOptions};
+use restante_proto::messaging::session::QOS_HEADER as QOS;
+use restante_proto::messaging::sharing::{Address, LastValue, SendOptions};
+use restante_proto::request::command::{
+    CORRELATION_ID, Headers, REPLY_TO, RESPONSE_TOPIC, decode_content, encode_content,
+};
 use restante_proto::{Name, limits};
 
 use crate::codec::is_allowed;
@@ -170,7 +172,7 @@ mod tests {
         for qos in [QoS::Level0, QoS::Level1, QoS::Level2] {
             let properties = PublishProperties { user_properties: vec![user("a", "b"); 200], ..Default::default() };
             let outgoing = Message { qos, retain: true, properties, payload: Bytes::new() }.into_outgoing("a").unwrap();
-            assert_eq!(restante_proto::session::is_at_most_once(&outgoing.content), qos == QoS::Level0);
+            assert_eq!(restante_proto::messaging::session::is_at_most_once(&outgoing.content), qos == QoS::Level0);
         }
     }
 

@@ -1,7 +1,7 @@
 //! The values of the `$SYS/broker/` topics. Their names and formats are those of Mosquitto, which tools expect.
 
 use restante_broker::Caller;
-use restante_proto::permission::{Action, Kind};
+use restante_proto::security::permission::{Action, Kind};
 
 use crate::session::Statistic;
 

@@ -4,11 +4,11 @@
 
 use mqtt_proto::{TopicFilter, TopicName};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-pub(crate) use restante_proto::mqtt_topic::address_of;
-use restante_proto::mqtt_topic::{INBOX_PREFIX, QUEUE_PREFIX, parse_name, respell};
-use restante_proto::session::Source;
-use restante_proto::sharing::Address;
-use restante_proto::topic::{Levels, Spelling};
+pub(crate) use restante_proto::messaging::mqtt_topic::address_of;
+use restante_proto::messaging::mqtt_topic::{INBOX_PREFIX, QUEUE_PREFIX, parse_name, respell};
+use restante_proto::messaging::session::Source;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::messaging::topic::{Levels, Spelling};
 use restante_proto::{BadName, Name};
 
 use crate::codec::is_allowed;

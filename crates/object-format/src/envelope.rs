@@ -11,7 +11,7 @@
 use std::io::{self, Write as _};
 
 use bytes::Bytes;
-use restante_proto::frame;
+use restante_proto::wire::frame;
 
 use crate::error::ObjectError;
 use crate::error::ObjectErrorKind::{Damaged, NewerFormat, NoKey};

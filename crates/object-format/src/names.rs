@@ -1,6 +1,6 @@
 //! The names of a cluster's objects. Numbers are decimal with 20 digits, so that names sort like them.
 
-use restante_proto::retention::TieredObject;
+use restante_proto::messaging::retention::TieredObject;
 use restante_proto::{ClusterId, Id, Offset, ReplicaId, Timestamp};
 
 use crate::formats::{Format, LogEntries, Manifest, ServerMarker, SnapshotPart, TopicMessages};

@@ -1,7 +1,7 @@
 //! Tests of the format and of the timeline.
 
 use bytes::Bytes;
-use restante_proto::retention::TieredObject;
+use restante_proto::messaging::retention::TieredObject;
 use restante_proto::{Id, Name, Offset, Sequence, Time, Timestamp};
 
 use super::*;

@@ -6,7 +6,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::Timestamp;
-use crate::query::{Rates, Stats};
+use crate::request::query::{Rates, Stats};
 
 /// Implements the serde traits for a struct as if the fields of its member `$member` were its own.
 macro_rules! flatten {

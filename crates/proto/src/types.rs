@@ -7,13 +7,14 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::auth::AuthFailure;
+use super::messaging::sharing::{Unreached, WhenFull};
 use super::queue::LeaseStatus;
-use super::sharing::{Unreached, WhenFull};
+use super::security::auth::AuthFailure;
 use super::time::Timestamp;
-use super::version::{FeatureLevel, VersionRange};
-use crate::usage::ShareExceeded;
-use crate::{limits, topic};
+use super::wire::version::{FeatureLevel, VersionRange};
+use crate::limits;
+use crate::limits::usage::ShareExceeded;
+use crate::messaging::topic;
 
 /// The name of a client, queue, topic or server: UTF-8 without control characters. Cheap to clone.
 ///
@@ -341,7 +342,7 @@ pub type ShardId = u16;
 pub struct NamespaceId(pub u32);
 
 impl NamespaceId {
-    /// The id of the [default namespace](crate::auth::DEFAULT_NAMESPACE).
+    /// The id of the [default namespace](crate::security::auth::DEFAULT_NAMESPACE).
     pub const DEFAULT: Self = Self(0);
 }
 
@@ -562,7 +563,7 @@ pub enum SendRejection {
          count too: remove them with `restante queue redrive`, or purge the dead-letter queue"
     )]
     QueueFull,
-    /// A subscriber that has chosen [`crate::sharing::WhenFull::Reject`] is full, so no subscriber got the message.
+    /// A subscriber that has chosen [`crate::messaging::sharing::WhenFull::Reject`] is full, so no subscriber got the message.
     #[error("a subscriber of the topic is full and rejects publishes; consume its messages, or raise its limits")]
     SubscriberFull,
     /// The idempotency key belongs to a different message.
@@ -581,7 +582,7 @@ pub enum SendRejection {
     /// through another producer finds.
     #[error("nothing was sent: {0}")]
     DeliveryEnded(LeaseStatus),
-    /// The user lacks a permission, which a preceding [`crate::client::Reply::SendDenied`] names.
+    /// The user lacks a permission, which a preceding [`crate::wire::client::Reply::SendDenied`] names.
     #[error("the user lacks a permission for this send; check with `restante auth can-i`")]
     PermissionDenied,
     /// The namespace has reached its storage quota.
@@ -744,7 +745,7 @@ pub enum ErrorCode {
     },
     /// The server cannot take over leadership now.
     #[error("that server cannot lead now: {0}")]
-    CannotLead(crate::impairment::Impairment),
+    CannotLead(crate::monitoring::impairment::Impairment),
     /// The disk was replaced by a newer one, or its server was removed.
     #[error("this disk was replaced or its server was removed: it no longer belongs to a cluster member")]
     DiskRetired,
@@ -1069,13 +1070,13 @@ pub enum AccessKind {
 /// The quota of a namespace that a request ran into.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum ExceededQuota {
-    /// See [`crate::access::NamespaceQuotas::storage_bytes`].
+    /// See [`crate::security::access::NamespaceQuotas::storage_bytes`].
     #[error("{0} bytes of storage")]
     StorageBytes(u64),
-    /// See [`crate::access::NamespaceQuotas::connections`].
+    /// See [`crate::security::access::NamespaceQuotas::connections`].
     #[error("{0} connections per server")]
     Connections(u64),
-    /// See [`crate::access::NamespaceQuotas::messages_per_second`].
+    /// See [`crate::security::access::NamespaceQuotas::messages_per_second`].
     #[error("{0} messages per second and server")]
     MessagesPerSecond(u64),
 }
@@ -1091,8 +1092,9 @@ pub struct Origin {
 
 /// The text of [`ErrorCode::PermissionDenied`].
 fn describe_denial(user: &str, permission: &str) -> String {
-    crate::mqtt_topic::reserved_denial(permission).unwrap_or_else(|| {
-        let advice = crate::permission::denial_advice(permission, "`restante auth whoami`", "`restante role grant`");
+    crate::messaging::mqtt_topic::reserved_denial(permission).unwrap_or_else(|| {
+        let advice =
+            crate::security::permission::denial_advice(permission, "`restante auth whoami`", "`restante role grant`");
         format!("user {user} lacks the permission `{permission}`; {advice}")
     })
 }

@@ -10,13 +10,13 @@ use std::fmt::Debug;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use proptest::collection::vec;
 use proptest::prelude::*;
-use restante_proto::batch::{Batch, BatchHeader, decode_entry, encode_entry, take_batch};
-use restante_proto::client::{Reply, Request};
-use restante_proto::command::{Command, MESSAGE_KEY, decode_content, encode_content, message_key};
-use restante_proto::frame::{self, BadFrame, Frame};
 use restante_proto::limits;
-use restante_proto::peer::{Bootstrap, BootstrapReply, Hello, HelloReply};
 use restante_proto::queue::{Nack, Settlement};
+use restante_proto::request::command::{Command, MESSAGE_KEY, decode_content, encode_content, message_key};
+use restante_proto::storage::batch::{Batch, BatchHeader, decode_entry, encode_entry, take_batch};
+use restante_proto::wire::client::{Reply, Request};
+use restante_proto::wire::frame::{self, BadFrame, Frame};
+use restante_proto::wire::peer::{Bootstrap, BootstrapReply, Hello, HelloReply};
 use restante_proto::{Epoch, Id, Name, Offset, Origin, Sequence, Stamp, Tag, Time, Timestamp};
 
 /// An allocator that counts the bytes requested by each thread.

@@ -8,7 +8,7 @@ use restante_broker::metrics::limits::Limit;
 use restante_broker::raft::link::{FrameReader, FrameWriter};
 use restante_broker::{Broker, ClientProtocol, ConnectionPermit, Port, Settings};
 use restante_proto as proto;
-use restante_proto::client::{REPLY_KIND, Reply};
+use restante_proto::wire::client::{REPLY_KIND, Reply};
 use restante_proto::{ErrorCode, limits};
 use restante_runtime as runtime;
 use restante_runtime::tls::{self, ServerTls};

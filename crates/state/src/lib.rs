@@ -38,8 +38,8 @@ mod read;
 mod tests;
 
 pub use apply::batches::required_level;
-pub use catalog::access::TokenUse;
-pub use catalog::activity::{ClosedIntervals, OpenInterval, SampleKey};
+pub use catalog::accounting::activity::{ClosedIntervals, OpenInterval, SampleKey};
+pub use catalog::security::access::TokenUse;
 pub use catalog::servers::ServerEntry;
 pub use checkpoint::digest::DigestProgress;
 pub use checkpoint::load::LoadError;
@@ -65,5 +65,5 @@ pub use read::views::{
     ConsumerKind, ConsumerView, Content, DueSchedule, PendingRun, ProducerView, QueueConsumerView, RegistrationView,
     Sweep, Totals,
 };
-pub use restante_proto::batch::BadEntry;
-pub use restante_proto::records::Change;
+pub use restante_proto::storage::batch::BadEntry;
+pub use restante_proto::storage::records::Change;

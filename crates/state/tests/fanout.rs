@@ -1,15 +1,14 @@
 //! Fan-out at its limits: memory use, checkpoint size and per-entry work.
 
 use bytes::{Bytes, BytesMut};
-use restante_proto::batch::{Batch, BatchHeader, encode_entry};
-use restante_proto::client::SendFailure;
-use restante_proto::command::Command;
 use restante_proto::limits;
-use restante_proto::operation::Outcome;
-use restante_proto::sharing::{SendOptions, Target, WhenFull};
-use restante_proto::{
-    ErrorCode, NamespaceId, Origin, ProducerId, Quotas, SendOutcome, SendRejection, Sequence, Time, samples,
-};
+use restante_proto::messaging::sharing::{SendOptions, Target, WhenFull};
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::Outcome;
+use restante_proto::request::samples;
+use restante_proto::storage::batch::{Batch, BatchHeader, encode_entry};
+use restante_proto::wire::client::SendFailure;
+use restante_proto::{ErrorCode, NamespaceId, Origin, ProducerId, Quotas, SendOutcome, SendRejection, Sequence, Time};
 use restante_state::{Change, Effect, Response, StateMachine};
 
 const CONTENT: [u8; 1001] = [0; 1001];

@@ -7,11 +7,11 @@ use restante_amqp::message::Stored;
 use restante_amqp::protocol::basic::parse_properties;
 use restante_amqp::session::{Answer, Call, Ending, Fetched, Session, Terms};
 use restante_broker::SessionEvent;
-use restante_proto::client::{Delivery, OutcomeRun, Reply};
-use restante_proto::command::{self, Command};
-use restante_proto::consumer::Attached;
+use restante_proto::messaging::consumer::Attached;
+use restante_proto::request::command::{self, Command};
+use restante_proto::request::run::SingleSend;
 use restante_proto::routing::{RoutingChange, RoutingError};
-use restante_proto::run::SingleSend;
+use restante_proto::wire::client::{Delivery, OutcomeRun, Reply};
 use restante_proto::{ErrorCode, Id, Name, Offset, SendAck, SendOutcome, SendRejection, Sequence, Tag, Timestamp};
 use restante_state::check_command;
 

@@ -4,10 +4,13 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use restante_http::auth::{parse_auth_query, parse_authorization, parse_session_cookie};
-use restante_proto::auth::{Credentials, Secret, Subject, TOKEN_PREFIX, TokenHash, TokenId, split_login_name};
-use restante_proto::client::Request;
-use restante_proto::permission::{Grants, Permission};
-use restante_proto::{Name, NamespaceId, frame, limits};
+use restante_proto::security::auth::{
+    Credentials, Secret, Subject, TOKEN_PREFIX, TokenHash, TokenId, split_login_name,
+};
+use restante_proto::security::permission::{Grants, Permission};
+use restante_proto::wire::client::Request;
+use restante_proto::wire::frame;
+use restante_proto::{Name, NamespaceId, limits};
 use restante_runtime::tls::describe_certificate;
 
 use super::wire::assert_round_trip;
@@ -64,7 +67,7 @@ fn permission(text: &str) {
     assert_eq!(permission.to_string(), text);
     for user in ["alice", "*", "a.>"] {
         let (namespace, name) = (NamespaceId::DEFAULT, Name::new(user).expect("a name"));
-        let subject = Arc::new(Subject { namespace, name, kind: restante_proto::auth::UserKind::Stored(1) });
+        let subject = Arc::new(Subject { namespace, name, kind: restante_proto::security::auth::UserKind::Stored(1) });
         assert!(!Grants::new(namespace, subject.clone(), []).includes(&permission));
         // The queue of a shared subscription also needs its topics.
         let topics: Permission = "subscribe topic:>".parse().expect("a permission");

@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use restante_broker::{JwksUrl, JwtKeySet, JwtKeys, JwtSettings};
 use restante_proto::Name;
-use restante_proto::auth::Secret;
+use restante_proto::security::auth::Secret;
 use ring::hmac;
 
 /// Signs the tokens that reach the parser of claims.

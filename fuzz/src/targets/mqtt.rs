@@ -7,12 +7,12 @@ use mqtt_proto::{Protocol, v3, v5};
 use restante_broker::SessionEvent;
 use restante_mqtt::codec::{self, Encoder};
 use restante_mqtt::session::{Session, Terms};
-use restante_proto::client::{Delivery, OutcomeRun, Reply};
-use restante_proto::command::{self, Command};
-use restante_proto::permission::Grants;
-use restante_proto::run::SingleSend;
-use restante_proto::session::SessionState;
-use restante_proto::sharing::Target;
+use restante_proto::messaging::session::SessionState;
+use restante_proto::messaging::sharing::Target;
+use restante_proto::request::command::{self, Command};
+use restante_proto::request::run::SingleSend;
+use restante_proto::security::permission::Grants;
+use restante_proto::wire::client::{Delivery, OutcomeRun, Reply};
 use restante_proto::{Epoch, Id, Name, NamespaceId, Offset, SendAck, SendOutcome, Timestamp};
 use restante_state::check_command;
 

@@ -2,11 +2,11 @@
 
 use bytes::{Bytes, BytesMut};
 use restante_broker::raft::{CheckpointMeta, Membership, Vote, summarize};
-use restante_proto::batch::{decode_entry, encode_entry_with, take_batch};
-use restante_proto::frame;
-use restante_proto::health::StatusFrame;
 use restante_proto::limits;
-use restante_proto::peer::{self, Bootstrap, BootstrapReply, Hello, HelloReply, LeaderReply, LeaderRequest};
+use restante_proto::monitoring::health::StatusFrame;
+use restante_proto::storage::batch::{decode_entry, encode_entry_with, take_batch};
+use restante_proto::wire::frame;
+use restante_proto::wire::peer::{self, Bootstrap, BootstrapReply, Hello, HelloReply, LeaderReply, LeaderRequest};
 
 use super::wire::assert_round_trip;
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use arbitrary::Arbitrary;
-use restante_proto::client::{self, ClientInfo, DeliveryRun, OutcomeRun, Reply, SendFailure};
-use restante_proto::consumer::{Attached, Link};
-use restante_proto::operation::Outcome;
-use restante_proto::query::{Answer, Page};
+use restante_proto::messaging::consumer::{Attached, Link};
 use restante_proto::queue::{LeaseStatus, Tags};
+use restante_proto::request::operation::Outcome;
+use restante_proto::request::query::{Answer, Page};
+use restante_proto::wire::client::{self, ClientInfo, DeliveryRun, OutcomeRun, Reply, SendFailure};
 use restante_proto::{
     ClusterId, Epoch, ErrorCode, Id, Name, Offset, RequestId, SendAck, SendOutcome, SendRejection, Sequence,
     ServerAddress, Tag, Time, Timestamp,

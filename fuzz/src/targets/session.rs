@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::BytesMut;
-use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure, StatusDetail};
-use restante_proto::command::{self, Command};
-use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
-use restante_proto::operation::{MembershipChange, Operation};
-use restante_proto::query::Query;
 use restante_proto::queue::Nack;
+use restante_proto::request::command::{self, Command};
+use restante_proto::request::operation::{MembershipChange, Operation};
+use restante_proto::request::query::Query;
+use restante_proto::wire::client::{REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure, StatusDetail};
+use restante_proto::wire::frame::{self, Frame};
 use restante_proto::{CLIENT_MAGIC, ClusterId, Offset, RequestId, SendOutcome};
 
 use super::replies::{ArbitraryReply, address, id, name};

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::Bytes;
-use restante_proto::records::CONTENT_KIND;
+use restante_proto::storage::records::CONTENT_KIND;
 use restante_state::Change;
 use restante_storage::{Checkpoint, SnapshotWriter};
 

@@ -6,8 +6,9 @@ use std::ops::ControlFlow;
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::{Bytes, BytesMut};
-use restante_proto::records::{BACKLOG_KIND, Change, EXPIRING_KIND, SORTED_KINDS_START, kind_of, stored_at};
-use restante_proto::{Time, frame};
+use restante_proto::Time;
+use restante_proto::storage::records::{BACKLOG_KIND, Change, EXPIRING_KIND, SORTED_KINDS_START, kind_of, stored_at};
+use restante_proto::wire::frame;
 use restante_storage::testing::{FaultDisk, SplitMix64};
 use restante_storage::{Checkpoint, StorageError, is_sorted_file};
 

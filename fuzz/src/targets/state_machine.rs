@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::{Bytes, BytesMut};
-use restante_proto::batch::{Batch, BatchHeader, encode_entry};
-use restante_proto::command::Command;
-use restante_proto::consumer::{Attach, Link};
-use restante_proto::operation::{MembershipChange, Operation};
-use restante_proto::permission::Grants;
-use restante_proto::sharing::{InboxSettings, Overflow, SendOptions, Target, WhenFull};
-use restante_proto::{Epoch, Id, NamespaceId, Offset, Origin, Quotas, Sequence, Time, Timestamp, samples};
+use restante_proto::messaging::consumer::{Attach, Link};
+use restante_proto::messaging::sharing::{InboxSettings, Overflow, SendOptions, Target, WhenFull};
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::{MembershipChange, Operation};
+use restante_proto::request::samples;
+use restante_proto::security::permission::Grants;
+use restante_proto::storage::batch::{Batch, BatchHeader, encode_entry};
+use restante_proto::{Epoch, Id, NamespaceId, Offset, Origin, Quotas, Sequence, Time, Timestamp};
 use restante_state::{MemoryStore, StateMachine};
 
 /// One input step. Names, ids and sequences come from small ranges so that commands interact.

@@ -3,10 +3,10 @@
 use std::fmt::Debug;
 
 use bytes::{Bytes, BytesMut};
-use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request};
-use restante_proto::command::{self, Command, decode_content, encode_content, message_key};
-use restante_proto::frame;
 use restante_proto::limits;
+use restante_proto::request::command::{self, Command, decode_content, encode_content, message_key};
+use restante_proto::wire::client::{REPLY_KIND, REQUEST_KIND, Reply, Request};
+use restante_proto::wire::frame;
 use restante_state::check_command;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

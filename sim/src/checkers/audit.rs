@@ -6,14 +6,14 @@ use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
 use restante_model::{Model, Role};
-use restante_proto::auth::Actor;
-use restante_proto::query::Query;
+use restante_proto::request::query::Query;
+use restante_proto::security::auth::Actor;
 use restante_proto::{Epoch, Id, IdBase, NamespaceId, Timestamp};
 
-use super::links::{self, Link};
+use super::calls::links::{self, Link};
 use super::log::{Log, Logged};
-use super::logins::log_in;
-use super::tolerance::clock_error_ms;
+use super::security::logins::log_in;
+use super::timing::tolerance::clock_error_ms;
 use crate::guarantee::{Guarantee, Subject, Violation};
 use crate::history::{
     Action, CallId, Connect, Decided, Delivery, DeliveryId, Failure, History, Observation, Outcome, Process, Received,

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use restante_model::{Cause, Event, Response, Step, Stored};
-use restante_proto::access::AccessChange;
-use restante_proto::auth::Actor;
-use restante_proto::command::Command;
-use restante_proto::consumer::{Attach, Attached, ConsumerSource};
 use restante_proto::job::search::JobChange;
-use restante_proto::operation::{Operation, Outcome};
+use restante_proto::messaging::consumer::{Attach, Attached, ConsumerSource};
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::routing::{ConnectionId, RoutingChange, RoutingOutcome};
+use restante_proto::security::access::AccessChange;
+use restante_proto::security::auth::Actor;
 use restante_proto::{Epoch, ErrorCode, Id, Name, Offset, ProducerId, RequestId, Tag};
 
 use crate::guarantee::{Guarantee, Subject, Violation};

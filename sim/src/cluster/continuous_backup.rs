@@ -9,7 +9,7 @@ use restante_broker::Settings;
 use restante_broker::backup::{RestoreOptions, RestoredPoint, Verified, restore_point, verify};
 use restante_model::Model;
 use restante_object_format::{ManifestName, PartName, RestorePoint, Store, Timeline};
-use restante_proto::sharing::Address;
+use restante_proto::messaging::sharing::Address;
 use restante_proto::{Id, Time};
 use restante_runtime as runtime;
 use restante_state::StateMachine;
@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::recovery::contents;
 use super::restore::{start_restored, to_message};
-use crate::checkers::listings;
+use crate::checkers::calls::listings;
 use crate::env::disk::Drive;
 use crate::env::object_store::{Objects, SimObjectStore};
 use crate::history::Applied;

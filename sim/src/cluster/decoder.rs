@@ -5,15 +5,15 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 use restante_broker::raft::{EntryContent, EntrySummary, MessageSummary, summarize};
-use restante_proto::batch::{Batch, decode_entry, take_batch};
-use restante_proto::client::{Delivery, REPLY_KIND, REQUEST_KIND, Reply, Request};
-use restante_proto::command::{self, Command};
-use restante_proto::consumer::{Attach, Attached, Link};
-use restante_proto::frame::{self, Frame};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::peer::{self, Bootstrap, BootstrapReply, Hello, HelloReply};
+use restante_proto::messaging::consumer::{Attach, Attached, Link};
+use restante_proto::messaging::sharing::Target;
 use restante_proto::queue::Tags;
-use restante_proto::sharing::Target;
+use restante_proto::request::command::{self, Command};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::storage::batch::{Batch, decode_entry, take_batch};
+use restante_proto::wire::client::{Delivery, REPLY_KIND, REQUEST_KIND, Reply, Request};
+use restante_proto::wire::frame::{self, Frame};
+use restante_proto::wire::peer::{self, Bootstrap, BootstrapReply, Hello, HelloReply};
 use restante_proto::{
     CLIENT_MAGIC, Offset, PEER_MAGIC, ProducerId, RegistrationId, ReplicaId, RequestId, SendOutcome, Sequence,
 };

@@ -125,7 +125,7 @@ impl Scenario for Cluster {
         // A membership change does not have to finish while some servers are unhealthy.
         let all_healthy = view.healthy.len() == view.plan.server_hosts().len();
         if all_healthy {
-            checkers::voters::check_settled(&view.plan, servers)?;
+            checkers::consensus::voters::check_settled(&view.plan, servers)?;
         }
         let expected = view.observed.get(reference).and_then(|state| state.applied);
         for server in members(view).filter(|member| view.healthy.contains(member)) {
@@ -151,7 +151,8 @@ impl Scenario for Cluster {
     }
 
     fn check_replaced(&self, view: &ClusterView, down: &[String]) -> Result<(), String> {
-        latest_servers(view).map_or(Ok(()), |it| checkers::voters::check_replaced(&view.plan, it, &view.healthy, down))
+        latest_servers(view)
+            .map_or(Ok(()), |it| checkers::consensus::voters::check_replaced(&view.plan, it, &view.healthy, down))
     }
 
     /// Checks that healthy members hold no leaked resources. Removed servers are skipped because their state may be
@@ -181,8 +182,8 @@ impl Scenario for Cluster {
         let Some(resources) = resources.filter(|_| is_member && drive.is_intact()) else { return Ok(()) };
         let on_disk = drive.file_bytes(is_message_segment);
         let sorted = drive.file_bytes(is_sorted_file);
-        checkers::storage::check_space(on_disk, resources, view.plan.mix.message_segment_bytes)
-            .and_then(|()| checkers::storage::check_sorted_space(sorted, resources, view.plan.sorted_sizes().1))
+        checkers::limits::storage::check_space(on_disk, resources, view.plan.mix.message_segment_bytes)
+            .and_then(|()| checkers::limits::storage::check_sorted_space(sorted, resources, view.plan.sorted_sizes().1))
             .map_err(|reason| format!("{server} does not give back disk space: {reason}"))
     }
 }

@@ -7,7 +7,7 @@ use futures::future::{Either, select};
 use rand::RngExt;
 use restante_client::{Client, Error};
 use restante_proto::ErrorCode;
-use restante_proto::auth::DEFAULT_NAMESPACE;
+use restante_proto::security::auth::DEFAULT_NAMESPACE;
 use restante_runtime as runtime;
 use restante_runtime::BoxFuture;
 

@@ -19,7 +19,7 @@ use restante_state::{Content, Effect, StateMachine, content_key};
 use restante_storage::{Checkpoint, DataDirectory, OpenError};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::checkers::listings;
+use crate::checkers::calls::listings;
 use crate::env::disk::Drive;
 use crate::env::offline::OfflineRuntime;
 use crate::scenario::{Recovery, StateDigest, StoredMessage};

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use restante_model::{Cause, Event, Removal, Role};
-use restante_proto::access::AccessChange;
-use restante_proto::command::{Command, message_group, task_and_payload};
-use restante_proto::operation::Operation;
-use restante_proto::query::{Query, QueueLimit};
+use restante_proto::messaging::session;
+use restante_proto::messaging::sharing::{Address, Recipients, is_filter};
 use restante_proto::queue::QueueSetting;
-use restante_proto::sharing::{Address, Recipients, is_filter};
-use restante_proto::{ErrorCode, NamespaceId, SendOutcome, session};
+use restante_proto::request::command::{Command, message_group, task_and_payload};
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query::{Query, QueueLimit};
+use restante_proto::security::access::AccessChange;
+use restante_proto::{ErrorCode, NamespaceId, SendOutcome};
 
 use crate::history::{Action, Call, Closing, Failure, History, Observation, Reply, Settle};
 use crate::plan::{Feature, GREEDY};

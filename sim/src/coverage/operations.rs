@@ -1,12 +1,12 @@
 //! Every kind of call, and the results that it can have. A new operation does not compile until it is listed here.
 
-use restante_proto::access::{AccessChange as Change, AccessQuery as Ask};
-use restante_proto::operation::Operation as Op;
-use restante_proto::query::Query as Q;
+use restante_proto::limits::usage::UsageQuery;
+use restante_proto::messaging::session;
+use restante_proto::messaging::sharing::Recipients;
 use restante_proto::queue::Nack;
-use restante_proto::session;
-use restante_proto::sharing::Recipients;
-use restante_proto::usage::UsageQuery;
+use restante_proto::request::operation::Operation as Op;
+use restante_proto::request::query::Query as Q;
+use restante_proto::security::access::{AccessChange as Change, AccessQuery as Ask};
 use serde_json::Value;
 
 use self::Class::{Denied, Rejected, Succeeded};

@@ -7,9 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use mqtt_proto::v5::Packet;
 use restante_model::{BatchOutcome, Cause, Event, Step};
-use restante_proto::auth::{Credentials, split_login_name};
-use restante_proto::command::Command;
-use restante_proto::operation::Operation;
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::Operation;
+use restante_proto::security::auth::{Credentials, split_login_name};
 use restante_proto::{Id, NamespaceId};
 
 use crate::history::{

@@ -4,15 +4,15 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use restante_proto::auth::{Credentials, Secret};
-use restante_proto::command::Headers;
-use restante_proto::consumer::ConsumerLabel;
-use restante_proto::operation::Operation;
-use restante_proto::query::Query;
+use restante_proto::messaging::consumer::ConsumerLabel;
+use restante_proto::messaging::retention::Start;
+use restante_proto::messaging::session::{self, Replay, Will};
+use restante_proto::messaging::sharing::{Address, Recipients, SendOptions};
 use restante_proto::queue::Nack;
-use restante_proto::retention::Start;
-use restante_proto::session::{self, Replay, Will};
-use restante_proto::sharing::{Address, Recipients, SendOptions};
+use restante_proto::request::command::Headers;
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query::Query;
+use restante_proto::security::auth::{Credentials, Secret};
 use restante_proto::{Name, Timestamp};
 
 use super::DeliveryId;
@@ -246,7 +246,7 @@ impl Label {
 
     /// The label of a message's encoded headers and payload.
     pub fn of_content(content: &Bytes) -> Option<Self> {
-        Self::of(&restante_proto::command::decode_content(content).ok()?.1)
+        Self::of(&restante_proto::request::command::decode_content(content).ok()?.1)
     }
 }
 
@@ -336,7 +336,7 @@ impl Settle {
     pub fn reply(&self) -> Option<&Message> {
         let Self::AckAndSend { results, .. } = self else { return None };
         let [(Address::Inbox(to), message)] = &results[..] else { return None };
-        (restante_proto::internal::is_reply_name(to) && !message.headers.is_empty()).then_some(message)
+        (restante_proto::messaging::internal::is_reply_name(to) && !message.headers.is_empty()).then_some(message)
     }
 }
 

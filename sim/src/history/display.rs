@@ -2,11 +2,11 @@
 
 use std::fmt::{self, Debug, Display, Formatter};
 
-use restante_proto::auth::{Credentials, Secret};
-use restante_proto::command::{Command, Headers};
-use restante_proto::operation::Operation;
-use restante_proto::query::Query;
-use restante_proto::sharing::{Recipients, SendOptions};
+use restante_proto::messaging::sharing::{Recipients, SendOptions};
+use restante_proto::request::command::{Command, Headers};
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query::Query;
+use restante_proto::security::auth::{Credentials, Secret};
 
 use super::{
     Action, Call, Closing, Connect, Delivery, DeliveryId, Entry, Failure, Label, Message, Observation, Received, Reply,

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use restante_proto::sharing::DeliveryOutcome;
+use restante_proto::messaging::sharing::DeliveryOutcome;
 
 pub use self::backup::Backup;
 pub use self::brief::brief;
@@ -173,7 +173,7 @@ impl Journal {
         match event {
             E::Gate { remote, decision } => {
                 let owner = context::expect(|run| run.socket_records.borrow()[remote].owner);
-                let (decision, _) = restante_proto::frame::decode(decision).expect("a server has encoded it");
+                let (decision, _) = restante_proto::wire::frame::decode(decision).expect("a server has encoded it");
                 let (remote, connection) = (remote.clone(), owner.map(CallId));
                 let decided =
                     Decided { at: *at, server, local_ms: *local_ms, remote, connection, evicted: None, decision };

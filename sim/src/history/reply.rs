@@ -4,12 +4,12 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use bytes::Bytes;
-use restante_proto::auth::Secret;
-use restante_proto::client::{self, PresenceEvent, Status};
-use restante_proto::command::Headers;
-use restante_proto::operation;
-use restante_proto::query::Answer;
 use restante_proto::queue::LeaseStatus;
+use restante_proto::request::command::Headers;
+use restante_proto::request::operation;
+use restante_proto::request::query::Answer;
+use restante_proto::security::auth::Secret;
+use restante_proto::wire::client::{self, PresenceEvent, Status};
 use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Name, Offset, SendAck, SendOutcome, Tag};
 use serde::Serialize;
 use serde_json::{Value, json};

@@ -37,7 +37,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use restante_proto::cluster::VoterCount;
+use restante_proto::monitoring::cluster::VoterCount;
 use restante_proto::{FeatureLevel, Quotas};
 
 pub use self::fault::{

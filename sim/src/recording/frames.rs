@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use restante_proto::frame;
+use restante_proto::wire::frame;
 
 use super::{Message, RecordedEvent};
 use crate::history::Label;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use restante_proto::frame::Frame;
+use restante_proto::wire::frame::Frame;
 
 use crate::history::Label;
 

@@ -10,7 +10,7 @@ use std::task::{Poll, Waker};
 
 use parking_lot::Mutex;
 use rand::SeedableRng as _;
-use restante_proto::cluster::VoterCount;
+use restante_proto::monitoring::cluster::VoterCount;
 use restante_runtime::event::LogState;
 use restante_runtime::{BoxFuture, Disk, Host};
 use strum::VariantArray as _;

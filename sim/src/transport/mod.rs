@@ -17,11 +17,11 @@ use std::sync::Arc;
 use restante_broker::hash_token;
 use restante_model::Model;
 use restante_proto::ErrorCode;
-use restante_proto::auth::{Actor, Credentials};
-use restante_proto::client::Status;
-use restante_proto::idempotency::key_hash;
 use restante_proto::job::dependencies::Unique;
-use restante_proto::query::Answer;
+use restante_proto::messaging::idempotency::key_hash;
+use restante_proto::request::query::Answer;
+use restante_proto::security::auth::{Actor, Credentials};
+use restante_proto::wire::client::Status;
 use restante_runtime::BoxFuture;
 
 pub use self::http::options as http_options;

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 use rand::seq::IteratorRandom as _;
-use restante_proto::auth::{Credentials, DEFAULT_NAMESPACE};
 use restante_proto::routing::{
     ConnectionId, GENERATED_QUEUE_PREFIX, QueueDeclaration, REPLY_QUEUE_PREFIX, RoutingChange,
 };
+use restante_proto::security::auth::{Credentials, DEFAULT_NAMESPACE};
 use restante_proto::{FeatureLevel, NamespaceId};
 use restante_runtime as runtime;
 

@@ -9,9 +9,9 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::seq::IteratorRandom as _;
-use restante_proto::auth::Actor;
-use restante_proto::session::private_name;
-use restante_proto::sharing::Recipients;
+use restante_proto::messaging::session::private_name;
+use restante_proto::messaging::sharing::Recipients;
+use restante_proto::security::auth::Actor;
 use restante_proto::{Name, NamespaceId};
 use restante_runtime::BoxFuture;
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use restante_model::{Model, Role, Status};
-use restante_proto::access::{AccessChange, ListChange};
-use restante_proto::internal::ANONYMOUS;
-use restante_proto::operation::Operation;
-use restante_proto::query::QueueLimit;
+use restante_proto::messaging::internal::ANONYMOUS;
+use restante_proto::messaging::sharing::Address;
 use restante_proto::queue::{LeaseStatus, Nack};
-use restante_proto::sharing::Address;
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query::QueueLimit;
+use restante_proto::security::access::{AccessChange, ListChange};
 use restante_proto::{Id, NamespaceId, Offset};
 use restante_runtime as runtime;
 

@@ -22,7 +22,7 @@ mod tenants;
 use std::time::Duration;
 
 use restante_proto::Name;
-use restante_proto::auth::{Credentials, DEFAULT_NAMESPACE, Secret};
+use restante_proto::security::auth::{Credentials, DEFAULT_NAMESPACE, Secret};
 
 pub(crate) use self::probes::POOL_BYTES;
 pub(crate) use self::setup::wait_for_admin_token;

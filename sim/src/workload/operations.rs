@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use rand::RngExt as _;
-use restante_proto::internal::ANONYMOUS;
 use restante_proto::job::dependencies::JobRef;
-use restante_proto::operation::Operation;
-use restante_proto::query::Query;
-use restante_proto::sharing::{Address, Recipients};
+use restante_proto::messaging::internal::ANONYMOUS;
+use restante_proto::messaging::sharing::{Address, Recipients};
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query::Query;
 use restante_proto::{Id, MessageId, Name};
 
 use super::connection::{Connection, Slot};

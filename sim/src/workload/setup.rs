@@ -5,11 +5,11 @@
 use std::sync::Arc;
 
 use rand::RngExt as _;
-use restante_proto::access::{ADMIN, AccessChange, MONITOR};
-use restante_proto::auth::DEFAULT_NAMESPACE;
-use restante_proto::operation::Operation;
-use restante_proto::schedule::Schedule;
-use restante_proto::sharing::Address;
+use restante_proto::job::schedule::Schedule;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::request::operation::Operation;
+use restante_proto::security::access::{ADMIN, AccessChange, MONITOR};
+use restante_proto::security::auth::DEFAULT_NAMESPACE;
 use restante_proto::{Name, NamespaceId};
 use restante_runtime as runtime;
 

@@ -6,19 +6,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::RngExt as _;
 use restante_model::{Destination, Event, Model, Response, Role};
-use restante_proto::access::{AccessChange, NamespaceQuota, NamespaceQuotas};
-use restante_proto::auth::DEFAULT_NAMESPACE;
-use restante_proto::operation::Operation;
-use restante_proto::query::{Query, QueueLimit};
+use restante_proto::messaging::retention::Start;
 use restante_proto::queue::{LeaseStatus, QueueSetting};
-use restante_proto::retention::Start;
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query::{Query, QueueLimit};
+use restante_proto::security::access::{AccessChange, NamespaceQuota, NamespaceQuotas};
+use restante_proto::security::auth::DEFAULT_NAMESPACE;
 use restante_proto::{Name, NamespaceId, Offset, Quotas, limits};
 use restante_runtime as runtime;
 
 use super::connection::Connection;
 use super::task::{POLL_INTERVAL, Task, until};
 use super::{admin_login, is_mqtt, name};
-use crate::checkers::schedules::Occurrences;
+use crate::checkers::timing::schedules::Occurrences;
 use crate::history::{Action, Closing, Failure, Message, Observation, Outcome, Reply, SessionOptions, Source, Stage};
 use crate::plan::{Feature, Protocol};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::RngExt as _;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use restante_proto::Name;
-use restante_proto::auth::DEFAULT_NAMESPACE;
+use restante_proto::security::auth::DEFAULT_NAMESPACE;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::name;

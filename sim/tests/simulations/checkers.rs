@@ -4,8 +4,8 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use restante_broker::Ruling;
-use restante_proto::auth::{AuthFailure, Credentials};
 use restante_proto::queue::Nack;
+use restante_proto::security::auth::{AuthFailure, Credentials};
 use restante_proto::{ErrorCode, Offset, SendOutcome, SendRejection};
 use restante_sim::checkers::check;
 use restante_sim::history::Observation::{Called, Receipt, Returned};
@@ -167,7 +167,7 @@ fn presence_is_not_invented() {
 
 #[test]
 fn success_needs_a_login_and_denial_a_missing_permission() {
-    let stranger = || Some(Credentials::Token(restante_proto::auth::Secret::token([7; 32])));
+    let stranger = || Some(Credentials::Token(restante_proto::security::auth::Secret::token([7; 32])));
     let denied = Known::exactly(&SendOutcome::Rejected(SendRejection::PermissionDenied));
     rejects!("a user was served without", action, Action::Connect(connect) => connect.credentials = stranger());
     rejects!("a send was denied", outcome, Ok(Reply::Sent(all)) => all[0] = Ok(denied.clone().into()));

@@ -4,10 +4,11 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use restante_model::Cause;
-use restante_proto::command::Command;
-use restante_proto::query::Query;
-use restante_proto::schedule::ScheduleStep;
-use restante_proto::{Timestamp, frame};
+use restante_proto::Timestamp;
+use restante_proto::job::schedule::ScheduleStep;
+use restante_proto::request::command::Command;
+use restante_proto::request::query::Query;
+use restante_proto::wire::frame;
 use restante_sim::checkers::check;
 use restante_sim::history::{Action, Applied, Health, History, Observation, Reply};
 use restante_sim::plan::Plan;

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use restante_client::{Client, Error};
 use restante_proto::Name;
-use restante_proto::access::AccessChange;
-use restante_proto::operation::Operation;
-use restante_proto::permission::Permission;
-use restante_proto::query::{Answer, Query};
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query::{Answer, Query};
 use restante_proto::routing::{
     Arguments, DeclaredQueueInfo, QueueDeclaration, QueueRules, RoutingAnswer, RoutingChange, RoutingQuery,
 };
+use restante_proto::security::access::AccessChange;
+use restante_proto::security::permission::Permission;
 
 use super::plan::{Item, User};
 

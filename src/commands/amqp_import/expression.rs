@@ -4,7 +4,7 @@ use std::iter::Peekable;
 use std::str::Chars;
 
 use regex_lite::Regex;
-use restante_proto::permission::Wildcard;
+use restante_proto::security::permission::Wildcard;
 
 /// An expression is not expanded if it has more alternatives or groups.
 const ALTERNATIVES_MAX: usize = 256;

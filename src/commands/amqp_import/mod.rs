@@ -17,8 +17,8 @@ use clap::Args;
 use futures::{StreamExt as _, stream};
 use restante_client::{Client, Error};
 use restante_proto::Name;
-use restante_proto::access::AccessChange;
-use restante_proto::operation::Operation;
+use restante_proto::request::operation::Operation;
+use restante_proto::security::access::AccessChange;
 use serde::Serialize;
 
 use self::apply::{Accounts, Status};

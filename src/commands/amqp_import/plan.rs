@@ -5,13 +5,13 @@ use std::fmt;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use restante_proto::Name;
-use restante_proto::access::ADMIN;
-use restante_proto::auth::DEFAULT_NAMESPACE;
-use restante_proto::permission::Permission;
 use restante_proto::routing::{
     Arguments, BUILT_IN_EXCHANGES, Binding, BindingTarget, ExchangeDeclaration, ExchangeKind, QueueDeclaration,
     QueueRules, RESERVED_PREFIX,
 };
+use restante_proto::security::access::ADMIN;
+use restante_proto::security::auth::DEFAULT_NAMESPACE;
+use restante_proto::security::permission::Permission;
 
 use super::definitions::{self, Definitions, Resource, Scoped, Table, is_empty, within};
 use super::policies::{Policies, value_of};

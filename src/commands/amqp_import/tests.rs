@@ -1,5 +1,5 @@
-use restante_proto::password_hash::PasswordHash;
 use restante_proto::routing::{DeclaredQueueInfo, Value};
+use restante_proto::security::password_hash::PasswordHash;
 use serde_json::{Value as Json, json};
 
 use super::plan::User;

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use restante_proto::Name;
 use restante_proto::limits::PERMISSIONS_PER_ROLE_MAX;
-use restante_proto::permission::{Permission, Wildcard};
+use restante_proto::security::permission::{Permission, Wildcard};
 
 use super::definitions::{Permissions, TopicPermissions, User};
 use super::expression::{Matcher, Pattern, patterns};

@@ -1,6 +1,6 @@
 //! The demo's final report.
 
-use restante_proto::client::Status;
+use restante_proto::wire::client::Status;
 use serde::Serialize;
 
 use super::jobs::JobCounts;

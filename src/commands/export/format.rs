@@ -3,8 +3,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use restante_client::{Address, Delivery, Message, QueueSetting, QueueSettings, Retention, RetrySetting, WhenFull};
-use restante_proto::command::{Headers, MESSAGE_GROUP, MESSAGE_KEY, encode_content};
-use restante_proto::idempotency::key_hash;
+use restante_proto::messaging::idempotency::key_hash;
+use restante_proto::request::command::{Headers, MESSAGE_GROUP, MESSAGE_KEY, encode_content};
 use restante_proto::{Name, Timestamp, limits};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

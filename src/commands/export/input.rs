@@ -7,7 +7,7 @@ use std::path::Path;
 
 use restante_client::{Address, Message, Name};
 use restante_proto::limits;
-use restante_proto::topic::{is_topic, matches_filter};
+use restante_proto::messaging::topic::{is_topic, matches_filter};
 
 use super::format::{Line, Record};
 use crate::common::failure::{Exit, Failure};

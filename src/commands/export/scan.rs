@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use restante_client::{Address, Answer, Client, Delivery, Name, Query, Start, Timestamp};
-use restante_proto::topic::{is_topic, matches_filter};
+use restante_proto::messaging::topic::{is_topic, matches_filter};
 
 use crate::common::failure::{Exit, Failure};
 use crate::common::output::{self, counted};

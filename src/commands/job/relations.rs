@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, ValueEnum};
 use restante_client::{Client, JobTarget, OnFailure, Unique, UniqueMode, Wait, default_max_wait};
-use restante_proto::idempotency::key_hash;
+use restante_proto::messaging::idempotency::key_hash;
 use restante_proto::{Name, limits};
 
 use super::id::JobId;

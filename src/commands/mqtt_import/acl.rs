@@ -8,10 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use restante_proto::Name;
-use restante_proto::access::ADMIN;
 use restante_proto::limits::{NAME_BYTES_MAX, PERMISSIONS_PER_ROLE_MAX, ROLES_PER_USER_MAX};
-use restante_proto::mqtt_topic::{INBOX_PREFIX, QUEUE_PREFIX};
-use restante_proto::permission::Permission;
+use restante_proto::messaging::mqtt_topic::{INBOX_PREFIX, QUEUE_PREFIX};
+use restante_proto::security::access::ADMIN;
+use restante_proto::security::permission::Permission;
 use serde::Serialize;
 
 /// The role of all users of an ACL file, and the start of the names of the other roles.
@@ -369,11 +369,11 @@ impl Translation {
 #[cfg(test)]
 mod tests {
     use restante_proto::NamespaceId;
-    use restante_proto::auth::{Subject, UserKind};
-    use restante_proto::mqtt_topic::respell;
-    use restante_proto::permission::{Action, Grants, Kind};
-    use restante_proto::session::private_name;
-    use restante_proto::topic::Spelling;
+    use restante_proto::messaging::mqtt_topic::respell;
+    use restante_proto::messaging::session::private_name;
+    use restante_proto::messaging::topic::Spelling;
+    use restante_proto::security::auth::{Subject, UserKind};
+    use restante_proto::security::permission::{Action, Grants, Kind};
 
     use super::super::plan::stored_name;
     use super::*;

@@ -11,8 +11,8 @@ use clap::{ArgGroup, Args};
 use futures::{StreamExt as _, stream};
 use restante_client::{Client, Error};
 use restante_proto::Name;
-use restante_proto::auth::DEFAULT_NAMESPACE;
-use restante_proto::operation::Operation;
+use restante_proto::request::operation::Operation;
+use restante_proto::security::auth::DEFAULT_NAMESPACE;
 use serde::Serialize;
 
 use self::passwords::PasswordFile;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use restante_proto::Name;
-use restante_proto::password_hash::PasswordHash;
+use restante_proto::security::password_hash::PasswordHash;
 
 /// A user of the file.
 pub struct Entry {
@@ -65,7 +65,7 @@ impl PasswordFile {
 
 #[cfg(test)]
 mod tests {
-    use restante_proto::samples::PASSWORD_HASHES;
+    use restante_proto::request::samples::PASSWORD_HASHES;
 
     use super::*;
 

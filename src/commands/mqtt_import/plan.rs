@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use restante_proto::Name;
-use restante_proto::access::{ADMIN, AccessChange, IMPORTED_ADMIN, ListChange};
 use restante_proto::limits::ROLES_PER_USER_MAX;
-use restante_proto::permission::Permission;
+use restante_proto::security::access::{ADMIN, AccessChange, IMPORTED_ADMIN, ListChange};
+use restante_proto::security::permission::Permission;
 use serde::Serialize;
 
 use super::acl::{SUSPENDED_ROLE, Translation, is_imported_role};
@@ -257,7 +257,7 @@ impl Plan {
 
 #[cfg(test)]
 mod tests {
-    use restante_proto::samples::PASSWORD_HASHES;
+    use restante_proto::request::samples::PASSWORD_HASHES;
 
     use super::super::acl::translate;
     use super::*;

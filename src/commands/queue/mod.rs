@@ -9,8 +9,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use restante_client::{Client, Error, ErrorCode, Operation, Outcome, QueuePage, Recipients, Redriven};
 use restante_http::json;
-use restante_proto::query::QueueInfo;
-use restante_proto::retention::Bookmark;
+use restante_proto::messaging::retention::Bookmark;
+use restante_proto::request::query::QueueInfo;
 use restante_proto::{Id, Name, Offset};
 use serde_json::json;
 

@@ -4,9 +4,9 @@ use clap::builder::{BoolValueParser, EnumValueParser, TypedValueParser as _};
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use restante_client::{Client, Overflow};
 use restante_proto::limits;
-use restante_proto::query::QueueInfo;
 use restante_proto::queue::settings::{DECLARATIONS, Declaration, Kind};
 use restante_proto::queue::{QueueSetting, QueueSettings, RateLimit};
+use restante_proto::request::query::QueueInfo;
 
 use crate::common::confirm::{self, Loss};
 use crate::common::failure::{Exit, Failure};

@@ -2,9 +2,9 @@
 
 use restante_client::QueuedMessage;
 use restante_http::json;
-use restante_proto::consumer::ConsumerLabel;
-use restante_proto::query::{ConsumerInfo, MessageState, Poller, QueueInfo, QueueLimit, Stats};
+use restante_proto::messaging::consumer::ConsumerLabel;
 use restante_proto::queue::QueueSettings;
+use restante_proto::request::query::{ConsumerInfo, MessageState, Poller, QueueInfo, QueueLimit, Stats};
 use restante_proto::{Id, Name};
 use serde::Serialize;
 

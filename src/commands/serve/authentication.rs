@@ -6,7 +6,7 @@ use std::sync::Arc;
 use clap::Args;
 use restante_broker::{AuthSettings, JwksUrl, JwtKeyError, JwtKeySet, JwtKeys, JwtSettings};
 use restante_proto::Name;
-use restante_proto::auth::TokenHash;
+use restante_proto::security::auth::TokenHash;
 use restante_runtime::tls::{ClientTls, TlsNetwork};
 use restante_runtime::{Network, RealNetwork};
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use clap::Args;
 use restante_broker::{ServerError, Settings};
-use restante_proto::cluster::VoterCount;
+use restante_proto::monitoring::cluster::VoterCount;
 use restante_proto::{FeatureLevel, Name, Quotas, limits};
 use restante_runtime::{Disk as _, Host, RealDisk, RealNetwork};
 use restante_server::Server;

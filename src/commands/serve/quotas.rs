@@ -2,7 +2,7 @@
 
 use clap::Args;
 use restante_proto::limits;
-use restante_proto::quota::ClusterQuota;
+use restante_proto::limits::quota::ClusterQuota;
 
 use crate::common::settings::{self, Optional, WhenFullPolicy};
 use crate::common::values::Size;

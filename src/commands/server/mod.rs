@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use restante_client::cluster::{ClusterView, ServerState, ServerView, VoterCount};
 use restante_client::{Client, Error};
 use restante_http::json;
-use restante_proto::health::Impairment;
+use restante_proto::monitoring::health::Impairment;
 use restante_proto::{ErrorCode, Name, ServerAddress};
 use restante_runtime as runtime;
 use serde::Serialize;

@@ -7,7 +7,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use restante_client::Admin;
 use restante_client::cluster::{ClusterView, Health, NamespaceStatus, Problem};
-use restante_proto::auth::DEFAULT_NAMESPACE;
+use restante_proto::security::auth::DEFAULT_NAMESPACE;
 use restante_runtime as runtime;
 
 use crate::common::connection::Connection;

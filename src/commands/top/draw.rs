@@ -7,7 +7,7 @@ use ratatui::text::{Line, Span};
 use restante_client::cluster::{ClusterView, Health, ServerState, ServerView, Severity};
 use restante_client::history::{INTERVAL_MS, Point};
 use restante_client::overview::{Details, Item, QueueDetails};
-use restante_proto::query::{ConsumerInfo, QueueLimit};
+use restante_proto::request::query::{ConsumerInfo, QueueLimit};
 
 use super::fetch::{Snapshot, Traffic};
 use super::layout::{line, share, shorten, table};
@@ -305,7 +305,7 @@ mod tests {
     use restante_client::cluster::Problem;
     use restante_client::history::{Counts, Latency};
     use restante_client::overview::DeadLetters;
-    use restante_proto::query::{self, Stats};
+    use restante_proto::request::query::{self, Stats};
     use restante_proto::{Id, Name};
 
     use super::super::fetch::Rates;

@@ -3,7 +3,7 @@
 use restante_client::history::{INTERVAL_MS, POINTS_MAX, Point, Subject};
 use restante_client::overview::{Item, Listing, OverviewQuery, Sort};
 use restante_client::{Client, Error};
-use restante_proto::query::Counters;
+use restante_proto::request::query::Counters;
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 

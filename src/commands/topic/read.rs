@@ -4,7 +4,7 @@ use clap::Args;
 use futures::FutureExt as _;
 use restante_client::{Client, TopicEvent, TopicReader};
 use restante_proto::Name;
-use restante_proto::retention::Start;
+use restante_proto::messaging::retention::Start;
 
 use crate::commands::consume;
 use crate::common::failure::{Context as _, Failure};

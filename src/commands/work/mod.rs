@@ -18,7 +18,7 @@ use restante_client::{
     AckAndSendError, Address, CORRELATION_ID, Client, Error, ErrorCode, Interruption, Job, JobContext, LeaseStatus,
     Message, Nack, Outgoing, REPLY_TO, Slot, Verdict, Worker, WorkerOptions,
 };
-use restante_proto::command::{MESSAGE_GROUP, MESSAGE_KEY};
+use restante_proto::request::command::{MESSAGE_GROUP, MESSAGE_KEY};
 use restante_proto::{Name, limits};
 use restante_runtime as runtime;
 

@@ -6,10 +6,10 @@ use std::process::Stdio;
 
 use mqtt_proto::{QoS, QosPid, v5};
 use restante_client::ClientSettings;
-use restante_proto::auth::{Credentials, Secret};
+use restante_proto::security::auth::{Credentials, Secret};
 use serde_json::Value;
 
-use crate::mqtt::client as mqtt;
+use crate::protocols::mqtt::client as mqtt;
 use crate::support::{Cluster, TIMEOUT, http, run, wait_for};
 
 const PASSWORD: &str = "correct horse battery";

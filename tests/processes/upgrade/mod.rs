@@ -7,14 +7,16 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use restante_client::{Client, ClusterQuota, Error, ErrorCode};
-use restante_proto::client::{REQUEST_KIND, Reply, Request};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::{CLIENT_MAGIC, CLIENT_VERSIONS, FeatureLevel, Timestamp, VersionRange, command, frame};
+use restante_proto::request::command;
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::wire::client::{REQUEST_KIND, Reply, Request};
+use restante_proto::wire::frame;
+use restante_proto::{CLIENT_MAGIC, CLIENT_VERSIONS, FeatureLevel, Timestamp, VersionRange};
 use serde_json::Value;
 
 use self::features::{Features, admin_settings, secured};
 use self::load::Load;
-use crate::mqtt::client as mqtt;
+use crate::protocols::mqtt::client as mqtt;
 use crate::support::raw::Raw;
 use crate::support::traffic::client;
 use crate::support::{Cluster, RESTANTE, restante_at, row, run, run_briefly, wait_for};

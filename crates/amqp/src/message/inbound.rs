@@ -4,7 +4,8 @@ use std::fmt::{Display, Write as _};
 
 use bytes::{BufMut as _, BytesMut};
 use restante_proto::routing::headers::{BASE64, COPY_KEY, EXCHANGE, ROUTING_KEY, TYPES, header_name};
-use restante_proto::{Name, frame, limits};
+use restante_proto::wire::frame;
+use restante_proto::{Name, limits};
 
 use super::layout::{BCC, CC, EXPIRATION, PROPERTIES, REPLY_TO, SHORT, USER_ID, flag};
 use crate::codec::{PUBLISH, malformed};

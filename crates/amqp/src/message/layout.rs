@@ -1,6 +1,6 @@
 //! The properties of the class `basic`, and the header that holds each.
 
-use restante_proto::command::CORRELATION_ID;
+use restante_proto::request::command::CORRELATION_ID;
 use restante_proto::routing::headers::{self, CONTENT_TYPE, PRIORITY, TYPES};
 
 /// Stands for a short string among the type letters of [`PROPERTIES`].

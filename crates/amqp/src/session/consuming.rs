@@ -2,7 +2,7 @@
 
 use amq_protocol::protocol::{AMQPClass, basic};
 use amq_protocol::types::ShortString;
-use restante_proto::consumer::{ConsumerLabel, ConsumerSource};
+use restante_proto::messaging::consumer::{ConsumerLabel, ConsumerSource};
 use restante_proto::queue::{Nack, Settlement};
 use restante_proto::routing::{QueueDeclaration, REPLY_QUEUE_PREFIX, RoutingChange, Value};
 use restante_proto::{ConsumerId, ErrorCode, Name};

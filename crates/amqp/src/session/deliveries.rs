@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use amq_protocol::protocol::{AMQPClass, basic};
 use amq_protocol::types::ShortString;
 use bytes::Bytes;
-use restante_proto::client::DeliveryRun;
 use restante_proto::queue::{Nack, Settlement, Tags};
+use restante_proto::wire::client::DeliveryRun;
 use restante_proto::{ConsumerId, Name, Tag};
 
 use super::consuming::Subscription;

@@ -3,8 +3,8 @@
 //! The publishes of all channels are the sends of the connection's one producer, so their outcomes arrive in order.
 
 use restante_broker::{OutgoingMessage, Published};
+use restante_proto::messaging::sharing::{Recipients, SendOptions};
 use restante_proto::routing::headers::Envelope;
-use restante_proto::sharing::{Recipients, SendOptions};
 use restante_proto::{Name, SendOutcome, SendRejection, limits};
 
 use super::channel::{Channel, Step, Then};

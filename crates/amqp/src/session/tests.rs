@@ -1,7 +1,7 @@
 use amq_protocol::protocol::{basic, channel, confirm, exchange, queue, tx};
-use restante_proto::client::{DeliveryRun, OutcomeRun, SendFailure};
-use restante_proto::command::Command;
-use restante_proto::consumer::{Attached, Link};
+use restante_proto::messaging::consumer::{Attached, Link};
+use restante_proto::request::command::Command;
+use restante_proto::wire::client::{DeliveryRun, OutcomeRun, SendFailure};
 use restante_proto::{Id, Offset, SendAck, SendOutcome, SendRejection, Sequence, Timestamp};
 
 use super::*;

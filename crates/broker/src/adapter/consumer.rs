@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use restante_proto::command::Command;
 use restante_proto::queue::{PrefetchChange, Settlement, Tags};
-use restante_proto::{ConsumerId, Epoch, RequestId, Tag, frame, limits};
+use restante_proto::request::command::Command;
+use restante_proto::wire::frame;
+use restante_proto::{ConsumerId, Epoch, RequestId, Tag, limits};
 use restante_runtime::Instant;
 
 /// A lease is renewed this often within its duration, so that one slow commit does not let it expire.

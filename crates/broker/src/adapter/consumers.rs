@@ -1,11 +1,12 @@
 //! The consumers of one connection whose leases need no renewal, from their attach to their detach.
 
 use bytes::Bytes;
-use restante_proto::client::{DeliveryRun, Reply};
-use restante_proto::command::Command;
-use restante_proto::consumer::{Attach, ConsumerSource, Transport};
+use restante_proto::messaging::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::queue::{Nack, Settlement, Tags};
-use restante_proto::{ConsumerId, ErrorCode, Name, RequestId, Tag, frame};
+use restante_proto::request::command::Command;
+use restante_proto::wire::client::{DeliveryRun, Reply};
+use restante_proto::wire::frame;
+use restante_proto::{ConsumerId, ErrorCode, Name, RequestId, Tag};
 use rustc_hash::FxHashMap;
 
 use crate::adapter::consumer::Consumer;

@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use restante_proto::client::{OutcomeRun, Reply, SendFailure};
-use restante_proto::{ErrorCode, ProducerId, SendOutcome, Sequence, frame};
+use restante_proto::wire::client::{OutcomeRun, Reply, SendFailure};
+use restante_proto::wire::frame;
+use restante_proto::{ErrorCode, ProducerId, SendOutcome, Sequence};
 use restante_runtime::Instant;
 
 use crate::message::{OutgoingMessage, leading_run};

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use restante_proto::client::{OutcomeRun, Reply, SendFailure};
-use restante_proto::command::Command;
-use restante_proto::consumer::{Attached, ConsumerSource};
+use restante_proto::messaging::consumer::{Attached, ConsumerSource};
 use restante_proto::queue::{Nack, Settlement, Tags};
-use restante_proto::{ErrorCode, Id, Name, Offset, SendAck, SendOutcome, SendRejection, Sequence, Tag, frame, limits};
+use restante_proto::request::command::Command;
+use restante_proto::wire::client::{OutcomeRun, Reply, SendFailure};
+use restante_proto::wire::frame;
+use restante_proto::{ErrorCode, Id, Name, Offset, SendAck, SendOutcome, SendRejection, Sequence, Tag, limits};
 use restante_runtime::now;
 
 use crate::message::send_count;

@@ -2,22 +2,23 @@
 
 use std::time::Duration;
 
-use restante_proto::client::Reply;
-use restante_proto::health::Reach;
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::query::{Answer, Query};
+use restante_proto::monitoring::health::Reach;
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{Answer, Query};
 use restante_proto::routing::{
     BindingTarget, ConnectionId, ConnectionLabel, DeclaredQueueInfo, QueueDeclaration, RoutingAnswer, RoutingChange,
     RoutingError, RoutingOutcome, RoutingQuery,
 };
-use restante_proto::{ErrorCode, Name, frame, limits};
+use restante_proto::wire::client::Reply;
+use restante_proto::wire::frame;
+use restante_proto::{ErrorCode, Name, limits};
 use restante_runtime as runtime;
 
-use crate::api::access::Request;
-use crate::api::caller::Caller;
 use crate::api::pipeline::Pipeline;
 use crate::api::query::answer_from;
-use crate::api::queues::Received;
+use crate::api::receiving::queues::Received;
+use crate::api::security::access::Request;
+use crate::api::security::caller::Caller;
 use crate::api::session::Session;
 use crate::random::new_request_id;
 use crate::request_error::RequestError;

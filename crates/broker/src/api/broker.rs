@@ -9,9 +9,9 @@ use restante_runtime as runtime;
 use restante_runtime::tls::ServerTls;
 use restante_runtime::{Instant, WatchReceiver};
 
-use crate::api::admission::Admission;
-use crate::api::quotas::NamespaceUsage;
-use crate::api::space::DiskAllowance;
+use crate::api::limits::admission::Admission;
+use crate::api::limits::quotas::NamespaceUsage;
+use crate::api::limits::space::DiskAllowance;
 use crate::auth::Authenticator;
 use crate::auth::incidents::IncidentLog;
 use crate::config::proxy::AllowLists;

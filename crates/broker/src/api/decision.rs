@@ -1,8 +1,9 @@
 //! The decisions of the gate, as it reports them to the simulator. In production nothing is built or reported.
 
-use restante_proto::auth::{Actor, Login, TokenHash};
-use restante_proto::peer::RelayRun;
-use restante_proto::{ErrorCode, Name, NamespaceId, Timestamp, frame};
+use restante_proto::security::auth::{Actor, Login, TokenHash};
+use restante_proto::wire::frame;
+use restante_proto::wire::peer::RelayRun;
+use restante_proto::{ErrorCode, Name, NamespaceId, Timestamp};
 use restante_runtime::{self as runtime, Event};
 use restante_state::TokenUse;
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,8 @@
 //! The one gate between clients and the broker.
 //!
-//! An operation from any protocol is validated, then authorized by the rules in [`access`](super::access), and then
+//! An operation from any protocol is validated, then authorized by the rules in [`access`](super::security::access), and then
 //! admitted: sends are rejected on a full disk and held to their namespace's rate, and commands wait while too many bytes
-//! are pending. None of these holds back a command that frees [`space`](super::space).
+//! are pending. None of these holds back a command that frees [`space`](super::limits::space).
 //!
 //! Permissions are checked against the local state. Before it denies an operation, the gate waits for a read barrier and
 //! checks again, so a permission can be used through any server as soon as it was granted. A command that was admitted
@@ -11,24 +11,25 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use restante_proto::client::Reply;
-use restante_proto::command::{self, Command};
-use restante_proto::consumer::{Attach, ConsumerSource, Transport};
-use restante_proto::internal::is_internal_request_id;
-use restante_proto::operation::Operation;
-use restante_proto::permission::not_for_clients;
-use restante_proto::run::SingleSend;
-use restante_proto::sharing::Target;
-use restante_proto::{ErrorCode, ExceededQuota, Id, ProducerId, SendRejection, Sequence, frame, mismatch};
+use restante_proto::messaging::consumer::{Attach, ConsumerSource, Transport};
+use restante_proto::messaging::internal::is_internal_request_id;
+use restante_proto::messaging::sharing::Target;
+use restante_proto::request::command::{self, Command};
+use restante_proto::request::operation::Operation;
+use restante_proto::request::run::SingleSend;
+use restante_proto::security::permission::not_for_clients;
+use restante_proto::wire::client::Reply;
+use restante_proto::wire::{frame, mismatch};
+use restante_proto::{ErrorCode, ExceededQuota, Id, ProducerId, SendRejection, Sequence};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Probe};
 use restante_state::Response;
 
-use crate::api::access::{Request, check_request};
-use crate::api::admin::describe_administration;
-use crate::api::checker::Checker;
 use crate::api::decision::Ruling;
+use crate::api::management::admin::describe_administration;
 use crate::api::pipeline::{Overtake, SubmitError};
+use crate::api::security::access::{Request, check_request};
+use crate::api::security::checker::Checker;
 use crate::api::session::Session;
 use crate::api::validate::{decode_command, validate_command};
 use crate::message::{OutgoingMessage, describe, send_count};
@@ -715,8 +716,9 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use restante_proto::operation::MembershipChange;
-    use restante_proto::{Epoch, command, limits, samples};
+    use restante_proto::request::operation::MembershipChange;
+    use restante_proto::request::{command, samples};
+    use restante_proto::{Epoch, limits};
 
     use super::*;
 

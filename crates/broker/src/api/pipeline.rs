@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use restante_proto::client::Reply;
+use restante_proto::wire::client::Reply;
 use restante_proto::{ClusterId, Epoch, ErrorCode, ProducerId, Time, limits};
 use restante_runtime as runtime;
 use tokio::sync::Notify;
 
 use crate::api::broker::Broker;
-use crate::api::caller::Caller;
+use crate::api::receiving::transfer::Transfer;
+use crate::api::security::caller::Caller;
 use crate::api::session::{Position, Session};
-use crate::api::transfer::Transfer;
 use crate::message::OutgoingMessage;
 use crate::pool::PoolPermit;
 use crate::registry::outbox::{Drained, FinishRequest, Permit, SessionEvent};

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::MutexGuard;
-use restante_proto::permission::Grants;
+use restante_proto::security::permission::Grants;
 use restante_proto::{ErrorCode, NamespaceId};
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 use restante_state::StateMachine;
 
 use crate::api::broker::Broker;
-use crate::api::caller::Caller;
+use crate::api::security::caller::Caller;
 use crate::lifecycle::node::Node;
 use crate::metrics::Metrics;
 use crate::raft::timeout_with_allowance;

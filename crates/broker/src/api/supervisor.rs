@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use restante_proto::ServerAddress;
-use restante_proto::auth::TokenHash;
+use restante_proto::security::auth::TokenHash;
 use restante_runtime::{Host, WatchSender, watch};
 use restante_storage::DataDirectory;
 

@@ -1,10 +1,12 @@
 //! Stateless checks on what clients submit. A command in the log cannot be taken back, so they run first.
 
 use restante_calendar::Calendar;
-use restante_proto::command::Command;
-use restante_proto::consumer::{Attach, ConsumerSource};
-use restante_proto::sharing::Target;
-use restante_proto::{ErrorCode, NameKind, PayloadTooLarge, command, frame, limits};
+use restante_proto::messaging::consumer::{Attach, ConsumerSource};
+use restante_proto::messaging::sharing::Target;
+use restante_proto::request::command;
+use restante_proto::request::command::Command;
+use restante_proto::wire::frame;
+use restante_proto::{ErrorCode, NameKind, PayloadTooLarge, limits};
 use restante_state::check_command;
 
 /// Decodes a command, applying the state machine's own format check. Returns it with its content.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use restante_proto::auth::{Actor, DEFAULT_NAMESPACE, Login, Proof, Subject};
+use restante_proto::security::auth::{Actor, DEFAULT_NAMESPACE, Login, Proof, Subject};
 use restante_proto::{ErrorCode, Name, NamespaceId};
 use restante_runtime as runtime;
 use restante_state::StateMachine;

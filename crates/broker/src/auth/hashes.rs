@@ -1,11 +1,11 @@
-//! Computes the hashes of [`restante_proto::password_hash`].
+//! Computes the hashes of [`restante_proto::security::password_hash`].
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use rand::RngExt as _;
-use restante_proto::auth::Secret;
-use restante_proto::password_hash::{PasswordHash, Scheme};
+use restante_proto::security::auth::Secret;
+use restante_proto::security::password_hash::{PasswordHash, Scheme};
 use restante_runtime as runtime;
 use ring::{digest, pbkdf2};
 
@@ -62,7 +62,7 @@ pub(super) fn is_hash_of(password: &Secret, hash: &PasswordHash) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use restante_proto::samples::PASSWORD_HASHES;
+    use restante_proto::request::samples::PASSWORD_HASHES;
 
     use super::*;
 

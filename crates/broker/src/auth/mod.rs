@@ -18,9 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use restante_proto::access::{ADMIN, IMPORTED_ADMIN};
-use restante_proto::auth::{Actor, AuthFailure, Credentials, Login, Secret, TokenHash, split_login_name};
-use restante_proto::operation::Operation;
+use restante_proto::request::operation::Operation;
+use restante_proto::security::access::{ADMIN, IMPORTED_ADMIN};
+use restante_proto::security::auth::{Actor, AuthFailure, Credentials, Login, Secret, TokenHash, split_login_name};
 use restante_proto::{ErrorCode, Name, Timestamp};
 use restante_runtime::VerifiedCertificate;
 use restante_state::{StateMachine, TokenUse};

@@ -8,9 +8,9 @@ use argon2::{Algorithm, Argon2, Params, PasswordHasher, Version};
 use parking_lot::Mutex;
 use rand::Rng as _;
 use restante_proto::ErrorCode;
-use restante_proto::auth::{AuthFailure, Login, Proof, Secret};
 use restante_proto::limits::{PASSWORD_BYTES_MAX, PASSWORD_BYTES_MIN};
-use restante_proto::password_hash::{PasswordHash, Scheme};
+use restante_proto::security::auth::{AuthFailure, Login, Proof, Secret};
+use restante_proto::security::password_hash::{PasswordHash, Scheme};
 use restante_runtime as runtime;
 
 use super::hashes::is_hash_of;
@@ -318,7 +318,7 @@ mod tests {
 
     use futures::FutureExt;
     use futures::future::join_all;
-    use restante_proto::auth::Subject;
+    use restante_proto::security::auth::Subject;
     use restante_proto::{Name, NamespaceId};
 
     use super::*;
@@ -333,7 +333,7 @@ mod tests {
         let subject = Subject {
             namespace: NamespaceId::DEFAULT,
             name: Name::new("a").unwrap(),
-            kind: restante_proto::auth::UserKind::Stored(1),
+            kind: restante_proto::security::auth::UserKind::Stored(1),
         };
         let login = Login { subject: Arc::new(subject), proof: Proof::Password { generation }, expires_at: None };
         Some((hash(PasswordCost::MIN, &Secret::new(password), &new_salt()).unwrap(), login))
@@ -377,7 +377,7 @@ mod tests {
 
     /// A user with a fast hash of the password `1234`.
     fn imported() -> Option<(String, Login)> {
-        stored(RIGHT, 1).map(|(_, login)| (restante_proto::samples::PASSWORD_HASHES[0].1.to_owned(), login))
+        stored(RIGHT, 1).map(|(_, login)| (restante_proto::request::samples::PASSWORD_HASHES[0].1.to_owned(), login))
     }
 
     #[tokio::test]

@@ -6,7 +6,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use restante_proto::auth::{DEFAULT_NAMESPACE, split_login_name};
+use restante_proto::security::auth::{DEFAULT_NAMESPACE, split_login_name};
 use restante_runtime::Instant;
 
 use super::recent::{Key, Recent, key_of};

@@ -1,6 +1,6 @@
 //! Errors of writing, checking and restoring backups.
 
-use restante_proto::backup::InvalidBackup;
+use restante_proto::storage::backup::InvalidBackup;
 
 use restante_state::BadRecord;
 use restante_storage::{OpenError, StorageError};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use restante_proto::backup::Encoder;
+use restante_proto::storage::backup::Encoder;
 use restante_proto::{ErrorCode, Timestamp, limits};
 use restante_runtime as runtime;
 use restante_runtime::{Instant, Probe};

@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use restante_object_format::{RestorePoint, Store, Timeline, TopicName};
-use restante_proto::{Timestamp, frame};
+use restante_proto::Timestamp;
+use restante_proto::wire::frame;
 use restante_runtime as runtime;
 use restante_runtime::Disk;
 use restante_state::{Change, CredentialCounts, Totals, WorkLimits, last_catalog_key, restored_record};

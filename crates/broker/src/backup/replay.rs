@@ -14,10 +14,11 @@ use restante_object_format::{
     LogEntries, LogName, ManifestName, ObjectErrorKind, PartName, RestorePoint, Store, Timeline, TopicName,
     covered_from,
 };
-use restante_proto::backup::{Header, InvalidBackup, Parser, Part};
-use restante_proto::batch::EntryHeader;
-use restante_proto::retention::TieredObject;
-use restante_proto::{Offset, frame};
+use restante_proto::Offset;
+use restante_proto::messaging::retention::TieredObject;
+use restante_proto::storage::backup::{Header, InvalidBackup, Parser, Part};
+use restante_proto::storage::batch::EntryHeader;
+use restante_proto::wire::frame;
 use restante_runtime as runtime;
 use restante_state::{Change, WorkLimits};
 use restante_storage::{Checkpoint, RestoreGuard};

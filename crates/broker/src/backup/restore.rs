@@ -19,7 +19,7 @@ use super::check::{Contents, PartReader, check};
 use super::{InvalidBackup, RestoreError};
 use crate::raft::{CheckpointMeta, load, restored_at};
 use restante_proto::Timestamp;
-use restante_proto::backup::Header;
+use restante_proto::storage::backup::Header;
 use restante_runtime as runtime;
 use restante_runtime::{Disk, File};
 use restante_state::{Change, Overdue, pause_changes, restored_record};

@@ -12,14 +12,15 @@ use self::golden::Golden;
 use super::format::{Encoder, FORMAT, MAGIC, Parser, Part};
 use super::*;
 use crate::raft::{CheckpointMeta, load, restored_at};
-use restante_proto::batch::{Batch, BatchHeader, encode_entry};
-use restante_proto::client::SendFailure;
-use restante_proto::command::Command;
-use restante_proto::consumer::Attach;
-use restante_proto::operation::{MembershipChange, Operation, Outcome};
-use restante_proto::sharing::{SendOptions, Target};
+use restante_proto::messaging::consumer::Attach;
+use restante_proto::messaging::sharing::{SendOptions, Target};
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::{MembershipChange, Operation, Outcome};
+use restante_proto::request::samples;
+use restante_proto::storage::batch::{Batch, BatchHeader, encode_entry};
+use restante_proto::wire::client::SendFailure;
 use restante_proto::{
-    ClusterId, Epoch, Id, IdBase, Name, NamespaceId, Offset, Origin, ProducerId, SendOutcome, Sequence, Time, samples,
+    ClusterId, Epoch, Id, IdBase, Name, NamespaceId, Offset, Origin, ProducerId, SendOutcome, Sequence, Time,
 };
 use restante_runtime::{Disk, File, OpenMode};
 use restante_state::{Effect, IdRenewal, Response, StateMachine};

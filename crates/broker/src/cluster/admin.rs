@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
-use restante_proto::operation::{MembershipChange, Operation};
-use restante_proto::peer::LeaderRequest;
+use restante_proto::request::operation::{MembershipChange, Operation};
+use restante_proto::wire::peer::LeaderRequest;
 use restante_proto::{ErrorCode, Name, ReplicaId, RequestId, limits};
 use restante_runtime as runtime;
 use restante_state::Response;

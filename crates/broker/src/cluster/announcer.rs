@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use restante_proto::command::Command;
-use restante_proto::peer::Bootstrap;
+use restante_proto::request::command::Command;
+use restante_proto::wire::peer::Bootstrap;
 use restante_proto::{ErrorCode, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::Instant;

@@ -20,10 +20,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use restante_proto as proto;
-use restante_proto::peer::{
+use restante_proto::wire::peer;
+use restante_proto::wire::peer::{
     Bootstrap, BootstrapMember, BootstrapRecord, BootstrapReply, Hello, InitialSettings, Purpose,
 };
-use restante_proto::{ClusterId, Name, RequestId, ServerAddress, Timestamp, peer};
+use restante_proto::{ClusterId, Name, RequestId, ServerAddress, Timestamp};
 use restante_runtime as runtime;
 use restante_runtime::{Host, Probe};
 use restante_storage::{DataDirectory, Identity, RestoreInfo};

@@ -1,7 +1,7 @@
 //! Declares the feature level that this server supports, and as the leader raises the cluster's.
 
 use openraft_rt::watch::WatchReceiver as _;
-use restante_proto::command::Command;
+use restante_proto::request::command::Command;
 use restante_proto::{FeatureLevel, ReplicaId};
 use restante_state::StateMachine;
 
@@ -49,7 +49,7 @@ fn next_command(
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use restante_proto::batch::{Batch, BatchHeader, encode_entry};
+    use restante_proto::storage::batch::{Batch, BatchHeader, encode_entry};
     use restante_proto::{Name, Origin, Scope, Time};
 
     use super::*;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use restante_proto::command::Command;
-use restante_proto::peer::{Bootstrap, BootstrapReply, LeaderRequest};
+use restante_proto::request::command::Command;
+use restante_proto::wire::peer::{Bootstrap, BootstrapReply, LeaderRequest};
 use restante_proto::{ErrorCode, Name, RequestId};
 use restante_state::Response;
 

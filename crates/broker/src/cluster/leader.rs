@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
-use restante_proto::client::ServerInfo;
-use restante_proto::health::Impairment;
-use restante_proto::peer::{LeaderRequest, Purpose};
-use restante_proto::{ErrorCode, Name, ReplicaId, peer};
+use restante_proto::monitoring::health::Impairment;
+use restante_proto::wire::client::ServerInfo;
+use restante_proto::wire::peer;
+use restante_proto::wire::peer::{LeaderRequest, Purpose};
+use restante_proto::{ErrorCode, Name, ReplicaId};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 

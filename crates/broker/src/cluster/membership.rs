@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft_rt::watch::WatchReceiver as _;
-use restante_proto::cluster::Severity;
-use restante_proto::health::Impairment;
+use restante_proto::monitoring::cluster::Severity;
+use restante_proto::monitoring::health::Impairment;
 use restante_proto::{Name, ReplicaId};
 use restante_runtime as runtime;
 use restante_runtime::Event;

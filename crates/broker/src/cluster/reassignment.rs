@@ -8,8 +8,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use restante_proto::cluster::Severity;
-use restante_proto::command::Command;
+use restante_proto::monitoring::cluster::Severity;
+use restante_proto::request::command::Command;
 use restante_proto::{ErrorCode, Name};
 use restante_runtime as runtime;
 use restante_runtime::Probe;

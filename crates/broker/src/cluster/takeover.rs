@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use restante_proto::peer::{self, Purpose};
+use restante_proto::wire::peer::{self, Purpose};
 use restante_proto::{Name, NamespaceId, RegistrationId};
 use restante_runtime as runtime;
 use tokio::sync::Semaphore;

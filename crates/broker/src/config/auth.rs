@@ -1,6 +1,6 @@
 //! The settings of authentication.
 
-use restante_proto::auth::TokenHash;
+use restante_proto::security::auth::TokenHash;
 
 use super::jwt::JwtSettings;
 

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use restante_proto::cluster::VoterCount;
-use restante_proto::quota::ClusterQuota;
+use restante_proto::limits::quota::ClusterQuota;
+use restante_proto::monitoring::cluster::VoterCount;
 use restante_proto::{BadName, FeatureLevel, Name, NameKind, Quotas, ServerAddress, limits};
 use restante_runtime::tls::ServerTls;
 use restante_state::WorkLimits;

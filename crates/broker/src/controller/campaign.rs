@@ -12,8 +12,8 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use restante_proto::ReplicaId;
-use restante_proto::health::Impairment::NoLeader;
-use restante_proto::health::{Impairments, PeerStatus, Suspicion};
+use restante_proto::monitoring::health::Impairment::NoLeader;
+use restante_proto::monitoring::health::{Impairments, PeerStatus, Suspicion};
 
 use super::Step;
 use super::rank::Duty;

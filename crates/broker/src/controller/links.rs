@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use restante_proto::ReplicaId;
-use restante_proto::health::{Impairment, PeerStatus, Reach};
+use restante_proto::monitoring::health::{Impairment, PeerStatus, Reach};
 use restante_runtime::Instant;
 
 use super::absence::Absence;

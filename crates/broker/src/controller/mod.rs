@@ -27,8 +27,8 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use restante_proto::ReplicaId;
-use restante_proto::health::Impairment::{self, *};
-use restante_proto::health::{Condition, Impairments, PeerStatus, Reach, Suspicion};
+use restante_proto::monitoring::health::Impairment::{self, *};
+use restante_proto::monitoring::health::{Condition, Impairments, PeerStatus, Reach, Suspicion};
 use restante_runtime::Instant;
 
 use self::campaign::Campaign;

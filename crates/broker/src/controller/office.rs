@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use restante_proto::ReplicaId;
-use restante_proto::health::Impairment::{self, *};
-use restante_proto::health::Impairments;
+use restante_proto::monitoring::health::Impairment::{self, *};
+use restante_proto::monitoring::health::Impairments;
 
 use super::Step;
 use super::rank::Duty;

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use restante_proto::health::{Impairment, LogPosition, Suspicion};
+use restante_proto::monitoring::health::{Impairment, LogPosition, Suspicion};
 use restante_runtime::Instant;
 
 use super::Step;

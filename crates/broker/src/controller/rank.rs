@@ -1,7 +1,7 @@
 //! The order of the servers.
 
-use restante_proto::health::Impairment::{self, *};
-use restante_proto::health::Impairments;
+use restante_proto::monitoring::health::Impairment::{self, *};
+use restante_proto::monitoring::health::Impairments;
 
 /// What a server is ranked for. The order of impairments is the same for both, but some matter for only one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

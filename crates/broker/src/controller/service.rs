@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use restante_proto::health::Impairment::{self, *};
-use restante_proto::health::{Impairments, Reach};
+use restante_proto::monitoring::health::Impairment::{self, *};
+use restante_proto::monitoring::health::{Impairments, Reach};
 
 use super::Step;
 use super::rank::Duty;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use restante_proto::ReplicaId;
-use restante_proto::health::{Impairment, Impairments, LogPosition, PeerStatus, Reach, Suspicion};
+use restante_proto::monitoring::health::{Impairment, Impairments, LogPosition, PeerStatus, Reach, Suspicion};
 use restante_runtime::Instant;
 
 use crate::raft::{LeaderSignals, PeerSignals, Vote};

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use restante_proto::client::{Delivery, DeliveryRun};
 use restante_proto::routing::headers;
-use restante_proto::{MessageId, Offset, Tag, frame};
+use restante_proto::wire::client::{Delivery, DeliveryRun};
+use restante_proto::wire::frame;
+use restante_proto::{MessageId, Offset, Tag};
 use restante_runtime as runtime;
 use restante_state::{Content, PendingRun, content_key};
 use restante_storage::Checkpoint;
@@ -218,8 +219,8 @@ pub(crate) fn split_run(run: &DeliveryRun, mut contents: Bytes) -> impl Iterator
 
 #[cfg(test)]
 mod tests {
-    use restante_proto::command::encode_content;
-    use restante_proto::records::Change;
+    use restante_proto::request::command::encode_content;
+    use restante_proto::storage::records::Change;
     use restante_proto::{Id, Name, Sequence, Timestamp};
     use restante_storage::testing::{FaultDisk, TestRuntime};
 

@@ -3,9 +3,9 @@
 use std::io;
 use std::time::Duration;
 
-use restante_proto::permission::Grants;
-use restante_proto::query::Query;
 use restante_proto::queue::LeaseStatus;
+use restante_proto::request::query::Query;
+use restante_proto::security::permission::Grants;
 use restante_proto::{ConsumerId, RegistrationId, limits};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
@@ -101,8 +101,9 @@ impl ReadFailure {
 mod tests {
     use std::sync::Arc;
 
-    use restante_proto::records::Change;
-    use restante_proto::{Id, Offset, samples};
+    use restante_proto::request::samples;
+    use restante_proto::storage::records::Change;
+    use restante_proto::{Id, Offset};
     use restante_storage::testing::FaultDisk;
 
     use super::*;

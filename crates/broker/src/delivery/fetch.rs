@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use restante_proto::Tag;
-use restante_proto::consumer::Link;
+use restante_proto::messaging::consumer::Link;
 use restante_proto::queue::LeaseStatus;
 use restante_runtime as runtime;
 use restante_runtime::Probe;

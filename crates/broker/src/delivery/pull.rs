@@ -2,8 +2,8 @@
 
 use std::io;
 
-use restante_proto::client::Reply;
-use restante_proto::consumer::Link;
+use restante_proto::messaging::consumer::Link;
+use restante_proto::wire::client::Reply;
 use restante_proto::{Id, Offset, Tag, Time};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
@@ -253,10 +253,11 @@ pub(crate) fn queue_frame(
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use restante_proto::batch::{Batch, BatchHeader, encode_entry};
-    use restante_proto::command::Command;
-    use restante_proto::consumer::Attach;
-    use restante_proto::{ClusterId, Epoch, Name, Origin, Sequence, limits, samples};
+    use restante_proto::messaging::consumer::Attach;
+    use restante_proto::request::command::Command;
+    use restante_proto::request::samples;
+    use restante_proto::storage::batch::{Batch, BatchHeader, encode_entry};
+    use restante_proto::{ClusterId, Epoch, Name, Origin, Sequence, limits};
 
     use super::*;
     use crate::config::batch_limits::BatchLimits;

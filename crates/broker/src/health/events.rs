@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use restante_proto::client::ServerInfo;
-use restante_proto::cluster::Severity::{Critical, Info, Warning};
-use restante_proto::health::{Impairment, Reach, Suspicion};
+use restante_proto::monitoring::cluster::Severity::{Critical, Info, Warning};
+use restante_proto::monitoring::health::{Impairment, Reach, Suspicion};
+use restante_proto::wire::client::ServerInfo;
 use restante_proto::{FeatureLevel, Name, ReplicaId};
 use restante_runtime as runtime;
 use restante_runtime::{Event, Instant, Probe};

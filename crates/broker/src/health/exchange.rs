@@ -11,9 +11,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use restante_proto::health::{Impairment, StatusFrame};
-use restante_proto::peer::{self, Hello, PeerRejection, Purpose};
-use restante_proto::{Name, ReplicaId, ServerAddress, frame};
+use restante_proto::monitoring::health::{Impairment, StatusFrame};
+use restante_proto::wire::frame;
+use restante_proto::wire::peer::{self, Hello, PeerRejection, Purpose};
+use restante_proto::{Name, ReplicaId, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 use tokio::sync::Notify;

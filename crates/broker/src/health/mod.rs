@@ -13,7 +13,7 @@ use openraft_rt::watch::WatchReceiver as _;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use restante_proto::ErrorCode;
-use restante_proto::health::{Impairment, Impairments, LogPosition};
+use restante_proto::monitoring::health::{Impairment, Impairments, LogPosition};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 use restante_storage::MetaKey;

@@ -4,11 +4,12 @@ use std::io;
 use std::time::Duration;
 
 use restante_proto as proto;
-use restante_proto::cluster::Severity;
-use restante_proto::frame::Frame;
-use restante_proto::health::Impairment;
-use restante_proto::peer::{Bootstrap, BootstrapReply, Hello, HelloReply, LeaderRequest, PeerRejection, Purpose};
-use restante_proto::{Name, Scope, limits, peer};
+use restante_proto::monitoring::cluster::Severity;
+use restante_proto::monitoring::health::Impairment;
+use restante_proto::wire::frame::Frame;
+use restante_proto::wire::peer;
+use restante_proto::wire::peer::{Bootstrap, BootstrapReply, Hello, HelloReply, LeaderRequest, PeerRejection, Purpose};
+use restante_proto::{Name, Scope, limits};
 use restante_runtime as runtime;
 use restante_storage::is_full;
 

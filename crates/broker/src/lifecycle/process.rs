@@ -26,7 +26,7 @@ pub(crate) struct Process {
     pub rejection_logged_at: Mutex<Option<Instant>>,
     pub started_at: Instant,
     /// Set if the disk was slow when the identity was written. The controller measures it only after the start.
-    pub slow_start: Mutex<Option<restante_proto::cluster::Problem>>,
+    pub slow_start: Mutex<Option<restante_proto::monitoring::cluster::Problem>>,
     pub surveys: SharedSurveys,
     pub account_scans: AccountScans,
     pub takeovers: Takeovers,

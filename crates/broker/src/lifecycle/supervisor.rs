@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use restante_proto::Name;
-use restante_proto::cluster::Severity;
+use restante_proto::monitoring::cluster::Severity;
 use restante_runtime as runtime;
 use restante_runtime::{Disk, Event, Probe};
 use restante_storage::{DataDirectory, OpenError, Wal};

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use restante_proto::client::{Status, StatusDetail};
-use restante_proto::cluster::{ClusterView, Report};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::peer::{self, Hello, Purpose, ReportRequest};
+use restante_proto::monitoring::cluster::{ClusterView, Report};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::wire::client::{Status, StatusDetail};
+use restante_proto::wire::peer::{self, Hello, Purpose, ReportRequest};
 use restante_proto::{PEER_VERSIONS, Scope, ServerAddress, Timestamp};
 use restante_runtime as runtime;
 use restante_state::{Response, Scan};

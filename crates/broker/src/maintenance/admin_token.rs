@@ -4,10 +4,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use restante_proto::access::AccessChange;
-use restante_proto::auth::TokenHash;
-use restante_proto::command::Command;
-use restante_proto::operation::Operation;
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::Operation;
+use restante_proto::security::access::AccessChange;
+use restante_proto::security::auth::TokenHash;
 use restante_runtime as runtime;
 use restante_runtime::{Disk, OpenMode, Probe};
 use restante_storage::ADMIN_TOKEN_FILE;

@@ -1,6 +1,6 @@
 //! Drives the [comparison](crate::raft::Comparison) of effect hashes, and acts on what it finds.
 
-use restante_proto::cluster::Severity;
+use restante_proto::monitoring::cluster::Severity;
 use restante_runtime as runtime;
 use restante_runtime::{Event, Probe};
 

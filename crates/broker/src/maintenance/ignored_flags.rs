@@ -1,7 +1,7 @@
 //! Warns of flags that are not in force, because the replicated state has another value.
 
-use restante_proto::cluster::VoterCount;
-use restante_proto::quota::ClusterQuota;
+use restante_proto::limits::quota::ClusterQuota;
+use restante_proto::monitoring::cluster::VoterCount;
 use restante_proto::{FeatureLevel, Quotas};
 
 use crate::replica::Replica;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use restante_proto::auth::Actor;
-use restante_proto::client::ClientInfo;
-use restante_proto::operation::Operation;
+use restante_proto::request::operation::Operation;
+use restante_proto::security::auth::Actor;
+use restante_proto::wire::client::ClientInfo;
 use restante_proto::{Name, NamespaceId, Time};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
@@ -58,7 +58,7 @@ fn is_abandoned(client: &ClientInfo, now: Time) -> bool {
 #[cfg(test)]
 mod tests {
     use restante_proto::Id;
-    use restante_proto::internal::reply_name;
+    use restante_proto::messaging::internal::reply_name;
 
     use super::*;
 

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use restante_calendar::{Calendar, Due};
-use restante_proto::command::Command;
-use restante_proto::health::Impairment;
-use restante_proto::schedule::ScheduleStep;
+use restante_proto::job::schedule::ScheduleStep;
+use restante_proto::monitoring::health::Impairment;
+use restante_proto::request::command::Command;
 use restante_proto::{NamespaceId, Stamp, Time, Timestamp};
 use restante_runtime as runtime;
 use restante_state::{DueSchedule, StateMachine, WorkBudget, WorkLimits};

@@ -11,7 +11,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use restante_proto::peer::LeaderRequest;
+use restante_proto::wire::peer::LeaderRequest;
 use restante_runtime as runtime;
 use restante_runtime::Event;
 use restante_storage::{CheckpointCursor, DataDirectory, OpenError, ScrubCursor};
@@ -129,7 +129,7 @@ pub(crate) async fn quarantine_when_safe(replica: Arc<Replica>, exit: Arc<ExitSi
         "{name} found damage in its data: {reason}; it will be quarantined once the cluster has a quorum without this \
          server"
     );
-    replica.record(restante_proto::cluster::Severity::Critical, "disk_damaged", name, message);
+    replica.record(restante_proto::monitoring::cluster::Severity::Critical, "disk_damaged", name, message);
     runtime::observe(|| Event::DamageFound { reason: reason.clone() });
     loop {
         if has_quorum_without_self(&replica).await {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
-use restante_proto::command::Command;
-use restante_proto::health::Impairment;
+use restante_proto::monitoring::health::Impairment;
+use restante_proto::request::command::Command;
 use restante_proto::{Stamp, Time, limits};
 use restante_runtime as runtime;
 use restante_runtime::Event;

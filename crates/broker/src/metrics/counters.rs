@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::Metrics;
 use super::limits::Limit;
-use restante_proto::client::SendFailure;
 use restante_proto::routing::RoutingError;
+use restante_proto::wire::client::SendFailure;
 use restante_proto::{ErrorCode, ExceededQuota, Origin, SendAck, SendOutcome, SendRejection};
 use restante_state::{Effect, Response, StateMachine};
 
@@ -170,7 +170,7 @@ fn add(counter: &AtomicU64, by: u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use restante_proto::sharing::Unreached;
+    use restante_proto::messaging::sharing::Unreached;
     use restante_proto::{Id, Offset, Sequence};
     use restante_state::Principal;
 

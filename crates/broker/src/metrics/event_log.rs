@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use restante_proto::cluster::{ClusterEvent, Severity};
+use restante_proto::monitoring::cluster::{ClusterEvent, Severity};
 use restante_proto::{Name, Timestamp};
 use restante_runtime as runtime;
 use tokio::sync::Notify;

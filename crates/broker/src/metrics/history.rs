@@ -1,4 +1,4 @@
-//! Keeps the [history](restante_proto::history) of the last hour.
+//! Keeps the [history](restante_proto::monitoring::history) of the last hour.
 //!
 //! Counts and backlogs are a function of the log, so an interval is equal on all servers that have it, and a server
 //! that lacks one can take it from any other. Latency is measured by the server that received the send, so it is kept
@@ -10,8 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use restante_proto::Origin;
-use restante_proto::history::{Counts, Interval, Latency, LatencyRecord, POINTS_MAX, Point, Sample, Samples};
 use restante_proto::limits::SERVERS_MAX;
+use restante_proto::monitoring::history::{
+    Counts, Interval, Latency, LatencyRecord, POINTS_MAX, Point, Sample, Samples,
+};
 use restante_state::{ClosedIntervals, OpenInterval, SampleKey};
 
 /// Number of intervals that are kept. The newest ones are not shown yet.

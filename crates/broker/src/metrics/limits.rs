@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use restante_proto::NamespaceId;
-use restante_proto::usage::ShareExceeded;
+use restante_proto::limits::usage::ShareExceeded;
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 use restante_state::Principal;

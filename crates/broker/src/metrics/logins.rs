@@ -2,7 +2,7 @@
 
 use prometheus_client::metrics::counter::Counter;
 use restante_proto::ErrorCode;
-use restante_proto::auth::AuthFailure;
+use restante_proto::security::auth::AuthFailure;
 
 use crate::request_error::RequestError;
 

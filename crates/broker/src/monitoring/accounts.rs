@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use restante_proto::auth::{Actor, Claims, DEFAULT_NAMESPACE, Subject, UserKind};
-use restante_proto::cluster::{Health, NamespaceStatus, Problem, Severity};
-use restante_proto::overview::Listing;
-use restante_proto::permission::{Action, Grants, Kind};
-use restante_proto::query::{Answer, Query, QueueLimit};
-use restante_proto::usage::{AccountUsage, Resource, ShareExceeded, Usage, UsageAnswer, UsageQuery};
+use restante_proto::limits::usage::{AccountUsage, Resource, ShareExceeded, Usage, UsageAnswer, UsageQuery};
+use restante_proto::monitoring::cluster::{Health, NamespaceStatus, Problem, Severity};
+use restante_proto::monitoring::overview::Listing;
+use restante_proto::request::query::{Answer, Query, QueueLimit};
+use restante_proto::security::auth::{Actor, Claims, DEFAULT_NAMESPACE, Subject, UserKind};
+use restante_proto::security::permission::{Action, Grants, Kind};
 use restante_proto::{Name, NamespaceId, Quotas, Time, limits};
 use restante_runtime as runtime;
 use restante_runtime::Instant;

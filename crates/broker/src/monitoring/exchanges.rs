@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 
 use restante_proto::limits::{METRIC_LABELS_MAX, QUERY_BYTES_MAX, QUERY_RESULTS_MAX};
-use restante_proto::permission::Grants;
-use restante_proto::query::{Answer, Query};
+use restante_proto::request::query::{Answer, Query};
 use restante_proto::routing::{ExchangeInfo, RESERVED_PREFIX, RoutingAnswer, RoutingQuery};
+use restante_proto::security::permission::Grants;
 use restante_proto::{Name, Time};
 use restante_state::Scan;
 

@@ -1,8 +1,8 @@
 //! Puts the controller's verdict into words: whether this server serves clients, why not, and what needs an operator.
 
-use restante_proto::client::{DiskStatus, ServerInfo};
-use restante_proto::cluster::{Problem, ServerState, Severity};
-use restante_proto::health::Impairment;
+use restante_proto::monitoring::cluster::{Problem, ServerState, Severity};
+use restante_proto::monitoring::health::Impairment;
+use restante_proto::wire::client::{DiskStatus, ServerInfo};
 use restante_proto::{ErrorCode, Name};
 
 use crate::controller::{SLOW_SYNC_TIME, Verdict};

@@ -1,4 +1,4 @@
-//! Reads the [history](restante_proto::history), and exchanges it with the other servers so that all of them agree.
+//! Reads the [history](restante_proto::monitoring::history), and exchanges it with the other servers so that all of them agree.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use openraft_rt::watch::WatchReceiver as _;
-use restante_proto::history::{
+use restante_proto::monitoring::history::{
     History, HistoryReply, HistoryRequest, INTERVAL_MS, Interval, POINTS_MAX, Point, Subject, interval_of,
 };
-use restante_proto::peer::{self, Purpose};
+use restante_proto::wire::peer::{self, Purpose};
 use restante_proto::{ErrorCode, NamespaceId, ReplicaId, Time, Timestamp};
 use restante_runtime as runtime;
 

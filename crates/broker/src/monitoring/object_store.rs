@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use prometheus_client::registry::Unit;
-use restante_proto::cluster::{ObjectStoreStatus, Severity};
 use restante_proto::limits::BACKUP_LAG_MAX;
+use restante_proto::monitoring::cluster::{ObjectStoreStatus, Severity};
 
 use crate::metrics::page::MetricsPage;
 use crate::replica::Replica;

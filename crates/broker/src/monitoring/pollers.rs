@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use restante_proto::ReplicaId;
-use restante_proto::peer::{self, PollerReport, Purpose};
+use restante_proto::wire::peer::{self, PollerReport, Purpose};
 use restante_runtime as runtime;
 
 use crate::raft::Member;

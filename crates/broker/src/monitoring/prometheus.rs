@@ -1,9 +1,9 @@
 //! The page that Prometheus scrapes.
 
 use prometheus_client::registry::Unit;
-use restante_proto::client::Status;
-use restante_proto::permission::Grants;
-use restante_proto::query::{Answer, Query};
+use restante_proto::request::query::{Answer, Query};
+use restante_proto::security::permission::Grants;
+use restante_proto::wire::client::Status;
 use restante_proto::{Offset, Time, limits};
 use restante_state::WorkBudget;
 

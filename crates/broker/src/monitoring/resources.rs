@@ -7,9 +7,9 @@ use std::cmp::Reverse;
 
 use prometheus_client::registry::Unit;
 use restante_proto::limits::METRIC_LABELS_MAX;
-use restante_proto::overview::{Details, Listing, QueueDetails, TopicDetails};
-use restante_proto::permission::Grants;
-use restante_proto::query::{Answer, CursorInfo, Query, QueueLimit, Stats};
+use restante_proto::monitoring::overview::{Details, Listing, QueueDetails, TopicDetails};
+use restante_proto::request::query::{Answer, CursorInfo, Query, QueueLimit, Stats};
+use restante_proto::security::permission::Grants;
 use restante_proto::{Id, Name};
 use restante_state::{Scan, ScheduleStop, StateMachine, Summary};
 

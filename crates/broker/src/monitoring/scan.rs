@@ -2,7 +2,7 @@
 
 use std::io;
 
-use restante_proto::permission::Grants;
+use restante_proto::security::permission::Grants;
 use restante_proto::{ErrorCode, NamespaceId};
 use restante_runtime as runtime;
 use restante_runtime::{Event, Probe};

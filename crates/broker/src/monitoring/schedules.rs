@@ -2,7 +2,7 @@
 
 use restante_calendar::Calendar;
 use restante_proto::Name;
-use restante_proto::cluster::{Problem, Severity};
+use restante_proto::monitoring::cluster::{Problem, Severity};
 use restante_state::{ScanStep, ScheduleStop};
 
 use crate::monitoring::health::problem;
@@ -53,7 +53,7 @@ pub(super) fn describe(name: &Name, stop: ScheduleStop<'_>, namespace: &str, fla
 
 #[cfg(test)]
 mod tests {
-    use restante_proto::schedule::Timing;
+    use restante_proto::job::schedule::Timing;
     use restante_proto::{Id, Timestamp};
     use restante_state::WorkLimits;
 

@@ -1,7 +1,7 @@
 //! Reports the limits of this server that clients have reached recently.
 
 use restante_proto::NamespaceId;
-use restante_proto::cluster::{Problem, Severity};
+use restante_proto::monitoring::cluster::{Problem, Severity};
 
 use crate::metrics::limits::Limit;
 use crate::monitoring::health::problem;

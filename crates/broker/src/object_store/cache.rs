@@ -10,7 +10,7 @@ use futures::FutureExt as _;
 use futures::future::Shared;
 use parking_lot::Mutex;
 use restante_object_format::{ObjectError, Store, TopicMessages, TopicName, TopicRun};
-use restante_proto::client::{Delivery, DeliveryRun};
+use restante_proto::wire::client::{Delivery, DeliveryRun};
 use restante_proto::{Id, Offset, Sequence, Tag};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Instant};

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use restante_object_format::{Horizon, LogName, Manifest, ManifestName, ObjectErrorKind, PartName, TopicName};
-use restante_proto::retention::TieredObject;
+use restante_proto::messaging::retention::TieredObject;
 use restante_proto::{Id, Offset};
 use restante_runtime as runtime;
 use restante_runtime::Probe;

@@ -10,9 +10,9 @@ use std::time::Duration;
 use openraft::EntryPayload;
 use openraft_rt::watch::WatchReceiver as _;
 use restante_object_format::{LogEntries, LogName, ManifestName, covered_from};
-use restante_proto::batch::EntryHeader;
-use restante_proto::cluster::Severity;
-use restante_proto::frame;
+use restante_proto::monitoring::cluster::Severity;
+use restante_proto::storage::batch::EntryHeader;
+use restante_proto::wire::frame;
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use restante_proto::NamespaceId;
-use restante_proto::usage::share;
+use restante_proto::limits::usage::share;
 use restante_state::Principal;
 
 /// A user, and the namespace that it acts in. Without authentication, a namespace has one user.

@@ -9,7 +9,7 @@ use std::io;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use restante_proto::peer::Hello;
+use restante_proto::wire::peer::Hello;
 use restante_proto::{Name, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::{Instant, Network};

@@ -18,9 +18,9 @@ use openraft::EntryPayload;
 
 use super::state_machine::{CheckpointMeta, StateStore};
 use super::types::{Entry, EntryBody};
-use restante_proto::batch::decode_entry;
-use restante_proto::command::Command;
-use restante_proto::frame;
+use restante_proto::request::command::Command;
+use restante_proto::storage::batch::decode_entry;
+use restante_proto::wire::frame;
 use restante_runtime as runtime;
 use restante_runtime::{Instant, Probe};
 use restante_state::StateMachine;
@@ -308,7 +308,7 @@ fn backoff_deadline(started: Instant) -> Instant {
 mod tests {
     use super::*;
     use crate::raft::fixtures::{apply, open_store, register, send_to_bob, store_with_inbox};
-    use restante_proto::samples;
+    use restante_proto::request::samples;
     use restante_runtime::Disk;
     use restante_storage::testing::{FaultDisk, TestRuntime};
 

@@ -9,7 +9,7 @@ use std::fmt;
 use std::time::Duration;
 
 use restante_proto::ReplicaId;
-use restante_proto::health::HashExchange;
+use restante_proto::monitoring::health::HashExchange;
 use restante_runtime::Instant;
 
 /// Number of recent hashes that a server can answer with. They take 512 KiB, and last for seconds at any load.

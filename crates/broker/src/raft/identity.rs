@@ -1,6 +1,6 @@
 //! This server's identity in peer handshakes.
 
-use restante_proto::peer::{Hello, Purpose};
+use restante_proto::wire::peer::{Hello, Purpose};
 use restante_proto::{self as proto, ClusterId, Name, ReplicaId};
 
 /// The identity that this server presents to its peers.

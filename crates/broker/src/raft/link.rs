@@ -9,9 +9,10 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
-use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
-use restante_proto::{self as proto, Name, Release, peer};
+use restante_proto::wire::frame::{self, Frame};
+use restante_proto::wire::peer;
+use restante_proto::{self as proto, Name, Release};
 use restante_runtime as runtime;
 use restante_runtime::{Connection, Network};
 

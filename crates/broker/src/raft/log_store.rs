@@ -15,7 +15,7 @@ use super::messages;
 use super::state_machine::{StateMachineHandle, StateStore};
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use crate::config::batch_limits::BatchLimits;
-use restante_proto::frame::encode;
+use restante_proto::wire::frame::encode;
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 use restante_runtime::event::{self, EntryRun, Event};

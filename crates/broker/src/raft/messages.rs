@@ -9,7 +9,7 @@ use openraft::raft::AppendEntriesRequest;
 use serde::{Deserialize, Serialize};
 
 use super::types::{Entry, EntryBody, LogId, Membership, Payload, SnapshotMeta, TypeConfig, Vote};
-use restante_proto::frame;
+use restante_proto::wire::frame;
 use restante_storage::WalEntry;
 
 /// An entry without its body.
@@ -167,7 +167,7 @@ pub(super) fn take_append(payload: &Bytes) -> Result<AppendEntriesRequest<TypeCo
 mod tests {
     use super::*;
     use crate::raft::restored_at;
-    use restante_proto::peer;
+    use restante_proto::wire::peer;
 
     #[test]
     fn small_body_does_not_pin_its_frame() {

@@ -35,8 +35,8 @@ use super::signals::Signals;
 use super::timeout::timeout_with_allowance;
 use super::types::{LogId, Member, MetricsReceiver, TypeConfig};
 use restante_proto::ReplicaId;
-use restante_proto::frame::Frame;
-use restante_proto::peer::{self, Purpose};
+use restante_proto::wire::frame::Frame;
+use restante_proto::wire::peer::{self, Purpose};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Host, Instant, Probe};
 

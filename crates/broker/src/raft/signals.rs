@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use restante_proto::health::{Impairment, PeerStatus};
-use restante_proto::peer::PeerRejection;
+use restante_proto::monitoring::health::{Impairment, PeerStatus};
+use restante_proto::wire::peer::PeerRejection;
 use restante_proto::{ReplicaId, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::Instant;

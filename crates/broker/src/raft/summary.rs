@@ -6,8 +6,9 @@ use openraft::{EntryPayload, RaftTypeConfig};
 
 use super::messages::{self, AppendReply, BadMessage, SnapshotBegin};
 use super::types::{Membership, TypeConfig, Vote};
-use restante_proto::frame::{self, Frame};
-use restante_proto::{ReplicaId, peer};
+use restante_proto::ReplicaId;
+use restante_proto::wire::frame::{self, Frame};
+use restante_proto::wire::peer;
 
 // Message encodings do not depend on the runtime, but openraft's types need a type configuration.
 type Config = TypeConfig;

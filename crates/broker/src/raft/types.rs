@@ -8,7 +8,7 @@ use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
 use serde::{Deserialize, Serialize};
 
 use super::async_runtime::RaftRuntime;
-use restante_proto::peer::InitialSettings;
+use restante_proto::wire::peer::InitialSettings;
 use restante_proto::{Name, ReplicaId};
 
 /// openraft's type configuration.

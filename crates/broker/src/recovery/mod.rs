@@ -4,7 +4,7 @@ mod restored;
 
 use std::sync::Arc;
 
-use restante_proto::frame;
+use restante_proto::wire::frame;
 use restante_runtime as runtime;
 use restante_runtime::Disk;
 use restante_state::StateMachine;

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::ControlFlow;
 
-use restante_proto::peer::BootstrapMember;
-use restante_proto::{ReplicaId, frame};
+use restante_proto::ReplicaId;
+use restante_proto::wire::frame;
+use restante_proto::wire::peer::BootstrapMember;
 use restante_state::{IdRenewal, last_catalog_key};
 use restante_storage::{Checkpoint, Identity, MetaKey, RestoreInfo, Wal};
 

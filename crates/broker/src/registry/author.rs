@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use restante_proto::auth::Actor;
-use restante_proto::command::Command;
+use restante_proto::request::command::Command;
+use restante_proto::security::auth::Actor;
 use restante_proto::{NamespaceId, ProducerId, RequestId};
 use restante_state::Principal;
 
@@ -75,6 +75,6 @@ impl Author {
     /// The size of what [`Self::put`] appends.
     pub fn frame_bytes(&self) -> usize {
         // The variant, the namespace and the missing subject take one byte each.
-        self.0.as_ref().map_or(restante_proto::frame::HEADER_BYTES + 3, |encoded| encoded.frame.len())
+        self.0.as_ref().map_or(restante_proto::wire::frame::HEADER_BYTES + 3, |encoded| encoded.frame.len())
     }
 }

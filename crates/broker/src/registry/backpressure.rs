@@ -60,8 +60,8 @@ impl RegistryState {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use restante_proto::client::Reply;
-    use restante_proto::command::Command;
+    use restante_proto::request::command::Command;
+    use restante_proto::wire::client::Reply;
     use restante_proto::{ClusterId, Name, Origin, limits};
     use restante_state::{BatchOutcome, Effect};
 

@@ -10,9 +10,11 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use restante_proto::batch::{Batch, BatchHeader};
-use restante_proto::command::Command;
-use restante_proto::{Origin, Time, command, frame, limits};
+use restante_proto::request::command;
+use restante_proto::request::command::Command;
+use restante_proto::storage::batch::{Batch, BatchHeader};
+use restante_proto::wire::frame;
+use restante_proto::{Origin, Time, limits};
 use restante_runtime::Instant;
 use restante_state::BatchOutcome;
 
@@ -332,7 +334,7 @@ impl Batcher {
 #[cfg(test)]
 mod tests {
     use restante_proto::NamespaceId;
-    use restante_proto::auth::Actor;
+    use restante_proto::security::auth::Actor;
 
     use super::*;
 
@@ -415,8 +417,13 @@ mod tests {
         let (producer, sequence) = (restante_proto::Id(7), restante_proto::Sequence(1));
         for count in [2, 3, 1, 9, 2] {
             let sizes = vec![1; count];
-            let send =
-                Command::plain_run(producer, sequence, sequence, restante_proto::sharing::Target::Client("bob"), sizes);
+            let send = Command::plain_run(
+                producer,
+                sequence,
+                sequence,
+                restante_proto::messaging::sharing::Target::Client("bob"),
+                sizes,
+            );
             batches.push_encoded(Author::SERVER, &send, &[&frame::encode(&send)[..], &vec![0; count]].concat());
         }
         let ids: Vec<_> = std::iter::from_fn(|| batches.next(now())).map(|batch| batch.header.commands).collect();

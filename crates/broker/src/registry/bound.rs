@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use restante_proto::auth::Actor;
-use restante_proto::client::Reply;
-use restante_proto::operation::Operation;
+use restante_proto::request::operation::Operation;
 use restante_proto::routing::{ConnectionId, RoutingChange, RoutingError};
+use restante_proto::security::auth::Actor;
+use restante_proto::wire::client::Reply;
 use restante_proto::{ErrorCode, NamespaceId};
 use restante_runtime::Instant;
 

@@ -1,9 +1,10 @@
 //! Puts commands into the batcher, and hands its batches to the forwarder.
 
 use futures::channel::mpsc;
-use restante_proto::batch::Batch;
-use restante_proto::command::Command;
-use restante_proto::{ProducerId, frame};
+use restante_proto::ProducerId;
+use restante_proto::request::command::Command;
+use restante_proto::storage::batch::Batch;
+use restante_proto::wire::frame;
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 

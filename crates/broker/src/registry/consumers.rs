@@ -3,10 +3,10 @@
 //! The replicated state says which [`Link`] serves each consumer. This server delivers only over that link, and reports
 //! it as lost once it has no connection for it. A consumer's key is its [`Link::consumer`].
 
-use restante_proto::client::Reply;
-use restante_proto::command::Command;
-use restante_proto::consumer::{Attached, Link};
+use restante_proto::messaging::consumer::{Attached, Link};
 use restante_proto::queue::{LeaseStatus, Tags};
+use restante_proto::request::command::Command;
+use restante_proto::wire::client::Reply;
 use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Offset, RegistrationId, RequestId, Tag, limits};
 use restante_state::Principal;
 use tokio::sync::oneshot;

@@ -1,9 +1,9 @@
 //! Routes the effects of applied entries to waiting sessions.
 
 use restante_proto::ErrorCode;
-use restante_proto::client::{OutcomeRun, PresenceChange, Reply};
-use restante_proto::operation::Outcome;
+use restante_proto::request::operation::Outcome;
 use restante_proto::routing::RoutingOutcome;
+use restante_proto::wire::client::{OutcomeRun, PresenceChange, Reply};
 use restante_state::{Effect, Response, StateMachine, Sweep};
 
 use crate::registry::author::RequestKey;

@@ -37,9 +37,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
-use restante_proto::client::Reply;
-use restante_proto::consumer::Link;
+use restante_proto::messaging::consumer::Link;
 use restante_proto::routing::ConnectionId;
+use restante_proto::wire::client::Reply;
 use restante_proto::{ClusterId, ErrorCode, Id, Name, Origin, ServerAddress};
 use restante_runtime::Instant;
 use rustc_hash::FxHashMap;

@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use restante_proto::access::AccessAnswer;
-use restante_proto::client::{DeliveryRun, OutcomeRun, Reply};
 use restante_proto::job::JobInfo;
-use restante_proto::query::Answer;
+use restante_proto::messaging::topic::excess_bytes;
+use restante_proto::request::query::Answer;
 use restante_proto::routing::{ConnectionId, RoutingAnswer};
+use restante_proto::security::access::AccessAnswer;
 use restante_proto::small_map::SmallMap;
-use restante_proto::topic::excess_bytes;
+use restante_proto::wire::client::{DeliveryRun, OutcomeRun, Reply};
 use restante_proto::{Id, ProducerId, Sequence, limits};
 use tokio::sync::Notify;
 

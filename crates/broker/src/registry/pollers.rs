@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use restante_proto::consumer::ConsumerLabel;
 use restante_proto::limits::{POLLED_QUEUES_MAX, POLLER_LINGER, POLLERS_MAX, QUEUE_POLLERS_MAX};
-use restante_proto::peer::PollerReport;
-use restante_proto::query::{Poller, Stats};
+use restante_proto::messaging::consumer::ConsumerLabel;
+use restante_proto::request::query::{Poller, Stats};
+use restante_proto::wire::peer::PollerReport;
 use restante_proto::{Id, Name};
 use restante_runtime as runtime;
 use restante_runtime::Instant;

@@ -7,10 +7,10 @@
 use std::collections::VecDeque;
 
 use restante_proto::NamespaceId;
-use restante_proto::client::{PresenceChange, PresenceEvent};
 use restante_proto::limits::HTTP_INBOX_BYTES_MAX;
-use restante_proto::permission::{Action, Grants, Kind};
-use restante_proto::query::PresenceChanges;
+use restante_proto::request::query::PresenceChanges;
+use restante_proto::security::permission::{Action, Grants, Kind};
+use restante_proto::wire::client::{PresenceChange, PresenceEvent};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 
@@ -105,8 +105,8 @@ impl PresenceJournal {
 #[cfg(test)]
 mod tests {
     use restante_proto::NamespaceId;
-    use restante_proto::client::ClientInfo;
     use restante_proto::limits::PRESENCE_EVENTS_MAX;
+    use restante_proto::wire::client::ClientInfo;
     use restante_proto::{Id, Name, Time};
 
     use super::*;

@@ -9,9 +9,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use restante_proto::internal::internal_request_id;
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::{ErrorCode, Name, ProducerId, Sequence, frame};
+use restante_proto::messaging::internal::internal_request_id;
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::wire::frame;
+use restante_proto::{ErrorCode, Name, ProducerId, Sequence};
 use restante_runtime as runtime;
 use restante_state::{Principal, Response};
 use tokio::sync::SetOnce;

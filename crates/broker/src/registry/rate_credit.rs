@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use restante_proto::client::SendFailure;
+use restante_proto::wire::client::SendFailure;
 use restante_proto::{ErrorCode, ProducerId, Sequence};
 
 /// The number of sends behind one `Busy` that earn credit, so that a client cannot fill the log with gaps for free.

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use restante_proto::peer::{RelayRecipient, RelayRun};
+use restante_proto::wire::peer::{RelayRecipient, RelayRun};
 use restante_proto::{Offset, RegistrationId};
 use restante_runtime::{self as runtime, Instant};
 
@@ -127,7 +127,7 @@ impl RegistryState {
 
 #[cfg(test)]
 mod tests {
-    use restante_proto::consumer::Link;
+    use restante_proto::messaging::consumer::Link;
     use restante_proto::{ClusterId, Epoch, Id, Name, Origin, Sequence};
 
     use super::*;

@@ -4,10 +4,10 @@
 //! a small limit of their own. They do not count as pending bytes, so they cannot starve sends either. Once a user has
 //! used up its share of the reserve, its commands wait like any other.
 
-use restante_proto::command::Command;
-use restante_proto::consumer::ConsumerSource;
-use restante_proto::operation::Admission;
-use restante_proto::session::SessionChange;
+use restante_proto::messaging::consumer::ConsumerSource;
+use restante_proto::messaging::session::SessionChange;
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::Admission;
 
 use crate::registry::author::Author;
 use crate::registry::commands::EncodedCommand;
@@ -62,7 +62,8 @@ impl SessionRegistry {
 
 #[cfg(test)]
 mod tests {
-    use restante_proto::{ClusterId, Epoch, Id, Name, Offset, Origin, frame, limits};
+    use restante_proto::wire::frame;
+    use restante_proto::{ClusterId, Epoch, Id, Name, Offset, Origin, limits};
 
     use super::*;
     use crate::config::batch_limits::BatchLimits;

@@ -5,9 +5,9 @@
 
 use futures::StreamExt;
 use futures::channel::mpsc;
-use restante_proto::client::{OutcomeRun, Reply, SendFailure};
-use restante_proto::command::Command;
-use restante_proto::consumer::{Attach, Transport};
+use restante_proto::messaging::consumer::{Attach, Transport};
+use restante_proto::request::command::Command;
+use restante_proto::wire::client::{OutcomeRun, Reply, SendFailure};
 use restante_proto::{ProducerId, RequestId, SendAck, Sequence};
 use restante_state::{Principal, Response};
 

@@ -144,9 +144,10 @@ impl RegistryState {
 
 #[cfg(test)]
 mod tests {
-    use restante_proto::client::SendFailure;
-    use restante_proto::command::Command;
-    use restante_proto::{ClusterId, Id, Name, Origin, Sequence, frame, limits};
+    use restante_proto::request::command::Command;
+    use restante_proto::wire::client::SendFailure;
+    use restante_proto::wire::frame;
+    use restante_proto::{ClusterId, Id, Name, Origin, Sequence, limits};
     use restante_state::{Effect, Principal};
 
     use super::*;
@@ -192,7 +193,7 @@ mod tests {
             producer,
             sequence,
             confirmed,
-            restante_proto::sharing::Target::Client("bob"),
+            restante_proto::messaging::sharing::Target::Client("bob"),
             vec![1; MESSAGES],
         );
         let encoded = [&frame::encode(&run)[..], &[0; MESSAGES]].concat();

@@ -4,7 +4,7 @@
 //! closes, and reports an open one again whenever the state takes its client offline. That happens when the leader
 //! mistakes this server for down, and when the consumer closes a second stream on another server.
 
-use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
+use restante_proto::messaging::consumer::{Attach, ConsumerSource, Link, Transport};
 use restante_proto::{Name, RegistrationId, RequestId};
 
 use crate::registry::author::Author;

@@ -1,11 +1,13 @@
 use futures::FutureExt;
-use restante_proto::client::{OutcomeRun, SendFailure};
-use restante_proto::command::Command;
-use restante_proto::consumer::{Attach, Attached, ConsumerSource, Transport};
-use restante_proto::operation::Outcome;
+use restante_proto::messaging::consumer::{Attach, Attached, ConsumerSource, Transport};
+use restante_proto::messaging::sharing::Target;
 use restante_proto::queue::Tags;
-use restante_proto::sharing::Target;
-use restante_proto::{Epoch, Id, Offset, RequestId, SendAck, SendOutcome, Sequence, Tag, frame, samples};
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::Outcome;
+use restante_proto::request::samples;
+use restante_proto::wire::client::{OutcomeRun, SendFailure};
+use restante_proto::wire::frame;
+use restante_proto::{Epoch, Id, Offset, RequestId, SendAck, SendOutcome, Sequence, Tag};
 use restante_state::{Effect, Principal, Response, StateMachine};
 
 use super::*;

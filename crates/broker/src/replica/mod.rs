@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use openraft::errors::Fatal;
 use openraft_rt::watch::WatchReceiver as _;
-use restante_proto::cluster::Severity;
-use restante_proto::health::Impairment;
-use restante_proto::peer::{BootstrapMember, BootstrapRecord, Hello, PeerRejection, Purpose};
+use restante_proto::monitoring::cluster::Severity;
+use restante_proto::monitoring::health::Impairment;
+use restante_proto::wire::peer::{BootstrapMember, BootstrapRecord, Hello, PeerRejection, Purpose};
 use restante_proto::{Name, ReplicaId};
 use restante_runtime as runtime;
 use restante_runtime::{Host, Probe};

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 
 use openraft::ServerState;
 use openraft_rt::watch::WatchReceiver as _;
-use restante_proto::client::ServerInfo;
-use restante_proto::health::{Impairment, Impairments, Reach};
+use restante_proto::monitoring::health::{Impairment, Impairments, Reach};
+use restante_proto::wire::client::ServerInfo;
 use restante_proto::{ErrorCode, FeatureLevel, Name, ReplicaId, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::Event;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use restante_proto::Origin;
-use restante_proto::history::interval_of;
+use restante_proto::monitoring::history::interval_of;
 use restante_runtime as runtime;
 use restante_state::{BatchOutcome, Effect, StateMachine};
 

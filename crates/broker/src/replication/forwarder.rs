@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use restante_proto::batch::Batch;
-use restante_proto::peer::Purpose;
-use restante_proto::{ReplicaId, frame, peer};
+use restante_proto::ReplicaId;
+use restante_proto::storage::batch::Batch;
+use restante_proto::wire::peer::Purpose;
+use restante_proto::wire::{frame, peer};
 use restante_runtime as runtime;
 use restante_runtime::{Instant, Probe};
 

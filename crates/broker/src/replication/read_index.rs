@@ -18,7 +18,7 @@ use futures::stream::FuturesOrdered;
 use openraft::ReadPolicy;
 use openraft_rt::watch::WatchReceiver as _;
 use restante_proto::ReplicaId;
-use restante_proto::peer::{self, Purpose};
+use restante_proto::wire::peer::{self, Purpose};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Event, Instant, Probe};
 use tokio::sync::Notify;

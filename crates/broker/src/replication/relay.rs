@@ -12,8 +12,9 @@ use bytes::BytesMut;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use restante_proto::peer::{self, Hello, Purpose, RelayRecipient, RelayRun};
-use restante_proto::{ReplicaId, frame};
+use restante_proto::ReplicaId;
+use restante_proto::wire::frame;
+use restante_proto::wire::peer::{self, Hello, Purpose, RelayRecipient, RelayRun};
 use restante_runtime::{self as runtime, Probe};
 use tokio::sync::{Notify, mpsc, oneshot};
 

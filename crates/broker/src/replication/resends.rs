@@ -6,10 +6,11 @@
 //! after it has waited for a first copy that is still being replicated.
 
 use bytes::BytesMut;
-use restante_proto::batch::Batch;
-use restante_proto::command::Command;
-use restante_proto::frame::{self, Frame};
-use restante_proto::{Origin, ProducerId, SendRejection, Sequence, command};
+use restante_proto::request::command;
+use restante_proto::request::command::Command;
+use restante_proto::storage::batch::Batch;
+use restante_proto::wire::frame::{self, Frame};
+use restante_proto::{Origin, ProducerId, SendRejection, Sequence};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 use restante_state::{StateMachine, check_command};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use restante_proto::command::Command;
+use restante_proto::request::command::Command;
 use restante_runtime as runtime;
 
 use crate::registry::SessionRegistry;

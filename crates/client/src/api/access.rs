@@ -1,14 +1,14 @@
 //! Users, roles, tokens and namespaces.
 
 use rand::Rng;
-use restante_proto::access::{
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{Answer, Page, Query};
+use restante_proto::security::access::{
     AccessAnswer, AccessChange, AccessQuery, Identity, ListChange, NamespaceInfo, NamespaceQuota, RoleInfo, TokenInfo,
     UserInfo,
 };
-use restante_proto::auth::{Secret, TokenId};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::permission::Permission;
-use restante_proto::query::{Answer, Page, Query};
+use restante_proto::security::auth::{Secret, TokenId};
+use restante_proto::security::permission::Permission;
 use restante_proto::{ErrorCode, Name, Timestamp, limits};
 use restante_runtime as runtime;
 
@@ -21,7 +21,7 @@ use crate::session::{AdminRequest, Response};
 /// [`Client::access`].
 ///
 /// Unless a method says otherwise, it needs the permission `admin`. Permissions are written as
-/// [text](restante_proto::permission), such as `send queue:jobs`. Besides the errors that it lists, every method can fail
+/// [text](restante_proto::security::permission), such as `send queue:jobs`. Besides the errors that it lists, every method can fail
 /// with [`Error::InvalidName`], with [`Error::Rejected`] and `PermissionDenied`, or with a timeout.
 ///
 /// ```no_run
@@ -161,7 +161,7 @@ impl Access {
         self.client.request(|session, now, token| session.admin_request(now, request, token)).await.map(drop)
     }
 
-    /// Creates a user with a password that was [hashed elsewhere](restante_proto::password_hash), such as by Mosquitto.
+    /// Creates a user with a password that was [hashed elsewhere](restante_proto::security::password_hash), such as by Mosquitto.
     ///
     /// # Errors
     /// As for [`Access::create_user`], or `InvalidSetting` if the hash is malformed or too costly.

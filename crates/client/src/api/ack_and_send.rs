@@ -11,8 +11,8 @@ use crate::connection::shared::ResponseFuture;
 use crate::error::Error;
 use crate::message::Message;
 use crate::session::Response;
-use restante_proto::internal::ANONYMOUS;
-use restante_proto::sharing::{Address, Delivered};
+use restante_proto::messaging::internal::ANONYMOUS;
+use restante_proto::messaging::sharing::{Address, Delivered};
 use restante_proto::{BadName, Name, NameKind, limits};
 
 /// A message with its destination: one result of an ack-and-send. An invalid name is reported when it is sent.

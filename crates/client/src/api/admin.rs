@@ -1,10 +1,10 @@
 //! Cluster administration.
 
-use restante_proto::client::{Status, StatusDetail};
-use restante_proto::cluster::{ClusterView, VoterCount};
-use restante_proto::operation::{MembershipChange, Operation};
-use restante_proto::query::{Answer, Query};
-use restante_proto::quota::ClusterQuota;
+use restante_proto::limits::quota::ClusterQuota;
+use restante_proto::monitoring::cluster::{ClusterView, VoterCount};
+use restante_proto::request::operation::{MembershipChange, Operation};
+use restante_proto::request::query::{Answer, Query};
+use restante_proto::wire::client::{Status, StatusDetail};
 use restante_proto::{InboxQuota, Name, Quotas};
 
 use super::client::{Client, unexpected};

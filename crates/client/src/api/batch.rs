@@ -15,7 +15,7 @@ use crate::error::{Error, SendError};
 use crate::message::{Message, PublishAck};
 use crate::session::Response;
 use restante_proto::Name;
-use restante_proto::sharing::Recipients;
+use restante_proto::messaging::sharing::Recipients;
 use restante_runtime as runtime;
 use restante_runtime::Event;
 

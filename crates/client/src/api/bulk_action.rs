@@ -7,7 +7,7 @@ use super::manage::{PAGE_SIZE, mismatch};
 use super::queue::Queue;
 use crate::error::Error;
 use restante_proto::job::search::{JobAction, JobChange, JobCursor, JobFilter};
-use restante_proto::operation::{Operation, Outcome};
+use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::{ErrorCode, MessageId};
 
 /// What an action has done with jobs.

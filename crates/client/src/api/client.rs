@@ -13,10 +13,10 @@ use crate::error::Error;
 use crate::message::Registration;
 use crate::session::{Response, Session};
 use crate::settings::ClientSettings;
-use restante_proto::client::ClientInfo;
-use restante_proto::internal::is_reply_name;
-use restante_proto::operation::Operation;
-use restante_proto::query::{Answer, Query};
+use restante_proto::messaging::internal::is_reply_name;
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query::{Answer, Query};
+use restante_proto::wire::client::ClientInfo;
 use restante_proto::{ErrorCode, Name, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Host, RealNetwork, WatchReceiver, watch};
@@ -50,7 +50,7 @@ use restante_runtime::{BoxFuture, Host, RealNetwork, WatchReceiver, watch};
 /// ```
 ///
 /// A client name is 1 to 255 bytes of UTF-8 without control characters, and a topic name is
-/// [a list of levels](restante_proto::topic). Methods return [`Error::InvalidName`] for anything else.
+/// [a list of levels](restante_proto::messaging::topic). Methods return [`Error::InvalidName`] for anything else.
 /// Where the documentation says that a method fails with "a timeout", the error is [`Error::TimedOut`] if a server is
 /// connected and [`Error::Unreachable`] otherwise.
 #[derive(Clone)]

@@ -6,7 +6,7 @@ use super::client::Client;
 use super::manage::mismatch;
 use crate::error::Error;
 use restante_proto::Time;
-use restante_proto::operation::{Operation, Outcome};
+use restante_proto::request::operation::{Operation, Outcome};
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 

@@ -8,9 +8,9 @@ use super::options::RetryOptions;
 use crate::error::Error;
 use crate::message::Delivery;
 use restante_proto::limits;
-use restante_proto::operation::Operation;
-use restante_proto::query::{Answer, InboxInfo, Query};
-use restante_proto::sharing::{Address, InboxSettings};
+use restante_proto::messaging::sharing::{Address, InboxSettings};
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query::{Answer, InboxInfo, Query};
 use restante_proto::{ErrorCode, Name, Offset, RegistrationId};
 
 impl Client {

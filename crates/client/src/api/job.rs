@@ -19,9 +19,9 @@ use crate::error::Error;
 use crate::message::{Delivery, Interruption, Message, give_up, millis_rounded_up};
 use crate::session::{FULL_PAUSE_MAX, FULL_PAUSE_MIN, LeaseId, Response, Session, Token};
 use restante_proto::job::dependencies::{Dependency, JobRef};
-use restante_proto::query::Page;
+use restante_proto::messaging::sharing::{Address, Delivered};
 use restante_proto::queue::{Nack, build_id, check_lease};
-use restante_proto::sharing::{Address, Delivered};
+use restante_proto::request::query::Page;
 use restante_proto::{ConsumerId, MessageId, Name, Tag, limits};
 use restante_runtime as runtime;
 

@@ -15,8 +15,8 @@ use crate::session::Response;
 use restante_proto::job::dependencies::{Dependency, JobRef};
 use restante_proto::job::search::{JobAction, JobDetails};
 use restante_proto::job::{JobInfo, JobState};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::query::{Answer, Page, Query};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{Answer, Page, Query};
 use restante_proto::{MessageId, limits};
 use restante_runtime as runtime;
 

@@ -10,7 +10,7 @@ use crate::error::Error;
 use restante_proto::MessageId;
 use restante_proto::job::search::{JobCount, JobCursor, JobFilter, JobPage, JobSearch};
 use restante_proto::job::statistics::TaskStats;
-use restante_proto::query::{Answer, Query};
+use restante_proto::request::query::{Answer, Query};
 
 /// The result of [`Queue::count`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -6,12 +6,12 @@ use std::time::Duration;
 use super::client::Client;
 use crate::error::Error;
 use crate::message::millis_rounded_up;
-use restante_proto::history::{History, Subject};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::overview::{Overview, OverviewQuery};
-use restante_proto::query::{Answer, Counters, Page, Query, Subscription};
-use restante_proto::quota::ClusterQuota;
-use restante_proto::sharing::{Address, is_filter};
+use restante_proto::limits::quota::ClusterQuota;
+use restante_proto::messaging::sharing::{Address, is_filter};
+use restante_proto::monitoring::history::{History, Subject};
+use restante_proto::monitoring::overview::{Overview, OverviewQuery};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{Answer, Counters, Page, Query, Subscription};
 use restante_proto::{ErrorCode, Name, limits};
 
 /// Number of results fetched per query.

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use restante_proto::Name;
-use restante_proto::operation::Operation;
-use restante_proto::query::{Answer, LastValueInfo, Query, SessionInfo};
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query::{Answer, LastValueInfo, Query, SessionInfo};
 
 use super::client::Client;
 use super::manage::{PAGE_SIZE, mismatch, parse_filter};

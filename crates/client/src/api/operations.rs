@@ -6,10 +6,10 @@ use super::client::{Client, unexpected};
 use crate::error::Error;
 use crate::message::Delivery;
 use crate::session::Response;
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::permission::not_for_clients;
-use restante_proto::query::{Answer, Query};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{Answer, Query};
 use restante_proto::routing::RoutingChange;
+use restante_proto::security::permission::not_for_clients;
 
 impl Client {
     /// Applies an operation. It is retried across failovers under one request id, so it takes effect at most once.

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use crate::error::Error;
 use crate::message::millis_rounded_up as millis;
+use restante_proto::messaging::retention::Retention;
+use restante_proto::messaging::sharing::Overflow;
 use restante_proto::queue::{QueueSetting, RateLimit, RetrySetting};
-use restante_proto::retention::Retention;
-use restante_proto::sharing::Overflow;
 use restante_proto::{BadName, Name};
 
 /// Settings for [`Queue::create`](crate::Queue::create) and [`Queue::update`](crate::Queue::update). Those that are not

@@ -11,7 +11,7 @@ use super::queue_consumer::QueueConsumer;
 use crate::error::Error;
 use crate::message::{Delivery, Message, PublishAck};
 use crate::settings::{ConsumeOptions, WorkerOptions};
-use restante_proto::sharing::Recipients;
+use restante_proto::messaging::sharing::Recipients;
 use restante_proto::{BadName, Name};
 
 /// A work queue, by name. Creating the handle does not contact the cluster.

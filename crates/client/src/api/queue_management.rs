@@ -10,10 +10,10 @@ use super::queue::Queue;
 use crate::connection::shared::Shared;
 use crate::error::Error;
 use crate::message::{Delivery, millis_rounded_up};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::query::{Answer, ConsumerInfo, MessageState, Query, QueueInfo, Subscription};
-use restante_proto::retention::Bookmark;
-use restante_proto::sharing::{Address, WhenFull};
+use restante_proto::messaging::retention::Bookmark;
+use restante_proto::messaging::sharing::{Address, WhenFull};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{Answer, ConsumerInfo, MessageState, Query, QueueInfo, Subscription};
 use restante_proto::{ErrorCode, Name, Offset};
 
 /// A message that [`Queue::peek`] has found.

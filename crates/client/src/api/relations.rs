@@ -8,10 +8,10 @@ use super::client::Client;
 use crate::error::Error;
 use crate::message::{Message, Relations, millis_rounded_up};
 use restante_proto::Id;
-use restante_proto::idempotency::key_hash;
 use restante_proto::job::dependencies::{JobRef, JobTarget, Unique, UniqueMode, Wait};
-use restante_proto::query::Query;
-use restante_proto::sharing::{Recipients, SendOptions};
+use restante_proto::messaging::idempotency::key_hash;
+use restante_proto::messaging::sharing::{Recipients, SendOptions};
+use restante_proto::request::query::Query;
 
 /// The maximum wait of a [debounced](Message::debounce) job that sets none: ten times its delay, and at least a minute.
 pub fn default_max_wait(delay: Duration) -> Duration {

@@ -1,9 +1,9 @@
 //! The releases of applications, which declare queue settings and schedules. See `docs/reference/releases.md`.
 
-use restante_proto::declaration::{Announced, Announcement, ReleaseChange, ReleaseInfo};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::query::{Answer, Page, Query};
-use restante_proto::schedule::Schedule;
+use restante_proto::job::declaration::{Announced, Announcement, ReleaseChange, ReleaseInfo};
+use restante_proto::job::schedule::Schedule;
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{Answer, Page, Query};
 use restante_proto::{ErrorCode, Id, Name};
 
 use super::client::Client;

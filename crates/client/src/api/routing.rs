@@ -1,14 +1,14 @@
 //! Exchanges, bindings, declared queues and AMQP connections. See `docs/reference/amqp.md`.
 
 use restante_proto::Name;
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::query::{Answer, Page, Query};
+use restante_proto::messaging::sharing::Recipients;
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{Answer, Page, Query};
 use restante_proto::routing::{
     Arguments, Binding, BindingInfo, BindingTarget, ConnectionId, ConnectionInfo, DeclaredQueueInfo,
     ExchangeDeclaration, ExchangeInfo, QueueDeclaration, RoutingAnswer, RoutingChange, RoutingOutcome, RoutingQuery,
     headers,
 };
-use restante_proto::sharing::Recipients;
 
 use super::client::Client;
 use super::manage::{PAGE_SIZE, mismatch};

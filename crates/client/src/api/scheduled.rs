@@ -8,9 +8,9 @@ use super::client::Client;
 use super::manage::{PAGE_SIZE, mismatch};
 use crate::error::Error;
 use crate::message::Delivery;
-use restante_proto::operation::Operation;
-use restante_proto::query::{Answer, Query};
-use restante_proto::sharing::Address;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query::{Answer, Query};
 use restante_proto::{Id, Timestamp};
 
 /// A delayed message that is not due yet.

@@ -3,9 +3,9 @@
 use super::client::Client;
 use super::manage::{PAGE_SIZE, mismatch};
 use crate::error::Error;
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::query::{Answer, Query};
-use restante_proto::schedule::{Schedule, ScheduleInfo};
+use restante_proto::job::schedule::{Schedule, ScheduleInfo};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{Answer, Query};
 use restante_proto::{BadName, MessageId, Name};
 
 /// A schedule, by name. Creating the handle does not contact the cluster.

@@ -6,11 +6,11 @@ use super::client::Client;
 use super::manage::{PAGE_SIZE, mismatch, parse_filter};
 use crate::error::Error;
 use crate::message::Delivery;
-use restante_proto::client::TopicInfo;
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::query::{Answer, CursorInfo, Query, Subscription, TopicDetails};
-use restante_proto::retention::{Bookmark, Retention, Start};
-use restante_proto::sharing::{Address, WhenFull};
+use restante_proto::messaging::retention::{Bookmark, Retention, Start};
+use restante_proto::messaging::sharing::{Address, WhenFull};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{Answer, CursorInfo, Query, Subscription, TopicDetails};
+use restante_proto::wire::client::TopicInfo;
 use restante_proto::{BadName, ErrorCode, Name};
 
 /// A topic, by name. It need not exist: publishing needs no topic, and subscribing or retaining creates it.

@@ -3,12 +3,12 @@
 use super::client::Client;
 use super::manage::{PAGE_SIZE, mismatch};
 use crate::error::Error;
-use restante_proto::cluster::NamespaceStatus;
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::query::{Answer, Query};
-use restante_proto::usage::{
+use restante_proto::limits::usage::{
     AccountUsage, AccountUser, ObjectKey, Resource, StoredObject, Usage, UsageAnswer, UsageQuery,
 };
+use restante_proto::monitoring::cluster::NamespaceStatus;
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{Answer, Query};
 
 impl Client {
     /// Returns what the namespace stores, by kind of object.

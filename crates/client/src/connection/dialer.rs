@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::credentials::{Source, TokenSource};
 use crate::error::Error;
 use crate::settings::ClientSettings;
-use restante_proto::auth::{Credentials, Secret};
+use restante_proto::security::auth::{Credentials, Secret};
 use restante_runtime::tls::TlsError;
 use restante_runtime::{BoxFuture, Connection, Network};
 

@@ -22,7 +22,7 @@ use crate::error::{Error, ReceiptError, SendError};
 use crate::message::PublishAck;
 use crate::session::{Output, Response, Session, Token};
 use restante_proto::Sequence;
-use restante_proto::sharing::DeliveryOutcome;
+use restante_proto::messaging::sharing::DeliveryOutcome;
 use restante_runtime::Instant;
 
 /// The locked state, and the clock that the session runs on.

@@ -8,8 +8,8 @@ use bytes::BytesMut;
 use super::Token;
 use super::ranges::Ranges;
 use crate::message::Delivery;
-use restante_proto::command::Command;
 use restante_proto::limits;
+use restante_proto::request::command::Command;
 use restante_proto::{Epoch, Offset, RegistrationId};
 
 /// A caller waiting for acks to become durable.

@@ -14,9 +14,11 @@ use super::leases::Leases;
 use super::requests::{PendingRequest, RequestKind};
 use super::{Error, Output, Response, Session, Token};
 use crate::settings::ConsumeOptions;
-use restante_proto::command::Command;
-use restante_proto::consumer::{ATTACH_RETRIES_MAX, Attach, Attached, ConsumerLabel, ConsumerSource, Link, Transport};
-use restante_proto::retention::Start;
+use restante_proto::messaging::consumer::{
+    ATTACH_RETRIES_MAX, Attach, Attached, ConsumerLabel, ConsumerSource, Link, Transport,
+};
+use restante_proto::messaging::retention::Start;
+use restante_proto::request::command::Command;
 use restante_proto::{Epoch, ErrorCode, Id, Name, RequestId};
 
 /// A consumer's lifecycle.

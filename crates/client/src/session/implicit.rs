@@ -6,9 +6,9 @@ use super::leases::LeaseId;
 use super::producer::{AckWaiter, Destination, ProducerState, State};
 use super::{AbortReason, Error, PublishAck, Response, SendError, Session, Token};
 use crate::message::Message;
-use restante_proto::client::SendFailure;
+use restante_proto::messaging::sharing::{AckAndSend, Address, Delivered, Recipients, ResultHeader, SendOptions};
 use restante_proto::queue::LeaseStatus;
-use restante_proto::sharing::{AckAndSend, Address, Delivered, Recipients, ResultHeader, SendOptions};
+use restante_proto::wire::client::SendFailure;
 use restante_proto::{Name, SendRejection};
 
 /// An ack-and-send without an outcome.

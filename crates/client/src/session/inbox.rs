@@ -9,9 +9,10 @@ use super::consumers::Phase;
 use super::requests::RequestKind;
 use super::{Error, Output, Response, Session, TRANSMIT_BYTES, Token};
 use crate::message::{Acker, Delivery};
-use restante_proto::client::{REQUEST_KIND, Request};
-use restante_proto::command::Headers;
-use restante_proto::{Epoch, ErrorCode, Offset, RegistrationId, client, frame};
+use restante_proto::request::command::Headers;
+use restante_proto::wire::client::{REQUEST_KIND, Request};
+use restante_proto::wire::{client, frame};
+use restante_proto::{Epoch, ErrorCode, Offset, RegistrationId};
 
 /// The result of polling a consumer.
 #[derive(Debug)]

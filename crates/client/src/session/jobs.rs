@@ -11,8 +11,8 @@ use super::inbox::unpack;
 use super::leases::{Entry, FULL_PAUSE_MAX, LeaseId, Leases};
 use super::{Error, Output, RETRY_DELAY, Response, Session, TRANSMIT_BYTES, Token, is_transient, random_request_id};
 use crate::message::{Delivery, Interruption};
-use restante_proto::client::DeliveryRun;
 use restante_proto::queue::{LeaseStatus, Nack, Settlement, Tags};
+use restante_proto::wire::client::DeliveryRun;
 use restante_proto::{ConsumerId, ErrorCode, RequestId, Tag, limits};
 
 /// The leases of all queue consumers, including ended ones whose settlements have no outcome yet.

@@ -13,8 +13,8 @@ use super::Token;
 use super::ranges::Ranges;
 use crate::error::Error;
 use crate::message::{Delivery, Interruption, give_up, millis_rounded_up};
-use restante_proto::command::Command;
 use restante_proto::queue::{Nack, PrefetchChange, Settlement, Tags};
+use restante_proto::request::command::Command;
 use restante_proto::{ConsumerId, RequestId, Tag, limits};
 
 /// Identifies one delivery of a message in a queue.

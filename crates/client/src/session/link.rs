@@ -10,9 +10,10 @@ use super::login::Login;
 use super::servers::{Servers, is_revocation};
 use super::{Error, Output, Session};
 use crate::settings::ClientSettings;
-use restante_proto::auth::{AuthFailure, Secret};
-use restante_proto::client::{REQUEST_KIND, Request};
-use restante_proto::{AccessKind, CLIENT_MAGIC, CLIENT_VERSIONS, ClusterId, ErrorCode, Name, ServerAddress, frame};
+use restante_proto::security::auth::{AuthFailure, Secret};
+use restante_proto::wire::client::{REQUEST_KIND, Request};
+use restante_proto::wire::frame;
+use restante_proto::{AccessKind, CLIENT_MAGIC, CLIENT_VERSIONS, ClusterId, ErrorCode, Name, ServerAddress};
 use restante_runtime::tls::TlsError;
 
 #[derive(Debug)]

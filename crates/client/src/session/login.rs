@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::credentials::Source;
 use crate::settings::ClientSettings;
-use restante_proto::auth::{Credentials, Secret};
+use restante_proto::security::auth::{Credentials, Secret};
 
 /// A fetched token that no server has seen is used for this long, so that an outage does not flood the token source.
 const TOKEN_AGE_MAX: Duration = Duration::from_secs(5);

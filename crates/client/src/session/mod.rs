@@ -61,13 +61,14 @@ pub use self::workers::{NextWork, Work};
 use crate::error::{AbortReason, Error, ReceiptError, SendError};
 use crate::message::{Delivery, Interruption, PublishAck, Registration};
 use crate::settings::ClientSettings;
-use restante_proto::client::{REPLY_KIND, Reply, Status, StatusDetail};
-use restante_proto::command::{self, Command};
-use restante_proto::frame::Frame;
-use restante_proto::operation::Outcome;
-use restante_proto::query::Answer;
-use restante_proto::sharing::DeliveryOutcome;
-use restante_proto::{CLIENT_VERSIONS, ErrorCode, Name, Release, RequestId, Sequence, ServerAddress, frame, mismatch};
+use restante_proto::messaging::sharing::DeliveryOutcome;
+use restante_proto::request::command::{self, Command};
+use restante_proto::request::operation::Outcome;
+use restante_proto::request::query::Answer;
+use restante_proto::wire::client::{REPLY_KIND, Reply, Status, StatusDetail};
+use restante_proto::wire::frame::Frame;
+use restante_proto::wire::{frame, mismatch};
+use restante_proto::{CLIENT_VERSIONS, ErrorCode, Name, Release, RequestId, Sequence, ServerAddress};
 
 /// Identifies a waiting future. The session returns it unchanged in an [`Output`].
 pub type Token = usize;
@@ -106,7 +107,7 @@ pub enum Response {
     Registered(Registration),
     ProducerOpened(usize),
     ConsumerAttached(usize),
-    CursorAttached(restante_proto::consumer::Attached),
+    CursorAttached(restante_proto::messaging::consumer::Attached),
     /// An ack-and-send changed nothing, and its delivery can still be settled. The caller must settle the `lease`.
     NotAcked {
         lease: Option<LeaseId>,
@@ -124,7 +125,7 @@ pub enum Response {
     /// Success without a value.
     Done,
     Status(Box<Status>),
-    Cluster(Box<restante_proto::cluster::ClusterView>),
+    Cluster(Box<restante_proto::monitoring::cluster::ClusterView>),
     /// The id with which to read the backup.
     BackupStarted(RequestId),
     BackupPart {

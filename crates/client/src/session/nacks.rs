@@ -6,9 +6,9 @@
 use super::consumers::{Consumer, Consumers};
 use super::requests::{PendingRequest, RequestKind};
 use super::{Error, Response, Session, Token};
-use restante_proto::operation::{Operation, Outcome};
+use restante_proto::messaging::sharing::Delivered;
 use restante_proto::queue::Nack;
-use restante_proto::sharing::Delivered;
+use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::{ErrorCode, Offset, limits};
 
 /// One hold of a message.

@@ -10,10 +10,11 @@ use super::byte_queue::ByteQueue;
 use super::receipt_tracker::ReceiptTracker;
 use crate::error::Error;
 use crate::message::Message;
-use restante_proto::command::{self, Command};
-use restante_proto::run::RunBuilder;
-use restante_proto::sharing::{Recipients, SendOptions, Target};
-use restante_proto::{ErrorCode, Name, ProducerId, RegistrationId, Sequence, frame};
+use restante_proto::messaging::sharing::{Recipients, SendOptions, Target};
+use restante_proto::request::command::{self, Command};
+use restante_proto::request::run::RunBuilder;
+use restante_proto::wire::frame;
+use restante_proto::{ErrorCode, Name, ProducerId, RegistrationId, Sequence};
 
 /// A producer's lifecycle.
 #[derive(Debug, Clone, PartialEq)]

@@ -12,10 +12,10 @@ use super::producer::{AckWaiter, Destination, DestinationKind, ProducerState, SE
 use super::requests::RequestKind;
 use super::{AbortReason, Error, Output, PublishAck, Response, SendError, Session, TRANSMIT_BYTES, Token, ends_login};
 use crate::message::Message;
-use restante_proto::client::{OutcomeRun, SendFailure};
-use restante_proto::command::Command;
-use restante_proto::sharing::Recipients;
-use restante_proto::sharing::SendOptions;
+use restante_proto::messaging::sharing::Recipients;
+use restante_proto::messaging::sharing::SendOptions;
+use restante_proto::request::command::Command;
+use restante_proto::wire::client::{OutcomeRun, SendFailure};
 use restante_proto::{
     ErrorCode, Name, Offset, ProducerId, RequestId, SendAck, SendOutcome, SendRejection, Sequence, limits,
 };

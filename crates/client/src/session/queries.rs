@@ -8,9 +8,9 @@ use bytes::Bytes;
 use super::inbox::unpack_all;
 use super::requests::RequestKind;
 use super::{Response, Session, Token};
-use restante_proto::client::DeliveryRun;
-use restante_proto::operation::Operation;
-use restante_proto::query::{Answer, Query};
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query::{Answer, Query};
+use restante_proto::wire::client::DeliveryRun;
 use restante_proto::{RequestId, limits};
 
 impl Session {

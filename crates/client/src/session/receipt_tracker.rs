@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use restante_proto::ProducerId;
-use restante_proto::command::Command;
 use restante_proto::limits::RECEIPT_POLL_INTERVAL;
+use restante_proto::request::command::Command;
 
 use super::Token;
 

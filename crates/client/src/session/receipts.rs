@@ -9,7 +9,7 @@ use super::producer::State;
 use super::{Output, Session, Token};
 use crate::error::{Error, ReceiptError, SendError};
 use restante_proto::limits::RECEIPT_POLL_INTERVAL;
-use restante_proto::sharing::DeliveryOutcome;
+use restante_proto::messaging::sharing::DeliveryOutcome;
 use restante_proto::{ProducerId, Sequence};
 
 impl Session {

@@ -6,9 +6,9 @@ use super::producer::{AckWaiter, ProducerState, State};
 use super::requests::RequestKind;
 use super::{AbortReason, Error, Output, Response, SendError, Session, Token};
 use crate::error::ReceiptError;
-use restante_proto::client::SendFailure;
-use restante_proto::internal::ANONYMOUS;
-use restante_proto::operation::Operation;
+use restante_proto::messaging::internal::ANONYMOUS;
+use restante_proto::request::operation::Operation;
+use restante_proto::wire::client::SendFailure;
 use restante_proto::{ErrorCode, ProducerId, RegistrationId, RequestId, Sequence};
 
 impl Session {

@@ -6,12 +6,13 @@ use std::time::Duration;
 use rustc_hash::FxHashMap;
 
 use super::{Error, Hold, RETRY_DELAY, Registration, Response, Session, Token, ends_login, is_transient};
-use restante_proto::auth::Secret;
-use restante_proto::client::{REQUEST_KIND, Request, StatusDetail};
-use restante_proto::command::Command;
-use restante_proto::operation::{MembershipChange, Operation, Outcome};
 use restante_proto::queue::Nack;
-use restante_proto::{ErrorCode, Id, Name, Offset, ProducerId, RequestId, Timestamp, frame};
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::{MembershipChange, Operation, Outcome};
+use restante_proto::security::auth::Secret;
+use restante_proto::wire::client::{REQUEST_KIND, Request, StatusDetail};
+use restante_proto::wire::frame;
+use restante_proto::{ErrorCode, Id, Name, Offset, ProducerId, RequestId, Timestamp};
 
 /// The operation that a request performs.
 #[derive(Debug, Clone)]
@@ -53,7 +54,7 @@ pub(super) enum RequestKind {
         nack: Nack,
     },
     Query {
-        query: Box<restante_proto::query::Query>,
+        query: Box<restante_proto::request::query::Query>,
         /// The duration of the long poll, and the time at which it ends even if it is resent.
         wait: Duration,
         until: Duration,

@@ -9,7 +9,7 @@ use rand::{Rng, rngs::StdRng};
 
 use self::gateways::{Gateways, REJECTIONS_MAX};
 use crate::error::Error;
-use restante_proto::auth::AuthFailure;
+use restante_proto::security::auth::AuthFailure;
 use restante_proto::{Name, ServerAddress};
 
 /// One server that may be tried.

@@ -5,16 +5,17 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use restante_proto::NamespaceId;
-use restante_proto::batch::{Batch, BatchHeader, encode_entry};
-use restante_proto::client::{OutcomeRun, REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure};
-use restante_proto::command::{self, Command};
-use restante_proto::consumer::{Attached, Link};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::permission::Grants;
-use restante_proto::query::Query;
+use restante_proto::messaging::consumer::{Attached, Link};
+use restante_proto::request::command::{self, Command};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::Query;
+use restante_proto::security::permission::Grants;
+use restante_proto::storage::batch::{Batch, BatchHeader, encode_entry};
+use restante_proto::wire::client::{OutcomeRun, REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure};
+use restante_proto::wire::frame;
 use restante_proto::{
     CLIENT_MAGIC, ClusterId, ConsumerId, Epoch, ErrorCode, Name, Offset, Origin, ProducerId, RegistrationId,
-    ServerAddress, Tag, Time, frame, limits,
+    ServerAddress, Tag, Time, limits,
 };
 use restante_runtime::{Connection, JoinHandle, Network, RealNetwork, WatchSender, watch};
 use restante_state::{ConsumerView, Content, Effect, PendingRun, RequestError, Response, StateMachine};

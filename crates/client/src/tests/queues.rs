@@ -1,7 +1,7 @@
 //! Tests of work queues.
 
-use restante_proto::query::Stats;
 use restante_proto::queue::{QueueSetting, RetrySetting};
+use restante_proto::request::query::Stats;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! The cookie that holds a browser's session.
 
-use restante_proto::auth::Secret;
+use restante_proto::security::auth::Secret;
 
 /// Browsers accept a cookie with the prefix `__Secure-` only over TLS. One with `__Host-` must also come from this very
 /// host, and cannot be limited to a path.

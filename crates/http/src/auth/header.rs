@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use restante_proto::auth::{Credentials, Secret};
+use restante_proto::security::auth::{Credentials, Secret};
 
 use super::CredentialError;
 

@@ -15,7 +15,7 @@ use axum::http::header::{AUTHORIZATION, COOKIE, HeaderMap, HeaderValue};
 use axum::http::request::Parts;
 use axum::http::uri::{self, Uri};
 use restante_broker::{Caller, Presented, RequestError};
-use restante_proto::auth::{AuthFailure, Credentials, Secret};
+use restante_proto::security::auth::{AuthFailure, Credentials, Secret};
 use restante_proto::{ErrorCode, Name};
 use restante_state::TokenUse;
 

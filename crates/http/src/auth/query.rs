@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use percent_encoding::percent_decode_str;
 use restante_proto::Name;
-use restante_proto::auth::Secret;
+use restante_proto::security::auth::Secret;
 
 use super::CredentialError;
 

@@ -2,8 +2,8 @@
 
 use axum::Extension;
 use restante_broker::{Caller, MoveOutcome, OutgoingMessage, RequestError};
-use restante_proto::command::encode_content;
-use restante_proto::internal::ANONYMOUS;
+use restante_proto::messaging::internal::ANONYMOUS;
+use restante_proto::request::command::encode_content;
 use restante_proto::{ErrorCode, SendRejection, ServerAddress};
 
 use super::extract::LegacyBody;

@@ -6,7 +6,7 @@ use axum::extract::rejection::RawPathParamsRejection;
 use axum::extract::{FromRequestParts as _, RawPathParams, Request};
 use axum::http::request::Parts;
 use restante_broker::Caller;
-use restante_proto::auth::TokenId;
+use restante_proto::security::auth::TokenId;
 use restante_proto::{Id, MessageId, Name, NameKind, Offset, ProducerId, Sequence, limits};
 use serde::de::DeserializeOwned;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderMap};
-use restante_proto::command::TRACE_HEADERS;
 use restante_proto::limits::IDEMPOTENCY_KEY_BYTES_MAX;
+use restante_proto::request::command::TRACE_HEADERS;
 use serde::Deserialize;
 
 use super::model::media_type;

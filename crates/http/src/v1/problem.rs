@@ -4,15 +4,15 @@ use std::fmt::Display;
 
 use axum::http::StatusCode;
 use restante_broker::RequestError;
-use restante_proto::client::SendFailure;
 use restante_proto::job::JobState;
 use restante_proto::job::dependencies::BadRelation;
-use restante_proto::mqtt_topic::reserved_denial;
-use restante_proto::permission::denial_advice;
+use restante_proto::limits::usage::{LimitScope, Resource, ShareExceeded};
+use restante_proto::messaging::mqtt_topic::reserved_denial;
+use restante_proto::messaging::sharing::Recipients;
 use restante_proto::queue::LeaseStatus;
 use restante_proto::routing::RoutingError;
-use restante_proto::sharing::Recipients;
-use restante_proto::usage::{LimitScope, Resource, ShareExceeded};
+use restante_proto::security::permission::denial_advice;
+use restante_proto::wire::client::SendFailure;
 use restante_proto::{BadName, ErrorCode, Name, NameKind, SendRejection, limits};
 use serde::{Serialize, Serializer};
 
@@ -547,7 +547,7 @@ mod tests {
 
     #[test]
     fn access_errors_say_what_is_missing_and_when_to_retry() {
-        use restante_proto::auth::AuthFailure;
+        use restante_proto::security::auth::AuthFailure;
 
         let denied = Problem::from(ErrorCode::PermissionDenied { user: "ann".into(), permission: "admin".into() });
         assert_eq!((denied.status, denied.permission.as_deref()), (403, Some("admin")));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::http::Uri;
 use percent_encoding::percent_decode_str;
 use restante_proto::limits;
-use restante_proto::sharing::{Address, WhenFull};
+use restante_proto::messaging::sharing::{Address, WhenFull};
 use restante_proto::{BadName, Epoch, Id, Name, NameKind, Offset, RegistrationId};
 
 /// The largest integer accepted. Many languages have no unsigned 64-bit type.
@@ -166,7 +166,7 @@ impl Query {
         Ok(self.count("limit", limits::HTTP_INBOX_MESSAGES_MAX)?.unwrap_or(PAGE_SIZE_DEFAULT))
     }
 
-    /// Returns the page size of a listing that a [`restante_proto::query::Query`] answers.
+    /// Returns the page size of a listing that a [`restante_proto::request::query::Query`] answers.
     pub fn listing_limit(&self) -> Result<u32, QueryError> {
         Ok(self.count("limit", limits::QUERY_RESULTS_MAX)?.unwrap_or(PAGE_SIZE_DEFAULT) as u32)
     }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use restante_proto::access::{
+use restante_proto::security::access::{
     AccessAnswer, AccessQuery, Identity, NamespaceInfo, RoleInfo, TokenInfo, TokenKind, UserInfo,
 };
-use restante_proto::auth::Actor;
+use restante_proto::security::auth::Actor;
 use restante_proto::{AccessKind, ErrorCode, Name, NamespaceId, limits};
 
 use crate::answers::page;

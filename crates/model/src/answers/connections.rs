@@ -1,9 +1,9 @@
 //! Connections, and queues as their clients see them.
 
 use restante_proto::NamespaceId;
-use restante_proto::auth::Actor;
-use restante_proto::permission::{Action, Kind, Permission};
 use restante_proto::routing::{ConnectionId, ConnectionInfo, DeclaredQueueInfo};
+use restante_proto::security::auth::Actor;
+use restante_proto::security::permission::{Action, Kind, Permission};
 
 use crate::{Model, Owner};
 

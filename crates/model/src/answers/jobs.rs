@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use restante_proto::auth::Actor;
-use restante_proto::command::task_and_payload;
 use restante_proto::job::dependencies::{Dependency, JobRef};
 use restante_proto::job::search::{
     JobCount, JobCursor, JobDetails, JobFilter, JobPage, JobSearch, error_kind, start_of,
 };
 use restante_proto::job::statistics::TaskStats;
 use restante_proto::job::{JobInfo, JobState};
-use restante_proto::permission::{Action, Kind};
-use restante_proto::query::Page;
-use restante_proto::sharing::Address;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::request::command::task_and_payload;
+use restante_proto::request::query::Page;
+use restante_proto::security::auth::Actor;
+use restante_proto::security::permission::{Action, Kind};
 use restante_proto::{ErrorCode, MessageId, Name, Offset, limits};
 
 use crate::answers::page;

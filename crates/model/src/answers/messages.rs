@@ -1,13 +1,13 @@
 //! The queries that return messages. None of them is a delivery.
 
 use bytes::Bytes;
-use restante_proto::auth::Actor;
-use restante_proto::client::Delivery;
-use restante_proto::command::message_key;
-use restante_proto::permission::Action;
-use restante_proto::query::{Answer, MessageState, Page, Scheduled};
-use restante_proto::retention::Bookmark;
-use restante_proto::sharing::Address;
+use restante_proto::messaging::retention::Bookmark;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::request::command::message_key;
+use restante_proto::request::query::{Answer, MessageState, Page, Scheduled};
+use restante_proto::security::auth::Actor;
+use restante_proto::security::permission::Action;
+use restante_proto::wire::client::Delivery;
 use restante_proto::{ErrorCode, Offset, Stamp, limits};
 
 use crate::answers::page;

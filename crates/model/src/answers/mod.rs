@@ -15,14 +15,15 @@ mod usage;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use restante_proto::auth::{Actor, AuthFailure};
-use restante_proto::client::{Delivery, Subscriber};
-use restante_proto::cluster::{Health, NamespaceStatus};
-use restante_proto::permission::{Action, Kind};
-use restante_proto::query::{Answer, Page, PresenceChanges, Query, Subscription};
-use restante_proto::retention::Bookmark;
-use restante_proto::sharing::Address;
-use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, Timestamp, history, limits};
+use restante_proto::messaging::retention::Bookmark;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::monitoring::cluster::{Health, NamespaceStatus};
+use restante_proto::monitoring::history;
+use restante_proto::request::query::{Answer, Page, PresenceChanges, Query, Subscription};
+use restante_proto::security::auth::{Actor, AuthFailure};
+use restante_proto::security::permission::{Action, Kind};
+use restante_proto::wire::client::{Delivery, Subscriber};
+use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, Timestamp, limits};
 
 pub use self::normalize::normalize;
 use crate::state::ensure;

@@ -1,11 +1,11 @@
 //! Removes from an answer what the log does not determine.
 
-use restante_proto::access::AccessAnswer;
-use restante_proto::cluster::Health;
 use restante_proto::job::search::JobCursor;
-use restante_proto::overview::{Details, Item};
-use restante_proto::query::{Answer, CursorInfo, QueueInfo, Rates, Scheduled, Stats};
-use restante_proto::sharing::Address;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::monitoring::cluster::Health;
+use restante_proto::monitoring::overview::{Details, Item};
+use restante_proto::request::query::{Answer, CursorInfo, QueueInfo, Rates, Scheduled, Stats};
+use restante_proto::security::access::AccessAnswer;
 
 use crate::answers::messages::PUBLISHES;
 

@@ -2,11 +2,11 @@
 
 use std::cmp::Reverse;
 
-use restante_proto::auth::Actor;
-use restante_proto::client::ClientInfo;
-use restante_proto::overview::{
+use restante_proto::monitoring::overview::{
     ClientDetails, DeadLetters, Details, Item, Listing, Overview, OverviewQuery, QueueDetails, Sort, TopicDetails,
 };
+use restante_proto::security::auth::Actor;
+use restante_proto::wire::client::ClientInfo;
 use restante_proto::{Name, NamespaceId, limits};
 
 use crate::answers::page;

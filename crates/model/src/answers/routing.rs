@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use restante_proto::auth::Actor;
 use restante_proto::limits::QUERY_RESULTS_MAX;
-use restante_proto::permission::{Action, Kind};
 use restante_proto::routing::{BUILT_IN_EXCHANGES, BindingInfo, ExchangeInfo, RoutingAnswer, RoutingQuery};
+use restante_proto::security::auth::Actor;
+use restante_proto::security::permission::{Action, Kind};
 use restante_proto::{Name, NamespaceId};
 
 use super::page;

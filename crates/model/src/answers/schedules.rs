@@ -1,7 +1,7 @@
 //! Descriptions of schedules. Their next occurrences are left out, because a server computes those from its zone data.
 
-use restante_proto::auth::Actor;
-use restante_proto::schedule::ScheduleInfo;
+use restante_proto::job::schedule::ScheduleInfo;
+use restante_proto::security::auth::Actor;
 use restante_proto::{ErrorCode, Name};
 
 use crate::{Model, StoredSchedule};

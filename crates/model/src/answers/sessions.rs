@@ -1,8 +1,8 @@
 //! The listings of MQTT sessions and of last values.
 
-use restante_proto::auth::Actor;
-use restante_proto::permission::{Action, Kind};
-use restante_proto::query::{LastValueInfo, SessionInfo};
+use restante_proto::request::query::{LastValueInfo, SessionInfo};
+use restante_proto::security::auth::Actor;
+use restante_proto::security::permission::{Action, Kind};
 use restante_proto::{ErrorCode, Name};
 
 use crate::state::{ensure, invalid, valid_name};

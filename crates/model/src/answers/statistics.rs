@@ -1,10 +1,10 @@
 //! Descriptions of destinations, consumers and cursors. Ages are as of the last entry, and rates are 0.
 
-use restante_proto::client::TopicInfo;
-use restante_proto::query::{
+use restante_proto::messaging::retention::Bookmark;
+use restante_proto::request::query::{
     ConsumerInfo, Counters, CursorInfo, InboxInfo, QueueInfo, QueueLimit, Stats, TopicDetails, TopicLog,
 };
-use restante_proto::retention::Bookmark;
+use restante_proto::wire::client::TopicInfo;
 use restante_proto::{ConsumerId, ErrorCode, Name, NamespaceId, Offset};
 
 use crate::{Consumer, Cursor, Destination, Model, Role, Status, Stored};

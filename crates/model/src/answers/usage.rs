@@ -1,8 +1,8 @@
 //! Queries about what namespaces and users hold.
 
-use restante_proto::auth::Actor;
 use restante_proto::limits::ACCOUNTS_PER_PAGE_MAX;
-use restante_proto::usage::{AccountUsage, Resource, ResourceUsage, Usage, UsageAnswer, UsageQuery};
+use restante_proto::limits::usage::{AccountUsage, Resource, ResourceUsage, Usage, UsageAnswer, UsageQuery};
+use restante_proto::security::auth::Actor;
 
 use super::page;
 use crate::state::{Model, Owner};

@@ -9,9 +9,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use restante_proto::auth::{Actor, Claims, Subject, UserKind};
-use restante_proto::batch::BatchHeader;
-use restante_proto::sharing::Address;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::security::auth::{Actor, Claims, Subject, UserKind};
+use restante_proto::storage::batch::BatchHeader;
 use restante_proto::{Id, MessageId, NamespaceId, Offset, Origin, SendAck};
 use restante_state::{self as actual, Effect, Principal};
 

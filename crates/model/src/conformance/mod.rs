@@ -3,7 +3,8 @@
 mod counts;
 mod effects;
 
-use restante_proto::{Id, IdBase, Offset, frame};
+use restante_proto::wire::frame;
+use restante_proto::{Id, IdBase, Offset};
 
 pub use self::counts::{Counts, check_counts};
 pub use self::effects::{Mismatch, follow};

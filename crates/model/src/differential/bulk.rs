@@ -1,15 +1,15 @@
 //! Draws commands that affect many messages at once, so that histories with a small budget leave work unfinished.
 
 use bytes::Bytes;
-use restante_proto::command::Command;
-use restante_proto::operation::Operation;
+use restante_proto::limits::quota::ClusterQuota;
+use restante_proto::limits::usage::Resource;
+use restante_proto::messaging::retention::Retention;
+use restante_proto::messaging::session::{Replay, SessionChange, SessionSubscription, Source};
+use restante_proto::messaging::sharing::{Address, InboxSettings, LastValue, Overflow, SendOptions, Target};
 use restante_proto::queue::QueueSetting;
-use restante_proto::quota::ClusterQuota;
-use restante_proto::retention::Retention;
-use restante_proto::run::SendGroup;
-use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source};
-use restante_proto::sharing::{Address, InboxSettings, LastValue, Overflow, SendOptions, Target};
-use restante_proto::usage::Resource;
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::Operation;
+use restante_proto::request::run::SendGroup;
 
 use super::commands::encode;
 use super::draw::Draw;

@@ -3,16 +3,19 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use restante_proto::command::{Command, Headers, MESSAGE_GROUP, MESSAGE_KEY, TASK, encode_content};
-use restante_proto::consumer::{Attach, ConsumerSource, Transport};
-use restante_proto::internal::internal_request_id;
-use restante_proto::operation::Operation;
+use restante_proto::messaging::consumer::{Attach, ConsumerSource, Transport};
+use restante_proto::messaging::internal::internal_request_id;
+use restante_proto::messaging::retention::TieredObject;
+use restante_proto::messaging::session::{QOS_HEADER, Replay, SessionChange, SessionSubscription, Source, Will};
+use restante_proto::messaging::sharing::{
+    AckAndSend, Address, Delivered, LastValue, ResultHeader, SendOptions, Target,
+};
 use restante_proto::queue::{PrefetchChange, Settlement, Tags};
-use restante_proto::retention::TieredObject;
-use restante_proto::run::{KeyHash, SendGroup};
-use restante_proto::session::{QOS_HEADER, Replay, SessionChange, SessionSubscription, Source, Will};
-use restante_proto::sharing::{AckAndSend, Address, Delivered, LastValue, ResultHeader, SendOptions, Target};
-use restante_proto::{Epoch, FeatureLevel, Name, Offset, ProducerId, Sequence, Tag, Time, frame};
+use restante_proto::request::command::{Command, Headers, MESSAGE_GROUP, MESSAGE_KEY, TASK, encode_content};
+use restante_proto::request::operation::Operation;
+use restante_proto::request::run::{KeyHash, SendGroup};
+use restante_proto::wire::frame;
+use restante_proto::{Epoch, FeatureLevel, Name, Offset, ProducerId, Sequence, Tag, Time};
 
 use super::draw::Draw;
 use crate::state::{later, valid_name};

@@ -1,10 +1,10 @@
 //! Draws connections, their consumers, and queues that end with them or expire.
 
 use bytes::Bytes;
-use restante_proto::command::Command;
-use restante_proto::consumer::{Attach, ConsumerSource, Transport};
-use restante_proto::operation::Operation;
+use restante_proto::messaging::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::queue::{Nack, Settlement, Tags};
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::Operation;
 use restante_proto::routing::{Arguments, ConnectionLabel, QueueDeclaration, RoutingChange, Value};
 use restante_proto::{Epoch, Name, Tag};
 

@@ -3,14 +3,15 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
-use restante_proto::auth::{Actor, Claims, Login, Proof, Subject, TokenHash, UserKind};
-use restante_proto::internal::ANONYMOUS;
-use restante_proto::permission::{Action, Kind, Permission};
+use restante_proto::limits::usage::{AccountUser, ObjectKey, Resource};
+use restante_proto::messaging::internal::ANONYMOUS;
+use restante_proto::messaging::retention::{Bookmark, OpenCursor, Start};
+use restante_proto::messaging::sharing::{Address, WhenFull};
 use restante_proto::queue::Nack;
-use restante_proto::retention::{Bookmark, OpenCursor, Start};
-use restante_proto::sharing::{Address, WhenFull};
-use restante_proto::usage::{AccountUser, ObjectKey, Resource};
-use restante_proto::{ConsumerId, Epoch, Name, NamespaceId, Offset, ProducerId, RequestId, Tag, Timestamp, frame};
+use restante_proto::security::auth::{Actor, Claims, Login, Proof, Subject, TokenHash, UserKind};
+use restante_proto::security::permission::{Action, Kind, Permission};
+use restante_proto::wire::frame;
+use restante_proto::{ConsumerId, Epoch, Name, NamespaceId, Offset, ProducerId, RequestId, Tag, Timestamp};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::state::valid_name;

@@ -1,13 +1,13 @@
 //! Draws what concerns jobs and schedules.
 
 use bytes::Bytes;
-use restante_proto::consumer::ConsumerLabel;
-use restante_proto::operation::Operation;
+use restante_proto::job::schedule::{MissedPolicy, OverlapPolicy, Schedule, ScheduleStep, Timing};
+use restante_proto::messaging::consumer::ConsumerLabel;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::messaging::sharing::Overflow;
 use restante_proto::queue::settings::{DECLARATIONS, Kind};
 use restante_proto::queue::{QueueSetting, RateLimit, Settlement};
-use restante_proto::schedule::{MissedPolicy, OverlapPolicy, Schedule, ScheduleStep, Timing};
-use restante_proto::sharing::Address;
-use restante_proto::sharing::Overflow;
+use restante_proto::request::operation::Operation;
 use restante_proto::{Id, MessageId, Name, Timestamp, limits};
 
 use super::draw::Draw;

@@ -21,15 +21,16 @@ mod routing;
 use std::fmt;
 
 use bytes::{Bytes, BytesMut};
-use restante_proto::auth::Actor;
-use restante_proto::batch::{Batch, BatchHeader, encode_entry, encode_entry_with};
-use restante_proto::command::Command;
-use restante_proto::operation::Operation;
-use restante_proto::permission::Grants;
-use restante_proto::quota::ClusterQuota;
+use restante_proto::limits::quota::ClusterQuota;
+use restante_proto::messaging::sharing::Address;
 use restante_proto::release::Release;
-use restante_proto::sharing::Address;
-use restante_proto::{FeatureLevel, IdBase, NamespaceId, Origin, ReplicaId, Scope, Stamp, Time, Timestamp, frame};
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::Operation;
+use restante_proto::security::auth::Actor;
+use restante_proto::security::permission::Grants;
+use restante_proto::storage::batch::{Batch, BatchHeader, encode_entry, encode_entry_with};
+use restante_proto::wire::frame;
+use restante_proto::{FeatureLevel, IdBase, NamespaceId, Origin, ReplicaId, Scope, Stamp, Time, Timestamp};
 use restante_state::WorkLimits;
 
 use self::commands::KINDS;

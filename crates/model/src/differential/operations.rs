@@ -1,16 +1,16 @@
 //! Draws operations. Limits are small, so that they are reached.
 
 use restante_proto::Offset;
-use restante_proto::access::{AccessChange, ListChange, NamespaceQuota, TokenKind};
-use restante_proto::cluster::VoterCount;
-use restante_proto::internal::ANONYMOUS;
-use restante_proto::operation::Operation::*;
-use restante_proto::operation::{MembershipChange, Operation};
-use restante_proto::permission::{Action, Kind, Permission};
+use restante_proto::limits::quota::ClusterQuota;
+use restante_proto::messaging::internal::ANONYMOUS;
+use restante_proto::messaging::retention::Retention;
+use restante_proto::messaging::sharing::{Address, InboxSettings, Overflow};
+use restante_proto::monitoring::cluster::VoterCount;
 use restante_proto::queue::{QueueSetting, RetrySetting};
-use restante_proto::quota::ClusterQuota;
-use restante_proto::retention::Retention;
-use restante_proto::sharing::{Address, InboxSettings, Overflow};
+use restante_proto::request::operation::Operation::*;
+use restante_proto::request::operation::{MembershipChange, Operation};
+use restante_proto::security::access::{AccessChange, ListChange, NamespaceQuota, TokenKind};
+use restante_proto::security::permission::{Action, Kind, Permission};
 
 use super::draw::Draw;
 use crate::Delayed;

@@ -1,11 +1,11 @@
 //! Draws the queries that the state machine answers. Histories and presence changes are the broker's.
 
 use restante_proto::Offset;
-use restante_proto::access::AccessQuery;
-use restante_proto::overview::{Listing, OverviewQuery, Sort};
-use restante_proto::query::Query;
-use restante_proto::sharing::Address;
-use restante_proto::usage::UsageQuery;
+use restante_proto::limits::usage::UsageQuery;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::monitoring::overview::{Listing, OverviewQuery, Sort};
+use restante_proto::request::query::Query;
+use restante_proto::security::access::AccessQuery;
 
 use super::draw::Draw;
 

@@ -1,12 +1,12 @@
 //! Draws declared queues with dead letters, length limits and priorities, and the traffic that makes those act.
 
 use bytes::Bytes;
-use restante_proto::command::{Command, encode_content};
+use restante_proto::messaging::sharing::{SendOptions, Target};
 use restante_proto::queue::{Nack, Settlement, Tags};
+use restante_proto::request::command::{Command, encode_content};
+use restante_proto::request::run::SendGroup;
 use restante_proto::routing::headers::PRIORITY;
 use restante_proto::routing::{Arguments, QueueDeclaration, RoutingChange, Value};
-use restante_proto::run::SendGroup;
-use restante_proto::sharing::{SendOptions, Target};
 
 use super::commands::encode;
 use super::draw::Draw;

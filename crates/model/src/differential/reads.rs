@@ -1,11 +1,11 @@
 //! Compares what the broker reads from the state machine with the model.
 
-use restante_proto::access::AccessQuery;
-use restante_proto::auth::{Login, Proof};
 use restante_proto::job::search::JobSearch;
-use restante_proto::overview::{Details, Item, Listing, Overview};
-use restante_proto::permission::Grants;
-use restante_proto::query::{Answer, Query};
+use restante_proto::monitoring::overview::{Details, Item, Listing, Overview};
+use restante_proto::request::query::{Answer, Query};
+use restante_proto::security::access::AccessQuery;
+use restante_proto::security::auth::{Login, Proof};
+use restante_proto::security::permission::Grants;
 use restante_proto::{ErrorCode, Offset, Sequence, Tag, Time};
 use restante_state::{RequestError, Scan};
 

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use restante_proto::command::Command;
-use restante_proto::internal::ANONYMOUS;
 use restante_proto::job::JobState;
 use restante_proto::job::dependencies::{JobRef, JobTarget, OnFailure, Unique, UniqueMode, Wait};
 use restante_proto::job::search::{JobAction, JobChange, JobCursor, JobFilter, JobSearch};
-use restante_proto::operation::Operation;
-use restante_proto::query::Query;
+use restante_proto::messaging::internal::ANONYMOUS;
+use restante_proto::messaging::sharing::{SendOptions, Target};
 use restante_proto::queue::{Nack, QueueSetting, Settlement};
-use restante_proto::sharing::{SendOptions, Target};
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query::Query;
 use restante_proto::{Name, Timestamp};
 
 use super::commands::encode;

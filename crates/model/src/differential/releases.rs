@@ -1,8 +1,8 @@
 //! Draws the releases of applications and their declarations.
 
 use restante_proto::Id;
-use restante_proto::declaration::{Announcement, ReleaseChange, ReleaseName};
-use restante_proto::operation::Operation;
+use restante_proto::job::declaration::{Announcement, ReleaseChange, ReleaseName};
+use restante_proto::request::operation::Operation;
 
 use super::draw::Draw;
 use crate::Owner;

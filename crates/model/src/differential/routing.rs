@@ -2,16 +2,16 @@
 
 use bytes::Bytes;
 use restante_proto::Name;
-use restante_proto::access::{AccessChange, ListChange};
-use restante_proto::command::{Command, Headers, encode_content};
-use restante_proto::operation::Operation;
-use restante_proto::permission::Permission;
+use restante_proto::messaging::sharing::{SendOptions, Target};
+use restante_proto::request::command::{Command, Headers, encode_content};
+use restante_proto::request::operation::Operation;
+use restante_proto::request::run::{KeyHash, SendGroup};
 use restante_proto::routing::{
     Arguments, Binding, BindingTarget, ConnectionId, ConnectionLabel, ExchangeDeclaration, ExchangeKind, RoutingChange,
     RoutingQuery, Value, headers,
 };
-use restante_proto::run::{KeyHash, SendGroup};
-use restante_proto::sharing::{SendOptions, Target};
+use restante_proto::security::access::{AccessChange, ListChange};
+use restante_proto::security::permission::Permission;
 
 use super::commands::{DrawCommand, encode};
 use super::draw::Draw;

@@ -1,15 +1,16 @@
 //! Log entries: timers fire, then each batch is applied once, then queues lease their messages.
 
 use bytes::Bytes;
-use restante_proto::auth::Actor;
-use restante_proto::batch::{Batch, BatchHeader, decode_entry};
-use restante_proto::command::Command;
-use restante_proto::frame::Frame;
-use restante_proto::sharing::{SendOptions, Target};
-use restante_proto::{Id, frame};
+use restante_proto::Id;
+use restante_proto::messaging::sharing::{SendOptions, Target};
+use restante_proto::request::command::Command;
+use restante_proto::security::auth::Actor;
+use restante_proto::storage::batch::{Batch, BatchHeader, decode_entry};
+use restante_proto::wire::frame;
+use restante_proto::wire::frame::Frame;
 
-use crate::rules::leases::ConsumerOptions;
-use crate::rules::producers::Numbering;
+use crate::rules::delivery::leases::ConsumerOptions;
+use crate::rules::sending::producers::Numbering;
 use crate::rules::validation::is_well_formed;
 use crate::{Applied, Attachment, BatchOutcome, Bound, Cause, Model, Response, Role, Step, WorkReports};
 

@@ -1,11 +1,11 @@
 //! Requests and the request table: an operation takes effect at most once per owner and request id.
 
-use restante_proto::access::AccessChange;
-use restante_proto::command::Command;
-use restante_proto::internal::is_reply_name;
-use restante_proto::operation::{Operation, Outcome};
+use restante_proto::messaging::internal::is_reply_name;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::routing::RoutingChange;
-use restante_proto::sharing::Address;
+use restante_proto::security::access::AccessChange;
 use restante_proto::{AccessKind, ErrorCode, Name, RequestId, limits};
 
 use crate::state::{Owner, later, malformed, not_found};

@@ -1,13 +1,13 @@
 //! Which commands are well formed. The others are skipped without a reply.
 
-use restante_proto::command::Command;
-use restante_proto::consumer::{ConsumerSource, Transport};
 use restante_proto::job::dependencies::{JobTarget, UniqueMode};
+use restante_proto::messaging::consumer::{ConsumerSource, Transport};
+use restante_proto::messaging::session::{SessionChange, Source};
+use restante_proto::messaging::sharing::{ResultHeader, SendOptions, Target};
+use restante_proto::messaging::topic::{is_filter, is_topic};
 use restante_proto::queue::{Settlement, Tags};
-use restante_proto::run::SendGroup;
-use restante_proto::session::{SessionChange, Source};
-use restante_proto::sharing::{ResultHeader, SendOptions, Target};
-use restante_proto::topic::{is_filter, is_topic};
+use restante_proto::request::command::Command;
+use restante_proto::request::run::SendGroup;
 use restante_proto::{Tag, limits};
 
 /// `bytes` is the size of the content that follows the command.

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use restante_proto::access::{NamespaceQuotas, TokenKind};
-use restante_proto::auth::{Actor, Subject, TokenHash};
-use restante_proto::usage::AccountUser;
+use restante_proto::limits::usage::AccountUser;
+use restante_proto::security::access::{NamespaceQuotas, TokenKind};
+use restante_proto::security::auth::{Actor, Subject, TokenHash};
 use restante_proto::{Id, Name, NamespaceId, RequestId, Timestamp, limits};
 
 use crate::permissions::built_in_roles;

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use restante_proto::consumer::ConsumerLabel;
-use restante_proto::internal::is_internal_request_id;
+use restante_proto::messaging::consumer::ConsumerLabel;
+use restante_proto::messaging::internal::is_internal_request_id;
+use restante_proto::messaging::session::{Copies, SessionSubscription, Source, Will};
 use restante_proto::queue::LeaseStatus;
 use restante_proto::routing::ConnectionId;
-use restante_proto::session::{Copies, SessionSubscription, Source, Will};
 use restante_proto::{
     IdBase, Name, NamespaceId, Offset, Origin, ProducerId, RegistrationId, RequestId, SendAck, Sequence, Tag, Time,
 };
@@ -258,7 +258,7 @@ pub struct Session {
     /// The offsets that were copied into the inbox for a subscription.
     pub copies: Vec<Copies>,
     /// The subscriptions that were changed while messages were in the inbox, oldest first.
-    pub superseded: Vec<restante_proto::session::Superseded>,
+    pub superseded: Vec<restante_proto::messaging::session::Superseded>,
     /// The topic from which the unfinished replay of each filter continues.
     pub replays: Table<Name, Name>,
 }

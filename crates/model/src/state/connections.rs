@@ -17,7 +17,7 @@ pub struct Declared {
     /// With whose permissions its dead letters are routed.
     pub owner: Owner,
     /// The further users who have declared it with a dead-letter exchange. Their permissions serve too.
-    pub declarers: Vec<restante_proto::auth::Actor>,
+    pub declarers: Vec<restante_proto::security::auth::Actor>,
     /// The connection with which it ends.
     pub exclusive_to: Option<ConnectionId>,
     /// Whether it has lost the connection or the last consumer with which it ends.

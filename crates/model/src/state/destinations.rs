@@ -4,13 +4,13 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use restante_proto::client::Delivery;
 use restante_proto::job::statistics::TaskStats;
-use restante_proto::permission::Kind;
-use restante_proto::query::Counters;
+use restante_proto::messaging::retention::Retention;
+use restante_proto::messaging::sharing::{Address, InboxSettings, WhenFull};
 use restante_proto::queue::{QueueSetting, QueueSettings, RetryPolicy};
-use restante_proto::retention::Retention;
-use restante_proto::sharing::{Address, InboxSettings, WhenFull};
+use restante_proto::request::query::Counters;
+use restante_proto::security::permission::Kind;
+use restante_proto::wire::client::Delivery;
 use restante_proto::{ConsumerId, Epoch, Id, MessageId, Name, NamespaceId, Offset, Time};
 
 use crate::{Attachment, Bucket, Declared, JobRecord, Kept, Owner, Place, Regrouping, Stored, Table};
@@ -209,7 +209,7 @@ pub struct RetainedTopic {
     /// The highest offset that a limit or a purge has removed.
     pub trimmed: Offset,
     /// The objects that were ever recorded for it, by their last offsets.
-    pub objects: Table<Offset, restante_proto::retention::TieredObject>,
+    pub objects: Table<Offset, restante_proto::messaging::retention::TieredObject>,
     /// Its cursors.
     pub cursors: Table<Name, Cursor>,
 }

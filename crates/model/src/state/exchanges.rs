@@ -1,7 +1,7 @@
 //! Exchanges and bindings. Each has the id of the command that created it, which a restore does not change.
 
-use restante_proto::auth::Actor;
 use restante_proto::routing::{Binding, ExchangeDeclaration};
+use restante_proto::security::auth::Actor;
 use restante_proto::{Id, Name};
 
 use super::access::Owner;

@@ -1,10 +1,10 @@
 //! What a queue knows of its jobs, its rate limit, and schedules.
 
-use restante_proto::declaration::ReleaseName;
 use restante_proto::job::JobInfo;
+use restante_proto::job::declaration::ReleaseName;
+use restante_proto::job::schedule::{Schedule, ScheduleStatus};
 use restante_proto::job::search::{Attempt, JobDetails};
 use restante_proto::queue::RateLimit;
-use restante_proto::schedule::{Schedule, ScheduleStatus};
 use restante_proto::{Id, Name, Offset, Time, Timestamp, limits};
 
 use crate::Owner;

@@ -5,12 +5,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use restante_proto::client::Delivery;
-use restante_proto::command::{message_group, message_key, task_and_payload};
 use restante_proto::job::search::Attempt;
+use restante_proto::messaging::sharing::{Address, DeliveryOutcome, DeliveryReceipt, LastValue};
 use restante_proto::queue::History;
+use restante_proto::request::command::{message_group, message_key, task_and_payload};
 use restante_proto::routing::DeathReason;
-use restante_proto::sharing::{Address, DeliveryOutcome, DeliveryReceipt, LastValue};
+use restante_proto::wire::client::Delivery;
 use restante_proto::{
     ConsumerId, Id, MessageId, Name, NamespaceId, Offset, ProducerId, RegistrationId, Sequence, Stamp, Tag, Time,
     Timestamp, limits,
@@ -85,8 +85,10 @@ impl Message {
 
     /// Whether an MQTT client has published it at QoS 0.
     pub fn is_at_most_once(&self) -> bool {
-        let (headers, _) = restante_proto::command::decode_content(&self.content).unwrap_or_default();
-        headers.first().is_some_and(|(name, value)| name == restante_proto::session::QOS_HEADER && value == "0")
+        let (headers, _) = restante_proto::request::command::decode_content(&self.content).unwrap_or_default();
+        headers
+            .first()
+            .is_some_and(|(name, value)| name == restante_proto::messaging::session::QOS_HEADER && value == "0")
     }
 }
 

@@ -13,12 +13,12 @@ mod work;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use restante_proto::auth::{Actor, DEFAULT_NAMESPACE, TokenId};
-use restante_proto::cluster::VoterCount;
-use restante_proto::internal::is_reply_name;
-use restante_proto::operation::Outcome;
-use restante_proto::query::Counters;
-use restante_proto::sharing::Address;
+use restante_proto::messaging::internal::is_reply_name;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::monitoring::cluster::VoterCount;
+use restante_proto::request::operation::Outcome;
+use restante_proto::request::query::Counters;
+use restante_proto::security::auth::{Actor, DEFAULT_NAMESPACE, TokenId};
 use restante_proto::{
     AccessKind, ConsumerId, ErrorCode, FeatureLevel, Id, IdBase, MessageId, Name, NamespaceId, Offset, ProducerId,
     Quotas, RegistrationId, ReplicaId, RequestId, Stamp, Time,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::{Range, RangeInclusive};
 
-use restante_proto::sharing::Address;
+use restante_proto::messaging::sharing::Address;
 use restante_proto::{Id, MessageId, Name, NamespaceId, Offset};
 
 macro_rules! work {

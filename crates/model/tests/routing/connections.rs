@@ -1,15 +1,15 @@
 //! Connections, their consumers, and the lifetimes of declared queues.
 
 use restante_model::{Event, Response};
-use restante_proto::command::Command;
-use restante_proto::consumer::{Attach, ConsumerLabel, ConsumerSource, Transport};
-use restante_proto::operation::Operation;
+use restante_proto::messaging::consumer::{Attach, ConsumerLabel, ConsumerSource, Transport};
+use restante_proto::messaging::sharing::{SendOptions, Target};
 use restante_proto::queue::{Nack, Settlement};
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::Operation;
 use restante_proto::routing::RoutingChange::{
     CancelConsumer, CloseConnection, DeclareQueue, DeleteQueue, OverrideArguments, PurgeQueue, TouchQueue,
 };
 use restante_proto::routing::{ConnectionId, QueueDeclaration, RoutingError, RoutingOutcome, Value};
-use restante_proto::sharing::{SendOptions, Target};
 use restante_proto::{ConsumerId, Epoch, ErrorCode, IdBase, NamespaceId, SendOutcome, SendRejection, Tag, Time};
 
 use crate::fixture::*;
@@ -240,7 +240,7 @@ fn restore_marks_every_message_and_counts_no_attempt() {
     let (mut log, connection) = start(&[("x-delivery-limit", Value::Integer(5))], 2);
     get(&mut log, Some(connection)).unwrap();
     log.model.restore(IdBase(7), 100);
-    log.model.apply(101, &restante_proto::batch::encode_entry(log.model.now, &[]));
+    log.model.apply(101, &restante_proto::storage::batch::encode_entry(log.model.now, &[]));
     let queue = log.queue("q");
     assert_eq!(
         Vec::from_iter(queue.ready().into_iter().map(|it| queue.delivery(it).unwrap().redelivered)),

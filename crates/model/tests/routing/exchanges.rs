@@ -1,20 +1,20 @@
 //! Exchanges, bindings, and the sends of connections.
 
 use restante_model::Event;
-use restante_proto::access::{AccessChange, ListChange};
-use restante_proto::auth::Actor;
-use restante_proto::client::SendFailure;
-use restante_proto::command::{Command, encode_content};
-use restante_proto::operation::Operation;
+use restante_proto::messaging::sharing::{Address, SendOptions, Target};
 use restante_proto::queue::QueueSetting;
+use restante_proto::request::command::{Command, encode_content};
+use restante_proto::request::operation::Operation;
+use restante_proto::request::run::SendGroup;
 use restante_proto::routing::ExchangeKind::{Direct, Fanout, Topic};
 use restante_proto::routing::RoutingChange::{Bind, DeclareExchange, DeleteExchange, Unbind};
 use restante_proto::routing::{
     Binding, ConnectionId, ExchangeDeclaration, ExchangeInfo, RoutingAnswer, RoutingError, RoutingOutcome,
     RoutingQuery, Value, headers,
 };
-use restante_proto::run::SendGroup;
-use restante_proto::sharing::{Address, SendOptions, Target};
+use restante_proto::security::access::{AccessChange, ListChange};
+use restante_proto::security::auth::Actor;
+use restante_proto::wire::client::SendFailure;
 use restante_proto::{ErrorCode, NamespaceId, SendOutcome, SendRejection, Sequence};
 
 use crate::fixture::*;

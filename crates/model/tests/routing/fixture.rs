@@ -5,18 +5,18 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use restante_model::conformance::follow;
 use restante_model::{Destination, Event, Model, Response, Role};
-use restante_proto::auth::Actor;
-use restante_proto::batch::{Batch, BatchHeader, encode_entry_with};
-use restante_proto::client::SendFailure;
-use restante_proto::command::{Command, decode_content, encode_content};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::permission::Grants;
-use restante_proto::query::{Answer, Query};
+use restante_proto::messaging::sharing::{SendOptions, Target};
+use restante_proto::request::command::{Command, decode_content, encode_content};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{Answer, Query};
 use restante_proto::routing::{
     Arguments, Binding, BindingTarget, ConnectionId, ConnectionLabel, ExchangeDeclaration, ExchangeKind,
     QueueDeclaration, RoutingAnswer, RoutingChange, RoutingOutcome, RoutingQuery, Value, headers,
 };
-use restante_proto::sharing::{SendOptions, Target};
+use restante_proto::security::auth::Actor;
+use restante_proto::security::permission::Grants;
+use restante_proto::storage::batch::{Batch, BatchHeader, encode_entry_with};
+use restante_proto::wire::client::SendFailure;
 use restante_proto::{
     ErrorCode, FeatureLevel, IdBase, Name, Origin, ProducerId, RequestId, Scope, SendOutcome, Sequence, Time,
 };

@@ -1,16 +1,16 @@
 //! Dead letters, TTLs, length limits and priorities of declared queues.
 
 use restante_model::Event;
-use restante_proto::command::{Command, encode_content};
-use restante_proto::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::limits::{DEAD_LETTER_RETRY_MS, DEATHS_MAX, RUN_BYTES_MAX};
-use restante_proto::operation::Operation;
+use restante_proto::messaging::consumer::{Attach, ConsumerSource, Transport};
+use restante_proto::messaging::sharing::{SendOptions, Target};
 use restante_proto::queue::{History, Nack, QueueSetting, Settlement, Tags};
+use restante_proto::request::command::{Command, encode_content};
+use restante_proto::request::operation::Operation;
+use restante_proto::request::run::SendGroup;
 use restante_proto::routing::DeathReason::{self, DeliveryLimit, Expired, MaxLength, Rejected};
 use restante_proto::routing::headers::PRIORITY;
 use restante_proto::routing::{ConnectionId, ExchangeKind, RoutingChange, Value};
-use restante_proto::run::SendGroup;
-use restante_proto::sharing::{SendOptions, Target};
 use restante_proto::{Id, Offset, SendOutcome, SendRejection, Sequence, Tag};
 
 use crate::fixture::*;

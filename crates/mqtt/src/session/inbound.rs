@@ -9,7 +9,7 @@ use bytes::Bytes;
 use mqtt_proto::v5::{self, DisconnectReasonCode as Code};
 use mqtt_proto::{Pid, Protocol, QosPid, TopicName};
 use restante_broker::{OutgoingMessage, Published, Publisher};
-use restante_proto::sharing::Recipients;
+use restante_proto::messaging::sharing::Recipients;
 use restante_proto::{ProducerId, SendOutcome, SendRejection};
 use rustc_hash::FxHashMap;
 

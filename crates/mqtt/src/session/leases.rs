@@ -4,7 +4,7 @@
 //! the server renews the leases for as long as the client may still be working towards them.
 
 use restante_broker::Consumer;
-use restante_proto::session::Source;
+use restante_proto::messaging::session::Source;
 
 /// The consumer of a shared subscription.
 #[derive(Debug)]

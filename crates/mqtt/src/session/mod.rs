@@ -22,10 +22,11 @@ use mqtt_proto::Protocol;
 use mqtt_proto::v5::{self, DisconnectReasonCode as Code, Packet};
 use restante_broker::metrics::mqtt::{Counts, Incident};
 use restante_broker::{OutgoingMessage, Relayed, SessionEvent};
-use restante_proto::client::{Reply, SendFailure};
-use restante_proto::permission::Grants;
-use restante_proto::session::{Replay, SessionChange, SessionState, Source};
-use restante_proto::{ErrorCode, Name, ProducerId, RequestId, Time, frame, limits};
+use restante_proto::messaging::session::{Replay, SessionChange, SessionState, Source};
+use restante_proto::security::permission::Grants;
+use restante_proto::wire::client::{Reply, SendFailure};
+use restante_proto::wire::frame;
+use restante_proto::{ErrorCode, Name, ProducerId, RequestId, Time, limits};
 use restante_runtime::Instant;
 use rustc_hash::FxHashMap;
 

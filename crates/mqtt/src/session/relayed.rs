@@ -8,7 +8,7 @@ use mqtt_proto::v5::{self, VarByteInt};
 use mqtt_proto::{Protocol, QosPid};
 use restante_broker::Relayed;
 use restante_proto::Name;
-use restante_proto::sharing::Address;
+use restante_proto::messaging::sharing::Address;
 use restante_runtime::Instant;
 
 use super::subscriptions::Match;

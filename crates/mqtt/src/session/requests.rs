@@ -3,12 +3,13 @@
 use mqtt_proto::v5::{self, RetainHandling, SubscribeReasonCode as Subscribed, UnsubscribeReasonCode as Unsubscribed};
 use mqtt_proto::{Pid, QoS, TopicFilter};
 use restante_broker::Consumer;
-use restante_proto::command::Command;
-use restante_proto::consumer::{Attach, ConsumerLabel, ConsumerSource, Transport};
-use restante_proto::permission::{Action, Grants, Kind};
-use restante_proto::session::{Copied, Replay, SessionChange, SessionSubscription, Source, plain_filters};
-use restante_proto::sharing::WhenFull;
-use restante_proto::{ConsumerId, ErrorCode, RequestId, frame, limits};
+use restante_proto::messaging::consumer::{Attach, ConsumerLabel, ConsumerSource, Transport};
+use restante_proto::messaging::session::{Copied, Replay, SessionChange, SessionSubscription, Source, plain_filters};
+use restante_proto::messaging::sharing::WhenFull;
+use restante_proto::request::command::Command;
+use restante_proto::security::permission::{Action, Grants, Kind};
+use restante_proto::wire::frame;
+use restante_proto::{ConsumerId, ErrorCode, RequestId, limits};
 use restante_runtime::Instant;
 
 use super::Session;
@@ -128,7 +129,7 @@ impl Session {
             return Err((Subscribed::UnspecifiedError, format!("the server's --mqtt-deny-filters forbids {plain}")));
         }
         let source = source_of(filter).map_err(|bad| (Subscribed::TopicFilterInvalid, bad.to_string()))?;
-        let inbox = restante_proto::sharing::Address::Inbox(self.client.clone());
+        let inbox = restante_proto::messaging::sharing::Address::Inbox(self.client.clone());
         if source.is_none() && !matches!(plain, "$inbox/#" | "$inbox/+") && crate::topic::address_of(plain) != Ok(inbox)
         {
             return Err((Subscribed::NotAuthorized, "a client can only receive from its own inbox".to_owned()));

@@ -9,7 +9,7 @@ use std::time::Duration;
 use mqtt_proto::v5::{self, VarByteInt};
 use mqtt_proto::{QosPid, TopicName};
 use restante_proto::Name;
-use restante_proto::session::{Source, matches_subscription};
+use restante_proto::messaging::session::{Source, matches_subscription};
 use restante_runtime::Instant;
 
 use super::Session;

@@ -5,9 +5,9 @@ use std::ops::Bound;
 
 use litemap::LiteMap;
 use mqtt_proto::QoS;
-use restante_proto::session::{SessionSubscription, Source, Superseded, is_hidden, matches_subscription};
+use restante_proto::messaging::session::{SessionSubscription, Source, Superseded, is_hidden, matches_subscription};
+use restante_proto::messaging::topic::visit_filters;
 use restante_proto::small_map::SmallMap;
-use restante_proto::topic::visit_filters;
 use restante_proto::{Name, Offset};
 
 /// Up to this many filters are compared with a topic one by one, which is faster than a search.
@@ -228,7 +228,7 @@ impl Subscriptions {
 
 #[cfg(test)]
 mod tests {
-    use restante_proto::sharing::WhenFull;
+    use restante_proto::messaging::sharing::WhenFull;
 
     use super::*;
 

@@ -1,12 +1,12 @@
-//! Tests of the orderings that keep QoS 2 exactly once. `tests/processes/mqtt` covers the rest over real connections.
+//! Tests of the orderings that keep QoS 2 exactly once. `tests/processes/protocols/mqtt` covers the rest over real connections.
 
 use mqtt_proto::{Pid, QoS, QosPid};
-use restante_proto::client::{Delivery, OutcomeRun};
-use restante_proto::command::{Command, encode_content};
-use restante_proto::consumer::{Attached, Link};
+use restante_proto::messaging::consumer::{Attached, Link};
+use restante_proto::messaging::session::SessionSubscription;
+use restante_proto::messaging::sharing::WhenFull;
 use restante_proto::queue::Settlement;
-use restante_proto::session::SessionSubscription;
-use restante_proto::sharing::WhenFull;
+use restante_proto::request::command::{Command, encode_content};
+use restante_proto::wire::client::{Delivery, OutcomeRun};
 use restante_proto::{Epoch, Id, NamespaceId, Offset, SendAck, SendOutcome, Sequence, Tag, Timestamp};
 
 use super::*;

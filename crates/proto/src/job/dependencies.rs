@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::JobState;
 use crate::limits;
-use crate::sharing::SendOptions;
+use crate::messaging::sharing::SendOptions;
 use crate::types::{MessageId, Name};
 
 /// A job in a queue of the caller's namespace.
@@ -92,7 +92,7 @@ impl JobTarget {
 /// A key under which a queue has one job at a time. Retries and redrives are never merged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unique {
-    /// The [hash](crate::idempotency::key_hash) of the key.
+    /// The [hash](crate::messaging::idempotency::key_hash) of the key.
     pub key: u128,
     /// What happens if the last job with this key is still in the queue.
     pub mode: UniqueMode,

@@ -4,7 +4,10 @@
 //! reach several queues. A queue with [`result_ttl_ms`](crate::queue::QueueSettings::result_ttl_ms) keeps how each job
 //! ended, and its result.
 
+mod cron_dialects;
+pub mod declaration;
 pub mod dependencies;
+pub mod schedule;
 pub mod search;
 pub mod statistics;
 

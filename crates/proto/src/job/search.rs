@@ -179,7 +179,7 @@ pub struct JobCount {
 pub struct JobDetails {
     /// Its state, last error and result.
     pub info: JobInfo,
-    /// The value of its [task header](crate::command::TASK).
+    /// The value of its [task header](crate::request::command::TASK).
     pub task: Option<Name>,
     /// The start of its payload.
     pub arguments: Bytes,
@@ -239,7 +239,7 @@ pub fn start_of(payload: &[u8], max_bytes: usize) -> &[u8] {
 /// One run of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attempt {
-    /// The [short label](crate::consumer::ConsumerLabel::short) of its consumer.
+    /// The [short label](crate::messaging::consumer::ConsumerLabel::short) of its consumer.
     pub worker: Option<Name>,
     /// When the job was leased. A worker that prefetches starts it slightly later.
     pub started_at: Timestamp,

@@ -11,8 +11,8 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 pub use self::settings::{QueueSetting, QueueSettings};
 use crate::limits;
+use crate::messaging::sharing::Address;
 use crate::routing::Rerouted;
-use crate::sharing::Address;
 use crate::time::Timestamp;
 use crate::types::{ErrorCode, MessageId, Name, Tag};
 

@@ -7,8 +7,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::limits;
+use crate::messaging::sharing::Overflow;
 use crate::queue::{RateLimit, RetryPolicy, RetrySetting, check_lease, check_positive};
-use crate::sharing::Overflow;
 use crate::types::{ErrorCode, Name};
 
 /// Calls the macro `$consumer` with the table of queue settings. The retry policy lies between its two groups.

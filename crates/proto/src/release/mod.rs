@@ -21,7 +21,7 @@ use serde::Serialize;
 pub(crate) use self::layout::{invalid, is_newer, put_for, split_marker};
 pub use self::layout::{v0_3, with_layout};
 use crate::types::ErrorCode;
-use crate::version::{CLIENT_VERSIONS, FeatureLevel, VersionRange};
+use crate::wire::version::{CLIENT_VERSIONS, FeatureLevel, VersionRange};
 
 /// A release that has added to the formats. The newest may change freely until it is published.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,10 +1,11 @@
 use serde::Deserialize;
 
 use super::*;
-use crate::client::{REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure};
-use crate::command::{self, Command};
-use crate::operation::{Operation, Outcome};
-use crate::{Id, PEER_VERSIONS, Sequence, frame, mismatch};
+use crate::request::command::{self, Command};
+use crate::request::operation::{Operation, Outcome};
+use crate::wire::client::{REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure};
+use crate::wire::{frame, mismatch};
+use crate::{Id, PEER_VERSIONS, Sequence};
 
 const OLD_CLIENT: VersionRange = VersionRange { min: 13, max: 13 };
 

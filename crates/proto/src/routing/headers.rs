@@ -8,8 +8,8 @@
 use std::borrow::Cow;
 
 use super::arguments::{Arguments, Value};
-use crate::command::CORRELATION_ID;
-use crate::frame;
+use crate::request::command::CORRELATION_ID;
+use crate::wire::frame;
 
 /// Starts the headers of the route, and of all properties but [`CONTENT_TYPE`] and [`CORRELATION_ID`].
 pub const PREFIX: &str = "amqp-";

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::arguments::{Arguments, QueueRules, Value};
 pub use self::rules::check_publish;
-use crate::permission::Kind;
+use crate::security::permission::Kind;
 use crate::time::Timestamp;
 use crate::types::{ConsumerId, Id, Name};
 

@@ -5,8 +5,8 @@ use super::{
     Arguments, Binding, BindingTarget, ConnectionId, RoutingChange, RoutingError, RoutingQuery, Value, is_reply_queue,
 };
 use crate::limits;
-use crate::operation::Admission;
-use crate::permission::{Action, Authorizer, Grants, Kind, Need, not_for_clients};
+use crate::request::operation::Admission;
+use crate::security::permission::{Action, Authorizer, Grants, Kind, Need, not_for_clients};
 use crate::types::{ErrorCode, Name, NameKind};
 
 impl From<RoutingError> for ErrorCode {

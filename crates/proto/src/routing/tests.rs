@@ -1,9 +1,10 @@
 use super::arguments::{HeaderMatch, LengthOverflow};
 use super::headers::{self, Envelope};
 use super::*;
-use crate::command::encode_content;
-use crate::permission::Permission;
-use crate::{Release, frame, limits};
+use crate::request::command::encode_content;
+use crate::security::permission::Permission;
+use crate::wire::frame;
+use crate::{Release, limits};
 
 fn arguments(entries: &[(&str, char, &str)]) -> Arguments {
     entries.iter().map(|(name, letter, text)| ((*name).to_owned(), Value::of_text(*letter, text))).collect()

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use restante_proto::access::{
+use restante_proto::request::query::Page;
+use restante_proto::security::access::{
     AccessAnswer, AccessChange, AccessQuery, Identity, ListChange, NamespaceInfo, NamespaceQuota, NamespaceQuotas,
     RoleInfo, TokenInfo, TokenKind, UserInfo,
 };
-use restante_proto::auth::{Actor, AuthFailure, Credentials, Login, Proof, Secret, Subject, TokenHash, TokenId};
-use restante_proto::permission::Permission;
-use restante_proto::query::Page;
+use restante_proto::security::auth::{
+    Actor, AuthFailure, Credentials, Login, Proof, Secret, Subject, TokenHash, TokenId,
+};
+use restante_proto::security::permission::Permission;
 use restante_proto::{NamespaceId, Timestamp};
 
 use crate::queues::goldens;
@@ -22,7 +24,9 @@ fn subject() -> Arc<Subject> {
     Arc::new(Subject {
         namespace: NamespaceId(2),
         name: name("alice"),
-        kind: restante_proto::auth::UserKind::External(restante_proto::auth::Claims::permanent(vec![name("app")])),
+        kind: restante_proto::security::auth::UserKind::External(restante_proto::security::auth::Claims::permanent(
+            vec![name("app")],
+        )),
     })
 }
 

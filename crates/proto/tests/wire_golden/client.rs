@@ -1,26 +1,27 @@
 //! Goldens of client requests, replies, send outcomes and error codes.
 
-use restante_proto::auth::{AuthFailure, Credentials, Secret, TokenId};
-use restante_proto::client::{
-    Delivery, DeliveryRun, DiskCondition, DiskStatus, MemoryStatus, OutcomeRun, QuarantineInfo, REPLY_KIND,
-    REQUEST_KIND, Reply, Request, SendFailure, ServerInfo, Status, StatusDetail,
-};
-use restante_proto::cluster::{
+use restante_proto::limits::usage::{LimitScope, Resource, ShareExceeded};
+use restante_proto::messaging::consumer::{Attached, Link};
+use restante_proto::messaging::retention::Bookmark;
+use restante_proto::messaging::session::{Copied, Copies, SessionState, SessionSubscription, Source};
+use restante_proto::messaging::sharing::{Address, DeliveryOutcome, DeliveryReceipt, Unreached, WhenFull};
+use restante_proto::monitoring::cluster::{
     ClusterEvent, ClusterTotals, ClusterView, Health, PeerRecord, Problem, Report, ServerDetails, ServerState,
     ServerView, Severity,
 };
-use restante_proto::consumer::{Attached, Link};
-use restante_proto::health::Impairment;
-use restante_proto::operation::{MembershipChange, Outcome};
-use restante_proto::query::{Answer, Query};
+use restante_proto::monitoring::health::Impairment;
 use restante_proto::queue::{DeadLetter, History, LeaseStatus, Tags};
-use restante_proto::retention::Bookmark;
-use restante_proto::session::{Copied, Copies, SessionState, SessionSubscription, Source};
-use restante_proto::sharing::{Address, DeliveryOutcome, DeliveryReceipt, Unreached, WhenFull};
-use restante_proto::usage::{LimitScope, Resource, ShareExceeded};
+use restante_proto::request::operation::{MembershipChange, Outcome};
+use restante_proto::request::query::{Answer, Query};
+use restante_proto::security::auth::{AuthFailure, Credentials, Secret, TokenId};
+use restante_proto::wire::client::{
+    Delivery, DeliveryRun, DiskCondition, DiskStatus, MemoryStatus, OutcomeRun, QuarantineInfo, REPLY_KIND,
+    REQUEST_KIND, Reply, Request, SendFailure, ServerInfo, Status, StatusDetail,
+};
+use restante_proto::wire::frame;
 use restante_proto::{
     AccessKind, ClusterId, Epoch, ErrorCode, ExceededQuota, FeatureLevel, InboxQuota, Offset, SendAck, SendOutcome,
-    SendRejection, Sequence, Tag, Time, Timestamp, VersionRange, frame, limits,
+    SendRejection, Sequence, Tag, Time, Timestamp, VersionRange, limits,
 };
 
 use crate::{Golden, ID, REQUEST_ID, VERSIONS, name, server, variants};
@@ -130,7 +131,7 @@ mod replies {
             releasing: vec![7],
             replays: Vec::new(),
             copies: vec![Copies { first: Offset(4), last: Offset(5), source: source.clone() }],
-            superseded: vec![restante_proto::session::Superseded {
+            superseded: vec![restante_proto::messaging::session::Superseded {
                 last: Offset(6),
                 source,
                 subscription: Some(subscription),
@@ -203,7 +204,7 @@ mod replies {
                 row("b", 8081, Some(2), Some(5)),
                 row("c", 8082, None, None),
             ],
-            max_voters: Some(restante_proto::cluster::VoterCount::Five),
+            max_voters: Some(restante_proto::monitoring::cluster::VoterCount::Five),
             problems: vec!["c cannot be reached".to_owned()],
             sessions: 10,
             ready: true,
@@ -269,12 +270,12 @@ mod replies {
             feature_level: Some(FeatureLevel(18)),
             voters: 19,
             voters_reachable: 20,
-            max_voters: Some(restante_proto::cluster::VoterCount::Three),
+            max_voters: Some(restante_proto::monitoring::cluster::VoterCount::Three),
             clients: 21,
             backlog: 22,
             totals: Some(ClusterTotals { queues: 23, topics: 24, queue_backlog: 25, backlog_bytes: 26 }),
             inbox_quota: Some(QUOTA),
-            object_store: Some(restante_proto::cluster::ObjectStoreStatus {
+            object_store: Some(restante_proto::monitoring::cluster::ObjectStoreStatus {
                 location: "s3://b/p".to_owned(),
                 key_suffix: Some("k".to_owned()),
                 tiered_bytes: 27,
@@ -304,14 +305,14 @@ mod replies {
             events,
             verified_index: None,
         };
-        let request = restante_proto::peer::ReportRequest { digest: true, taken_at: None };
-        golden.frame("request", restante_proto::peer::REPORT, &request, b"");
-        golden.frame("reply", restante_proto::peer::REPORT_REPLY, &report, b"");
-        let request = restante_proto::peer::ReportRequest { taken_at: Some(300), ..request };
-        golden.frame("request.taken", restante_proto::peer::REPORT, &request, b"");
+        let request = restante_proto::wire::peer::ReportRequest { digest: true, taken_at: None };
+        golden.frame("request", restante_proto::wire::peer::REPORT, &request, b"");
+        golden.frame("reply", restante_proto::wire::peer::REPORT_REPLY, &report, b"");
+        let request = restante_proto::wire::peer::ReportRequest { taken_at: Some(300), ..request };
+        golden.frame("request.taken", restante_proto::wire::peer::REPORT, &request, b"");
         golden.frame(
             "reply.verified",
-            restante_proto::peer::REPORT_REPLY,
+            restante_proto::wire::peer::REPORT_REPLY,
             &Report { verified_index: Some(300), ..report },
             b"",
         );

@@ -1,17 +1,20 @@
 //! Goldens of commands and message contents.
 
-use restante_proto::run::{KeyHash, SendGroup};
+use restante_proto::request::run::{KeyHash, SendGroup};
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use restante_proto::command::{Command, decode_content, encode_content};
-use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
-use restante_proto::operation::Operation;
+use restante_proto::messaging::consumer::{Attach, ConsumerSource, Link, Transport};
+use restante_proto::messaging::retention::Start;
+use restante_proto::messaging::session::{Replay, SessionChange, SessionSubscription, Source, Will};
+use restante_proto::messaging::sharing::{
+    AckAndSend, Address, Delivered, LastValue, ResultHeader, SendOptions, Target, WhenFull,
+};
 use restante_proto::queue::{Nack, Settlement, Tags};
-use restante_proto::retention::Start;
-use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source, Will};
-use restante_proto::sharing::{AckAndSend, Address, Delivered, LastValue, ResultHeader, SendOptions, Target, WhenFull};
-use restante_proto::{Epoch, FeatureLevel, Offset, Sequence, Tag, Time, Timestamp, frame};
+use restante_proto::request::command::{Command, decode_content, encode_content};
+use restante_proto::request::operation::Operation;
+use restante_proto::wire::frame;
+use restante_proto::{Epoch, FeatureLevel, Offset, Sequence, Tag, Time, Timestamp};
 
 use crate::{Golden, ID, REQUEST_ID, access, name, queues, variants};
 
@@ -277,7 +280,7 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ),
         (
             "",
-            Command::AdvanceSchedule(restante_proto::schedule::ScheduleStep {
+            Command::AdvanceSchedule(restante_proto::job::schedule::ScheduleStep {
                 schedule: ID,
                 revision: 2,
                 missed: Some((3, restante_proto::Timestamp(4))),
@@ -290,7 +293,11 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
             "",
             Command::TierMessages {
                 log: ID,
-                object: restante_proto::retention::TieredObject { first: Offset(2), last: Offset(300), nonce: 7 },
+                object: restante_proto::messaging::retention::TieredObject {
+                    first: Offset(2),
+                    last: Offset(300),
+                    nonce: 7,
+                },
             },
             b"",
         ),
@@ -361,7 +368,7 @@ fn commands() {
         let mut bytes = golden.check(&label, &encoded);
         let split = frame::split_bytes(&mut bytes).expect("a frame").expect("a frame");
         assert!(bytes.is_empty(), "{label}: trailing bytes after the frame");
-        assert_eq!(split.kind, restante_proto::command::KIND, "{label}");
+        assert_eq!(split.kind, restante_proto::request::command::KIND, "{label}");
         let (decoded, rest) = Command::decode(&split.payload).expect("the golden decodes");
         assert_eq!((decoded, &rest[..]), (command, content), "{label}");
     }

@@ -1,9 +1,10 @@
 //! Goldens of batches and log entries.
 
 use bytes::{Bytes, BytesMut};
-use restante_proto::batch::{Batch, BatchHeader, EntryHeader, decode_entry, encode_entry, take_batch};
-use restante_proto::command::Command;
-use restante_proto::{NamespaceId, Origin, Scope, Sequence, Stamp, Time, Timestamp, frame};
+use restante_proto::request::command::Command;
+use restante_proto::storage::batch::{Batch, BatchHeader, EntryHeader, decode_entry, encode_entry, take_batch};
+use restante_proto::wire::frame;
+use restante_proto::{NamespaceId, Origin, Scope, Sequence, Stamp, Time, Timestamp};
 
 use crate::{Golden, ID};
 
@@ -49,7 +50,7 @@ fn batches_and_entries() {
         let Some(first) = batches.first() else { continue };
         // The same batch as it is forwarded to the leader.
         let mut forwarded = BytesMut::new();
-        frame::put(&mut forwarded, restante_proto::peer::FORWARD, &first.header, &first.frames);
+        frame::put(&mut forwarded, restante_proto::wire::peer::FORWARD, &first.header, &first.frames);
         let mut bytes = golden.check(&format!("forward.{label}"), &forwarded);
         let mut payload: Bytes = frame::split_bytes(&mut bytes).expect("a frame").expect("a frame").payload;
         assert_eq!(take_batch(&mut payload).expect("the golden decodes"), *first, "{label}");

@@ -8,9 +8,10 @@ use restante_proto::job::search::{
 };
 use restante_proto::job::statistics::{AttemptCounts, Durations, TaskStats};
 use restante_proto::job::{JobInfo, JobState};
-use restante_proto::query::{Answer, Page};
-use restante_proto::sharing::Target;
-use restante_proto::{Id, Timestamp, frame};
+use restante_proto::messaging::sharing::Target;
+use restante_proto::request::query::{Answer, Page};
+use restante_proto::wire::frame;
+use restante_proto::{Id, Timestamp};
 
 use crate::{Golden, ID, REQUEST_ID, name};
 

@@ -30,7 +30,8 @@ use std::fmt::Debug;
 
 use bytes::BytesMut;
 use golden::Golden;
-use restante_proto::{Id, Name, ServerAddress, VersionRange, frame};
+use restante_proto::wire::frame;
+use restante_proto::{Id, Name, ServerAddress, VersionRange};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -93,7 +94,10 @@ impl Golden {
 
 #[test]
 fn every_change_to_a_released_type_names_its_release() {
-    use restante_proto::{backup, batch, client, cluster, command, health, history, peer};
+    use restante_proto::monitoring::{cluster, health, history};
+    use restante_proto::request::command;
+    use restante_proto::storage::{backup, batch};
+    use restante_proto::wire::{client, peer};
     schema::Schema::default()
         .root::<command::Command<'_>>("command")
         .fixed_root::<batch::EntryHeader>("entry header")

@@ -1,12 +1,12 @@
 //! Goldens of peer frames, magic numbers, versions and frame kinds.
 
-use restante_proto::peer::{
+use restante_proto::request::command;
+use restante_proto::wire::client;
+use restante_proto::wire::peer::{
     self, Bootstrap, BootstrapMember, BootstrapRecord, BootstrapReply, Hello, HelloReply, LeaderRequest, PeerRejection,
     Purpose,
 };
-use restante_proto::{
-    CLIENT_MAGIC, CLIENT_VERSIONS, ClusterId, FeatureLevel, PEER_MAGIC, PEER_VERSIONS, client, command,
-};
+use restante_proto::{CLIENT_MAGIC, CLIENT_VERSIONS, ClusterId, FeatureLevel, PEER_MAGIC, PEER_VERSIONS};
 
 use crate::{Golden, REQUEST_ID, VERSIONS, name, server, variants};
 
@@ -33,8 +33,10 @@ mod bootstrap {
 }
 
 mod status {
-    use restante_proto::health::Impairment::{self, *};
-    use restante_proto::health::{Condition, HashExchange, LogPosition, PeerStatus, Reach, StatusFrame, Suspicion};
+    use restante_proto::monitoring::health::Impairment::{self, *};
+    use restante_proto::monitoring::health::{
+        Condition, HashExchange, LogPosition, PeerStatus, Reach, StatusFrame, Suspicion,
+    };
 
     use super::*;
     variants!(Impairment: Drained, Removed, Damaged, DiskFull, Deposed, PoorLinkToLeader, PoorLinks, OutOfSpace,
@@ -224,7 +226,7 @@ mod leader_request {
 #[test]
 fn history_requests_and_replies() {
     use restante_proto::Origin;
-    use restante_proto::history::{HistoryReply, HistoryRequest, Interval, LatencyRecord, Sample, Samples};
+    use restante_proto::monitoring::history::{HistoryReply, HistoryRequest, Interval, LatencyRecord, Sample, Samples};
 
     let mut golden = Golden::open("peer-history.hex");
     let request = HistoryRequest { applied: 300, missing: vec![1, 2], latencies_from: 3 };

@@ -1,27 +1,27 @@
 //! Goldens of operations and queries, their results, and what they contain.
 
-use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery};
-use restante_proto::client::{ClientInfo, PresenceChange, PresenceEvent, Subscriber, TopicInfo};
-use restante_proto::cluster::{Health, NamespaceStatus};
-use restante_proto::consumer::ConsumerLabel;
-use restante_proto::declaration::{Announced, Announcement, ReleaseChange, ReleaseInfo, ReleaseName};
-use restante_proto::history::{Counts, History, Latency, Point, Subject};
+use restante_proto::job::declaration::{Announced, Announcement, ReleaseChange, ReleaseInfo, ReleaseName};
+use restante_proto::job::schedule::{MissedPolicy, OverlapPolicy, Schedule, ScheduleInfo, ScheduleStatus, Timing};
 use restante_proto::job::{JobInfo, JobState};
-use restante_proto::operation::{MembershipChange, Operation, Outcome};
-use restante_proto::overview::{
+use restante_proto::limits::quota::ClusterQuota;
+use restante_proto::limits::usage::{AccountUser, ObjectKey, Resource, ResourceUsage, Usage, UsageAnswer, UsageQuery};
+use restante_proto::messaging::consumer::ConsumerLabel;
+use restante_proto::messaging::retention::{Bookmark, OpenCursor, Retention, Start};
+use restante_proto::messaging::sharing::{Address, InboxSettings, Overflow, WhenFull};
+use restante_proto::monitoring::cluster::{Health, NamespaceStatus};
+use restante_proto::monitoring::history::{Counts, History, Latency, Point, Subject};
+use restante_proto::monitoring::overview::{
     self, ClientDetails, DeadLetters, Details, Item, Listing, Overview, OverviewQuery, QueueDetails, Sort,
 };
-use restante_proto::query::{
+use restante_proto::queue::{LeaseStatus, Nack, QueueSetting, QueueSettings, RateLimit, RetryPolicy, RetrySetting};
+use restante_proto::request::operation::{MembershipChange, Operation, Outcome};
+use restante_proto::request::query::{
     Answer, ConsumerInfo, Counters, CursorInfo, InboxInfo, MessageState, Page, Poller, PresenceChanges, Query,
     QueueInfo, QueueLimit, Rates, Scheduled, Stats, Subscription, TopicDetails, TopicLog,
 };
-use restante_proto::queue::{LeaseStatus, Nack, QueueSetting, QueueSettings, RateLimit, RetryPolicy, RetrySetting};
-use restante_proto::quota::ClusterQuota;
-use restante_proto::retention::{Bookmark, OpenCursor, Retention, Start};
 use restante_proto::routing::{RoutingAnswer, RoutingChange, RoutingOutcome, RoutingQuery};
-use restante_proto::schedule::{MissedPolicy, OverlapPolicy, Schedule, ScheduleInfo, ScheduleStatus, Timing};
-use restante_proto::sharing::{Address, InboxSettings, Overflow, WhenFull};
-use restante_proto::usage::{AccountUser, ObjectKey, Resource, ResourceUsage, Usage, UsageAnswer, UsageQuery};
+use restante_proto::security::access::{AccessAnswer, AccessChange, AccessQuery};
+use restante_proto::wire::client::{ClientInfo, PresenceChange, PresenceEvent, Subscriber, TopicInfo};
 use restante_proto::{Epoch, Offset, Time, Timestamp};
 
 use crate::{Golden, ID, jobs, name, variants};
@@ -148,7 +148,7 @@ fn operation_examples() -> Vec<Operation> {
         Operation::Membership(MembershipChange::AddServer { server: name("d"), address: "127.0.0.1:8083".into() }),
         Operation::Membership(MembershipChange::RemoveServer { server: name("a"), force: true }),
         Operation::Membership(MembershipChange::SetDrained { server: name("b"), drained: true }),
-        Operation::Membership(MembershipChange::SetVoters(restante_proto::cluster::VoterCount::Three)),
+        Operation::Membership(MembershipChange::SetVoters(restante_proto::monitoring::cluster::VoterCount::Three)),
         Operation::EndSession { client: name("bob") },
         Operation::DeleteLastValues { filter: name("events.>") },
         Operation::CancelJob { queue: queue(), job: ID },
@@ -187,7 +187,7 @@ goldens!(outcomes, "operation-outcomes.hex", Outcome: Done, Created, Removed, Re
     Outcome::ProducerOpened { producer: ID, registration: restante_proto::Id(7) },
     Outcome::Clock(restante_proto::Time(300)),
     Outcome::DigestTaken { index: 300 },
-    Outcome::TokenCreated(restante_proto::auth::TokenId(300)),
+    Outcome::TokenCreated(restante_proto::security::auth::TokenId(300)),
     Outcome::Done,
     Outcome::Created,
     Outcome::Removed { messages: 300, more: true, as_of: None },
@@ -551,7 +551,7 @@ fn answer_examples() -> Vec<Answer> {
             offline_when_full: WhenFull::Skip,
             offline_qos0: false,
         }),
-        Answer::Sessions(page(restante_proto::query::SessionInfo {
+        Answer::Sessions(page(restante_proto::request::query::SessionInfo {
             client: name("bob"),
             server: Some(name("a")),
             expiry_ms: Some(1),
@@ -561,7 +561,10 @@ fn answer_examples() -> Vec<Answer> {
             bytes: 5,
             skipped: 300,
         })),
-        Answer::LastValues(page(restante_proto::query::LastValueInfo { name: name("events"), bytes: Some(300) })),
+        Answer::LastValues(page(restante_proto::request::query::LastValueInfo {
+            name: name("events"),
+            bytes: Some(300),
+        })),
         Answer::LastValue,
         Answer::Job(Box::new(JobInfo {
             id: ID,

@@ -1,14 +1,15 @@
 //! Goldens of exchanges, bindings, declared queues and connections.
 
-use restante_proto::consumer::ConsumerSource;
+use restante_proto::Timestamp;
+use restante_proto::messaging::consumer::ConsumerSource;
+use restante_proto::messaging::sharing::Target;
 use restante_proto::queue::History;
 use restante_proto::routing::{
     Arguments, Binding, BindingInfo, BindingTarget, ConnectionInfo, ConnectionLabel, Death, DeathReason,
     DeclaredQueueInfo, ExchangeDeclaration, ExchangeInfo, ExchangeKind, QueueDeclaration, Rerouted, RoutingAnswer,
     RoutingChange, RoutingError, RoutingOutcome, RoutingQuery, Value,
 };
-use restante_proto::sharing::Target;
-use restante_proto::{Timestamp, frame};
+use restante_proto::wire::frame;
 
 use crate::{Golden, ID, name, queues};
 
@@ -152,6 +153,6 @@ fn reads() {
         previous_exchange: "retry".into(),
     };
     let history = History { rerouted: Some(Box::new(route)), ..History::default() };
-    golden.frame("history", restante_proto::client::REPLY_KIND, &history, &[]);
+    golden.frame("history", restante_proto::wire::client::REPLY_KIND, &history, &[]);
     golden.finish();
 }

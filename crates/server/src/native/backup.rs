@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use restante_broker::{BackupReader, Replier, Session};
-use restante_proto::client::Reply;
+use restante_proto::wire::client::Reply;
 use restante_proto::{ErrorCode, RequestId};
 use restante_runtime as runtime;
 use restante_runtime::Probe;

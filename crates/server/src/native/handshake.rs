@@ -6,9 +6,10 @@ use std::time::Duration;
 use restante_broker::raft::link::{FrameReader, FrameWriter, decode_payload};
 use restante_broker::{Broker, Caller, NamespacePermit, Presented, RequestError, TokenUse};
 use restante_proto as proto;
-use restante_proto::auth::Credentials;
-use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request};
-use restante_proto::{ErrorCode, Name, VersionRange, limits, mismatch};
+use restante_proto::security::auth::Credentials;
+use restante_proto::wire::client::{REPLY_KIND, REQUEST_KIND, Reply, Request};
+use restante_proto::wire::mismatch;
+use restante_proto::{ErrorCode, Name, VersionRange, limits};
 use restante_runtime as runtime;
 use restante_runtime::TlsInfo;
 

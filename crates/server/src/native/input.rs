@@ -10,8 +10,8 @@ use std::io;
 use bytes::Bytes;
 use restante_broker::raft::link::FrameReader;
 use restante_broker::{Overtake, Pipeline};
-use restante_proto::command;
-use restante_proto::frame::Frame;
+use restante_proto::request::command;
+use restante_proto::wire::frame::Frame;
 
 /// The frames of a connection, in order, without those that overtook.
 pub(crate) struct Input {

@@ -7,9 +7,11 @@ use bytes::Bytes;
 use restante_broker::metrics::limits::Limit;
 use restante_broker::raft::link::{FrameReader, decode_payload};
 use restante_broker::{Broker, Caller, Pipeline, PoolPermit, Replier, SubmitError, Transfer};
-use restante_proto::client::{REQUEST_KIND, Reply, Request};
-use restante_proto::frame::Frame;
-use restante_proto::{ErrorCode, command, limits, mismatch};
+use restante_proto::request::command;
+use restante_proto::wire::client::{REQUEST_KIND, Reply, Request};
+use restante_proto::wire::frame::Frame;
+use restante_proto::wire::mismatch;
+use restante_proto::{ErrorCode, limits};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 

@@ -1,7 +1,7 @@
 //! Reports session errors in the native protocol.
 
 use restante_broker::RequestError;
-use restante_proto::client::Reply;
+use restante_proto::wire::client::Reply;
 use restante_proto::{ErrorCode, RequestId};
 
 /// Builds the reply to a failed request.

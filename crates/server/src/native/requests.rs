@@ -6,9 +6,9 @@ use std::time::Duration;
 use restante_broker::metrics::limits::Limit;
 use restante_broker::{Caller, Pipeline, QueryResult, Replier, RequestError};
 use restante_proto::RequestId;
-use restante_proto::client::{Reply, Request};
-use restante_proto::operation::Outcome;
-use restante_proto::query::Query;
+use restante_proto::request::operation::Outcome;
+use restante_proto::request::query::Query;
+use restante_proto::wire::client::{Reply, Request};
 use restante_runtime as runtime;
 use tokio::sync::Semaphore;
 

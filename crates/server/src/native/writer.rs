@@ -6,11 +6,12 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use restante_broker::raft::link::FrameWriter;
 use restante_broker::{Pipeline, SessionEvent};
-use restante_proto::access::AccessAnswer;
-use restante_proto::client::{REPLY_KIND, Reply};
 use restante_proto::job::JobState;
-use restante_proto::query::Answer;
-use restante_proto::{Release, VersionRange, frame, mismatch};
+use restante_proto::request::query::Answer;
+use restante_proto::security::access::AccessAnswer;
+use restante_proto::wire::client::{REPLY_KIND, Reply};
+use restante_proto::wire::{frame, mismatch};
+use restante_proto::{Release, VersionRange};
 use restante_runtime as runtime;
 
 use crate::native::timeouts::{MIN_PROGRESS_BYTES, WRITE_TIMEOUT};

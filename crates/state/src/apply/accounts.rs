@@ -3,16 +3,16 @@
 use std::io;
 use std::ops::Bound;
 
-use restante_proto::auth::Actor;
-use restante_proto::operation::Outcome;
+use restante_proto::limits::usage::{AccountUser, ObjectKey, Resource};
 use restante_proto::queue::{QueueSetting, RetrySetting};
-use restante_proto::usage::{AccountUser, ObjectKey, Resource};
+use restante_proto::request::operation::Outcome;
+use restante_proto::security::auth::Actor;
 use restante_proto::{ErrorCode, Id, Name, NamespaceId};
 
 use super::{attach, deletion, releases, schedules, sessions, topics, wills};
+use crate::catalog::accounting::charges::split_subscription_key;
 use crate::catalog::changes::DirtyKey;
-use crate::catalog::charges::split_subscription_key;
-use crate::catalog::sessions::Link;
+use crate::catalog::mqtt::sessions::Link;
 use crate::entry::actor::Principal;
 use crate::entry::budget::{Task, Turn};
 use crate::entry::context::{CommandContext, EffectSink, RequestError};

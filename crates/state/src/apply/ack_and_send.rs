@@ -5,8 +5,8 @@
 use std::io;
 
 use restante_proto::limits::FANOUT_MAX;
+use restante_proto::messaging::sharing::{AckAndSend, Delivered};
 use restante_proto::queue::LeaseStatus;
-use restante_proto::sharing::{AckAndSend, Delivered};
 use restante_proto::{Id, Offset, SendOutcome, SendRejection};
 
 use super::budget;

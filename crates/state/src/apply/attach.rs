@@ -2,13 +2,13 @@
 
 use std::io;
 
-use restante_proto::consumer::{Attach, Attached, ConsumerSource, Link};
+use restante_proto::messaging::consumer::{Attach, Attached, ConsumerSource, Link};
 use restante_proto::{Epoch, ErrorCode, Id, Offset};
 
 use super::sessions::{self, NewSession};
 use super::{consumers, inboxes, topics, wills};
 use crate::catalog::attachment::{Attachment, disconnect};
-use crate::catalog::consumers::BoundTo;
+use crate::catalog::queuing::consumers::BoundTo;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::logs::Logs;
 

@@ -3,12 +3,12 @@
 use std::{io, iter};
 
 use bytes::Bytes;
-use restante_proto::auth::Actor;
-use restante_proto::batch::Batch;
-use restante_proto::command::Command;
 use restante_proto::limits::REQUEST_RESULTS_MAX;
-use restante_proto::run::KeyHash;
-use restante_proto::sharing::{SendOptions, Target};
+use restante_proto::messaging::sharing::{SendOptions, Target};
+use restante_proto::request::command::Command;
+use restante_proto::request::run::KeyHash;
+use restante_proto::security::auth::Actor;
+use restante_proto::storage::batch::Batch;
 use restante_proto::{FeatureLevel, Id, Time};
 
 use super::send::{self, Messages};

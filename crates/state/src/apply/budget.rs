@@ -2,16 +2,16 @@
 
 use std::io;
 
+use restante_proto::limits::usage::{LimitScope, Resource, ShareExceeded};
 use restante_proto::limits::{
     IDEMPOTENCY_KEY_COST_BYTES, JOB_RECORD_COST_BYTES, MESSAGE_OVERHEAD_BYTES, RESERVED_CLEAR_BYTES,
 };
-use restante_proto::sharing::{LastValue, Target};
-use restante_proto::usage::{LimitScope, Resource, ShareExceeded};
+use restante_proto::messaging::sharing::{LastValue, Target};
 use restante_proto::{NamespaceId, SendRejection};
 
 use super::fanout::{self, NotSent, Outgoing};
+use crate::catalog::accounting::shares::Budget;
 use crate::catalog::destination::counted_bytes;
-use crate::catalog::shares::Budget;
 use crate::entry::actor::Principal;
 use crate::logs::Logs;
 use crate::logs::append::Route;

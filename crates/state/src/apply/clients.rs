@@ -2,10 +2,10 @@
 
 use std::io;
 
-use restante_proto::internal::ANONYMOUS;
 use restante_proto::limits::{DESTINATION_COST_BYTES, RETAINED_MESSAGES_MAX};
-use restante_proto::operation::Outcome;
-use restante_proto::sharing::InboxSettings;
+use restante_proto::messaging::internal::ANONYMOUS;
+use restante_proto::messaging::sharing::InboxSettings;
+use restante_proto::request::operation::Outcome;
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, RegistrationId, Time};
 
 use super::{consumers, deletion, inboxes};

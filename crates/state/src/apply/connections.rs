@@ -1,14 +1,14 @@
 //! Opens and closes connections, and dispatches their changes to consumers and queues.
 
-use restante_proto::internal::internal_request_id;
+use restante_proto::limits::usage::Resource;
+use restante_proto::messaging::internal::internal_request_id;
+use restante_proto::messaging::sharing::Address;
 use restante_proto::routing::{ConnectionId, ConnectionLabel, RoutingChange, RoutingError, RoutingOutcome};
-use restante_proto::sharing::Address;
-use restante_proto::usage::Resource;
 use restante_proto::{ConsumerId, ErrorCode, RequestId};
 
 use super::declarations::{self, NO_QUEUE};
+use crate::catalog::amqp::connections::Connection;
 use crate::catalog::changes::DirtyKey;
-use crate::catalog::connections::Connection;
 use crate::entry::actor::secure_hash;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::validate::checked_server;

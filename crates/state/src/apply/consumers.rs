@@ -4,15 +4,15 @@ use std::io;
 use std::ops::Range;
 
 use rangemap::RangeMap;
-use restante_proto::consumer::{Attach, Attached, ConsumerLabel};
+use restante_proto::limits::usage::Resource;
 use restante_proto::limits::{CLOSED_GRACE_MS, CONSUMERS_MAX, LEASE_MS_MAX, PREFETCH_MAX, SHORT_ERROR_BYTES};
+use restante_proto::messaging::consumer::{Attach, Attached, ConsumerLabel};
 use restante_proto::queue::{LeaseStatus, Nack, PrefetchChange, Settlement, Tags, check_lease};
-use restante_proto::usage::Resource;
 use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Tag, Time};
 
 use super::budget;
 use crate::catalog::attachment::{Admission, Attachment};
-use crate::catalog::consumers::{BoundTo, Lease, Life, QueueConsumer, Taken};
+use crate::catalog::queuing::consumers::{BoundTo, Lease, Life, QueueConsumer, Taken};
 use crate::entry::actor::Principal;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::effect::Response;
@@ -26,7 +26,7 @@ fn range_of(tags: Tags) -> Range<u64> {
     tags.first.0..tags.last.0.saturating_add(1)
 }
 
-/// The fields of [`ConsumerSource::Queue`](restante_proto::consumer::ConsumerSource::Queue), or of a bound consumer.
+/// The fields of [`ConsumerSource::Queue`](restante_proto::messaging::consumer::ConsumerSource::Queue), or of a bound consumer.
 #[derive(Default)]
 pub(super) struct ConsumerOptions {
     pub lease_ms: Option<u64>,

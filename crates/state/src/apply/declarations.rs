@@ -2,18 +2,18 @@
 
 use std::io;
 
+use restante_proto::limits::usage::Resource;
 use restante_proto::limits::{DESTINATION_COST_BYTES, EXCLUSIVE_QUEUES_MAX};
 use restante_proto::queue::{QueueSetting, QueueSettings, RetryPolicy, RetrySetting};
 use restante_proto::routing::{
     Arguments, ConnectionId, GENERATED_QUEUE_PREFIX, QueueDeclaration, QueueRules, REPLY_QUEUE_PREFIX, RESERVED_PREFIX,
     RoutingError, RoutingOutcome, arguments,
 };
-use restante_proto::usage::Resource;
 use restante_proto::{ErrorCode, Id, Name, Time};
 
 use super::{deletion, queues};
 use crate::catalog::Catalog;
-use crate::catalog::declared::Declared;
+use crate::catalog::amqp::declared::Declared;
 use crate::entry::budget::Task;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::index::store::inconsistent;

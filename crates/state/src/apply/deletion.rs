@@ -5,15 +5,15 @@
 use std::io;
 
 use restante_proto::Id;
-use restante_proto::client::PresenceChange;
-use restante_proto::session::{Source, plain_filters};
-use restante_proto::sharing::InboxSettings;
+use restante_proto::messaging::session::{Source, plain_filters};
+use restante_proto::messaging::sharing::InboxSettings;
+use restante_proto::wire::client::PresenceChange;
 
 use super::wills;
-use crate::catalog::activity::Event;
+use crate::catalog::accounting::activity::Event;
 use crate::catalog::changes::{Charged, DirtyKey};
 use crate::catalog::destination::{Accounted, Destination, Role};
-use crate::catalog::sessions::Session;
+use crate::catalog::mqtt::sessions::Session;
 use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;

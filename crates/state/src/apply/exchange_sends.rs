@@ -5,9 +5,9 @@ use restante_proto::{SendOutcome, SendRejection};
 
 use super::budget;
 use super::fanout::{self, NotSent, Outgoing};
+use crate::catalog::amqp::lengths::Admission;
+use crate::catalog::amqp::matching::Matched;
 use crate::catalog::destination::counted_bytes;
-use crate::catalog::lengths::Admission;
-use crate::catalog::matching::Matched;
 use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::index::annotations::labels_of;

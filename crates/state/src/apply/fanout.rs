@@ -3,15 +3,15 @@
 use std::io;
 
 use restante_proto::limits::{FANOUT_ENTRY_MAX, FANOUT_MAX, LAST_VALUES_MAX, SCHEDULED_MAX};
-use restante_proto::session::is_at_most_once;
-use restante_proto::sharing::{DeliveryOutcome, LastValue, SendOptions, Target, Unreached, WhenFull};
-use restante_proto::topic::excess_bytes;
+use restante_proto::messaging::session::is_at_most_once;
+use restante_proto::messaging::sharing::{DeliveryOutcome, LastValue, SendOptions, Target, Unreached, WhenFull};
+use restante_proto::messaging::topic::excess_bytes;
 use restante_proto::{ProducerId, SendOutcome, SendRejection, Sequence};
 use rustc_hash::FxHashMap;
 
 use crate::catalog::destination::{Role, counted_bytes};
-use crate::catalog::subscriptions::Audience;
-use crate::catalog::topics::Policy;
+use crate::catalog::messaging::subscriptions::Audience;
+use crate::catalog::messaging::topics::Policy;
 use crate::entry::context::{CommandContext, EffectSink};
 use crate::entry::work::WorkBudget;
 use crate::index::annotations::{Labels, labels_of};

@@ -2,9 +2,9 @@
 
 use std::io;
 
-use restante_proto::consumer::{Attach, Attached};
-use restante_proto::operation::Outcome;
+use restante_proto::messaging::consumer::{Attach, Attached};
 use restante_proto::queue::Nack;
+use restante_proto::request::operation::Outcome;
 use restante_proto::{Epoch, ErrorCode, Offset, RegistrationId};
 
 use super::wills;

@@ -4,12 +4,12 @@ use std::io;
 
 use restante_proto::job::JobState;
 use restante_proto::job::search::{JobAction, JobChange};
-use restante_proto::operation::Outcome;
-use restante_proto::permission::{Action, Kind};
+use restante_proto::request::operation::Outcome;
+use restante_proto::security::permission::{Action, Kind};
 use restante_proto::{ErrorCode, MessageId, NamespaceId};
 
-use crate::catalog::consumers::Lease;
-use crate::catalog::jobs::{FoundJob, Place};
+use crate::catalog::queuing::consumers::Lease;
+use crate::catalog::queuing::jobs::{FoundJob, Place};
 use crate::entry::budget::Task;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::effect::Effect;

@@ -1,8 +1,8 @@
 //! Dispatches [`Operation`]s.
 
-use restante_proto::access::AccessChange;
-use restante_proto::operation::{Admission, Operation, Outcome};
-use restante_proto::sharing::Address;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::request::operation::{Admission, Operation, Outcome};
+use restante_proto::security::access::AccessChange;
 use restante_proto::{ErrorCode, RequestId};
 
 use super::{

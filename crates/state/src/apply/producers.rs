@@ -1,14 +1,14 @@
 //! Commands that open, close and expire producers, and collect their delivery receipts.
 
-use restante_proto::client::SendFailure;
-use restante_proto::internal::{ANONYMOUS, is_internal_request_id};
+use restante_proto::limits::usage::Resource;
 use restante_proto::limits::{self, RECEIPTS_RESENT_MAX};
-use restante_proto::operation::Outcome;
-use restante_proto::usage::Resource;
+use restante_proto::messaging::internal::{ANONYMOUS, is_internal_request_id};
+use restante_proto::request::operation::Outcome;
+use restante_proto::wire::client::SendFailure;
 use restante_proto::{ErrorCode, ProducerId, RequestId, Sequence};
 
 use crate::catalog::destination::Role;
-use crate::catalog::producers::PendingReceipt;
+use crate::catalog::messaging::producers::PendingReceipt;
 use crate::entry::context::{CommandContext, EffectSink};
 use crate::entry::effect::Effect;
 use crate::entry::validate::TICK_PRODUCERS_MAX;

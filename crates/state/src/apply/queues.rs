@@ -1,7 +1,7 @@
 //! Declares, changes and deletes queues, and removes or redrives their messages on request.
 
-use restante_proto::operation::Outcome;
 use restante_proto::queue::{QueueSetting, QueueSettings};
+use restante_proto::request::operation::Outcome;
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, Time};
 
 use super::deletion;

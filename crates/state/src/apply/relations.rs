@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 use std::io;
 
 use bytes::Bytes;
-use restante_proto::command::task_and_payload;
 use restante_proto::job::JobState;
 use restante_proto::job::dependencies::{BadRelation, JobRef, JobTarget, Unique, UniqueMode, Wait, WaitProgress};
 use restante_proto::limits::{CYCLE_SEARCH_MAX, JOB_RECORD_COST_BYTES};
-use restante_proto::permission::{Action, Grants, Kind};
-use restante_proto::sharing::Target;
+use restante_proto::messaging::sharing::Target;
+use restante_proto::request::command::task_and_payload;
+use restante_proto::security::permission::{Action, Grants, Kind};
 use restante_proto::{Id, Name, SendOutcome, SendRejection, Time};
 
 use super::budget;
 use super::fanout::{self, Claims, NotSent, Outgoing};
 use crate::catalog::destination::counted_bytes;
-use crate::catalog::jobs::{FoundJob, Place};
+use crate::catalog::queuing::jobs::{FoundJob, Place};
 use crate::entry::actor::Principal;
 use crate::entry::context::EffectSink;
 use crate::entry::work::{RESULT_BYTES_PER_ROW, WorkBudget};

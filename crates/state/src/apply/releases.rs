@@ -1,16 +1,16 @@
 //! Orders the releases of applications, and applies their declarations.
 
-use restante_proto::declaration::{Announced, Announcement, ReleaseChange};
-use restante_proto::operation::Outcome;
+use restante_proto::job::declaration::{Announced, Announcement, ReleaseChange};
+use restante_proto::job::schedule::Schedule;
+use restante_proto::limits::usage::Resource;
 use restante_proto::queue::QueueSetting;
-use restante_proto::schedule::Schedule;
-use restante_proto::usage::Resource;
+use restante_proto::request::operation::Outcome;
 use restante_proto::{ErrorCode, Id, Name, Time, limits};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{queues, schedules};
 use crate::catalog::changes::DirtyKey;
-use crate::catalog::releases::StoredRelease;
+use crate::catalog::queuing::releases::StoredRelease;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::logs::Logs;
 

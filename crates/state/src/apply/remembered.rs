@@ -5,7 +5,7 @@
 use std::io;
 
 use restante_proto::limits::{REQUEST_RETRY_MS, REQUEST_WINDOW_MS};
-use restante_proto::operation::Outcome;
+use restante_proto::request::operation::Outcome;
 use restante_proto::{ErrorCode, RequestId, Time};
 
 use crate::entry::actor::{Acting, Principal};

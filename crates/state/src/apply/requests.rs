@@ -3,11 +3,11 @@
 use std::io;
 
 use restante_proto::ErrorCode;
-use restante_proto::command::Command;
+use restante_proto::request::command::Command;
 
 use super::{attach, consumers, operations, servers, session_changes};
 use crate::catalog::attachment::Attachment;
-use crate::catalog::consumers::BoundTo;
+use crate::catalog::queuing::consumers::BoundTo;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::effect::{Effect, Response};
 use crate::logs::Logs;

@@ -38,7 +38,7 @@ pub(super) fn change(
     Ok(RoutingOutcome::Done { existed })
 }
 
-/// Removes [orphans](crate::catalog::exchanges) within the budget. That can auto-delete an exchange, and so make more.
+/// Removes [orphans](crate::catalog::amqp::exchanges) within the budget. That can auto-delete an exchange, and so make more.
 pub(super) fn remove_orphans(logs: &mut Logs<'_>) {
     while let Some(id) = logs.catalog.exchanges.next_orphan()
         && logs.admit_deletion(Task::Delete.into())

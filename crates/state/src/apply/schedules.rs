@@ -2,19 +2,19 @@
 
 use std::io;
 
+use restante_proto::job::schedule::{OverlapPolicy, Schedule, ScheduleStatus, ScheduleStep};
+use restante_proto::limits::usage::Resource;
 use restante_proto::limits::{POSTPONE_MS, SCHEDULES_MAX};
-use restante_proto::operation::Outcome;
-use restante_proto::permission::Action;
-use restante_proto::schedule::{OverlapPolicy, Schedule, ScheduleStatus, ScheduleStep};
-use restante_proto::sharing::{Address, SendOptions};
-use restante_proto::usage::Resource;
+use restante_proto::messaging::sharing::{Address, SendOptions};
+use restante_proto::request::operation::Outcome;
+use restante_proto::security::permission::Action;
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, SendRejection, Sequence, Timestamp};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::budget;
 use super::fanout::{self, Claims, NotSent, Outgoing};
 use crate::catalog::changes::DirtyKey;
-use crate::catalog::schedules::{StoredSchedule, schedule_bytes};
+use crate::catalog::queuing::schedules::{StoredSchedule, schedule_bytes};
 use crate::entry::actor::Acting;
 use crate::entry::budget::Task;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
@@ -55,7 +55,7 @@ pub(super) fn changeable(logs: &Logs<'_>, context: CommandContext<'_>, name: &Na
 }
 
 pub(super) fn digest(schedule: &Schedule) -> u128 {
-    xxh3_128(&restante_proto::frame::encode(schedule))
+    xxh3_128(&restante_proto::wire::frame::encode(schedule))
 }
 
 /// Checks a definition, and that its queue exists.

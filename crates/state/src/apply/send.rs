@@ -6,19 +6,20 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-use restante_proto::client::{OutcomeRun, SendFailure};
-use restante_proto::command::{Command, without_trace_headers};
 use restante_proto::limits::{FANOUT_ENTRY_MAX, IDEMPOTENCY_KEY_COST_BYTES};
-use restante_proto::run::{KeyHash, SendGroup, SingleSend};
-use restante_proto::session::is_at_most_once;
-use restante_proto::sharing::{SendOptions, Target};
-use restante_proto::{ErrorCode, Id, Offset, ProducerId, SendAck, SendOutcome, SendRejection, Sequence, frame};
+use restante_proto::messaging::session::is_at_most_once;
+use restante_proto::messaging::sharing::{SendOptions, Target};
+use restante_proto::request::command::{Command, without_trace_headers};
+use restante_proto::request::run::{KeyHash, SendGroup, SingleSend};
+use restante_proto::wire::client::{OutcomeRun, SendFailure};
+use restante_proto::wire::frame;
+use restante_proto::{ErrorCode, Id, Offset, ProducerId, SendAck, SendOutcome, SendRejection, Sequence};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
 
 use super::fanout::{self, Claims, NotSent, Outgoing};
 use super::{ack_and_send, budget, exchange_sends, relations};
 use crate::catalog::destination::counted_bytes;
-use crate::catalog::producers::{Producer, SequenceCheck, combine_digests};
+use crate::catalog::messaging::producers::{Producer, SequenceCheck, combine_digests};
 use crate::entry::budget::Task;
 use crate::entry::context::{CommandContext, EffectSink};
 use crate::entry::effect::Effect;

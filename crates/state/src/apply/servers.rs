@@ -1,6 +1,6 @@
 //! Commands that change the cluster's members.
 
-use restante_proto::operation::MembershipChange;
+use restante_proto::request::operation::MembershipChange;
 use restante_proto::{ErrorCode, RequestId, limits};
 
 use crate::catalog::Catalog;

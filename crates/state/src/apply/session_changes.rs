@@ -7,17 +7,17 @@ use restante_proto::limits::{
     FANOUT_ENTRY_MAX, OBJECT_COST_BYTES, RESERVED_SUBSCRIPTIONS, SESSION_COPIES_MAX, SESSION_PARTIAL_FILTERS_MAX,
     SESSION_SHARED_MAX, SESSION_SUBSCRIPTIONS_MAX, SHALLOW_FILTER_LEVELS, SUBSCRIPTIONS_MAX,
 };
-use restante_proto::permission::{Action, Kind};
-use restante_proto::queue::{LeaseStatus, QueueSetting, RetrySetting};
-use restante_proto::session::{
+use restante_proto::messaging::session::{
     Copied, Copies, Replay, SessionChange, SessionSubscription, Source, Superseded, plain_filters,
 };
-use restante_proto::sharing::WhenFull;
+use restante_proto::messaging::sharing::WhenFull;
+use restante_proto::queue::{LeaseStatus, QueueSetting, RetrySetting};
+use restante_proto::security::permission::{Action, Kind};
 use restante_proto::{ConsumerId, ErrorCode, Name, NamespaceId, Offset, ProducerId, Tag};
 
 use super::{attach, deletion, wills};
-use crate::catalog::sessions::{Link, Session};
-use crate::catalog::topics::{Feed, Subscribed};
+use crate::catalog::messaging::topics::{Feed, Subscribed};
+use crate::catalog::mqtt::sessions::{Link, Session};
 use crate::entry::budget::Task;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::effect::Response;

@@ -2,16 +2,16 @@
 
 use std::io;
 
-use restante_proto::consumer::{Attach, Attached};
-use restante_proto::internal::{ANONYMOUS, is_reply_name};
-use restante_proto::session::{SessionState, Will, is_assigned_name};
-use restante_proto::topic::excess_bytes;
+use restante_proto::messaging::consumer::{Attach, Attached};
+use restante_proto::messaging::internal::{ANONYMOUS, is_reply_name};
+use restante_proto::messaging::session::{SessionState, Will, is_assigned_name};
+use restante_proto::messaging::topic::excess_bytes;
 use restante_proto::{Epoch, ErrorCode, limits};
 
 use super::{deletion, inboxes, wills};
 use crate::catalog::attachment::{Admission, Attachment};
-use crate::catalog::sessions::{Link, Session};
-use crate::catalog::topics::Subscribed;
+use crate::catalog::messaging::topics::Subscribed;
+use crate::catalog::mqtt::sessions::{Link, Session};
 use crate::entry::actor::{Principal, secure_hash};
 use crate::entry::budget::Task;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};

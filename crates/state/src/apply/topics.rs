@@ -6,12 +6,12 @@
 
 use std::io;
 
-use restante_proto::consumer::{Attach, Attached};
+use restante_proto::limits::usage::Resource;
 use restante_proto::limits::{CURSORS_MAX, DESTINATION_COST_BYTES, FAMILIES_MAX, OBJECT_COST_BYTES};
-use restante_proto::operation::Outcome;
-use restante_proto::retention::{Retention, Start};
-use restante_proto::topic::is_topic;
-use restante_proto::usage::Resource;
+use restante_proto::messaging::consumer::{Attach, Attached};
+use restante_proto::messaging::retention::{Retention, Start};
+use restante_proto::messaging::topic::is_topic;
+use restante_proto::request::operation::Outcome;
 use restante_proto::{Epoch, ErrorCode, Id, Name, NamespaceId, Offset};
 
 use super::{deletion, remembered};

@@ -3,12 +3,12 @@
 use std::io;
 use std::sync::Arc;
 
-use restante_proto::session::{Will, is_at_most_once};
-use restante_proto::sharing::{SendOptions, Target};
+use restante_proto::messaging::session::{Will, is_at_most_once};
+use restante_proto::messaging::sharing::{SendOptions, Target};
 use restante_proto::{ProducerId, Sequence, Time};
 
 use super::fanout::{self, Outgoing};
-use crate::catalog::sessions::{Link, Session, StoredWill};
+use crate::catalog::mqtt::sessions::{Link, Session, StoredWill};
 use crate::entry::actor::Principal;
 use crate::entry::context::{CommandContext, EffectSink};
 use crate::index::annotations::labels_of;

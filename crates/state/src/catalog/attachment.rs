@@ -1,6 +1,6 @@
-//! The record of an attached consumer, and the rule by which it changes. See [`restante_proto::consumer`].
+//! The record of an attached consumer, and the rule by which it changes. See [`restante_proto::messaging::consumer`].
 
-use restante_proto::consumer::{Attach, Link, Transport};
+use restante_proto::messaging::consumer::{Attach, Link, Transport};
 use restante_proto::{Epoch, ErrorCode, Id, Name, RequestId, limits};
 use serde::{Deserialize, Serialize};
 

@@ -4,14 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use restante_proto::usage::{ObjectKey, Resource};
+use restante_proto::limits::usage::{ObjectKey, Resource};
 use restante_proto::{Id, IdBase, Name, NamespaceId, ProducerId, RegistrationId};
 
-use super::access::AccessKey;
 use super::destination::Destination;
-use super::producers::Producer;
-use super::topics::{Filter, TopicId};
-use super::wills::MarkKey;
+use super::messaging::producers::Producer;
+use super::messaging::topics::{Filter, TopicId};
+use super::mqtt::wills::MarkKey;
+use super::security::access::AccessKey;
 use crate::entry::actor::Principal;
 use crate::index::log::LogId;
 

@@ -8,24 +8,24 @@ use std::ops::Range;
 use std::sync::LazyLock;
 
 use rangemap::RangeSet;
-use restante_proto::client::ClientInfo;
-use restante_proto::internal::INTERNAL_REQUEST_ID_MIN;
 use restante_proto::limits::{
     DECLINED_LANES_MAX, DESTINATION_COST_BYTES, MESSAGE_OVERHEAD_BYTES, PRIORITY_MAX, TIERED_COST_DIVISOR,
 };
-use restante_proto::permission::{Action, Grants, Kind};
+use restante_proto::messaging::internal::INTERNAL_REQUEST_ID_MIN;
+use restante_proto::messaging::retention::{Bookmark, Retention, Start};
+use restante_proto::messaging::sharing::Address;
 use restante_proto::queue::{History, QueueSetting, QueueSettings, RetryPolicy};
-use restante_proto::retention::{Bookmark, Retention, Start};
-use restante_proto::sharing::Address;
+use restante_proto::security::permission::{Action, Grants, Kind};
 use restante_proto::small_map::SmallMap;
+use restante_proto::wire::client::ClientInfo;
 use restante_proto::{ErrorCode, Id, MessageId, Name, NamespaceId, Offset, RegistrationId, RequestId, Time, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::declared::Declared;
-use super::inbox::Inbox;
-use super::limiter::{Refunds, TokenBucket};
-use super::meter::{Meter, Observed};
-use super::topics::ClientConfig;
+use super::accounting::meter::{Meter, Observed};
+use super::amqp::declared::Declared;
+use super::messaging::inbox::Inbox;
+use super::messaging::topics::ClientConfig;
+use super::queuing::limiter::{Refunds, TokenBucket};
 use crate::entry::actor::Principal;
 use crate::entry::context::RequestError;
 use crate::index::Index;

@@ -1,16 +1,16 @@
 //! Destinations, indexed by id, by namespace and name, and by assigned server.
 //!
 //! Reply inboxes and the anonymous sender are stored like clients, but are in none of the listings or counts of clients.
-//! See [`restante_proto::internal`].
+//! See [`restante_proto::messaging::internal`].
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::LazyLock;
 
-use restante_proto::internal::requester_of;
-use restante_proto::sharing::Address;
-use restante_proto::topic::{is_topic, matches_filter};
+use restante_proto::messaging::internal::requester_of;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::messaging::topic::{is_topic, matches_filter};
 use restante_proto::{Id, Name, NamespaceId, RegistrationId};
 use rustc_hash::FxHashMap;
 use slab::Slab;

@@ -1,29 +1,29 @@
 //! The [`Catalog`] type, with the lookups and change tracking that all of its rules use.
 
-use restante_proto::sharing::Address;
+use restante_proto::messaging::sharing::Address;
 use restante_proto::{ErrorCode, FeatureLevel, Id, IdBase, Name, NamespaceId, Quotas, Stamp, Time, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::access::Access;
-use super::accounts::Accounts;
-use super::activity::Activity;
+use super::accounting::accounts::Accounts;
+use super::accounting::activity::Activity;
+use super::accounting::meter::{Meter, Observed};
+use super::amqp::connections::{Connections, Lifetimes};
+use super::amqp::exchanges::Exchanges;
 use super::changes::{Changes, Charges};
-use super::connections::{Connections, Lifetimes};
-use super::consumers::Consumers;
-use super::cursors::Cursors;
 use super::destination::{Accounted, Destination, Role};
 use super::destinations::Destinations;
-use super::exchanges::Exchanges;
-use super::inbox::Inbox;
-use super::last_values::LastValues;
-use super::meter::{Meter, Observed};
-use super::producers::Producers;
-use super::releases::Releases;
-use super::schedules::Schedules;
+use super::messaging::cursors::Cursors;
+use super::messaging::inbox::Inbox;
+use super::messaging::producers::Producers;
+use super::messaging::topics::Topics;
+use super::mqtt::last_values::LastValues;
+use super::mqtt::sessions::Sessions;
+use super::mqtt::wills::Wills;
+use super::queuing::consumers::Consumers;
+use super::queuing::releases::Releases;
+use super::queuing::schedules::Schedules;
+use super::security::access::Access;
 use super::servers::Servers;
-use super::sessions::Sessions;
-use super::topics::Topics;
-use super::wills::Wills;
 use crate::entry::actor::Principal;
 use crate::entry::previous::Rules;
 use crate::entry::unsupported::Unsupported;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use restante_proto::cluster::VoterCount;
+use restante_proto::monitoring::cluster::VoterCount;
 use restante_proto::{ErrorCode, FeatureLevel, Name, Origin, ReplicaId, RequestId, limits};
 
 use crate::entry::effect::BatchOutcome;

@@ -12,10 +12,10 @@ use super::serialize::{
     registration, settings, subscriber, subscription, topic,
 };
 use crate::catalog::Catalog;
-use crate::catalog::access::AccessKey;
-use crate::catalog::accounts::AccountKey;
+use crate::catalog::accounting::accounts::AccountKey;
 use crate::catalog::destination::Destination;
-use crate::catalog::topics::TopicId;
+use crate::catalog::messaging::topics::TopicId;
+use crate::catalog::security::access::AccessKey;
 use crate::index::Index;
 use crate::index::log::LogId;
 use crate::index::records::{self, Kind};
@@ -84,7 +84,7 @@ enum DigestCursor {
     Release(restante_proto::Id),
     Connection(Bound<restante_proto::Id>),
     Will(Bound<restante_proto::Id>),
-    WillMark(Bound<crate::catalog::wills::MarkKey>),
+    WillMark(Bound<crate::catalog::mqtt::wills::MarkKey>),
     Done,
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use restante_proto::records::Change;
+use restante_proto::storage::records::Change;
 use restante_proto::{ProducerId, RegistrationId, Release};
 
 use super::serialize;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::ControlFlow;
 
-use restante_proto::auth::{Actor, TokenId};
-use restante_proto::sharing::{InboxSettings, is_filter};
+use restante_proto::messaging::sharing::{InboxSettings, is_filter};
+use restante_proto::security::auth::{Actor, TokenId};
 use restante_proto::{BadName, FeatureLevel, Id, IdBase, Name, NamespaceId, ReplicaId, RequestId, Scope, ShardId};
 use rustc_hash::FxHashMap;
 
@@ -14,18 +14,18 @@ use super::values::{
     TopicRecord,
 };
 use crate::catalog::Catalog;
-use crate::catalog::access::{AccessKey, Namespace, Token};
-use crate::catalog::accounts::AccountRecord;
-use crate::catalog::activity::Activity;
+use crate::catalog::accounting::accounts::AccountRecord;
+use crate::catalog::accounting::activity::Activity;
+use crate::catalog::accounting::meter::Observed;
 use crate::catalog::changes::{Changes, Charged, DirtyKey};
-use crate::catalog::consumers::{Life, QueueConsumer, Taken};
 use crate::catalog::destination::{Accounted, Destination, Role};
-use crate::catalog::inbox::Inbox;
-use crate::catalog::meter::Observed;
-use crate::catalog::producers::Producer;
-use crate::catalog::schedules::StoredSchedule;
+use crate::catalog::messaging::inbox::Inbox;
+use crate::catalog::messaging::producers::Producer;
+use crate::catalog::messaging::topics::{ClientConfig, EndedFilters, Filter, Subscribed, Topic};
+use crate::catalog::queuing::consumers::{Life, QueueConsumer, Taken};
+use crate::catalog::queuing::schedules::StoredSchedule;
+use crate::catalog::security::access::{AccessKey, Namespace, Token};
 use crate::catalog::servers::{Progress, ServerEntry, ServerHistory};
-use crate::catalog::topics::{ClientConfig, EndedFilters, Filter, Subscribed, Topic};
 use crate::entry::actor::Principal;
 use crate::entry::unsupported::Unsupported;
 use crate::index::Index;

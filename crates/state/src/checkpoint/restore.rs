@@ -1,15 +1,15 @@
 //! Rewrites checkpoint records when a backup is restored into a new cluster.
 
 use bytes::Bytes;
-use restante_proto::records::Change;
+use restante_proto::storage::records::Change;
 use restante_proto::{FeatureLevel, Id, IdBase, Time, Timestamp};
 
 use super::values::{GlobalsRecord, InboxRecord, MetaRecord, OwnedProducerRecord, ProducerRecord};
 use crate::catalog::LastRestore;
-use crate::catalog::access::{Summary, User};
-use crate::catalog::consumers::{Life, QueueConsumer};
-use crate::catalog::cursors::Cursor;
-use crate::catalog::sessions::{Link, Session};
+use crate::catalog::messaging::cursors::Cursor;
+use crate::catalog::mqtt::sessions::{Link, Session};
+use crate::catalog::queuing::consumers::{Life, QueueConsumer};
+use crate::catalog::security::access::{Summary, User};
 use crate::entry::previous::Rules;
 use crate::index::records::{self, BadRecord, Kind};
 

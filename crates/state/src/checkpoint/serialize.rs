@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use restante_proto::records::Change;
-use restante_proto::sharing::InboxSettings;
+use restante_proto::messaging::sharing::InboxSettings;
+use restante_proto::storage::records::Change;
 use restante_proto::{NamespaceId, RegistrationId, ReplicaId};
 use serde::Serialize;
 
@@ -13,14 +13,14 @@ use super::values::{
     TopicRecord,
 };
 use crate::catalog::Catalog;
-use crate::catalog::access::AccessKey;
 use crate::catalog::changes::DirtyKey;
-use crate::catalog::cursors::Cursor;
 use crate::catalog::destination::Destination;
-use crate::catalog::last_values::StoredValue;
-use crate::catalog::producers::Producer;
+use crate::catalog::messaging::cursors::Cursor;
+use crate::catalog::messaging::producers::Producer;
+use crate::catalog::messaging::topics::{Subscribed, Topic, TopicId};
+use crate::catalog::mqtt::last_values::StoredValue;
+use crate::catalog::security::access::AccessKey;
 use crate::catalog::servers::{Progress, Servers};
-use crate::catalog::topics::{Subscribed, Topic, TopicId};
 use crate::index::log::LogId;
 use crate::index::records::{self, Kind};
 use crate::index::tables::IndexRecord;

@@ -3,15 +3,15 @@
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
-use restante_proto::cluster::VoterCount;
+use restante_proto::monitoring::cluster::VoterCount;
 use restante_proto::{Epoch, FeatureLevel, IdBase, NamespaceId, Quotas, RegistrationId, RequestId, Stamp, Time};
 use serde::{Deserialize, Serialize};
 
+use crate::catalog::accounting::meter::Meter;
 use crate::catalog::attachment::Attachment;
 use crate::catalog::destination::{Details, Role};
-use crate::catalog::inbox::{Retained, Usage};
-use crate::catalog::meter::Meter;
-use crate::catalog::producers::{PendingReceipt, StoredOutcome};
+use crate::catalog::messaging::inbox::{Retained, Usage};
+use crate::catalog::messaging::producers::{PendingReceipt, StoredOutcome};
 use crate::catalog::{LastRestore, Turns};
 use crate::entry::actor::Principal;
 use crate::index::log::LogCounters;

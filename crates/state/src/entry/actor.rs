@@ -4,8 +4,8 @@
 //! does not know every id. So the state machine checks ids: it records who made each producer, consumer and cursor, and
 //! to any other actor they do not exist.
 
-use restante_proto::auth::{Actor, UserKind};
-use restante_proto::internal::{internal_request_id, is_internal_request_id};
+use restante_proto::messaging::internal::{internal_request_id, is_internal_request_id};
+use restante_proto::security::auth::{Actor, UserKind};
 use restante_proto::{NamespaceId, RequestId};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};

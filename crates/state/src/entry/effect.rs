@@ -1,11 +1,11 @@
 //! The effects of applying a log entry.
 
-use restante_proto::client::{OutcomeRun, PresenceEvent, SendFailure};
-use restante_proto::consumer::{Attached, Link};
-use restante_proto::operation::Outcome;
+use restante_proto::messaging::consumer::{Attached, Link};
+use restante_proto::messaging::session::Copied;
+use restante_proto::messaging::sharing::DeliveryOutcome;
 use restante_proto::queue::{LeaseStatus, Tags};
-use restante_proto::session::Copied;
-use restante_proto::sharing::DeliveryOutcome;
+use restante_proto::request::operation::Outcome;
+use restante_proto::wire::client::{OutcomeRun, PresenceEvent, SendFailure};
 use restante_proto::{
     ConsumerId, Epoch, ErrorCode, Id, Name, NamespaceId, Offset, Origin, ProducerId, RegistrationId, ReplicaId,
     RequestId, SendAck, Sequence,

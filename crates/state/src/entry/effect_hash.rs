@@ -5,7 +5,7 @@
 //! effects that only wake a reader.
 
 use bytes::BytesMut;
-use restante_proto::frame;
+use restante_proto::wire::frame;
 use serde::Serialize;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 

@@ -1,11 +1,11 @@
 //! Command validation and per-entry work limits.
 
-use restante_proto::command::{self, Command};
-use restante_proto::consumer::{ConsumerSource, Transport};
+use restante_proto::messaging::consumer::{ConsumerSource, Transport};
+use restante_proto::messaging::session::{SessionChange, Source};
+use restante_proto::messaging::sharing::{AckAndSend, SendOptions, Target, is_filter, is_topic};
 use restante_proto::queue::{Settlement, Tags};
-use restante_proto::run::SendGroup;
-use restante_proto::session::{SessionChange, Source};
-use restante_proto::sharing::{AckAndSend, SendOptions, Target, is_filter, is_topic};
+use restante_proto::request::command::{self, Command};
+use restante_proto::request::run::SendGroup;
 use restante_proto::{ErrorCode, Name, limits};
 
 /// Maximum number of producers that one tick checks for idleness. If more are due, another tick follows immediately.
@@ -225,8 +225,9 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
-    use restante_proto::operation::Operation;
-    use restante_proto::{Epoch, Id, Offset, RequestId, Sequence, frame};
+    use restante_proto::request::operation::Operation;
+    use restante_proto::wire::frame;
+    use restante_proto::{Epoch, Id, Offset, RequestId, Sequence};
 
     fn payload(command: &Command<'_>, content: &[u8]) -> Vec<u8> {
         let mut buffer = BytesMut::new();

@@ -1,9 +1,9 @@
 //! The rows that annotate messages and chain those with the same key.
 
-use restante_proto::command::{message_group, message_key};
 use restante_proto::job::search::Attempt;
 use restante_proto::limits::SHORT_ERROR_BYTES;
 use restante_proto::queue::History;
+use restante_proto::request::command::{message_group, message_key};
 use restante_proto::{MessageId, Time};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;

@@ -1,9 +1,9 @@
 //! The rows that describe delayed messages.
 
 use restante_proto::NamespaceId;
+use restante_proto::messaging::sharing::LastValue;
 use restante_proto::queue::History;
 use restante_proto::release::v0_3;
-use restante_proto::sharing::LastValue;
 use serde::{Deserialize, Serialize};
 
 use super::annotations::Labels;

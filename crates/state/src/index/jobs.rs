@@ -3,7 +3,7 @@
 use std::io;
 
 use restante_proto::job::statistics::TaskStats;
-use restante_proto::records::Change;
+use restante_proto::storage::records::Change;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::ControlFlow;
 
-use restante_proto::records::{Change, PackedRecords};
+use restante_proto::storage::records::{Change, PackedRecords};
 use restante_proto::{MessageId, SendOutcome, Time};
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +22,7 @@ pub(crate) type KeyId = [u64; 4];
 /// The send that first used an idempotency key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeyedSend {
-    /// It must come first: see [`restante_proto::records::stored_at`].
+    /// It must come first: see [`restante_proto::storage::records::stored_at`].
     pub stored_at: Time,
     #[serde(with = "postcard::fixint::le")]
     pub digest: u64,

@@ -13,7 +13,7 @@ use std::ops::{Deref, Range};
 
 use restante_proto::MessageId;
 use restante_proto::limits::PREFETCH_MAX;
-use restante_proto::records::Change;
+use restante_proto::storage::records::Change;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::inline::{Inline, InlineRecord};

@@ -30,7 +30,7 @@ pub(crate) enum Lane {
 
 /// Number of lanes that have a tail.
 pub(crate) const TAILS: usize = PRIORITY_MAX as usize + 2;
-/// The highest [`message_group`](restante_proto::command::message_group).
+/// The highest [`message_group`](restante_proto::request::command::message_group).
 pub(crate) const GROUP_MAX: u64 = (1 << 60) - 1;
 
 impl Lane {

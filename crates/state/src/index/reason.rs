@@ -1,8 +1,8 @@
 //! The ways in which a copy of a message ends, and how each is counted.
 
 use restante_proto::job::JobState;
-use restante_proto::query::Counters;
-use restante_proto::sharing::DeliveryOutcome;
+use restante_proto::messaging::sharing::DeliveryOutcome;
+use restante_proto::request::query::Counters;
 
 /// How a copy of a message ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,8 +6,8 @@
 
 use std::ops::Deref;
 
-use restante_proto::records::{BACKLOG_KIND, CONTENT_KIND, EXPIRING_KIND, SORTED_KINDS_START};
 use restante_proto::release::with_layout;
+use restante_proto::storage::records::{BACKLOG_KIND, CONTENT_KIND, EXPIRING_KIND, SORTED_KINDS_START};
 use restante_proto::{MessageId, Release, Scope, ShardId};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;

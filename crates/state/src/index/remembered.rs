@@ -1,7 +1,7 @@
 //! The rows that remember the results of operations for retries.
 
 use restante_proto::ErrorCode;
-use restante_proto::operation::Outcome;
+use restante_proto::request::operation::Outcome;
 use serde::{Deserialize, Serialize};
 
 use super::records::Kind;

@@ -13,7 +13,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use restante_proto::MessageId;
-use restante_proto::records::Change;
+use restante_proto::storage::records::Change;
 
 use super::held::{HeldBytes, HeldEntries};
 use super::records::{Kind, content_key};

@@ -9,8 +9,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use restante_proto::limits::{CONTENT_BYTES_MAX, RUN_BYTES_MAX, RUN_MESSAGES_MAX};
-use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt};
-use restante_proto::topic::excess_bytes;
+use restante_proto::messaging::sharing::{DeliveryOutcome, DeliveryReceipt};
+use restante_proto::messaging::topic::excess_bytes;
 use restante_proto::{Id, MessageId, Name, ProducerId, Sequence, Time, Timestamp};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};

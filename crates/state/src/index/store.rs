@@ -7,7 +7,7 @@ use std::ops::{Bound, ControlFlow, Deref};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use restante_proto::records::{Change, EXPIRING_KIND, kind_of, stored_at};
+use restante_proto::storage::records::{Change, EXPIRING_KIND, kind_of, stored_at};
 
 /// Receives the key and value of each record in a scan.
 pub type RecordVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;

@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 use restante_proto::Name;
-use restante_proto::command::task_and_payload;
 use restante_proto::job::search::start_of;
 use restante_proto::limits::ARGUMENTS_BYTES_MAX;
+use restante_proto::request::command::task_and_payload;
 use serde::{Deserialize, Serialize};
 
 use super::records::Kind;

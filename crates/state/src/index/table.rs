@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 use std::sync::{Mutex, PoisonError};
 
 use rangemap::RangeSet;
-use restante_proto::records::{Change, PackedRecords};
+use restante_proto::storage::records::{Change, PackedRecords};
 use rustc_hash::FxHashMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

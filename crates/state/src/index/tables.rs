@@ -6,9 +6,9 @@ use std::io;
 
 use bytes::Bytes;
 use restante_proto::MessageId;
-use restante_proto::query::Counters;
-use restante_proto::records::Change;
+use restante_proto::request::query::Counters;
 use restante_proto::routing::headers;
+use restante_proto::storage::records::Change;
 use serde::{Deserialize, Serialize};
 
 use super::annotations::{Annotation, ChainEnd, LateJob};

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::io;
 
-use restante_proto::retention::TieredObject;
+use restante_proto::messaging::retention::TieredObject;
 use restante_proto::{Time, Timestamp};
 use serde::{Deserialize, Serialize};
 

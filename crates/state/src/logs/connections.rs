@@ -4,7 +4,7 @@ use restante_proto::Id;
 
 use super::work::Logs;
 use crate::catalog::changes::DirtyKey;
-use crate::catalog::consumers::Life;
+use crate::catalog::queuing::consumers::Life;
 use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;

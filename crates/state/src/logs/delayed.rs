@@ -17,18 +17,18 @@ use std::io;
 use std::ops::Bound;
 
 use restante_proto::limits::{FANOUT_MAX, POSTPONE_MS};
-use restante_proto::mqtt_topic::is_reserved;
-use restante_proto::operation::Outcome;
-use restante_proto::permission::{Action, Kind, Permission};
+use restante_proto::messaging::mqtt_topic::is_reserved;
+use restante_proto::messaging::sharing::{Address, WhenFull};
 use restante_proto::queue::History;
-use restante_proto::sharing::{Address, WhenFull};
+use restante_proto::request::operation::Outcome;
+use restante_proto::security::permission::{Action, Kind, Permission};
 use restante_proto::{ErrorCode, Id, NamespaceId, Offset, Sequence};
 
 use super::append::{Arrival, Route};
 use super::timers::DueTimers;
 use super::work::{Logs, log_or_zero};
 use crate::catalog::destination::{Role, counted_bytes};
-use crate::catalog::jobs::{FoundJob, Place};
+use crate::catalog::queuing::jobs::{FoundJob, Place};
 use crate::entry::budget::{Task, Turn};
 use crate::entry::context::{EffectSink, RequestError};
 use crate::entry::work::{END, Position, Work};

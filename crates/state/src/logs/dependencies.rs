@@ -12,7 +12,7 @@ use restante_proto::{Id, Time};
 
 use super::append::Route;
 use super::work::Logs;
-use crate::catalog::jobs::recorded_job;
+use crate::catalog::queuing::jobs::recorded_job;
 use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::work::{Work, WorkBudget};

@@ -9,21 +9,21 @@
 use std::io;
 use std::ops::Bound;
 
-use restante_proto::auth::Actor;
+use restante_proto::limits::usage::share;
 use restante_proto::limits::{REPLAY_BYTES_MAX, REPLAY_PAGE_DIVISOR};
-use restante_proto::operation::Outcome;
-use restante_proto::permission::{Action, Kind};
-use restante_proto::session::matches_subscription;
-use restante_proto::sharing::LastValue;
-use restante_proto::usage::share;
+use restante_proto::messaging::session::matches_subscription;
+use restante_proto::messaging::sharing::LastValue;
+use restante_proto::request::operation::Outcome;
+use restante_proto::security::auth::Actor;
+use restante_proto::security::permission::{Action, Kind};
 use restante_proto::{Name, NamespaceId, Offset};
 
 use super::append::Arrival;
 use super::work::Logs;
+use crate::catalog::accounting::shares::Budget;
 use crate::catalog::changes::DirtyKey;
 use crate::catalog::destination::counted_bytes;
-use crate::catalog::last_values::StoredValue;
-use crate::catalog::shares::Budget;
+use crate::catalog::mqtt::last_values::StoredValue;
 use crate::entry::actor::Principal;
 use crate::entry::budget::Task;
 use crate::entry::work::{COPIED_PER_STEP_MAX, COPY_UNITS, EXAMINED_PER_STEP_MAX, Work, WorkBudget};

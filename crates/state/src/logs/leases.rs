@@ -10,7 +10,7 @@ use restante_proto::{Id, Offset, Tag, Time};
 
 use super::work::{EndingLease, Logs};
 use crate::catalog::changes::DirtyKey;
-use crate::catalog::consumers::{Lease, Life, Taken};
+use crate::catalog::queuing::consumers::{Lease, Life, Taken};
 use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;

@@ -9,7 +9,7 @@ use restante_proto::queue::{DeadLetter, History};
 use restante_proto::routing::DeathReason;
 
 use super::work::Logs;
-use crate::catalog::declared::Declared;
+use crate::catalog::amqp::declared::Declared;
 use crate::index::annotations::Annotation;
 use crate::index::letters::WaitingLetter;
 use crate::index::log::{CopyKind, Located, LogId, Span};

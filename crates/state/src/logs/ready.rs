@@ -20,7 +20,7 @@ use restante_proto::limits::PRIORITY_MAX;
 
 use super::work::Logs;
 use crate::catalog::destination::{DeclinedLane, Destination, Groups};
-use crate::catalog::queues::not_a_queue;
+use crate::catalog::queuing::queues::not_a_queue;
 use crate::index::annotations::Annotation;
 use crate::index::log::Located;
 use crate::index::ready::{GROUP_MAX, Lane, ReadyRange, ReadySet};

@@ -10,12 +10,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use restante_proto::sharing::DeliveryReceipt;
+use restante_proto::messaging::sharing::DeliveryReceipt;
 use restante_proto::{Id, MessageId};
 
 use super::work::Logs;
 use crate::catalog::destination::Role;
-use crate::catalog::producers::{PendingReceipt, Producer};
+use crate::catalog::messaging::producers::{PendingReceipt, Producer};
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
 use crate::index::log::Span;

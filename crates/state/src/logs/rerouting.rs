@@ -12,9 +12,9 @@ use restante_proto::{Id, Name, Offset, Time, Timestamp};
 
 use super::append::Arrival;
 use super::work::Logs;
-use crate::catalog::declared::Blocked;
+use crate::catalog::amqp::declared::Blocked;
+use crate::catalog::amqp::lengths::Admission;
 use crate::catalog::destination::{Destination, counted_bytes};
-use crate::catalog::lengths::Admission;
 use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::work::{Work, WorkBudget};

@@ -5,8 +5,8 @@
 
 use std::io;
 
-use restante_proto::operation::Outcome;
-use restante_proto::sharing::Address;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::request::operation::Outcome;
 use restante_proto::{ErrorCode, NamespaceId, Offset, Time};
 
 use super::settings::work_of;

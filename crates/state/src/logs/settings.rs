@@ -12,8 +12,8 @@ use restante_proto::queue::{QueueSettings, RetryPolicy};
 use restante_proto::{Id, Name, NamespaceId, Quotas, Time};
 
 use super::work::Logs;
-use crate::catalog::consumers::Life;
 use crate::catalog::destination::Role;
+use crate::catalog::queuing::consumers::Life;
 use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::work::Work;

@@ -15,7 +15,7 @@ use restante_proto::limits::{ISOLATING_CONSUMERS_DIVISOR, ISOLATION_REVIEW_MS};
 use restante_proto::{Id, Time};
 
 use super::work::Logs;
-use crate::catalog::consumers::Taken;
+use crate::catalog::queuing::consumers::Taken;
 use crate::entry::context::EffectSink;
 
 /// How far a queue's consumers are occupied with suspects.

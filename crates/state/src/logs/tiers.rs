@@ -6,7 +6,7 @@
 use std::io;
 
 use restante_proto::Time;
-use restante_proto::retention::TieredObject;
+use restante_proto::messaging::retention::TieredObject;
 
 use super::work::Logs;
 use crate::catalog::destination::{Tier, counted_bytes};
@@ -17,7 +17,7 @@ use crate::index::reason::ReleaseReason;
 use crate::index::tiered::{TieredRun, missing_row};
 
 impl Logs<'_> {
-    /// See [`restante_proto::command::Command::TierMessages`].
+    /// See [`restante_proto::request::command::Command::TierMessages`].
     pub(crate) fn tier_messages(&mut self, log: LogId, object: TieredObject) -> io::Result<()> {
         let Some(key) = self.catalog.owner_of(log) else { return Ok(()) };
         if !self.can_tier(key, object) {

@@ -5,12 +5,12 @@ use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
-use restante_proto::internal::ANONYMOUS;
 use restante_proto::job::JobState;
+use restante_proto::messaging::internal::ANONYMOUS;
 use restante_proto::{Id, MessageId, Name, NamespaceId, Offset, Time};
 
 use crate::catalog::Catalog;
-use crate::catalog::activity::Event;
+use crate::catalog::accounting::activity::Event;
 use crate::catalog::destination::Role;
 use crate::entry::actor::Principal;
 use crate::entry::budget::{EntryBudget, Task, Turn};

@@ -1,12 +1,12 @@
 //! Logins, permissions and namespaces.
 
-use restante_proto::access::{NamespaceInfo, NamespaceQuotas, TokenKind};
-use restante_proto::auth::{Actor, AuthFailure, Login, TokenHash, TokenId};
-use restante_proto::permission::Grants;
+use restante_proto::security::access::{NamespaceInfo, NamespaceQuotas, TokenKind};
+use restante_proto::security::auth::{Actor, AuthFailure, Login, TokenHash, TokenId};
+use restante_proto::security::permission::Grants;
 use restante_proto::{ErrorCode, Name, NamespaceId, ProducerId, Timestamp};
 
 use super::state::StateMachine;
-use crate::catalog::access::TokenUse;
+use crate::catalog::security::access::TokenUse;
 use crate::entry::actor::Principal;
 
 /// How many credentials of each kind are stored, in all namespaces.

@@ -2,22 +2,22 @@
 
 use std::io;
 
-use restante_proto::auth::Actor;
-use restante_proto::consumer::ConsumerLabel;
-use restante_proto::history::{Interval, Sample, Subject};
-use restante_proto::overview::Listing;
+use restante_proto::messaging::consumer::ConsumerLabel;
+use restante_proto::monitoring::history::{Interval, Sample, Subject};
+use restante_proto::monitoring::overview::Listing;
 use restante_proto::routing::{BindingTarget, ConnectionId};
+use restante_proto::security::auth::Actor;
 use restante_proto::{ErrorCode, Id, NamespaceId, Origin, Time};
 
 use super::state::StateMachine;
-use crate::catalog::access::Token;
-use crate::catalog::activity::{ClosedIntervals, OpenInterval, SampleKey};
-use crate::catalog::connections::Connection;
-use crate::catalog::consumers::QueueConsumer;
-use crate::catalog::cursors::Cursor;
+use crate::catalog::accounting::activity::{ClosedIntervals, OpenInterval, SampleKey};
+use crate::catalog::amqp::connections::Connection;
 use crate::catalog::destination::{Destination, Role};
-use crate::catalog::producers::Producer;
-use crate::catalog::topics::Topic;
+use crate::catalog::messaging::cursors::Cursor;
+use crate::catalog::messaging::producers::Producer;
+use crate::catalog::messaging::topics::Topic;
+use crate::catalog::queuing::consumers::QueueConsumer;
+use crate::catalog::security::access::Token;
 use crate::entry::actor::Acting;
 use crate::index::timers::TimerKind;
 use crate::read::views::Totals;

@@ -3,18 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use restante_proto::client::ClientInfo;
-use restante_proto::cluster::VoterCount;
-use restante_proto::command::Command;
-use restante_proto::consumer::Link;
+use restante_proto::job::schedule::ScheduleStatus;
 use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
-use restante_proto::peer::RelayRecipient;
-use restante_proto::permission::Grants;
-use restante_proto::query::{Answer, Query};
+use restante_proto::messaging::consumer::Link;
+use restante_proto::messaging::retention::TieredObject;
+use restante_proto::messaging::sharing::{AckAndSend, Address, Delivered, DeliveryOutcome, InboxSettings};
+use restante_proto::monitoring::cluster::VoterCount;
 use restante_proto::queue::{LeaseStatus, Tags};
-use restante_proto::retention::TieredObject;
-use restante_proto::schedule::ScheduleStatus;
-use restante_proto::sharing::{AckAndSend, Address, Delivered, DeliveryOutcome, InboxSettings};
+use restante_proto::request::command::Command;
+use restante_proto::request::query::{Answer, Query};
+use restante_proto::security::permission::Grants;
+use restante_proto::wire::client::ClientInfo;
+use restante_proto::wire::peer::RelayRecipient;
 use restante_proto::{
     ConsumerId, FeatureLevel, Id, Name, NamespaceId, Offset, Origin, ProducerId, Quotas, RegistrationId, ReplicaId,
     RequestId, SendAck, Sequence, Stamp, Tag, Time, Timestamp,

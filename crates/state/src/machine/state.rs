@@ -4,9 +4,9 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use restante_proto::batch::{self, BadEntry};
-use restante_proto::peer::InitialSettings;
-use restante_proto::records::Change;
+use restante_proto::storage::batch::{self, BadEntry};
+use restante_proto::storage::records::Change;
+use restante_proto::wire::peer::InitialSettings;
 use restante_proto::{IdBase, Name, ReplicaId};
 
 use crate::apply::batches;
@@ -277,11 +277,12 @@ impl StateMachine {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use restante_proto::batch::{Batch, BatchHeader, encode_entry};
-    use restante_proto::command::{self, Command};
-    use restante_proto::operation::{MembershipChange, Operation};
-    use restante_proto::session::{SessionChange, Source};
-    use restante_proto::{FeatureLevel, Id, Name, Origin, Scope, Time, frame};
+    use restante_proto::messaging::session::{SessionChange, Source};
+    use restante_proto::request::command::{self, Command};
+    use restante_proto::request::operation::{MembershipChange, Operation};
+    use restante_proto::storage::batch::{Batch, BatchHeader, encode_entry};
+    use restante_proto::wire::frame;
+    use restante_proto::{FeatureLevel, Id, Name, Origin, Scope, Time};
 
     use super::*;
     use crate::checkpoint::load::Loader;

@@ -2,16 +2,16 @@
 
 use std::ops::Bound;
 
-use restante_proto::access::{AccessAnswer, AccessQuery, Identity, RoleInfo, TokenInfo, TokenKind, UserInfo};
-use restante_proto::auth::TokenId;
 use restante_proto::limits::QUERY_RESULTS_MAX;
-use restante_proto::permission::{Grants, Permission};
-use restante_proto::query::Page;
+use restante_proto::request::query::Page;
+use restante_proto::security::access::{AccessAnswer, AccessQuery, Identity, RoleInfo, TokenInfo, TokenKind, UserInfo};
+use restante_proto::security::auth::TokenId;
+use restante_proto::security::permission::{Grants, Permission};
 use restante_proto::{AccessKind, Name, NamespaceId};
 
 use super::pages::{Reader, capped, needs_steps, page_of};
 use super::scan::{PartialPage, Scan};
-use crate::catalog::access::{BUILT_IN_ROLES, Token, User, not_found};
+use crate::catalog::security::access::{BUILT_IN_ROLES, Token, User, not_found};
 use crate::entry::context::RequestError;
 
 /// The largest pages of users and of roles. Full ones must fit a frame.

@@ -3,27 +3,27 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use restante_proto::client::ClientInfo;
+use restante_proto::job::schedule::ScheduleInfo;
 use restante_proto::job::{JobInfo, JobState};
+use restante_proto::limits::usage::Resource;
 use restante_proto::limits::{HTTP_INBOX_MESSAGES_MAX, QUERY_NAMES_MAX, READ_MESSAGES_MAX};
-use restante_proto::permission::Grants;
-use restante_proto::query::{
+use restante_proto::messaging::retention::{Bookmark, OpenCursor, Start};
+use restante_proto::messaging::sharing::InboxSettings;
+use restante_proto::queue::{QueueSettings, RetryPolicy, default_dead_letter_queue};
+use restante_proto::request::query::{
     Answer, ConsumerInfo, CursorInfo, InboxInfo, MessageState, Page, Query, QueueInfo, Stats, TopicDetails, TopicLog,
 };
-use restante_proto::queue::{QueueSettings, RetryPolicy, default_dead_letter_queue};
-use restante_proto::retention::{Bookmark, OpenCursor, Start};
-use restante_proto::schedule::ScheduleInfo;
-use restante_proto::sharing::InboxSettings;
-use restante_proto::usage::Resource;
+use restante_proto::security::permission::Grants;
+use restante_proto::wire::client::ClientInfo;
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, Time};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::pages::{MessagePage, Reader, capped, needs_steps, page_of};
 use super::views::PendingRun;
-use crate::catalog::cursors::Cursor;
 use crate::catalog::destination::Destination;
-use crate::catalog::queues::not_a_queue;
-use crate::catalog::schedules::StoredSchedule;
+use crate::catalog::messaging::cursors::Cursor;
+use crate::catalog::queuing::queues::not_a_queue;
+use crate::catalog::queuing::schedules::StoredSchedule;
 use crate::entry::actor::{Acting, Principal};
 use crate::entry::context::RequestError;
 use crate::index::annotations::{ChainEnd, chain_key};

@@ -1,9 +1,9 @@
 //! Describes connections, and queues as their clients see them.
 
 use restante_proto::NamespaceId;
-use restante_proto::permission::{Action, Grants, Kind, Permission};
-use restante_proto::query::Page;
+use restante_proto::request::query::Page;
 use restante_proto::routing::{ConnectionId, ConnectionInfo, DeclaredQueueInfo};
+use restante_proto::security::permission::{Action, Grants, Kind, Permission};
 
 use super::pages::{Reader, capped};
 use super::scan::{PartialPage, Scan};

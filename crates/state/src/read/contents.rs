@@ -4,8 +4,8 @@ use std::io;
 use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
-use restante_proto::command::task_and_payload;
 use restante_proto::job::search::{JobDetails, contains_text};
+use restante_proto::request::command::task_and_payload;
 use restante_proto::{MessageId, Name};
 
 use super::pages::Reader;

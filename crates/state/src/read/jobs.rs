@@ -8,15 +8,15 @@ use restante_proto::job::search::{Attempt, JobDetails, start_of};
 use restante_proto::job::statistics::TaskStats;
 use restante_proto::job::{JobInfo, JobState};
 use restante_proto::limits::{DEPENDENTS_SHOWN_MAX, SHORT_ERROR_BYTES, SHOWN_PAYLOAD_BYTES_MAX};
-use restante_proto::permission::{Action, Grants, Kind};
-use restante_proto::query::Page;
+use restante_proto::request::query::Page;
+use restante_proto::security::permission::{Action, Grants, Kind};
 use restante_proto::{ErrorCode, Id, MessageId, Name, Time};
 
 use super::contents::ContentCache;
 use super::pages::{Reader, capped};
 use super::scan::{PartialPage, Scan, ScanStop};
 use crate::catalog::destination::Destination;
-use crate::catalog::jobs::{FoundJob, Place};
+use crate::catalog::queuing::jobs::{FoundJob, Place};
 use crate::entry::actor::Principal;
 use crate::entry::context::RequestError;
 use crate::entry::work::WorkBudget;

@@ -2,12 +2,12 @@
 
 use std::ops::Bound;
 
-use restante_proto::access::{AccessAnswer, AccessQuery};
-use restante_proto::client::{Subscriber, TopicInfo};
-use restante_proto::permission::{Action, Grants, Kind, Permission};
-use restante_proto::query::{Answer, CursorInfo, Page, Query, QueueInfo, Scheduled};
-use restante_proto::schedule::ScheduleInfo;
-use restante_proto::sharing::Address;
+use restante_proto::job::schedule::ScheduleInfo;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::request::query::{Answer, CursorInfo, Page, Query, QueueInfo, Scheduled};
+use restante_proto::security::access::{AccessAnswer, AccessQuery};
+use restante_proto::security::permission::{Action, Grants, Kind, Permission};
+use restante_proto::wire::client::{Subscriber, TopicInfo};
 use restante_proto::{ErrorCode, Id, Name, RegistrationId, Time};
 
 use super::answers::{capped_names, schedule_info};
@@ -16,7 +16,7 @@ use super::scan::{PartialPage, Scan, ScanStep, ScanStop};
 use super::views::PendingRun;
 use super::{access, jobs, overview, routing, search, sessions, subscriptions, usage};
 use crate::catalog::destination::{Destination, Role};
-use crate::catalog::schedules::StoredSchedule;
+use crate::catalog::queuing::schedules::StoredSchedule;
 use crate::entry::actor::Principal;
 use crate::entry::work::WorkBudget;
 use crate::index::delays::DelayedTo;

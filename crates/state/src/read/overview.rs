@@ -1,4 +1,4 @@
-//! The scans of an [overview](restante_proto::overview).
+//! The scans of an [overview](restante_proto::monitoring::overview).
 //!
 //! [`Scan::summaries`] reads only memory, and a few rows for a cursor with gaps on both sides. It yields
 //! what is needed to filter and rank, and [`Scan::overview_item`] then describes the few items that were chosen.
@@ -6,16 +6,18 @@
 use std::io;
 use std::ops::Bound;
 
-use restante_proto::overview::{ClientDetails, DeadLetters, Details, Item, Listing, QueueDetails, TopicDetails};
-use restante_proto::permission::Grants;
-use restante_proto::query::{QueueLimit, Rates, Stats};
+use restante_proto::monitoring::overview::{
+    ClientDetails, DeadLetters, Details, Item, Listing, QueueDetails, TopicDetails,
+};
+use restante_proto::request::query::{QueueLimit, Rates, Stats};
+use restante_proto::security::permission::Grants;
 use restante_proto::{Id, Name, NamespaceId, Time};
 
 use super::pages::{Reader, is_visible};
 use super::scan::{Scan, ScanStep, ScanStop};
 use super::subscriptions::Matching;
-use crate::catalog::cursors::Cursor;
 use crate::catalog::destination::{Destination, Role, counted_bytes};
+use crate::catalog::messaging::cursors::Cursor;
 use crate::entry::work::WorkBudget;
 
 /// The units that it takes to summarize an item or a cursor, and to rank it.

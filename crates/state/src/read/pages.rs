@@ -3,12 +3,12 @@
 use std::io;
 
 use bytes::Bytes;
-use restante_proto::client::{Delivery, DeliveryRun};
 use restante_proto::limits::{self, QUERY_RESULTS_MAX};
-use restante_proto::permission::{Action, Grants, Kind};
-use restante_proto::query::Page;
+use restante_proto::messaging::topic::excess_bytes;
 use restante_proto::queue::History;
-use restante_proto::topic::excess_bytes;
+use restante_proto::request::query::Page;
+use restante_proto::security::permission::{Action, Grants, Kind};
+use restante_proto::wire::client::{Delivery, DeliveryRun};
 use restante_proto::{ConsumerId, ErrorCode, Id, Name, NamespaceId, Offset, RegistrationId, Sequence, Tag};
 
 use super::views::{Content, PendingRun};

@@ -1,14 +1,14 @@
 //! Dispatches [`RoutingQuery`]s, and describes exchanges and bindings.
 
-use restante_proto::permission::{Action, Grants, Kind};
-use restante_proto::query::Page;
+use restante_proto::request::query::Page;
 use restante_proto::routing::{Binding, BindingInfo, BindingTarget, ExchangeInfo, RoutingAnswer, RoutingQuery};
+use restante_proto::security::permission::{Action, Grants, Kind};
 use restante_proto::{Name, NamespaceId};
 
 use super::connections;
 use super::pages::{Reader, capped};
 use super::scan::{PartialPage, Scan};
-use crate::catalog::exchanges::{BindingList, binding_bytes, built_in_index};
+use crate::catalog::amqp::exchanges::{BindingList, binding_bytes, built_in_index};
 use crate::entry::actor::Principal;
 use crate::entry::work::WorkBudget;
 

@@ -6,8 +6,8 @@
 use std::io;
 
 use restante_proto::ErrorCode;
-use restante_proto::permission::{Action, Grants, Kind};
-use restante_proto::query::Page;
+use restante_proto::request::query::Page;
+use restante_proto::security::permission::{Action, Grants, Kind};
 
 use super::pages::{Reader, is_visible};
 use crate::catalog::destination::Destination;

@@ -2,15 +2,15 @@
 
 use std::io;
 
-use restante_proto::permission::Grants;
-use restante_proto::schedule::Timing;
-use restante_proto::sharing::Address;
+use restante_proto::job::schedule::Timing;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::security::permission::Grants;
 use restante_proto::{Id, MessageId, Name, SendRejection, Timestamp};
 
 use super::listings::shows_schedule;
 use super::pages::Reader;
 use super::scan::{Scan, ScanStep};
-use crate::catalog::schedules::StoredSchedule;
+use crate::catalog::queuing::schedules::StoredSchedule;
 use crate::entry::actor::Principal;
 use crate::entry::work::WorkBudget;
 

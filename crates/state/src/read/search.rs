@@ -5,13 +5,13 @@ use std::io;
 
 use restante_proto::job::JobState;
 use restante_proto::job::search::{JobCount, JobCursor, JobFilter, JobPage, JobSearch, error_kind};
-use restante_proto::permission::Grants;
+use restante_proto::security::permission::Grants;
 use restante_proto::{Id, Name};
 
 use super::contents::ContentCache;
 use super::pages::{Reader, capped};
 use super::scan::Scan;
-use crate::catalog::jobs::FoundJob;
+use crate::catalog::queuing::jobs::FoundJob;
 use crate::entry::work::WorkBudget;
 use crate::index::jobs::dead_letter_list;
 use crate::index::log::Located;

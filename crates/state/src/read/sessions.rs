@@ -2,8 +2,8 @@
 
 use std::ops::Bound;
 
-use restante_proto::permission::Grants;
-use restante_proto::query::{LastValueInfo, Page, SessionInfo};
+use restante_proto::request::query::{LastValueInfo, Page, SessionInfo};
+use restante_proto::security::permission::Grants;
 use restante_proto::{ErrorCode, Name, NamespaceId, Time};
 
 use super::pages::{MessagePage, Reader, capped};

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use restante_proto::permission::Grants;
-use restante_proto::query::{Page, Subscription};
-use restante_proto::sharing::Address;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::request::query::{Page, Subscription};
+use restante_proto::security::permission::Grants;
 use restante_proto::{ErrorCode, Id, Name, NamespaceId};
 
 use super::pages::{Reader, capped};
 use super::scan::{PartialPage, Scan, ScanStep, ScanStop};
 use crate::catalog::destination::Destination;
-use crate::catalog::topics::{Subscribed, Subscribers};
+use crate::catalog::messaging::topics::{Subscribed, Subscribers};
 use crate::entry::work::WorkBudget;
 use crate::index::log::LogId;
 

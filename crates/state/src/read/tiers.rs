@@ -4,9 +4,9 @@ use std::io;
 use std::ops::Range;
 
 use restante_proto::limits::READ_MESSAGES_MAX;
-use restante_proto::permission::Grants;
-use restante_proto::query::Query;
-use restante_proto::retention::{Bookmark, TieredObject};
+use restante_proto::messaging::retention::{Bookmark, TieredObject};
+use restante_proto::request::query::Query;
+use restante_proto::security::permission::Grants;
 use restante_proto::{Id, Offset};
 
 use super::answers::missed;
@@ -40,7 +40,7 @@ pub struct TieredPage {
     pub offsets: Vec<Range<u64>>,
     /// Where the next read starts if this one returns all of `offsets`.
     pub next: Bookmark,
-    /// As in [`restante_proto::query::Answer::Read`].
+    /// As in [`restante_proto::request::query::Answer::Read`].
     pub missed: u64,
     /// The topic's last offset.
     pub end: Offset,

@@ -3,17 +3,17 @@
 use std::ops::Bound;
 
 use restante_proto::Id;
-use restante_proto::limits::{ACCOUNTS_PER_PAGE_MAX, IDEMPOTENCY_KEY_COST_BYTES};
-use restante_proto::permission::Grants;
-use restante_proto::query::Page;
-use restante_proto::usage::{
+use restante_proto::limits::usage::{
     AccountUsage, AccountUser, ObjectKey, Resource, ResourceUsage, StoredObject, Usage, UsageAnswer, UsageQuery,
 };
+use restante_proto::limits::{ACCOUNTS_PER_PAGE_MAX, IDEMPOTENCY_KEY_COST_BYTES};
+use restante_proto::request::query::Page;
+use restante_proto::security::permission::Grants;
 
 use super::pages::Reader;
 use super::scan::{PartialPage, Scan, ScanStep, ScanStop};
-use crate::catalog::accounts::{Account, Amount, Totals};
-use crate::catalog::charges::split_subscription_key;
+use crate::catalog::accounting::accounts::{Account, Amount, Totals};
+use crate::catalog::accounting::charges::split_subscription_key;
 use crate::entry::actor::Principal;
 use crate::entry::work::WorkBudget;
 use crate::index::log::LogId;

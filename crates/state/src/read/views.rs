@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use restante_proto::client::DeliveryRun;
-use restante_proto::schedule::{MissedPolicy, Timing};
+use restante_proto::job::schedule::{MissedPolicy, Timing};
+use restante_proto::wire::client::DeliveryRun;
 use restante_proto::{Epoch, Id, MessageId, Name, NamespaceId, Offset, RegistrationId, Sequence, Tag, Time, Timestamp};
 
 use crate::entry::actor::Principal;
@@ -199,7 +199,7 @@ pub struct Totals {
     pub retained_with_ttl: u64,
 }
 
-/// What the leader needs to compute the next [step](restante_proto::schedule::ScheduleStep) of a schedule.
+/// What the leader needs to compute the next [step](restante_proto::job::schedule::ScheduleStep) of a schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DueSchedule {
     /// The id that the step must name.

@@ -3,19 +3,20 @@
 mod owners;
 mod turns;
 
-use restante_proto::access::{AccessChange, ListChange, NamespaceQuota, TokenKind};
-use restante_proto::auth::{Actor, AuthFailure, Claims, Login, Proof, Subject, TokenHash, UserKind};
-use restante_proto::client::SendFailure;
-use restante_proto::consumer::{Attach, Attached, Link};
-use restante_proto::internal::ANONYMOUS;
 use restante_proto::limits::{DESTINATION_COST_BYTES, MESSAGE_OVERHEAD_BYTES, TOKENS_PER_USER_MAX};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::permission::Grants;
-use restante_proto::query::{Answer, Query};
+use restante_proto::messaging::consumer::{Attach, Attached, Link};
+use restante_proto::messaging::internal::ANONYMOUS;
+use restante_proto::messaging::retention::{Retention, Start};
+use restante_proto::messaging::sharing::{SendOptions, Target, WhenFull};
 use restante_proto::queue::{LeaseStatus, Settlement};
-use restante_proto::retention::{Retention, Start};
-use restante_proto::sharing::{SendOptions, Target, WhenFull};
-use restante_proto::{ErrorCode, Name, NamespaceId, SendOutcome, SendRejection, Tag, Time, samples};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{Answer, Query};
+use restante_proto::request::samples;
+use restante_proto::security::access::{AccessChange, ListChange, NamespaceQuota, TokenKind};
+use restante_proto::security::auth::{Actor, AuthFailure, Claims, Login, Proof, Subject, TokenHash, UserKind};
+use restante_proto::security::permission::Grants;
+use restante_proto::wire::client::SendFailure;
+use restante_proto::{ErrorCode, Name, NamespaceId, SendOutcome, SendRejection, Tag, Time};
 
 use super::*;
 

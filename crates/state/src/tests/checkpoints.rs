@@ -1,6 +1,6 @@
 use restante_proto::Time;
-use restante_proto::operation::{MembershipChange, Operation, Outcome};
-use restante_proto::samples;
+use restante_proto::request::operation::{MembershipChange, Operation, Outcome};
+use restante_proto::request::samples;
 use std::collections::BTreeMap;
 
 use super::*;
@@ -280,7 +280,7 @@ fn bootstrap_members_are_checkpointed_before_any_command() {
     let quotas = Quotas { inbox_messages: 7, ..Quotas::default() };
     fixture.state.bootstrap(
         [(1, name, "a:1".to_owned())].into_iter(),
-        Some(restante_proto::peer::InitialSettings { quotas, ..Default::default() }),
+        Some(restante_proto::wire::peer::InitialSettings { quotas, ..Default::default() }),
     );
     fixture.restart();
     assert_eq!(fixture.flush(), [], "nothing is left to flush");

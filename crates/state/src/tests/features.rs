@@ -1,12 +1,13 @@
 //! How features combine. `docs/reference/features.md` states these rules.
 
-use restante_proto::client::PresenceChange;
-use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
-use restante_proto::internal::{internal_request_id, reply_name};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::permission::Grants;
-use restante_proto::sharing::{DeliveryOutcome, InboxSettings, Overflow, SendOptions, Target, WhenFull};
-use restante_proto::{ErrorCode, Name, NamespaceId, Time, Timestamp, limits, samples};
+use restante_proto::messaging::consumer::{Attach, ConsumerSource, Link, Transport};
+use restante_proto::messaging::internal::{internal_request_id, reply_name};
+use restante_proto::messaging::sharing::{DeliveryOutcome, InboxSettings, Overflow, SendOptions, Target, WhenFull};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::samples;
+use restante_proto::security::permission::Grants;
+use restante_proto::wire::client::PresenceChange;
+use restante_proto::{ErrorCode, Name, NamespaceId, Time, Timestamp, limits};
 
 use super::*;
 

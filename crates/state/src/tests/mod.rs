@@ -14,13 +14,14 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::*;
-use restante_proto::batch::{Batch, BatchHeader, encode_entry};
-use restante_proto::client::Delivery;
-use restante_proto::command::Command;
-use restante_proto::consumer::Attach;
-use restante_proto::operation::Outcome;
+use restante_proto::messaging::consumer::Attach;
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::Outcome;
+use restante_proto::request::samples;
+use restante_proto::storage::batch::{Batch, BatchHeader, encode_entry};
+use restante_proto::wire::client::Delivery;
 use restante_proto::{
-    Epoch, Id, Offset, Origin, ProducerId, Quotas, RegistrationId, RequestId, Sequence, Time, Timestamp, samples,
+    Epoch, Id, Offset, Origin, ProducerId, Quotas, RegistrationId, RequestId, Sequence, Time, Timestamp,
 };
 
 const ORIGIN: Origin = Origin { replica_id: 1, boot: 1 };

@@ -1,11 +1,12 @@
 //! The request table, and the expiry of requests that it may have forgotten.
 
+use restante_proto::limits::quota::ClusterQuota;
 use restante_proto::limits::{REQUEST_RETRY_MS, REQUEST_WINDOW_MS};
-use restante_proto::operation::MembershipChange::{AddServer, RemoveServer, SetDrained};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::quota::ClusterQuota;
-use restante_proto::sharing::WhenFull;
-use restante_proto::{ErrorCode, Name, NamespaceId, samples};
+use restante_proto::messaging::sharing::WhenFull;
+use restante_proto::request::operation::MembershipChange::{AddServer, RemoveServer, SetDrained};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::samples;
+use restante_proto::{ErrorCode, Name, NamespaceId};
 
 use super::*;
 use crate::apply::remembered::forget_requests;

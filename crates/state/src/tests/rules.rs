@@ -1,11 +1,12 @@
 use super::*;
 use crate::Principal;
-use restante_proto::client::SendFailure;
-use restante_proto::consumer::{Attach, Attached, Link};
-use restante_proto::operation::{MembershipChange, Operation, Outcome};
-use restante_proto::permission::Grants;
-use restante_proto::sharing::{SendOptions, Target, WhenFull};
-use restante_proto::{ErrorCode, Name, NamespaceId, SendAck, SendOutcome, SendRejection, Time, samples};
+use restante_proto::messaging::consumer::{Attach, Attached, Link};
+use restante_proto::messaging::sharing::{SendOptions, Target, WhenFull};
+use restante_proto::request::operation::{MembershipChange, Operation, Outcome};
+use restante_proto::request::samples;
+use restante_proto::security::permission::Grants;
+use restante_proto::wire::client::SendFailure;
+use restante_proto::{ErrorCode, Name, NamespaceId, SendAck, SendOutcome, SendRejection, Time};
 
 fn sent(producer: ProducerId, sequence: u64, result: Result<SendOutcome, SendFailure>) -> Effect {
     Effect::Sent {
@@ -510,7 +511,7 @@ fn a_damaged_entry_changes_nothing() {
 fn initial_settings_are_set_once() {
     let mut fixture = Fixture::default();
     let first_member = || [(1, Name::new("a").expect("a name"), "a:1".to_owned())].into_iter();
-    let settings = |clients, level| restante_proto::peer::InitialSettings {
+    let settings = |clients, level| restante_proto::wire::peer::InitialSettings {
         quotas: Quotas { clients, ..Quotas::default() },
         feature_level: restante_proto::FeatureLevel(level),
         ..Default::default()
@@ -637,7 +638,7 @@ fn clients_are_listed_by_name() {
     ["c", "a", "b"].iter().for_each(|name| {
         fixture.register(name);
     });
-    let names = |(rows, more): (Vec<restante_proto::client::ClientInfo>, bool)| {
+    let names = |(rows, more): (Vec<restante_proto::wire::client::ClientInfo>, bool)| {
         (rows.iter().map(|row| row.name.to_string()).collect::<Vec<_>>().concat(), more)
     };
     let (first, _) = fixture.state.list_clients(&Grants::unrestricted(NamespaceId::DEFAULT), None, 1);

@@ -2,9 +2,9 @@
 
 use crate::Principal;
 use restante_proto::limits::{PREFETCH_MAX, RUN_MESSAGES_MAX};
-use restante_proto::run::RunBuilder;
-use restante_proto::samples;
-use restante_proto::sharing::{SendOptions, Target};
+use restante_proto::messaging::sharing::{SendOptions, Target};
+use restante_proto::request::run::RunBuilder;
+use restante_proto::request::samples;
 use restante_proto::{SendAck, SendOutcome, SendRejection};
 
 use super::*;

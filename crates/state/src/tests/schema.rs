@@ -4,11 +4,15 @@
 mod tracer;
 
 use restante_proto::Release;
-use restante_proto::permission::Permission;
-use restante_proto::sharing::InboxSettings;
+use restante_proto::messaging::sharing::InboxSettings;
+use restante_proto::security::permission::Permission;
 
 use self::tracer::Schema;
-use crate::catalog::{access, accounts, consumers, cursors, last_values, releases, schedules, sessions, topics, wills};
+use crate::catalog::accounting::accounts;
+use crate::catalog::messaging::{cursors, topics};
+use crate::catalog::mqtt::{last_values, sessions, wills};
+use crate::catalog::queuing::{consumers, releases, schedules};
+use crate::catalog::security::access;
 use crate::checkpoint::values;
 use crate::index::records::Kind;
 use crate::index::{
@@ -46,7 +50,7 @@ fn every_change_to_a_released_record_names_its_release() {
             Kind::LastValue => schema.root::<last_values::StoredValue>(name),
             Kind::Account => schema.root::<accounts::AccountRecord>(name),
             Kind::Schedule => schema.root::<schedules::StoredSchedule>(name),
-            Kind::Routing => schema.root::<crate::catalog::exchanges::RoutingObject>(name),
+            Kind::Routing => schema.root::<crate::catalog::amqp::exchanges::RoutingObject>(name),
             Kind::Release => schema.root::<releases::StoredRelease>(name),
             Kind::Globals => schema.root::<values::GlobalsRecord>(name),
             Kind::EndedFilters => schema.root::<topics::EndedFilters>(name),
@@ -79,7 +83,7 @@ fn every_change_to_a_released_record_names_its_release() {
             Kind::WaitingLetter => schema.root::<letters::WaitingLetter>(name),
             Kind::Head => schema.root::<letters::Head>(name),
             Kind::Tiered => schema.root::<tiered::TieredRow>(name),
-            Kind::Connection => schema.root::<crate::catalog::connections::Connection>(name),
+            Kind::Connection => schema.root::<crate::catalog::amqp::connections::Connection>(name),
         };
     }
     schema.check("schema-0.2.0.txt");

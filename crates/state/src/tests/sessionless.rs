@@ -1,10 +1,11 @@
 //! Sessionless consumers and server assignment.
 
 use super::*;
-use restante_proto::consumer::{Attach, Attached, ConsumerSource, Link, Transport};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::permission::Grants;
-use restante_proto::{ErrorCode, Name, NamespaceId, Time, samples};
+use restante_proto::messaging::consumer::{Attach, Attached, ConsumerSource, Link, Transport};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::samples;
+use restante_proto::security::permission::Grants;
+use restante_proto::{ErrorCode, Name, NamespaceId, Time};
 
 fn attach_sessionless(request_id: RequestId, expected: u64, prefetch: u32) -> Command<'static> {
     Attach::new(request_id, "b", ConsumerSource::Inbox { registration: None }, Transport::Poll, prefetch)

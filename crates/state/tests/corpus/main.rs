@@ -8,10 +8,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use restante_proto::batch::decode_entry;
-use restante_proto::command::Command;
-use restante_proto::peer::InitialSettings;
-use restante_proto::{IdBase, Name, ReplicaId, frame};
+use restante_proto::request::command::Command;
+use restante_proto::storage::batch::decode_entry;
+use restante_proto::wire::frame;
+use restante_proto::wire::peer::InitialSettings;
+use restante_proto::{IdBase, Name, ReplicaId};
 use restante_state::{MemoryStore, StateMachine};
 use serde::Deserialize;
 

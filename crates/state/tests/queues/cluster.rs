@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Bytes, BytesMut};
-use restante_proto::batch::{Batch, BatchHeader, encode_entry_with};
-use restante_proto::client::Delivery;
-use restante_proto::command::Command;
-use restante_proto::permission::Grants;
-use restante_proto::query::{Answer, Query};
+use restante_proto::request::command::Command;
+use restante_proto::request::query::{Answer, Query};
+use restante_proto::security::permission::Grants;
+use restante_proto::storage::batch::{Batch, BatchHeader, encode_entry_with};
+use restante_proto::wire::client::Delivery;
 use restante_proto::{ConsumerId, ErrorCode, IdBase, NamespaceId, Origin, Tag, Time};
 use restante_state::{
     Content, Effect, IdRenewal, MemoryStore, PendingRun, RecordStore, RecordVisitor, RequestError, StateMachine,
@@ -67,7 +67,7 @@ impl Cluster {
     /// Raises the feature level to the newest, by recording a first member that starts there.
     pub fn upgrade(&mut self) {
         let (quotas, feature_level) = (*self.state.quotas(), restante_proto::FeatureLevel::SUPPORTED);
-        let settings = restante_proto::peer::InitialSettings { quotas, feature_level, ..Default::default() };
+        let settings = restante_proto::wire::peer::InitialSettings { quotas, feature_level, ..Default::default() };
         for state in [&mut self.state, &mut self.unflushed] {
             state.bootstrap([(1, "server".parse().unwrap(), String::new())].into_iter(), Some(settings));
         }

@@ -4,12 +4,12 @@
 
 use std::collections::BTreeSet;
 
-use restante_proto::command::{Command, MESSAGE_GROUP, encode_content};
-use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
 use restante_proto::limits::{CLOSED_GRACE_MS, GRACE_MS_DEFAULT, LEASE_MS_DEFAULT};
-use restante_proto::query::QueueLimit;
+use restante_proto::messaging::consumer::{Attach, ConsumerSource, Link, Transport};
+use restante_proto::messaging::sharing::SendOptions;
 use restante_proto::queue::{Nack, PrefetchChange, QueueSetting, RateLimit, RetrySetting, Settlement};
-use restante_proto::sharing::SendOptions;
+use restante_proto::request::command::{Command, MESSAGE_GROUP, encode_content};
+use restante_proto::request::query::QueueLimit;
 use restante_proto::{ConsumerId, Epoch, Tag};
 
 use super::fixture::{Fixture, JOBS};

@@ -5,17 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use restante_proto::command::{Command, MESSAGE_KEY, encode_content};
-use restante_proto::consumer::{Attach, Attached, ConsumerSource, Link, Transport};
-use restante_proto::internal::ANONYMOUS;
 use restante_proto::limits::RUN_MESSAGES_MAX;
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::query::{Answer, Query, QueueInfo, Stats};
+use restante_proto::messaging::consumer::{Attach, Attached, ConsumerSource, Link, Transport};
+use restante_proto::messaging::internal::ANONYMOUS;
+use restante_proto::messaging::retention::{Bookmark, Retention, Start};
+use restante_proto::messaging::sharing::{AckAndSend, Address, Delivered, ResultHeader, SendOptions, Target};
 use restante_proto::queue::{LeaseStatus, QueueSetting, RetrySetting, Settlement, Tags};
-use restante_proto::retention::{Bookmark, Retention, Start};
-use restante_proto::sharing::{AckAndSend, Address, Delivered, ResultHeader, SendOptions, Target};
+use restante_proto::request::command::{Command, MESSAGE_KEY, encode_content};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{Answer, Query, QueueInfo, Stats};
+use restante_proto::request::samples;
 use restante_proto::{
-    ConsumerId, ErrorCode, Id, IdBase, Name, Offset, Quotas, RequestId, SendAck, SendOutcome, Sequence, Tag, samples,
+    ConsumerId, ErrorCode, Id, IdBase, Name, Offset, Quotas, RequestId, SendAck, SendOutcome, Sequence, Tag,
 };
 use restante_state::{Effect, Response};
 

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use restante_proto::job::{JobInfo, JobState};
+use restante_proto::limits::quota::ClusterQuota;
 use restante_proto::limits::{ERROR_BYTES_MAX, JOB_RECORD_COST_BYTES, SHORT_ERROR_BYTES};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::query::{Answer, Query, QueueLimit};
+use restante_proto::messaging::retention::{Retention, Start};
+use restante_proto::messaging::sharing::{SendOptions, Target};
 use restante_proto::queue::{LeaseStatus, Nack, QueueSetting, RetrySetting, Settlement};
-use restante_proto::quota::ClusterQuota;
-use restante_proto::retention::{Retention, Start};
-use restante_proto::sharing::{SendOptions, Target};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{Answer, Query, QueueLimit};
 use restante_proto::{ErrorCode, Id, IdBase, MessageId, Offset, SendOutcome, Tag};
 use restante_state::Effect;
 

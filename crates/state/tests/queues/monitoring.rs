@@ -1,10 +1,10 @@
 //! What the state machine observes for overviews and the history.
 
-use restante_proto::history::{Counts, INTERVAL_MS, Sample, Subject};
-use restante_proto::operation::Operation;
-use restante_proto::overview::Listing;
-use restante_proto::permission::Grants;
+use restante_proto::monitoring::history::{Counts, INTERVAL_MS, Sample, Subject};
+use restante_proto::monitoring::overview::Listing;
 use restante_proto::queue::{QueueSetting, RetrySetting, Settlement};
+use restante_proto::request::operation::Operation;
+use restante_proto::security::permission::Grants;
 use restante_proto::{NamespaceId, Time};
 use restante_state::{Oldest, Scan};
 

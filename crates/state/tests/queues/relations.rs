@@ -6,10 +6,10 @@ use bytes::Bytes;
 use restante_proto::job::JobState::{self, Cancelled, DeadLettered, Delayed, InFlight, Ready, Waiting};
 use restante_proto::job::dependencies::{BadRelation, JobRef, JobTarget, OnFailure, Unique, UniqueMode, Wait};
 use restante_proto::job::search::{JobAction, JobChange, JobDetails};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::query::{Answer, Query};
+use restante_proto::messaging::sharing::{Address, SendOptions, Target};
 use restante_proto::queue::{Nack, QueueSetting, Settlement};
-use restante_proto::sharing::{Address, SendOptions, Target};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{Answer, Query};
 use restante_proto::{Id, IdBase, MessageId, SendAck, SendOutcome, SendRejection};
 
 use super::fixture::{Fixture, keyed, name};

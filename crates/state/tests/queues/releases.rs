@@ -1,11 +1,11 @@
 //! The rules of releases that generated histories rarely reach: minutes of announcements, and the limits.
 
-use restante_proto::declaration::{Announced, Announcement, ReleaseChange, ReleaseName};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::query::{Answer, Query};
+use restante_proto::job::declaration::{Announced, Announcement, ReleaseChange, ReleaseName};
+use restante_proto::job::schedule::{Schedule, Timing};
+use restante_proto::messaging::sharing::Address;
 use restante_proto::queue::QueueSetting::ConcurrencyLimit;
-use restante_proto::schedule::{Schedule, Timing};
-use restante_proto::sharing::Address;
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{Answer, Query};
 use restante_proto::{Id, limits};
 
 use super::fixture::{Fixture, name};

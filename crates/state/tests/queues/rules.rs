@@ -1,17 +1,16 @@
 //! The rules of queues and retained topics, by example.
 
-use restante_proto::command::Command;
-use restante_proto::consumer::{Attach, Attached, Link};
 use restante_proto::limits::{CLOSED_GRACE_MS, GRACE_MS_DEFAULT, LEASE_MS_DEFAULT};
-use restante_proto::operation::{Operation, Outcome};
+use restante_proto::messaging::consumer::{Attach, Attached, Link};
+use restante_proto::messaging::retention::{OpenCursor, Retention, Start};
+use restante_proto::messaging::sharing::{Address, Delivered, SendOptions, Target};
 use restante_proto::queue::LeaseStatus::{Acked, DeadLettered, Expired, Leased, Retrying};
 use restante_proto::queue::Settlement::{Ack, Extend};
 use restante_proto::queue::{DeadLetter, Nack, QueueSetting, RetrySetting, Settlement};
-use restante_proto::retention::{OpenCursor, Retention, Start};
-use restante_proto::sharing::{Address, Delivered, SendOptions, Target};
-use restante_proto::{
-    Epoch, ErrorCode, IdBase, NamespaceId, Offset, SendOutcome, SendRejection, Tag, Time, Timestamp, samples,
-};
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::samples;
+use restante_proto::{Epoch, ErrorCode, IdBase, NamespaceId, Offset, SendOutcome, SendRejection, Tag, Time, Timestamp};
 use restante_state::{Effect, Response};
 
 use super::fixture::{EVENTS, Fixture, JOBS, consume, name};

@@ -1,11 +1,11 @@
 //! What the state machine does with the steps of a schedule. `restante-calendar` computes them.
 
-use restante_proto::command::{Command, decode_content};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::query::{Answer, Query};
+use restante_proto::job::schedule::{OverlapPolicy, SCHEDULE_TIME, Schedule, ScheduleStatus, ScheduleStep, Timing};
+use restante_proto::messaging::sharing::Address;
 use restante_proto::queue::{QueueSetting, Settlement};
-use restante_proto::schedule::{OverlapPolicy, SCHEDULE_TIME, Schedule, ScheduleStatus, ScheduleStep, Timing};
-use restante_proto::sharing::Address;
+use restante_proto::request::command::{Command, decode_content};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{Answer, Query};
 use restante_proto::{ErrorCode, IdBase, SendRejection, Timestamp};
 
 use super::fixture::{Fixture, name};

@@ -1,15 +1,16 @@
 //! A setting that is changed in either direction applies to what is stored, without further traffic.
 
-use restante_proto::command::Command;
-use restante_proto::consumer::Link;
 use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
-use restante_proto::operation::Operation;
-use restante_proto::query::{Answer, InboxInfo, Query};
+use restante_proto::limits::quota::ClusterQuota;
+use restante_proto::messaging::consumer::Link;
+use restante_proto::messaging::retention::{Retention, Start};
+use restante_proto::messaging::sharing::{InboxSettings, Overflow, SendOptions, Target};
 use restante_proto::queue::{Nack, QueueSetting, RetrySetting, Settlement};
-use restante_proto::quota::ClusterQuota;
-use restante_proto::retention::{Retention, Start};
-use restante_proto::sharing::{InboxSettings, Overflow, SendOptions, Target};
-use restante_proto::{Epoch, Offset, samples};
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query::{Answer, InboxInfo, Query};
+use restante_proto::request::samples;
+use restante_proto::{Epoch, Offset};
 
 use super::fixture::{EVENTS, Fixture, JOBS, keyed, name};
 

@@ -1,13 +1,13 @@
 //! What an operator sees of jobs and tasks, and the limits that hold jobs back.
 
 use restante_proto::MessageId;
-use restante_proto::command::{MESSAGE_GROUP, TASK, encode_content};
 use restante_proto::job::JobState;
 use restante_proto::job::search::{JobAction, JobFilter, JobPage, JobSearch};
-use restante_proto::operation::Operation;
-use restante_proto::query::{Answer, Query};
+use restante_proto::messaging::sharing::SendOptions;
 use restante_proto::queue::{QueueSetting, Settlement};
-use restante_proto::sharing::SendOptions;
+use restante_proto::request::command::{MESSAGE_GROUP, TASK, encode_content};
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query::{Answer, Query};
 
 use super::fixture::{Fixture, JOBS, name};
 use super::relations::{KEEP_RESULTS, give_up, in_jobs};

@@ -1,13 +1,13 @@
 //! Work that continues over several entries, and work that must not grow with the backlog.
 
 use bytes::Bytes;
-use restante_proto::client::SendFailure;
-use restante_proto::command::Command;
 use restante_proto::limits::{FANOUT_ENTRY_MAX, RUN_MESSAGES_MAX};
-use restante_proto::operation::{Operation, Outcome};
+use restante_proto::messaging::retention::{Retention, Start};
+use restante_proto::messaging::sharing::{Address, Overflow, SendOptions, WhenFull};
 use restante_proto::queue::{LeaseStatus, QueueSetting, Settlement, Tags};
-use restante_proto::retention::{Retention, Start};
-use restante_proto::sharing::{Address, Overflow, SendOptions, WhenFull};
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::wire::client::SendFailure;
 use restante_proto::{ErrorCode, NamespaceId, Offset, Tag};
 use restante_state::{Effect, Response};
 

@@ -1,12 +1,12 @@
 //! Workers that die, run different code or stop their jobs, at the newest feature level.
 
-use restante_proto::command::Command;
-use restante_proto::consumer::{Attach, ConsumerLabel, ConsumerSource, Transport};
 use restante_proto::job::JobState;
 use restante_proto::limits::{DECLINE_TIMEOUT_MS_DEFAULT as DAY_MS, LEASE_MS_DEFAULT};
-use restante_proto::operation::{Operation, Outcome};
+use restante_proto::messaging::consumer::{Attach, ConsumerLabel, ConsumerSource, Transport};
+use restante_proto::messaging::sharing::{SendOptions, Target};
 use restante_proto::queue::{Nack, PrefetchChange, QueueSetting, RateLimit, RetrySetting, Settlement};
-use restante_proto::sharing::{SendOptions, Target};
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::{ConsumerId, Epoch, Offset, SendOutcome, SendRejection, Tag};
 
 use super::fixture::{Fixture, JOBS, name};

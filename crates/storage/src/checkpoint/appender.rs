@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use restante_proto::records::{Change, holds_contents};
+use restante_proto::storage::records::{Change, holds_contents};
 
 use super::database::Edit;
 use super::error::StorageError;

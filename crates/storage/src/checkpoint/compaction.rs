@@ -21,7 +21,7 @@ use super::sorted::prune::{Pruned, Sweep};
 use super::sorted::tree::{Tree, TreeKind};
 use super::version::{Entry, Version};
 use super::{Checkpoint, Inner, REWRITTEN_PATH, SPARE_BYTES, StorageError};
-use restante_proto::records::Change;
+use restante_proto::storage::records::Change;
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 

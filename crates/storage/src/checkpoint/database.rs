@@ -13,7 +13,7 @@ use super::backend::Backend;
 use super::blocks::ChecksummedFile;
 use super::error::{StorageError, catch_redb_panic};
 use super::inventory::Inventory;
-use restante_proto::frame;
+use restante_proto::wire::frame;
 use restante_runtime::{Disk, OpenMode};
 
 /// Receives the key and value of each record in a scan.

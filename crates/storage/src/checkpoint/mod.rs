@@ -17,7 +17,7 @@
 //! A crash while redb creates a file leaves it unopenable. Catalog files are therefore created under a temporary name,
 //! closed, renamed and synced. That rename also installs the other files of a snapshot. Leftovers are removed at startup.
 //!
-//! [hold contents]: restante_proto::records::holds_contents
+//! [hold contents]: restante_proto::storage::records::holds_contents
 
 mod appender;
 mod backend;
@@ -47,7 +47,7 @@ use parking_lot::Mutex;
 pub use blocks::BLOCK_BYTES;
 pub use error::StorageError;
 pub use record::{is_message_segment, is_sorted_file};
-pub use restante_proto::records::{Chunk, ChunkRecords};
+pub use restante_proto::storage::records::{Chunk, ChunkRecords};
 pub use scrub::CheckpointCursor;
 pub use snapshot::{SealedSnapshot, SnapshotReader, SnapshotWriter};
 pub use version::Records;
@@ -60,7 +60,7 @@ use files::Files;
 use inventory::Inventory;
 use record::FileId;
 use restante_proto::limits;
-use restante_proto::records::{Change, holds_contents};
+use restante_proto::storage::records::{Change, holds_contents};
 use restante_runtime::Disk;
 use sorted::reader::{BlockReader, Caching};
 use sorted::tree::{Tree, TreeKind};

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use restante_proto::records::{Change, Chunk, ChunkRecords};
+use restante_proto::storage::records::{Change, Chunk, ChunkRecords};
 
 use super::appender::Appender;
 use super::compaction::Compaction;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::testing::{FaultDisk, SplitMix64};
-use restante_proto::records::{EXPIRING_KIND, kind_of, stored_at};
+use restante_proto::storage::records::{EXPIRING_KIND, kind_of, stored_at};
 use restante_runtime::{OpenMode, RealDisk};
 
 type State = BTreeMap<Vec<u8>, Bytes>;

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use restante_proto::records::{FIRST_ID_END, holds_contents};
+use restante_proto::storage::records::{FIRST_ID_END, holds_contents};
 
 use super::database::{self, RecordVisitor, RedbFile, View};
 use super::error::StorageError;

@@ -5,7 +5,8 @@ use std::io;
 use serde::{Deserialize, Serialize};
 
 use crate::small_file::{self, FileKind};
-use restante_proto::{Name, ServerAddress, frame};
+use restante_proto::wire::frame;
+use restante_proto::{Name, ServerAddress};
 use restante_runtime::Disk;
 
 pub(super) const FILE: &str = "addresses";

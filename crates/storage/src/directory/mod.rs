@@ -36,9 +36,10 @@ pub use self::object_store::{has_object_store, set_has_object_store};
 pub use self::restore::{RestoreGuard, RestoreInfo};
 pub use self::secured::{is_secured, set_secured};
 use crate::small_file::{self, FileKind, ReadError};
-use restante_proto::client::QuarantineInfo;
-use restante_proto::peer::BootstrapRecord;
-use restante_proto::{ClusterId, Name, ReplicaId, frame};
+use restante_proto::wire::client::QuarantineInfo;
+use restante_proto::wire::frame;
+use restante_proto::wire::peer::BootstrapRecord;
+use restante_proto::{ClusterId, Name, ReplicaId};
 use restante_runtime as runtime;
 use restante_runtime::Disk;
 

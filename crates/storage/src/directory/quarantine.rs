@@ -7,7 +7,7 @@ use std::io;
 
 use super::{addresses, secured};
 use crate::small_file;
-use restante_proto::client::QuarantineInfo;
+use restante_proto::wire::client::QuarantineInfo;
 use restante_runtime::{Disk, OpenMode};
 
 const DIRECTORY: &str = "quarantine";

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{DataDirectory, IDENTITY, KNOWN_ENTRIES, OpenError, quarantine, set_secured};
 use crate::small_file::{self, FileKind, ReadError};
-use restante_proto::{ClusterId, frame};
+use restante_proto::ClusterId;
+use restante_proto::wire::frame;
 use restante_runtime::{Disk, OpenMode};
 
 /// The marker file's name.

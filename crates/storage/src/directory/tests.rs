@@ -3,7 +3,7 @@ use std::sync::Arc;
 use super::*;
 use crate::testing::{FaultDisk, SplitMix64, TestRuntime};
 use restante_proto::ServerAddress;
-use restante_proto::peer::BootstrapMember;
+use restante_proto::wire::peer::BootstrapMember;
 use restante_runtime::{OpenMode, RealDisk};
 
 fn identity() -> Identity {

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use restante_model::Event;
 use restante_proto::FeatureLevel;
-use restante_proto::auth::Actor;
-use restante_proto::operation::Operation;
+use restante_proto::request::operation::Operation;
 use restante_proto::routing::{ConnectionId, RoutingChange};
+use restante_proto::security::auth::Actor;
 
 use super::requests::LOCK_WAIT;
 use super::{Connection, Socket};
 use crate::checkers::audit::Checked;
-use crate::checkers::authorized::{REVOCATION_TIME, is_logged_out, refusals};
+use crate::checkers::security::authorized::{REVOCATION_TIME, is_logged_out, refusals};
 use crate::guarantee::Guarantee::{Authorized, Available, Durable, Honest};
 use crate::guarantee::Violation;
 use crate::history::amqp::{ChannelId, Request, Response};

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use restante_model::Event;
-use restante_proto::command::Command;
 use restante_proto::queue::{Nack, Settlement};
+use restante_proto::request::command::Command;
 use restante_proto::{ConsumerId, Tag};
 
 use super::{Asked, Connection, messages};
 use crate::checkers::audit::{Checked, Moment};
-use crate::checkers::links::at_tag;
+use crate::checkers::calls::links::at_tag;
 use crate::checkers::log::{Grant, Logged};
 use crate::guarantee::Guarantee::{Bounded, Deduplicated, Durable, Exclusive, Honest, Ordered};
 use crate::guarantee::Violation;

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use amq_protocol::protocol::BasicProperties;
 use amq_protocol::types::{AMQPValue, FieldTable, ShortString};
 use restante_model::Stored;
-use restante_proto::command::decode_content;
+use restante_proto::messaging::sharing::{SendOptions, Target};
+use restante_proto::request::command::decode_content;
 use restante_proto::routing::headers::{Envelope, table};
 use restante_proto::routing::{Death, Value, is_reply_queue};
-use restante_proto::sharing::{SendOptions, Target};
 
-use crate::checkers::sends::Sent;
+use crate::checkers::messages::sends::Sent;
 use crate::history::amqp::{DIRECT_REPLY, Message};
 
 fn headers(message: &Message) -> BTreeMap<ShortString, AMQPValue> {

@@ -15,12 +15,12 @@ use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
 use restante_model::needs;
-use restante_proto::auth::Actor;
 use restante_proto::routing::ConnectionId;
+use restante_proto::security::auth::Actor;
 
 use super::audit::{Audit, Checked, Moment, Record, ensure};
-use super::authorized::{check_admitted, last_throttled};
 use super::log::Logged;
+use super::security::authorized::{check_admitted, last_throttled};
 use crate::guarantee::{Guarantee, Subject, Violation};
 use crate::history::amqp::{ChannelId, Event, Message, Request, Response};
 use crate::history::{CallId, Hangup, Label, Observation, brief};

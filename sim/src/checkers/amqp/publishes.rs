@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use restante_model::needs;
-use restante_proto::command::encode_content;
+use restante_proto::messaging::sharing::Target;
+use restante_proto::request::command::encode_content;
 use restante_proto::routing::headers::ROUTING_KEY;
-use restante_proto::sharing::Target;
 use restante_proto::{SendOutcome, SendRejection};
 
 use super::{Asked, Connection, messages};
 use crate::checkers::audit::{Checked, Moment};
-use crate::checkers::authorized::is_denied;
-use crate::checkers::sends::Sent;
+use crate::checkers::messages::sends::Sent;
+use crate::checkers::security::authorized::is_denied;
 use crate::guarantee::Guarantee::{Deduplicated, Durable, Honest, Ordered};
 use crate::history::Label;
 use crate::history::amqp::{ChannelId, DIRECT_REPLY, Message, Request, Response};

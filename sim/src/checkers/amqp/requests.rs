@@ -4,21 +4,22 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use restante_model::{Event, Model, Need, Response as Modelled, Role, needs};
-use restante_proto::command::Command;
-use restante_proto::consumer::{Attach, ConsumerSource};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::permission::{Action, Kind};
-use restante_proto::query::{Answer, Query};
+use restante_proto::messaging::consumer::{Attach, ConsumerSource};
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{Answer, Query};
 use restante_proto::routing::{
     GENERATED_QUEUE_PREFIX, RESERVED_PREFIX, RoutingAnswer, RoutingChange, RoutingError, RoutingOutcome, RoutingQuery,
     is_reply_queue,
 };
-use restante_proto::{ErrorCode, Name, frame};
+use restante_proto::security::permission::{Action, Kind};
+use restante_proto::wire::frame;
+use restante_proto::{ErrorCode, Name};
 
 use super::{Asked, Connection};
 use crate::checkers::audit::{Checked, Moment};
-use crate::checkers::authorized::{is_admitted, is_denied};
 use crate::checkers::log::Logged;
+use crate::checkers::security::authorized::{is_admitted, is_denied};
 use crate::guarantee::Guarantee::{Authorized, Honest};
 use crate::history::amqp::{ChannelId, DIRECT_REPLY, Request, Response};
 

@@ -5,14 +5,14 @@ use std::time::Duration;
 use mqtt_proto::v5::DisconnectReasonCode as Code;
 use restante_broker::Ruling;
 use restante_model::{Model, Need};
-use restante_proto::auth::Actor;
+use restante_proto::security::auth::Actor;
 use restante_proto::{ErrorCode, NamespaceId, Timestamp};
 
 use super::socket::{Moment, Socket};
 use super::{Checked, Pair};
 use crate::checkers::audit::{self, ensure};
-use crate::checkers::authorized::{REVOCATION_TIME, is_admitted, is_denied, rivals};
-use crate::checkers::logins::log_in;
+use crate::checkers::security::authorized::{REVOCATION_TIME, is_admitted, is_denied, rivals};
+use crate::checkers::security::logins::log_in;
 use crate::guarantee::Guarantee;
 use crate::history::{Applied, Decided};
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 use mqtt_proto::v5::DisconnectReasonCode as Code;
 use restante_model::{Cause, Ending, Event};
 use restante_proto::FeatureLevel;
-use restante_proto::command::Command;
-use restante_proto::session::{SessionChange, Source};
-use restante_proto::sharing::Address;
+use restante_proto::messaging::session::{SessionChange, Source};
+use restante_proto::messaging::sharing::Address;
+use restante_proto::request::command::Command;
 
 use super::handshake::expiry_ms;
 use super::socket::disconnect;

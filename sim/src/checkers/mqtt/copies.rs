@@ -6,11 +6,11 @@ use std::time::Duration;
 use mqtt_proto::Pid;
 use mqtt_proto::v5::{Packet, Publish, PublishProperties};
 use restante_model::{Ending, Event, Removal, Session, Stored, covers};
-use restante_proto::command::{Command, decode_content};
+use restante_proto::messaging::session::{SessionChange, SessionSubscription, Source};
+use restante_proto::messaging::sharing::Address;
 use restante_proto::queue::{Nack, Settlement};
+use restante_proto::request::command::{Command, decode_content};
 use restante_proto::routing::headers::COPY_KEY;
-use restante_proto::session::{SessionChange, SessionSubscription, Source};
-use restante_proto::sharing::Address;
 use restante_proto::{Id, Name, Offset};
 
 use super::mapping::{publish_of, qos_pid, topic_of};

@@ -12,9 +12,9 @@ use std::time::Duration;
 use mqtt_proto::v5::{Packet, Publish};
 use mqtt_proto::{Pid, QosPid};
 use restante_model::Event;
-use restante_proto::command::{Command, decode_content};
+use restante_proto::messaging::session::{SessionChange, Source};
 use restante_proto::queue::Nack;
-use restante_proto::session::{SessionChange, Source};
+use restante_proto::request::command::{Command, decode_content};
 use restante_proto::{Id, Offset};
 
 use super::copies::{Disposition, Duty, Held, Key};

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use mqtt_proto::v5::ConnectReasonCode as Code;
 use restante_broker::Ruling;
 use restante_model::{Model, Need, needs};
-use restante_proto::auth::{Actor, AuthFailure};
-use restante_proto::command::{Command, decode_content, encode_content};
-use restante_proto::consumer::{Attach, ConsumerSource, Transport};
-use restante_proto::permission::{Action, Kind};
-use restante_proto::session::{ASSIGNED_PREFIX, is_assigned_name, is_private_name, private_name};
-use restante_proto::sharing::Address;
+use restante_proto::messaging::consumer::{Attach, ConsumerSource, Transport};
+use restante_proto::messaging::session::{ASSIGNED_PREFIX, is_assigned_name, is_private_name, private_name};
+use restante_proto::messaging::sharing::Address;
+use restante_proto::request::command::{Command, decode_content, encode_content};
+use restante_proto::security::auth::{Actor, AuthFailure};
+use restante_proto::security::permission::{Action, Kind};
 use restante_proto::{Epoch, ErrorCode, Name};
 
 use super::mapping::topic_of;

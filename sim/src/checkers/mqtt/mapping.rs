@@ -6,10 +6,10 @@ use bytes::Bytes;
 use mqtt_proto::v5::{Publish, UserProperty};
 use mqtt_proto::{Pid, QosPid, TopicFilter, TopicName};
 use restante_proto::Name;
-use restante_proto::command::Headers;
-use restante_proto::session::Source;
-use restante_proto::sharing::{Address, LastValue, SendOptions};
-use restante_proto::topic::{Levels, Spelling};
+use restante_proto::messaging::session::Source;
+use restante_proto::messaging::sharing::{Address, LastValue, SendOptions};
+use restante_proto::messaging::topic::{Levels, Spelling};
+use restante_proto::request::command::Headers;
 
 /// Whether MQTT allows `text` in a string.
 fn is_text(text: &str) -> bool {

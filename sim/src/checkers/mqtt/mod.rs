@@ -28,8 +28,8 @@ use self::relays::Relay;
 use self::socket::Socket;
 use self::stay::Stay;
 use super::audit::Audit;
-use super::authorized::last_throttled;
-use super::available::Wait;
+use super::availability::available::Wait;
+use super::security::authorized::last_throttled;
 use crate::guarantee::{Guarantee, Subject, Violation};
 use crate::history::{CallId, Wire};
 

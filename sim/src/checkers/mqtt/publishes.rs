@@ -6,9 +6,9 @@ use bytes::Bytes;
 use mqtt_proto::QosPid;
 use mqtt_proto::v5::{DisconnectReasonCode as Code, Packet, Publish};
 use restante_model::{Event, needs};
-use restante_proto::command::{Command, decode_content, encode_content};
-use restante_proto::session::SessionChange;
-use restante_proto::sharing::{SendOptions, Target};
+use restante_proto::messaging::session::SessionChange;
+use restante_proto::messaging::sharing::{SendOptions, Target};
+use restante_proto::request::command::{Command, decode_content, encode_content};
 use restante_proto::{ErrorCode, SendOutcome, SendRejection};
 
 use super::mapping::{address_of, headers_of, options_of};

@@ -1,6 +1,6 @@
 //! Publishes that bypass the log: each is relayed by a current state, and reaches its audience at most once and in order.
 //!
-//! A gate reports what it relays, and [`gate`](crate::checkers::gate) checks that the model would have stored none of it. A
+//! A gate reports what it relays, and [`gate`](crate::checkers::security::gate) checks that the model would have stored none of it. A
 //! PUBLISH without such a report must be in the log.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,9 +13,9 @@ use mqtt_proto::v5::{Packet, Publish, PublishProperties};
 use restante_broker::Ruling;
 use restante_model::needs;
 use restante_proto::ProducerId;
-use restante_proto::command::{decode_content, encode_content};
-use restante_proto::peer::RelayRun;
-use restante_proto::sharing::Address;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::request::command::{decode_content, encode_content};
+use restante_proto::wire::peer::RelayRun;
 
 use super::copies::{Held, Key, feeds, is_hidden};
 use super::deliveries::{Arrival, identifier};

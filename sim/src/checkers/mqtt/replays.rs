@@ -5,7 +5,7 @@ use std::time::Duration;
 use restante_model::{Event, Model, needs};
 use restante_proto::Name;
 use restante_proto::limits::REPLAY_RETRY_MS_MAX;
-use restante_proto::session::SessionChange;
+use restante_proto::messaging::session::SessionChange;
 
 use super::{Checked, Pair};
 

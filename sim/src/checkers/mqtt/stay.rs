@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use restante_model::{Cause, Event, Response, SessionEvent, Step};
-use restante_proto::auth::Actor;
-use restante_proto::command::Command;
-use restante_proto::consumer::{Attach, ConsumerSource};
-use restante_proto::session::{SessionChange, SessionState, Source};
+use restante_proto::messaging::consumer::{Attach, ConsumerSource};
+use restante_proto::messaging::session::{SessionChange, SessionState, Source};
+use restante_proto::request::command::Command;
+use restante_proto::security::auth::Actor;
 use restante_proto::{ConsumerId, ErrorCode, Origin};
 
 use crate::history::Applied;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use mqtt_proto::v5::{Packet, RetainHandling};
 use restante_model::{Model, Need, needs};
-use restante_proto::permission::{Action, Kind};
-use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source};
-use restante_proto::sharing::WhenFull;
+use restante_proto::messaging::session::{Replay, SessionChange, SessionSubscription, Source};
+use restante_proto::messaging::sharing::WhenFull;
+use restante_proto::security::permission::{Action, Kind};
 use restante_proto::{AccessKind, ErrorCode};
 use std::time::Duration;
 

@@ -1,8 +1,9 @@
 //! Infers what a connection is used for from the bytes that its opener writes, so that faults can select by purpose.
 
 use bytes::BytesMut;
-use restante_proto::peer::{self, Hello, Purpose};
-use restante_proto::{PEER_MAGIC, frame};
+use restante_proto::PEER_MAGIC;
+use restante_proto::wire::frame;
+use restante_proto::wire::peer::{self, Hello, Purpose};
 
 use crate::plan::Selector;
 

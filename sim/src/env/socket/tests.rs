@@ -3,8 +3,9 @@
 use std::io::ErrorKind;
 
 use bytes::BytesMut;
-use restante_proto::peer::{self, Hello, Purpose};
-use restante_proto::{Name, PEER_MAGIC, frame};
+use restante_proto::wire::frame;
+use restante_proto::wire::peer::{self, Hello, Purpose};
+use restante_proto::{Name, PEER_MAGIC};
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Admin operations: adding, removing, draining and restarting servers, and transferring leadership. The simulated
 //! operator retries until the operation succeeds or its interval ends.
 
-use restante_proto::cluster::VoterCount;
+use restante_proto::monitoring::cluster::VoterCount;
 
 use super::syntax::family;
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use restante_proto::cluster::VoterCount;
+use restante_proto::monitoring::cluster::VoterCount;
 
 use super::super::Millis;
 use super::super::parse::{millis, name, number};

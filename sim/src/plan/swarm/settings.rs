@@ -1,8 +1,8 @@
 //! Draws the cluster and its environment, with limits so low that a short run reaches them.
 
 use rand::RngExt;
-use restante_proto::cluster::VoterCount;
 use restante_proto::limits::{PAYLOAD_BYTES_DEFAULT, PAYLOAD_BYTES_MAX};
+use restante_proto::monitoring::cluster::VoterCount;
 
 use super::pick;
 use crate::plan::{Fault, Feature, HostFault, Millis, Mix, Plan};

@@ -2,8 +2,8 @@
 
 use amq_protocol::protocol::{AMQPClass, basic, channel, confirm, connection, exchange, queue};
 use amq_protocol::types::{AMQPValue, FieldTable, ShortString};
-use restante_proto::auth::Credentials;
 use restante_proto::routing::{Arguments, Binding, BindingTarget, GENERATED_QUEUE_PREFIX, RoutingChange, Value};
+use restante_proto::security::auth::Credentials;
 
 use crate::history::amqp::{Disposition, Message, Request, Response};
 use crate::history::{CallId, Connect};

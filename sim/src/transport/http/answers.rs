@@ -1,10 +1,10 @@
 //! Rebuilds the answer to a query from its response.
 
 use restante_proto::Timestamp;
-use restante_proto::access::AccessQuery;
-use restante_proto::overview::Listing;
-use restante_proto::query::{Answer, Query, Stats};
-use restante_proto::sharing::Address;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::monitoring::overview::Listing;
+use restante_proto::request::query::{Answer, Query, Stats};
+use restante_proto::security::access::AccessQuery;
 use serde_json::{Value, json};
 
 use super::decode::{

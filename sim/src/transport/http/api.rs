@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use parking_lot::Mutex;
 use rand::RngExt;
 use restante_proto::Name;
-use restante_proto::auth::Credentials;
+use restante_proto::security::auth::Credentials;
 use restante_runtime::{self as runtime, BoxFuture, Instant};
 use serde_json::{Value, json};
 

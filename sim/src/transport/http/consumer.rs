@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use restante_proto::internal::ANONYMOUS;
-use restante_proto::operation::Operation;
+use restante_proto::messaging::internal::ANONYMOUS;
+use restante_proto::messaging::retention::OpenCursor;
 use restante_proto::queue::{LeaseStatus, Settlement};
-use restante_proto::retention::OpenCursor;
+use restante_proto::request::operation::Operation;
 use restante_proto::{Epoch, Id, Name, Offset, Tag, limits};
 use restante_runtime as runtime;
 use serde_json::{Value, json};

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use restante_proto::command::{MESSAGE_GROUP, MESSAGE_KEY};
 use restante_proto::job::JobState;
+use restante_proto::job::schedule::{Schedule, Timing};
 use restante_proto::limits::MISSED_AFTER_MS_DEFAULT;
-use restante_proto::schedule::{Schedule, Timing};
-use restante_proto::sharing::Address;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::request::command::{MESSAGE_GROUP, MESSAGE_KEY};
 use serde_json::{Value, json};
 
 use super::decode::{self, Decoded, each, instant, optional, parse, pick, require, text, variant};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use restante_proto::command::{MESSAGE_GROUP, MESSAGE_KEY, TRACE_HEADERS};
-use restante_proto::sharing::{Address, Recipients, SendOptions};
+use restante_proto::messaging::sharing::{Address, Recipients, SendOptions};
+use restante_proto::request::command::{MESSAGE_GROUP, MESSAGE_KEY, TRACE_HEADERS};
 use serde_json::{Value, json};
 
 use super::api::Api;

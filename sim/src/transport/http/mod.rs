@@ -35,11 +35,11 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use restante_proto::command::{CORRELATION_ID, DEADLINE_MS, REPLY_TO};
-use restante_proto::internal::ANONYMOUS;
-use restante_proto::operation::Operation;
-use restante_proto::query::Query;
-use restante_proto::sharing::{Address, Recipients, SendOptions};
+use restante_proto::messaging::internal::ANONYMOUS;
+use restante_proto::messaging::sharing::{Address, Recipients, SendOptions};
+use restante_proto::request::command::{CORRELATION_ID, DEADLINE_MS, REPLY_TO};
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query::Query;
 use restante_proto::{Name, limits};
 use restante_runtime::BoxFuture;
 

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use restante_proto::access::{AccessChange, ListChange, NamespaceQuota};
-use restante_proto::auth::{Credentials, Secret};
-use restante_proto::declaration::ReleaseChange;
-use restante_proto::operation::{MembershipChange, Operation};
+use restante_proto::job::declaration::ReleaseChange;
+use restante_proto::limits::quota::ClusterQuota;
+use restante_proto::messaging::sharing::{Address, WhenFull};
+use restante_proto::messaging::topic;
 use restante_proto::queue::settings::DECLARATIONS;
 use restante_proto::queue::{Nack, QueueSetting, RetrySetting, build_id};
-use restante_proto::quota::ClusterQuota;
-use restante_proto::sharing::{Address, WhenFull};
-use restante_proto::{Name, Timestamp, topic};
+use restante_proto::request::operation::{MembershipChange, Operation};
+use restante_proto::security::access::{AccessChange, ListChange, NamespaceQuota};
+use restante_proto::security::auth::{Credentials, Secret};
+use restante_proto::{Name, Timestamp};
 use serde_json::{Value, json};
 
 use super::api::Api;
@@ -348,7 +349,7 @@ pub(super) async fn set_password(api: &Api, user: &Name, password: Option<Secret
 
 pub(super) async fn create_token(api: &Api, user: &Name, description: &str, expires_at: Option<Timestamp>) -> Outcome {
     let caller = match &api.credentials {
-        Some(Credentials::Password { user, .. }) => restante_proto::auth::split_login_name(user).1,
+        Some(Credentials::Password { user, .. }) => restante_proto::security::auth::split_login_name(user).1,
         _ => "",
     };
     let (named, expires_at) = (api.unless(caller, user.as_str()), json!(expires_at.map(|at| at.to_string())));

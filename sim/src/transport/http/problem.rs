@@ -1,7 +1,7 @@
 //! Error responses, as `docs/reference/http-api.md` describes them.
 
 use restante_proto::SendAck;
-use restante_proto::sharing::Recipients;
+use restante_proto::messaging::sharing::Recipients;
 use serde_json::{Value, json};
 
 use super::decode::{items, require, text, variant};

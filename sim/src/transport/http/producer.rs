@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use restante_proto::Name;
-use restante_proto::internal::ANONYMOUS;
-use restante_proto::sharing::Recipients;
+use restante_proto::messaging::internal::ANONYMOUS;
+use restante_proto::messaging::sharing::Recipients;
 use restante_runtime::{self as runtime, BoxFuture};
 use serde_json::json;
 use tokio::sync::{Notify, mpsc, oneshot};

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use restante_proto::access::AccessQuery;
-use restante_proto::history::{POINTS_MAX, Subject};
-use restante_proto::overview::{Listing, OverviewQuery, Sort};
-use restante_proto::query::Query;
-use restante_proto::retention::Start;
-use restante_proto::sharing::Address;
-use restante_proto::usage::UsageQuery;
+use restante_proto::limits::usage::UsageQuery;
+use restante_proto::messaging::retention::Start;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::monitoring::history::{POINTS_MAX, Subject};
+use restante_proto::monitoring::overview::{Listing, OverviewQuery, Sort};
+use restante_proto::request::query::Query;
+use restante_proto::security::access::AccessQuery;
 use restante_proto::{Offset, limits};
 use serde_json::{Value, json};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use restante_proto::consumer::ConsumerLabel;
+use restante_proto::messaging::consumer::ConsumerLabel;
 use restante_proto::{Id, Name};
 use restante_runtime as runtime;
 use serde_json::{Value, json};

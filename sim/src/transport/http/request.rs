@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use restante_proto::retention::{Bookmark, Start};
-use restante_proto::sharing::Address;
+use restante_proto::messaging::retention::{Bookmark, Start};
+use restante_proto::messaging::sharing::Address;
 use serde_json::{Map, Value, json};
 
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use restante_proto::idempotency::key_hash;
-use restante_proto::internal::ANONYMOUS;
-use restante_proto::sharing::{Address, Recipients};
+use restante_proto::messaging::idempotency::key_hash;
+use restante_proto::messaging::internal::ANONYMOUS;
+use restante_proto::messaging::sharing::{Address, Recipients};
 use restante_proto::{Name, SendAck};
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use restante_proto::retention::{OpenCursor, Start};
+use restante_proto::messaging::retention::{OpenCursor, Start};
 use restante_proto::{Epoch, Id, Name, Tag, limits};
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! The routes under `/v1/usage`, with their ids of accounts and keys of objects.
 
-use restante_proto::usage::{AccountUser, ObjectKey, Resource, UsageQuery};
+use restante_proto::limits::usage::{AccountUser, ObjectKey, Resource, UsageQuery};
 use serde_json::{Value, json};
 
 use super::decode::{Decoded, each, malformed, pick, require, text};

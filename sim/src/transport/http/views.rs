@@ -5,9 +5,9 @@
 use std::io;
 use std::time::Duration;
 
-use restante_proto::query::Query;
-use restante_proto::retention::Start;
-use restante_proto::sharing::Address;
+use restante_proto::messaging::retention::Start;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::request::query::Query;
 use serde_json::{Value, json};
 use tungstenite::protocol::frame::coding::{Data, OpCode};
 

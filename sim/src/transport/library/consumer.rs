@@ -16,8 +16,8 @@ use restante_client::{
     TopicEvent, Worker, WorkerOptions,
 };
 use restante_model::Role;
-use restante_proto::internal::ANONYMOUS;
-use restante_proto::sharing::Address;
+use restante_proto::messaging::internal::ANONYMOUS;
+use restante_proto::messaging::sharing::Address;
 use restante_proto::{ConsumerId, Name, Offset, Tag};
 use restante_runtime::BoxFuture;
 

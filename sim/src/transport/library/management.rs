@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use restante_client::{Client, Delivery, Error, QueueOptions, RetentionOptions, RetryOptions};
-use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery, ListChange};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::permission::Permission;
-use restante_proto::query::{Answer, Page, Query, Scheduled};
+use restante_proto::limits::usage::{UsageAnswer, UsageQuery};
+use restante_proto::messaging::retention::{Bookmark, Retention};
+use restante_proto::messaging::sharing::{Address, WhenFull};
 use restante_proto::queue::{QueueSetting, RetrySetting};
-use restante_proto::retention::{Bookmark, Retention};
-use restante_proto::sharing::{Address, WhenFull};
-use restante_proto::usage::{UsageAnswer, UsageQuery};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{Answer, Page, Query, Scheduled};
+use restante_proto::security::access::{AccessAnswer, AccessChange, AccessQuery, ListChange};
+use restante_proto::security::permission::Permission;
 use restante_proto::{ErrorCode, Name, Offset, limits};
 use serde_json::json;
 

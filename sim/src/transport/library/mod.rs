@@ -15,10 +15,10 @@ use parking_lot::Mutex;
 use rand::RngExt as _;
 use restante_client::{BackupError, Client, Error, Producer, Requester, StatusDetail};
 use restante_proto::Name;
-use restante_proto::auth::Secret;
-use restante_proto::internal::ANONYMOUS;
-use restante_proto::operation::Operation;
+use restante_proto::messaging::internal::ANONYMOUS;
 use restante_proto::queue::QueueSetting;
+use restante_proto::request::operation::Operation;
+use restante_proto::security::auth::Secret;
 use restante_runtime::{self as runtime, BoxFuture};
 
 use self::consumer::Consumer;

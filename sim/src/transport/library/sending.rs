@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use restante_client::{BatchAckFuture, Client, Error, Producer, PublishAckFuture, RequestError, Requester};
 use restante_proto::Name;
-use restante_proto::sharing::{Address, Recipients};
+use restante_proto::messaging::sharing::{Address, Recipients};
 use restante_runtime as runtime;
 
 use super::Library;

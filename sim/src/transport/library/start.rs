@@ -8,7 +8,8 @@ use std::time::Duration;
 use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 use restante_client::{Client, ClientSettings, Credentials, Error};
-use restante_proto::{Name, auth};
+use restante_proto::Name;
+use restante_proto::security::auth;
 use restante_runtime::{self as runtime, BoxFuture, Connection, Host, Listener, Network};
 
 use super::translate::failure;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use restante_client::{self as client, AbortReason, Error, PresenceChange, PublishAck, SendError, SendFailure};
-use restante_proto::client::{self as wire, PresenceEvent};
-use restante_proto::command::{MESSAGE_GROUP, MESSAGE_KEY, encode_content};
 use restante_proto::job::dependencies::JobTarget;
-use restante_proto::sharing::SendOptions;
+use restante_proto::messaging::sharing::SendOptions;
+use restante_proto::request::command::{MESSAGE_GROUP, MESSAGE_KEY, encode_content};
+use restante_proto::wire::client::{self as wire, PresenceEvent};
 use restante_proto::{ErrorCode, Offset, SendAck, SendOutcome, SendRejection};
 use serde_json::json;
 

@@ -3,12 +3,12 @@
 use mqtt_proto::v5::{self, Publish};
 use mqtt_proto::{Pid, QoS};
 use rand::RngExt;
-use restante_proto::auth::Credentials;
-use restante_proto::command::encode_content;
 use restante_proto::limits;
+use restante_proto::messaging::session::{Replay, Source, Will};
+use restante_proto::messaging::sharing::{Address, LastValue, Recipients, SendOptions};
 use restante_proto::queue::Nack;
-use restante_proto::session::{Replay, Source, Will};
-use restante_proto::sharing::{Address, LastValue, Recipients, SendOptions};
+use restante_proto::request::command::encode_content;
+use restante_proto::security::auth::Credentials;
 use serde_json::json;
 
 use crate::checkers::mqtt::mapping::{address_of, filter_of, headers_of, options_of, publish_of, qos_pid, topic_of};

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use restante_proto::client::{Reply, SendFailure};
+use restante_proto::wire::client::{Reply, SendFailure};
 use restante_proto::{AccessKind, ErrorCode, RequestId};
 use restante_runtime as runtime;
 

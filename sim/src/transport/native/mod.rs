@@ -17,14 +17,15 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use restante_model::{Need, needs};
-use restante_proto::auth::Secret;
-use restante_proto::client::{self as wire, DeliveryRun, Request, StatusDetail};
-use restante_proto::command::{self, Command, decode_content};
-use restante_proto::operation::{self, Operation};
-use restante_proto::query::{Answer, Query};
+use restante_proto::messaging::sharing::Recipients;
 use restante_proto::queue::LeaseStatus;
-use restante_proto::sharing::Recipients;
-use restante_proto::{ErrorCode, FeatureLevel, RequestId, frame};
+use restante_proto::request::command::{self, Command, decode_content};
+use restante_proto::request::operation::{self, Operation};
+use restante_proto::request::query::{Answer, Query};
+use restante_proto::security::auth::Secret;
+use restante_proto::wire::client::{self as wire, DeliveryRun, Request, StatusDetail};
+use restante_proto::wire::frame;
+use restante_proto::{ErrorCode, FeatureLevel, RequestId};
 use restante_runtime::{self as runtime, BoxFuture};
 
 use self::attempts::{answers, find, unexpected};
@@ -34,7 +35,7 @@ use self::socket::Socket;
 pub(crate) use self::socket::{Frames, command_frame, request_frame};
 use super::turns::{self, Turn, Turns};
 use super::{Connected, Transport, actor_of, closed, rejected};
-use crate::checkers::schedules::Occurrences;
+use crate::checkers::timing::schedules::Occurrences;
 use crate::history::{
     Action, ActionKind, CallId, Closing, Connect, Delivery, Failure, Known, Outcome, Received, Reply, Sender, Settle,
     Source, Stage,

@@ -7,11 +7,13 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use rand::RngExt as _;
-use restante_proto::client::{self as wire, SendFailure};
-use restante_proto::command::{Command, encode_content};
-use restante_proto::operation::{self, Operation};
-use restante_proto::run::RunBuilder;
-use restante_proto::sharing::{AckAndSend, Address, Delivered, Recipients, ResultHeader, SendOptions, Target};
+use restante_proto::messaging::sharing::{
+    AckAndSend, Address, Delivered, Recipients, ResultHeader, SendOptions, Target,
+};
+use restante_proto::request::command::{Command, encode_content};
+use restante_proto::request::operation::{self, Operation};
+use restante_proto::request::run::RunBuilder;
+use restante_proto::wire::client::{self as wire, SendFailure};
 use restante_proto::{Name, ProducerId, SendAck, SendOutcome, SendRejection, Sequence, limits};
 use restante_runtime as runtime;
 

@@ -2,10 +2,10 @@
 
 use restante_broker::hash_token;
 use restante_model::Namespace;
-use restante_proto::access::{ADMIN, APP, AccessChange, ListChange, MONITOR, NamespaceQuota, TokenKind};
-use restante_proto::auth::{Credentials, DEFAULT_NAMESPACE, Secret, TokenHash, TokenId};
-use restante_proto::permission::{self, Kind, Permission};
-use restante_proto::samples::PASSWORD_HASHES;
+use restante_proto::request::samples::PASSWORD_HASHES;
+use restante_proto::security::access::{ADMIN, APP, AccessChange, ListChange, MONITOR, NamespaceQuota, TokenKind};
+use restante_proto::security::auth::{Credentials, DEFAULT_NAMESPACE, Secret, TokenHash, TokenId};
+use restante_proto::security::permission::{self, Kind, Permission};
 use restante_proto::{FeatureLevel, Name};
 
 use super::Draw;

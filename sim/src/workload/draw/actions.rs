@@ -1,10 +1,10 @@
 //! Actions, consumers and settlements.
 
 use restante_model::{Destination, Need, Owner, Role, needs};
-use restante_proto::command::encode_content;
-use restante_proto::permission::{self, Kind};
-use restante_proto::query::Query;
-use restante_proto::sharing::Address;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::request::command::encode_content;
+use restante_proto::request::query::Query;
+use restante_proto::security::permission::{self, Kind};
 use restante_proto::{Name, limits};
 
 use super::Draw;
@@ -50,7 +50,7 @@ impl Draw<'_> {
                 let expires_at = self.maybe(0.5, |it| it.instant(1.0));
                 Action::CreateToken { user: self.user(), description: String::new(), expires_at }
             }
-            true => Action::Operate(restante_proto::operation::Operation::Access(self.access_change())),
+            true => Action::Operate(restante_proto::request::operation::Operation::Access(self.access_change())),
             false if self.uses(Backups, 0.08) => Action::Backup,
             false => Action::Operate(self.operation()),
         }

@@ -2,16 +2,17 @@
 
 use bytes::Bytes;
 use restante_model::Owner;
-use restante_proto::auth::Actor;
-use restante_proto::command::{Command, encode_content};
-use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
-use restante_proto::operation::Operation;
+use restante_proto::job::schedule::ScheduleStep;
+use restante_proto::messaging::consumer::{Attach, ConsumerSource, Link, Transport};
+use restante_proto::messaging::session::SessionChange;
+use restante_proto::messaging::sharing::{SendOptions, Target};
 use restante_proto::queue::{PrefetchChange, Settlement};
-use restante_proto::run::SendGroup;
-use restante_proto::schedule::ScheduleStep;
-use restante_proto::session::SessionChange;
-use restante_proto::sharing::{SendOptions, Target};
-use restante_proto::{FeatureLevel, Id, Offset, Sequence, Tag, Time, frame};
+use restante_proto::request::command::{Command, encode_content};
+use restante_proto::request::operation::Operation;
+use restante_proto::request::run::SendGroup;
+use restante_proto::security::auth::Actor;
+use restante_proto::wire::frame;
+use restante_proto::{FeatureLevel, Id, Offset, Sequence, Tag, Time};
 
 use super::Draw;
 
@@ -83,7 +84,7 @@ impl Draw<'_> {
             1 => Receive { request_id, queue: "nowhere", max_messages: 1, max_bytes: 1, lease_ms: None, connection: None, label: Default::default() },
             1 => Join { server: &server, address: "nowhere:1", disk: request_id },
             1 => Tick,
-            1 => TierMessages { log: restante_proto::Id(1), object: restante_proto::retention::TieredObject { first: restante_proto::Offset(1), last: restante_proto::Offset(1), nonce: 0 } },
+            1 => TierMessages { log: restante_proto::Id(1), object: restante_proto::messaging::retention::TieredObject { first: restante_proto::Offset(1), last: restante_proto::Offset(1), nonce: 0 } },
             1 => AdvanceSchedule({
                 let (id, stored) = self.any(model.schedules.iter())?;
                 let (schedule, revision) = (*id, stored.revision);

@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use restante_model::{Event, Role, Status};
-use restante_proto::consumer::ConsumerLabel;
+use restante_proto::job::schedule::{MissedPolicy, OverlapPolicy, Schedule, Timing};
+use restante_proto::messaging::consumer::ConsumerLabel;
+use restante_proto::messaging::sharing::Address;
 use restante_proto::queue::RateLimit;
-use restante_proto::schedule::{MissedPolicy, OverlapPolicy, Schedule, Timing};
-use restante_proto::sharing::Address;
 use restante_proto::{Id, MessageId, Name, limits};
 
 use super::{Draw, LONG_MS};
-use crate::checkers::schedules::CRONS;
+use crate::checkers::timing::schedules::CRONS;
 use crate::plan::Feature::{Expiry, Ordering, Workers};
 use crate::workload::name;
 

@@ -3,9 +3,9 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use restante_model::Role;
-use restante_proto::command::{CORRELATION_ID, Headers, MESSAGE_GROUP, MESSAGE_KEY, REPLY_TO, TASK};
-use restante_proto::idempotency::key_hash;
-use restante_proto::sharing::{Address, LastValue, Recipients, SendOptions};
+use restante_proto::messaging::idempotency::key_hash;
+use restante_proto::messaging::sharing::{Address, LastValue, Recipients, SendOptions};
+use restante_proto::request::command::{CORRELATION_ID, Headers, MESSAGE_GROUP, MESSAGE_KEY, REPLY_TO, TASK};
 use restante_proto::{Name, Time, limits};
 
 use super::Draw;

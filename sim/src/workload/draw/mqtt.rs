@@ -1,11 +1,11 @@
 //! MQTT sessions, wills and subscriptions.
 
 use restante_model::{Owner, Role};
-use restante_proto::permission::{self, Kind};
-use restante_proto::session::{Replay, Source, Will};
+use restante_proto::messaging::session::{Replay, Source, Will};
+use restante_proto::security::permission::{self, Kind};
 
 use super::Draw;
-use crate::checkers::logins::log_in;
+use crate::checkers::security::logins::log_in;
 use crate::history::{Action, CallId, Connect, SessionOptions, SubscribeOptions};
 use crate::plan::Feature::{Expiry, Groups, Wills};
 use crate::workload::name;

@@ -1,11 +1,11 @@
 //! Names, filters, ids and offsets.
 
 use restante_model::{Destination, Role};
-use restante_proto::internal::ANONYMOUS;
+use restante_proto::limits::usage::{AccountUser, ObjectKey, Resource};
+use restante_proto::messaging::internal::ANONYMOUS;
+use restante_proto::messaging::retention::{Bookmark, OpenCursor, Start};
+use restante_proto::messaging::sharing::Address;
 use restante_proto::queue::default_dead_letter_queue;
-use restante_proto::retention::{Bookmark, OpenCursor, Start};
-use restante_proto::sharing::Address;
-use restante_proto::usage::{AccountUser, ObjectKey, Resource};
 use restante_proto::{Epoch, Id, Name, Offset};
 
 use super::Draw;

@@ -1,11 +1,11 @@
 //! Operations, and the settings that they change.
 
 use restante_model::{Destination, Role};
-use restante_proto::operation::{MembershipChange, Operation};
+use restante_proto::limits::quota::ClusterQuota;
+use restante_proto::messaging::retention::Retention;
+use restante_proto::messaging::sharing::{Address, InboxSettings, Overflow, WhenFull};
 use restante_proto::queue::{Nack, QueueSetting, RetrySetting, build_id};
-use restante_proto::quota::ClusterQuota;
-use restante_proto::retention::Retention;
-use restante_proto::sharing::{Address, InboxSettings, Overflow, WhenFull};
+use restante_proto::request::operation::{MembershipChange, Operation};
 use restante_proto::{Epoch, Id, Name, limits};
 
 use super::Draw;

@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 
 use restante_model::{Place, Role};
-use restante_proto::access::AccessQuery;
-use restante_proto::auth::Actor;
-use restante_proto::history::Subject;
 use restante_proto::job::dependencies::JobRef;
 use restante_proto::job::search::{JobFilter, JobSearch};
-use restante_proto::overview::{Listing, OverviewQuery, Sort};
-use restante_proto::query::{Answer, Query};
-use restante_proto::retention::Start;
-use restante_proto::sharing::Address;
-use restante_proto::usage::UsageQuery;
+use restante_proto::limits::usage::UsageQuery;
+use restante_proto::messaging::retention::Start;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::monitoring::history::Subject;
+use restante_proto::monitoring::overview::{Listing, OverviewQuery, Sort};
+use restante_proto::request::query::{Answer, Query};
+use restante_proto::security::access::AccessQuery;
+use restante_proto::security::auth::Actor;
 use restante_proto::{Name, Offset, limits};
 
 use super::Draw;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use restante_proto::idempotency::key_hash;
 use restante_proto::job::JobState;
 use restante_proto::job::dependencies::{JobRef, JobTarget, OnFailure, Unique, UniqueMode, Wait};
 use restante_proto::limits;
-use restante_proto::sharing::SendOptions;
+use restante_proto::messaging::idempotency::key_hash;
+use restante_proto::messaging::sharing::SendOptions;
 
 use super::Draw;
 use crate::history::UNIQUE_KEYS;

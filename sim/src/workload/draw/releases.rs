@@ -1,7 +1,7 @@
 //! The releases of applications and their declarations.
 
 use restante_proto::Id;
-use restante_proto::declaration::{Announcement, ReleaseChange, ReleaseName};
+use restante_proto::job::declaration::{Announcement, ReleaseChange, ReleaseName};
 
 use super::Draw;
 use crate::plan::Feature::Schedules;

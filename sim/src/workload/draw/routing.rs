@@ -3,14 +3,14 @@
 use amq_protocol::protocol::BasicProperties;
 use amq_protocol::types::{AMQPValue, FieldTable};
 use restante_model::Role;
-use restante_proto::auth::Actor;
-use restante_proto::query::{Answer, Query};
+use restante_proto::messaging::sharing::SendOptions;
+use restante_proto::request::query::{Answer, Query};
 use restante_proto::routing::headers::{EXCHANGE, ROUTING_KEY};
 use restante_proto::routing::{
     Arguments, Binding, BindingTarget, ConnectionId, ExchangeDeclaration, ExchangeKind, GENERATED_QUEUE_PREFIX,
     QueueDeclaration, REPLY_QUEUE_PREFIX, RoutingAnswer, RoutingChange, RoutingQuery, Value,
 };
-use restante_proto::sharing::SendOptions;
+use restante_proto::security::auth::Actor;
 use restante_proto::{FeatureLevel, Id, Name};
 
 use super::Draw;

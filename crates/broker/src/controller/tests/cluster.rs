@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use restante_proto::health::{Impairment, LogPosition, Reach};
+use restante_proto::monitoring::health::{Impairment, LogPosition, Reach};
 use restante_proto::{Name, ReplicaId};
 use restante_runtime::Instant;
 

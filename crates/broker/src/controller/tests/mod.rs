@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use restante_proto::ReplicaId;
-use restante_proto::health::Impairment::*;
-use restante_proto::health::Reach;
+use restante_proto::monitoring::health::Impairment::*;
+use restante_proto::monitoring::health::Reach;
 
 use self::cluster::{Cluster, Fault, Faults, ROUND, Server};
 use super::RaftAction;

@@ -7,8 +7,10 @@ mod verdict;
 
 use std::collections::BTreeMap;
 
-use restante_proto::client::{ServerInfo, Status};
-use restante_proto::cluster::{ClusterEvent, ClusterView, Health, Report, ServerDetails, ServerState, ServerView};
+use restante_proto::monitoring::cluster::{
+    ClusterEvent, ClusterView, Health, Report, ServerDetails, ServerState, ServerView,
+};
+use restante_proto::wire::client::{ServerInfo, Status};
 use restante_proto::{Name, Timestamp};
 
 pub(crate) use self::shared::SharedSurveys;

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use restante_proto::cluster::ClusterView;
+use restante_proto::monitoring::cluster::ClusterView;
 use tokio::sync::Mutex;
 
 use super::Survey;

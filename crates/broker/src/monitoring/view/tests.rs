@@ -1,4 +1,4 @@
-use restante_proto::cluster::{PeerRecord, Severity, VoterCount};
+use restante_proto::monitoring::cluster::{PeerRecord, Severity, VoterCount};
 use restante_proto::{ClusterId, FeatureLevel, ServerAddress, Time};
 
 use super::*;

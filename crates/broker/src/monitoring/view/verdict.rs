@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use restante_proto::Name;
-use restante_proto::cluster::Severity::{Critical, Info, Warning};
-use restante_proto::cluster::{ClusterView, Health, Problem, ServerState, ServerView};
-use restante_proto::health::Impairment;
+use restante_proto::monitoring::cluster::Severity::{Critical, Info, Warning};
+use restante_proto::monitoring::cluster::{ClusterView, Health, Problem, ServerState, ServerView};
+use restante_proto::monitoring::health::Impairment;
 
 use super::{Survey, row_of, statement};
 use crate::monitoring::health::problem;

@@ -15,7 +15,8 @@ use self::file::Golden;
 use super::super::types::{LeaderId, Member, StoredMembership};
 use super::super::{CheckpointMeta, ClockReading, TypeConfig};
 use super::*;
-use restante_proto::{Name, Time, Timestamp, peer};
+use restante_proto::wire::peer;
+use restante_proto::{Name, Time, Timestamp};
 
 type Config = TypeConfig;
 

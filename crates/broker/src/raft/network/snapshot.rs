@@ -17,9 +17,9 @@ use crate::raft::link::{Link, decode_payload, transfer_time};
 use crate::raft::messages::SnapshotBegin;
 use crate::raft::state_machine::SnapshotData;
 use crate::raft::types::{Snapshot, TypeConfig, Vote};
-use restante_proto::frame;
-use restante_proto::peer::{self, Purpose};
-use restante_proto::records::Chunk;
+use restante_proto::storage::records::Chunk;
+use restante_proto::wire::frame;
+use restante_proto::wire::peer::{self, Purpose};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 

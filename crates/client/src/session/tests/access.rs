@@ -1,10 +1,10 @@
 //! Tests of logins, denials and revocations.
 
 use restante_proto::AccessKind;
-use restante_proto::auth::{AuthFailure, Secret};
-use restante_proto::client::{OutcomeRun, SendFailure};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::retention::OpenCursor;
+use restante_proto::messaging::retention::OpenCursor;
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::security::auth::{AuthFailure, Secret};
+use restante_proto::wire::client::{OutcomeRun, SendFailure};
 use restante_runtime::tls::TlsError;
 
 use super::*;
@@ -172,7 +172,7 @@ fn revocation_ends_everything_and_leaves_transmitted_changes_unknown() {
     let mut harness = Harness::up(with_token());
     let (producer, consumer) = (harness.producer(5), harness.consumer(1));
     harness.send(producer, "transmitted");
-    harness.session.query(harness.now, restante_proto::query::Query::Totals, ms(0), 0);
+    harness.session.query(harness.now, restante_proto::request::query::Query::Totals, ms(0), 0);
     harness.sent();
     harness.delete_queue();
     harness.reply(&Reply::Rejected { request_id: None, error_code: UNKNOWN_TOKEN });

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
-use restante_proto::client::SendFailure;
-use restante_proto::consumer::Attached;
-use restante_proto::operation::Outcome;
+use restante_proto::messaging::consumer::Attached;
+use restante_proto::request::operation::Outcome;
+use restante_proto::wire::client::SendFailure;
 
 #[derive(Debug, Clone)]
 enum Step {

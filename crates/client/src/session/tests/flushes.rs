@@ -1,5 +1,5 @@
 //! Tests of flushing acks.
-use restante_proto::consumer::Link;
+use restante_proto::messaging::consumer::Link;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Tests of clients whose one address is not among those that the cluster advertises.
 
-use restante_proto::auth::AuthFailure;
+use restante_proto::security::auth::AuthFailure;
 
 use super::*;
 

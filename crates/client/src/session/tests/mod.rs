@@ -17,12 +17,16 @@ use bytes::{Bytes, BytesMut};
 
 use super::*;
 use crate::{ClientSettings, Message};
-use restante_proto::client::{REQUEST_KIND, Request};
-use restante_proto::command::{self, Command};
-use restante_proto::consumer::{Attach, Attached, ConsumerSource};
 use restante_proto::limits;
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::run::SingleSend;
+use restante_proto::messaging::consumer::{Attach, Attached, ConsumerSource};
+use restante_proto::request::command::{self, Command};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::run::SingleSend;
+use restante_proto::wire::client::{REQUEST_KIND, Request};
+use restante_proto::messaging::{retention, sharing};
+use restante_proto::request::query;
+use restante_proto::security::auth;
+use restante_proto::wire::{client, frame};
 use restante_proto::*;
 
 /// A session whose server and clock are controlled by the test.

@@ -1,7 +1,7 @@
 //! Tests of nacks in an inbox.
 
-use restante_proto::operation::Outcome;
 use restante_proto::queue::{LeaseStatus, Nack};
+use restante_proto::request::operation::Outcome;
 
 use super::*;
 

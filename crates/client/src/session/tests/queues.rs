@@ -1,10 +1,10 @@
 //! Tests of queue consumers, ack-and-sends and queries.
 
-use restante_proto::client::{DeliveryRun, SendFailure};
-use restante_proto::consumer::{Attached, Link};
-use restante_proto::operation::Outcome;
+use restante_proto::messaging::consumer::{Attached, Link};
+use restante_proto::messaging::sharing::{Address, Delivered};
 use restante_proto::queue::{History, LeaseStatus, Nack, Settlement, Tags};
-use restante_proto::sharing::{Address, Delivered};
+use restante_proto::request::operation::Outcome;
+use restante_proto::wire::client::{DeliveryRun, SendFailure};
 
 use super::*;
 use crate::{ConsumeOptions, Interruption};

@@ -1,8 +1,8 @@
 //! Tests of producers, consumers and requests.
 
 use super::*;
-use restante_proto::client::SendFailure;
-use restante_proto::operation::{Operation, Outcome};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::wire::client::SendFailure;
 
 fn failed(harness: &mut Harness, producer: u64, sequence: u64, reason: SendFailure) {
     harness.reply(&Reply::SendFailed { producer: Id(producer), sequence: Sequence(sequence), reason });
@@ -442,7 +442,7 @@ fn broadcast_with_receipt(harness: &mut Harness, producer: usize) -> (usize, Sen
 }
 
 fn delivered(harness: &mut Harness, receipt_index: u64, sequence: u64) {
-    let outcome = restante_proto::sharing::DeliveryOutcome { acked: sequence as u32, ..Default::default() };
+    let outcome = restante_proto::messaging::sharing::DeliveryOutcome { acked: sequence as u32, ..Default::default() };
     harness.reply(&Reply::DeliveryReceipt { producer: Id(1), receipt_index, sequence: Sequence(sequence), outcome });
 }
 

@@ -1,7 +1,7 @@
 //! Tests of runs: coalesced sends, batches, and replies that cover many messages.
 
 use super::*;
-use restante_proto::client::{DeliveryRun, OutcomeRun, SendFailure};
+use restante_proto::wire::client::{DeliveryRun, OutcomeRun, SendFailure};
 
 /// Transmits everything, and returns the number of messages in each frame with sends.
 fn runs(harness: &mut Harness) -> Vec<usize> {

@@ -1,8 +1,8 @@
 //! The JSON types of users, roles, tokens and namespaces.
 
-use restante_proto::access::{self, NamespaceInfo, NamespaceQuota, RoleInfo, UserInfo};
-use restante_proto::auth::Secret;
-use restante_proto::permission::Permission;
+use restante_proto::security::access::{self, NamespaceInfo, NamespaceQuota, RoleInfo, UserInfo};
+use restante_proto::security::auth::Secret;
+use restante_proto::security::permission::Permission;
 use restante_proto::{Name, Timestamp, limits};
 use serde::{Deserialize, Serialize};
 

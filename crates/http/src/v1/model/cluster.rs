@@ -1,9 +1,9 @@
 //! The JSON types of `/v1/cluster`. `restante status --json` prints the same.
 
 use restante_proto::InboxQuota;
-use restante_proto::client::{DiskCondition, DiskStatus, MemoryStatus, QuarantineInfo};
-use restante_proto::cluster::{self, ClusterView, ServerView};
-use restante_proto::health::Impairment;
+use restante_proto::monitoring::cluster::{self, ClusterView, ServerView};
+use restante_proto::monitoring::health::Impairment;
+use restante_proto::wire::client::{DiskCondition, DiskStatus, MemoryStatus, QuarantineInfo};
 use serde::Serialize;
 
 /// The state of the whole cluster, which the responding server has gathered from the others.

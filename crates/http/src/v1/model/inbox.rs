@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use restante_broker::InboxPage;
-use restante_proto::client::{ClientInfo, Delivery};
-use restante_proto::command::{Headers, MESSAGE_GROUP, MESSAGE_KEY, decode_content};
+use restante_proto::request::command::{Headers, MESSAGE_GROUP, MESSAGE_KEY, decode_content};
+use restante_proto::wire::client::{ClientInfo, Delivery};
 use restante_proto::{Name, Offset, Stamp};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use bytes::Bytes;
-use restante_proto::consumer::ConsumerLabel;
+use restante_proto::messaging::consumer::ConsumerLabel;
 use restante_proto::queue::{LeaseStatus, Nack, Settlement, build_id};
 use restante_proto::{ConsumerId, Id, Tag, limits};
 use serde::{Deserialize, Serialize};

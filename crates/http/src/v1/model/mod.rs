@@ -24,7 +24,7 @@ pub(super) mod usage;
 
 use std::ops::RangeInclusive;
 
-use restante_proto::internal::ANONYMOUS;
+use restante_proto::messaging::internal::ANONYMOUS;
 use restante_proto::{Name, NameKind, Stamp, Time, Timestamp};
 use serde::{Deserialize, Deserializer};
 

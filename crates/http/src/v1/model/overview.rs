@@ -1,9 +1,9 @@
 //! Sorted listings, and the history of the last hour.
 
 use restante_proto::Stamp;
-use restante_proto::history::{self, Counts, Point};
-use restante_proto::overview::{self, Details, Item};
-use restante_proto::query::{ConsumerInfo, QueueLimit, Stats};
+use restante_proto::monitoring::history::{self, Counts, Point};
+use restante_proto::monitoring::overview::{self, Details, Item};
+use restante_proto::request::query::{ConsumerInfo, QueueLimit, Stats};
 use serde::Serialize;
 
 use super::{Cursor, instant};

@@ -1,9 +1,9 @@
 //! Queues, their settings and retry policies.
 
 use restante_proto::limits;
-use restante_proto::query::{self, ConsumerInfo, Poller, QueueInfo};
+use restante_proto::messaging::sharing::Overflow;
 use restante_proto::queue::{self, QueueSetting, RateLimit, RetrySetting};
-use restante_proto::sharing::Overflow;
+use restante_proto::request::query::{self, ConsumerInfo, Poller, QueueInfo};
 use serde::{Deserialize, Serialize};
 
 use super::{Destination, Message, name, present, within};

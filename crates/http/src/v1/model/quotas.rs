@@ -1,8 +1,8 @@
 //! Changes to the cluster's quotas.
 
 use restante_proto::limits::PRODUCER_IN_FLIGHT_MAX;
-use restante_proto::quota::ClusterQuota;
-use restante_proto::sharing::WhenFull;
+use restante_proto::limits::quota::ClusterQuota;
+use restante_proto::messaging::sharing::WhenFull;
 use serde::Deserialize;
 
 use super::{present, within};

@@ -1,7 +1,7 @@
 //! The fields of a message that make its job unique, or relate it to other jobs.
 
-use restante_proto::idempotency::key_hash;
 use restante_proto::job::dependencies::{JobRef, OnFailure, Unique, UniqueMode, Wait};
+use restante_proto::messaging::idempotency::key_hash;
 use restante_proto::{Id, limits};
 use serde::Deserialize;
 

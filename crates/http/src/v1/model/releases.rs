@@ -1,6 +1,6 @@
 //! The releases of applications, and their declarations.
 
-use restante_proto::declaration::{Announcement, ReleaseInfo, ReleaseName};
+use restante_proto::job::declaration::{Announcement, ReleaseInfo, ReleaseName};
 use serde::{Deserialize, Serialize};
 
 use super::{QueueSettingsRequest, name};

@@ -1,7 +1,7 @@
 //! Retained topics and their cursors.
 
-use restante_proto::query::{CursorInfo, Stats};
-use restante_proto::retention::{Bookmark, Retention, Start};
+use restante_proto::messaging::retention::{Bookmark, Retention, Start};
+use restante_proto::request::query::{CursorInfo, Stats};
 use restante_proto::{Id, Offset};
 use serde::{Deserialize, Serialize};
 

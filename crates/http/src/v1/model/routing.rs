@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use restante_proto::frame;
 use restante_proto::routing::{
     self, Arguments, BindingInfo, BindingTarget, ConnectionInfo, DeclaredQueueInfo, ExchangeDeclaration, ExchangeInfo,
     ExchangeKind, QueueDeclaration, Value,
 };
+use restante_proto::wire::frame;
 use serde::{Deserialize, Serialize};
 
 use super::name;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use restante_proto::command::{Headers, MESSAGE_GROUP, MESSAGE_KEY, decode_content};
-use restante_proto::declaration::ReleaseName;
-use restante_proto::schedule::{self, MissedPolicy, OverlapPolicy, ScheduleInfo, Timing};
-use restante_proto::sharing::{Address, Recipients};
+use restante_proto::job::declaration::ReleaseName;
+use restante_proto::job::schedule::{self, MissedPolicy, OverlapPolicy, ScheduleInfo, Timing};
+use restante_proto::messaging::sharing::{Address, Recipients};
+use restante_proto::request::command::{Headers, MESSAGE_GROUP, MESSAGE_KEY, decode_content};
 use restante_proto::{Timestamp, limits};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use restante_broker::{OutgoingMessage, Placement, Sent};
-use restante_proto::command::{Headers, MESSAGE_GROUP, MESSAGE_KEY, TRACE_HEADERS, encode_content};
 use restante_proto::job::dependencies::JobTarget;
-use restante_proto::sharing::{Recipients, SendOptions};
+use restante_proto::messaging::sharing::{Recipients, SendOptions};
+use restante_proto::request::command::{Headers, MESSAGE_GROUP, MESSAGE_KEY, TRACE_HEADERS, encode_content};
 use restante_proto::{Name, Timestamp, limits};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{DeserializeSeed, IgnoredAny, IntoDeserializer as _, MapAccess, Visitor};
@@ -578,7 +578,7 @@ pub struct ProducerAck {
 mod tests {
     use super::*;
     use crate::v1::model::parse;
-    use restante_proto::command::decode_content;
+    use restante_proto::request::command::decode_content;
 
     fn message(json: &str) -> Result<OutgoingMessage, Problem> {
         let read: SendRequest = parse(json)?;

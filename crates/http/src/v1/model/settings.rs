@@ -1,9 +1,9 @@
 //! Inbox settings, retained messages and presence.
 
 use restante_proto::Stamp;
-use restante_proto::client::{PresenceChange, PresenceEvent};
 use restante_proto::limits::RETAINED_MESSAGES_MAX;
-use restante_proto::sharing::{InboxSettings, Overflow};
+use restante_proto::messaging::sharing::{InboxSettings, Overflow};
+use restante_proto::wire::client::{PresenceChange, PresenceEvent};
 use serde::{Deserialize, Serialize};
 
 use super::{Client, Message};

@@ -1,9 +1,10 @@
 //! The JSON types of `/v1/status`, `/v1/totals` and `/v1/events`.
 
 use restante_broker::Broker;
-use restante_proto::client::{self, MemoryStatus};
-use restante_proto::health::Impairment;
-use restante_proto::{InboxQuota, query};
+use restante_proto::InboxQuota;
+use restante_proto::monitoring::health::Impairment;
+use restante_proto::request::query;
+use restante_proto::wire::client::{self, MemoryStatus};
 use serde::Serialize;
 
 use super::instant;
@@ -178,7 +179,7 @@ impl Status {
             version: env!("CARGO_PKG_VERSION"),
             feature_level: status.feature_level.map(|level| level.0),
             supported_feature_level: status.supported_feature_level.0,
-            max_voters: status.max_voters.map(restante_proto::cluster::VoterCount::get),
+            max_voters: status.max_voters.map(restante_proto::monitoring::cluster::VoterCount::get),
             cluster: status.cluster.map(|cluster| cluster.to_string()),
             role: status.role,
             leader: status.leader.map(|leader| leader.to_string()),

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use restante_proto::client::TopicInfo;
-use restante_proto::sharing::{self, Address, Recipients, WhenFull};
-use restante_proto::{NameKind, limits, query};
+use restante_proto::messaging::sharing::{self, Address, Recipients, WhenFull};
+use restante_proto::request::query;
+use restante_proto::wire::client::TopicInfo;
+use restante_proto::{NameKind, limits};
 use serde::{Deserialize, Serialize};
 
 use super::{Message, name, name_of};

@@ -1,7 +1,8 @@
 //! What a namespace and its users store, and the status of a namespace.
 
-use restante_proto::usage::{self, AccountUsage, AccountUser, ObjectKey, Usage};
-use restante_proto::{Name, cluster};
+use restante_proto::Name;
+use restante_proto::limits::usage::{self, AccountUsage, AccountUser, ObjectKey, Usage};
+use restante_proto::monitoring::cluster;
 use serde::Serialize;
 
 /// The id of the account that has no user.

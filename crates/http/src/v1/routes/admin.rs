@@ -8,9 +8,9 @@ use axum::http::StatusCode;
 use futures::{StreamExt as _, stream};
 use restante_broker::{BackupReader, Caller};
 use restante_proto::NameKind;
-use restante_proto::cluster::VoterCount;
-use restante_proto::operation::{MembershipChange, Operation};
-use restante_proto::query::{self, Answer};
+use restante_proto::monitoring::cluster::VoterCount;
+use restante_proto::request::operation::{MembershipChange, Operation};
+use restante_proto::request::query::{self, Answer};
 use serde::Deserialize;
 
 use crate::v1::extract::{Json, ServerPath};

@@ -1,7 +1,7 @@
 //! Typed access to the answers of queries and the outcomes of operations.
 
 use restante_broker::{Caller, Session};
-use restante_proto::operation::{Operation, Outcome};
+use restante_proto::request::operation::{Operation, Outcome};
 
 use crate::v1::model::Removed;
 use crate::v1::problem::Problem;
@@ -11,7 +11,7 @@ use crate::v1::problem::Problem;
 macro_rules! ask {
     ($session:expr, $variant:ident, $query:expr) => {
         match $session.query(&$query, std::time::Duration::ZERO).await.map(|result| result.answer) {
-            Ok(restante_proto::query::Answer::$variant(value)) => Ok(value),
+            Ok(restante_proto::request::query::Answer::$variant(value)) => Ok(value),
             Ok(_) => Err(Problem::unexpected_answer()),
             Err(failure) => Err(Problem::from(failure)),
         }
@@ -23,7 +23,7 @@ pub(super) use ask;
 macro_rules! ask_with_permit {
     ($session:expr, $variant:ident, $query:expr) => {
         match $session.query(&$query, std::time::Duration::ZERO).await.map(|result| (result.answer, result.permit)) {
-            Ok((restante_proto::query::Answer::$variant(value), permit)) => Ok((value, permit)),
+            Ok((restante_proto::request::query::Answer::$variant(value), permit)) => Ok((value, permit)),
             Ok(_) => Err(Problem::unexpected_answer()),
             Err(failure) => Err(Problem::from(failure)),
         }

@@ -6,7 +6,7 @@ use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::Caller;
 use restante_proto::NameKind;
-use restante_proto::query::{self, Answer, Page};
+use restante_proto::request::query::{self, Answer, Page};
 
 use crate::v1::extract::{ClientPath, Json};
 use crate::v1::model::cluster::Cluster;

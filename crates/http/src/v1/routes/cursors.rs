@@ -3,11 +3,11 @@
 use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::{Caller, Session};
-use restante_proto::operation::Operation;
-use restante_proto::query::{self, CursorInfo};
+use restante_proto::messaging::retention::{OpenCursor, Start};
+use restante_proto::messaging::sharing::Delivered;
 use restante_proto::queue::LeaseStatus;
-use restante_proto::retention::{OpenCursor, Start};
-use restante_proto::sharing::Delivered;
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query::{self, CursorInfo};
 use restante_proto::{Epoch, Name, Offset};
 
 use super::answers::ask;

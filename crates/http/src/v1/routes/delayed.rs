@@ -5,8 +5,8 @@ use std::time::Duration;
 use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::Caller;
-use restante_proto::operation::Operation;
-use restante_proto::query::{self, Answer};
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query::{self, Answer};
 use restante_proto::{Id, Timestamp};
 
 use super::answers::remove_all;

@@ -6,10 +6,10 @@ use axum::http::header::{CONTENT_SECURITY_POLICY, HeaderName};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use restante_broker::Caller;
 use restante_broker::{PeekOptions, Session};
-use restante_proto::command::decode_content;
 use restante_proto::limits;
-use restante_proto::operation::Operation;
-use restante_proto::sharing::Address;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::request::command::decode_content;
+use restante_proto::request::operation::Operation;
 use restante_proto::{Epoch, Id, Name, Offset, RegistrationId};
 
 use super::answers::remove;

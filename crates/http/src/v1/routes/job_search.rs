@@ -4,8 +4,9 @@ use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::Caller;
 use restante_proto::job::search::{JobAction, JobChange, JobCursor, JobPage, JobSearch};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::{MessageId, limits, query};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query;
+use restante_proto::{MessageId, limits};
 
 use super::answers::{ask_with_permit, step};
 use crate::transport::budget::BufferPermit;

@@ -7,8 +7,8 @@ use axum::http::StatusCode;
 use restante_broker::Caller;
 use restante_proto::job::dependencies::JobRef;
 use restante_proto::job::{JobInfo, JobState};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::query::{self, Answer};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{self, Answer};
 use restante_proto::{MessageId, Name};
 
 use super::answers::{ask, ask_with_permit};

@@ -6,8 +6,8 @@ use axum::Extension;
 use axum::http::StatusCode;
 use futures::future::join_all;
 use restante_broker::{Caller, ReceiveOptions, RequestError, Session};
+use restante_proto::messaging::sharing::Delivered;
 use restante_proto::queue::{LeaseStatus, Settlement, Tags};
-use restante_proto::sharing::Delivered;
 use restante_proto::{ConsumerId, ErrorCode, Tag, limits};
 
 use super::deliveries::ack_and_send;

@@ -4,11 +4,11 @@ use axum::Extension;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use restante_broker::{Caller, Outcomes, OutgoingMessage, RequestError, Sent, Session};
-use restante_proto::client::SendFailure;
-use restante_proto::command::Headers;
-use restante_proto::idempotency::key_hash;
-use restante_proto::internal::ANONYMOUS;
-use restante_proto::sharing::Recipients;
+use restante_proto::messaging::idempotency::key_hash;
+use restante_proto::messaging::internal::ANONYMOUS;
+use restante_proto::messaging::sharing::Recipients;
+use restante_proto::request::command::Headers;
+use restante_proto::wire::client::SendFailure;
 use restante_proto::{Name, RequestId, Sequence, limits};
 use restante_runtime as runtime;
 use xxhash_rust::xxh3::xxh3_128;
@@ -693,7 +693,7 @@ pub(super) async fn receipts(
     }
     let (session, collected) = (caller.connect()?, collected.unwrap_or(0));
     let receipts = session.collect_receipts(producer, collected, query.wait()?).await?;
-    let receipt = |(index, sequence, outcome): (u64, Sequence, restante_proto::sharing::DeliveryOutcome)| {
+    let receipt = |(index, sequence, outcome): (u64, Sequence, restante_proto::messaging::sharing::DeliveryOutcome)| {
         CollectedReceipt { index, sequence: sequence.0, outcome: outcome.into() }
     };
     let receipts = receipts.into_iter().map(receipt).collect();

@@ -6,8 +6,8 @@ use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::Caller;
 use restante_proto::NameKind;
-use restante_proto::operation::Operation;
-use restante_proto::query::{self, LastValueInfo, SessionInfo};
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query::{self, LastValueInfo, SessionInfo};
 use serde::Serialize;
 
 use super::answers::{ask, remove_all};

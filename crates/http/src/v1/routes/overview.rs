@@ -3,9 +3,10 @@
 use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::Caller;
-use restante_proto::history::{POINTS_MAX, Subject};
-use restante_proto::overview::{Item, Listing, OverviewQuery, Sort};
-use restante_proto::{NameKind, limits, query};
+use restante_proto::monitoring::history::{POINTS_MAX, Subject};
+use restante_proto::monitoring::overview::{Item, Listing, OverviewQuery, Sort};
+use restante_proto::request::query;
+use restante_proto::{NameKind, limits};
 
 use super::answers::ask;
 use crate::v1::model::{ClientOverview, ClientRow, History, Matches, QueueOverview, QueueRow, TopicOverview, TopicRow};

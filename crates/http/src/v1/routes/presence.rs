@@ -8,7 +8,7 @@ use axum::http::request::Parts;
 use bytes::Bytes;
 use restante_broker::{Caller, PushPermit};
 use restante_proto::ErrorCode;
-use restante_proto::query::{self, Answer, PresenceChanges};
+use restante_proto::request::query::{self, Answer, PresenceChanges};
 use restante_runtime::WatchReceiver;
 use serde_json::json;
 

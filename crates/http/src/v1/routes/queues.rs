@@ -5,9 +5,9 @@ use std::time::Duration;
 use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::{Caller, Session};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::query::{self, Answer, QueueInfo};
-use restante_proto::sharing::Address;
+use restante_proto::messaging::sharing::Address;
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query::{self, Answer, QueueInfo};
 use restante_proto::{ErrorCode, Id, Name, Offset};
 
 use super::answers::{ask, remove, step};

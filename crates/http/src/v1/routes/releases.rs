@@ -3,11 +3,12 @@
 use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::Caller;
+use restante_proto::Id;
 #[cfg(test)]
-use restante_proto::declaration::Announced;
-use restante_proto::declaration::ReleaseChange;
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::{Id, query};
+use restante_proto::job::declaration::Announced;
+use restante_proto::job::declaration::ReleaseChange;
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query;
 
 use super::answers::{ask, step};
 use crate::v1::extract::{Json, QueuePath, ReleasePath, SchedulePath};

@@ -8,8 +8,8 @@ use axum::http::request::Parts;
 use rand::Rng as _;
 use restante_broker::Caller;
 use restante_broker::{RequestOutcome, request_headers};
-use restante_proto::internal::reply_name;
-use restante_proto::sharing::Recipients;
+use restante_proto::messaging::internal::reply_name;
+use restante_proto::messaging::sharing::Recipients;
 use restante_runtime as runtime;
 
 use super::messages::Posted;

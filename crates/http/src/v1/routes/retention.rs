@@ -5,8 +5,9 @@ use std::time::Duration;
 use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::Caller;
-use restante_proto::operation::Operation;
-use restante_proto::{ErrorCode, Offset, query};
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query;
+use restante_proto::{ErrorCode, Offset};
 
 use super::answers::ask;
 use crate::v1::extract::{ClientPath, Json};

@@ -4,10 +4,11 @@ use axum::Extension;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use restante_broker::Caller;
-use restante_proto::operation::Operation;
+use restante_proto::messaging::sharing::Recipients;
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query;
 use restante_proto::routing::{BindingTarget, RoutingAnswer, RoutingChange, RoutingError, RoutingQuery, headers};
-use restante_proto::sharing::Recipients;
-use restante_proto::{ErrorCode, Id, limits, query};
+use restante_proto::{ErrorCode, Id, limits};
 
 use super::answers::{ask, step};
 #[cfg(test)]

@@ -4,8 +4,9 @@ use axum::Extension;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use restante_broker::{Caller, Session};
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::{Name, query};
+use restante_proto::Name;
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::answers::ask;

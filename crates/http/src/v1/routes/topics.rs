@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::{Caller, RequestError};
-use restante_proto::operation::Operation;
-use restante_proto::sharing::Address;
-use restante_proto::{ErrorCode, Id, Name, NameKind, limits, query};
+use restante_proto::messaging::sharing::Address;
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query;
+use restante_proto::{ErrorCode, Id, Name, NameKind, limits};
 
 use super::answers::ask;
 use crate::v1::extract::{ClientPath, FilterPath, Json, QueuePath, TopicOrFamilyPath, TopicPath};
@@ -134,7 +135,7 @@ pub(super) async fn subscribers(
             let detail = "the registration in `after` has ended; list the subscribers again from the start";
             if &*problem.code == "registration_ended" { Problem::conflict(&problem.code, detail) } else { problem }
         })?;
-    let subscriber = |row: restante_proto::client::Subscriber| Subscriber {
+    let subscriber = |row: restante_proto::wire::client::Subscriber| Subscriber {
         client: row.name.to_string(),
         registration: row.registration.0,
     };

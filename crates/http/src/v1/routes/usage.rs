@@ -3,11 +3,11 @@
 use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::Caller;
-use restante_proto::operation::{Operation, Outcome};
-use restante_proto::query;
 #[cfg(test)]
-use restante_proto::usage::Usage;
-use restante_proto::usage::{AccountUser, ObjectKey, Resource, UsageAnswer, UsageQuery};
+use restante_proto::limits::usage::Usage;
+use restante_proto::limits::usage::{AccountUser, ObjectKey, Resource, UsageAnswer, UsageQuery};
+use restante_proto::request::operation::{Operation, Outcome};
+use restante_proto::request::query;
 
 use super::answers::{ask, step};
 use crate::v1::model::usage::{Accounts, DeletedObjects, NamespaceStatus, StoredObjects, parse_account_id, parse_key};

@@ -1,12 +1,12 @@
 //! Objects that act for their owners, shares of the limits, and deletion by account.
 
-use restante_proto::consumer::ConsumerSource;
+use restante_proto::job::schedule::{Schedule, Timing};
+use restante_proto::limits::usage::{AccountUsage, AccountUser, Resource, UsageAnswer, UsageQuery, share};
 use restante_proto::limits::{ANONYMOUS_PRODUCERS_MAX, FANOUT_MAX, FANOUT_PER_USER_MAX, RESERVED_SESSIONS, TOPICS_MAX};
+use restante_proto::messaging::consumer::ConsumerSource;
+use restante_proto::messaging::session::Will;
+use restante_proto::messaging::sharing::{Address, LastValue, Overflow};
 use restante_proto::queue::{Nack, QueueSetting, RetrySetting, Tags};
-use restante_proto::schedule::{Schedule, Timing};
-use restante_proto::session::Will;
-use restante_proto::sharing::{Address, LastValue, Overflow};
-use restante_proto::usage::{AccountUsage, AccountUser, Resource, UsageAnswer, UsageQuery, share};
 
 use super::*;
 

@@ -1,11 +1,11 @@
 //! One namespace's large work is cut into steps, and the others have their turns.
 
 use restante_proto::FeatureLevel;
-use restante_proto::consumer::ConsumerSource;
-use restante_proto::schedule::{Schedule, Timing};
-use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source};
-use restante_proto::sharing::{Address, LastValue};
-use restante_proto::usage::Resource;
+use restante_proto::job::schedule::{Schedule, Timing};
+use restante_proto::limits::usage::Resource;
+use restante_proto::messaging::consumer::ConsumerSource;
+use restante_proto::messaging::session::{Replay, SessionChange, SessionSubscription, Source};
+use restante_proto::messaging::sharing::{Address, LastValue};
 
 use super::*;
 

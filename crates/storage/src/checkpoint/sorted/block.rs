@@ -5,7 +5,7 @@
 //! ```
 
 use bytes::Bytes;
-use restante_proto::frame;
+use restante_proto::wire::frame;
 
 /// A key with its value. An entry without one is a **tombstone**, which hides the key's entries in older levels.
 pub type Entry<'a> = (&'a [u8], Option<&'a [u8]>);

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use restante_proto::Time;
-use restante_proto::records::{BACKLOG_KIND, EXPIRING_KIND, FIRST_ID_END, SORTED_KINDS_START, kind_of, stored_at};
+use restante_proto::storage::records::{
+    BACKLOG_KIND, EXPIRING_KIND, FIRST_ID_END, SORTED_KINDS_START, kind_of, stored_at,
+};
 use serde::{Deserialize, Serialize};
 
 use super::filter::{FilterPages, KeyHash};

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use restante_proto::Time;
-use restante_proto::records::stored_at;
+use restante_proto::storage::records::stored_at;
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 

@@ -2,7 +2,7 @@
 
 use super::watched::{WatchedDisk, sizes};
 use super::*;
-use restante_proto::records::CONTENT_KIND;
+use restante_proto::storage::records::CONTENT_KIND;
 
 const SEGMENT_BYTES: u64 = 4096;
 const SETTINGS: CheckpointSettings = CheckpointSettings {

@@ -2,8 +2,9 @@
 
 use super::watched::{WatchedDisk, sizes};
 use super::*;
-use restante_proto::records::{BACKLOG_KIND, PackedRecords, SORTED_KINDS_START};
-use restante_proto::{Time, frame};
+use restante_proto::Time;
+use restante_proto::storage::records::{BACKLOG_KIND, PackedRecords, SORTED_KINDS_START};
+use restante_proto::wire::frame;
 
 const SETTINGS: CheckpointSettings = CheckpointSettings {
     cache_bytes: 1 << 20,

@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use axum::http::header::SET_COOKIE;
 use axum::http::request::Parts;
 use restante_broker::Caller;
-use restante_proto::access::{AccessAnswer, AccessQuery};
+use restante_proto::security::access::{AccessAnswer, AccessQuery};
 
 use super::read;
 use crate::auth::cookie::set_cookie;
@@ -29,7 +29,7 @@ const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/auth/identity", tag = "auth", operation_id = "getIdentity",
     responses(
-        (status = 200, description = "The caller.", body = restante_proto::access::Identity),
+        (status = 200, description = "The caller.", body = restante_proto::security::access::Identity),
     ),
 ))]
 pub(super) async fn identity(Extension(caller): Extension<Caller>) -> Result<Reply, Problem> {

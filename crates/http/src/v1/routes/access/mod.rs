@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use axum::Router;
 use restante_broker::{RequestError, Session};
-use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery};
-use restante_proto::operation::Operation;
-use restante_proto::query::{Answer, Query};
+use restante_proto::request::operation::Operation;
+use restante_proto::request::query::{Answer, Query};
+use restante_proto::security::access::{AccessAnswer, AccessChange, AccessQuery};
 
 #[cfg(test)]
 pub(super) use self::document::complete_document;

@@ -3,7 +3,7 @@
 use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::{Caller, Session};
-use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery, NamespaceInfo};
+use restante_proto::security::access::{AccessAnswer, AccessChange, AccessQuery, NamespaceInfo};
 use restante_proto::{Name, NameKind};
 
 use super::{change, read};

@@ -3,8 +3,8 @@
 use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::{Caller, RequestError, Session};
-use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery, ListChange, RoleInfo};
-use restante_proto::permission::Permission;
+use restante_proto::security::access::{AccessAnswer, AccessChange, AccessQuery, ListChange, RoleInfo};
+use restante_proto::security::permission::Permission;
 use restante_proto::{ErrorCode, Name};
 
 use super::{change, read};

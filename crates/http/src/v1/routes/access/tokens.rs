@@ -5,8 +5,8 @@ use axum::http::StatusCode;
 use rand::RngExt as _;
 use restante_broker::Caller;
 use restante_proto::Name;
-use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery};
-use restante_proto::auth::{Secret, TokenId};
+use restante_proto::security::access::{AccessAnswer, AccessChange, AccessQuery};
+use restante_proto::security::auth::{Secret, TokenId};
 use restante_runtime as runtime;
 
 use super::{change, new_request_id, read};

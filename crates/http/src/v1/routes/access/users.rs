@@ -4,7 +4,7 @@ use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::{Caller, Session};
 use restante_proto::Name;
-use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery, ListChange, UserInfo};
+use restante_proto::security::access::{AccessAnswer, AccessChange, AccessQuery, ListChange, UserInfo};
 
 use super::{change, new_request_id, read};
 use crate::v1::extract::{Json, UserPath};

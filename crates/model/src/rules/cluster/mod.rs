@@ -1,0 +1,6 @@
+//! The administration of a cluster: its servers, users and accounts, and restores.
+
+mod access;
+mod accounts;
+mod restore;
+mod servers;

@@ -1,0 +1,253 @@
+//! The limits of destinations, and the quotas of the cluster.
+
+use std::collections::BTreeSet;
+use std::ops::Add;
+
+use restante_proto::limits::quota::ClusterQuota;
+use restante_proto::messaging::sharing::Overflow;
+use restante_proto::{ErrorCode, Id, Offset, RegistrationId, Time, limits};
+
+use crate::state::{Rest, ensure, invalid, later};
+use crate::{Destination, IdempotencyKey, Message, Model, Removal, Role, Work};
+
+/// A number of messages, and their size in bytes including their overhead.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Load {
+    pub messages: u64,
+    pub bytes: u64,
+}
+
+impl Load {
+    pub fn of(message: &Message) -> Self {
+        Self { messages: 1, bytes: message.cost() }
+    }
+
+    pub fn receipts(count: u64) -> Self {
+        Self { messages: count, bytes: count * limits::MESSAGE_OVERHEAD_BYTES }
+    }
+
+    pub fn fits(self, limit: Self) -> bool {
+        self.messages <= limit.messages && self.bytes <= limit.bytes
+    }
+}
+
+impl Add for Load {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self { messages: self.messages + other.messages, bytes: self.bytes + other.bytes }
+    }
+}
+
+/// Checks a limit that may be unset, but not 0.
+pub(crate) fn positive(limit: Option<u64>) -> Result<Option<u64>, ErrorCode> {
+    ensure(limit != Some(0), invalid("a limit must be at least 1")).map(|()| limit)
+}
+
+impl Destination {
+    pub(super) fn drops_oldest(&self) -> bool {
+        self.role == Role::Topic
+            || [self.queue.settings.overflow, self.inbox.settings.overflow].contains(&Overflow::DropOldest)
+    }
+
+    /// The offset of the oldest message that is not leased, and when it entered.
+    pub(in crate::rules) fn oldest(&self) -> Option<(Offset, Time)> {
+        self.messages.iter().find(|(_, it)| !it.is_leased()).map(|(offset, it)| (*offset, it.entered_at))
+    }
+
+    /// What it counts against the replay allowance.
+    pub(in crate::rules) fn replayed_bytes(&self) -> u64 {
+        self.messages.values().filter(|stored| stored.is_replayed).map(|stored| stored.message.cost()).sum()
+    }
+
+    pub(crate) fn retained_bytes(&self) -> u64 {
+        self.inbox.retained.values().map(|kept| kept.message.cost()).sum()
+    }
+}
+
+impl Model {
+    pub(crate) fn limit(&self, id: Id) -> Load {
+        let Destination { role, inbox, queue, topic, .. } = &self.destinations[&id];
+        let (messages, bytes) = match role {
+            Role::Queue => (queue.settings.max_messages, queue.settings.max_bytes),
+            Role::Topic => (topic.retention.max_messages, topic.retention.max_bytes),
+            _ => (None, inbox.settings.max_bytes),
+        };
+        Load {
+            messages: messages.unwrap_or(self.quotas.inbox_messages),
+            bytes: bytes.unwrap_or(self.quotas.inbox_bytes),
+        }
+    }
+
+    /// The capacity that is reserved for delayed messages, waiting dead letters and delivery receipts.
+    fn reserved(&self, id: Id) -> Load {
+        let receipts = Load::receipts(self.destinations[&id].inbox.receipt_slots);
+        let waiting = self.scheduled_for(id).map(|it| &it.stored).chain(self.letters_of(id).map(|(_, it)| &it.stored));
+        waiting.fold(receipts, |sum, stored| sum + Load::of(&stored.message))
+    }
+
+    pub(crate) fn used(&self, id: Id) -> Load {
+        let charged = self.destinations[&id].messages.values().filter(|stored| !stored.is_replayed);
+        charged.fold(self.reserved(id), |sum, stored| sum + Load::of(&stored.message))
+    }
+
+    pub(in crate::rules) fn has_capacity(&self, id: Id, more: Load) -> bool {
+        (self.used(id) + more).fits(self.limit(id))
+    }
+
+    fn can_free_capacity(&self, id: Id, more: Load) -> bool {
+        self.destinations[&id].drops_oldest()
+            && self.destinations[&id].replayed_bytes() == 0
+            && (self.reserved(id) + more).fits(self.limit(id))
+    }
+
+    /// The dead letters that count against a queue, and the queue that holds them.
+    fn dead_letters_of(&self, id: Id) -> Option<(Load, &Destination)> {
+        let holder =
+            self.destinations.get(&self.id_base.apply(Id(self.destinations.get(&id)?.queue.dead_letters_in?)))?;
+        let own = holder.messages.values().filter(|stored| stored.charged_to == Some(self.log_of(id)));
+        Some((own.fold(Load::default(), |sum, stored| sum + Load::of(&stored.message)), holder))
+    }
+
+    pub(crate) fn dead_letter_percent(&self, id: Id) -> u64 {
+        self.dead_letters_of(id).filter(|(_, holder)| !holder.drops_oldest()).map_or(0, |(used, holder)| {
+            let limit = self.limit(holder.id);
+            (used.messages * 100 / limit.messages.max(1)).max(used.bytes * 100 / limit.bytes.max(1))
+        })
+    }
+
+    /// Here the headers of the new messages count against a length limit too.
+    pub(in crate::rules) fn is_full(&self, id: Id, more: Load) -> bool {
+        let content_bytes = more.bytes.saturating_sub(more.messages * limits::MESSAGE_OVERHEAD_BYTES);
+        self.is_at_quota(id, more) || self.refuses(id, more.messages, content_bytes)
+    }
+
+    /// The dead letters beyond the limits of their own queue count too.
+    pub(in crate::rules) fn is_at_quota(&self, id: Id, more: Load) -> bool {
+        let excess = self.dead_letters_of(id).map_or(Load::default(), |(used, holder)| {
+            let limit = self.limit(holder.id);
+            Load {
+                messages: used.messages.saturating_sub(limit.messages),
+                bytes: used.bytes.saturating_sub(limit.bytes),
+            }
+        });
+        self.is_full_itself(id, more + excess)
+    }
+
+    pub(in crate::rules) fn is_full_itself(&self, id: Id, more: Load) -> bool {
+        !self.has_capacity(id, more) && !self.can_free_capacity(id, more)
+    }
+
+    /// What `more` frees at least, by displacing the oldest message.
+    pub(in crate::rules) fn evicted_bytes(&self, id: Id, more: Load) -> u64 {
+        let oldest = self.destinations[&id]
+            .oldest()
+            .filter(|_| !self.has_capacity(id, more) && self.can_free_capacity(id, more));
+        let oldest = oldest.map(|(offset, _)| &self.destinations[&id].messages[&offset]);
+        oldest.filter(|stored| !stored.is_tiered).map_or(0, |stored| stored.message.cost())
+    }
+
+    /// Drops the oldest messages until `more` fits, if that is the policy. Leased messages are never dropped. The work
+    /// may stop once `more` no longer makes the destination grow.
+    pub(in crate::rules) fn free_capacity(&mut self, id: Id, more: Load) {
+        let mut before = None;
+        while self.can_free_capacity(id, more)
+            && !self.has_capacity(id, more)
+            && let Some((offset, _)) = self.destinations[&id].oldest()
+        {
+            let used = self.used(id);
+            if (used + more).fits(*before.get_or_insert(used))
+                && self.stops_at(Work::Overflow, self.log_of(id), (0, offset.0, 0))
+            {
+                return;
+            }
+            self.entry.work.has_progressed = true;
+            self.withdraw(id, offset, Removal::Dropped);
+        }
+    }
+
+    /// Continues a purge, and removes the messages of a queue or a topic that are replaced, too old or too many.
+    pub(in crate::rules) fn enforce_limits(&mut self, id: Id) {
+        let is_inbox = self.destinations[&id].is_inbox();
+        if !(self.continue_purge(id) && (is_inbox || (self.compact(id) && self.remove_oldest(id)))) {
+            self.leave(Work::Review, self.log_of(id), Some(Rest::All));
+        }
+        self.issue_receipts();
+    }
+
+    /// Returns whether the work is complete.
+    fn remove_oldest(&mut self, id: Id) -> bool {
+        let before = self.destinations[&id].clone();
+        let max_age_ms = before.queue.settings.ttl_ms.or(before.topic.retention.max_age_ms);
+        let (mut next_check, mut is_complete) = (before.age_check.filter(|_| max_age_ms.is_some()), true);
+        while let Some((offset, entered_at)) = self.destinations[&id].oldest() {
+            let expires_at = max_age_ms.map(|age_ms| later(entered_at, age_ms));
+            let cause = if expires_at.is_some_and(|at| at <= self.expiry_stamp().elapsed) {
+                Removal::Expired
+            } else if before.drops_oldest() && !self.has_capacity(id, Load::default()) {
+                Removal::Dropped
+            } else {
+                next_check = next_check.into_iter().chain(expires_at).min();
+                break;
+            };
+            if !self.reaches_in(Work::Limits, id, offset.0) {
+                is_complete = false;
+                if before.messages[&offset].is_tiered {
+                    next_check = before.age_check;
+                }
+                break;
+            }
+            self.trim(id, offset, cause);
+        }
+        self.destinations[&id].age_check = next_check;
+        is_complete
+    }
+
+    /// Returns whether the work is complete.
+    fn compact(&mut self, id: Id) -> bool {
+        if !self.destinations[&id].topic.retention.last_per_key {
+            return true;
+        }
+        let (messages, mut later_keys) = (self.destinations[&id].messages.clone(), BTreeSet::new());
+        for (offset, stored) in messages.iter().rev() {
+            if stored.key.is_some()
+                && !later_keys.insert(&stored.key)
+                && self.reaches_in(Work::Compaction, id, offset.0)
+            {
+                self.remove(id, *offset, Removal::Replaced);
+            }
+        }
+        self.stop_of(Work::Compaction, self.log_of(id)).is_none()
+    }
+
+    pub(crate) fn key_count(&self, sender: RegistrationId) -> u64 {
+        let first = IdempotencyKey { sender, ..IdempotencyKey::default() };
+        self.keys.range(first..).take_while(|(key, _)| key.sender == sender).count() as u64
+    }
+
+    pub(in crate::rules) fn update_quotas(&mut self, changes: Vec<ClusterQuota>) -> Result<(), ErrorCode> {
+        use ClusterQuota::*;
+        let mut quotas = self.quotas;
+        for change in changes {
+            match change {
+                InboxBytes(bytes @ 1..) => quotas.inbox_bytes = bytes,
+                InboxMessages(count) => quotas.inbox_messages = positive(count)?.unwrap_or(u64::MAX),
+                StorageBytes(bytes) => quotas.storage_bytes = positive(bytes)?,
+                OfflineSessionBytes(bytes @ 1..) => quotas.offline_session_bytes = bytes,
+                OfflineBytes(bytes @ 1..) => quotas.offline_bytes = bytes,
+                OfflineWhenFull(policy) => quotas.offline_when_full = policy,
+                OfflineQos0(is_stored) => quotas.offline_qos0 = is_stored,
+                Clients(count @ 1..) => quotas.clients = count,
+                ProducersPerClient(count @ 1..) => quotas.producers_per_client = count,
+                ProducerMaxInFlight(count @ 1..=limits::PRODUCER_IN_FLIGHT_MAX) => {
+                    quotas.producer_max_in_flight = count
+                }
+                ProducerIdleMs(millis @ 1..) => quotas.producer_idle_ms = millis,
+                IdempotencyWindowMs(millis @ 1..) => quotas.idempotency_window_ms = millis,
+                _ => return Err(invalid("the quota is out of range")),
+            }
+        }
+        self.set_quotas(quotas);
+        Ok(())
+    }
+}

@@ -1,0 +1,226 @@
+//! How the end of a job releases or fails its dependents.
+//!
+//! A waiting job is scheduled, and its due time is its timer. Whatever can change the verdict of a job **marks** it. The end of an
+//! entry takes **steps** until no mark is left or the budget is spent. A step passes the verdict of a marked job to one dependent.
+
+use restante_proto::job::JobState;
+use restante_proto::job::dependencies::{OnFailure, WaitProgress};
+use restante_proto::{Id, MessageId};
+
+use crate::rules::sending::delays::NEVER;
+use crate::state::later;
+use crate::{Deadline, Event, JobKey, Model, Node, Removal, Stored, Verdict, WaitEnd, Waiter, Work};
+
+/// In a mark, this stands for all jobs of a deleted queue.
+pub(in crate::rules) const WHOLE_QUEUE: MessageId = Id(0);
+/// Number of nested waiting jobs whose timeouts one relation restarts.
+const RESTARTED_TIMEOUTS_MAX: usize = 5;
+
+impl Model {
+    pub(in crate::rules) fn mark(&mut self, job: JobKey) {
+        self.marks.put(job, Id(0));
+    }
+
+    pub(super) fn waiter_mut(&mut self, job: JobKey) -> &mut Waiter {
+        self.nodes[&job].waiter.as_mut().expect("the job has dependencies")
+    }
+
+    pub(super) fn remove_if_unused(&mut self, job: JobKey) {
+        if matches!(self.nodes[&job], Node { unique: None, waiter: None, .. }) && self.dependents(job).is_empty() {
+            self.nodes.take(&job);
+            self.marks.take(&job);
+        }
+    }
+
+    pub(super) fn end_node(&mut self, job: JobKey, state: JobState) {
+        let node = &mut self.nodes[&job];
+        (node.ended, node.is_dead_letter) = (Some(state), state == JobState::DeadLettered);
+        (node.result, node.unique) = (None, None);
+        self.entry.acked_nodes.extend((state == JobState::Acked).then_some(job));
+        self.mark(job);
+        self.remove_if_unused(job);
+    }
+
+    /// A dead letter that leaves its dead-letter queue has failed permanently, unless it is [revived](Self::revive).
+    pub(in crate::rules) fn lose_dead_letter(&mut self, stored: &Stored) {
+        if let Some(job) = stored.charged_to.map(|log| (log, stored.message.id))
+            && self.nodes.get_mut(&job).is_some_and(|node| std::mem::take(&mut node.is_dead_letter))
+        {
+            self.mark(job);
+        }
+    }
+
+    /// A dead letter that is back in its queue is pending again.
+    pub(in crate::rules) fn revive(&mut self, job: JobKey) {
+        if let Some(node) = self.nodes.get_mut(&job).filter(|node| node.ended == Some(JobState::DeadLettered)) {
+            (node.ended, node.is_dead_letter) = (None, false);
+            self.mark(job);
+        }
+    }
+
+    /// Each ack of the entry reaches its first dependent, whatever the budget. Then the queues take turns.
+    pub(in crate::rules) fn update_dependents(&mut self) {
+        std::mem::take(&mut self.entry.acked_nodes).into_iter().for_each(|job| self.take_step(job));
+        let mut steps = 0;
+        while let Some(&job) = self.marks.keys().min_by_key(|(log, _)| *log < self.next_marked) {
+            if !self.reaches(Work::Dependents, 0, (0, steps, 0)) {
+                return;
+            }
+            (self.next_marked, steps) = (job.0 + 1, steps + 1);
+            self.take_step(job);
+        }
+        self.next_marked = 0;
+    }
+
+    /// After the last dependent, each step removes one of the job's own dependencies, if nobody can read those any more.
+    fn take_step(&mut self, job @ (log, id): JobKey) {
+        let Some(from) = self.marks.take(&job) else { return };
+        if id == WHOLE_QUEUE {
+            let Some(&next) = self.nodes.keys().find(|it| it.0 == log && it.1 >= from) else { return };
+            self.marks.put(job, Id(next.1.0 + 1));
+            return self.end_node(next, JobState::Forgotten);
+        }
+        self.check_timeout(job);
+        let mut left = self.dependents(job).into_iter().filter(|(_, id)| *id >= from);
+        if let Some(dependent) = left.next() {
+            self.pass_verdict(job, dependent);
+        }
+        if let Some((_, next)) = left.next() {
+            self.continue_from(job, next);
+        } else if self.has_unreadable_dependencies(job) {
+            self.remove_dependency(job);
+        }
+    }
+
+    fn continue_from(&mut self, job: JobKey, dependent: MessageId) {
+        if !self.marks.contains_key(&job) {
+            self.marks.put(job, dependent);
+        }
+    }
+
+    /// Dependencies are kept while their job can run or has a record, and those of a barrier also while it has dependents.
+    fn has_unreadable_dependencies(&self, job: JobKey) -> bool {
+        let Node { waiter: Some(waiter), ended: Some(_), is_dead_letter: false, .. } = &self.nodes[&job] else {
+            return false;
+        };
+        let Some(of) = self.queue_of(job).filter(|_| waiter.removed == 0) else { return true };
+        let is_nested = waiter.wait.is_barrier && !self.dependents(job).is_empty();
+        !is_nested && of.queue.results().all(|record| record.details.info.id != job.1)
+    }
+
+    fn remove_dependency(&mut self, job: JobKey) {
+        let Some(dependency) = self.waiter_mut(job).kept().next() else {
+            self.nodes[&job].waiter = None;
+            return self.remove_if_unused(job);
+        };
+        self.waiter_mut(job).removed += 1;
+        if self.dependents(dependency).is_empty() {
+            self.nodes[&dependency].result = None;
+            self.mark(dependency);
+            self.remove_if_unused(dependency);
+        }
+        self.continue_from(job, Id(u64::MAX));
+    }
+
+    /// Has `job` count the verdict of one dependency, and applies its policy.
+    pub(super) fn pass_verdict(&mut self, dependency: JobKey, job: JobKey) {
+        let (verdict, before) = (self.nodes[&dependency].verdict(), self.nodes[&job].verdict());
+        let waiter = self.waiter_mut(job);
+        waiter.dependencies.iter_mut().filter(|(it, _)| *it == dependency).for_each(|(_, it)| *it = verdict);
+        let (cause, what) = match (verdict, waiter.wait.on_failure) {
+            (Verdict::Pending | Verdict::Acked, _) | (Verdict::Retryable, OnFailure::Wait) | (_, OnFailure::Run) => {
+                if self.nodes[&job].verdict() != before {
+                    self.mark(job);
+                }
+                return self.release_if_complete(job);
+            }
+            (Verdict::Failed(JobState::Cancelled), _) => (WaitEnd::DependencyCancelled, "was cancelled"),
+            (Verdict::Failed(JobState::Expired), _) => (WaitEnd::DependencyFailed, "has expired"),
+            (Verdict::Failed(JobState::Forgotten), _) => (WaitEnd::DependencyFailed, "was deleted"),
+            _ => (WaitEnd::DependencyFailed, "has failed"),
+        };
+        self.fail_waiting(job, cause, format!("its dependency, job {}, {what}", dependency.1));
+    }
+
+    /// A job whose own delay is not over, or whose sender has lost the permission, becomes an ordinary delayed one.
+    pub(super) fn release_if_complete(&mut self, job: JobKey) {
+        let Some(waiter) = self.nodes[&job].waiting() else { return };
+        let WaitProgress { total, acked, failed, on_failure, is_barrier, .. } = waiter.progress();
+        let due = waiter.not_before.filter(|due| !due.is_due(self.now));
+        if (acked == total || (on_failure == OnFailure::Run && acked + failed == total))
+            && let Some((_, key)) = self.end_wait(job, WaitEnd::Complete)
+        {
+            if is_barrier {
+                self.unschedule_copy(key, Removal::Acked);
+            } else if due.is_none() && self.is_permitted(&self.scheduled[&key]) {
+                self.deliver(key);
+            } else {
+                let delayed = &mut self.scheduled[&key];
+                (delayed.is_waiting, delayed.due) = (false, due.unwrap_or(Deadline::Elapsed(self.now.elapsed)));
+            }
+        }
+    }
+
+    /// The job passes through its queue into the dead-letter queue. It is cancelled if its dependency was, or if that has no room.
+    fn fail_waiting(&mut self, job: JobKey, cause: WaitEnd, error: String) {
+        let Some((queue, key)) = self.end_wait(job, cause) else { return };
+        let mut without_it = self.clone();
+        without_it.scheduled.take(&key);
+        if cause == WaitEnd::DependencyCancelled || !without_it.can_dead_letter(queue, &self.scheduled[&key].stored) {
+            return self.unschedule_copy(key, Removal::Cancelled);
+        }
+        self.deliver(key);
+        let offset = self.destinations[&queue].end;
+        let stored = &mut self.destinations[&queue].messages[&offset];
+        (stored.history.last_error, stored.lacks_dependencies) = (Some(error), true);
+        self.dead_letter(queue, offset);
+    }
+
+    /// Returns the job's queue and its key in the schedule, unless it does not wait or ends with its queue or its sender's account.
+    fn end_wait(&mut self, job: JobKey, cause: WaitEnd) -> Option<(Id, u64)> {
+        let (place, key) = (self.queue_of(job)?.place(), self.waiting_copy(job)?);
+        if self.is_cancelled(&self.scheduled[&key]) {
+            self.unschedule_copy(key, Removal::Cancelled);
+            return None;
+        }
+        self.waiter_mut(job).end = Some(cause);
+        let (queue, message) = (place.id, self.scheduled[&key].stored.message.clone());
+        self.emit(Event::WaitEnded { place, message, cause });
+        Some((queue, key))
+    }
+
+    fn waiting_copy(&self, (_, id): JobKey) -> Option<u64> {
+        self.scheduled.keys_where(|it| it.is_waiting && it.stored.message.id == id).pop()
+    }
+
+    /// A send that names a waiting job restarts its timeout, then that of its first dependent, and so on, once per millisecond.
+    pub(super) fn restart_timeouts(&mut self, job: JobKey) {
+        let nested = std::iter::successors(Some(job), |job| self.dependents(*job).first().copied());
+        for job in Vec::from_iter(nested.take(RESTARTED_TIMEOUTS_MAX)) {
+            let Some(at) = self.nodes[&job].waiting().map(|it| later(self.now.elapsed, it.wait.timeout_ms)) else {
+                return;
+            };
+            if std::mem::replace(&mut self.waiter_mut(job).timeout_at, at) == at {
+                return;
+            }
+        }
+    }
+
+    /// Once its timer has fired, a waiting job times out or expires. If a dependency has arrived meanwhile, the timer is set again.
+    fn check_timeout(&mut self, job: JobKey) {
+        let Some(waiter) = self.nodes[&job].waiting() else { return };
+        let Some(key) = self.waiting_copy(job).filter(|key| self.scheduled[key].due == NEVER) else { return };
+        let Some(next) = waiter.next_check(self.scheduled[&key].stored.expires(), self.now) else { return };
+        let WaitProgress { sent, total, .. } = waiter.progress();
+        if sent < total && waiter.timeout_at <= self.now.elapsed {
+            let error = format!("only {sent} of its {total} dependencies were sent before its timeout");
+            self.fail_waiting(job, WaitEnd::TimedOut, error);
+        } else if self.is_cancelled(&self.scheduled[&key]) {
+            self.unschedule_copy(key, Removal::Cancelled);
+        } else if next.is_due(self.now) {
+            self.unschedule_copy(key, Removal::Expired);
+        } else {
+            self.scheduled[&key].due = next;
+        }
+    }
+}

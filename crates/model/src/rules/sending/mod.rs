@@ -1,0 +1,6 @@
+//! How messages are accepted: producers, sends, delays and delivery receipts.
+
+pub(super) mod delays;
+pub(super) mod producers;
+mod receipts;
+pub(super) mod sends;

@@ -1,0 +1,589 @@
+//! Sends: idempotency keys, routing, fan-out and ack-and-send. A send is routed before anything is stored.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use restante_proto::limits::usage::LimitScope;
+use restante_proto::messaging::session::is_hidden;
+use restante_proto::messaging::sharing::{
+    AckAndSend, Address, Delivered, LastValue, SendOptions, Target, Unreached, WhenFull,
+};
+use restante_proto::messaging::topic::is_topic;
+use restante_proto::queue::LeaseStatus;
+use restante_proto::request::command::{TRACE_HEADERS, decode_content};
+use restante_proto::request::run::SendGroup;
+use restante_proto::security::auth::Actor;
+use restante_proto::wire::frame;
+use restante_proto::{
+    Id, MessageId, NamespaceId, Offset, ProducerId, RegistrationId, SendAck, SendOutcome, SendRejection, Sequence,
+    limits,
+};
+
+use crate::rules::destinations::capacity::Load;
+use crate::rules::sending::producers::Numbering;
+use crate::state::{ensure, later, valid_name};
+use crate::{
+    Applied, Arrival, Deadline, Delayed, Destination, Event, IdempotencyKey, JobOrigin, Message, Model, Owner,
+    Producer, Removal, Role, SendRecord, Stored, covers,
+};
+
+/// A message that is being sent.
+pub(in crate::rules) struct Outgoing<'a> {
+    owner: Owner,
+    namespace: NamespaceId,
+    sender: RegistrationId,
+    to: Target<'a>,
+    options: SendOptions,
+    /// `None` unless it is delayed.
+    pub due: Option<Deadline>,
+    /// See [`Delayed::is_waiting`].
+    pub is_waiting: bool,
+    pub stored: Stored,
+}
+
+impl Outgoing<'_> {
+    fn is_publish(&self) -> bool {
+        matches!(self.to, Target::Topic(_) | Target::Broadcast)
+    }
+
+    /// The capacity that it takes in a recipient. The sender's own inbox must also hold the receipt.
+    fn load(&self, recipient: Id) -> Load {
+        Load::of(&self.stored.message) + Load::receipts((self.options.receipt && recipient == self.sender).into())
+    }
+}
+
+/// Where the copies of a message go.
+#[derive(Default)]
+pub(crate) struct Route {
+    /// The inboxes and queues that get one.
+    pub recipients: BTreeSet<Id>,
+    /// The subscribers that are full or suspended.
+    pub skipped: Vec<Id>,
+    /// The logs that retain it: those of its families from the newest to the oldest, and then that of its topic.
+    pub logs: Vec<Id>,
+    /// Whether a recipient is full and has chosen to reject publishes.
+    pub is_overfull: bool,
+    /// The subscribers whose policy rejects a publish when they are full.
+    pub rejecting: BTreeSet<Id>,
+}
+
+impl Route {
+    pub fn skip(&mut self, id: Id) {
+        self.recipients.remove(&id);
+        self.skipped.push(id);
+    }
+}
+
+/// What a retry must repeat: the recipients, the options, and all but the trace headers.
+fn fingerprint(to: &Target<'_>, options: SendOptions, content: &Bytes) -> Bytes {
+    let (mut headers, payload) = decode_content(content).unwrap_or((Vec::new(), content.clone()));
+    headers.retain(|(name, _)| !TRACE_HEADERS.contains(&name.as_str()));
+    frame::encode(&(to, options, headers, payload))
+}
+
+impl Model {
+    /// A run is the same as its messages one by one.
+    pub(in crate::rules) fn send_run(
+        &mut self,
+        call: &Applied,
+        first: Numbering,
+        groups: &[SendGroup<'_>],
+        sizes: &[u32],
+        mut contents: Bytes,
+    ) {
+        let mut position = 0;
+        for group in groups {
+            let ids = Id(call.id.0 + position)..Id(call.id.0 + position + u64::from(group.count));
+            for index in 0..group.count as usize {
+                let (numbering, options) = (first.nth(position), group.options_of(index));
+                let content = contents.split_to(sizes[position as usize] as usize);
+                let id = Id(call.id.0 + position);
+                let message = |model: &Self| {
+                    let alone = model.compose(id, numbering, content.clone());
+                    let is_alone = matches!(group.to, Target::Topic(_)) && options != SendOptions::default();
+                    if is_alone { alone } else { Message { run: ids.clone(), ..alone } }
+                };
+                self.deduplicate(call, (id, numbering), (&group.to, options), &content, |model| {
+                    model.send(message(model), &group.to, options)
+                });
+                position += 1;
+            }
+        }
+    }
+
+    pub(in crate::rules) fn send_with_options(
+        &mut self,
+        call: &Applied,
+        numbering: Numbering,
+        to: &Target<'_>,
+        options: SendOptions,
+        content: Bytes,
+    ) {
+        self.deduplicate(call, (call.id, numbering), (to, options), &content, |model| match to {
+            Target::AckAndSend(request) => model.ack_and_send(call, numbering, request, options, content.clone()),
+            Target::Job(job) => {
+                model.send_job(&call.actor, model.compose(call.id, numbering, content.clone()), job, options)
+            }
+            _ => model.send(model.compose(call.id, numbering, content.clone()), to, options),
+        });
+    }
+
+    /// Calls `send` unless the sequence or the idempotency key was used before.
+    fn deduplicate(
+        &mut self,
+        call: &Applied,
+        (id, numbering): (MessageId, Numbering),
+        (to, options): (&Target<'_>, SendOptions),
+        content: &Bytes,
+        send: impl FnOnce(&mut Self) -> Result<SendOutcome, SendRejection>,
+    ) {
+        let fingerprint = Some(fingerprint(to, options, content));
+        let fans_out = match to {
+            Target::Job(job) => !job.depends_on().is_empty(),
+            _ => !matches!(to, Target::Client(_) | Target::Queue(_)),
+        };
+        self.send_once(call, numbering, fingerprint.clone(), fans_out, |model| {
+            let send = |model: &mut Self| send(model).map(|outcome| SendAck::new(outcome, id));
+            let result = model.once_per_key(numbering.producer, to, options.idempotency_key, fingerprint, send);
+            result.unwrap_or_else(SendAck::from)
+        });
+    }
+
+    /// Calls `send` unless the sender has used the idempotency key for these recipients. A rejected send leaves its key
+    /// unused.
+    fn once_per_key(
+        &mut self,
+        producer: ProducerId,
+        to: &Target<'_>,
+        hash: Option<u128>,
+        fingerprint: Option<Bytes>,
+        send: impl FnOnce(&mut Self) -> Result<SendAck, SendRejection>,
+    ) -> Result<SendAck, SendRejection> {
+        let Some(hash) = hash else { return send(self) };
+        let clients =
+            |names: &[&str]| frame::encode(&Target::Clients(BTreeSet::from_iter(names.to_vec()).into_iter().collect()));
+        let scope = match to {
+            Target::AckAndSend(_) => Vec::new(),
+            Target::Client(name) => clients(&[name]).into(),
+            Target::Clients(names) => clients(names).into(),
+            Target::Job(job) => frame::encode(&Target::Queue(&job.queue)).into(),
+            to => frame::encode(to).into(),
+        };
+        let sender = self.producers[&producer].sender;
+        let key = IdempotencyKey { sender, scope, hash };
+        if let Some((_, first)) = self.keys.get(&key) {
+            ensure(first.fingerprint == fingerprint, SendRejection::KeyReused)?;
+            return Ok(SendAck { duplicate: true, ..first.ack });
+        }
+        let limit = (self.quotas.inbox_bytes / limits::IDEMPOTENCY_KEY_COST_BYTES).max(1);
+        ensure(self.key_count(sender) < limit, SendRejection::TooManyKeys { limit })?;
+        let ack = send(self)?;
+        self.keys.put(key, (self.now.elapsed, SendRecord { fingerprint, ack }));
+        Ok(ack)
+    }
+
+    fn compose(&self, id: MessageId, Numbering { producer, sequence, .. }: Numbering, content: Bytes) -> Message {
+        Message { sequence, content, ..self.new_message(id, self.producers[&producer].sender, producer) }
+    }
+
+    /// An empty message without options that is accepted now.
+    pub(in crate::rules) fn new_message(&self, id: MessageId, sender: RegistrationId, producer: ProducerId) -> Message {
+        Message {
+            id,
+            run: id..Id(id.0 + 1),
+            from: self.destinations[&sender].name.clone(),
+            producer,
+            sequence: Sequence(0),
+            content: Bytes::new(),
+            topic: None,
+            priority: 0,
+            timestamp: self.now.utc,
+            due: self.now.utc,
+            visible_at: self.now.elapsed,
+            expires: None,
+            receipt: None,
+            origin: None,
+        }
+    }
+
+    pub(in crate::rules) fn sender_of(&self, producer: ProducerId) -> (Owner, RegistrationId) {
+        let Producer { owner, sender, .. } = &self.producers[&producer];
+        (owner.clone(), *sender)
+    }
+
+    /// Sends a message for an account and one of its senders.
+    pub(in crate::rules) fn send_as(
+        &mut self,
+        from: (Owner, RegistrationId),
+        message: Message,
+        to: &Target<'_>,
+        options: SendOptions,
+    ) -> Result<SendOutcome, SendRejection> {
+        let (outgoing, route) = self.prepare(from, message, to.clone(), options, None)?;
+        Ok(self.store(&outgoing, &route))
+    }
+
+    /// Routes and admits one message, which may take the place of a `replaced` one.
+    pub(in crate::rules) fn prepare<'a>(
+        &self,
+        from: (Owner, RegistrationId),
+        message: Message,
+        to: Target<'a>,
+        options: SendOptions,
+        replaced: Option<(Id, Load)>,
+    ) -> Result<(Outgoing<'a>, Route), SendRejection> {
+        let outgoing = self.address(from, message, to, options);
+        let (route, sender, caller) = (self.route(&outgoing, &[], replaced)?, outgoing.sender, outgoing.owner.clone());
+        let (mut routed, freed) = ((outgoing, route), replaced.map_or(0, |(_, load)| load.bytes));
+        self.admit(&caller, options.idempotency_key.map(|_| sender), std::slice::from_mut(&mut routed), freed)?;
+        Ok(routed)
+    }
+
+    /// Holds the messages of one command to the storage limits, unless it frees as much as it stores. It also stores an
+    /// idempotency key for `keyed_sender`. A subscriber whose owner has used its share counts as full.
+    pub(in crate::rules) fn admit(
+        &self,
+        caller: &Owner,
+        keyed_sender: Option<Id>,
+        routed: &mut [(Outgoing<'_>, Route)],
+        mut freed: u64,
+    ) -> Result<(), SendRejection> {
+        let Some(mut budget) = self.budget(caller.namespace, None) else { return Ok(()) };
+        let (owner, mut others, mut copies) = (|id: Id| &self.destinations[&id].account, Vec::new(), 0);
+        for (it, route) in routed.iter() {
+            let (cost, change) = (it.stored.message.cost(), it.options.last_value);
+
+            others.extend(
+                ((it.is_publish() && it.due.is_some()) || change == Some(LastValue::Set)).then_some((caller, cost)),
+            );
+            others.extend(it.options.receipt.then(|| (owner(it.sender), Load::receipts(1).bytes)));
+            copies += cost * route.recipients.iter().chain(&route.logs).count() as u64;
+            let previous =
+                it.stored.message.topic.as_ref().and_then(|topic| self.contents(it.namespace)?.last_values.get(topic));
+            freed += previous.filter(|_| it.due.is_none() && change.is_some()).map_or(0, |kept| kept.message.cost());
+        }
+        others.extend(keyed_sender.map(|id| (owner(id), limits::IDEMPOTENCY_KEY_COST_BYTES)));
+        if let [(it, route)] = routed {
+            let message = &it.stored.message;
+            if freed > 0
+                && it.options.last_value == Some(LastValue::Clear)
+                && message.content.len() <= limits::RESERVED_CLEAR_BYTES
+            {
+                // The value is cleared in any case, and pays for the first copies.
+                for id in route.recipients.clone().into_iter().skip(freed.div_ceil(message.cost()) as usize) {
+                    if !budget.claim_with_reserve(self, owner(id), message.cost()) {
+                        route.skip(id);
+                    }
+                }
+                return Ok(());
+            }
+            freed += route
+                .recipients
+                .iter()
+                .chain(&route.logs)
+                .map(|id| self.evicted_bytes(*id, Load::of(message)))
+                .sum::<u64>();
+        }
+        if copies + others.iter().map(|(_, bytes)| bytes).sum::<u64>() <= freed {
+            return Ok(());
+        }
+        budget.reached_quota().map_or(Ok(()), |limit| Err(SendRejection::StorageQuota { limit }))?;
+        others.into_iter().try_for_each(|(owner, bytes)| budget.claim(self, caller, owner, bytes))?;
+        for (it, route) in routed {
+            route.logs.iter().try_for_each(|id| budget.claim_in(self, caller, *id, it.stored.message.cost()))?;
+            for id in route.recipients.clone() {
+                if let Err(exceeded) = budget.claim_in(self, caller, id, it.stored.message.cost()) {
+                    let is_of_user = matches!(exceeded.scope, LimitScope::User | LimitScope::Owner);
+                    ensure(is_of_user && it.is_publish() && !route.rejecting.contains(&id), exceeded)?;
+                    route.skip(id);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies the options to a message. Its TTL counts from when it is due.
+    pub(in crate::rules) fn address<'a>(
+        &self,
+        (owner, sender): (Owner, RegistrationId),
+        mut message: Message,
+        to: Target<'a>,
+        options: SendOptions,
+    ) -> Outgoing<'a> {
+        let instant = options.deliver_at.filter(|instant| *instant > self.now.utc);
+        let due = instant.map_or(Deadline::Elapsed(later(self.now.elapsed, options.delay_ms)), Deadline::Utc);
+        let deadlines = options.deadline.map(Deadline::Elapsed).into_iter().chain(due.end_of_ttl(options.ttl_ms));
+        message.expires = deadlines.min_by_key(|deadline| deadline.remaining_ms(self.now));
+        (message.due, message.priority) = (due.utc(self.now), options.priority);
+        if let Target::Topic(topic) = to {
+            message.topic = Some(valid_name(topic));
+        }
+        let (due, stored) = (Some(due).filter(|due| !due.is_due(self.now)), Stored::with_key(message));
+        Outgoing { namespace: owner.namespace, owner, sender, to, options, due, is_waiting: false, stored }
+    }
+
+    /// Decides where a message goes. The `earlier` results of its ack-and-send take capacity too, but one can
+    /// always take the place of the `acked` message.
+    fn route(
+        &self,
+        outgoing: &Outgoing<'_>,
+        earlier: &[(Outgoing<'_>, Route)],
+        acked: Option<(Id, Load)>,
+    ) -> Result<Route, SendRejection> {
+        use SendRejection::*;
+        let (namespace, options) = (outgoing.namespace, outgoing.options);
+
+        ensure(!options.receipt || self.has_capacity(outgoing.sender, Load::receipts(1)), NoCapacityForReceipt)?;
+        let is_full = |id: Id| {
+            let earlier = earlier.iter().filter(|(_, route)| route.recipients.contains(&id));
+            let load = earlier.fold(outgoing.load(id), |sum, (result, _)| sum + result.load(id));
+            self.is_full(id, load) && !acked.is_some_and(|(of, freed)| of == id && load.fits(freed))
+        };
+        let only =
+            |id, full| ensure(!is_full(id), full).map(|()| Route { recipients: [id].into(), ..Route::default() });
+        match &outgoing.to {
+            Target::Client(name) => only(self.inbox(namespace, name).ok_or(NoSuchClient)?.id, InboxFull),
+            Target::Queue(name) => only(self.usable_queue(namespace, name).or(Err(NoSuchQueue))?.id, QueueFull),
+            Target::Clients(names) => {
+                let (mut route, mut unreached) = (Route::default(), Unreached::default());
+                for (index, name) in names.iter().enumerate() {
+                    match self.inbox(namespace, name) {
+                        None => unreached.unknown |= 1 << index,
+                        Some(inbox) if is_full(inbox.id) => unreached.full |= 1 << index,
+                        Some(inbox) => _ = route.recipients.insert(inbox.id),
+                    }
+                }
+                ensure(unreached == Unreached::default(), Recipients(unreached)).map(|()| route)
+            }
+            Target::Topic(_) | Target::Broadcast => {
+                let route = self.fan_out(namespace, &outgoing.stored.message, is_full);
+                let is_unheard = route.recipients.is_empty() && route.skipped.is_empty() && route.logs.is_empty();
+                ensure(!(options.mandatory && is_unheard), NoSubscribers)?;
+                ensure(!route.is_overfull, SubscriberFull)?;
+                // A delayed publish goes to those who subscribe when it is due.
+                Ok(if outgoing.due.is_some() { Route::default() } else { route })
+            }
+            Target::Exchange(_) => unreachable!("an exchange routes by its bindings"),
+            Target::Job(_) => unreachable!("a job is routed to its queue"),
+            Target::AckAndSend(_) => unreachable!("each result is routed by itself"),
+        }
+    }
+
+    /// The route of a publish, or of a broadcast if there is no topic. Each subscriber gets at most one copy.
+    pub(super) fn fan_out(&self, namespace: NamespaceId, message: &Message, is_full: impl Fn(Id) -> bool) -> Route {
+        let retains = |log: &&Destination| message.topic.as_ref().is_some_and(|topic| covers(&log.name, topic));
+        let mut logs = Vec::from_iter(self.all(namespace, Role::Topic).filter(retains));
+        logs.sort_by_key(|log| (is_topic(&log.name), Reverse(log.id)));
+        let mut route = Route { logs: logs.iter().map(|log| log.id).collect(), ..Route::default() };
+        for subscriber @ &Destination { id, .. } in self.destinations.values().filter(|it| it.namespace == namespace) {
+            let policies = self.policies(subscriber, message);
+            // A subscription that no session has made is not subject to the quotas of offline sessions.
+            let is_limited = policies.iter().flatten().all(|(is_limited, _)| *is_limited);
+            let has = |when_full| policies.contains(&Some((is_limited, when_full)));
+            let is_full = || is_full(id) || (is_limited && !self.fits_offline(subscriber, message.cost()));
+            if has(WhenFull::Reject) {
+                route.is_overfull |= is_full();
+                route.rejecting.insert(id);
+                route.recipients.insert(id);
+            } else if has(WhenFull::Skip) && !is_full() {
+                route.recipients.insert(id);
+            } else if !policies.is_empty() {
+                route.skipped.push(id);
+            }
+        }
+        route
+    }
+
+    /// The sessions that receive a publish at QoS 0 which bypasses the log, or `None` if something would store or count it.
+    pub fn relay_audience(&self, namespace: NamespaceId, topic: &str) -> Option<BTreeSet<RegistrationId>> {
+        let is_retained = self.all(namespace, Role::Topic).any(|log| covers(&log.name, topic));
+        let has_will = self.wills.values().any(|it| it.topic.0 == namespace && it.topic.1.as_str() == topic);
+        if is_retained || has_will || self.paused_at.is_some() || self.follows_previous_release() {
+            return None;
+        }
+        let mut audience = BTreeSet::new();
+        for subscriber in self.destinations.values().filter(|it| it.namespace == namespace) {
+            let (session, is_offline) = (self.sessions.get(&subscriber.id), self.is_offline(subscriber));
+            let is_clean = session.is_some_and(|it| it.expiry_ms == Some(0) && it.owns_registration);
+            for ((filter, _), it) in subscriber.subscriptions.iter() {
+                if !covers(filter, topic) || (it.is_of_session && is_hidden(topic, filter)) {
+                    continue;
+                }
+                match self.policy(it, subscriber, topic) {
+                    None if session.is_some() => {}
+                    Some(_) if it.is_of_session && is_offline && !self.quotas.offline_qos0 => {}
+                    Some(_) if it.is_of_session && !is_offline && is_clean => _ = audience.insert(subscriber.id),
+                    _ => return None,
+                }
+            }
+        }
+        Some(audience)
+    }
+
+    /// For each subscription that wants `message`, whether the quotas of offline sessions apply and its policy, or `None` if
+    /// it is suspended. The subscriptions of a session match only what their user may read.
+    fn policies(&self, subscriber: &Destination, message: &Message) -> Vec<Option<(bool, WhenFull)>> {
+        let Some(topic) = &message.topic else {
+            let is_client = subscriber.role == Role::Client;
+            return Vec::from_iter(is_client.then(|| Some((self.is_offline(subscriber), WhenFull::Skip))));
+        };
+        let matching = subscriber
+            .subscriptions
+            .iter()
+            .filter(|((filter, _), it)| covers(filter, topic) && !(it.is_of_session && is_hidden(topic, filter)));
+        let policies = matching.filter_map(|(_, it)| match self.policy(it, subscriber, topic) {
+            None if self.sessions.contains_key(&subscriber.id) => None,
+            Some(when_full) if it.is_of_session => self.session_policy(subscriber, it, when_full, message).map(Some),
+            policy => Some(policy.map(|when_full| (false, when_full))),
+        });
+        policies.collect()
+    }
+
+    pub(in crate::rules) fn record_packet_id(
+        &mut self,
+        sender: RegistrationId,
+        producer: ProducerId,
+        options: SendOptions,
+    ) {
+        if let Some(session) = self.sessions.get_mut(&sender).filter(|it| it.producer == producer) {
+            session.received.extend(options.packet_id);
+        }
+    }
+
+    fn job_origin(&self, sender: &Owner, route: &Route) -> Option<JobOrigin> {
+        let queues = route.recipients.iter().map(|id| &self.destinations[id]).filter(|it| it.role == Role::Queue);
+        let keeps_arguments = queues.map(|it| it.queue.settings.result_ttl_ms.is_some()).max()?;
+        (!self.follows_previous_release()).then(|| JobOrigin { sender: sender.clone(), keeps_arguments })
+    }
+
+    pub(in crate::rules) fn store(&mut self, outgoing: &Outgoing<'_>, route: &Route) -> SendOutcome {
+        let &Outgoing { namespace, sender, options, is_waiting, .. } = outgoing;
+        let mut stored = outgoing.stored.clone();
+        Arc::make_mut(&mut stored.message).origin = self.job_origin(&outgoing.owner, route);
+        route.recipients.iter().for_each(|id| self.free_capacity(*id, outgoing.load(*id)));
+        if options.receipt {
+            self.track(sender, &stored.message);
+        }
+        self.record_packet_id(sender, stored.message.producer, options);
+        if let Some(due) = outgoing.due {
+            let targets = match outgoing.to {
+                Target::Topic(topic) => vec![(Address::Topic(valid_name(topic)), None)],
+                Target::Broadcast => vec![(Address::Broadcast, None)],
+                _ => route.recipients.iter().map(|id| (self.place(*id).address, Some(*id))).collect(),
+            };
+            for (to, destination) in targets {
+                self.schedule(Delayed {
+                    namespace,
+                    to,
+                    destination,
+                    due,
+                    stored: stored.clone(),
+                    last_value: options.last_value,
+                    owner: Some(outgoing.owner.clone()),
+                    was_due: None,
+                    is_waiting,
+                });
+            }
+            return SendOutcome::Scheduled(stored.message.due);
+        }
+        self.mark_publish(namespace, &stored.message, self.entry.origin, options.last_value.is_some());
+        let offset = self.distribute(&stored, route, Arrival::Sent);
+        self.change_last_value(outgoing.owner.clone(), &stored.message, options.last_value);
+        let (inboxes, full) = (route.recipients.len() as u32, route.skipped.len() as u32);
+        match outgoing.to {
+            Target::Client(_) | Target::Queue(_) => SendOutcome::Accepted(offset),
+            _ if !route.logs.is_empty() => SendOutcome::Retained { offset, inboxes, full },
+            _ => SendOutcome::Reached { inboxes, full },
+        }
+    }
+
+    /// Appends a message along its route. Returns its offset in the last log, or else in the last recipient.
+    pub(super) fn distribute(&mut self, stored: &Stored, route: &Route, cause: Arrival) -> Offset {
+        route.skipped.iter().for_each(|id| self.skip(*id, &stored.message));
+        let mut offset = Offset(0);
+        for id in route.recipients.iter().chain(&route.logs) {
+            offset = self.append(*id, stored.clone(), cause);
+        }
+        self.complete_receipt(stored.message.id);
+        offset
+    }
+
+    /// Acks a delivery and sends its results: both, or neither.
+    fn ack_and_send(
+        &mut self,
+        call: &Applied,
+        numbering: Numbering,
+        request: &AckAndSend,
+        options: SendOptions,
+        mut contents: Bytes,
+    ) -> Result<SendOutcome, SendRejection> {
+        let status = self.delivery_status(&call.actor, &request.ack);
+        ensure(status == LeaseStatus::Leased, SendRejection::DeliveryEnded(status))?;
+        let acked = match &request.ack {
+            Delivered::Lease { consumer, tag } => {
+                Some((self.consumers[consumer].queue.id, self.consumers[consumer].leases[tag].offset))
+            }
+            Delivered::Inbox { registration, offset, .. } => Some((*registration, *offset)),
+            Delivered::Cursor { .. } => None,
+        };
+        let acked = acked.map(|(id, offset)| (id, Load::of(&self.destinations[&id].messages[&offset].message)));
+        let mut results = Vec::new();
+        for (id, result) in (call.id.0..).zip(&request.results) {
+            let message = self.compose(Id(id), numbering, contents.split_to(result.content_bytes as usize));
+            let outgoing =
+                self.address(self.sender_of(numbering.producer), message, result.to.target(), result.options);
+            let route = self.route(&outgoing, &results, acked)?;
+            results.push((outgoing, route));
+        }
+        let freed = acked.filter(|(id, _)| self.destinations[id].inbox.settings.retain_messages == 0);
+        let keyed_sender = options.idempotency_key.map(|_| self.producers[&numbering.producer].sender);
+        self.admit(&call.owner(), keyed_sender, &mut results, freed.map_or(0, |(_, load)| load.bytes))?;
+        match &request.ack {
+            Delivered::Lease { consumer, tag } => self.ack_lease(*consumer, *tag),
+            Delivered::Inbox { registration, offset, .. } => {
+                self.emit(Event::Withdrawn {
+                    place: self.place(*registration),
+                    offset: *offset,
+                    cause: Removal::Acked,
+                });
+                self.ack_offsets(*registration, &[*offset]);
+            }
+            Delivered::Cursor { cursor, offset } => {
+                self.commit_cursor(call, cursor, *offset, false).expect("the cursor is open")
+            }
+        }
+        let (mut inboxes, mut full) = (0, 0);
+        for (outgoing, route) in results {
+            self.store(&outgoing, &route);
+            (inboxes, full) = (inboxes + route.recipients.len() as u32, full + route.skipped.len() as u32);
+        }
+        Ok(SendOutcome::Reached { inboxes, full })
+    }
+
+    /// [`LeaseStatus::Leased`] if `actor` can ack a delivery, or else why not.
+    pub fn delivery_status(&self, actor: &Actor, delivered: &Delivered) -> LeaseStatus {
+        let owner = &Owner::of(actor);
+        match delivered {
+            Delivered::Lease { consumer, tag } => self.lease_status(owner, *consumer, *tag),
+            Delivered::Inbox { client, registration, epoch, offset } => {
+                let inbox = self
+                    .inbox(owner.namespace, client)
+                    .filter(|it| owner.may_use(&it.inbox.owner) && self.usable_inbox(actor, it).is_ok());
+                match inbox.filter(|it| it.id == *registration && it.inbox.epoch == *epoch) {
+                    None => LeaseStatus::Expired,
+                    Some(inbox) if inbox.messages.contains_key(offset) => LeaseStatus::Leased,
+                    Some(inbox) if (Offset(1)..=inbox.end).contains(offset) => LeaseStatus::Forgotten,
+                    Some(_) => LeaseStatus::NotGranted,
+                }
+            }
+            Delivered::Cursor { cursor, offset } => match self.open_cursor(owner, cursor) {
+                Err(_) => LeaseStatus::Expired,
+                Ok((_, cursor)) if *offset <= cursor.position => LeaseStatus::Acked,
+                Ok((log, _)) if *offset <= log.end => LeaseStatus::Leased,
+                Ok(_) => LeaseStatus::NotGranted,
+            },
+        }
+    }
+}

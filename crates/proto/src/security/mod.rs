@@ -1,0 +1,6 @@
+//! Credentials, permissions, and the management of users and namespaces.
+
+pub mod access;
+pub mod auth;
+pub mod password_hash;
+pub mod permission;

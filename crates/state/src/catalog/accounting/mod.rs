@@ -1,0 +1,8 @@
+//! Counts what is stored and sent, for limits and for monitoring.
+
+pub(crate) mod accounts;
+pub(crate) mod activity;
+pub(crate) mod charges;
+pub(crate) mod meter;
+pub(crate) mod shares;
+mod usage;

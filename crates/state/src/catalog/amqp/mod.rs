@@ -1,0 +1,11 @@
+//! The objects of AMQP: connections, exchanges, bindings and declared queues.
+
+mod binding_keys;
+pub(crate) mod connections;
+pub(crate) mod declared;
+mod declarers;
+mod exchange_changes;
+pub(crate) mod exchanges;
+pub(crate) mod lengths;
+pub(crate) mod matching;
+mod queue_use;

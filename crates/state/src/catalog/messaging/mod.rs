@@ -1,0 +1,8 @@
+//! Clients with their inboxes and producers, and topics with their subscriptions and cursors.
+
+mod clients;
+pub(crate) mod cursors;
+pub(crate) mod inbox;
+pub(crate) mod producers;
+pub(crate) mod subscriptions;
+pub(crate) mod topics;

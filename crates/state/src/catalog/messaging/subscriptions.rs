@@ -1,0 +1,342 @@
+//! Creates topics, and changes subscriptions, cursors and inbox settings.
+//!
+//! The log orders these changes with the messages: a publish reaches exactly those that are subscribed when it
+//! is applied.
+
+use std::collections::BTreeSet;
+
+use restante_proto::limits::usage::Resource;
+use restante_proto::limits::{FANOUT_MAX, FANOUT_PER_USER_MAX, OBJECT_COST_BYTES, SUBSCRIPTIONS_MAX, TOPICS_MAX};
+use restante_proto::messaging::retention::OpenCursor;
+use restante_proto::messaging::session::Source;
+use restante_proto::messaging::sharing::{Address, WhenFull, is_topic};
+use restante_proto::request::operation::Outcome;
+use restante_proto::{BadName, ErrorCode, Name, NameKind, NamespaceId, Offset, RegistrationId};
+use rustc_hash::FxHashMap;
+
+use super::topics::{ClientConfig, EndedFilters, Feed, Filter, Policy, Subscribed, Topic, TopicId};
+use crate::catalog::changes::{Charged, DirtyKey};
+use crate::catalog::destination::Destination;
+use crate::catalog::mqtt::sessions::Session;
+use crate::catalog::objects::Catalog;
+use crate::catalog::security::owners::PublishChecks;
+use crate::entry::actor::{Acting, Principal};
+use crate::entry::context::{CommandContext, EffectSink, RequestError};
+use crate::entry::effect::Effect;
+use crate::index::Index;
+use crate::index::reason::ReleaseReason;
+
+/// Who a publish or broadcast is for.
+pub(crate) struct Audience {
+    /// Their keys, in the order of their ids. One has no policy if all of its matching subscriptions are suspended.
+    pub subscribers: Vec<(u32, Option<Policy>)>,
+    /// Number of subscribers that are left out, because their owner has too many.
+    pub omitted: usize,
+    /// Number of lookups that it took to find them.
+    pub lookups: usize,
+    /// The same in units of the work budget, with the checks of their permissions.
+    pub units: u64,
+}
+
+impl Catalog {
+    pub(crate) fn create_topic(&mut self, context: CommandContext<'_>, name: &str) -> Result<Outcome, ErrorCode> {
+        if self.topics.id_of(context.namespace(), name).is_some() {
+            return Err(ErrorCode::TopicExists);
+        }
+        NameKind::Topic.check(name).map_err(malformed)?;
+        self.ensure_topic(context, name).map(|_| Outcome::Done)
+    }
+
+    /// The id of a topic or a family, which is created if it is missing.
+    pub(crate) fn ensure_topic(&mut self, context: CommandContext<'_>, name: &str) -> Result<TopicId, ErrorCode> {
+        let (id, namespace) = (context.id, context.namespace());
+        if let Some(existing) = self.topics.id_of(namespace, name) {
+            return Ok(existing);
+        }
+        let name = Name::filter(name).map_err(malformed)?;
+        if self.topics.len() >= TOPICS_MAX {
+            return Err(ErrorCode::TooManyTopics { limit: TOPICS_MAX });
+        }
+        self.check_new(context.acting, Resource::Topics, OBJECT_COST_BYTES)?;
+        self.topics.insert(id, Topic::new(context.account(), name));
+        self.changes.touch(DirtyKey::Topic(id));
+        Ok(id)
+    }
+
+    pub(crate) fn config_mut(&mut self, key: u32) -> &mut ClientConfig {
+        self.destination_mut(key).config.get_or_insert_default()
+    }
+
+    fn subscriber_key(&self, namespace: NamespaceId, subscriber: &Address) -> Result<u32, ErrorCode> {
+        match subscriber {
+            Address::Inbox(client) => {
+                self.destinations.client_key_of(namespace, client).ok_or(ErrorCode::NotRegistered)
+            }
+            Address::Queue(queue) => self.queue_key(namespace, queue),
+            Address::Topic(_) | Address::Broadcast => {
+                Err(ErrorCode::InvalidSetting("only an inbox or a queue can subscribe".into()))
+            }
+        }
+    }
+
+    /// Checks that the client or queue at `key` can have one more subscription.
+    fn check_subscription_limit(&self, key: u32) -> Result<(), ErrorCode> {
+        match self.destinations.get(key).config.as_ref().map_or(0, |config| config.len()) {
+            0..SUBSCRIPTIONS_MAX => Ok(()),
+            _ => Err(ErrorCode::TooManySubscriptions { limit: SUBSCRIPTIONS_MAX as u64 }),
+        }
+    }
+
+    /// Subscribes a client or a queue to a topic, which is created if it is missing, or to a filter with wildcards.
+    pub(crate) fn add_subscription(
+        &mut self,
+        context: CommandContext<'_>,
+        subscriber: &Address,
+        filter: &str,
+        when_full: WhenFull,
+    ) -> Result<Outcome, ErrorCode> {
+        let key = self.subscriber_key(context.namespace(), subscriber)?;
+        NameKind::Filter.check(filter).map_err(malformed)?;
+        let subscribed = Subscribed { when_full, by: context.principal(), feed: Feed::Always };
+        if !is_topic(filter) {
+            if !self.config_mut(key).filters.contains_key(filter) {
+                self.check_subscription_limit(key)?;
+                self.check_storage(context.acting, OBJECT_COST_BYTES)?;
+            }
+            self.add_filter(key, filter, subscribed);
+            return Ok(Outcome::Done);
+        }
+        let subscriber = self.destinations.get(key).id;
+        let existing = self.topics.id_of(context.namespace(), filter).and_then(|id| self.topics.get(id));
+        if !existing.is_some_and(|topic| topic.subscribers().contains_key(&subscriber)) {
+            let (count, limit) =
+                (existing.map_or(0, |it| it.subscribers().len()), self.subscriber_limit(subscribed.by));
+            self.check_subscription_limit(key)?;
+            if count >= limit {
+                return Err(ErrorCode::TopicFull { limit: limit as u64 });
+            }
+            self.check_storage(context.acting, OBJECT_COST_BYTES)?;
+        }
+        let id = self.ensure_topic(context, filter)?;
+        self.topics.subscribers_mut(id).ok_or(ErrorCode::NoSuchTopic)?.insert(subscriber, (key, subscribed));
+        self.config_mut(key).topics.insert(id, subscribed);
+        self.changes.touch(DirtyKey::Subscriber(id, subscriber));
+        Ok(Outcome::Done)
+    }
+
+    /// Removes a subscription to a topic or a filter. A session can have a filter without wildcards, so both are tried.
+    pub(crate) fn remove_subscription(
+        &mut self,
+        namespace: NamespaceId,
+        subscriber: &Address,
+        filter: &str,
+    ) -> Result<Outcome, ErrorCode> {
+        let key = self.subscriber_key(namespace, subscriber)?;
+        self.remove_subscriber(key, filter);
+        self.remove_filter(key, filter);
+        Ok(Outcome::Done)
+    }
+
+    /// Removes the subscription of a client or a queue to a topic, if it exists.
+    pub(crate) fn remove_subscriber(&mut self, key: u32, topic: &str) {
+        let Destination { id: subscriber, namespace, .. } = *self.destinations.get(key);
+        if let Some(id) = self.topics.id_of(namespace, topic)
+            && self.topics.subscribers_mut(id).is_some_and(|all| all.remove(&subscriber).is_some())
+        {
+            self.config_mut(key).topics.remove(&id);
+            self.changes.touch(DirtyKey::Subscriber(id, subscriber));
+        }
+    }
+
+    /// Adds a filter subscription of a client or a queue, or replaces it. The filter must be valid.
+    pub(crate) fn add_filter(&mut self, key: u32, filter: &str, subscribed: Subscribed) {
+        let (&Destination { id: subscriber, namespace, .. }, filter) =
+            (self.destinations.get(key), Filter::from(filter));
+        self.remove_ended_filter(subscriber, filter.clone());
+        // Ended filters cost no quota, so new ones must not outpace their removal.
+        if let Some((client, ended)) =
+            self.topics.ended.iter().find_map(|(id, it)| Some((*id, it.filters.keys().next()?.clone())))
+        {
+            self.remove_ended_filter(client, ended);
+        }
+        self.config_mut(key).filters.insert(filter.clone(), subscribed);
+        self.topics.subscribe(namespace, filter.clone(), subscriber, key, subscribed);
+        self.changes.touch(DirtyKey::Subscription(subscriber, filter));
+    }
+
+    /// Removes a filter subscription of a client or a queue, if it exists.
+    pub(crate) fn remove_filter(&mut self, key: u32, filter: &str) {
+        let subscriber = self.destinations.get_mut(key);
+        if subscriber.config.as_mut().is_some_and(|config| config.filters.remove(filter).is_some()) {
+            let filter = Filter::from(filter);
+            self.topics.unsubscribe(subscriber.namespace, &filter, subscriber.id);
+            self.changes.touch(DirtyKey::Subscription(subscriber.id, filter));
+        }
+    }
+
+    /// Ends the subscriptions to topics of a `session` of the client at `key`. Most become [`EndedFilters`], which takes a
+    /// fraction of the time that their removal does. Returns the number of filters examined.
+    pub(crate) fn end_session_filters(&mut self, key: u32, session: &mut Session) -> u64 {
+        let Destination { id, namespace, config, .. } = self.destinations.get(key);
+        let (id, namespace, Some(config)) = (*id, *namespace, config) else { return 0 };
+        let (examined, mut owners, mut others) = (config.filters.len() as u64, BTreeSet::new(), Vec::new());
+        for (filter, subscribed) in &config.filters {
+            owners.insert(subscribed.by);
+            others.extend((subscribed.feed == Feed::Always).then(|| filter.clone()));
+        }
+        // A subscription that was made without the session can have replaced one of its own.
+        for filter in &others {
+            if session.settings_of(filter).is_some() {
+                self.remove_filter(key, filter);
+            }
+        }
+        if examined == others.len() as u64 {
+            return examined;
+        }
+        // The session will not return to its table, so it may be measured as missing.
+        self.measure();
+        let config = self.config_mut(key);
+        let mut filters = std::mem::take(&mut config.filters);
+        config.filters.extend(others.iter().filter_map(|filter| filters.remove_entry(filter)));
+        self.topics.end_filters(id, EndedFilters { namespace, filters });
+        self.changes.dirty_keys.insert(DirtyKey::EndedFilters(id));
+        self.remeasure_filters(key, owners);
+        for (source, subscription) in std::mem::take(&mut session.subscriptions) {
+            match source {
+                Source::Topics(name) => self.ended_names.push(name),
+                shared => _ = session.subscriptions.insert(shared, subscription),
+            }
+        }
+        examined
+    }
+
+    /// Removes a filter with its record, if it is one of the client's [`EndedFilters`].
+    pub(crate) fn remove_ended_filter(&mut self, client: RegistrationId, filter: Filter) {
+        if self.topics.remove_ended(client, &filter) {
+            let record = DirtyKey::Subscription(client, filter);
+            self.charges.replace(Charged::Record(record.clone()), None);
+            self.changes.dirty_keys.extend([DirtyKey::EndedFilters(client), record]);
+            self.ended_names.truncate(self.ended_names.len().saturating_sub(2));
+            if self.topics.ended.is_empty() {
+                self.ended_names = Vec::new();
+            }
+        }
+    }
+
+    /// The subscribers of a topic, or all clients for `None`, for a message of `sender`. If any is offline, the accounts
+    /// are measured, so that [`Self::fits_offline`] can be called.
+    pub(crate) fn audience(
+        &mut self,
+        namespace: NamespaceId,
+        topic: Option<&str>,
+        sender: Principal,
+        is_at_most_once: bool,
+    ) -> Audience {
+        let matches = topic.map(|topic| (topic, self.topics.matches(namespace, topic)));
+        let (mut subscribers, lookups, units) = match matches {
+            Some((topic, matches)) => {
+                let mut checks = PublishChecks::new(self, topic);
+                let (subscribers, lookups) =
+                    matches.recipients(|subscribed, key| match checks.policy(subscribed, key) {
+                        Some(when_full) => self.feed_policy(key, subscribed.feed, when_full, is_at_most_once).map(Some),
+                        // A session's filter may reach beyond its permissions, and its counters must not reveal the other topics.
+                        None => self.session(key).is_none().then_some(None),
+                    });
+                (subscribers, lookups, matches.units + checks.units)
+            }
+            None => {
+                let policy = |key| Policy { is_offline: self.is_offline(key), when_full: WhenFull::Skip };
+                let clients = self.destinations.names(namespace).oldest_clients();
+                let clients: Vec<_> = clients.map(|key| (key, Some(policy(key)))).collect();
+                let lookups = clients.len();
+                (clients, lookups, lookups as u64 / 2)
+            }
+        };
+        if subscribers.iter().any(|(_, policy)| policy.is_some_and(|it| it.is_offline)) {
+            self.measure();
+        }
+        let found = subscribers.len();
+        if found > FANOUT_MAX {
+            // One user's subscribers must not get the messages of the others rejected.
+            let mut allowances = FxHashMap::default();
+            subscribers.retain(|(key, policy)| {
+                let owner = self.destinations.get(*key).account;
+                let is_limited = || owner != sender && self.has_share(owner);
+                let left =
+                    allowances.entry(owner).or_insert_with(|| if is_limited() { FANOUT_PER_USER_MAX } else { found });
+                policy.is_some_and(|it| it.when_full == WhenFull::Reject)
+                    || left.checked_sub(1).map(|rest| *left = rest).is_some()
+            });
+        }
+        Audience { omitted: found - subscribers.len(), subscribers, lookups, units }
+    }
+
+    /// Number of subscribers from which a topic rejects those of `user`. The last places are kept for users who have few
+    /// subscriptions.
+    fn subscriber_limit(&mut self, user: Principal) -> usize {
+        self.measure();
+        let held = self.accounts.get(user).map_or(0, |account| account.totals.of(Resource::Subscriptions).count);
+        if held >= FANOUT_PER_USER_MAX as u64 && self.has_share(user) {
+            FANOUT_MAX - FANOUT_PER_USER_MAX
+        } else {
+            FANOUT_MAX
+        }
+    }
+
+    pub(crate) fn topic_log(&self, namespace: NamespaceId, topic: &str) -> Result<u32, ErrorCode> {
+        self.destinations.topic_key(namespace, topic).ok_or(ErrorCode::NotRetained)
+    }
+
+    /// Checks that a cursor is the actor's and has not been fenced. Returns its topic's key and its position.
+    pub(crate) fn check_cursor(&self, acting: &Acting, open: &OpenCursor) -> Result<(u32, u64), ErrorCode> {
+        let key = self.topic_log(acting.actor.namespace, &open.topic)?;
+        let cursor =
+            self.cursors.get(self.destinations.get(key).log_id(), &open.name).ok_or(ErrorCode::NoSuchCursor)?;
+        match cursor.epoch == self.id_base.strip(restante_proto::Id(open.epoch.0)).0 {
+            _ if !acting.may_use(cursor.owner) => Err(ErrorCode::NotOwner),
+            true => Ok((key, cursor.position)),
+            false if cursor.consumer.is_some() => Err(ErrorCode::CursorTaken),
+            false => Err(ErrorCode::CursorMoved),
+        }
+    }
+
+    pub(crate) fn commit_cursor(
+        &mut self,
+        context: CommandContext<'_>,
+        open: &OpenCursor,
+        up_to: Offset,
+        close: bool,
+        index: &Index,
+    ) -> Result<Outcome, RequestError> {
+        let (key, position) = self.check_cursor(context.acting, open)?;
+        let (log, end) = (self.destinations.get(key).log_id(), Offset(self.destinations.get(key).inbox.end()));
+        if up_to > end {
+            return Err(ErrorCode::OffsetOutOfRange { end }.into());
+        }
+        let lag_at = |offset| self.destinations.get(key).count_after(index, offset);
+        let passed = lag_at(position)?.saturating_sub(lag_at(up_to.0)?);
+        let cursor = self.cursors.entry(log, &open.name);
+        cursor.meter.end(self.time, ReleaseReason::Acked, passed);
+        (cursor.position, cursor.last_seen) = (position.max(up_to.0), self.time);
+        cursor.consumer.take_if(|_| close);
+        self.changes.touch(DirtyKey::Cursor(log, open.name.clone()));
+        Ok(Outcome::Done)
+    }
+
+    pub(crate) fn delete_cursor(
+        &mut self,
+        topic: u32,
+        name: &Name,
+        emit: EffectSink<'_>,
+    ) -> Result<Outcome, ErrorCode> {
+        let destination = self.destinations.get(topic);
+        self.cursors.remove(destination.log_id(), name).ok_or(ErrorCode::NoSuchCursor)?;
+        self.changes.touch(DirtyKey::Cursor(destination.log_id(), name.clone()));
+        emit(Effect::Changed { id: destination.id });
+        Ok(Outcome::Done)
+    }
+}
+
+fn malformed(error: BadName) -> ErrorCode {
+    ErrorCode::Malformed(error.to_string())
+}

@@ -1,0 +1,8 @@
+//! The objects of MQTT: sessions, wills and last values.
+
+pub(crate) mod last_values;
+mod offline;
+mod relay;
+pub(crate) mod sessions;
+mod will_changes;
+pub(crate) mod wills;

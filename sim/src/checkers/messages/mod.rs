@@ -1,0 +1,7 @@
+//! Checks the path of a message from its send to its delivery and its receipt.
+
+pub(super) mod deliveries;
+pub(super) mod dependencies;
+pub(super) mod end_to_end;
+pub(super) mod receipts;
+pub(super) mod sends;

@@ -1,0 +1,18 @@
+//! The `restante` command line.
+
+mod access;
+mod bench;
+mod chat;
+mod cluster;
+mod confirmation;
+mod documents;
+mod export;
+mod job_search;
+mod jobs;
+mod json;
+mod long_running;
+mod operations;
+pub(super) mod queues;
+mod routing;
+pub(super) mod standalone;
+mod workers;

@@ -1,0 +1,7 @@
+//! Running and monitoring servers.
+
+mod incidents;
+mod observability;
+mod overview;
+mod proxies;
+mod serve;

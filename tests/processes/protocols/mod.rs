@@ -1,0 +1,6 @@
+//! AMQP, MQTT, and the rules that hold on every protocol.
+
+mod amqp;
+mod features;
+mod formats;
+pub(super) mod mqtt;

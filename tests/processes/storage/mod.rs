@@ -1,0 +1,9 @@
+//! Data directories and their disks: damage, faults, space, and the data of earlier releases.
+
+mod corruption;
+mod data_directory;
+mod disk_faults;
+mod divergence;
+mod full_disk;
+mod released_data;
+mod space;
